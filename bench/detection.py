@@ -36,10 +36,10 @@ from msgspec.structs import replace
 from unit import fleet_builders as build
 from unit.incident_world import IncidentWorld
 from unit.notice_world import NOON, Desk
-from vagus_controller.core.detect import steal, surge
-from vagus_controller.core.detect.load import LoadDetector
+from vagus_controller.core.detect.load import steal, surge
+from vagus_controller.core.detect.load.detector import LoadDetector
+from vagus_controller.core.detect.load.text import describe
 from vagus_controller.core.detect.verdict import Verdict
-from vagus_controller.text.load import describe
 from vagus_protocol.messages import DiskIo, Link, LinkState, Process, Relay, Report, System, Throttling
 
 # An alert up to this many seconds after a spike's end still counts as detecting that spike.

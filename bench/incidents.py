@@ -19,8 +19,8 @@ import table
 
 from unit import fleet_builders as build
 from vagus_controller.config import Failover as FailoverSettings
-from vagus_controller.core.detect.link import Links
-from vagus_controller.core.detect.liveness import Liveness
+from vagus_controller.core.detect.link.detector import Links
+from vagus_controller.core.detect.liveness.detector import Liveness
 from vagus_controller.core.failover.policy import Failover
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.incidents.lifecycle import Incidents

@@ -42,7 +42,7 @@ from paho.mqtt.enums import CallbackAPIVersion
 from contract.mosquitto import Mosquitto
 from ports import free_port
 from vagus_controller import config
-from vagus_controller.broker import BrokerSession
+from vagus_controller.mqtt.client import BrokerSession
 from vagus_protocol import topics
 from vagus_protocol.codec import encode
 from vagus_protocol.messages import (

@@ -10,10 +10,10 @@ from typing import Any
 
 import msgspec
 
-from vagus_controller.accounts import book as books
+from vagus_controller.accounts import model as books
 from vagus_controller.accounts.access import Access
-from vagus_controller.accounts.book import Book, User
 from vagus_controller.accounts.files import AccountsFile
+from vagus_controller.accounts.model import Book, User
 from vagus_controller.accounts.passwords import hash_password
 from vagus_controller.config import Http
 

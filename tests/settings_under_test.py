@@ -8,7 +8,7 @@ from pathlib import Path
 
 from door import no_audit
 from vagus_controller.config import Config, Mqtt
-from vagus_controller.settings.keeper import SettingsKeeper
+from vagus_controller.settings.store import SettingsKeeper
 
 FILED = Config(fleet="harbour", name="brain-1", mqtt=Mqtt(brokers=()), fleet_key_file="/k")
 

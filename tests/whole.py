@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from vagus_controller.core.fleet.fleet import Pair
-from vagus_controller.views import FleetView, NodeView, PairView
+from vagus_controller.models.views import FleetView, NodeView, PairView
 
 
 class Whole:

@@ -1,4 +1,4 @@
-"""The agent's configuration schema and all defaults. `config_file.py` loads and validates it."""
+"""The agent's configuration schema and all defaults. `settings/loader.py` loads and validates it."""
 
 from __future__ import annotations
 

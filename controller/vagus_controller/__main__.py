@@ -20,11 +20,11 @@ from vagus_runtime.settings import read_toml
 try:
     from vagus_controller.accounts import console
     from vagus_controller.config import Config
-    from vagus_controller.config_file import ConfigError, check_contents, load, load_fleet_key, read_fleet_key
+    from vagus_controller.joining.provision import keys_file, provision
     from vagus_controller.maintenance import commands as maintenance
-    from vagus_controller.records import Refused
+    from vagus_controller.models.records import Refused
+    from vagus_controller.settings.loader import ConfigError, check_contents, load, load_fleet_key, read_fleet_key
     from vagus_install.machine import Failed
-    from vagus_install.provision import keys_file, provision
 except ModuleNotFoundError as error:
     extras.missing("vagus-controller", "controller", error)
 
@@ -219,8 +219,8 @@ def _node_keys(options: argparse.Namespace) -> int:
 
 
 def _set_up(options: argparse.Namespace) -> int:
+    from vagus_controller.maintenance.setup import Fleet, set_up
     from vagus_install.consent import asker
-    from vagus_install.controller import Fleet, set_up
 
     if options.address is None and (options.fleet or options.keep_addresses or options.backup_network):
         return _fail("a new fleet needs its name and this machine's address: setup FLEET ADDRESS", WRONG)

@@ -1,4 +1,4 @@
-"""Defines every controller setting and its default. `config_file.py` loads and validates the file."""
+"""Defines every controller setting and its default. `settings/loader.py` loads and validates the file."""
 
 from __future__ import annotations
 

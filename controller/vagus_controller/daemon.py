@@ -23,23 +23,20 @@ from typing import Final
 
 import msgspec
 
-from vagus_controller import redirects
 from vagus_controller.accounts.access import Access
 from vagus_controller.api.app import create_app, serve
 from vagus_controller.api.auth import load_token
 from vagus_controller.api.join_site import serve_joining
 from vagus_controller.api.stream import ChangeFeed
-from vagus_controller.assistant import Assistant
-from vagus_controller.broker import BrokerSession
+from vagus_controller.clock.drill_schedule import Schedule
+from vagus_controller.clock.timekeeper import Timekeeper, words
 from vagus_controller.config import Config
-from vagus_controller.config_file import ConfigError, load
-from vagus_controller.core.brain import TICK_S, Brain, next_tick
 from vagus_controller.core.commands import Commands
-from vagus_controller.core.detect.machine import own_disk
+from vagus_controller.core.detect.machine.detector import own_disk
 from vagus_controller.core.detect.verdict import Verdict
+from vagus_controller.core.engine import TICK_S, Brain, next_tick
 from vagus_controller.core.moves.plans import OPEN
-from vagus_controller.expander import Expander
-from vagus_controller.heartbeat import HeartbeatSender
+from vagus_controller.core.survival.forecast import Forecast
 from vagus_controller.history.archive import Archive
 from vagus_controller.history.availability import Availability, Meter
 from vagus_controller.history.database import READERS, START_S
@@ -48,7 +45,7 @@ from vagus_controller.history.incident_service import IncidentService
 from vagus_controller.history.store import Store
 from vagus_controller.joining.joiner import Joiner, Progress, Surroundings
 from vagus_controller.joining.replica import Replica, has_standby, with_standbys
-from vagus_controller.records import (
+from vagus_controller.models.records import (
     DrillAsk,
     DrillView,
     IncidentView,
@@ -59,19 +56,30 @@ from vagus_controller.records import (
     Refused,
     Severity,
 )
-from vagus_controller.rollout import Rollout
-from vagus_controller.schedule import Schedule
+from vagus_controller.models.survival import KubernetesView, SurvivalView
+from vagus_controller.models.views import (
+    AgentView,
+    ChannelView,
+    CheckView,
+    FleetView,
+    JoiningView,
+    LineView,
+    NotificationTest,
+)
+from vagus_controller.mqtt import redirects
+from vagus_controller.mqtt.client import BrokerSession
+from vagus_controller.mqtt.decompression import Expander
+from vagus_controller.mqtt.home_assistant import Assistant
+from vagus_controller.notify.heartbeat import HeartbeatSender
 from vagus_controller.settings import reload
-from vagus_controller.settings.keeper import SettingsKeeper
+from vagus_controller.settings.loader import ConfigError, load
+from vagus_controller.settings.store import SettingsKeeper
 from vagus_controller.settings.targets import unmatched
-from vagus_controller.timekeeper import Timekeeper, words
-from vagus_controller.upgrades import Upgrades
-from vagus_controller.views import AgentView, ChannelView, CheckView, FleetView, JoiningView, LineView, NotificationTest
+from vagus_controller.upgrade.orders import Upgrades
+from vagus_controller.upgrade.rollout import Rollout
 from vagus_controller.views.explain import explain_pair
-from vagus_controller.views.forecast import Forecast
 from vagus_controller.views.kubernetes import kubernetes_view
 from vagus_controller.views.snapshot import Snapshot, agent_view, summary
-from vagus_controller.views.survival import KubernetesView, SurvivalView
 from vagus_protocol import __version__, topics
 from vagus_protocol.messages import Certificate
 from vagus_runtime import certificates, logs, memory, threads

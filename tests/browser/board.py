@@ -23,10 +23,8 @@ from unit.survival_world import Homes, troubled
 from vagus_controller.api.app import create_app, serve
 from vagus_controller.api.stream import ChangeFeed
 from vagus_controller.config import Config
-from vagus_controller.delivery import Messenger
-from vagus_controller.heartbeat import HeartbeatSender
 from vagus_controller.history.availability import Availability
-from vagus_controller.records import (
+from vagus_controller.models.records import (
     DrillAsk,
     DrillView,
     IncidentView,
@@ -37,8 +35,8 @@ from vagus_controller.records import (
     PlanView,
     Refused,
 )
-from vagus_controller.upgrades import Upgrades
-from vagus_controller.views import (
+from vagus_controller.models.survival import KubernetesView, SurvivalView
+from vagus_controller.models.views import (
     AgentView,
     Change,
     ChannelView,
@@ -50,7 +48,9 @@ from vagus_controller.views import (
     Snapshot,
     Wanted,
 )
-from vagus_controller.views.survival import KubernetesView, SurvivalView
+from vagus_controller.notify.dispatcher import Messenger
+from vagus_controller.notify.heartbeat import HeartbeatSender
+from vagus_controller.upgrade.orders import Upgrades
 from whole import Whole
 
 if TYPE_CHECKING:

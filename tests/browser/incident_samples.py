@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from browser.samples import AT, BERLIN, LISBON, OSAKA, VPS
-from vagus_controller.records import (
+from vagus_controller.models.records import (
     CauseView,
     IncidentBrief,
     IncidentStep,
@@ -12,7 +12,7 @@ from vagus_controller.records import (
     Severity,
     TroubleView,
 )
-from vagus_controller.views import ChannelView
+from vagus_controller.models.views import ChannelView
 
 
 def overlay_of_osaka(incident_id: int = 12) -> IncidentView:

@@ -6,8 +6,8 @@ from msgspec.structs import replace
 
 from browser import samples
 from browser.samples import BERLIN, OSAKA
-from vagus_controller.core.detect.machine import Machines
-from vagus_controller.views import FleetView
+from vagus_controller.core.detect.machine.detector import Machines
+from vagus_controller.models.views import FleetView
 from vagus_controller.views.snapshot import shown
 from vagus_protocol.messages import DiskIo, Etcd, EtcdMember, Process, Service, Tailscale, Throttling, Unwritten
 

@@ -29,10 +29,10 @@ from sim.network import Network
 from vagus_agent import config as agent
 from vagus_agent.overlay.checks import Connection
 from vagus_controller import config as controller
-from vagus_controller.core.brain import TICK_S
+from vagus_controller.core.engine import TICK_S
 from vagus_controller.history.availability import Availability, Meter, Sample
-from vagus_controller.records import IncidentView, LedgerEntry
-from vagus_controller.views import FleetView
+from vagus_controller.models.records import IncidentView, LedgerEntry
+from vagus_controller.models.views import FleetView
 from vagus_controller.views.snapshot import Snapshot
 from vagus_protocol.codec import decode, encode
 from vagus_protocol.messages import Disk, Relay, Report, System, Tailscale, Throttling

@@ -7,8 +7,8 @@ from itertools import combinations
 
 from msgspec.structs import replace
 
-from vagus_controller.core.detect.judgement import UNUSABLE
-from vagus_controller.records import (
+from vagus_controller.core.detect.link.status import UNUSABLE
+from vagus_controller.models.records import (
     DrillPairView,
     DrillView,
     LastDrill,
@@ -19,7 +19,7 @@ from vagus_controller.records import (
     StageView,
     StepView,
 )
-from vagus_controller.views import (
+from vagus_controller.models.views import (
     AgentView,
     CheckView,
     EventEntry,

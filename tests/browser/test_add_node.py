@@ -8,8 +8,8 @@ from playwright.sync_api import Page, expect
 from browser import samples
 from browser.axe import serious
 from browser.board import Site
-from vagus_controller.records import Refused
-from vagus_controller.views import AddedView, JoiningView, LineView
+from vagus_controller.models.records import Refused
+from vagus_controller.models.views import AddedView, JoiningView, LineView
 
 LINE = (
     "(curl -fsSk --pinnedpubkey 'sha256//kXCdHtFhd0k=' https://austin.example.org:8119/secret || echo exit 1) | sudo sh"

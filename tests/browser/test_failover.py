@@ -9,7 +9,7 @@ from browser import samples
 from browser.board import Board, Site
 from browser.samples import BERLIN, LISBON, OSAKA, VPS
 from door import VIEWER, VIEWER_PASSWORD
-from vagus_controller.records import PlanAsk
+from vagus_controller.models.records import PlanAsk
 
 
 def test_recommended_move_is_listed_and_can_be_approved(page: Page, site: Site, board: Board) -> None:

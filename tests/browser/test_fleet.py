@@ -13,8 +13,8 @@ from browser import samples
 from browser.board import HIDE, Board, Site
 from browser.incident_samples import brief, overlay_of_osaka
 from browser.samples import BERLIN, HOSTILE, LISBON, OSAKA, VPS
-from vagus_controller.records import Severity
-from vagus_controller.views import FleetView, WindowView
+from vagus_controller.models.records import Severity
+from vagus_controller.models.views import FleetView, WindowView
 
 BERLIN_OSAKA = f"{BERLIN}--{OSAKA}"
 

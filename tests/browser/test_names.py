@@ -9,7 +9,7 @@ from playwright.sync_api import Page, expect
 from browser import samples
 from browser.board import Site
 from browser.samples import BERLIN, OSAKA
-from vagus_controller.views import FleetView
+from vagus_controller.models.views import FleetView
 
 ADDRESS, NAME = "192.168.0.185", "pi_2.local"
 PAIR = f"{ADDRESS}--{NAME}"

@@ -15,7 +15,7 @@ from browser import node_samples, samples
 from browser.board import Board, Site
 from browser.chromium import place_of
 from browser.samples import BERLIN, LISBON, OSAKA, VPS, Severity
-from vagus_controller.records import PauseView
+from vagus_controller.models.records import PauseView
 
 CHARTS = (
     "Load per core",

@@ -11,7 +11,7 @@ from playwright.sync_api import Page, expect
 from browser import samples
 from browser.board import Board, Site
 from browser.samples import BERLIN, LISBON, OSAKA, VPS
-from vagus_controller.views import MoveWarning
+from vagus_controller.models.views import MoveWarning
 
 BERLIN_OSAKA = f"{BERLIN}--{OSAKA}"
 

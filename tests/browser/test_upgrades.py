@@ -6,7 +6,7 @@ from playwright.sync_api import expect
 
 from browser.axe import serious
 from browser.board import TOKEN
-from vagus_controller.upgrades import Upgrades
+from vagus_controller.upgrade.orders import Upgrades
 from vagus_protocol import upgrades
 from vagus_protocol.signing import node_key
 

@@ -8,10 +8,10 @@ import zlib
 from collections.abc import Callable, Collection
 
 from vagus_controller.history import charts
-from vagus_controller.history.chart_views import NodeHistory, PairHistory, Sparklines
 from vagus_controller.history.figures import LINK_METRICS, ROUTE_METRICS
 from vagus_controller.history.rollup import Chunk
-from vagus_controller.views import FleetView
+from vagus_controller.models.chart_views import NodeHistory, PairHistory, Sparklines
+from vagus_controller.models.views import FleetView
 from vagus_protocol.metrics import METRICS, SENSORS
 
 _OF = {

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from contract.fleet_samples import MemoryOperator
 from unit.brain_world import Floor
-from vagus_controller.core.brain import Brain
 from vagus_controller.core.commands import Commands
-from vagus_controller.records import DrillAsk, DrillView, LedgerEntry, PauseView, PlanAsk, PlanView
-from vagus_controller.views import CheckView, FleetView
+from vagus_controller.core.engine import Brain
+from vagus_controller.models.records import DrillAsk, DrillView, LedgerEntry, PauseView, PlanAsk, PlanView
+from vagus_controller.models.views import CheckView, FleetView
 from vagus_controller.views.explain import explain_pair
 from vagus_controller.views.snapshot import Snapshot
 

@@ -22,7 +22,7 @@ from vagus_controller.api.stream import ChangeFeed
 from vagus_controller.config import History
 from vagus_controller.history.archive import Archive
 from vagus_controller.history.store import Store
-from vagus_controller.records import (
+from vagus_controller.models.records import (
     DrillAsk,
     DrillView,
     IncidentView,
@@ -33,7 +33,8 @@ from vagus_controller.records import (
     Refused,
     Severity,
 )
-from vagus_controller.views import (
+from vagus_controller.models.survival import KubernetesView, SurvivalView
+from vagus_controller.models.views import (
     AgentView,
     Change,
     ChannelView,
@@ -44,7 +45,6 @@ from vagus_controller.views import (
     Operator,
     Snapshot,
 )
-from vagus_controller.views.survival import KubernetesView, SurvivalView
 from whole import Whole
 
 PAIR = samples.calm().pairs[0].name

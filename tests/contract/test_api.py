@@ -31,8 +31,8 @@ from vagus_controller.api.auth import load_token
 from vagus_controller.api.metrics import MAX_PAIRS, exposition
 from vagus_controller.api.stream import ChangeFeed, Subscriber, parse_marks
 from vagus_controller.config import Http
-from vagus_controller.records import DrillAsk, PlanAsk, Severity
-from vagus_controller.views import Change, EventEntry, FleetView, NodeView
+from vagus_controller.models.records import DrillAsk, PlanAsk, Severity
+from vagus_controller.models.views import Change, EventEntry, FleetView, NodeView
 from vagus_runtime.settings import ConfigError
 from whole import Whole
 

@@ -13,8 +13,8 @@ from browser import incident_samples
 from contract.clients import Command, failed, problem
 from contract.fleet_samples import TOKEN, Running
 from patience import PATIENCE_S, until
-from vagus_controller.records import IncidentView, Severity
-from vagus_controller.views import ChannelView, Wanted
+from vagus_controller.models.records import IncidentView, Severity
+from vagus_controller.models.views import ChannelView, Wanted
 
 OPEN = 12
 

@@ -26,7 +26,7 @@ from vagus_agent.__main__ import main as agent
 from vagus_controller.__main__ import main
 from vagus_controller.maintenance import backup_file, restore
 from vagus_controller.maintenance.backup import back_up
-from vagus_controller.records import Refused
+from vagus_controller.models.records import Refused
 from vagus_protocol import __version__
 from vagus_runtime import bug_report
 from vagus_runtime.settings import ConfigError

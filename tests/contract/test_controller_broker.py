@@ -15,7 +15,7 @@ from paho.mqtt.properties import Properties
 
 from contract.mosquitto import PATIENCE_S, Mosquitto, Relay, Watcher, certificates, stop_loop
 from vagus_controller import config
-from vagus_controller.broker import BATCH, BrokerSession
+from vagus_controller.mqtt.client import BATCH, BrokerSession
 from vagus_protocol import brokers, topics
 from vagus_protocol.codec import MAX_ORDERS
 

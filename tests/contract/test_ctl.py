@@ -23,8 +23,8 @@ from contract.clients import Command, environment, failed
 from contract.fleet_samples import PAIR, TOKEN, Running
 from contract.vagusctl import PROGRAM
 from unit.relay_world import Homes
-from vagus_controller.records import DrillAsk, PlanAsk, Severity
-from vagus_controller.views import FleetView, MoveWarning, WindowView
+from vagus_controller.models.records import DrillAsk, PlanAsk, Severity
+from vagus_controller.models.views import FleetView, MoveWarning, WindowView
 
 SESSION_WARNING = MoveWarning(code="tailscale-session", text="A move resets the open session.")
 

@@ -19,9 +19,9 @@ from unit.archive_world import START, Charts, Site, _breathless
 from unit.store_world import Opener, Place, event, fill, opened, saved
 from vagus_controller.api.auth import load_token
 from vagus_controller.history import journals
-from vagus_controller.joining import book
+from vagus_controller.joining import registry_file
 from vagus_controller.joining.registry import Entry, Line, Registry
-from vagus_controller.views import Wanted
+from vagus_controller.models.views import Wanted
 
 __all__ = ["_breathless", "opened"]
 
@@ -118,7 +118,7 @@ def test_charts_survive_a_full_disk(small_disk: Path, caplog: pytest.LogCaptureF
 
 
 def test_a_join_line_expires_on_a_full_disk(small_disk: Path, tmp_path: Path) -> None:
-    book.save(small_disk, Registry(nodes=(Entry(name="tokyo", line=Line(secret="0" * 64, ends_at=1.0)),)))
+    registry_file.save(small_disk, Registry(nodes=(Entry(name="tokyo", line=Line(secret="0" * 64, ends_at=1.0)),)))
     load_token(str(small_disk / "token"))
     fill(small_disk / "ballast")
     with Mosquitto() as broker:
@@ -126,12 +126,12 @@ def test_a_join_line_expires_on_a_full_disk(small_disk: Path, tmp_path: Path) ->
         controller.write(JOIN.format(folder=tmp_path, port=free_port()))
         controller.start()
         try:
-            until(lambda: book.NAME in controller.health(), lambda: controller.log, every_s=0.1)
+            until(lambda: registry_file.NAME in controller.health(), lambda: controller.log, every_s=0.1)
             (small_disk / "ballast").unlink()
-            until(lambda: book.NAME not in controller.health(), lambda: controller.log, every_s=0.1)
+            until(lambda: registry_file.NAME not in controller.health(), lambda: controller.log, every_s=0.1)
         finally:
             controller.stop()
-    assert book.read(small_disk).nodes == ()
+    assert registry_file.read(small_disk).nodes == ()
 
 
 def test_a_first_start_on_a_full_disk_leaves_no_empty_token(small_disk: Path) -> None:

@@ -18,7 +18,7 @@ from contract.mosquitto import Certificates, Mosquitto, Seen, Watcher
 from patience import PATIENCE_S
 from unit.fleet_builders import presence
 from vagus_controller.__main__ import main
-from vagus_install import provision
+from vagus_controller.joining import provision
 from vagus_protocol import topics
 from vagus_protocol.codec import encode
 

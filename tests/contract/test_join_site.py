@@ -30,11 +30,12 @@ from patience import PATIENCE_S, until
 from ports import answers, free_port
 from vagus_controller.api.join_site import serve_joining
 from vagus_controller.config import Config, Http, Join, Mqtt
+from vagus_controller.joining import provision
 from vagus_controller.joining.joiner import Joiner, Progress, Surroundings
 from vagus_controller.joining.registry import VALID_S
-from vagus_controller.records import Refused
-from vagus_controller.upgrades import Upgrades
-from vagus_install import authority, provision
+from vagus_controller.models.records import Refused
+from vagus_controller.upgrade.orders import Upgrades
+from vagus_install import authority
 from vagus_protocol.signing import node_key
 from vagus_protocol.upgrades import download_token
 

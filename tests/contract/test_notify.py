@@ -12,13 +12,13 @@ import pytest
 import wording
 from contract.hook import SECRET, Hook
 from patience import until
-from vagus_controller import delivery
 from vagus_controller.config import Channel
-from vagus_controller.core.incidents.notices import Notice
-from vagus_controller.delivery import Messenger
-from vagus_controller.notify import scrubbed, service_of
-from vagus_controller.records import Severity
-from vagus_controller.views import ChannelView
+from vagus_controller.core.incidents.notifications import Notice
+from vagus_controller.models.records import Severity
+from vagus_controller.models.views import ChannelView
+from vagus_controller.notify import dispatcher
+from vagus_controller.notify.dispatcher import Messenger
+from vagus_controller.notify.sender import scrubbed, service_of
 from vagus_runtime.settings import ConfigError
 
 
@@ -39,8 +39,8 @@ class Desk:
 
 @pytest.fixture
 def desk_of(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[..., Desk]]:
-    monkeypatch.setattr(delivery, "_RETRY_S", 0.05)
-    monkeypatch.setattr(delivery, "_RETRY_MOST_S", 0.2)
+    monkeypatch.setattr(dispatcher, "_RETRY_S", 0.05)
+    monkeypatch.setattr(dispatcher, "_RETRY_MOST_S", 0.2)
     desks: list[Desk] = []
 
     def make(*channels: Channel) -> Desk:

@@ -21,8 +21,8 @@ from vagus_agent.failover.saver import Saver
 from vagus_agent.failover.state_file import State, StateFile
 from vagus_controller.history import database
 from vagus_controller.history.store import Store
-from vagus_controller.records import Severity
-from vagus_controller.views import Wanted
+from vagus_controller.models.records import Severity
+from vagus_controller.models.views import Wanted
 
 STATE = State(epoch=3, generation=7)
 

@@ -19,9 +19,9 @@ from ports import free_port
 from vagus_agent.settings.loader import load as load_agent
 from vagus_agent.settings.loader import load_keys
 from vagus_controller.__main__ import main
-from vagus_controller.joining import book
+from vagus_controller.joining import provision, registry_file
 from vagus_controller.joining.registry import Entry, Registry
-from vagus_install import mosquitto, provision
+from vagus_install import mosquitto
 from vagus_protocol.signing import node_key
 
 EXAMPLES = Path(__file__).parents[2]
@@ -208,7 +208,7 @@ def test_joined_node_is_added_to_ansible_managed_broker_users(fleet: Fleet, tmp_
     before = contents(tmp_path)
 
     def users(*added: str) -> dict[str, str]:
-        book.save(tmp_path, Registry(nodes=tuple(Entry(name=name) for name in added)))
+        registry_file.save(tmp_path, Registry(nodes=tuple(Entry(name=name) for name in added)))
         assert fleet(change=("[http]\n", tables)) == 0
         return dict(line.split(":", 1) for line in passwords.read_text().splitlines())
 

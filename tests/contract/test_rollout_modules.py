@@ -15,8 +15,8 @@ import pytest
 import wording
 from browser import samples
 from contract.fleet_samples import TOKEN, MemoryOperator, Running
-from vagus_controller.records import CauseView, DrillView, IncidentBrief, PlanView, Severity
-from vagus_controller.views import FleetView, NodeView
+from vagus_controller.models.records import CauseView, DrillView, IncidentBrief, PlanView, Severity
+from vagus_controller.models.views import FleetView, NodeView
 
 PLUGINS = Path(__file__).parents[2] / "ansible/plugins"
 OLD, NEW = samples.calm().nodes[0].version, "9.9.9"

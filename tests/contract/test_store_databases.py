@@ -14,7 +14,7 @@ from patience import until
 from unit import test_store as suite
 from unit.store_world import Opener, event, opened, saved
 from vagus_controller.history.store import Store
-from vagus_controller.views import Wanted
+from vagus_controller.models.views import Wanted
 
 __all__ = ["opened"]
 

@@ -38,10 +38,10 @@ from vagus_agent.settings.loader import load
 from vagus_agent.uplink.membership import with_roster
 from vagus_controller.accounts import files
 from vagus_controller.accounts.access import Access
-from vagus_controller.accounts.book import Book
+from vagus_controller.accounts.model import Book
 from vagus_controller.accounts.sessions import Notes
 from vagus_controller.config import Http
-from vagus_controller.joining import book
+from vagus_controller.joining import registry_file
 from vagus_controller.maintenance import backup_file
 from vagus_install import record as installed
 from vagus_install.apply import Run
@@ -188,7 +188,7 @@ def joined_fleet(request: pytest.FixtureRequest, tmp_path: Path) -> dict[str, An
 def test_joined_nodes_and_web_settings_of_earlier_release_are_shown(
     joined_fleet: dict[str, Any], tmp_path: Path
 ) -> None:
-    read = json.loads(msgspec.json.encode(book.read(tmp_path)))
+    read = json.loads(msgspec.json.encode(registry_file.read(tmp_path)))
     assert lost(json.loads((tmp_path / "nodes.json").read_text()), read) == []
     join = joined.JOIN.format(address="vps.example") + f'host = "127.0.0.1"\nport = {free_port()}\n'
     with record.controller(tmp_path, "ab" * 32, more=join) as controller:

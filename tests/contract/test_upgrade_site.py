@@ -17,7 +17,7 @@ from vagus_agent.upgrade.installation import Installation
 from vagus_agent.upgrade.source import Source, address_of
 from vagus_controller.api.join_site import serve_joining
 from vagus_controller.config import Join
-from vagus_controller.upgrades import Upgrades
+from vagus_controller.upgrade.orders import Upgrades
 from vagus_protocol.signing import node_key, probe_key
 from vagus_protocol.upgrades import Answer, Order, State
 

@@ -13,8 +13,7 @@ from typing import Any
 
 import msgspec
 
-from vagus_controller import records, views
-from vagus_controller.history import chart_views
+from vagus_controller.models import chart_views, records, views
 
 _PLAIN = {"string": "string", "integer": "number", "number": "number", "boolean": "boolean", "null": "null"}
 # Views to which store.js adds `heard`, the time at which the page received them.

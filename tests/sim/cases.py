@@ -11,12 +11,12 @@ from vagus_controller.core.detect.verdict import RANK
 from vagus_controller.core.incidents.incident import Incident
 from vagus_controller.core.incidents.lifecycle import HOLD_MOST_S, SETTLE_MOST_S
 from vagus_controller.core.incidents.scopes import Cause, Key, link_of
-from vagus_controller.records import CauseView, IncidentView, Severity
+from vagus_controller.models.records import CauseView, IncidentView, Severity
 
 if TYPE_CHECKING:
     from sim.chief import Chief
     from sim.world import World
-    from vagus_controller.core.incidents.notices import Notice
+    from vagus_controller.core.incidents.notifications import Notice
 
 Pair = tuple[str, str]
 

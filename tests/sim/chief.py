@@ -12,14 +12,14 @@ from sim import settings
 from sim.broker import Broker, Client
 from sim.engine import Engine, Fuse, Process
 from sim.incident_service import IncidentService
+from vagus_controller.clock.drill_schedule import Schedule
 from vagus_controller.config import Config
-from vagus_controller.core.brain import TICK_S, Brain
 from vagus_controller.core.commands import Commands
 from vagus_controller.core.detect.verdict import Verdict
+from vagus_controller.core.engine import TICK_S, Brain
 from vagus_controller.core.fleet.fleet import Notice
-from vagus_controller.core.incidents import notices
-from vagus_controller.records import DrillAsk, IncidentView, LedgerEntry, PlanAsk, Refused, Severity
-from vagus_controller.schedule import Schedule
+from vagus_controller.core.incidents import notifications as notices
+from vagus_controller.models.records import DrillAsk, IncidentView, LedgerEntry, PlanAsk, Refused, Severity
 from vagus_protocol import topics
 
 Trace = Callable[[str, str], None]

@@ -6,8 +6,8 @@ from collections.abc import Callable
 from itertools import combinations
 from typing import TYPE_CHECKING
 
-from vagus_controller.records import Severity
-from vagus_controller.views import PairView
+from vagus_controller.models.records import Severity
+from vagus_controller.models.views import PairView
 from vagus_controller.views.snapshot import Snapshot
 from vagus_protocol.usability import ALIVE
 

@@ -11,7 +11,7 @@ from vagus_controller.core.incidents.scopes import Cause, Key, link_of
 if TYPE_CHECKING:
     from sim.chief import Chief
     from sim.world import World
-    from vagus_controller.core.incidents.notices import Notice
+    from vagus_controller.core.incidents.notifications import Notice
 
 
 class Belief(NamedTuple):

@@ -10,10 +10,10 @@ import msgspec
 
 from sim.engine import Process
 from vagus_controller.config import Config
-from vagus_controller.core.brain import Brain
+from vagus_controller.core.engine import Brain
 from vagus_controller.core.incidents.lifecycle import Incidents
-from vagus_controller.core.incidents.notices import Notice, Notices, Saved
-from vagus_controller.records import IncidentView
+from vagus_controller.core.incidents.notifications import Notice, Notices, Saved
+from vagus_controller.models.records import IncidentView
 
 
 class Reader(Protocol):

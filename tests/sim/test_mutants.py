@@ -18,10 +18,12 @@ from sim import chief, member, run, schedule, settings
 from sim.invariants import SENTENCES
 from vagus_agent.failover import fencing, reflex, selector
 from vagus_agent.routing import layout, steering
-from vagus_controller.core.detect import ends, judgement, link_judge
+from vagus_controller.core.detect.link import ends, evaluation
+from vagus_controller.core.detect.link import status as judgement
 from vagus_controller.core.failover import agent_moves, damping, guards, pauses, permits, policy, windows
 from vagus_controller.core.fleet import fleet
-from vagus_controller.core.incidents import correlation, incident, lifecycle, notices, scopes
+from vagus_controller.core.incidents import correlation, incident, lifecycle, scopes
+from vagus_controller.core.incidents import notifications as notices
 from vagus_controller.core.leader import leadership, predecessor
 from vagus_controller.core.moves import drills, transaction
 from vagus_protocol import signing
@@ -99,7 +101,7 @@ def _tells_one_end(patch: pytest.MonkeyPatch) -> None:
 
 def _sees_no_death(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(ends, "confirmed_outage", lambda *_: None)
-    patch.setattr(link_judge.LinkJudge, "_of_outage", lambda *_: judgement.Condition.UP)
+    patch.setattr(evaluation.LinkJudge, "_of_outage", lambda *_: judgement.Condition.UP)
 
 
 def _stays_on_a_black_hole(patch: pytest.MonkeyPatch) -> None:

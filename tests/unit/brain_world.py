@@ -8,12 +8,12 @@ from typing import Any
 
 from unit import fleet_builders as build
 from vagus_controller.config import Failover
-from vagus_controller.core.brain import TICK_S, Brain
 from vagus_controller.core.commands import Commands
 from vagus_controller.core.detect.verdict import Verdict
+from vagus_controller.core.engine import TICK_S, Brain
 from vagus_controller.core.fleet.fleet import Notice
-from vagus_controller.records import LedgerEntry, PlanAsk, PlanView, Severity
-from vagus_controller.views import PairView
+from vagus_controller.models.records import LedgerEntry, PlanAsk, PlanView, Severity
+from vagus_controller.models.views import PairView
 from vagus_controller.views.snapshot import Snapshot
 from vagus_protocol import topics
 from vagus_protocol.codec import encode

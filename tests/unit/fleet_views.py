@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from browser import samples
-from vagus_controller.views import FleetView
+from vagus_controller.models.views import FleetView
 
 SAMPLES = (samples.calm(), samples.bad_hour(), samples.stuck(), samples.one_from_loss(), samples.blind())
 

@@ -8,18 +8,18 @@ from itertools import combinations
 
 from unit import fleet_builders as build
 from vagus_controller.config import Failover as FailoverSettings
-from vagus_controller.core.detect.link import Links
-from vagus_controller.core.detect.liveness import Liveness
-from vagus_controller.core.detect.load import LoadDetector
-from vagus_controller.core.detect.machine import Machines
-from vagus_controller.core.detect.quorum import Quorum
+from vagus_controller.core.detect.link.detector import Links
+from vagus_controller.core.detect.liveness.detector import Liveness
+from vagus_controller.core.detect.load.detector import LoadDetector
+from vagus_controller.core.detect.machine.detector import Machines
+from vagus_controller.core.detect.quorum.detector import Quorum
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.failover.decision import Decision, Situation
 from vagus_controller.core.failover.policy import Failover
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.incidents.lifecycle import Incidents
 from vagus_controller.core.incidents.scopes import judge
-from vagus_controller.records import IncidentView, LedgerEntry, Severity
+from vagus_controller.models.records import IncidentView, LedgerEntry, Severity
 from vagus_protocol.messages import Link, PeerOffer, Stalls, Throttling, Unprotected, Unwritten
 
 TICK_S = 0.5

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from unit.fleet_builders import config, report, system
-from vagus_controller.core.detect.load import LoadDetector
+from vagus_controller.core.detect.load.detector import LoadDetector
 from vagus_controller.core.detect.verdict import Verdict
 
 

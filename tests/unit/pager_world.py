@@ -10,10 +10,10 @@ from unit import fleet_builders as build
 from unit.brain_world import NODES, Floor
 from unit.notice_world import NOON, channel
 from vagus_controller.config import Notify
-from vagus_controller.core.brain import TICK_S
+from vagus_controller.core.engine import TICK_S
 from vagus_controller.core.incidents.lifecycle import Incidents
-from vagus_controller.core.incidents.notices import Notice, Notices
-from vagus_controller.records import Severity
+from vagus_controller.core.incidents.notifications import Notice, Notices
+from vagus_controller.models.records import Severity
 from vagus_controller.views.snapshot import summary
 
 

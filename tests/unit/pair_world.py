@@ -6,13 +6,13 @@ import msgspec
 
 from unit import fleet_builders
 from vagus_controller import config
-from vagus_controller.core.detect.link import Links
+from vagus_controller.core.detect.link.detector import Links
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.failover.decision import PlanSummary
 from vagus_controller.core.failover.pauses import Pause
 from vagus_controller.core.failover.policy import Decision, Failover, Situation
 from vagus_controller.core.fleet.fleet import Fleet
-from vagus_controller.records import Severity
+from vagus_controller.models.records import Severity
 from vagus_protocol.messages import Link, LinkState, PathOffer, PeerOffer, Presence, Report
 
 PAIR = ("a", "b")

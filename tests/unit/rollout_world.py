@@ -8,7 +8,7 @@ import msgspec
 
 from unit import fleet_builders as build
 from unit.brain_world import NODES, Floor
-from vagus_controller.records import CauseView, IncidentBrief, Severity
+from vagus_controller.models.records import CauseView, IncidentBrief, Severity
 from vagus_controller.views.snapshot import Snapshot
 
 OLD, NEW = "0.1.0", "0.2.0"

@@ -13,8 +13,8 @@ import pytest
 
 from vagus_controller.history import store as store_module
 from vagus_controller.history.store import Store
-from vagus_controller.records import Severity
-from vagus_controller.views import EventEntry
+from vagus_controller.models.records import Severity
+from vagus_controller.models.views import EventEntry
 
 
 class Place:

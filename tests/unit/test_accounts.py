@@ -7,11 +7,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import wording
-from vagus_controller.accounts import book as books
-from vagus_controller.accounts.book import Book, Role, Token, User
+from vagus_controller.accounts import model as books
+from vagus_controller.accounts.model import Book, Role, Token, User
 from vagus_controller.accounts.sessions import MAX_EACH, MAX_SESSIONS, Session, Sessions
 from vagus_controller.accounts.throttle import ACCOUNT, ADDRESS, DEVICE, Buckets, Failures, Throttle
-from vagus_controller.records import Refused
+from vagus_controller.models.records import Refused
 
 HOUR, DAY = 3600.0, 86_400.0
 

@@ -88,7 +88,7 @@ BANS: list[tuple[str, tuple[str, ...], str, tuple[str, ...]]] = [
         "vagus_install",
         ("vagus_agent", "vagus_controller"),
         "it sets up machines that have neither yet",
-        ("vagus_install.provision", "vagus_install.controller"),
+        ("vagus_controller.joining.provision", "vagus_controller.maintenance.setup"),
     ),
     ("vagus_agent", ("vagus_install",), "a running agent installs nothing", ("vagus_agent.__main__",)),
     ("vagus_runtime", ("vagus_agent", "vagus_controller"), "it serves both daemons and knows neither", ()),
@@ -168,7 +168,7 @@ BANS: list[tuple[str, tuple[str, ...], str, tuple[str, ...]]] = [
         ("vagus_agent.upgrade", "vagus_agent.__main__"),
     ),
     ("vagus_controller", ("etcd3", "grpc", "pyroute2"), "only agents touch etcd and the kernel", ()),
-    ("vagus_controller", ("paho",), "one place knows the MQTT library", ("vagus_controller.broker",)),
+    ("vagus_controller", ("paho",), "one place knows the MQTT library", ("vagus_controller.mqtt.client",)),
     (
         "vagus_controller",
         ("sqlalchemy",),
@@ -178,7 +178,7 @@ BANS: list[tuple[str, tuple[str, ...], str, tuple[str, ...]]] = [
             "vagus_controller.history.store",
             "vagus_controller.history.journals",
             "vagus_controller.history.archive",
-            "vagus_controller.config_file",
+            "vagus_controller.settings.loader",
         ),
     ),
     (
@@ -215,16 +215,16 @@ BANS: list[tuple[str, tuple[str, ...], str, tuple[str, ...]]] = [
         "vagus_controller",
         ("httpx",),
         "nothing else waits for a web server",
-        ("vagus_controller.ctl", "vagus_controller.heartbeat"),
+        ("vagus_controller.ctl", "vagus_controller.notify.heartbeat"),
     ),
-    ("vagus_controller", ("apprise",), "one place knows how people are told", ("vagus_controller.notify",)),
+    ("vagus_controller", ("apprise",), "one place knows how people are told", ("vagus_controller.notify.sender",)),
     (
         "vagus_controller.ctl",
         (
             "vagus_controller.daemon",
             "vagus_controller.history.store",
             "vagus_controller.core",
-            "vagus_controller.broker",
+            "vagus_controller.mqtt.client",
         ),
         "vagusctl speaks to the API only, as any other client",
         (),
@@ -274,13 +274,13 @@ _DECIDING = (
     "vagus_protocol",
     "vagus_controller.core",
     "vagus_controller.config",
-    "vagus_controller.records",
+    "vagus_controller.models.records",
     "vagus_controller.text",
-    "vagus_controller.durations",
-    "vagus_controller.hours",
-    "vagus_controller.names",
+    "vagus_controller.models.durations",
+    "vagus_controller.models.hours",
+    "vagus_controller.models.names",
 )
-_SHOWING = (*_DECIDING, "vagus_controller.views")
+_SHOWING = (*_DECIDING, "vagus_controller.models.views")
 _WIREGUARD = tuple(f"vagus_agent.wireguard.{name}" for name in ("endpoints", "peers", "mesh", "replay"))
 _CLUSTER = tuple(f"vagus_agent.cluster.{name}" for name in ("pods", "plan", "proof", "findings"))
 _NETFILTER = tuple(f"vagus_agent.netfilter.{name}" for name in ("trace", "masquerade", "forwarding"))
@@ -297,15 +297,15 @@ PURE_PACKAGES = {
     "vagus_protocol": ("vagus_protocol",),
     "vagus_agent.core": ("vagus_protocol", "vagus_agent.core", "vagus_agent.config", *_WIREGUARD),
     **dict.fromkeys(_WIREGUARD, ("vagus_protocol", "vagus_agent.config", *_WIREGUARD)),
-    "vagus_controller.accounts.book": ("vagus_controller.records", "vagus_controller.views"),
+    "vagus_controller.accounts.model": ("vagus_controller.models.records", "vagus_controller.models.views"),
     "vagus_controller.accounts.throttle": (),
-    "vagus_controller.accounts.sessions": ("vagus_controller.accounts.book",),
+    "vagus_controller.accounts.sessions": ("vagus_controller.accounts.model",),
     "vagus_controller.core": _DECIDING,
-    "vagus_controller.records": (),
+    "vagus_controller.models.records": (),
     "vagus_controller.text": _DECIDING,
-    "vagus_controller.views": _SHOWING,
+    "vagus_controller.models.views": _SHOWING,
     "vagus_controller.settings.additions": _SHOWING,
-    "vagus_controller.settings.filed": (*_SHOWING, "vagus_controller.settings.additions"),
+    "vagus_controller.settings.toml_export": (*_SHOWING, "vagus_controller.settings.additions"),
     "vagus_controller.settings.reload": _DECIDING,
     "vagus_controller.history.figures": ("vagus_protocol",),
     "vagus_controller.history.rollup": (),
@@ -313,11 +313,11 @@ PURE_PACKAGES = {
         "vagus_protocol.metrics",
         *(f"vagus_controller.history.{name}" for name in ("chart_views", "figures", "rollup")),
     ),
-    "vagus_controller.durations": (),
+    "vagus_controller.models.durations": (),
     # The time zone database is a constant table, and `datetime` only converts a given moment.
-    "vagus_controller.hours": ("vagus_controller.names", "datetime", "zoneinfo"),
-    "vagus_controller.health_gate": (),
-    "vagus_controller.names": (),
+    "vagus_controller.models.hours": ("vagus_controller.models.names", "datetime", "zoneinfo"),
+    "vagus_controller.upgrade.health_gate": (),
+    "vagus_controller.models.names": (),
 }
 
 
@@ -385,10 +385,10 @@ WALL_CLOCK_FOR = {
     "vagus_runtime.certificates": "a certificate ends at a date; only the seconds left travel, for display",
     "vagus_agent.collectors.clock": "that it jumped is told, for display",
     "vagus_agent.overlay.localapi": "Tailscale tells key expiry as a date; only the seconds left travel, for display",
-    "vagus_controller.timekeeper": "it judges the wall clock, and gives all others the time",
+    "vagus_controller.clock.timekeeper": "it judges the wall clock, and gives all others the time",
     "vagus_controller.history.event_log": "`at` of what is stored",
     "vagus_controller.history.incident_service": "`at` of what is stored, and quiet hours",
-    "vagus_controller.delivery": "display",
+    "vagus_controller.notify.dispatcher": "display",
     "vagus_controller.history.store": "retention by age, which must outlive restarts",
     "vagus_controller.history.journals": "numbers that only ever grow",
     "vagus_controller.api": "display",
@@ -418,7 +418,7 @@ _READS = {
     *("removeprefix", "removesuffix", "replace", "search", "match", "fullmatch", "findall", "finditer", "sub"),
 }
 READS_FOR = {
-    "vagus_controller.core.detect.members:_absence_in_words": "agents of release 0.1 send no code",
+    "vagus_controller.core.detect.quorum.members:_absence_in_words": "agents of release 0.1 send no code",
 }
 
 
@@ -495,7 +495,7 @@ def prose(code: ast.AST, known: set[str]) -> list[ast.Constant]:
 
 def test_controller_core_contains_no_human_readable_text() -> None:
     core = {module: tree for module, tree in trees().items() if is_in(module, "vagus_controller.core")}
-    known = {code for tree in (*core.values(), trees()["vagus_controller.records"]) for code in codes(tree)}
+    known = {code for tree in (*core.values(), trees()["vagus_controller.models.records"]) for code in codes(tree)}
     found = [f"{module}:{each.lineno}: {each.value!r}" for module, tree in core.items() for each in prose(tree, known)]
     assert not found, "return facts, and render them in vagus_controller.text: " + "; ".join(found)
 

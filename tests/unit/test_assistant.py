@@ -11,9 +11,9 @@ import pytest
 from msgspec.structs import replace
 
 from browser import samples
-from vagus_controller.assistant import Assistant
 from vagus_controller.config import HomeAssistant
-from vagus_controller.views.home_assistant import MAX_PAIRS, _id, owns, retained
+from vagus_controller.mqtt.home_assistant import Assistant
+from vagus_controller.mqtt.home_assistant_messages import MAX_PAIRS, _id, owns, retained
 
 PREFIX = "homeassistant"
 # The discovery keys that Home Assistant's documentation lists for the components that vagus uses.

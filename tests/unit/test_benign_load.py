@@ -8,7 +8,7 @@ import pytest
 
 from unit.fleet_builders import config, link
 from unit.load_world import Machine
-from vagus_controller.core.detect.load import LoadDetector
+from vagus_controller.core.detect.load.detector import LoadDetector
 
 CALM = {"cores": 2, "active_mean": 0.5, "load1": 0.5, "load5": 0.5, "load15": 0.5}
 QUEUED = CALM | {"active_mean": 15.0, "runnable": 15, "cpu_steal": 0.75}

@@ -6,7 +6,7 @@ import pytest
 
 from unit.brain_world import Floor
 from vagus_controller.config import Window
-from vagus_controller.core.brain import TICK_S
+from vagus_controller.core.engine import TICK_S
 from vagus_controller.views.explain import explain_pair
 
 NAME = "a--b"

@@ -16,12 +16,12 @@ from patience import until
 from share import share
 from vagus_controller.accounts.access import Identity
 from vagus_controller.accounts.sessions import Notes, Session, Sessions
+from vagus_controller.clock.timekeeper import Timekeeper, words
 from vagus_controller.core.clock import SET_SINCE, Clock
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.history.store import Store
-from vagus_controller.records import Severity
-from vagus_controller.timekeeper import Timekeeper, words
-from vagus_controller.views import Wanted
+from vagus_controller.models.records import Severity
+from vagus_controller.models.views import Wanted
 
 HOUR, DAY = 3600.0, 86_400.0
 YEAR = 365.25 * DAY

@@ -19,7 +19,7 @@ from vagus_agent.settings.loader import load as load_agent
 from vagus_agent.settings.loader import load_keys
 from vagus_controller.__main__ import main
 from vagus_controller.config import Config, Failover, Http, Liveness, Load, Store, Window
-from vagus_controller.config_file import ConfigError, load, load_fleet_key
+from vagus_controller.settings.loader import ConfigError, load, load_fleet_key
 from vagus_protocol.signing import node_key, probe_key
 
 EXAMPLE = Path(__file__).parents[2] / "controller/vagus_controller/examples/controller.toml"

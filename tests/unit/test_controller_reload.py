@@ -14,7 +14,7 @@ from unit.load_world import Machine
 from unit.pair_world import DOWN, UP, World
 from vagus_controller import config
 from vagus_controller.config import Config
-from vagus_controller.core.brain import TICK_S
+from vagus_controller.core.engine import TICK_S
 from vagus_controller.settings.reload import plan
 from vagus_controller.views.snapshot import Snapshot
 

@@ -14,8 +14,8 @@ from patience import until
 from unit.fleet_builders import config, report, system
 from vagus_controller.config import Store
 from vagus_controller.daemon import Controller
-from vagus_controller.records import Severity
-from vagus_controller.views import Wanted
+from vagus_controller.models.records import Severity
+from vagus_controller.models.views import Wanted
 
 
 def test_broken_store_is_reported_as_a_single_warning_event(tmp_path: Path) -> None:

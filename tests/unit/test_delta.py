@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from browser import samples
 from browser.samples import BERLIN, OSAKA
 from share import examples
-from vagus_controller.views import FleetChange, FleetView, NodeView, PairView, Snapshot
+from vagus_controller.models.views import FleetChange, FleetView, NodeView, PairView, Snapshot
 from vagus_controller.views.delta import Deltas, lean
 from vagus_protocol.messages import Link
 from whole import Whole

@@ -21,8 +21,8 @@ from vagus_agent import __main__ as agent_commands
 from vagus_agent.config import Config as AgentConfig
 from vagus_controller import __main__ as controller_commands
 from vagus_controller.config import Config as ControllerConfig
+from vagus_controller.core.detect.machine import text as machine
 from vagus_controller.ctl.main import app as vagusctl
-from vagus_controller.text import machine
 from vagus_protocol.metrics import SENSORS
 from vagus_runtime.settings import show
 

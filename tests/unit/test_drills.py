@@ -10,11 +10,11 @@ import pytest
 
 import wording
 from unit.brain_world import NODES, Floor
-from vagus_controller.core.brain import TICK_S
+from vagus_controller.clock.drill_schedule import Schedule
+from vagus_controller.core.engine import TICK_S
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.moves.transaction import HOLD_S, LONGEST_DRILL_S
-from vagus_controller.records import DrillAsk, DrillView, Refused
-from vagus_controller.schedule import Schedule
+from vagus_controller.models.records import DrillAsk, DrillView, Refused
 from vagus_controller.views.snapshot import Snapshot
 from vagus_protocol.messages import Observed
 

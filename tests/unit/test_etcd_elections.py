@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from unit.brain_world import NODES
 from unit.etcd_world import K3S, K3S_NAMES, NO_LEADER, TIMED_OUT, Cluster
-from vagus_controller.records import Severity
+from vagus_controller.models.records import Severity
 from vagus_protocol.messages import EtcdMember
 
 

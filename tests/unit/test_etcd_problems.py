@@ -11,9 +11,9 @@ from msgspec.structs import replace
 
 from unit.brain_world import NODES
 from unit.etcd_world import K3S, NO_LEADER, Cluster
-from vagus_controller.core.detect.facts.certificates import Expiring, Stage
-from vagus_controller.core.detect.facts.quorum import Attention
-from vagus_controller.records import Severity
+from vagus_controller.core.detect.certificates.facts import Expiring, Stage
+from vagus_controller.core.detect.quorum.facts import Attention
+from vagus_controller.models.records import Severity
 from vagus_protocol.messages import Certificate, Etcd, EtcdMember
 
 DAY, GIB = 86_400.0, 2**30

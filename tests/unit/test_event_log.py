@@ -11,8 +11,8 @@ from vagus_controller.api.stream import ChangeFeed
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.history.event_log import EventLog
 from vagus_controller.history.store import Store
-from vagus_controller.records import Severity
-from vagus_controller.views import EventEntry, Wanted
+from vagus_controller.models.records import Severity
+from vagus_controller.models.views import EventEntry, Wanted
 
 
 @pytest.fixture

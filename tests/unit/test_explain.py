@@ -10,7 +10,7 @@ import wording
 from unit.pair_world import BLIND, DEGRADED, DOWN, PAIR, SUSPECT, UP, World
 from vagus_controller.config import Window
 from vagus_controller.core.failover.policy import Decision
-from vagus_controller.views import CheckView
+from vagus_controller.models.views import CheckView
 from vagus_controller.views.explain import explain
 from vagus_protocol.messages import LinkState
 

@@ -14,11 +14,11 @@ from unit import fleet_builders
 from unit.pair_world import BLIND, DEGRADED, DOWN, PAIR, SUSPECT, UP, World
 from vagus_controller import config
 from vagus_controller.core.failover import guards
+from vagus_controller.core.failover.guards_text import describe
 from vagus_controller.core.failover.policy import Decision, Intent
+from vagus_controller.core.failover.policy_text import limitation
 from vagus_controller.core.leader.leadership import TAKEOVER_S, Leadership
-from vagus_controller.durations import seconds
-from vagus_controller.text.guards import describe
-from vagus_controller.text.policy import limitation
+from vagus_controller.models.durations import seconds
 from vagus_protocol.messages import ControllerPresence, LinkState, Observed, ObservedState, Relay
 
 

@@ -10,7 +10,7 @@ from browser import scenes
 from browser.reference_fleet import REFERENCE, THREE, SimulatedFleet
 from browser.scenes import played
 from vagus_controller.history.availability import SLOT_S, Availability, Sample
-from vagus_controller.records import Severity
+from vagus_controller.models.records import Severity
 from vagus_controller.views.grouping import Grouping
 
 AT = 1_800_000_000.0

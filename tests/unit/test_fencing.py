@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Any
 
 from unit.brain_world import KEY, NODES, Floor, Outbox
-from vagus_controller.core.brain import TICK_S, Brain
+from vagus_controller.core.engine import TICK_S, Brain
 from vagus_controller.core.leader.leadership import TAKEOVER_S, Leadership
 from vagus_protocol import topics
 from vagus_protocol.codec import encode

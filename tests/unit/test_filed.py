@@ -9,9 +9,9 @@ from hypothesis import strategies as st
 
 import vagus_controller
 from vagus_controller.config import Channel, Threshold, Window
-from vagus_controller.config_file import load
 from vagus_controller.settings.additions import Additions, merged
-from vagus_controller.settings.filed import as_toml
+from vagus_controller.settings.loader import load
+from vagus_controller.settings.toml_export import as_toml
 
 SHIPPED = (Path(vagus_controller.__file__).parent / "examples/controller.toml").read_text()
 WORDS = st.text(st.characters(exclude_categories=("Cs",)), min_size=1, max_size=20).filter(str.strip)

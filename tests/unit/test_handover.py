@@ -15,13 +15,13 @@ import pytest
 import wording
 from unit import fleet_builders as build
 from unit.brain_world import KEY, NODES, Floor, Outbox
-from vagus_controller.core.brain import TICK_S
+from vagus_controller.core.engine import TICK_S
 from vagus_controller.core.failover.pauses import Pause
 from vagus_controller.core.leader.leadership import TAKEOVER_S
 from vagus_controller.core.leader.orders import REFRESH_S, Book, Standing
 from vagus_controller.core.moves.plans import OPEN
 from vagus_controller.core.moves.transaction import TAKE_UP_S
-from vagus_controller.records import DrillAsk, LedgerEntry, PauseView, Refused, Severity
+from vagus_controller.models.records import DrillAsk, LedgerEntry, PauseView, Refused, Severity
 from vagus_controller.views.explain import explain_pair
 from vagus_controller.views.snapshot import Snapshot
 from vagus_protocol import topics

@@ -13,14 +13,14 @@ from pathlib import Path
 import pytest
 
 from vagus_agent.failover.state_file import JsonFile, State, StateFile
-from vagus_controller import kept_files
-from vagus_controller.accounts.book import Book
+from vagus_controller.accounts.model import Book
 from vagus_controller.ctl import client
 from vagus_controller.history import archive
-from vagus_controller.joining import book
+from vagus_controller.joining import registry_file
 from vagus_controller.maintenance import backup_file
 from vagus_controller.maintenance.backup_file import Item, Manifest
-from vagus_controller.records import Refused
+from vagus_controller.models.records import Refused
+from vagus_runtime import versioned_file
 from vagus_runtime.settings import ConfigError
 
 DEEP = b'{"unknown":' + b"[" * 100_000
@@ -87,11 +87,11 @@ def test_backup_keeps_long_and_non_ascii_paths_and_empty_files() -> None:
 
 
 def test_controller_error_names_the_deeply_nested_file(tmp_path: Path) -> None:
-    file = tmp_path / book.NAME
+    file = tmp_path / registry_file.NAME
     file.touch(0o600)
     file.write_bytes(DEEP)
-    assert kept_files.own(file, 1) == file
-    for read in (lambda: book.read(tmp_path), lambda: kept_files.read(file, Book, 1)):
+    assert versioned_file.own(file, 1) == file
+    for read in (lambda: registry_file.read(tmp_path), lambda: versioned_file.read(file, Book, 1)):
         with pytest.raises(ConfigError, match=f"{file}: .*nested too deeply"):
             read()
 

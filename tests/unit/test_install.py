@@ -20,7 +20,8 @@ from vagus_agent.settings.loader import load
 from vagus_controller.config import Join
 from vagus_controller.joining.registry import Entry
 from vagus_controller.joining.settings import agent_toml
-from vagus_install import bundle, cluster, controller, line, node, outside, playbook, remove, settings, survey
+from vagus_controller.maintenance import setup as controller
+from vagus_install import bundle, cluster, line, node, outside, playbook, remove, settings, survey
 from vagus_install.apply import Run
 from vagus_install.machine import AGENT_TOML, ETCD_TOML, TUNNEL_KEY, UNITS, Failed, Node
 from vagus_inventory import descriptions, plan, secrets

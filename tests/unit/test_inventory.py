@@ -25,7 +25,7 @@ from unit.inventory_samples import KNOWN, REPOSITORY, example, read, sound
 from vagus_agent.settings.loader import load
 from vagus_controller.ctl.nodes import as_inventory
 from vagus_controller.joining.registry import Entry, Registry
-from vagus_controller.views import AddedView
+from vagus_controller.models.views import AddedView
 from vagus_install import mosquitto
 from vagus_inventory import hosts, joined, plan, secrets, table
 from vagus_inventory import settings as made

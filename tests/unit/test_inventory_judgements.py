@@ -13,7 +13,7 @@ from unit.inventory_samples import KNOWN, SHIPPED, example, sound
 from vagus_agent.cluster.plan import EVERYTHING
 from vagus_agent.config import Cluster
 from vagus_agent.overlay.checks import is_tailscales
-from vagus_inventory import calm, fleet, reload, settings, tailscale
+from vagus_inventory import fleet, readiness, reload, settings, tailscale
 
 RUNNING = {"BackendState": "Running", "Self": {"AllowedIPs": ["100.64.0.1/32", "10.99.0.1/32"]}}
 GOOD = {"AdvertiseRoutes": ["10.99.0.1/32"], "RouteAll": True, "NetfilterMode": 2}
@@ -110,7 +110,7 @@ def node(name: str, **changes: Any) -> dict[str, Any]:
 
 def test_nodes_that_are_not_reporting_are_listed() -> None:
     silent = node("berlin", liveness={"state": "silent", "reason": "for 12 s"})
-    assert calm.silent([node("tokyo"), silent], ["tokyo", "austin", "berlin"]) == [
+    assert readiness.silent([node("tokyo"), silent], ["tokyo", "austin", "berlin"]) == [
         "austin has never reported",
         "berlin is silent: for 12 s",
     ]
@@ -139,7 +139,7 @@ def pair(**changes: Any) -> dict[str, Any]:
 )
 def test_key_rotation_requires_a_stable_fleet(fleet: dict[str, Any], plans: list[Any], told: list[str]) -> None:
     whole = {"nodes": [node("tokyo")], "pauses": [], "pairs": [pair()]} | fleet
-    assert calm.hindrances(whole, plans) == told
+    assert readiness.hindrances(whole, plans) == told
 
 
 def _agent(**changes: Any) -> str:

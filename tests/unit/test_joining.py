@@ -20,11 +20,11 @@ from vagus_agent.config import Cluster
 from vagus_agent.settings.loader import load
 from vagus_controller.config import Join
 from vagus_controller.ctl.nodes import as_inventory
-from vagus_controller.joining import book, endpoints, registry
+from vagus_controller.joining import endpoints, registry, registry_file
 from vagus_controller.joining.registry import VALID_S, Entry, Line, Registry
 from vagus_controller.joining.settings import TAILSCALE, agent_toml, tunnel_port
-from vagus_controller.records import Refused
-from vagus_controller.views import AddedView
+from vagus_controller.models.records import Refused
+from vagus_controller.models.views import AddedView
 from vagus_runtime.settings import ConfigError
 
 NETWORKS = (("10.99.0.0/24", "fd99::/64"), ("10.88.0.0/24",))
@@ -133,18 +133,18 @@ def test_nodes_get_unique_addresses_and_controller_host_gets_the_first() -> None
 
 
 def test_node_registry_round_trips_and_rejects_invalid_files(tmp_path: Path) -> None:
-    assert book.read(tmp_path) == Registry()
+    assert registry_file.read(tmp_path) == Registry()
     joined, _ = claim(invited("tokyo"), "tokyo", "m1")
-    book.save(tmp_path, joined)
-    assert book.read(tmp_path) == joined
+    registry_file.save(tmp_path, joined)
+    assert registry_file.read(tmp_path) == joined
     for wrong, why in (
         ('{"v":1,"nodes":[{"name":"../../etc/shadow"}]}', "is not a valid node name"),
         ('{"v":2}', "written by a newer vagus-controller"),
         ('{"v":1', "damaged"),
     ):
-        (tmp_path / book.NAME).write_text(wrong)
+        (tmp_path / registry_file.NAME).write_text(wrong)
         with pytest.raises(ConfigError, match=why):
-            book.read(tmp_path)
+            registry_file.read(tmp_path)
 
 
 JOIN = Join(

@@ -13,7 +13,7 @@ from unit import fleet_builders as build
 from unit.brain_world import NODES
 from unit.pager_world import Pager
 from vagus_controller.config import Window
-from vagus_controller.records import Severity
+from vagus_controller.models.records import Severity
 from vagus_protocol.messages import Certificate, Etcd, Throttling, Unread
 
 DAY_S = 86_400.0

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from vagus_controller.core.detect.load1 import UPDATE_S, Load1
+from vagus_controller.core.detect.load.load1 import UPDATE_S, Load1
 
 
 class Kernel:

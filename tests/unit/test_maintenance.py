@@ -14,7 +14,7 @@ from vagus_controller.joining import registry
 from vagus_controller.joining.registry import Entry, Line, Registry
 from vagus_controller.joining.replica import merged, stamped
 from vagus_controller.maintenance.standby import standby_name
-from vagus_controller.redirects import meeting_point
+from vagus_controller.mqtt.redirects import meeting_point
 from vagus_install.machine import Failed
 from vagus_install.toml_text import edited
 from vagus_protocol.codec import Rejected

@@ -11,7 +11,7 @@ from unit import fleet_builders as build
 from unit.etcd_world import K3S, TIMED_OUT, Cluster
 from vagus_controller.config import Threshold
 from vagus_controller.core.fleet.oom import OomHistory
-from vagus_controller.records import Severity
+from vagus_controller.models.records import Severity
 from vagus_protocol.messages import Etcd, Process, Service, System, Tailscale
 
 TOTAL = 2 * 2**30

@@ -13,12 +13,12 @@ from msgspec.structs import replace
 from unit import fleet_builders as build
 from unit.brain_world import Floor, Outbox
 from vagus_controller.config import Channel, Notify
-from vagus_controller.core.brain import TICK_S
 from vagus_controller.core.detect.verdict import Verdict
+from vagus_controller.core.engine import TICK_S
 from vagus_controller.core.incidents.lifecycle import Incidents
-from vagus_controller.core.incidents.notices import Notices
+from vagus_controller.core.incidents.notifications import Notices
 from vagus_controller.history.availability import Meter
-from vagus_controller.records import LedgerEntry
+from vagus_controller.models.records import LedgerEntry
 from vagus_protocol.messages import Event, Link, LinkState, Observed, Report
 
 Message = Event | Observed | Report

@@ -13,7 +13,9 @@ import yaml
 
 from browser import samples
 from vagus_controller.api.metrics import _Collector
-from vagus_controller.core.detect import judgement, liveness, quorum
+from vagus_controller.core.detect.link import status as judgement
+from vagus_controller.core.detect.liveness import detector as liveness
+from vagus_controller.core.detect.quorum import detector as quorum
 from vagus_protocol.metrics import METRICS, SENSORS
 
 DOCS = Path(__file__).parents[2] / "docs"

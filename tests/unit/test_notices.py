@@ -17,7 +17,7 @@ from unit.incident_world import CITIES, IncidentWorld
 from unit.notice_world import NOON, Desk, channel, whats
 from vagus_controller.config import Window
 from vagus_controller.core.failover.windows import Windows
-from vagus_controller.records import Severity
+from vagus_controller.models.records import Severity
 from vagus_protocol.messages import Unprotected
 
 HOUR = 3600.0

@@ -8,8 +8,8 @@ import pytest
 
 from unit.pair_world import World
 from vagus_controller.core.failover.pauses import Pauses, as_orders
-from vagus_controller.records import Refused
-from vagus_controller.text.pauses import describe
+from vagus_controller.core.failover.pauses_text import describe
+from vagus_controller.models.records import Refused
 
 
 def test_pause_covers_its_target_survives_restart_and_expires() -> None:

@@ -9,7 +9,7 @@ from unit import fleet_builders as build
 from unit.agent_world import REPORT_S, A, Word, World
 from unit.brain_world import NODES, Floor
 from vagus_controller.config import Window
-from vagus_controller.core.brain import TICK_S
+from vagus_controller.core.engine import TICK_S
 from vagus_protocol.messages import LinkState, Observed, ObservedState
 
 ALL = {"ab", "ba", "ac", "ca", "bc", "cb"}

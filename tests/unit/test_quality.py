@@ -18,7 +18,7 @@ from unit.fleet_builders import link, presence
 from unit.pair_world import BLIND, CONNECTED, DOWN, HEALTHY, PAIR, UP, World, policy
 from vagus_controller.config import Failover as Settings
 from vagus_controller.config import Quality
-from vagus_controller.core.detect.reading import Reading
+from vagus_controller.core.detect.link.reading import Reading
 from vagus_controller.core.failover.policy import Decision, Situation
 from vagus_protocol.messages import PathOffer, PeerOffer, Relay
 

@@ -13,15 +13,15 @@ import wording
 from unit.fleet_builders import World, goodbye, link, links, member, presence, report, system
 from vagus_agent.collectors import etcd_timers
 from vagus_controller.config import Failover, Quality
-from vagus_controller.core.detect import members
-from vagus_controller.core.detect.quorum import Quorum
+from vagus_controller.core.detect.quorum import members
+from vagus_controller.core.detect.quorum.detector import Quorum
+from vagus_controller.core.detect.quorum.text import describe
 from vagus_controller.core.detect.verdict import QuorumFacts, Verdict
+from vagus_controller.core.incidents.incident_text import name as named
+from vagus_controller.core.incidents.incident_text import why
 from vagus_controller.core.incidents.scopes import Trouble, own_cause
-from vagus_controller.records import Severity
-from vagus_controller.text.incidents import name as named
-from vagus_controller.text.incidents import why
-from vagus_controller.text.quorum import describe
-from vagus_controller.views import QuorumView
+from vagus_controller.models.records import Severity
+from vagus_controller.models.views import QuorumView
 from vagus_controller.views.snapshot import quorum_view
 from vagus_protocol.messages import Certificate, Disk, DiskIo, Etcd, EtcdMember, PathOffer, Relay
 

@@ -6,7 +6,7 @@ import pytest
 
 from unit.notice_world import Feed, channel, whats
 from vagus_controller.core.detect.verdict import LoadFacts
-from vagus_controller.records import Severity
+from vagus_controller.models.records import Severity
 
 DAY = 86_400.0
 BACKUP = LoadFacts(load=9.0, kinds=("io", "process"), takers=("restic",))

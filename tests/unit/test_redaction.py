@@ -16,9 +16,9 @@ from toml_text import change, to_toml, uncommented
 from vagus_agent import config as agent
 from vagus_agent.settings import loader as agent_file
 from vagus_controller import config as controller
-from vagus_controller import config_file as controller_file
 from vagus_controller.__main__ import main
 from vagus_controller.history.database import Database
+from vagus_controller.settings import loader as controller_file
 from vagus_runtime import bug_report, redaction
 from vagus_runtime.settings import ConfigError, parse_toml, read_line, show
 

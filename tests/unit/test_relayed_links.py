@@ -16,10 +16,10 @@ from vagus_controller.api.metrics import exposition
 from vagus_controller.config import Quality
 from vagus_controller.core.fleet.connection import connection
 from vagus_controller.core.fleet.node import LinkSeen
-from vagus_controller.core.fleet.trip import FALLBACK_S
+from vagus_controller.core.fleet.rtt_baseline import FALLBACK_S
 from vagus_controller.ctl import tables
-from vagus_controller.records import Severity
-from vagus_controller.views import RelayView
+from vagus_controller.models.records import Severity
+from vagus_controller.models.views import RelayView
 from vagus_controller.views.delta import Deltas
 from vagus_controller.views.snapshot import Snapshot
 from vagus_protocol.messages import Relay

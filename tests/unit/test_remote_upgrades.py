@@ -14,8 +14,8 @@ from unit.rollout_world import NEW, OLD, Fleet
 from vagus_agent.upgrade import UpgradeError, remote
 from vagus_controller.ctl.client import CtlError
 from vagus_controller.ctl.upgrade import Rollout
-from vagus_controller.records import Refused
-from vagus_controller.upgrades import ORDER_S, Offer, Upgrades
+from vagus_controller.models.records import Refused
+from vagus_controller.upgrade.orders import ORDER_S, Offer, Upgrades
 from vagus_protocol import upgrades
 from vagus_protocol.signing import node_key
 from vagus_protocol.upgrades import TRIAL_S, Answer, Order, Status

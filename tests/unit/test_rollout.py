@@ -16,7 +16,7 @@ import pytest
 import wording
 from unit.brain_world import NODES
 from unit.rollout_world import NEW, OLD, Fleet
-from vagus_controller.records import PlanView
+from vagus_controller.models.records import PlanView
 
 PLUGINS = Path(__file__).parents[2] / "ansible/plugins"
 

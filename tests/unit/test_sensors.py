@@ -12,7 +12,7 @@ from browser.samples import OSAKA, calm, with_sensors
 from vagus_controller.api.metrics import exposition
 from vagus_controller.config import Threshold
 from vagus_controller.ctl import tables
-from vagus_controller.views.home_assistant import retained
+from vagus_controller.mqtt.home_assistant_messages import retained
 
 FLEET = with_sensors(OSAKA, nvme_temperature=41.87, fan_speed=2940.0)
 

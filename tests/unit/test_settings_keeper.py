@@ -17,11 +17,11 @@ import wording
 from settings_under_test import FILED, keeper
 from vagus_controller.config import Channel, Config, Failover, Notify, Threshold, Window
 from vagus_controller.core.detect.thresholds import Thresholds
-from vagus_controller.kept_files import Unsaved
-from vagus_controller.records import Refused
-from vagus_controller.settings.keeper import FILE, URLS, SettingsKeeper
+from vagus_controller.models.records import Refused
+from vagus_controller.settings.store import FILE, URLS, SettingsKeeper
 from vagus_controller.settings.targets import unmatched
 from vagus_protocol.messages import WindowOrder
+from vagus_runtime.versioned_file import Unsaved
 
 SUNDAY = Window(at="sun 02:00-04:00", reason="router firmware")
 TOKYO = Window(at="* 03:00-03:30", reason="backup", scope="site", target="tokyo")

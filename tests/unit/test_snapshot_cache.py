@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from browser import samples
 from unit.fleet_views import fleets
 from vagus_controller.api.snapshot_cache import SnapshotCache
-from vagus_controller.views import FleetChange, FleetView
+from vagus_controller.models.views import FleetChange, FleetView
 from vagus_controller.views.delta import Deltas, lean
 from whole import Whole
 

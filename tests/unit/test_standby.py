@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 import wording
 from unit.brain_world import Floor
-from vagus_controller.records import Severity
+from vagus_controller.models.records import Severity
 from vagus_controller.views.snapshot import Snapshot
 from vagus_protocol.messages import LinkState
 

@@ -14,7 +14,7 @@ from browser.waves import Waves
 from vagus_controller.api import status_page
 from vagus_controller.api.status_page import Standing, StatusPage, members, render, standing, uptime
 from vagus_controller.config import PublicStatus, StatusGroup
-from vagus_controller.views import FleetView, VerdictView
+from vagus_controller.models.views import FleetView, VerdictView
 
 PI = StatusGroup(name="Home", nodes=(OSAKA,), sites=("berlin",))
 RENTED = StatusGroup(name="Rented", nodes=(VPS,))

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from vagus_controller.config import Load
-from vagus_controller.core.detect.surge import Surge
+from vagus_controller.core.detect.load.surge import Surge
 
 STEP_S = 2.0
 DAY_S = 86400.0

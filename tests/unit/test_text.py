@@ -13,10 +13,10 @@ import pytest
 
 from vagus_agent.__main__ import main
 from vagus_agent.settings import loader as agent_file
-from vagus_controller import config_file as controller_file
 from vagus_controller.accounts import access, passwords
 from vagus_controller.config import Channel
-from vagus_controller.notify import url_of
+from vagus_controller.notify.sender import url_of
+from vagus_controller.settings import loader as controller_file
 from vagus_runtime import settings, text
 from vagus_runtime.settings import ConfigError
 

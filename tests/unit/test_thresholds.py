@@ -12,7 +12,7 @@ from unit.brain_world import NODES, Floor
 from unit.pair_world import PAIR, World
 from vagus_controller.config import Threshold
 from vagus_controller.core.detect.thresholds import Thresholds
-from vagus_controller.records import Severity
+from vagus_controller.models.records import Severity
 from vagus_controller.views.snapshot import Snapshot
 from vagus_protocol.messages import Disk
 

@@ -12,9 +12,9 @@ from unit.survival_world import Homes
 from vagus_agent import config
 from vagus_agent.unprotected import findings
 from vagus_agent.unprotected.peers import PeerExchange
+from vagus_controller.core.fleet import unprotected_text as text
 from vagus_controller.core.fleet.unprotected import UnprotectedAt
-from vagus_controller.records import DrillAsk, Severity
-from vagus_controller.text import unprotected as text
+from vagus_controller.models.records import DrillAsk, Severity
 from vagus_controller.views.snapshot import Snapshot
 from vagus_protocol.messages import FirewallRule, Report, Unprotected
 from vagus_protocol.messages import UnprotectedCode as Code

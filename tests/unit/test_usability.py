@@ -14,7 +14,7 @@ from vagus_agent.failover import reflex
 from vagus_agent.links.link import Link
 from vagus_controller.core.commands import Commands
 from vagus_controller.core.failover.decision import Decision
-from vagus_controller.records import DrillAsk, Refused, Severity
+from vagus_controller.models.records import DrillAsk, Refused, Severity
 from vagus_controller.views.snapshot import Snapshot
 
 # Link conditions and their report fields, ordered from worst to best.

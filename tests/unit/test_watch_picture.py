@@ -8,8 +8,8 @@ from msgspec.structs import replace
 
 from browser import samples
 from unit.fleet_views import fleets
-from vagus_controller.ctl.picture import Picture, changed, heard
-from vagus_controller.views import FleetChange, FleetView
+from vagus_controller.ctl.watch_state import Picture, changed, heard
+from vagus_controller.models.views import FleetChange, FleetView
 from vagus_controller.views.delta import Deltas, lean
 from whole import Whole
 

@@ -14,11 +14,11 @@ from browser import incident_samples, samples
 from browser.samples import BERLIN, LISBON, OSAKA
 from share import examples
 from vagus_controller.ctl import tables
-from vagus_controller.ctl.picture import Picture, heard, with_entries
 from vagus_controller.ctl.screen import draw, share
-from vagus_controller.ctl.signs import PLAIN, SIGNS, Signs
-from vagus_controller.records import IncidentBrief, Severity
-from vagus_controller.views import FleetView
+from vagus_controller.ctl.symbols import PLAIN, SIGNS, Signs
+from vagus_controller.ctl.watch_state import Picture, heard, with_entries
+from vagus_controller.models.records import IncidentBrief, Severity
+from vagus_controller.models.views import FleetView
 
 AT = samples.AT
 

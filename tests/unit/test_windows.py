@@ -10,10 +10,10 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from unit.pair_world import BLIND, DEGRADED, DOWN, PAIR, SUSPECT, UP, World
-from vagus_controller import hours
 from vagus_controller.config import Quality, Window
 from vagus_controller.core.failover.windows import Windows
-from vagus_controller.hours import parse
+from vagus_controller.models import hours
+from vagus_controller.models.hours import parse
 from vagus_protocol.messages import LinkState, Observed, ObservedState
 
 DAYS = ("mon", "tue", "wed", "thu", "fri", "sat", "sun")

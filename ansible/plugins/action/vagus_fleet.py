@@ -37,7 +37,7 @@ try:
     from vagus_inventory.native import native
     from vagus_inventory.secret_file import Unusable
     from vagus_inventory.variables import Unreadable
-    from vagus_inventory.written import Written
+    from vagus_inventory.yaml_source import Written
 except ModuleNotFoundError as error:
     raise AnsibleError(
         f"Python package {error.name} is missing from Ansible's environment ({sys.executable}): run pip install "

@@ -10,10 +10,10 @@ from typing import Any
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 try:
-    from vagus_inventory import calm, hosts, reload, tailscale
-    from vagus_inventory.meant import meant
+    from vagus_inventory import hosts, readiness, reload, tailscale
+    from vagus_inventory.coercion import meant
     from vagus_inventory.native import native
-    from vagus_inventory.written import Written
+    from vagus_inventory.yaml_source import Written
 finally:
     sys.path.pop(0)
 
@@ -36,7 +36,7 @@ def _silent(result: Mapping[str, Any], wanted: list[str]) -> list[str]:
     """Return a message for each wanted node that is not reporting, given the result of `vagusctl nodes --json`."""
     if result.get("rc") != 0:
         return [str(result.get("stderr") or "no response from the controller").strip()]
-    return calm.silent(json.loads(result["stdout"]), wanted)
+    return readiness.silent(json.loads(result["stdout"]), wanted)
 
 
 def _batches(given: Any) -> Any:
@@ -55,7 +55,7 @@ class FilterModule:
             "vagus_needs_restart": reload.needs_restart,
             "vagus_batches": _batches,
             "vagus_silent": _silent,
-            "vagus_hindrances": lambda fleet, plans: calm.hindrances(_json(fleet), json.loads(plans["stdout"])),
+            "vagus_hindrances": lambda fleet, plans: readiness.hindrances(_json(fleet), json.loads(plans["stdout"])),
             "vagus_tailscale": _tailscale,
             "vagus_tailscale_without": lambda prefs, *own: tailscale.without(_json(prefs), *own),
         }

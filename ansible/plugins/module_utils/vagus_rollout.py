@@ -1,1 +1,1 @@
-../../../controller/vagus_controller/health_gate.py
+../../../controller/vagus_controller/upgrade/health_gate.py

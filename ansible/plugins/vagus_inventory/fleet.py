@@ -13,7 +13,7 @@ from vagus_controller.joining.settings import own_port
 from vagus_install.names import is_reserved
 from vagus_inventory import variables
 from vagus_inventory.variables import Variable
-from vagus_inventory.written import Written
+from vagus_inventory.yaml_source import Written
 from vagus_protocol.topics import NAME_RULE, is_name
 
 Address = IPv4Address | IPv6Address

@@ -10,7 +10,7 @@ from typing import Any, Literal
 
 from vagus_agent.settings.loader import load as load_agent
 from vagus_agent.settings.reload import plan as plan_agent
-from vagus_controller.config_file import load as load_controller
+from vagus_controller.settings.loader import load as load_controller
 from vagus_controller.settings.reload import plan as plan_controller
 from vagus_runtime.settings import ConfigError
 

@@ -13,7 +13,7 @@ from typing import Any
 import tomli_w
 
 import vagus_agent.settings.loader
-import vagus_controller.config_file
+import vagus_controller.settings.loader
 from vagus_controller.settings.targets import unmatched
 from vagus_install.machine import ETC
 from vagus_install.settings import BACKUP, OVERLAY, Table, broker, tables
@@ -186,7 +186,9 @@ def mistakes(fleet: Fleet) -> list[str]:
                 judged = _judged(agent(fleet, node), "agent", vagus_agent.settings.loader.load, directory)
                 found |= {mistake: found.get(mistake, host.name) for mistake in judged}
             if host.name in fleet.controllers:
-                judged = _judged(controller(fleet, host), "controller", vagus_controller.config_file.load, directory)
+                judged = _judged(
+                    controller(fleet, host), "controller", vagus_controller.settings.loader.load, directory
+                )
                 found |= {mistake: found.get(mistake, host.name) for mistake in judged}
     return [f"{host}: {mistake}" for mistake, host in found.items()]
 
@@ -203,7 +205,7 @@ def warnings(fleet: Fleet) -> list[str]:
         # Skip the check if nodes can be added with a join line, because those nodes are not in the inventory.
         for name in fleet.controllers if fleet.join is None else ():
             file.write_text(toml(controller(fleet, fleet.hosts[name])))
-            found += [f"{name}: {each}" for each in unmatched(vagus_controller.config_file.load(file), sites)]
+            found += [f"{name}: {each}" for each in unmatched(vagus_controller.settings.loader.load(file), sites)]
     return found
 
 

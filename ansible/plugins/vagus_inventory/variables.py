@@ -13,8 +13,8 @@ import yaml
 
 import vagus_agent.config
 import vagus_controller.config
-from vagus_inventory.meant import Say, meant
-from vagus_inventory.written import Written
+from vagus_inventory.coercion import Say, meant
+from vagus_inventory.yaml_source import Written
 
 ANSIBLE: Final = Path(__file__).parents[2]
 _PYTHON: Final[Mapping[str, Any]] = {"str": str, "path": str, "int": int, "bool": bool, "list": list, "dict": Mapping}

@@ -20,18 +20,18 @@ from typing import Final, Literal, Protocol
 import msgspec
 from msgspec import Struct
 
-from vagus_controller.accounts import book as books
-from vagus_controller.accounts.book import Book, Origin, Role, Token, User, digest
+from vagus_controller.accounts import model as books
 from vagus_controller.accounts.files import SESSIONS, VERSION, AccountsFile, read_notes
+from vagus_controller.accounts.model import Book, Origin, Role, Token, User, digest
 from vagus_controller.accounts.passwords import Passwords, hash_password, is_password, needs_rehash
 from vagus_controller.accounts.sessions import Session, Sessions
 from vagus_controller.accounts.throttle import Failures, Throttle
 from vagus_controller.config import Http
-from vagus_controller.kept_files import Unsaved, own
-from vagus_controller.records import Refused
+from vagus_controller.models.records import Refused
 from vagus_runtime.durable import write
 from vagus_runtime.settings import ConfigError, read_line
 from vagus_runtime.text import plain
+from vagus_runtime.versioned_file import Unsaved, own
 
 log = logging.getLogger("vagus.accounts")
 

@@ -14,12 +14,12 @@ from collections.abc import Callable
 
 import msgspec
 
-from vagus_controller.accounts import book as books
-from vagus_controller.accounts.book import Book, User
+from vagus_controller.accounts import model as books
 from vagus_controller.accounts.files import AccountsFile
+from vagus_controller.accounts.model import Book, User
 from vagus_controller.accounts.passwords import hash_password
 from vagus_controller.config import Http
-from vagus_controller.records import Refused
+from vagus_controller.models.records import Refused
 from vagus_runtime import text
 
 

@@ -17,10 +17,10 @@ from typing import Final
 
 import msgspec
 
-from vagus_controller.accounts.book import Book
+from vagus_controller.accounts.model import Book
 from vagus_controller.accounts.sessions import Notes
-from vagus_controller.kept_files import own, read
 from vagus_runtime.durable import directory_of, write
+from vagus_runtime.versioned_file import own, read
 
 ACCOUNTS: Final = "accounts.json"
 SESSIONS: Final = "sessions.json"

@@ -9,7 +9,7 @@ from typing import Final, TypeVar
 
 from msgspec import Struct
 
-from vagus_controller.accounts.book import Origin, Role
+from vagus_controller.accounts.model import Origin, Role
 
 # Session limits, in total and per user; the least recently used session is evicted. The per-user limit stops one user
 # from evicting the others.

@@ -10,12 +10,12 @@ from litestar.handlers import HTTPRouteHandler
 from litestar.params import FromPath, RequestBody
 from msgspec import UNSET, Meta, UnsetType
 
-from vagus_controller.accounts import book as books
+from vagus_controller.accounts import model as books
 from vagus_controller.accounts.access import Access
-from vagus_controller.accounts.book import Origin, Role, Token, User
+from vagus_controller.accounts.model import Origin, Role, Token, User
 from vagus_controller.api.auth import Asked, address, identity, manager, sees_accounts
 from vagus_controller.api.routes import Ask
-from vagus_controller.records import View
+from vagus_controller.models.records import View
 
 _MAX_TOKEN_S: Final = 10 * 365 * 86400
 

@@ -19,13 +19,12 @@ from vagus_controller.accounts.access import Access
 from vagus_controller.api.account_routes import account_routes
 from vagus_controller.api.auth import COOKIE, Door, Site
 from vagus_controller.api.channel_routes import channel_routes
-from vagus_controller.api.described import Document
 from vagus_controller.api.head import answering_head
 from vagus_controller.api.heartbeat_routes import heartbeat_routes
 from vagus_controller.api.history_routes import history_routes
 from vagus_controller.api.joining_routes import Closed, joining_routes
 from vagus_controller.api.login import login_routes
-from vagus_controller.api.mistakes import keep_body
+from vagus_controller.api.openapi import Document
 from vagus_controller.api.page import page_routes
 from vagus_controller.api.problems import HANDLERS, MAX_BODY, documented
 from vagus_controller.api.routes import Problems, api_routes, other_routes
@@ -34,14 +33,15 @@ from vagus_controller.api.settings_routes import settings_routes
 from vagus_controller.api.status_page import status_routes
 from vagus_controller.api.stream import ChangeFeed
 from vagus_controller.api.upgrade_routes import upgrade_routes
+from vagus_controller.api.validation import keep_body
 from vagus_controller.config import Http
-from vagus_controller.heartbeat import HeartbeatSender
 from vagus_controller.history.availability import Availability
-from vagus_controller.history.chart_views import Charts
-from vagus_controller.rollout import Rollout
-from vagus_controller.settings.keeper import SettingsKeeper
-from vagus_controller.upgrades import Upgrades
-from vagus_controller.views import Gate, History, Operator
+from vagus_controller.models.chart_views import Charts
+from vagus_controller.models.views import Gate, History, Operator
+from vagus_controller.notify.heartbeat import HeartbeatSender
+from vagus_controller.settings.store import SettingsKeeper
+from vagus_controller.upgrade.orders import Upgrades
+from vagus_controller.upgrade.rollout import Rollout
 from vagus_protocol import __version__
 from vagus_runtime import extras
 from vagus_runtime.settings import ConfigError

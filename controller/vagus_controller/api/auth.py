@@ -20,10 +20,9 @@ from litestar.enums import ScopeType
 from litestar.exceptions import HTTPException
 from litestar.types import ASGIApp, Receive, Scope, Send
 
-from vagus_controller import kept_files
 from vagus_controller.accounts.access import Access, Identity
 from vagus_controller.api.connections import authenticated
-from vagus_runtime import durable, settings
+from vagus_runtime import durable, settings, versioned_file
 from vagus_runtime.settings import ConfigError
 
 Asked = Request[object, object, State]
@@ -49,7 +48,7 @@ def load_token(file: str) -> str:
     A missing or blank file is created with a random token and mode 0600.
     """
     path = Path(file)
-    if kept_files.is_blank(path):
+    if versioned_file.is_blank(path):
         token = secrets.token_urlsafe(32)
         try:
             durable.write(path, f"{token}\n".encode())

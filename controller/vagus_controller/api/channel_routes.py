@@ -14,11 +14,11 @@ from msgspec.structs import asdict, replace
 from vagus_controller.api.auth import Asked, manager
 from vagus_controller.api.routes import Ask, unknown, who_asks
 from vagus_controller.config import Channel
-from vagus_controller.config_file import canonical_channel, mistakes_in
-from vagus_controller.notify import NAMES_FILE, reads_files
-from vagus_controller.records import Refused
-from vagus_controller.settings.keeper import SettingsKeeper
-from vagus_controller.views import ChannelView, NotificationTest, Operator
+from vagus_controller.models.records import Refused
+from vagus_controller.models.views import ChannelView, NotificationTest, Operator
+from vagus_controller.notify.sender import NAMES_FILE, reads_files
+from vagus_controller.settings.loader import canonical_channel, mistakes_in
+from vagus_controller.settings.store import SettingsKeeper
 from vagus_protocol.messages import Name
 from vagus_runtime.text import trimmed
 

@@ -7,7 +7,7 @@ import io
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 
-from vagus_controller.history.chart_views import Band, LinkBands, NodeHistory, PairHistory
+from vagus_controller.models.chart_views import Band, LinkBands, NodeHistory, PairHistory
 
 Series = tuple[str, Sequence[float | None]]
 

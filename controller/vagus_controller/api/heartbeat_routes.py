@@ -15,10 +15,10 @@ from vagus_controller.api.channel_routes import Url
 from vagus_controller.api.routes import Ask, who_asks
 from vagus_controller.api.settings_routes import check
 from vagus_controller.config import Heartbeat
-from vagus_controller.heartbeat import HeartbeatSender
-from vagus_controller.records import Refused
-from vagus_controller.settings.keeper import SettingsKeeper
-from vagus_controller.views import HeartbeatView
+from vagus_controller.models.records import Refused
+from vagus_controller.models.views import HeartbeatView
+from vagus_controller.notify.heartbeat import HeartbeatSender
+from vagus_controller.settings.store import SettingsKeeper
 
 
 class HeartbeatAsk(Ask, frozen=True, kw_only=True):

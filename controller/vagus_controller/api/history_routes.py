@@ -16,8 +16,8 @@ from msgspec import Meta
 from vagus_controller.api import chart_csv
 from vagus_controller.api.routes import find_pair, unknown
 from vagus_controller.history.availability import Availability
-from vagus_controller.history.chart_views import Charts, NodeHistory, PairHistory, Sparklines
-from vagus_controller.views import AvailabilityView, Operator
+from vagus_controller.models.chart_views import Charts, NodeHistory, PairHistory, Sparklines
+from vagus_controller.models.views import AvailabilityView, Operator
 
 # Maximum number of time slots in a response.
 MOST_SLOTS: Final = 1500

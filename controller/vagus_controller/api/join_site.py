@@ -24,8 +24,8 @@ from vagus_controller.api.connections import authenticated
 from vagus_controller.api.serving import listen, serve_until_cancelled
 from vagus_controller.config import Join
 from vagus_controller.joining.joiner import Claim, Joiner
-from vagus_controller.records import Refused
-from vagus_controller.upgrades import Upgrades
+from vagus_controller.models.records import Refused
+from vagus_controller.upgrade.orders import Upgrades
 from vagus_protocol.json_text import from_json
 from vagus_protocol.upgrades import PATH as UPGRADE
 

@@ -12,8 +12,8 @@ from msgspec import Meta
 
 from vagus_controller.api.auth import Asked
 from vagus_controller.api.routes import Ask
-from vagus_controller.records import Refused
-from vagus_controller.views import Gate, JoiningView, LineView
+from vagus_controller.models.records import Refused
+from vagus_controller.models.views import Gate, JoiningView, LineView
 from vagus_protocol.messages import Name
 
 

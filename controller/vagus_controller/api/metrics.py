@@ -16,8 +16,8 @@ from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
 from vagus_controller.history.figures import figures, value_of
-from vagus_controller.records import Severity
-from vagus_controller.views import ChannelView, FleetView, NodeView, PathView
+from vagus_controller.models.records import Severity
+from vagus_controller.models.views import ChannelView, FleetView, NodeView, PathView
 from vagus_protocol.metrics import METRICS
 
 MAX_PAIRS: Final = 2000

@@ -29,7 +29,7 @@ from litestar.response import Response
 from msgspec import Struct
 
 from vagus_controller.accounts.access import Access
-from vagus_controller.accounts.book import Role
+from vagus_controller.accounts.model import Role
 from vagus_controller.api import auth
 from vagus_controller.api.auth import Asked, Site
 from vagus_controller.api.login import form, let_in

@@ -16,8 +16,8 @@ from litestar.params import QueryParameter
 from litestar.response import Response
 
 from vagus_controller.api.auth import Asked
-from vagus_controller.names import subject_of
-from vagus_controller.views import Wanted
+from vagus_controller.models.names import subject_of
+from vagus_controller.models.views import Wanted
 
 Limit = Annotated[int, QueryParameter(ge=1, le=1000, description="Maximum number of results, newest first.")]
 Before = Annotated[int | None, QueryParameter(ge=0, le=2**53, description="For paging: only ids below this one.")]

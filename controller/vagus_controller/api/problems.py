@@ -15,10 +15,10 @@ from litestar.types import ExceptionHandlersMap
 
 from vagus_controller.accounts.access import TooMany, Wrong
 from vagus_controller.accounts.passwords import Busy
-from vagus_controller.api.mistakes import mistakes
 from vagus_controller.api.page import shell
-from vagus_controller.kept_files import Unsaved
-from vagus_controller.records import Refused, View
+from vagus_controller.api.validation import mistakes
+from vagus_controller.models.records import Refused, View
+from vagus_runtime.versioned_file import Unsaved
 
 log = logging.getLogger("vagus.api")
 

@@ -27,8 +27,8 @@ from vagus_controller.api.stream import (
     missed,
     parse_marks,
 )
-from vagus_controller.names import name_key, pair_of, same_name, subject_of
-from vagus_controller.records import (
+from vagus_controller.models.names import name_key, pair_of, same_name, subject_of
+from vagus_controller.models.records import (
     LONGEST_PAUSE_S,
     LONGEST_REASON,
     DrillAsk,
@@ -41,7 +41,8 @@ from vagus_controller.records import (
     Refused,
     View,
 )
-from vagus_controller.views import (
+from vagus_controller.models.survival import KubernetesView, SurvivalView
+from vagus_controller.models.views import (
     ABOUT_PERSONS,
     AgentView,
     CheckView,
@@ -59,7 +60,6 @@ from vagus_controller.views import (
     WhyView,
     is_about,
 )
-from vagus_controller.views.survival import KubernetesView, SurvivalView
 from vagus_protocol.messages import Name
 
 Problems = Callable[[], list[str]]

@@ -14,12 +14,12 @@ from msgspec.structs import asdict, replace
 from vagus_controller.api.auth import Asked, manager
 from vagus_controller.api.routes import Ask, find_target, unknown, who_asks
 from vagus_controller.config import Section, Threshold, Window, with_limits
-from vagus_controller.config_file import canonical_window, mistakes_in
-from vagus_controller.hours import zones
-from vagus_controller.records import LONGEST_REASON, Refused, View
-from vagus_controller.settings.keeper import SettingsKeeper
+from vagus_controller.models.hours import zones
+from vagus_controller.models.records import LONGEST_REASON, Refused, View
+from vagus_controller.models.views import Operator, WindowView
+from vagus_controller.settings.loader import canonical_window, mistakes_in
+from vagus_controller.settings.store import SettingsKeeper
 from vagus_controller.settings.targets import unmatched
-from vagus_controller.views import Operator, WindowView
 
 Target = Annotated[str, Meta(max_length=200)]
 

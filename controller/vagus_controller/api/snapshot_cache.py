@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from vagus_controller.views import FleetChange, FleetView, NodeView, Pair, PairView
+from vagus_controller.models.views import FleetChange, FleetView, NodeView, Pair, PairView
 
 _encode = msgspec.json.Encoder().encode
 # The end of a freshly encoded node or pair: its last field is its age, which is zero.

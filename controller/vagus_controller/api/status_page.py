@@ -22,9 +22,9 @@ from litestar.response import Response
 
 from vagus_controller.api.page import shell
 from vagus_controller.config import PublicStatus, StatusGroup
-from vagus_controller.history.chart_views import Charts
-from vagus_controller.names import name_key
-from vagus_controller.views import FleetView, NodeView, Operator, PairView
+from vagus_controller.models.chart_views import Charts
+from vagus_controller.models.names import name_key
+from vagus_controller.models.views import FleetView, NodeView, Operator, PairView
 
 FRESH_S: Final = 5.0
 UPTIME_FRESH_S: Final = 600.0

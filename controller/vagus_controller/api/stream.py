@@ -26,8 +26,8 @@ from litestar.response.base import ASGIResponse
 from litestar.types import Receive, Scope, Send
 
 from vagus_controller.api.snapshot_cache import SnapshotCache
-from vagus_controller.records import IncidentView, LedgerEntry
-from vagus_controller.views import (
+from vagus_controller.models.records import IncidentView, LedgerEntry
+from vagus_controller.models.views import (
     Change,
     EventEntry,
     FleetChange,

@@ -12,9 +12,9 @@ from msgspec.structs import replace
 
 from vagus_controller.api.auth import Asked
 from vagus_controller.api.routes import Ask, Reason
-from vagus_controller.rollout import Rollout
-from vagus_controller.upgrades import Upgrades
-from vagus_controller.views.upgrades import UpgradesView
+from vagus_controller.models.upgrades import UpgradesView
+from vagus_controller.upgrade.orders import Upgrades
+from vagus_controller.upgrade.rollout import Rollout
 from vagus_protocol.messages import Name
 from vagus_protocol.upgrades import Action, Order, Word
 

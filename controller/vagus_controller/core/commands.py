@@ -8,16 +8,16 @@ from __future__ import annotations
 from msgspec import Struct
 from msgspec.structs import replace
 
-from vagus_controller.core.brain import Brain
+from vagus_controller.core import commands_text as text
+from vagus_controller.core.engine import Brain
+from vagus_controller.core.failover import pauses_text, policy_text
 from vagus_controller.core.failover.decision import Candidate
 from vagus_controller.core.failover.policy import Decision, Pair
 from vagus_controller.core.fleet.pair import pair_named
 from vagus_controller.core.moves.plans import in_stages, view_of
 from vagus_controller.core.moves.transaction import Plan, Run
-from vagus_controller.names import same_name
-from vagus_controller.records import DrillAsk, DrillView, LedgerEntry, PauseView, PlanAsk, PlanView, Refused
-from vagus_controller.text import commands as text
-from vagus_controller.text import pauses, policy
+from vagus_controller.models.names import same_name
+from vagus_controller.models.records import DrillAsk, DrillView, LedgerEntry, PauseView, PlanAsk, PlanView, Refused
 
 
 class _IsThere(Refused):
@@ -185,7 +185,7 @@ class Commands:
         run = Run(plan, now)
         for step in plan.steps:
             unfit = choice.unfit.get(step.pair)
-            reason = policy.limitation(unfit) if unfit else ""
+            reason = policy_text.limitation(unfit) if unfit else ""
             run.states[step.pair] = ("refused" if unfit and not plan.force else "waits", reason)
         nodes = sorted({node for step in plan.steps for node in step.pair})
         silent = [node for node in nodes if brain.silent(node, now)]
@@ -239,12 +239,12 @@ class Commands:
         brain = self._brain
         pause = brain.pauses.add(brain.fleet, scope, target, reason, who, for_s, now)
         brain.handover.say_orders(now)
-        brain.drills.interrupt(pauses.stops_drill(pause), now)
-        stopped = pauses.stops_plan(pause)
+        brain.drills.interrupt(pauses_text.stops_drill(pause), now)
+        stopped = pauses_text.stops_plan(pause)
         brain.plans.halt(lambda pair: any(pause.on(brain.fleet, node) for node in pair), stopped, now)
         brain.renew_permits(now)
         brain.outbox.save()
-        self._tell(who, "pause", pauses.covers(pause), pauses.begun(pause, for_s))
+        self._tell(who, "pause", pauses_text.covers(pause), pauses_text.begun(pause, for_s))
         return pause.view(now)
 
     def resume(self, pause_id: int, now: float, *, who: str) -> None:
@@ -253,7 +253,7 @@ class Commands:
         pause = self._brain.pauses.end(pause_id)
         self._brain.handover.say_orders(now)
         self._brain.outbox.save()
-        self._tell(who, "resume", pauses.covers(pause), pauses.ended(pause))
+        self._tell(who, "resume", pauses_text.covers(pause), pauses_text.ended(pause))
 
     def _tell(self, who: str, action: str, subject: str, reason: str) -> None:
         self._brain.outbox.decision(who, action, subject, reason)

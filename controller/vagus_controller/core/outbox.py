@@ -7,7 +7,7 @@ from typing import Protocol
 
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.fleet.fleet import Notice
-from vagus_controller.records import LedgerEntry, Severity
+from vagus_controller.models.records import LedgerEntry, Severity
 
 
 class Outbox(Protocol):

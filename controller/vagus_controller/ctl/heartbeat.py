@@ -12,7 +12,7 @@ from vagus_controller.ctl.accounts import secret_line
 from vagus_controller.ctl.client import Client, CtlError, decode
 from vagus_controller.ctl.grid import Column
 from vagus_controller.ctl.output import Json, seconds_of, show
-from vagus_controller.views import HeartbeatView
+from vagus_controller.models.views import HeartbeatView
 
 _NOTES: Final = {
     "off": "no heartbeat; add one with `vagusctl heartbeat set`",

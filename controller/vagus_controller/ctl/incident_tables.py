@@ -9,8 +9,8 @@ from rich.text import Text
 
 from vagus_controller.ctl.grid import Column
 from vagus_controller.ctl.tables import causes, duration, moment, nothing, table, text
-from vagus_controller.records import IncidentView, Severity
-from vagus_controller.views import ChannelView
+from vagus_controller.models.records import IncidentView, Severity
+from vagus_controller.models.views import ChannelView
 
 
 def incidents(console: Console, found: Sequence[IncidentView], about: str | None = None) -> None:

@@ -10,10 +10,10 @@ from typing import Final, NamedTuple
 
 from rich.text import Text
 
-from vagus_controller.ctl.signs import GAP, Signs, counted, head, plural, rank, rest, row, worst
+from vagus_controller.ctl.symbols import GAP, Signs, counted, head, plural, rank, rest, row, worst
 from vagus_controller.ctl.tables import duration, percent, slower, text, transport
-from vagus_controller.records import Severity
-from vagus_controller.views import FleetView, PairView, PathView
+from vagus_controller.models.records import Severity
+from vagus_controller.models.views import FleetView, PairView, PathView
 from vagus_controller.views.severity import is_cut_off, path_severity
 
 _NAME_AT_MOST: Final = 40

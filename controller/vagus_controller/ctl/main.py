@@ -36,8 +36,8 @@ from vagus_controller.ctl.settings import (
     windows,
 )
 from vagus_controller.ctl.upgrade import upgrade
-from vagus_controller.names import pair_of
-from vagus_controller.records import (
+from vagus_controller.models.names import pair_of
+from vagus_controller.models.records import (
     LONGEST_PAUSE_S,
     LONGEST_REASON,
     SHORTEST_PAUSE_S,
@@ -47,7 +47,8 @@ from vagus_controller.records import (
     PauseView,
     PlanView,
 )
-from vagus_controller.views import (
+from vagus_controller.models.survival import KubernetesView, SurvivalView
+from vagus_controller.models.views import (
     ChannelView,
     EventEntry,
     FleetView,
@@ -57,7 +58,6 @@ from vagus_controller.views import (
     QuorumView,
     WhyView,
 )
-from vagus_controller.views.survival import KubernetesView, SurvivalView
 from vagus_protocol import __version__
 from vagus_runtime.settings import ConfigError, read_line
 from vagus_runtime.text import trimmed

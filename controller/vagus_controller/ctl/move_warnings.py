@@ -10,8 +10,8 @@ import typer
 
 from vagus_controller.ctl.client import Client, CtlError, decode
 from vagus_controller.ctl.output import new_console
-from vagus_controller.names import folded, pair_of, same_name
-from vagus_controller.views import FleetView, MoveWarning
+from vagus_controller.models.names import folded, pair_of, same_name
+from vagus_controller.models.views import FleetView, MoveWarning
 from vagus_protocol.messages import UnprotectedCode
 
 _MAX_SHOWN: Final = 8

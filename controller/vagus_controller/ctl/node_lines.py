@@ -7,10 +7,10 @@ from typing import Final, NamedTuple
 
 from rich.text import Text
 
-from vagus_controller.ctl.signs import GAP, Signs, counted, head, rank, rest, row, worst
+from vagus_controller.ctl.symbols import GAP, Signs, counted, head, rank, rest, row, worst
 from vagus_controller.ctl.tables import ABSENT, duration, percent, relaying, text
-from vagus_controller.records import Severity
-from vagus_controller.views import FleetView, NodeView
+from vagus_controller.models.records import Severity
+from vagus_controller.models.views import FleetView, NodeView
 from vagus_controller.views.severity import current_system, is_hot
 from vagus_protocol.messages import Pressure, System, Unread
 

@@ -11,7 +11,7 @@ import typer
 from vagus_controller.ctl import tables
 from vagus_controller.ctl.client import Client, CtlError, decode
 from vagus_controller.ctl.output import Json, show
-from vagus_controller.views import AddedView, JoiningView, LineView, NodeView
+from vagus_controller.models.views import AddedView, JoiningView, LineView, NodeView
 
 # The `vagusctl nodes` command group. Without a subcommand it lists the nodes.
 nodes = typer.Typer(

@@ -15,12 +15,12 @@ from rich.text import Text
 
 from vagus_controller.ctl.link_lines import links
 from vagus_controller.ctl.node_lines import nodes
-from vagus_controller.ctl.picture import Entry, Picture
-from vagus_controller.ctl.signs import GAP, Signs, head, plural, rank
+from vagus_controller.ctl.symbols import GAP, Signs, head, plural, rank
 from vagus_controller.ctl.tables import duration, moment, text
-from vagus_controller.hours import with_zone
-from vagus_controller.records import Severity
-from vagus_controller.views import EventEntry, FleetView, QuorumView
+from vagus_controller.ctl.watch_state import Entry, Picture
+from vagus_controller.models.hours import with_zone
+from vagus_controller.models.records import Severity
+from vagus_controller.models.views import EventEntry, FleetView, QuorumView
 
 # Seconds without a message before the data is marked as stale. The controller sends at least every 3 s.
 STALE_AFTER_S: Final = 6.0

@@ -16,7 +16,7 @@ from vagus_controller.ctl import tables
 from vagus_controller.ctl.client import Client, CtlError, decode
 from vagus_controller.ctl.grid import Column
 from vagus_controller.ctl.output import Json, number_of, seconds_of, show
-from vagus_controller.views import WindowView
+from vagus_controller.models.views import WindowView
 from vagus_protocol.metrics import LIMITS, Limit
 
 _OPTIONS: Final = {"help_option_names": ["-h", "--help"]}

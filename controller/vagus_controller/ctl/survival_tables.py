@@ -9,7 +9,7 @@ from rich.text import Text
 
 from vagus_controller.ctl.grid import Column
 from vagus_controller.ctl.tables import ABSENT, table, text
-from vagus_controller.views.survival import KubernetesView, RemainingView, RiskView, SurvivalView
+from vagus_controller.models.survival import KubernetesView, RemainingView, RiskView, SurvivalView
 
 
 def survival(console: Console, view: SurvivalView) -> None:

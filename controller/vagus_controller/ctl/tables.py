@@ -13,12 +13,20 @@ from msgspec.structs import replace
 from rich.console import Console
 from rich.text import Text
 
-from vagus_controller import durations
 from vagus_controller.ctl import grid
 from vagus_controller.ctl.grid import Column
-from vagus_controller.hours import with_zone
-from vagus_controller.records import DrillView, IncidentView, LastDrill, LedgerEntry, PauseView, PlanView, Severity
-from vagus_controller.views import (
+from vagus_controller.models import durations
+from vagus_controller.models.hours import with_zone
+from vagus_controller.models.records import (
+    DrillView,
+    IncidentView,
+    LastDrill,
+    LedgerEntry,
+    PauseView,
+    PlanView,
+    Severity,
+)
+from vagus_controller.models.views import (
     CheckView,
     EventEntry,
     FleetView,

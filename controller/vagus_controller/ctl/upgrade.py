@@ -10,11 +10,11 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from vagus_controller import health_gate
 from vagus_controller.ctl import tables
 from vagus_controller.ctl.client import NOT_ALLOWED, UNREACHABLE, Client, CtlError, decode
 from vagus_controller.ctl.output import seconds_of
-from vagus_controller.views.upgrades import UpgradesView
+from vagus_controller.models.upgrades import UpgradesView
+from vagus_controller.upgrade import health_gate
 from vagus_protocol.upgrades import TRIAL_S, Action, Order, State
 
 _EVERY_S: Final = 2.0

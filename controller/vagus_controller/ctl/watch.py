@@ -18,11 +18,11 @@ from rich.live import Live
 
 from vagus_controller.ctl import incident_tables, tables
 from vagus_controller.ctl.client import NOT_ALLOWED, Client, CtlError, Message, decode
-from vagus_controller.ctl.picture import Entry, Picture, heard, with_entries
 from vagus_controller.ctl.screen import draw
-from vagus_controller.ctl.signs import PLAIN, SIGNS
-from vagus_controller.records import IncidentView, LedgerEntry
-from vagus_controller.views import EventEntry, FleetChange, FleetView
+from vagus_controller.ctl.symbols import PLAIN, SIGNS
+from vagus_controller.ctl.watch_state import Entry, Picture, heard, with_entries
+from vagus_controller.models.records import IncidentView, LedgerEntry
+from vagus_controller.models.views import EventEntry, FleetChange, FleetView
 
 _RECONNECT_S: Final = (1.0, 2.0, 5.0, 10.0)
 _KINDS: Final[dict[str, type[FleetView | FleetChange | Entry]]] = {

@@ -33,10 +33,10 @@ from sqlalchemy.exc import SQLAlchemyError
 from vagus_controller.config import History
 from vagus_controller.core.fleet.node import NodeState
 from vagus_controller.history import charts, rollup
-from vagus_controller.history.chart_views import NodeHistory, PairHistory, Sparklines
 from vagus_controller.history.database import Database
 from vagus_controller.history.figures import figures, value_of
 from vagus_controller.history.rollup import HOUR, LEVELS, MINUTE, RAW, Chunk, Level, Sample, Sampler
+from vagus_controller.models.chart_views import NodeHistory, PairHistory, Sparklines
 from vagus_protocol.codec import decode
 from vagus_protocol.messages import Observed, Report
 

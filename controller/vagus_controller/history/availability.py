@@ -13,12 +13,12 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from vagus_controller.core.brain import Brain
 from vagus_controller.core.clock import SET_SINCE
-from vagus_controller.core.detect.facts.liveness import State
-from vagus_controller.core.detect.judgement import UNUSABLE
+from vagus_controller.core.detect.link.status import UNUSABLE
+from vagus_controller.core.detect.liveness.facts import State
+from vagus_controller.core.engine import Brain
 from vagus_controller.core.fleet.fleet import Pair
-from vagus_controller.views import AvailabilitySlot, AvailabilityView
+from vagus_controller.models.views import AvailabilitySlot, AvailabilityView
 from vagus_controller.views.faults import gone_nodes
 from vagus_protocol.json_text import from_json
 

@@ -6,7 +6,9 @@ from array import array
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Final
 
-from vagus_controller.history.chart_views import (
+from vagus_controller.history.figures import LINK_METRICS, ROUTE_METRICS
+from vagus_controller.history.rollup import Cells, Chunk, gather
+from vagus_controller.models.chart_views import (
     Band,
     Column,
     EndHistory,
@@ -16,8 +18,6 @@ from vagus_controller.history.chart_views import (
     Shares,
     Ways,
 )
-from vagus_controller.history.figures import LINK_METRICS, ROUTE_METRICS
-from vagus_controller.history.rollup import Cells, Chunk, gather
 from vagus_protocol.metrics import METRICS
 
 SPARK_S: Final = 120

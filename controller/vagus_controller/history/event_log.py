@@ -14,8 +14,8 @@ from vagus_controller.api.stream import ChangeFeed
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.fleet.fleet import Notice
 from vagus_controller.history.store import Store
-from vagus_controller.records import IncidentView, LedgerEntry, Severity
-from vagus_controller.views import Change
+from vagus_controller.models.records import IncidentView, LedgerEntry, Severity
+from vagus_controller.models.views import Change
 
 log = logging.getLogger("vagus")
 

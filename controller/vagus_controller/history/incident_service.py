@@ -11,14 +11,14 @@ from typing import Final
 import msgspec
 
 from vagus_controller.config import Config, Notify
-from vagus_controller.core.brain import Brain
+from vagus_controller.core.engine import Brain
 from vagus_controller.core.incidents.lifecycle import Incidents
-from vagus_controller.core.incidents.notices import Notice, Notices, Saved
-from vagus_controller.delivery import Messenger
+from vagus_controller.core.incidents.notifications import Notice, Notices, Saved
 from vagus_controller.history.event_log import EventLog
 from vagus_controller.history.store import Store
-from vagus_controller.records import IncidentView
-from vagus_controller.views import ChannelView, NotificationTest
+from vagus_controller.models.records import IncidentView
+from vagus_controller.models.views import ChannelView, NotificationTest
+from vagus_controller.notify.dispatcher import Messenger
 from vagus_protocol.json_text import from_json
 
 log = logging.getLogger("vagus")

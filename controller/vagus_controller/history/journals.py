@@ -9,8 +9,8 @@ import msgspec
 import sqlalchemy as sa
 
 from vagus_controller.core.clock import SET_SINCE
-from vagus_controller.records import IncidentView, LedgerEntry
-from vagus_controller.views import ABOUT_PERSONS, EventEntry, Wanted
+from vagus_controller.models.records import IncidentView, LedgerEntry
+from vagus_controller.models.views import ABOUT_PERSONS, EventEntry, Wanted
 
 # Maximum rows per table (about 5 MB) kept in memory while the disk fails. Beyond this, the oldest are dropped.
 WAITING: Final = 10_000

@@ -23,8 +23,8 @@ from vagus_controller.core.incidents.incident import moved
 from vagus_controller.history import journals
 from vagus_controller.history.database import Database
 from vagus_controller.history.journals import E, Journal, entry_of, row_of
-from vagus_controller.records import IncidentView, LedgerEntry, Severity
-from vagus_controller.views import EventEntry, Wanted
+from vagus_controller.models.records import IncidentView, LedgerEntry, Severity
+from vagus_controller.models.views import EventEntry, Wanted
 
 log = logging.getLogger("vagus.store")
 

@@ -15,8 +15,8 @@ from vagus_controller.core.fleet import cards
 from vagus_controller.core.fleet.facts import (
     Invalid,
 )
+from vagus_controller.core.fleet.text import invalid
 from vagus_controller.joining.settings import TAILSCALE, TUNNEL_PORT
-from vagus_controller.text.fleet import invalid
 
 # The default networks of k3s (pods, services) and of flannel.
 _CLUSTER: Final = ("10.42.0.0/16", "10.43.0.0/16", "10.244.0.0/16")

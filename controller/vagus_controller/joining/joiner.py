@@ -14,13 +14,14 @@ from msgspec.structs import replace
 
 from vagus_controller.config import Config, Join
 from vagus_controller.history.database import START_S
-from vagus_controller.joining import book, endpoints, offered, registry, replica
+from vagus_controller.joining import endpoints, registry, registry_file, replica
+from vagus_controller.joining.provision import archive, keys_file
 from vagus_controller.joining.registry import VALID_S, Entry, Line
 from vagus_controller.joining.settings import agent_toml, tunnel_port
-from vagus_controller.records import Refused
-from vagus_controller.views import AddedView, JoiningView, LineView
+from vagus_controller.models.records import Refused
+from vagus_controller.models.views import AddedView, JoiningView, LineView
+from vagus_controller.upgrade import releases as offered
 from vagus_install import bundle, names
-from vagus_install.provision import archive, keys_file
 from vagus_protocol.signing import broker_password
 
 _PIN: Final = re.compile(r"sha256//[A-Za-z0-9+/]{43}=")
@@ -98,8 +99,10 @@ class Joiner:
         # Why the registry cannot be read or saved, and how to fix that; "" if there is no problem.
         self.problem = ""
         try:
-            found = book.read_in_time(self._directory, START_S) if config.join is not None else registry.Registry()
-        except book.Damaged as error:
+            found = (
+                registry_file.read_in_time(self._directory, START_S) if config.join is not None else registry.Registry()
+            )
+        except registry_file.Damaged as error:
             found, self.problem = None, f"{error}, then restart. Until then no node can be added or removed"
         # A registry that could not be read must not be overwritten.
         self.is_known = found is not None
@@ -181,7 +184,7 @@ class Joiner:
         if self._repeat_at and now >= self._repeat_at[0]:
             self._repeat_at.pop(0)
             try:
-                book.save(self._directory, self._registry)
+                registry_file.save(self._directory, self._registry)
             except OSError as error:
                 self.problem, self._repeat_at = _unwritten(error), [now + wait for wait in _REPEAT_S]
             else:
@@ -269,7 +272,9 @@ class Joiner:
         if self._config.join is None:
             raise Refused("this controller's settings have no [join] table: see docs/install.md")
         if not self.is_known:
-            raise Refused(self.problem or f"cannot read {self._directory / book.NAME}: the disk is not responding")
+            raise Refused(
+                self.problem or f"cannot read {self._directory / registry_file.NAME}: the disk is not responding"
+            )
         return self._config.join
 
     def _save(self, changed: registry.Registry) -> None:
@@ -277,7 +282,7 @@ class Joiner:
 
     def _write(self, changed: registry.Registry) -> None:
         try:
-            book.save(self._directory, changed)
+            registry_file.save(self._directory, changed)
         except OSError as error:
             raise Refused(_unwritten(error)) from None
         self._registry, self._changed = changed, True

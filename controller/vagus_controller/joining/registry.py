@@ -22,7 +22,7 @@ from typing import Final, Literal
 from msgspec import Struct
 from msgspec.structs import replace
 
-from vagus_controller.records import Refused
+from vagus_controller.models.records import Refused
 
 VERSION: Final = 1
 VALID_S: Final = 3600.0

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from vagus_controller.config import Broker, Config, Mqtt
 from vagus_controller.joining.registry import VERSION, Registry
-from vagus_controller.records import Refused
+from vagus_controller.models.records import Refused
 from vagus_protocol import topics
 from vagus_protocol.codec import Rejected
 from vagus_protocol.json_text import from_json

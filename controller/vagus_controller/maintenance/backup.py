@@ -20,17 +20,17 @@ from msgspec.structs import replace
 
 from vagus_controller.accounts.files import SESSIONS
 from vagus_controller.config import Config
-from vagus_controller.config_file import load, load_fleet_key
 from vagus_controller.history.archive import sqlite_files
-from vagus_controller.joining import book
+from vagus_controller.joining import registry_file
+from vagus_controller.joining.provision import Say
 from vagus_controller.maintenance import backup_file
 from vagus_controller.maintenance.backup_file import MAX_BYTES, Item, Manifest
 from vagus_controller.maintenance.machine import as_owner_of
-from vagus_controller.records import Refused
-from vagus_controller.settings.keeper import URLS
+from vagus_controller.models.records import Refused
+from vagus_controller.settings.loader import load, load_fleet_key
+from vagus_controller.settings.store import URLS
 from vagus_install import record
 from vagus_install.machine import BROKER, CONTROLLER, UNITS
-from vagus_install.provision import Say
 from vagus_protocol import __version__
 from vagus_runtime.durable import replacing
 
@@ -46,7 +46,7 @@ def back_up(settings: Path, target: Path, say: Say, *, standby_settings: str = "
     config = load(settings)
     # Fail early on a damaged fleet key or node list, so that a useless backup never replaces a good one.
     load_fleet_key(config)
-    book.read(config.http.accounts)
+    registry_file.read(config.http.accounts)
     _check_target(target)
     say("Reading settings, keys and accounts")
     contents: dict[str, bytes | Path] = {**_consistent(settings, config)}

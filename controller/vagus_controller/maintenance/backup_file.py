@@ -18,7 +18,7 @@ from msgspec import Meta, Struct
 
 from vagus_controller.maintenance import tar_reader
 from vagus_controller.maintenance.tar_reader import Member
-from vagus_controller.records import Refused
+from vagus_controller.models.records import Refused
 from vagus_protocol import __version__
 from vagus_protocol.json_text import from_json
 

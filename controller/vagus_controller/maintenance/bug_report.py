@@ -7,9 +7,9 @@ from contextlib import suppress
 from pathlib import Path
 
 from vagus_controller.config import Config, Http
-from vagus_controller.config_file import ConfigError, load
-from vagus_controller.settings.keeper import URLS
-from vagus_install.provision import Say
+from vagus_controller.joining.provision import Say
+from vagus_controller.settings.loader import ConfigError, load
+from vagus_controller.settings.store import URLS
 from vagus_runtime import bug_report
 
 

@@ -21,14 +21,14 @@ from typing import Final, NamedTuple
 import msgspec
 
 from vagus_controller.config import Config
-from vagus_controller.config_file import ConfigError, load, load_fleet_key, read_fleet_key
-from vagus_controller.joining import book
+from vagus_controller.joining import registry_file
+from vagus_controller.joining.provision import Say, is_ansibles, provision
 from vagus_controller.maintenance import live, machine
 from vagus_controller.maintenance.remote import Shell
-from vagus_controller.records import Refused
+from vagus_controller.models.records import Refused
+from vagus_controller.settings.loader import ConfigError, load, load_fleet_key, read_fleet_key
 from vagus_install import authority
 from vagus_install.machine import BROKER, CONTROLLER
-from vagus_install.provision import Say, is_ansibles, provision
 from vagus_protocol.json_text import from_json
 from vagus_protocol.messages import Roster
 from vagus_protocol.signing import KEY_BYTES, node_key, open_roster, seal_roster
@@ -63,7 +63,7 @@ def rotate(settings: Path, say: Say, *, user: str | None, skip: Collection[str],
     `user` is the ssh login; None skips all other machines. Raises `Refused`, `ConfigError` and `OSError`.
     """
     config, pending = _checked(settings), pending_folder(settings)
-    added = book.read(config.http.accounts).nodes if config.join is not None else ()
+    added = registry_file.read(config.http.accounts).nodes if config.join is not None else ()
     hosts = {name: [name] for name in config.nodes}
     hosts |= {entry.name: [entry.name, *entry.addresses[:1]] for entry in added if entry.joined_at is not None}
     others = [each for each in config.join.brokers if each != config.join.address] if config.join is not None else []

@@ -9,9 +9,9 @@ from typing import Final
 
 from vagus_controller.config import Config
 from vagus_controller.ctl.client import Client, CtlError, decode
-from vagus_controller.records import Refused
-from vagus_controller.views import FleetView, LineView, NodeView
-from vagus_install.provision import Say
+from vagus_controller.joining.provision import Say
+from vagus_controller.models.records import Refused
+from vagus_controller.models.views import FleetView, LineView, NodeView
 from vagus_runtime.settings import ConfigError, read_line
 
 # Seconds to wait for the controller or the nodes. A node whose password was refused retries within a minute.

@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import Final
 
 from vagus_controller.config import Config, Join
-from vagus_controller.config_file import ConfigError, load
 from vagus_controller.joining import endpoints
-from vagus_controller.records import Refused
+from vagus_controller.models.records import Refused
+from vagus_controller.settings.loader import ConfigError, load
 from vagus_install import authority, names
 from vagus_install.machine import MAINTENANCE_LOCK
 from vagus_install.system import System

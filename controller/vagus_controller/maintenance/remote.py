@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from vagus_controller.records import Refused
+from vagus_controller.models.records import Refused
 
 # Timeout for one command, in seconds. It leaves the user enough time to type an ssh password.
 _PATIENCE_S: Final = 120.0

@@ -8,12 +8,12 @@ from pathlib import Path
 
 from msgspec.structs import asdict
 
-from vagus_controller.config_file import load
+from vagus_controller.joining.provision import Say, is_ansibles
 from vagus_controller.maintenance import live, machine
-from vagus_controller.records import Refused
-from vagus_controller.views import NodeView
+from vagus_controller.models.records import Refused
+from vagus_controller.models.views import NodeView
+from vagus_controller.settings.loader import load
 from vagus_install.machine import CONTROLLER
-from vagus_install.provision import Say, is_ansibles
 from vagus_install.toml_text import edited
 from vagus_runtime.settings import read_text
 

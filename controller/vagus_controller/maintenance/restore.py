@@ -11,18 +11,18 @@ from pathlib import Path
 from typing import IO, Final, NamedTuple
 
 from vagus_controller.config import Config
-from vagus_controller.config_file import ConfigError, load, read_fleet_key
-from vagus_controller.joining import book
+from vagus_controller.joining import registry_file
+from vagus_controller.joining.provision import Say, is_ansibles
 from vagus_controller.maintenance import backup_file, keys, live, machine
 from vagus_controller.maintenance.backup import back_up, state_files
 from vagus_controller.maintenance.backup_file import Item, Manifest
+from vagus_controller.maintenance.setup import set_up
 from vagus_controller.maintenance.tar_reader import Member
-from vagus_controller.records import Refused
+from vagus_controller.models.records import Refused
+from vagus_controller.settings.loader import ConfigError, load, read_fleet_key
 from vagus_install import authority, consent, plans, record, survey
 from vagus_install.apply import Run
-from vagus_install.controller import set_up
 from vagus_install.machine import BROKER, CONTROLLER, Broker, Controller, Found
-from vagus_install.provision import Say, is_ansibles
 from vagus_install.system import System
 from vagus_install.toml_text import edited
 from vagus_runtime import durable, text
@@ -246,7 +246,7 @@ def _rejoin(plan: Plan, say: Say) -> None:
     """Join this machine as the node that ran on the lost controller machine, which usually relayed for the others."""
     if plan.config.join is None or (plan.settings.parent / "agent.toml").exists():
         return
-    for entry in book.read(plan.config.http.accounts).nodes:
+    for entry in registry_file.read(plan.config.http.accounts).nodes:
         if entry.here:
             say(f"     The old machine was node {entry.name} too: this one takes its place")
             old, new = (f"{machine.url_host(each)}:" for each in (plan.former, plan.address))
@@ -263,7 +263,7 @@ def _rejoin(plan: Plan, say: Say) -> None:
 
 def _await_nodes(plan: Plan, say: Say) -> bool:
     config, join = plan.config, plan.config.join
-    added = book.read(config.http.accounts).nodes if join is not None else ()
+    added = registry_file.read(config.http.accounts).nodes if join is not None else ()
     names = {*config.nodes, *(entry.name for entry in added if entry.joined_at is not None)}
     say(f"4/4  Waiting up to {live.WAIT_S:g} s for the nodes; Ctrl-C ends only the waiting")
     missing = live.wait_for(config, names, say)

@@ -9,13 +9,13 @@ from __future__ import annotations
 from pathlib import Path
 
 from vagus_controller.config import Config, Join
-from vagus_controller.config_file import load
-from vagus_controller.joining import book
+from vagus_controller.joining import registry_file
+from vagus_controller.joining.provision import Say, is_ansibles
 from vagus_controller.maintenance import live, machine
 from vagus_controller.maintenance.backup import back_up
-from vagus_controller.records import Refused
+from vagus_controller.models.records import Refused
+from vagus_controller.settings.loader import load
 from vagus_install.machine import CONTROLLER
-from vagus_install.provision import Say, is_ansibles
 from vagus_install.toml_text import edited
 from vagus_runtime.settings import read_text
 
@@ -29,7 +29,7 @@ def add(settings: Path, address: str, file: Path, say: Say) -> None:
     former = [each for each in join.former_brokers if each != address]
     ours = edited(read_text(settings), "join", {"brokers": brokers, "former_brokers": former or None})
     name = standby_name(address)
-    if name in (config.name, *config.nodes) or book.read(config.http.accounts).find(name):
+    if name in (config.name, *config.nodes) or registry_file.read(config.http.accounts).find(name):
         raise Refused(f"the standby would be named {name}, and that name is taken: remove that node first")
     theirs = edited(edited(ours, "join", {"address": address}), "", {"name": name})
     back_up(settings, file, say, standby_settings=theirs)

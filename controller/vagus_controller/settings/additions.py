@@ -16,10 +16,10 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from vagus_controller.config import Channel, Config, Heartbeat, Notify, Threshold, Window
-from vagus_controller.hours import parse
-from vagus_controller.names import name_key
-from vagus_controller.records import Refused
-from vagus_controller.text.windows import covered
+from vagus_controller.core.failover.windows_text import covered
+from vagus_controller.models.hours import parse
+from vagus_controller.models.names import name_key
+from vagus_controller.models.records import Refused
 from vagus_protocol.messages import WindowOrder
 
 _MOST_VERSIONS: Final = 50

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from vagus_controller.config import Config
-from vagus_controller.names import name_key
+from vagus_controller.models.names import name_key
 from vagus_controller.settings.additions import scope_of
 
 

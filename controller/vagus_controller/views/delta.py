@@ -18,8 +18,8 @@ from typing import Final, NamedTuple, TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 
-from vagus_controller.records import Severity
-from vagus_controller.views import FleetChange, FleetView, LinkEnd, NodeView, Pair, PairView, PathView, Snapshot
+from vagus_controller.models.records import Severity
+from vagus_controller.models.views import FleetChange, FleetView, LinkEnd, NodeView, Pair, PairView, PathView, Snapshot
 from vagus_protocol.messages import Link, Report
 
 _T = TypeVar("_T")

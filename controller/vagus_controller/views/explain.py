@@ -4,21 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from vagus_controller.core.brain import Brain
-from vagus_controller.core.detect.judgement import Judgement
+from vagus_controller.core.detect.link.status import Judgement
+from vagus_controller.core.detect.link.text import describe, failure, impairments, reading
+from vagus_controller.core.engine import Brain
 from vagus_controller.core.failover.decision import Candidate, Situation
 from vagus_controller.core.failover.guards import Guard, busy, guards, recommended
+from vagus_controller.core.failover.guards_text import APPROVAL
+from vagus_controller.core.failover.guards_text import describe as describe_guard
 from vagus_controller.core.failover.policy import Failover, Intent, Paths, preferred
+from vagus_controller.core.failover.policy_text import unproven
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.node import LinkSeen
 from vagus_controller.core.fleet.pair import pair_named
-from vagus_controller.durations import seconds
-from vagus_controller.text.guards import APPROVAL
-from vagus_controller.text.guards import describe as describe_guard
-from vagus_controller.text.link import describe, failure, impairments, reading
-from vagus_controller.text.phrases import ms
-from vagus_controller.text.policy import unproven
-from vagus_controller.views import CheckView
+from vagus_controller.models.durations import seconds
+from vagus_controller.models.phrases import ms
+from vagus_controller.models.views import CheckView
 
 
 def explain_pair(brain: Brain, name: str, now: float) -> tuple[CheckView, ...]:

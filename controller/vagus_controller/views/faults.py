@@ -11,16 +11,16 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, Literal, NamedTuple
 
-from vagus_controller.core.brain import Brain
-from vagus_controller.core.detect.facts.liveness import State
-from vagus_controller.core.detect.judgement import DEAD, UNUSABLE, Condition
+from vagus_controller.core.detect.kubernetes import text as kubernetes
+from vagus_controller.core.detect.link.status import DEAD, UNUSABLE, Condition
+from vagus_controller.core.detect.link.text import obstacles
+from vagus_controller.core.detect.liveness.facts import State
 from vagus_controller.core.detect.verdict import RANK, LinkFacts, QuorumFacts, Verdict
+from vagus_controller.core.engine import Brain
 from vagus_controller.core.fleet.fleet import Pair
-from vagus_controller.records import FaultScope, IncidentBrief, Severity
-from vagus_controller.text import faults as text
-from vagus_controller.text import kubernetes
-from vagus_controller.text.link import obstacles
-from vagus_controller.views import FaultKind, FaultView
+from vagus_controller.models.records import FaultScope, IncidentBrief, Severity
+from vagus_controller.models.views import FaultKind, FaultView
+from vagus_controller.views import faults_text as text
 from vagus_controller.views.grouping import Group, Grouping, pair_by_pair
 from vagus_protocol.messages import LinkState
 

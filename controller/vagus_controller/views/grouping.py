@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.incidents.scopes import SHARE
-from vagus_controller.records import FaultScope
+from vagus_controller.models.records import FaultScope
 
 # If several scopes explain the same number of pairs, the one listed first is chosen.
 _NARROWEST_FIRST: Final[tuple[FaultScope, ...]] = ("node", "site", "sites", "fleet")

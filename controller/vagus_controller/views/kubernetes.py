@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Final, Literal
 
-from vagus_controller.core.brain import Brain
+from vagus_controller.core.detect.kubernetes import text
 from vagus_controller.core.detect.verdict import RANK
-from vagus_controller.records import Severity
-from vagus_controller.text import kubernetes as text
-from vagus_controller.views.survival import KubernetesNodeView, KubernetesView, RiskView
+from vagus_controller.core.engine import Brain
+from vagus_controller.models.records import Severity
+from vagus_controller.models.survival import KubernetesNodeView, KubernetesView, RiskView
 
 _STATUS: Final[dict[bool | None, Literal["Ready", "NotReady", "Unknown"]]] = {
     True: "Ready",

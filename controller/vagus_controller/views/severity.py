@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from vagus_controller.records import Severity
-from vagus_controller.views import NodeView, PairView, PathView
+from vagus_controller.models.records import Severity
+from vagus_controller.models.views import NodeView, PairView, PathView
 from vagus_protocol.messages import System
 
 _GONE: Final = ("node down", "offline")

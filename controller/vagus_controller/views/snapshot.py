@@ -6,18 +6,18 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from vagus_controller.core.brain import Brain
-from vagus_controller.core.detect.judgement import UNUSABLE
-from vagus_controller.core.detect.quorum import Quorum
+from vagus_controller.core.detect.link.status import UNUSABLE
+from vagus_controller.core.detect.quorum.detector import Quorum
 from vagus_controller.core.detect.verdict import Verdict
+from vagus_controller.core.engine import Brain
 from vagus_controller.core.failover.decision import Candidate
 from vagus_controller.core.failover.policy import Pair
+from vagus_controller.core.failover.policy_text import unproven
 from vagus_controller.core.fleet import unprotected
 from vagus_controller.core.fleet.fleet import Fleet
-from vagus_controller.records import IncidentBrief, Severity
-from vagus_controller.text.policy import unproven
-from vagus_controller.text.unprotected import describe
-from vagus_controller.views import (
+from vagus_controller.core.fleet.unprotected_text import describe
+from vagus_controller.models.records import IncidentBrief, Severity
+from vagus_controller.models.views import (
     AgentView,
     FleetView,
     LinkEnd,

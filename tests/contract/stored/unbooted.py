@@ -13,7 +13,8 @@ from pathlib import Path
 from subprocess import CompletedProcess
 
 from vagus_controller.maintenance import restore
-from vagus_install import consent, controller, line, node, outside
+from vagus_controller.maintenance import setup as controller
+from vagus_install import consent, line, node, outside
 from vagus_install.apply import Run
 from vagus_install.machine import CONTROLLER_TOML, CURRENT, Shipped
 from vagus_install.system import System

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from vagus_controller.config import Threshold
-from vagus_controller.names import name_key
+from vagus_controller.models.names import name_key
 
 # Threshold values, with the same keys as `metrics.LIMITS`.
 Limits = Mapping[str, float]

@@ -6,7 +6,7 @@ from typing import Final, Literal
 
 import msgspec
 
-from vagus_controller.records import Severity
+from vagus_controller.models.records import Severity
 from vagus_protocol.messages import Relay
 
 # "stuck" marks a pair that must fail over and cannot, or that failed its last drill. It comes from the failover policy,
@@ -56,7 +56,7 @@ class LinkFacts(Facts, frozen=True, gc=False, kw_only=True):
 class LoadFacts(Facts, frozen=True, gc=False, kw_only=True):
     """Facts about a load spike.
 
-    `kinds` lists the causes of the spike (see `kinds.py`). `takers` names the processes that use the most CPU.
+    `kinds` lists the causes of the spike (see `load/causes.py`). `takers` names the processes that use the most CPU.
     """
 
     load: float

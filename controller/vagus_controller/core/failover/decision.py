@@ -7,7 +7,7 @@ from typing import Literal, NamedTuple
 
 from msgspec import Struct
 
-from vagus_controller.core.detect.judgement import Judgement
+from vagus_controller.core.detect.link.status import Judgement
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.failover.pauses import Pause
 from vagus_controller.core.fleet.fleet import Pair

@@ -1,6 +1,6 @@
 """Guards: the checks that allow or block a move that the policy proposes (a wish).
 
-`Failover.evaluate` stops at the first guard that blocks, and `explain` lists all of them. `text/guards.py` renders the
+`Failover.evaluate` stops at the first guard that blocks, and `explain` lists all of them. `core/failover/guards_text.py` renders the
 results.
 """
 

@@ -7,10 +7,10 @@ from typing import Final, Literal, get_args
 
 import msgspec
 
+from vagus_controller.core.failover import pauses_text as text
 from vagus_controller.core.fleet.fleet import Fleet
-from vagus_controller.names import same_name
-from vagus_controller.records import LONGEST_PAUSE_S, SHORTEST_PAUSE_S, PauseView, Refused
-from vagus_controller.text import pauses as text
+from vagus_controller.models.names import same_name
+from vagus_controller.models.records import LONGEST_PAUSE_S, SHORTEST_PAUSE_S, PauseView, Refused
 from vagus_protocol.messages import PauseOrder
 
 Scope = Literal["fleet", "site", "node"]

@@ -32,8 +32,9 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from vagus_controller import config
-from vagus_controller.core.detect.judgement import Judgement, badness
-from vagus_controller.core.detect.link import Links
+from vagus_controller.core.detect.link.detector import Links
+from vagus_controller.core.detect.link.status import Judgement, badness
+from vagus_controller.core.failover import policy_text as text
 from vagus_controller.core.failover.agent_moves import AgentMoves
 from vagus_controller.core.failover.damping import Damped, Damping
 from vagus_controller.core.failover.decision import (
@@ -51,8 +52,7 @@ from vagus_controller.core.failover.quality import Quality
 from vagus_controller.core.failover.trials import Trials
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.core.fleet.fleet import Fleet, Pair
-from vagus_controller.records import Severity
-from vagus_controller.text import policy as text
+from vagus_controller.models.records import Severity
 from vagus_protocol.messages import LinkState, Origin
 from vagus_protocol.usability import Usability
 

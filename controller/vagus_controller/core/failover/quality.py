@@ -13,10 +13,10 @@ from collections.abc import Mapping
 from typing import Final
 
 from vagus_controller import config
-from vagus_controller.core.detect.impairments import Impairment
-from vagus_controller.core.detect.judgement import Judgement
-from vagus_controller.core.detect.link import Links
-from vagus_controller.core.detect.reading import Reading
+from vagus_controller.core.detect.link.detector import Links
+from vagus_controller.core.detect.link.impairments import Impairment
+from vagus_controller.core.detect.link.reading import Reading
+from vagus_controller.core.detect.link.status import Judgement
 from vagus_controller.core.detect.verdict import Hysteresis
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from vagus_controller import config
 from vagus_controller.core.clock import SET_SINCE
-from vagus_controller.hours import parse
-from vagus_controller.names import same_name
+from vagus_controller.models.hours import parse
+from vagus_controller.models.names import same_name
 
 
 class Windows:

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import Final, Literal, NamedTuple
 
 from vagus_controller.core.fleet.node import LinkSeen
-from vagus_controller.text.phrases import UNNAMED_RELAY
+from vagus_controller.models.phrases import UNNAMED_RELAY
 from vagus_protocol.messages import Link, LinkState, Relay, Transport
 
 RELAYED: Final = (Relay.DERP, Relay.PEER_RELAY)

@@ -20,6 +20,7 @@ from typing import Final, Literal, NamedTuple
 from msgspec.structs import replace
 
 from vagus_controller.config import Config
+from vagus_controller.core.fleet import text
 from vagus_controller.core.fleet.duplicate_sessions import DuplicateSessions
 from vagus_controller.core.fleet.facts import (
     Arrival,
@@ -32,9 +33,8 @@ from vagus_controller.core.fleet.facts import (
     TwoAgents,
 )
 from vagus_controller.core.fleet.node import DEFAULT_INTERVAL_S, NO_SEQ, LinkSeen, NodeState
-from vagus_controller.core.fleet.trip import Trip
-from vagus_controller.records import Severity
-from vagus_controller.text import fleet as text
+from vagus_controller.core.fleet.rtt_baseline import Trip
+from vagus_controller.models.records import Severity
 from vagus_protocol.messages import Event, EventKind, Observed, Presence, Report
 
 NoticeKind = Literal["joined", "offline", "restart", "reboot", "gap", "dropped", "duplicate", "refused", "session"]

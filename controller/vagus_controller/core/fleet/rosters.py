@@ -15,7 +15,7 @@ from vagus_controller.core.fleet.facts import (
     CardFault,
     Taken,
 )
-from vagus_controller.text.fleet import card_fault
+from vagus_controller.core.fleet.text import card_fault
 from vagus_protocol.codec import Rejected
 from vagus_protocol.messages import BrokerAddress, Card, Member, Roster
 from vagus_protocol.signing import open_card, seal_roster

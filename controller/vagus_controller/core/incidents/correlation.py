@@ -29,7 +29,7 @@ import re
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Final
 
-from vagus_controller.core.detect.judgement import UNUSABLE
+from vagus_controller.core.detect.link.status import UNUSABLE
 from vagus_controller.core.detect.verdict import LoadFacts, QuorumFacts
 from vagus_controller.core.failover.policy import Failover
 from vagus_controller.core.fleet.fleet import Fleet, Pair
@@ -45,7 +45,7 @@ from vagus_controller.core.incidents.scopes import (
     link_of,
     own_cause,
 )
-from vagus_controller.text.phrases import some_of
+from vagus_controller.models.phrases import some_of
 
 # For this many seconds after a quorum trouble begins, a newly found trouble may still be its cause.
 _QUORUM_SETTLE_S: Final = 30.0

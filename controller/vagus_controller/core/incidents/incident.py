@@ -9,16 +9,16 @@ from typing import Any, Final, Literal, TypeVar
 
 import msgspec
 
-from vagus_controller.core.detect.judgement import badness
+from vagus_controller.core.detect.link.status import badness
 from vagus_controller.core.detect.verdict import RANK, QuorumFacts
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.oom import TAILSCALE
+from vagus_controller.core.incidents import incident_text as text
 from vagus_controller.core.incidents import spikes
+from vagus_controller.core.incidents import timeline_text as timeline
 from vagus_controller.core.incidents.report import Event, Fault, IncidentReport
 from vagus_controller.core.incidents.scopes import Cause, Key, Trouble, grade, link_of, own_cause
-from vagus_controller.records import IncidentBrief, IncidentStep, IncidentView, NoteView, Severity, TroubleView
-from vagus_controller.text import incidents as text
-from vagus_controller.text import timeline
+from vagus_controller.models.records import IncidentBrief, IncidentStep, IncidentView, NoteView, Severity, TroubleView
 
 # Maximum length of a timeline. A longer one keeps its first `_FIRST_STEPS` entries and its newest entries.
 _MOST_STEPS: Final = 200

@@ -27,13 +27,12 @@ import msgspec
 from vagus_controller.core.detect.verdict import RANK, Facts, QuorumFacts, Verdict
 from vagus_controller.core.failover.policy import Failover
 from vagus_controller.core.fleet.fleet import Fleet, Pair
-from vagus_controller.core.incidents import spikes
+from vagus_controller.core.incidents import spikes, timeline_text
 from vagus_controller.core.incidents.correlation import Correlation
 from vagus_controller.core.incidents.incident import Incident, Lasting, State
 from vagus_controller.core.incidents.report import Ending, Event, IncidentReport, Response
 from vagus_controller.core.incidents.scopes import Cause, Key, Trouble, judge, link_of
-from vagus_controller.records import IncidentBrief, IncidentView, LedgerEntry, Refused, Severity
-from vagus_controller.text import timeline
+from vagus_controller.models.records import IncidentBrief, IncidentView, LedgerEntry, Refused, Severity
 from vagus_protocol.json_text import from_json
 from vagus_protocol.metrics import SENSORS
 
@@ -247,7 +246,7 @@ class Incidents:
         if trouble is not None and home is not None:
             trouble.over = now
             self._correlation.ended(trouble, at)
-            heading, line = timeline.recovery(key[0], how)
+            heading, line = timeline_text.recovery(key[0], how)
             home.step("verdict", heading, key[1], line, Severity.OK, at)
 
     def _hear_stuck(self, began: list[Trouble], now: float, at: float) -> None:
@@ -264,7 +263,7 @@ class Incidents:
                 continue
             self._stuck[name] = state
             severity, brief = Severity.WARNING, unfit.get(name, "")
-            reason = timeline.failed_drill(brief)
+            reason = timeline_text.failed_drill(brief)
             evidence: tuple[str, ...] = ()
             if name in stuck:
                 waiting = self._failover.waiting(stuck[name])
@@ -471,7 +470,7 @@ class Incidents:
                 continue
             incident.acted = incident.acted or (entry.action in _MOVES and entry.who == "vagus")
             severity = Severity.WARNING if entry.action in ("hold", "refuse") else Severity.INFO
-            incident.step("action", entry.action, entry.subject, timeline.action(entry), severity, at)
+            incident.step("action", entry.action, entry.subject, timeline_text.action(entry), severity, at)
             if id(incident) not in self._correlation.live:
                 incident.kept.did = self._did(incident)
                 incident.tell()
@@ -509,7 +508,7 @@ class Incidents:
                         by[intent.path] = by.get(intent.path, 0) + 1
             elif pair in incident.moved:
                 back += 1
-        return timeline.response(
+        return timeline_text.response(
             Response(by, trial, back, len(stuck) if incident.cause.kind != "liveness" else 0, asks)
         )
 
@@ -551,7 +550,7 @@ class Incidents:
     def _open_one(self, incident_id: int) -> Incident:
         incident = self._known(incident_id)
         if not incident.is_open:
-            raise Refused(timeline.not_open(incident_id, incident.kept.state, incident.kept.merged_into))
+            raise Refused(timeline_text.not_open(incident_id, incident.kept.state, incident.kept.merged_into))
         return incident
 
     def _known(self, incident_id: int) -> Incident:

@@ -8,7 +8,7 @@ from typing import Literal, NamedTuple
 from msgspec import Struct
 
 from vagus_controller.core.detect.verdict import Facts
-from vagus_controller.records import IncidentView
+from vagus_controller.models.records import IncidentView
 
 What = Literal["began", "worse", "back", "update", "lasts", "over", "summary"]
 

@@ -21,10 +21,10 @@ import math
 from collections import Counter, deque
 from typing import Final, Literal, NamedTuple
 
-from vagus_controller.core.detect.judgement import DEAD, UNUSABLE, Condition
+from vagus_controller.core.detect.link.status import DEAD, UNUSABLE, Condition
 from vagus_controller.core.detect.verdict import Facts, LinkFacts, Verdict
 from vagus_controller.core.fleet.fleet import Fleet, Pair
-from vagus_controller.records import CauseView, Severity
+from vagus_controller.models.records import CauseView, Severity
 
 # Troubles that begin within this many seconds count as simultaneous. A tunnel's peers lose it one by one as their
 # session keys expire (3 minutes for WireGuard).

@@ -14,9 +14,11 @@ from collections.abc import Callable, Collection
 from msgspec import Struct
 
 from vagus_controller.core.failover.pauses import Pauses
+from vagus_controller.core.failover.pauses_text import covers
 from vagus_controller.core.failover.policy import Failover, Pair
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.rosters import Rosters
+from vagus_controller.core.leader import text
 from vagus_controller.core.leader.leadership import Leadership
 from vagus_controller.core.leader.orders import Book, Standing
 from vagus_controller.core.moves.assignments import Term
@@ -24,9 +26,7 @@ from vagus_controller.core.moves.drills import Drills
 from vagus_controller.core.moves.plans import Plans
 from vagus_controller.core.moves.unfinished import unfinished
 from vagus_controller.core.outbox import Outbox
-from vagus_controller.records import Severity
-from vagus_controller.text import leader as text
-from vagus_controller.text.pauses import covers
+from vagus_controller.models.records import Severity
 from vagus_protocol import topics
 from vagus_protocol.codec import Rejected
 from vagus_protocol.messages import DrillOrder, Orders, PlanOrder, WindowOrder

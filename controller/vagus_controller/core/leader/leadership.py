@@ -16,8 +16,8 @@ from __future__ import annotations
 from msgspec import Struct
 from msgspec.structs import replace
 
+from vagus_controller.core.leader import text
 from vagus_controller.core.leader.facts import Grounds, Why
-from vagus_controller.text import leader as text
 from vagus_protocol.messages import ControllerPresence
 
 # Epochs grow by one per term, so a larger value in an unsigned message is an error or an attack. Outbidding it could

@@ -23,8 +23,8 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from vagus_controller.core.failover.pauses import Pause, as_orders
+from vagus_controller.core.leader import text
 from vagus_controller.core.moves.assignments import Term
-from vagus_controller.text import leader as text
 from vagus_protocol.codec import MAX_ORDERS, Rejected
 from vagus_protocol.messages import DrillOrder, Member, Orders, PlanOrder, WindowOrder
 from vagus_protocol.signing import open_orders, orders_key, seal_orders

@@ -18,13 +18,15 @@ from typing import Final, Literal
 
 from msgspec.structs import replace
 
-from vagus_controller.core.detect.judgement import Judgement
+from vagus_controller.core.commands_text import ASKED_FOR
+from vagus_controller.core.detect.link.status import Judgement
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.failover.decision import Decision, Situation
 from vagus_controller.core.failover.pauses import Pauses
 from vagus_controller.core.failover.policy import Failover, Pair
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.unprotected import UnprotectedAt, open_sessions
+from vagus_controller.core.moves import drills_text as text
 from vagus_controller.core.moves.facts import (
     Ailing,
     Blind,
@@ -40,9 +42,7 @@ from vagus_controller.core.moves.facts import (
 from vagus_controller.core.moves.plans import UNDER_WAY, Plans
 from vagus_controller.core.moves.transaction import Action, Confirm, Finished, Plan, Refuse, RollBack, SendBack
 from vagus_controller.core.outbox import Outbox
-from vagus_controller.records import DrillPairView, DrillView, LastDrill, LedgerEntry, Refused, Severity
-from vagus_controller.text import drills as text
-from vagus_controller.text.commands import ASKED_FOR
+from vagus_controller.models.records import DrillPairView, DrillView, LastDrill, LedgerEntry, Refused, Severity
 from vagus_protocol.messages import DrillOrder, Origin
 
 _KEPT: Final = 20

@@ -1,11 +1,11 @@
-"""Data types for the results of trials, plans and drills. `text/plans.py` and `text/drills.py` render them."""
+"""Data types for the results of trials, plans and drills. `core/moves/plans_text.py` and `core/moves/drills_text.py` render them."""
 
 from __future__ import annotations
 
 from enum import Enum, auto
 from typing import Literal, NamedTuple
 
-from vagus_controller.core.detect.judgement import Judgement
+from vagus_controller.core.detect.link.status import Judgement
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.failover.decision import Candidate, PlanSummary
 from vagus_controller.core.failover.guards import Guard

@@ -13,11 +13,14 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterable
 from typing import Final, Literal
 
+from vagus_controller.core.detect.link.text import failure
 from vagus_controller.core.failover.decision import CoolDown, PlanSummary
 from vagus_controller.core.failover.pauses import Pause
+from vagus_controller.core.failover.pauses_text import stops_plan
 from vagus_controller.core.failover.policy import Decision, Failover, Pair
 from vagus_controller.core.failover.trials import retry_s
 from vagus_controller.core.fleet.fleet import Fleet
+from vagus_controller.core.moves import plans_text as text
 from vagus_controller.core.moves.assignments import Term
 from vagus_controller.core.moves.transaction import (
     Action,
@@ -34,10 +37,7 @@ from vagus_controller.core.moves.transaction import (
 )
 from vagus_controller.core.moves.unfinished import Unfinished, order_of
 from vagus_controller.core.outbox import Outbox
-from vagus_controller.records import LedgerEntry, PlanView, Severity, StageView, StepView
-from vagus_controller.text import plans as text
-from vagus_controller.text.link import failure
-from vagus_controller.text.pauses import stops_plan
+from vagus_controller.models.records import LedgerEntry, PlanView, Severity, StageView, StepView
 from vagus_protocol.messages import Observed, PlanOrder
 
 UNDER_WAY: Final = "under way"

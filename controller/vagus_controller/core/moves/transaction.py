@@ -27,9 +27,9 @@ from msgspec import Struct
 
 from vagus_controller.core.failover.decision import PlanSummary
 from vagus_controller.core.failover.policy import Decision, Pair
+from vagus_controller.core.moves import plans_text as text
 from vagus_controller.core.moves.assignments import Term
 from vagus_controller.core.moves.facts import Answer, EndState, Failed, Outcome, Tolerated, Unreachable, Verified
-from vagus_controller.text import plans as text
 from vagus_protocol.messages import Observed, ObservedState
 
 # Trial timeout in seconds. It is shorter than the agents' own, so that they learn the result before they give up.

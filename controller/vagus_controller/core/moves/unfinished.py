@@ -10,9 +10,9 @@ from typing import Final, NamedTuple
 
 from vagus_controller.core.failover.policy import Decision, Failover, Kind, Pair
 from vagus_controller.core.fleet.fleet import Fleet
+from vagus_controller.core.moves import plans_text as text
 from vagus_controller.core.moves.facts import Gone, LeftOut
 from vagus_controller.core.moves.transaction import Run
-from vagus_controller.text import plans as text
 from vagus_protocol.messages import Origin, PlanOrder, StepOrder
 
 # Maximum length of a text field in the standing orders.

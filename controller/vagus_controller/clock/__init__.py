@@ -1,0 +1,1 @@
+"""The time of day, and the schedules that depend on it."""

@@ -1,0 +1,1 @@
+"""Detects MQTT certificates that have expired or will expire soon."""

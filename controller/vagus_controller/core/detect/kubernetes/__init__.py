@@ -1,0 +1,1 @@
+"""Detects disagreements between Kubernetes and vagus about a node."""

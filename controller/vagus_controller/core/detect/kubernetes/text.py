@@ -1,0 +1,100 @@
+"""Text about disagreements between Kubernetes and vagus, and their remedies."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from vagus_controller.core.detect.kubernetes.facts import Difference, Kind
+from vagus_controller.models.phrases import count, some_of
+from vagus_controller.models.records import Severity
+
+NOT_READ: Final = (
+    "No agent reads the cluster's Nodes. On a server, install the drop-in that `vagus-agent example k3s.conf` or "
+    "`vagus-agent example kubeadm.conf` prints, and restart the agent."
+)
+# Maps each kind of disagreement with Kubernetes to text templates for its description and its remedy.
+_WORDS: Final = {
+    Kind.UNREACHABLE: (
+        "{node} is Ready in Kubernetes, but {subjects} cannot reach it",
+        "Run `vagusctl why {node}` to see which paths are down.",
+    ),
+    Kind.PODS_UNREACHABLE: (
+        "Pods on {node} cannot reach those on {subjects}",
+        "Run `vagus-agent doctor` on {node}.",
+    ),
+    Kind.MISSING_ROUTE: (
+        "{node} has lost its route to the pods on {subjects}",
+        "Restart k3s or flannel on {node} to restore its routes.",
+    ),
+    Kind.NOT_READY: (
+        "{node} is reachable, but not Ready in Kubernetes",
+        "Check the kubelet on {node}: `journalctl -u k3s -u k3s-agent -u kubelet`.",
+    ),
+    Kind.STALE_ROUTE: (
+        "{node} still routes {subjects}, which belongs to no Node",
+        "Restart k3s or flannel on {node}, or remove the route with `ip route del`.",
+    ),
+    Kind.UNPROTECTED: (
+        "Kubernetes reaches {node} at {subjects}, which does not fail over",
+        "Add that address to `addresses` in its agent.toml.",
+    ),
+    Kind.NO_AGENT: (
+        "Node {node} has no agent, so its traffic does not fail over",
+        "Add it with `vagusctl nodes add`, or delete the Node if the machine is gone.",
+    ),
+}
+_DOWN: Final = (
+    "{node} is Ready in Kubernetes, but no node can reach it",
+    "Check its power and internet connection. Kubernetes needs about a minute to notice, and keeps sending it traffic.",
+)
+# Node labels for the disagreements that the fleet's headline shows. `UNREACHABLE` is omitted, because the headline
+# already reports unreachable nodes.
+LABEL: Final = {
+    Kind.PODS_UNREACHABLE: "Pods cut off",
+    Kind.MISSING_ROUTE: "Pods cut off",
+    Kind.NOT_READY: "NotReady",
+    Kind.STALE_ROUTE: "Stale route",
+    Kind.UNPROTECTED: "Unprotected",
+}
+_SEEN: Final = {"": "no agent", "fresh": "reachable", "late": "reachable", "offline": "agent stopped"}
+
+
+def _words(difference: Difference, which: int) -> str:
+    down = difference.kind is Kind.UNREACHABLE and not difference.subjects
+    words = (_DOWN if down else _WORDS[difference.kind])[which]
+    return words.format(node=difference.node, subjects=some_of(difference.subjects))
+
+
+def describe(difference: Difference) -> str:
+    return _words(difference, 0)
+
+
+def remedy(difference: Difference) -> str:
+    return _words(difference, 1)
+
+
+def event(difference: Difference, *, began: bool) -> tuple[str, Severity]:
+    if began:
+        return describe(difference), difference.severity
+    return f"No longer true: {describe(difference)}", Severity.INFO
+
+
+def seen(liveness: str) -> str:
+    return _SEEN.get(liveness, liveness)
+
+
+def summary(ready: int, nodes: int, differences: Sequence[Difference]) -> str:
+    differ = len({each.node for each in differences})
+    verdict = f"vagus finds a problem with {differ}" if differ else "vagus agrees"
+    return f"Kubernetes has {count(nodes, 'Node')}, {ready} Ready; {verdict}."
+
+
+def unreadable(nodes: int) -> str:
+    return "The cluster's Nodes cannot be read" + ("; this is the last known list." if nodes else ".")
+
+
+def headline(same: Sequence[Difference]) -> str:
+    """Summarize several disagreements of the same kind: describe the first and count the rest."""
+    more = f" (likewise {count(len(same) - 1, 'more node')})" if len(same) > 1 else ""
+    return describe(same[0]) + more

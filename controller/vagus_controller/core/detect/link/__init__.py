@@ -1,0 +1,1 @@
+"""Evaluates each link from the reports of its two ends."""

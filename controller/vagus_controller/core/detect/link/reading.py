@@ -1,0 +1,82 @@
+"""Holds a link's quality measurements, and compares them with another link's.
+
+Links are compared by one number, `reach_s`: the time within which 99 of 100 small messages are answered, if lost ones
+are retransmitted as TCP does. A link is better only if it wins by a margin, and differences in loss count only beyond
+the random variation of one minute's probes.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Final, NamedTuple
+
+from vagus_controller.core.fleet.connection import RELAYED
+from vagus_controller.core.fleet.rtt_baseline import LEAST_EXCESS_S
+from vagus_protocol.messages import Link
+
+# Linux retransmits after the round-trip time plus four deviations (RFC 6298), but no sooner than after 0.2 s.
+_LEAST_RTO_S: Final = 0.2
+_DEVIATIONS: Final = 4.0
+_UNANSWERED: Final = 0.01
+# A difference in loss within this many standard deviations counts as chance. The bar is high because many paths are
+# compared for years.
+_CHANCE: Final = 3.0
+
+
+class Reading(NamedTuple):
+    """A link's measurements, each the worse of the two ends' values.
+
+    `baseline_s` is None until the usual round-trip time has been learned. `probes` is a lower bound on the number of
+    probes behind `loss_60s`.
+    """
+
+    rtt_s: float
+    jitter_s: float
+    loss_10s: float
+    loss_60s: float
+    relayed: bool
+    probes: int = 300
+    baseline_s: float | None = None
+
+    @property
+    def reach_s(self) -> float:
+        return self._reach(self.loss_60s)
+
+    def _reach(self, loss: float) -> float:
+        worst = self.rtt_s + _DEVIATIONS * self.jitter_s
+        if loss <= _UNANSWERED:
+            return worst
+        if loss >= 1.0:
+            return math.inf
+        # `sent` is the number of transmissions after which only 1 % of messages is unanswered. Each retransmission
+        # doubles the wait.
+        sent = math.log(_UNANSWERED) / math.log(loss)
+        return worst + max(worst, _LEAST_RTO_S) * (math.exp2(min(sent - 1.0, 30.0)) - 1.0)
+
+    def better_than(self, other: Reading, margin: float) -> bool:
+        """Return whether this link's `reach_s` is lower than `other`'s by the fraction `margin`.
+
+        A difference in loss that chance can explain is ignored.
+        """
+        mine, theirs = self.loss_60s, other.loss_60s
+        mean = (mine * self.probes + theirs * other.probes) / (self.probes + other.probes)
+        deviation = math.sqrt(mean * (1 - mean) * (1 / self.probes + 1 / other.probes))
+        if abs(mine - theirs) < _CHANCE * deviation:
+            mine = theirs = mean
+        here, there = other._reach(theirs), self._reach(mine)
+        return there <= here * (1.0 - margin) and here - there >= LEAST_EXCESS_S
+
+
+def read(links: list[Link], probes: int) -> Reading | None:
+    """Combine both ends' measurements, taking the worse values. Return None if neither has a round-trip time."""
+    trips = [link.rtt_s for link in links if link.rtt_s is not None]
+    if not trips:
+        return None
+    return Reading(
+        rtt_s=max(trips),
+        jitter_s=max(link.jitter_s or 0.0 for link in links),
+        loss_10s=max(link.loss_10s or 0.0 for link in links),
+        loss_60s=max(link.loss_60s or 0.0 for link in links),
+        relayed=any(link.relay in RELAYED for link in links),
+        probes=max(probes, 1),
+    )

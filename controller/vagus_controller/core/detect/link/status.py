@@ -1,0 +1,183 @@
+"""Defines `Judgement`, the single assessment of a link, as enums and facts without any text.
+
+`Links.judge` creates it. The policy, trials, drills, incidents and views read it, and `core/detect/link/text.py` renders it.
+"""
+
+from __future__ import annotations
+
+from enum import Enum, StrEnum, auto
+from typing import Final, NamedTuple
+
+from msgspec import Struct
+
+from vagus_controller.core.detect.link.impairments import Figures
+from vagus_controller.core.fleet.connection import Connection
+from vagus_controller.core.fleet.fleet import Pair
+from vagus_controller.core.fleet.node import LinkSeen
+from vagus_controller.models.records import Severity
+from vagus_protocol.messages import LinkState
+from vagus_protocol.usability import Usability
+
+# The reports of a link's two ends, in the order of the pair. None means that the end is silent.
+Ends = tuple[LinkSeen | None, LinkSeen | None]
+States = tuple[LinkState | None, LinkState | None]
+
+
+class Condition(StrEnum):
+    """A link's state in the API, ordered from good to bad. docs/alerts.md explains each state."""
+
+    UNKNOWN = "unknown"
+    UP = "up"
+    OVER_THRESHOLD = "over-threshold"
+    UNPROVEN = "unproven"
+    RIDING_BACKUP = "riding-backup"
+    RELAYED = "relayed"
+    OVERLOADED = "overloaded"
+    REORDERING = "reordering"
+    SLOW = "slow"
+    DEGRADED = "degraded"
+    ONE_WAY_LOSS = "one-way-loss"
+    BLOCKED = "blocked"
+    BLACK_HOLE = "black-hole"
+    DIVERTED = "diverted"
+    ONE_WAY = "one-way"
+    DIRECT_BUT_DEAD = "direct-but-dead"
+    DOWN = "down"
+
+
+_RANK: Final[dict[str, int]] = {condition: rank for rank, condition in enumerate(Condition)}
+# Link conditions in which not even probes get through.
+DEAD: Final = frozenset(each for each in _RANK if _RANK[each] >= _RANK[Condition.ONE_WAY])
+# Link conditions in which some or all of the pair's traffic does not get through.
+UNUSABLE: Final = frozenset(each for each in _RANK if _RANK[each] >= _RANK[Condition.BLOCKED])
+# Link conditions in which probes get through.
+ANSWERING: Final = frozenset(_RANK) - DEAD - {Condition.UNKNOWN, Condition.UNPROVEN}
+
+
+def badness(state: str) -> int:
+    """Rank how bad a link state is for traffic. Return 0 for a harmless state, or a string that is no link state."""
+    return max(_RANK.get(state, 0) - _RANK[Condition.UNPROVEN], 0)
+
+
+class Witness(Enum):
+    """The other end's evidence when one end reports a link as down."""
+
+    AGREES = auto()
+    AGREES_BY_PROBE = auto()
+    SILENT = auto()
+    NEVER_ANSWERED = auto()
+    AWAITED = auto()
+    NO_REPLY_SINCE = auto()
+    SUSPECTS = auto()
+    SEES_LOSS = auto()
+    GETS_REPLIES = auto()
+
+
+CONFIRMS: Final = (Witness.AGREES, Witness.AGREES_BY_PROBE, Witness.SILENT, Witness.NEVER_ANSWERED)
+
+
+class Outage(NamedTuple):
+    """A link outage. `end` is the index of the end that reports the link as down."""
+
+    end: int
+    witness: Witness
+
+
+class Lack(Enum):
+    """The reason why one end's report does not prove that a link works."""
+
+    NEVER_REPORTED = auto()
+    OFFLINE = auto()
+    NO_LINK = auto()
+    SILENT = auto()
+    NOT_UP = auto()
+    NO_REPLY = auto()
+    OLD_REPLY = auto()
+
+
+class MissingProof(NamedTuple):
+    """Describes why one end does not prove a link.
+
+    `age_s` is the age of the end's last report or reply, and `limit_s` the maximum age allowed for a reply.
+    """
+
+    end: int
+    lack: Lack
+    age_s: float = 0.0
+    limit_s: float = 0.0
+
+
+class Defect(NamedTuple):
+    """A fault that stops real traffic although probes get through. The end with index `end` reported it in `seen`."""
+
+    usability: Usability
+    end: int
+    seen: LinkSeen
+
+
+class Overload(NamedTuple):
+    """A node that is too busy to answer probes in time. `lag_s` is its agent's lag, or None if that is negligible."""
+
+    node: str
+    load: float
+    cores: int
+    lag_s: float | None
+
+
+class Judgement(Struct, frozen=True, gc=False, kw_only=True):
+    pair: Pair
+    path: str
+    at: float
+    # Decides whether traffic may use the link.
+    usability: Usability
+    # The link's most important condition, which is shown as its state.
+    condition: Condition
+    severity: Severity
+    ends: Ends
+    # Each end's state, with `suspect` replaced by the state before it.
+    states: States
+    # The reasons why the link is not proven. It is empty when both ends have recent replies.
+    missing: tuple[MissingProof, ...]
+    outage: Outage | None
+    defect: Defect | None
+    overload: Overload | None
+    connection: Connection
+    figures: Figures
+
+    @property
+    def dead(self) -> bool:
+        return self.usability is Usability.DEAD
+
+    @property
+    def unusable(self) -> bool:
+        return self.usability.unusable
+
+    @property
+    def proven(self) -> bool:
+        return self.usability is Usability.PROVEN
+
+    @property
+    def has_obstacle(self) -> bool:
+        return any(end is not None and end.link.obstacle for end in self.ends)
+
+    @property
+    def is_failing(self) -> bool:
+        """Return whether the link shows any sign of failure, even an unconfirmed one.
+
+        The `suspect` state does not count, because on a busy machine most suspicions pass.
+        """
+        return self.unusable or any(end is None or end.link.state is LinkState.DOWN for end in self.ends)
+
+    @property
+    def is_only_suspect(self) -> bool:
+        """Return whether the link would be proven if no end were in the `suspect` state."""
+        lacking = [self.ends[each.end] for each in self.missing]
+        suspects = all(end is not None and end.link.state is LinkState.SUSPECT for end in lacking)
+        return bool(lacking) and suspects and self.usability is Usability.UNPROVEN and LinkState.DOWN not in self.states
+
+    def can_replace(self, other: Judgement) -> bool:
+        """Return whether traffic may move from `other` to this link.
+
+        This link must be proven, or at least answer probes and be in better shape than an unusable `other`.
+        """
+        return self.proven or (other.unusable and not self.missing and self.usability > other.usability)

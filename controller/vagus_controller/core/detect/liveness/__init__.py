@@ -1,0 +1,1 @@
+"""Detects silent nodes, and the controller's own loss of contact."""

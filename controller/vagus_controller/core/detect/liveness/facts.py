@@ -1,0 +1,88 @@
+"""Data types for findings about silent nodes and about the controller's own broker connection."""
+
+from __future__ import annotations
+
+from enum import Enum, StrEnum, auto
+from typing import Literal, NamedTuple
+
+from vagus_controller.core.detect.certificates.facts import Expiring
+from vagus_protocol.messages import LinkState
+
+
+class State(StrEnum):
+    FRESH = "fresh"
+    LATE = "late"
+    OFFLINE = "offline"
+    CUT_OFF = "cut off"
+    DOWN = "node down"
+    UNKNOWN = "unknown"
+    REBOOTED = "rebooted"
+    CLONED = "cloned"
+    DUPLICATE = "duplicate"
+
+
+class Contact(Enum):
+    NEVER_CONNECTED = auto()
+    DISCONNECTED = auto()
+    SETTLING = auto()
+    MASS_SILENCE = auto()
+    CONNECTED = auto()
+
+
+class Observer(NamedTuple):
+    """The controller's own ability to receive reports.
+
+    `session` is the last status from the MQTT client. `silent` lists the nodes that stopped reporting at the same time,
+    out of `total` nodes.
+    """
+
+    contact: Contact
+    lasted_s: float = 0.0
+    session: str = ""
+    silent: tuple[str, ...] = ()
+    total: int = 0
+    expired: Expiring | None = None
+
+
+class Sighting(NamedTuple):
+    """A peer's view of one path to a node. `stale` is true if the path was not probed since the node went silent."""
+
+    path: str
+    state: LinkState
+    stale: bool
+    answered_s: float | None
+
+
+class Witness(NamedTuple):
+    name: str
+    paths: tuple[Sighting, ...]
+
+
+class Duplicate(NamedTuple):
+    node: str
+    two_machines: bool
+
+
+class Rebooted(NamedTuple):
+    away_s: float
+
+
+class Cloned(NamedTuple):
+    others: tuple[str, ...]
+
+
+class Overdue(NamedTuple):
+    """A node whose report is overdue.
+
+    `silent_s` is None if the node has never reported. `waiting` names what the detector still waits for before it gives
+    a verdict.
+    """
+
+    silent_s: float | None
+    interval_s: float
+    waiting: Literal["agent", "session", "controller"] | None = None
+    lost_connection: bool = False
+    witnesses: tuple[Witness, ...] = ()
+
+
+Detail = Duplicate | Rebooted | Cloned | Overdue | None

@@ -1,0 +1,94 @@
+"""Text for the liveness verdicts of nodes, and for the controller's verdict on its own connection."""
+
+from __future__ import annotations
+
+from vagus_controller.core.detect.certificates import text as certificates
+from vagus_controller.core.detect.liveness.facts import (
+    Cloned,
+    Contact,
+    Detail,
+    Duplicate,
+    Observer,
+    Overdue,
+    Rebooted,
+    Sighting,
+    State,
+)
+from vagus_controller.core.detect.verdict import Verdict
+from vagus_controller.models.durations import seconds
+from vagus_controller.models.phrases import some
+
+
+def describe(state: State, detail: Detail, observer: Verdict) -> tuple[str, tuple[str, ...]]:
+    """Return the reason and evidence for a node's liveness verdict."""
+    match detail:
+        case Duplicate(node, two_machines):
+            return f"two agents report as {node}, {duplicates(two_machines)}: rename one of them", ()
+        case Rebooted(away_s):
+            causes = "power loss, watchdog, or kernel crash"
+            return f"the machine rebooted unexpectedly, and was down for {seconds(away_s)}: {causes}", ()
+        case Cloned(others):
+            return (
+                f"{', '.join(others)} on another machine has the same /etc/machine-id, probably from a cloned SD "
+                "card; give one of them a new ID (remove the file, then run systemd-machine-id-setup) and new SSH "
+                "host keys"
+            ), ()
+        case Overdue():
+            views = [f"{each.name}: {'; '.join(map(_sighting, each.paths))}" for each in detail.witnesses]
+            return _overdue(state, detail, observer), some(views)
+    return "its agent was stopped" if state is State.OFFLINE else "reports on time", ()
+
+
+def duplicates(two_machines: bool) -> str:
+    return "two machines: a cloned SD card, or a copied configuration" if two_machines else "two agents on one machine"
+
+
+def _overdue(state: State, found: Overdue, observer: Verdict) -> str:
+    last = "has not reported"
+    if found.silent_s is not None:
+        last = f"last report {seconds(found.silent_s)} ago, expected every {seconds(found.interval_s)}"
+    if found.lost_connection:
+        last += "; the broker lost its connection"
+    match state, found.waiting:
+        case _, "agent":
+            return "its agent has just started"
+        case _, "session":
+            return f"{last}; none since the controller connected"
+        case _, "controller":
+            return f"{last}; but the controller is {observer.state}: {observer.reason}"
+        case State.CUT_OFF, _:
+            return f"silent, but its peers still reach it: {last}"
+        case State.DOWN, _:
+            return f"silent, and no peer reaches it on any path: {last}"
+        case State.UNKNOWN, _:
+            return f"silent, and {'its peers disagree' if found.witnesses else 'no reporting peer probes it'}: {last}"
+    return last
+
+
+def _sighting(seen: Sighting) -> str:
+    answered = "" if seen.answered_s is None else f", answered {seconds(seen.answered_s)} ago"
+    return f"{seen.path} {seen.state.value}{', not probed since' if seen.stale else answered}"
+
+
+def describe_observer(found: Observer) -> tuple[str, tuple[str, ...]]:
+    """Return the reason and evidence for the controller's verdict on its own contact with the fleet."""
+    cause = certificates.with_remedy(found.expired) if found.expired is not None else found.session
+    match found.contact:
+        case Contact.NEVER_CONNECTED:
+            reason = "not connected to a broker yet" + (f": {cause}" if cause else "")
+        case Contact.DISCONNECTED:
+            reason = f"no broker session for {seconds(found.lasted_s)}: {cause}"
+        case Contact.SETTLING:
+            reason = f"listening for {seconds(found.lasted_s)} ({cause}); waiting for the nodes' reports"
+        case Contact.MASS_SILENCE:
+            cause = cause or "this controller's uplink is the likely cause"
+            reason = f"{len(found.silent)} of {found.total} nodes went silent at once: {cause}"
+        case Contact.CONNECTED:
+            reason = "connected to the broker and receiving reports"
+    return reason, some([f"silent: {name}" for name in found.silent])
+
+
+def observer_brief(found: Observer) -> str:
+    if found.expired is not None:
+        return certificates.brief(found.expired)
+    return f"no broker session: {found.session}" if found.contact is Contact.DISCONNECTED else ""

@@ -1,0 +1,1 @@
+"""Detects load spikes and finds their causes."""

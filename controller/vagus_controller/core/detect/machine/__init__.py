@@ -1,0 +1,1 @@
+"""Detects problems with a node's disk, power, temperature or memory."""

@@ -1,0 +1,86 @@
+"""Text for a machine's problems (disk, power, heat, memory) and their remedies."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from vagus_controller.core.detect.machine.facts import (
+    FullDisk,
+    High,
+    Hot,
+    LowMemory,
+    OutOfMemory,
+    Problem,
+    Stalled,
+    Throttled,
+    Undervoltage,
+)
+from vagus_controller.core.fleet.oom import SERVICE
+from vagus_controller.models.durations import seconds
+from vagus_controller.models.phrases import some, some_of
+from vagus_protocol.messages import Unread, Unwritten
+
+SAVED: Final = "history is on disk"
+# Maps the cause of a failed disk write to its description and its remedy.
+_DISK: Final = {
+    "EROFS": (
+        "its file system is read-only",
+        "check dmesg there: a failing SD card turns read-only and must be replaced",
+    ),
+    "ENOSPC": ("its disk is full", "free some space there"),
+    "EDQUOT": ("its quota is used up", "free some space there"),
+    "EIO": ("its disk reports errors", "check dmesg there, and replace the disk"),
+    "EACCES": ("the agent has no permission", "make the agent's user the owner of the directory"),
+    "hangs": ("its disk is not responding", "check dmesg there, and the disk's cable or server"),
+}
+
+
+def describe(problems: Iterable[Problem]) -> str:
+    return "; ".join(map(_problem, problems)) or "no problem reported"
+
+
+def oom_remedy(node: str, found: OutOfMemory) -> str:
+    restart = f", and make sure that {_victims(found)} came back" if found.victims else ""
+    return f"run `journalctl -k -g oom` on {node} to see what was killed, free memory or raise its limit{restart}"
+
+
+def _victims(found: OutOfMemory) -> str:
+    return some_of(name.replace(SERVICE, "service ", 1) for name in found.victims)
+
+
+def _problem(problem: Problem) -> str:
+    match problem:
+        case Unwritten():
+            cause, remedy = _DISK.get(problem.cause, (problem.cause, "see the agent's log"))
+            return f"{problem.what} cannot be written: {cause}; {remedy}"
+        case Unread():
+            return f"{problem.what} is not responding: check dmesg there, and the device's cable or server"
+        case Undervoltage():
+            return "under-voltage: replace the power supply or its cable"
+        case Throttled(celsius):
+            heat = f" ({celsius:.0f} °C)" if celsius else ""
+            return f"the CPU is thermally throttled{heat}: improve its cooling"
+        case Hot(celsius, threshold):
+            return f"{celsius:.0f} °C (threshold {threshold:.0f} °C): improve its cooling"
+        case High(sensor, value, threshold):
+            found = f"{sensor.title} is {sensor.show(value)} (threshold {sensor.show(threshold)})"
+            return f"{found}: {sensor.remedy}" if sensor.remedy else found
+        case FullDisk(mount, used, threshold):
+            return f"{mount} is {used:.0%} full (threshold {threshold:.0%}): free some space there"
+        case LowMemory(used, available_bytes, threshold):
+            return (
+                f"memory use reached {used:.0%}, with {available_bytes / 2**20:.0f} MiB available (threshold "
+                f"{threshold:.0%}): stop or move workloads before the kernel kills a process"
+            )
+        case OutOfMemory(kills, victims):
+            killed = f"the kernel killed {'1 process' if kills == 1 else f'{kills} processes'} for lack of memory (OOM)"
+            if victims:
+                return f"{killed}, which is probably why {_victims(problem)} stopped: free memory there"
+            return f"{killed}: free memory there, or raise the limit of the container that was killed"
+        case Stalled(peers, longest_s, wifi):
+            names = ", ".join(some(list(peers), 3))
+            held = f"packets to {names} are delayed by up to {seconds(longest_s)} on all paths, without loss"
+            if wifi:
+                return f"{held}: Wi-Fi is the likely cause; use a cable, or try iw dev {wifi} set power_save off"
+            return f"{held}: check both ends for Wi-Fi, or for an upload that saturates the uplink"

@@ -1,0 +1,1 @@
+"""Detects lost or endangered etcd quorum, and finds the cause."""

@@ -1,0 +1,60 @@
+"""Text about pauses of automatic failover, including the reasons for refusing one."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from vagus_controller.models.durations import seconds
+from vagus_controller.models.records import SHORTEST_PAUSE_S
+
+if TYPE_CHECKING:
+    from vagus_controller.core.failover.pauses import Pause
+
+BAD_DURATION: Final = f"a pause must last between {SHORTEST_PAUSE_S:.0f} s and 30 days"
+OVER: Final = "the pause expired"
+
+
+def covers(pause: Pause) -> str:
+    return "the fleet" if pause.scope == "fleet" else f"{pause.scope} {pause.target}"
+
+
+def describe(pause: Pause) -> str:
+    return f"{covers(pause)} paused by {pause.who}: {pause.reason or 'no reason given'}"
+
+
+def begun(pause: Pause, for_s: float) -> str:
+    return f"{pause.reason or 'no reason given'}, for {seconds(for_s)}"
+
+
+def ended(pause: Pause) -> str:
+    return f"ends the pause set by {pause.who} ({pause.reason})"
+
+
+def stops_drill(pause: Pause) -> str:
+    return f"{pause.who} paused {covers(pause)}"
+
+
+def stops_plan(pause: Pause, *, inherited: bool = False) -> str:
+    if inherited:
+        return f"{describe(pause)}: request the remaining moves again after the pause"
+    return f"{stops_drill(pause)}: request the remaining moves again when you are ready"
+
+
+def bad_scope(scope: str, target: str) -> str:
+    match scope:
+        case "fleet":
+            return f"a fleet pause takes no target: omit {target!r}, or pause that site or node"
+        case "site" | "node":
+            return f"specify the name of the {scope} to pause"
+    return f"{scope!r} is not a valid scope: use fleet, site or node"
+
+
+def covered_already(known: Pause, now: float) -> str:
+    return (
+        f"pause {known.id} by {known.who} already covers {covers(known)} for {seconds(known.until - now)}: to shorten "
+        "it, end that pause first"
+    )
+
+
+def too_many(most: int) -> str:
+    return f"limit of {most} pauses reached: end some, or pause a whole site or the fleet instead"

@@ -1,0 +1,18 @@
+"""Text about maintenance windows and quiet hours."""
+
+from __future__ import annotations
+
+from vagus_controller.config import Threshold, Window
+from vagus_controller.models.hours import with_zone
+
+
+def covered(setting: Window | Threshold) -> str:
+    return "the fleet" if setting.scope == "fleet" else f"{setting.scope} {setting.target}"
+
+
+def maintenance(window: Window) -> str:
+    return f"maintenance of {covered(window)}, {with_zone(window.at)}: {window.reason}"
+
+
+def quiet_hours(window: Window | None) -> str:
+    return "" if window is None else f"quiet hours, {with_zone(window.at)}"

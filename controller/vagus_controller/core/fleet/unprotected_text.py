@@ -1,0 +1,87 @@
+"""Sentences about traffic that would not survive a move."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from vagus_controller.core.fleet.unprotected import UnprotectedAt
+from vagus_controller.models.phrases import some_of
+from vagus_protocol.messages import UnprotectedCode as Code
+
+_SSH_PORT = 22
+
+
+def describe(found: UnprotectedAt) -> str:
+    """Return one sentence that says what a move would do to the traffic."""
+    node, finding = found
+    networks, ports = some_of(finding.networks), some_of([str(port) for port in finding.ports])
+    match finding.code:
+        case Code.MASQUERADED | Code.TRANSLATED:
+            return (
+                f"A move resets connections from containers or other machines in {networks} to other nodes, because"
+                f" {node} masquerades them."
+            )
+        case Code.FORWARDING_BLOCKED:
+            return (
+                f"The firewall of {node} would drop forwarded traffic of {networks} on {finding.path}. The cause is"
+                f" {finding.rule}."
+            )
+        case Code.FORWARDING_OFF:
+            return f"Traffic to {networks} is routed through {node}, which has IP forwarding turned off."
+        case Code.FORWARDING_RETURN_ROUTE:
+            return f"Machines in {networks} may have no route back through {node}: only Tailscale translates for them."
+        case Code.FORWARDING_UNCHECKED:
+            return f"It is not known whether {finding.peer or node} would forward traffic of {networks} on the backup."
+        case Code.TAILSCALE_SSH:
+            return f"A move resets Tailscale SSH sessions to {node}."
+        case Code.TAILSCALE_SSH_ONLY:
+            return f"{node} has no SSH server besides Tailscale SSH, so nobody can log in there without Tailscale."
+        case Code.TAILSCALE_SERVE:
+            return f"Connections to port {ports} of {node} end inside tailscaled (tailscale serve), and cannot move."
+        case Code.TAILSCALE_SESSION:
+            return f"A move resets {session(found)}."
+        case _:
+            return f"{node} has traffic that would not survive a move ({finding.code})."
+
+
+def describe_all(found: Sequence[UnprotectedAt]) -> str:
+    """Describe the first of several findings with the same code, and name the nodes of the others."""
+    others = list(dict.fromkeys(each.node for each in found if each.node != found[0].node))
+    own = " ".join(describe(each) for each in found if each.node == found[0].node)
+    return f"{own} The same applies to {some_of(others, 8)}." if others else own
+
+
+def remedy(found: UnprotectedAt) -> str:
+    node, finding = found
+    match finding.code:
+        case Code.MASQUERADED:
+            return f"Set `snat_containers = true` under `[cluster]` in agent.toml on {node}, and reload its agent."
+        case Code.TAILSCALE_SSH:
+            return f"Check that your key also logs in to the SSH server of {node}, which takes over on the backup."
+        case Code.TAILSCALE_SSH_ONLY:
+            return f"Install `openssh-server` on {node}, and add your key."
+        case Code.TAILSCALE_SERVE:
+            return "Between nodes, connect to the service's own port instead."
+        case Code.TAILSCALE_SESSION:
+            return "Close it before a drill or switchover, or connect to a port that tailscaled does not serve."
+        case _:
+            return f"Run `vagus-agent doctor` on {node}: it shows how to fix this."
+
+
+def session(found: UnprotectedAt) -> str:
+    node, finding = found
+    if finding.ports == (_SSH_PORT,):
+        return f"the open Tailscale SSH session from {node} to {finding.peer}"
+    ports = some_of([str(port) for port in finding.ports])
+    return f"the open connection from {node} to port {ports} of {finding.peer}, which ends inside tailscaled"
+
+
+def sessions(found: Sequence[UnprotectedAt]) -> str:
+    return " and ".join(map(session, found))
+
+
+def not_checked(nodes: Sequence[str]) -> str:
+    return (
+        f"Containers, forwarded traffic and Tailscale SSH are not checked on {some_of(nodes, 8)}. This needs an agent"
+        " of release 0.4 or later."
+    )

@@ -1,0 +1,119 @@
+"""Text that describes move plans, and the outcomes of plans and their trials."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, Literal
+
+from vagus_controller.core.failover.decision import CoolDown, Decision, Intent, PlanSummary
+from vagus_controller.core.fleet.fleet import Pair
+from vagus_controller.core.moves.facts import Answer, Failed, Gone, LeftOut, Outcome, Tolerated, Unreachable, Verified
+from vagus_controller.models.durations import seconds
+from vagus_controller.models.phrases import some
+from vagus_protocol.messages import PlanOrder
+
+ON_TRIAL: Final = "on trial at both ends"
+MOVED_OTHERWISE: Final = "another move superseded it"
+WAS_A_DRILL: Final = "it was a drill"
+_GONE: Final = {
+    Gone.PAIR: "is unknown",
+    Gone.PATH: "no longer has {path}",
+    Gone.MOVED: "was moved by another decision",
+    Gone.ON_TRIAL: "is on trial for {path}",
+}
+
+
+def describe(plan: PlanSummary | CoolDown) -> str:
+    if isinstance(plan, CoolDown):
+        return f"the last one was stopped {plan.stopped}; the next starts in {seconds(plan.left_s)}"
+    whom = "--".join(plan.pair) if plan.pairs == 1 else f"{plan.pairs} pairs"
+    return f"{' and '.join(sorted(plan.kinds))} of {whom} to {' or '.join(sorted(plan.paths))}"
+
+
+def outcome(step: Decision, facts: Outcome | None) -> str:
+    """Describe how a step's trial ended. `facts` is None if the step was confirmed before its trial finished."""
+    match facts:
+        case Verified(nodes, after_s):
+            after = f"after {after_s * 1000:.0f} ms"
+            if silent := [node for node in step.pair if node not in nodes]:
+                return (
+                    f"done at {nodes[0]} {after}; {silent[0]} is silent, and will get the decision when it reconnects"
+                )
+            return f"done at both ends {after}"
+        case Tolerated(failure, after_s):
+            return f"confirmed after {after_s * 1000:.0f} ms because {step.was} is dead: {outcome(step, failure)}"
+        case Failed(answers, lasted_s):
+            return "; ".join(_answer(each, step.path, lasted_s) for each in answers)
+        case Unreachable():
+            return "neither end can be reached: no agent is online"
+        case None:
+            return f"confirmed although its stage was rolled back: {step.was} is dead"
+
+
+def _answer(answer: Answer, path: str, lasted_s: float) -> str:
+    node, state, reason, checks = answer
+    return {
+        "": f"{node} has not answered for {lasted_s:.0f} s",
+        "applied": f"{node}: applied but not verified: is its agent an older version?",
+        "verified": f"{node}: {', '.join(checks)} failed over {path}, but passed before the move",
+        "reverted": f"{node}: rolled back by its agent: {reason}",
+        "refused": f"{node}: refused it: {reason}",
+    }.get(state, f"{node}: {reason or state}")
+
+
+def along_with(step: Decision, failure: Outcome) -> str:
+    return f"with {'--'.join(step.pair)}: {outcome(step, failure)}"
+
+
+def no_way_back(step: Decision, cancelled: str = "") -> str:
+    return f"confirmed because {step.was} is dead" + (f" ({cancelled})" if cancelled else "")
+
+
+def now_by(step: Decision) -> str:
+    return f"now via {step.path}: "
+
+
+def rolled_back(step: Decision, reason: str) -> str:
+    return f"rolled back to {step.was}: {reason}"
+
+
+def not_begun(step: Decision, reason: str) -> str:
+    return f"the {step.kind} to {step.path} was not started: {reason}"
+
+
+def stopped(when: Literal["before", "in"], stage: int, reason: str, pair: Pair | None = None) -> str:
+    return f"{when} stage {stage}: " + (f"{'--'.join(pair)}: {reason}" if pair else reason)
+
+
+def finished(moved: int, pairs: int, stop: str = "") -> str:
+    return (f"stopped {stop};" if stop else "done:") + f" {moved} of {pairs} pairs moved"
+
+
+def trial_left(reason: str) -> str:
+    return f"left on trial for the next leader: {reason}"
+
+
+def plan_left(reason: str) -> str:
+    return f"because {reason}: the next leader continues it"
+
+
+def trial_resumed(intent: Intent) -> str:
+    return f"resuming the interrupted trial: {intent.reason}"
+
+
+def plan_resumed(order: PlanOrder, moved: int, gone: Sequence[LeftOut]) -> str:
+    before = f"{moved} of {order.count} pairs moved before"
+    return f"{order.reason} (resumed after the controller stopped; {before}{_left_out(gone)})"
+
+
+def nothing_left(gone: Sequence[LeftOut]) -> str:
+    return f"nothing left to do{_left_out(gone)}"
+
+
+def given_up(moved: int, pairs: int, reason: str) -> str:
+    return f"aborted because the controller stopped: {reason}; {moved} of {pairs} pairs moved"
+
+
+def _left_out(gone: Sequence[LeftOut]) -> str:
+    lines = [f"{'--'.join(pair)} {_GONE[why].format(path=path)}" for pair, why, path in gone]
+    return f"; skipped: {'; '.join(some(lines, 3))}" if lines else ""

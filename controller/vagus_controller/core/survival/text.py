@@ -1,0 +1,158 @@
+"""Text for the "would it survive?" forecast: what a failure would break, and how to prevent that."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from vagus_controller.core.fleet.fleet import Pair
+from vagus_controller.core.survival.prediction import Answer, Cause, Failure, Loss, Outcome, Quorum
+from vagus_controller.models.phrases import count, some_of
+
+VERDICT: Final = {"yes": "Survives", "partly": "Partly", "no": "Fails", "unknown": "Unknown"}
+NO_PAIRS: Final = "Unknown: the fleet needs two nodes that report."
+BLIND: Final = "Unknown: the controller has lost contact with the fleet."
+RECOMMEND: Final = "each move needs approval"
+NO_PODS: Final = "Pods are not counted: no two agents have found flannel's vxlan or WireGuard, or --vpn-auth."
+NO_ETCD: Final = "Quorum is not counted: no agent monitors an etcd member."
+LABELLED_ETCD: Final = "No agent monitors etcd, so its members are taken from the labels of the Kubernetes Nodes."
+BROKER_OUTSIDE: Final = "The broker and the controller are assumed to survive wherever they run outside the fleet."
+_DOCTOR: Final = "Run `vagus-agent doctor` on {node}: it names the setting that fixes this."
+_SECOND_RELAY: Final = (
+    "Add a second relay: another node with a public address, or one with a forwarded WireGuard port and an `endpoint`."
+)
+_POD_RISKS: Final = {
+    "vxlan-bound": "flannel's device is deleted when tailscaled stops",
+    "pods-not-routed": "only Tailscale routes their networks",
+    "pods-not-steered": "flannel uses addresses that do not fail over",
+}
+
+
+class Advice(NamedTuple):
+    text: str
+    remedy: str
+
+
+def subject(failure: Failure, *, tailscale: bool) -> str:
+    """Name the path, host or site that fails. `tailscale` is whether Tailscale carries the primary path."""
+    if failure.kind == "path":
+        return "Tailscale" if tailscale else f"path {failure.name}"
+    return failure.name if failure.kind == "host" else f"site {failure.name}"
+
+
+def title(failure: Failure, *, tailscale: bool) -> str:
+    words = subject(failure, tailscale=tailscale)
+    return f"{words if failure.kind == 'host' else words[:1].upper() + words[1:]} fails"
+
+
+def summary(answer: Answer, subjects: Sequence[str]) -> str:
+    """Return the forecast's overall answer. `subjects` names what fails in the scenarios with that answer."""
+    names = (
+        some_of(subjects, 4)
+        if len(subjects) > 4
+        else " or ".join(filter(None, (", ".join(subjects[:-1]), subjects[-1])))
+    )
+    return {
+        "yes": "Yes. The rest of the fleet would keep working after any one of these failures.",
+        "partly": f"Partly. Some traffic would stop with the loss of {names}.",
+        "no": f"No. The fleet would not survive the loss of {names}.",
+        "unknown": f"Unknown. vagus cannot tell what would remain after the loss of {names}.",
+    }[answer]
+
+
+def remaining(left: int, total: int) -> str:
+    return f"{left} of {total}" if total else "none"
+
+
+def quorum(found: Quorum) -> str:
+    state = {True: "kept", False: "lost", None: "unknown"}[found.kept]
+    return f"{state}, {found.left} of {found.voters}"
+
+
+def silent(names: Sequence[str]) -> str:
+    return f"Not reporting, and counted as failed already: {some_of(names, 8)}."
+
+
+def without_agent(names: Sequence[str]) -> str:
+    return f"Not counted, and not protected: Kubernetes Nodes without an agent ({some_of(names, 8)})."
+
+
+def _names(pairs: Sequence[Pair]) -> str:
+    return some_of([f"{a} ↔ {b}" for a, b in pairs])
+
+
+def loss(found: Loss, pairs: Sequence[Pair], detail: str, node: str) -> Advice:
+    """Describe pairs that would be cut off, with a remedy.
+
+    `detail` explains why the first pair's path is not proven, or what blocks its move. `node` is the first node to
+    check.
+    """
+    lost, pods = f"{_names(pairs)} would be cut off", f"The pods of {_names(pairs)} would be cut off"
+    match found.cause:
+        case Cause.NO_BACKUP:
+            return Advice(f"{lost}: there is no backup path.", "Set up a backup network for these nodes.")
+        case Cause.UNPROVEN:
+            why = f" ({detail})" if detail else ""
+            remedy = f"Run `vagusctl why {'--'.join(pairs[0])}` for the cause and its remedy."
+            return Advice(f"{lost}: {found.subject} is not proven{why}.", remedy)
+        case Cause.RELAY:
+            return Advice(f"{lost}: the only working path is relayed by {found.subject}.", _SECOND_RELAY)
+        case Cause.HELD:
+            remedy = 'End the pause or window, or allow automatic moves (`mode = "auto"`, `automatic = true`).'
+            return Advice(f"{lost}: failover is blocked ({detail}).", remedy)
+        case Cause.LIMIT:
+            text = f"{count(len(pairs), 'pair')} would have to move, more than the limit of automatic moves allows."
+            return Advice(text, "Raise `failover.max_moves` in controller.toml.")
+        case Cause.REFLEX_OFF:
+            text = f"{lost}: {found.subject} does not fail over without the controller."
+            return Advice(text, f'Set `reflex = "orphaned"` in agent.toml on {found.subject}.')
+        case Cause.PODS_DOWN | Cause.PODS_UNPROVEN:
+            state = "is down already" if found.cause is Cause.PODS_DOWN else "has not answered yet"
+            text = f"The pod network of {_names(pairs)} {state}."
+            return Advice(text, f"Run `vagus-agent doctor` on {' and '.join(pairs[0])}.")
+        case Cause.PODS_UNPROTECTED:
+            return Advice(f"{pods}: {_POD_RISKS[found.subject]}.", _DOCTOR.format(node=node))
+        case Cause.NODE_ADDRESS:
+            text = f"{pods}: Kubernetes uses Tailscale addresses that do not fail over."
+            return Advice(text, "Add each node's Tailscale addresses to `addresses` in its agent.toml.")
+
+
+def pods_reset(pairs: Sequence[Pair], node: str) -> Advice:
+    text = f"Connections from pods to other nodes, such as the API server, would be reset for {_names(pairs)}."
+    return Advice(text, _DOCTOR.format(node=node))
+
+
+def exposed(pairs: Sequence[Pair]) -> Advice:
+    return Advice(f"{_names(pairs)} would keep working, but lose the backup path with its relay.", _SECOND_RELAY)
+
+
+def no_quorum(outcome: Outcome, found: Quorum) -> Advice:
+    need = f"etcd needs {found.needed} of {count(found.voters, 'member')}"
+    if found.kept is None:
+        text = f"{need}, and only {found.left} would be proven to work together."
+        return Advice(text, f"Run an agent with [etcd] on {some_of(found.unknown) or 'every member'}.")
+    if found.pinned:
+        text = f"Quorum would be lost: the etcd addresses of {some_of(found.pinned)} do not fail over."
+        return Advice(text, "Add each member's peer address to `addresses` in its agent.toml.")
+    if found.voters - len(found.failed) >= found.needed:
+        return Advice("Quorum would be lost: its members could not reach each other.", "Fix the members' pairs first.")
+    text = f"Quorum would be lost: {need}, and {some_of(found.failed)} would be down."
+    if already := [name for name in found.failed if name not in outcome.failure.nodes]:
+        return Advice(text, f"Restore the member on {some_of(already)}.")
+    return Advice(text, "Run three etcd members in three different sites.")
+
+
+def no_nodes() -> Advice:
+    return Advice("Every node would be down.", "Run nodes in another site too, or give each node its real `site`.")
+
+
+def no_api_server() -> Advice:
+    text = "Every Kubernetes API server would be down: pods keep running, but none is started or moved."
+    return Advice(text, "Run servers in three different sites.")
+
+
+def uncontrolled(*, broker: bool) -> Advice:
+    """Describe the loss of all controllers. `broker` is whether the MQTT broker would fail too."""
+    text = "There would be no controller: no page, notifications or failback."
+    heartbeat = "Set a heartbeat URL (`vagusctl heartbeat`), so that you are notified from outside."
+    return Advice(text, heartbeat if broker else "Run a standby controller in another site.")

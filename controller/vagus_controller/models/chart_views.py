@@ -1,0 +1,110 @@
+"""The chart data that the API returns and the web page draws. `charts.py` builds it."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Protocol
+
+from vagus_controller.models.records import View
+
+
+class Band(View, frozen=True, kw_only=True):
+    """Minimum, mean and maximum of a metric per slot; null where there is no data."""
+
+    low: list[float | None]
+    mean: list[float | None]
+    high: list[float | None]
+
+
+class Column(Band, frozen=True, kw_only=True):
+    """One metric's series. docs/interfaces.md lists the metric names.
+
+    `of` names the disk, device or program, or is "" for the whole machine.
+    """
+
+    metric: str
+    of: str
+    unit: str
+
+
+class LinkBands(View, frozen=True, kw_only=True):
+    """A link's measurements as one end saw them. A series is null if it has no data in this period."""
+
+    peer: str
+    path: str
+    rtt_s: Band | None
+    jitter_s: Band | None
+    loss: Band | None
+
+
+class NodeHistory(View, frozen=True, kw_only=True):
+    """A node's metrics over time.
+
+    `at` holds the start of each slot as a Unix timestamp, and each slot is `step_s` long. A metric that the machine
+    lacks has no column. Empty slots at the start and end are omitted.
+    """
+
+    node: str
+    step_s: int
+    at: list[int]
+    columns: list[Column]
+    links: list[LinkBands]
+
+
+class Shares(View, frozen=True, kw_only=True):
+    """The fractions of time that traffic used the primary path directly, the primary through a relay, or a backup.
+
+    The remainder is unknown. null means no data.
+    """
+
+    direct: float | None
+    relayed: float | None
+    backup: float | None
+
+
+class Ways(View, frozen=True, kw_only=True):
+    """The same fractions of time as in `Shares` (direct, relayed, backup), for each slot."""
+
+    direct: list[float | None]
+    relayed: list[float | None]
+    backup: list[float | None]
+
+
+class EndHistory(View, frozen=True, kw_only=True):
+    """One end of a pair over time; `shares` covers the whole period."""
+
+    node: str
+    paths: list[LinkBands]
+    ways: Ways
+    shares: Shares
+
+
+class PairHistory(View, frozen=True, kw_only=True):
+    """A pair over time, as both ends saw it. `at` and `step_s` mean the same as in `NodeHistory`."""
+
+    pair: str
+    step_s: int
+    at: list[int]
+    ends: tuple[EndHistory, EndHistory]
+
+
+class Sparklines(View, frozen=True, kw_only=True):
+    """Load per core of every node, as means over `step_s`; each series ends at `end`, a Unix timestamp."""
+
+    step_s: int
+    end: int
+    nodes: dict[str, list[float | None]]
+
+
+class Charts(Protocol):
+    """The API's read access to chart data. It is thread-safe, and times are Unix timestamps."""
+
+    def knows(self, node: str) -> bool: ...
+    def best_step(self, start: int, end: int) -> int: ...
+    def node_history(
+        self, node: str, start: int, end: int, step_s: int, *, links: bool = False, peers: Collection[str] = ()
+    ) -> NodeHistory:
+        """Return a node's history. If `links` is true, include its links, limited to `peers` if any are given."""
+
+    def pair_history(self, a: str, b: str, start: int, end: int, step_s: int) -> PairHistory: ...
+    def sparklines(self) -> Sparklines: ...

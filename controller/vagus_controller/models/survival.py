@@ -1,0 +1,98 @@
+"""The response types of GET /api/v1/survival and GET /api/v1/kubernetes."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from vagus_controller.models.records import Severity, View
+
+
+class RiskView(View, frozen=True, kw_only=True):
+    """A current problem or a predicted loss, with its remedy.
+
+    `code` is a stable identifier for scripts. `pairs` lists the affected pairs.
+    """
+
+    code: str
+    severity: Severity
+    text: str
+    remedy: str
+    pairs: tuple[str, ...] = ()
+
+
+class RemainingView(View, frozen=True, kw_only=True):
+    """How much would keep working after a failure: `left` out of `total`. `text` is the same in readable form."""
+
+    left: int
+    total: int
+    severity: Severity
+    text: str
+
+
+class ScenarioView(View, frozen=True, kw_only=True):
+    """The predicted result of one failure: of a primary path everywhere, of a host, or of a site with all its `nodes`.
+
+    `pairs` and `pods` count pairs among the remaining nodes, and `quorum` counts etcd's voters. `pods` and `quorum` are
+    None if vagus knows of no pod network or no etcd. `controlled` is whether a controller and the broker would remain.
+    """
+
+    kind: Literal["path", "host", "site"]
+    name: str
+    title: str
+    nodes: tuple[str, ...]
+    answer: Literal["yes", "partly", "no", "unknown"]
+    severity: Severity
+    verdict: str
+    pairs: RemainingView
+    pods: RemainingView | None
+    quorum: RemainingView | None
+    quorum_kept: bool | None
+    controlled: bool
+    lost_pairs: tuple[str, ...]
+    lost_pod_pairs: tuple[str, ...]
+    risks: tuple[RiskView, ...]
+
+
+class SurvivalView(View, frozen=True, kw_only=True):
+    """The forecast of which single failures the fleet would survive.
+
+    `answer` is the worst answer of all scenarios. `notes` lists what the forecast leaves out or assumes.
+    """
+
+    answer: Literal["yes", "partly", "no", "unknown"]
+    severity: Severity
+    summary: str
+    scenarios: tuple[ScenarioView, ...] = ()
+    notes: tuple[str, ...] = ()
+
+
+class KubernetesNodeView(View, frozen=True, kw_only=True):
+    """A Kubernetes Node as vagus sees it.
+
+    `node` and `liveness` are the name and state of its agent, or "" if it has no agent.
+    """
+
+    name: str
+    status: Literal["Ready", "NotReady", "Unknown"]
+    node: str
+    liveness: str
+    # The value of `liveness` in readable form.
+    seen: str
+    addresses: tuple[str, ...]
+    pod_networks: tuple[str, ...]
+    severity: Severity
+    differences: tuple[RiskView, ...]
+
+
+class KubernetesView(View, frozen=True, kw_only=True):
+    """The cluster's Kubernetes Nodes, compared with what vagus knows about them.
+
+    `current` is false while no agent can read the Nodes; `nodes` then holds the last known list, and `errors` gives the
+    reasons.
+    """
+
+    summary: str
+    severity: Severity
+    current: bool
+    nodes: tuple[KubernetesNodeView, ...] = ()
+    errors: tuple[str, ...] = ()

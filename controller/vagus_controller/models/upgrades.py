@@ -1,0 +1,36 @@
+"""The API's response types for upgrades."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from vagus_controller.models.records import View
+from vagus_protocol.upgrades import State
+
+
+class FollowerView(View, frozen=True, kw_only=True):
+    """A node that accepts upgrade orders, with the upgrade state that it last reported."""
+
+    name: str
+    state: State
+
+
+class RolloutView(View, frozen=True, kw_only=True):
+    """The progress of an upgrade rollout. `lines` holds the latest output of `vagusctl upgrade`."""
+
+    state: Literal["running", "done", "failed"]
+    lines: tuple[str, ...]
+
+
+class UpgradesView(View, frozen=True, kw_only=True):
+    """The release on offer, and the nodes that can be upgraded to it.
+
+    `version` is the release that the controller offers, or "" if there is none. `nodes` are those that allow remote
+    upgrades and have asked for orders within the last minute. After the controller starts, that list may be incomplete
+    for another `complete_in_s` seconds. `rollout` is the latest rollout since this controller started.
+    """
+
+    version: str
+    nodes: tuple[FollowerView, ...]
+    complete_in_s: float = 0.0
+    rollout: RolloutView | None = None

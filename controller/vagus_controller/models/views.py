@@ -1,0 +1,619 @@
+"""Read-only views of the fleet for the API, the web page and vagusctl, built by the daemon from its state.
+
+Fields named `*_s` are ages or durations in seconds at the time the view was built. `at` is a Unix timestamp, used for
+display.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Final, Literal, NamedTuple, Protocol
+
+from msgspec import Struct
+
+from vagus_controller.models.records import (
+    DrillAsk,
+    DrillView,
+    FaultScope,
+    IncidentBrief,
+    IncidentView,
+    LastDrill,
+    LedgerEntry,
+    PauseView,
+    PlanAsk,
+    PlanView,
+    Severity,
+    View,
+)
+from vagus_controller.models.survival import KubernetesView, SurvivalView
+from vagus_protocol.messages import Etcd, Link, Report, Verification
+
+Pair = tuple[str, str]
+
+
+class VerdictView(View, frozen=True, kw_only=True):
+    """A detector's finding.
+
+    `kind` is liveness, controller, link, quorum or load. `subject` is a node, a link (pair/path) or the fleet.
+    """
+
+    kind: str
+    subject: str
+    state: str
+    severity: Severity
+    reason: str
+    evidence: tuple[str, ...] = ()
+    since_s: float
+
+
+class RelayView(View, frozen=True, kw_only=True):
+    """The traffic that a node relays on one path.
+
+    `bytes` restarts at 0 when the relay's members change. `bps` is in bytes per second. Both are None while the node
+    does not report them.
+    """
+
+    path: str
+    pairs: tuple[str, ...]
+    bytes: int | None
+    bps: float | None
+
+
+class NodeView(View, frozen=True, kw_only=True):
+    """The current state of one node.
+
+    `drawn_s` is the age of this view in seconds; its other ages are as of that moment. It is 0 except in the first
+    message of a stream.
+    """
+
+    name: str
+    site: str
+    online: bool
+    liveness: VerdictView
+    load: VerdictView
+    version: str
+    reflex: str
+    addresses: tuple[str, ...]
+    paths: tuple[str, ...]
+    report_age_s: float | None
+    broker: str
+    reports_lost: int
+    epoch: int
+    generation: int
+    # Maps each peer to the path that the node's kernel currently uses.
+    observed: dict[str, str]
+    drift: tuple[str, ...]
+    # The node's latest report, unmodified, or None before the first one.
+    report: Report | None
+    # The verdict on the node's disk, voltage and temperature, or None if it reports none of these.
+    machine: VerdictView | None = None
+    relaying: tuple[RelayView, ...] = ()
+    # This field must stay last, because api/snapshot_cache.py patches it at the end of the encoded JSON.
+    drawn_s: float = 0.0
+
+    @property
+    def verdicts(self) -> tuple[VerdictView, ...]:
+        return (self.liveness, self.load, *((self.machine,) if self.machine is not None else ()))
+
+
+class PathSetting(View, frozen=True, kw_only=True):
+    """A path that a node offers. `idle_interval_s` is the number of seconds between probes of an idle link."""
+
+    name: str
+    metered: bool
+    idle_interval_s: float
+
+
+class PeerSetting(View, frozen=True, kw_only=True):
+    name: str
+    addresses: tuple[str, ...]
+    # Networks behind the peer, whose routes move together with the peer's.
+    prefixes: tuple[str, ...]
+    paths: tuple[str, ...]
+
+
+class Steering(View, frozen=True, kw_only=True):
+    """The result of a node's latest path assignments.
+
+    `state` is applied, refused or failed, and `reason` explains why. `reflex` maps peers to the paths that the agent
+    chose on its own. `trials` maps each peer to its latest trial.
+    """
+
+    state: str
+    reason: str
+    reflex: dict[str, str]
+    trials: dict[str, Verification]
+
+
+class AgentView(View, frozen=True, kw_only=True):
+    """The settings that a node's agent announced.
+
+    `automatic` is whether vagus may move the node's pairs automatically. `reflex` sets when the agent moves them on its
+    own: orphaned, always or off. `steering` is None until the agent reports it.
+    """
+
+    node: str
+    boot_id: str
+    version: str
+    reflex: str
+    automatic: bool
+    etcd_member: bool
+    paths: tuple[PathSetting, ...]
+    peers: tuple[PeerSetting, ...]
+    steering: Steering | None
+
+
+class LinkEnd(View, frozen=True, kw_only=True):
+    """One end's view of one path of a pair; `link` is None if this end has not reported it."""
+
+    node: str
+    link: Link | None
+
+
+class PathView(View, frozen=True, kw_only=True):
+    """The state of one path between a pair of nodes.
+
+    `transport` is how the path's tunnel connects the pair, or "" if that is unknown or the link is down. `relayed_by`
+    is a node, "DERP REGION" or "peer relay ADDRESS". If the ends send through different relays, it lists both, joined
+    by ", ".
+    """
+
+    path: str
+    verdict: VerdictView
+    ends: tuple[LinkEnd, LinkEnd]
+    # Whether both ends proved the path in the last few seconds. If not, `unproven` gives the reason.
+    proven: bool
+    unproven: str
+    # Idle probe interval of the slower end, in seconds: the longest extra delay before a cut is detected. None if
+    # neither end has reported it.
+    idle_interval_s: float | None = None
+    metered: bool = False
+    transport: Literal["", "lan", "direct", "relayed"] = ""
+    relayed_by: str = ""
+    # Whether some or all of the pair's traffic would be lost on this path.
+    unusable: bool = False
+
+
+class MoveWarning(View, frozen=True, kw_only=True):
+    """A warning about traffic that would not survive a move. `code` is a stable identifier for scripts."""
+
+    code: str
+    text: str
+
+
+class PairView(View, frozen=True, kw_only=True):
+    """The current state of a pair of nodes.
+
+    `name` is "a--b", with the nodes in alphabetical order. `assigned` is the path that the controller wants, and
+    `observed` holds the paths that a and b actually use. `drawn_s` is the age of this view, as in `NodeView`.
+    """
+
+    name: str
+    nodes: tuple[str, str]
+    assigned: str
+    observed: tuple[str, str]
+    # One of: settled, moving, waiting (a move is blocked by `reason`), recommended (a move needs an operator's
+    # approval) or held (an operator chose the path).
+    status: str
+    origin: Literal["default", "auto", "operator", "reflex"]
+    reason: str
+    since_s: float
+    paths: tuple[PathView, ...]
+    drill: LastDrill | None = None
+    # The traffic that a drill, switchover or failback of this pair would interrupt.
+    move_warnings: tuple[MoveWarning, ...] = ()
+    drawn_s: float = 0.0
+
+
+class MemberView(View, frozen=True, kw_only=True):
+    node: str
+    etcd: Etcd | None
+    age_s: float | None
+
+
+class QuorumView(View, frozen=True, kw_only=True):
+    verdict: VerdictView
+    leader: str
+    term: int | None
+    voters: int
+    answering: int
+    # How many more etcd members can fail without losing quorum, or None if unknown.
+    margin: int | None
+    members: tuple[MemberView, ...]
+    leader_changes_1h: int
+
+
+class WindowView(View, frozen=True, kw_only=True):
+    """A maintenance window.
+
+    `at` gives its days and hours, and `open` is whether it is active now. `id` identifies it for removal, and is None
+    for a window from the settings file. `spans` lists its start and end times in minutes: since Monday if `weekly` is
+    true, otherwise since 1970. The times are local to the time zone `zone`, where "" means UTC.
+    """
+
+    scope: Literal["fleet", "site", "node"]
+    target: str
+    at: str
+    reason: str
+    open: bool = True
+    id: int | None = None
+    weekly: bool = True
+    spans: tuple[tuple[int, int], ...] = ()
+    zone: str = ""
+
+
+class ChannelView(View, frozen=True, kw_only=True):
+    """A notification channel, without its URL.
+
+    `service` is Apprise's name for the service. `state` is idle until something is sent, and `failure` explains why the
+    last attempt failed. `waiting` counts queued notifications, and `dropped` those lost to a full queue. `quiet_hours`
+    lists all quiet hours, and `quiet` is the active entry or "". `in_file` means that the channel can be changed only
+    in the settings file.
+    """
+
+    name: str
+    service: str
+    severities: tuple[str, ...]
+    kinds: tuple[str, ...]
+    sites: tuple[str, ...]
+    repeat_s: float
+    quiet: str
+    state: Literal["idle", "works", "fails"]
+    waiting: int
+    sent: int
+    failed: int
+    dropped: int
+    last_sent_at: float | None
+    last_failed_at: float | None
+    failure: str
+    quiet_hours: tuple[str, ...] = ()
+    quiet_severities: tuple[str, ...] = ()
+    recovery: bool = True
+    in_file: bool = False
+
+
+class HeartbeatView(View, frozen=True, kw_only=True):
+    """The state of the heartbeat, without its URL.
+
+    `state` is idle until the first attempt, and withheld while the controller has no broker. `failure` explains why the
+    last attempt failed. `in_file` means that the heartbeat can be changed only in the settings file.
+    """
+
+    state: Literal["off", "idle", "works", "fails", "withheld"] = "off"
+    interval_s: float | None = None
+    last_sent_at: float | None = None
+    last_failed_at: float | None = None
+    failure: str = ""
+    in_file: bool = False
+
+
+class NotificationTest(View, frozen=True, kw_only=True):
+    """Whether a test notification was delivered; `detail` has the service's response, or the timeout."""
+
+    channel: str
+    delivered: bool
+    detail: str
+
+
+FaultKind = Literal[
+    "controller",
+    "certificate",
+    "quorum",
+    "liveness",
+    "link",
+    "move",
+    "approval",
+    "single-path",
+    "load",
+    "machine",
+    "drift",
+    "cluster",
+    "pause",
+    "incident",
+]
+
+
+class FaultView(View, frozen=True, kw_only=True):
+    """One current problem of the fleet: a cause together with all the symptoms that it explains.
+
+    `title` names the cause, and `text` adds vagus's response and etcd's state. `advice` is what to do, or "" if nothing
+    is needed. `targets` lists up to 200 nodes, sites or pairs, depending on `scope`. `nodes` are the nodes that the
+    fault is attributed to, and `label` is their state in a word or two.
+
+    For a link fault, `path` is the affected path ("" means all) and `pairs` counts the affected pairs. For absent
+    nodes, `pairs` counts the pairs that they relayed. `incident` is the number of the fault's open incident, once there
+    is one.
+    """
+
+    kind: FaultKind
+    severity: Severity
+    title: str
+    text: str
+    advice: str
+    label: str = ""
+    scope: FaultScope = "fleet"
+    targets: tuple[str, ...] = ()
+    nodes: tuple[str, ...] = ()
+    path: str = ""
+    pairs: int = 0
+    since_s: float | None = None
+    incident: int | None = None
+
+
+class AvailabilitySlot(View, frozen=True, kw_only=True):
+    """The fleet's availability during a time slot that starts at `at`.
+
+    `observed_s` is how long the controller had contact with the fleet. `overlay_down_s` is how long at least one pair
+    had an unusable primary path, and `traffic_down_s` how long at least one pair's traffic was on an unusable path.
+    Offline nodes count only toward `nodes_down_s`. `pairs_moved` counts automatic failovers.
+    """
+
+    at: int
+    observed_s: float
+    overlay_down_s: float
+    traffic_down_s: float
+    nodes_down_s: float
+    pairs_moved: int
+
+
+class AvailabilityView(View, frozen=True, kw_only=True):
+    """The fleet's availability over time. `slots` are ordered oldest first, and each lasts `step_s` seconds."""
+
+    step_s: int
+    total: AvailabilitySlot
+    slots: tuple[AvailabilitySlot, ...]
+
+
+class FleetView(View, frozen=True, kw_only=True):
+    """The state of the whole fleet, as returned by GET /api/v1/fleet and sent in the first SSE message.
+
+    In the SSE message, node reports omit their links, which are in `pairs`. Its nodes and pairs are as last published,
+    `drawn_s` seconds ago.
+    """
+
+    fleet: str
+    controller: str
+    version: str
+    epoch: int
+    mode: Literal["auto", "recommend"]
+    # A one-line summary of the fleet's health.
+    summary: str
+    severity: Severity
+    # The controller's verdict on itself: whether it has a broker session and contact with the fleet.
+    observer: VerdictView
+    broker: str
+    uptime_s: float
+    at: float
+    nodes: tuple[NodeView, ...]
+    pairs: tuple[PairView, ...]
+    quorum: QuorumView
+    pauses: tuple[PauseView, ...]
+    # The open incidents, most severe first, limited to 1000.
+    incidents: tuple[IncidentBrief, ...] = ()
+    # Whether this controller is the leader, which makes the decisions, or a standby. `standing` explains why.
+    leads: bool = True
+    standing: str = ""
+    # The maintenance windows that are open now. They block automatic moves for the nodes that they cover.
+    windows: tuple[WindowView, ...] = ()
+    # The verdict on the MQTT certificates: valid, expiring or expired.
+    certificates: VerdictView | None = None
+    # The current problems, one per cause, most severe first. `summary` is built from the first three.
+    faults: tuple[FaultView, ...] = ()
+
+
+class FleetChange(View, frozen=True, kw_only=True):
+    """The changes to the fleet since the previous message.
+
+    `head` is a FleetView without nodes and pairs. `nodes` and `pairs` hold the new or changed entries, and `gone_nodes`
+    and `gone_pairs` the names of removed ones.
+    """
+
+    head: FleetView
+    nodes: tuple[NodeView, ...] = ()
+    pairs: tuple[PairView, ...] = ()
+    gone_nodes: tuple[str, ...] = ()
+    gone_pairs: tuple[str, ...] = ()
+
+
+class Snapshot(Protocol):
+    """The fleet's state at one moment, with each part built on demand. `names` and `pairs` are sorted."""
+
+    @property
+    def head(self) -> FleetView:
+        """The fleet view without its nodes and pairs."""
+
+    @property
+    def names(self) -> Sequence[str]: ...
+    @property
+    def pairs(self) -> Sequence[Pair]: ...
+    def node(self, name: str) -> NodeView: ...
+    def pair(self, pair: Pair) -> PairView: ...
+    def stirred(self, since: int) -> tuple[Iterable[str], Iterable[Pair], int]:
+        """Return the nodes and pairs whose state may have changed, and a new change counter.
+
+        `since` is the counter that an earlier call returned.
+        """
+
+
+class EventEntry(View, frozen=True, kw_only=True):
+    """A history entry: an agent's event or a change of verdict."""
+
+    id: int
+    at: float
+    source: str
+    kind: str
+    subject: str
+    text: str
+    severity: Severity
+
+
+# Ledger actions that concern accounts rather than the fleet: sign-ins, sign-outs, and user and token changes.
+ABOUT_PERSONS: Final = ("sign-in", "sign-out", "accounts")
+
+
+class CheckView(View, frozen=True, kw_only=True):
+    """One check of the failover policy. The result `info` means that it neither allows nor blocks a move."""
+
+    what: str
+    result: Literal["pass", "block", "info"]
+    text: str
+
+
+class WhyView(View, frozen=True, kw_only=True):
+    """Everything that explains a subject's state: current findings, and decisions and events, newest first.
+
+    For a pair, `checks` lists the failover policy's checks in order. `incidents` are the open incidents that involve
+    the subject. `at` is the time of this response, or 0.0 from an older controller.
+    """
+
+    subject: str
+    at: float = 0.0
+    verdicts: tuple[VerdictView, ...]
+    pairs: tuple[PairView, ...]
+    checks: tuple[CheckView, ...] = ()
+    incidents: tuple[IncidentView, ...] = ()
+    ledger: list[LedgerEntry]
+    events: list[EventEntry]
+
+
+def concerns(subject: str, wanted: str) -> bool:
+    """Return whether a history row about `subject` is relevant to `wanted`.
+
+    A node matches all its pairs, and a pair matches all its links.
+    """
+    pair = subject.partition("/")[0]
+    return wanted in (subject, pair) or pair.startswith(f"{wanted}--") or pair.endswith(f"--{wanted}")
+
+
+def is_about(entry: EventEntry | LedgerEntry | IncidentView, wanted: str) -> bool:
+    """Return whether a history entry is relevant to the subject `wanted`.
+
+    An incident matches the subjects of all its troubles, and a fleet-wide incident matches every subject.
+    """
+    if not isinstance(entry, IncidentView):
+        return concerns(entry.subject, wanted)
+    subjects = (entry.subject, *(trouble.subject for trouble in entry.troubles))
+    return entry.subject == "" or any(concerns(each, wanted) for each in subjects)
+
+
+def is_about_accounts(entry: EventEntry | LedgerEntry | IncidentView) -> bool:
+    return isinstance(entry, LedgerEntry) and entry.action in ABOUT_PERSONS
+
+
+class Operator(Protocol):
+    """The daemon's interface to the API. All methods run in the daemon's event loop and must not block.
+
+    Commands raise `Refused`; unknown names raise `KeyError(name)`.
+    """
+
+    def fleet(self) -> FleetView: ...
+    def snapshot(self) -> Snapshot: ...
+    def agent(self, node: str) -> AgentView: ...
+    def explain(self, pair: str) -> tuple[CheckView, ...]: ...
+    async def survival(self) -> SurvivalView: ...
+    def kubernetes(self) -> KubernetesView: ...
+    def switchover(self, pair: str, path: str, *, who: str, reason: str, force: bool = False) -> LedgerEntry: ...
+    def failback(self, pair: str, *, who: str, reason: str) -> LedgerEntry: ...
+    def approve(self, pair: str, *, who: str, reason: str) -> LedgerEntry: ...
+    def plan(self, ask: PlanAsk, *, who: str) -> PlanView: ...
+    def plans(self) -> tuple[PlanView, ...]: ...
+    def drill(self, ask: DrillAsk, *, who: str) -> DrillView: ...
+    def drills(self) -> tuple[DrillView, ...]: ...
+    def pause(self, scope: str, target: str, *, who: str, reason: str, for_s: float) -> PauseView: ...
+    def resume(self, pause_id: int, *, who: str) -> None: ...
+    def incidents(self) -> tuple[IncidentView, ...]: ...
+    def incident(self, incident_id: int) -> IncidentView: ...
+    def acknowledge(self, incident_id: int, *, who: str) -> IncidentView: ...
+    def note(self, incident_id: int, text: str, *, who: str) -> IncidentView: ...
+    def resolve(self, incident_id: int, note: str, *, who: str) -> IncidentView: ...
+    def channels(self) -> tuple[ChannelView, ...]: ...
+    async def test_channel(self, name: str, *, who: str) -> NotificationTest: ...
+
+
+class AddedView(View, frozen=True, kw_only=True):
+    """A node that was added with a join line.
+
+    `joined_at` is a Unix timestamp, or None until the line is used. `line_ends_in_s` is the time until the line
+    expires, or None if there is no unused line.
+    """
+
+    name: str
+    site: str
+    addresses: tuple[str, ...]
+    joined_at: float | None
+    line_ends_in_s: float | None
+    who: str
+    backup_addresses: tuple[str, ...] = ()
+    # The host:port of the node's WireGuard, or "" if the node is behind NAT.
+    endpoint: str = ""
+
+
+class JoiningView(View, frozen=True, kw_only=True):
+    """The nodes that were added with join lines.
+
+    `possible` is whether this controller can add nodes that way, which requires [join] in its settings.
+    """
+
+    possible: bool
+    nodes: tuple[AddedView, ...] = ()
+
+
+class LineView(View, frozen=True, kw_only=True):
+    """A new join line. `line` is the command to run on the new node; it works once and is shown only once."""
+
+    name: str
+    line: str
+    ends_in_s: float
+
+
+class Gate(Protocol):
+    """The interface for adding and removing nodes while the controller runs.
+
+    Methods raise `Refused`, or KeyError for a node that was not added with a join line.
+    """
+
+    def joining(self) -> JoiningView: ...
+    def add(self, name: str, site: str, endpoint: str, *, again: bool, who: str) -> LineView: ...
+    def remove(self, name: str, *, who: str) -> None: ...
+
+
+class Wanted(NamedTuple):
+    """A query for history entries, newest first.
+
+    It selects at most `limit` entries with IDs below `before` that are relevant to `subject` (see `is_about`). `since`
+    (inclusive) and `until` (exclusive) are Unix timestamps. `accounts` also includes the actions in `ABOUT_PERSONS`.
+    """
+
+    limit: int
+    before: int | None = None
+    subject: str | None = None
+    since: float | None = None
+    until: float | None = None
+    accounts: bool = True
+
+    def takes(self, entry: EventEntry | LedgerEntry | IncidentView) -> bool:
+        """Return whether `entry` matches this query, ignoring `limit`."""
+        return (
+            (self.before is None or entry.id < self.before)
+            and (self.subject is None or is_about(entry, self.subject))
+            and (self.since is None or entry.at >= self.since)
+            and (self.until is None or entry.at < self.until)
+            and (self.accounts or not is_about_accounts(entry))
+        )
+
+
+class History(Protocol):
+    """The API's read access to the history store. Lists are ordered newest first."""
+
+    def events(self, wanted: Wanted) -> list[EventEntry]: ...
+    def ledger(self, wanted: Wanted) -> list[LedgerEntry]: ...
+    def incidents(self, wanted: Wanted) -> list[IncidentView]: ...
+    def incident(self, incident_id: int) -> IncidentView | None: ...
+
+
+class Change(Struct, frozen=True):
+    """A history entry for the SSE stream. `topic` is event, ledger or incident, and `data` is the matching view."""
+
+    id: int
+    topic: Literal["event", "ledger", "incident"]
+    data: EventEntry | LedgerEntry | IncidentView

@@ -1,0 +1,83 @@
+"""Keeps the broker's retained Home Assistant messages up to date: publishes missing ones and removes stale ones.
+
+The broker is the only store of this state. It redelivers the fleet's retained messages, including those from before a
+restart, from a previous leader, or from a time when the integration was still enabled.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import Final
+
+from vagus_controller.config import HomeAssistant
+from vagus_controller.models.views import FleetView
+from vagus_controller.mqtt import home_assistant_messages
+
+log = logging.getLogger("vagus.assistant")
+
+# Maximum number of messages published per round, so that other work is not delayed. The rest waits a round.
+_MOST: Final = 200
+
+
+class Assistant:
+    def __init__(self, fleet: str, settings: HomeAssistant, publish: Callable[[str, bytes], bool]) -> None:
+        """`publish` sends a retained message, and returns False if it could not."""
+        self.subscriptions = home_assistant_messages.filters(fleet, settings.prefix)
+        self._fleet = fleet
+        self._settings = settings
+        self._publish = publish
+        self._heard: dict[str, bytes] = {}
+        # The messages published in the last round, and whether the broker rejected all of them.
+        self._told: dict[str, bytes] = {}
+        self._refused = False
+
+    @property
+    def idle(self) -> bool:
+        """Return whether there is nothing to publish.
+
+        That is the case if the integration is disabled and cleaned up, or if the broker rejected this session's
+        messages.
+        """
+        return self._refused or not (self._settings.enabled or self._heard)
+
+    def new_session(self) -> None:
+        """Reset the state for a new MQTT session, in which the broker redelivers its retained messages."""
+        self._heard, self._told, self._refused = {}, {}, False
+
+    def take(self, topic: str, payload: bytes) -> bool:
+        """Record a message if its topic is one of the fleet's Home Assistant topics, and return whether it is.
+
+        The broker also echoes the messages that this controller publishes.
+        """
+        if not home_assistant_messages.owns(self._fleet, self._settings.prefix, topic):
+            return False
+        if payload:
+            self._heard[topic] = payload
+        else:
+            self._heard.pop(topic, None)
+        return True
+
+    def keep(self, view: FleetView) -> None:
+        """Publish the differences between `view` and the broker's retained messages.
+
+        The leading controller calls this periodically, once it has received all retained messages.
+        """
+        wanted = (
+            home_assistant_messages.retained(view, self._settings.prefix, self._heard) if self._settings.enabled else {}
+        )
+        news = [(topic, b"") for topic in self._heard.keys() - wanted.keys()]
+        news += [(topic, payload) for topic, payload in wanted.items() if self._heard.get(topic) != payload]
+        told = dict(news[:_MOST])
+        if told and told == self._told:
+            self._refused = True
+            log.warning(
+                "Home Assistant: the broker rejects its messages; allow this controller to read and write %s/# in the "
+                "broker's ACL",
+                self._settings.prefix,
+            )
+            return
+        self._told = told
+        for topic, payload in told.items():
+            if not self._publish(topic, payload):
+                return

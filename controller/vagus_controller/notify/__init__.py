@@ -1,0 +1,1 @@
+"""Delivers notifications through Apprise, and sends the heartbeat to an external monitor."""

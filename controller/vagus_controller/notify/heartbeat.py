@@ -1,0 +1,169 @@
+"""Requests a URL regularly while the controller is healthy, so that an external monitor notices when it stops.
+
+The controller's tick starts each request, so a stuck event loop sends none. A standby controller sends heartbeats too,
+because it can also fail.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import os
+import re
+import socket
+import ssl
+from collections.abc import Callable
+from functools import cache
+from pathlib import Path
+from time import monotonic
+from typing import Final
+from urllib.parse import urlsplit
+
+from msgspec.structs import replace
+
+from vagus_controller.config import Heartbeat
+from vagus_controller.models.views import HeartbeatView
+from vagus_runtime import threads
+from vagus_runtime.settings import ConfigError, read_line
+
+# Request timeout in seconds. It must be shorter than the time that vagusctl waits for a test's result.
+TIMEOUT_S: Final = 8.0
+# Seconds for which the controller must be healthy before it sends heartbeats, so that one that crashes or loses its
+# broker every few seconds does not look alive.
+STEADY_S: Final = 5.0
+_RETRY_S: Final = 15.0
+# Healthchecks and Uptime Kuma can reject a heartbeat in the body of a response with status 200.
+_REFUSAL: Final = re.compile(rb'OK \(not found\)|\{\s*"ok"\s*:\s*false')
+
+
+class HeartbeatSender:
+    """Sends heartbeats from the event loop. `clock` returns Unix time and is used only for display."""
+
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self._clock = clock
+        self._settings: Heartbeat | None = None
+        self._result = HeartbeatView()
+        self._working_since: float | None = None
+        self._started_at = -math.inf
+        self._request: asyncio.Task[None] | None = None
+
+    def reconfigure(self, settings: Heartbeat | None) -> None:
+        if settings == self._settings:
+            return
+        self.cancel()
+        self._settings, self._started_at = settings, -math.inf
+        self._result = HeartbeatView(state="idle", interval_s=settings.interval_s) if settings else HeartbeatView()
+
+    def cancel(self) -> None:
+        if self._request is not None:
+            self._request.cancel()
+            self._request = None
+
+    @property
+    def view(self) -> HeartbeatView:
+        withheld = self._settings is not None and self._working_since is None
+        return replace(self._result, state="withheld") if withheld else self._result
+
+    @property
+    def notes(self) -> list[str]:
+        return [f"heartbeat is failing: {self._result.failure}"] if self._result.failure else []
+
+    def tick(self, now: float, *, working: bool) -> None:
+        if not working:
+            self._working_since = None
+        elif self._working_since is None:
+            self._working_since = now
+        elif self._settings is not None and now - self._working_since >= STEADY_S:
+            wait_s = min(self._settings.interval_s, _RETRY_S if self._result.failure else math.inf)
+            if now - self._started_at >= wait_s:
+                self._start(self._settings, now)
+
+    async def test(self) -> None:
+        """Send a heartbeat now, unless heartbeats are disabled or withheld. The result appears in `view`."""
+        if self._settings is not None and self._working_since is not None:
+            await asyncio.wait([self._start(self._settings, monotonic())])
+
+    def _start(self, settings: Heartbeat, now: float) -> asyncio.Task[None]:
+        if self._request is None or self._request.done():
+            self._started_at = now
+            self._request = asyncio.create_task(self._send(settings))
+        return self._request
+
+    async def _send(self, settings: Heartbeat) -> None:
+        try:
+            # Read the files outside the timeout, so that a hanging disk blocks one thread instead of one per attempt.
+            url, tls = await threads.run("heartbeat", lambda: (heartbeat_url(settings), _prepare()))
+            async with asyncio.timeout(TIMEOUT_S):
+                failure = await _get(url, tls)
+        except Exception as error:
+            failure = _describe(error)
+        if failure:
+            self._result = replace(self._result, state="fails", failure=failure, last_failed_at=self._clock())
+        else:
+            self._result = replace(self._result, state="works", failure="", last_sent_at=self._clock())
+
+
+def heartbeat_url(settings: Heartbeat) -> str:
+    """Return the validated heartbeat URL. Raises `ConfigError`, whose message never includes the URL."""
+    url = settings.url.strip() or read_line(Path(settings.url_file), secret=True)
+    try:
+        parts = urlsplit(url)
+        valid = parts.scheme in ("http", "https") and bool(parts.hostname) and parts.port != 0
+    except ValueError:
+        valid = False
+    if not valid or not url.isprintable() or " " in url:
+        raise ConfigError(["must be a single http or https URL, such as https://hc-ping.com/UUID"])
+    return url
+
+
+@cache
+def _prepare() -> ssl.SSLContext:
+    """Import the HTTP client and load the system's CA certificates, both of which would stall the event loop."""
+    import httpx
+
+    # httpx and httpcore log request URLs, and the heartbeat URL is a secret.
+    for name in ("httpx", "httpcore"):
+        logging.getLogger(name).setLevel(logging.WARNING)
+    tls = ssl.create_default_context()
+    httpx.AsyncHTTPTransport(verify=tls)
+    return tls
+
+
+async def _get(url: str, tls: ssl.SSLContext) -> str:
+    """Send one heartbeat. Return why it was rejected, or "" if it was accepted."""
+    import httpx
+
+    headers = {"User-Agent": "vagus", "Accept-Encoding": "identity"}
+    async with (
+        httpx.AsyncClient(verify=tls, timeout=None, headers=headers) as client,
+        client.stream("GET", url) as reply,
+    ):
+        if reply.is_redirect:
+            # Do not follow redirects: a redirect to a sign-in page would end in a misleading 200.
+            return f"HTTP {reply.status_code}, a redirect: use the final URL"
+        if not reply.is_success:
+            return f"HTTP {reply.status_code}: check the URL, and that the monitor is active"
+        refused = _REFUSAL.match(await anext(reply.aiter_raw(), b""))
+        return "the service does not know this monitor: check the URL" if refused else ""
+
+
+def _describe(error: BaseException) -> str:
+    """Describe a failed request without using the library's message, which may contain the secret URL."""
+    cause: BaseException | None = error
+    while cause is not None:
+        match cause:
+            case ConfigError():
+                return f"heartbeat.url_file: {cause}"
+            case TimeoutError():
+                return f"no response within {TIMEOUT_S:g} s"
+            case ssl.SSLCertVerificationError():
+                return "the service's certificate is expired, issued for another name, or not trusted by this machine"
+            case ssl.SSLError():
+                return "TLS failed: check the URL's scheme and port"
+            case socket.gaierror():
+                return "the host name does not resolve"
+            case OSError(errno=int(number)):
+                return os.strerror(number).lower()
+        cause = cause.exceptions[0] if isinstance(cause, ExceptionGroup) else cause.__cause__ or cause.__context__
+    return f"the request failed ({type(error).__name__})"

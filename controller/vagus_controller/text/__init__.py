@@ -1,1 +1,0 @@
-"""The controller's user-facing text: pure functions that turn typed facts into English and make no decisions."""

@@ -1,0 +1,1 @@
+"""Offers releases to nodes, and rolls them out one node at a time."""
