@@ -20,16 +20,13 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-sys.path[:0] = [str(Path(__file__).parents[1] / "tests"), str(Path(__file__).parent)]
-
 import frr
 import table
 from until import until
-
-from lab.fleet_helpers import SHARED_KERNEL
-from lab.harness import Lab
-from lab.harness.measure import UdpStream
-from tailscale.reference import HOMES, ReferenceLab
+from vagus_lab.fleet import SHARED_KERNEL
+from vagus_lab.harness import Lab
+from vagus_lab.harness.measure import UdpStream
+from vagus_lab.tailscale.reference import HOMES, ReferenceLab
 
 SENDER: Final = "a1"
 # Maps each peer to its round-trip time from the sender, in milliseconds.

@@ -14,11 +14,8 @@ import time
 from pathlib import Path
 from typing import Any
 
-sys.path[:0] = [str(Path(__file__).parents[1] / "tests"), str(Path(__file__).parent)]
-
 import table
-
-from lab.harness import HostSpec, Lab
+from vagus_lab.harness import HostSpec, Lab
 
 HOSTS = (
     HostSpec("vps", "cloud", frozenset({"broker", "controller"})),

@@ -15,7 +15,6 @@ import argparse
 import gc
 import itertools
 import statistics
-import sys
 import tracemalloc
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ProcessPoolExecutor
@@ -24,22 +23,19 @@ from pathlib import Path
 from time import process_time
 from typing import Any, Final, NamedTuple
 
-ROOT = Path(__file__).parents[1]
-sys.path[:0] = [str(ROOT / "tests"), str(Path(__file__).parent)]
+from msgspec.structs import replace
 
 import load_rivals
 import load_traces
 import table
 from load_traces import MACHINES, REPORT_S, Node, Spike
-from msgspec.structs import replace
-
-from unit import fleet_builders as build
-from unit.incident_world import IncidentWorld
-from unit.notice_world import NOON, Desk
 from vagus_controller.core.detect.load import steal, surge
 from vagus_controller.core.detect.load.detector import LoadDetector
 from vagus_controller.core.detect.load.text import describe
 from vagus_controller.core.detect.verdict import Verdict
+from vagus_lab.offline import messages as build
+from vagus_lab.offline.incidents import IncidentWorld
+from vagus_lab.offline.notifications import NOON, Desk
 from vagus_protocol.messages import DiskIo, Link, LinkState, Process, Relay, Report, System, Throttling
 
 # An alert up to this many seconds after a spike's end still counts as detecting that spike.

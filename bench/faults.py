@@ -31,13 +31,10 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-sys.path[:0] = [str(Path(__file__).parents[1] / "tests"), str(Path(__file__).parent)]
-
 import table
 from until import until
-
-from lab.harness import HostSpec, Lab, services
-from lab.harness.hosts import HERE
+from vagus_lab.harness import HostSpec, Lab, services
+from vagus_lab.harness.hosts import HERE
 
 _HOOK_PORT = 8300
 _VPS = HostSpec("vps", "frankfurt", frozenset({"broker", "controller"}))

@@ -24,17 +24,15 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
-sys.path[:0] = [str(Path(__file__).parents[1] / "tests"), str(Path(__file__).parent)]
+import psutil
 
 import frr
-import psutil
 import table
 from footprint import DAY_S, usage
 from until import until
-
-from lab.fleet_helpers import SHARED_KERNEL, Since, fleet
-from lab.harness import HostSpec, Lab, TcpStream, UdpStream
-from tailscale.reference import K3S_TIMERS, ReferenceLab
+from vagus_lab.fleet import SHARED_KERNEL, Since, fleet
+from vagus_lab.harness import HostSpec, Lab, TcpStream, UdpStream
+from vagus_lab.tailscale.reference import K3S_TIMERS, ReferenceLab
 
 MB = 1e6
 # Seconds to wait before counting bytes, because a fleet that has just started sends many extra reports.

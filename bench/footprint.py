@@ -24,18 +24,15 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-ROOT = Path(__file__).parents[1]
-sys.path[:0] = [str(ROOT / "tests"), str(ROOT / "bench")]
-
 import table
 from until import until
-
-from lab.harness import HostSpec, Lab
-from lab.harness.hosts import INTERFACE, PORT, Host, PathName
-from lab.harness.services import FLEET, MQTT_PORT, MQTT_TLS_PORT
 from vagus_agent.config import Probe
+from vagus_lab.harness import HostSpec, Lab
+from vagus_lab.harness.hosts import INTERFACE, PORT, Host, PathName
+from vagus_lab.harness.services import FLEET, MQTT_PORT, MQTT_TLS_PORT
 from vagus_protocol import topics
 
+ROOT = Path(__file__).parents[1]
 VPS, MEMBERS, PLAIN = "vps", ("pi-a", "pi-b", "pi-c"), "pi-d"
 HOSTS = (
     HostSpec(VPS, "cloud", frozenset({"broker", "controller"})),

@@ -12,8 +12,8 @@ import shutil
 from collections.abc import Sequence
 from pathlib import Path
 
-from lab.harness import Lab, LabError
-from lab.harness.hosts import Host
+from vagus_lab.harness import Lab, LabError
+from vagus_lab.harness.hosts import Host
 
 _DAEMONS = "/usr/lib/frr"
 

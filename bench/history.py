@@ -24,21 +24,19 @@ from itertools import groupby
 from pathlib import Path
 from typing import Any, Final
 
-sys.path[:0] = [str(Path(__file__).parents[1] / "tests"), str(Path(__file__).parent)]
-
 import msgspec
 import psutil
 import sqlalchemy as sa
+
 import table
 from ingest import Brain as Controller
 from ingest import Node, Publisher
-
-from contract.mosquitto import Mosquitto
 from vagus_controller.config import Broker, Config, History, Mqtt
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.history import archive, rollup
 from vagus_controller.history.figures import figures
 from vagus_controller.history.rollup import HOUR, LEVELS, MINUTE, RAW, Chunk, Level, Sample, Sampler
+from vagus_lab.mosquitto import Mosquitto
 from vagus_protocol.codec import decode, encode
 from vagus_protocol.messages import Observed, ObservedState, Report
 from vagus_protocol.metrics import METRICS

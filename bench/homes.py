@@ -28,14 +28,11 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
-
 import table
-
-from lab.fleet_helpers import Since, Wire, pairs, until, until_settled
-from lab.harness import Host, LabError, TcpStream, UdpStream
-from lab.harness.services import FLEET
-from tailscale.reference import HOMES, ReferenceLab
+from vagus_lab.fleet import Since, Wire, pairs, until, until_settled
+from vagus_lab.harness import Host, LabError, TcpStream, UdpStream
+from vagus_lab.harness.services import FLEET
+from vagus_lab.tailscale.reference import HOMES, ReferenceLab
 from vagus_protocol import topics
 from vagus_protocol.codec import decode
 from vagus_protocol.messages import Report

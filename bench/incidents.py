@@ -8,22 +8,18 @@ from __future__ import annotations
 
 import argparse
 import itertools
-import sys
 from pathlib import Path
 from time import process_time
 from typing import Any
 
-sys.path[:0] = [str(Path(__file__).parents[1] / "tests"), str(Path(__file__).parent)]
-
 import table
-
-from unit import fleet_builders as build
 from vagus_controller.config import Failover as FailoverSettings
 from vagus_controller.core.detect.link.detector import Links
 from vagus_controller.core.detect.liveness.detector import Liveness
 from vagus_controller.core.failover.policy import Failover
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.incidents.lifecycle import Incidents
+from vagus_lab.offline import messages as build
 
 _TICK_S = 0.5
 _TICKS_PER_REPORT = 4

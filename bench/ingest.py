@@ -31,18 +31,16 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-sys.path[:0] = [str(Path(__file__).parents[1] / "tests"), str(Path(__file__).parent)]
-
 import paho.mqtt.client as mqtt
 import psutil
-import table
-from mqtt_flood import connect, packet, text
 from paho.mqtt.enums import CallbackAPIVersion
 
-from contract.mosquitto import Mosquitto
-from ports import free_port
+import table
+from mqtt_flood import connect, packet, text
 from vagus_controller import config
 from vagus_controller.mqtt.client import BrokerSession
+from vagus_lab.mosquitto import Mosquitto
+from vagus_lab.ports import free_port
 from vagus_protocol import topics
 from vagus_protocol.codec import encode
 from vagus_protocol.messages import (

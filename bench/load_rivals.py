@@ -10,8 +10,8 @@ from collections import deque
 from typing import Any, Final
 
 import numpy as np
-from load_traces import REPORT_S, Node
 
+from load_traces import REPORT_S, Node
 from vagus_controller.core.detect.verdict import Hysteresis
 
 Array = Any

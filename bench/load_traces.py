@@ -20,6 +20,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple
 
 import numpy as np
+
 from load_queue import Episode, serve
 
 REPORT_S: Final = 2.0

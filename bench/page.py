@@ -28,16 +28,14 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
-sys.path[:0] = [str(Path(__file__).parents[1] / "tests"), str(Path(__file__).parent)]
-
 import httpx
-import ingest
 import psutil
-import table
 from playwright.sync_api import CDPSession, Page
 
-from browser.chromium import chromium
+import ingest
+import table
 from vagus_controller.api.stream import LINGER_S
+from vagus_lab.chromium import chromium
 
 REPORT_EVERY_S: Final = 5.0
 # Seconds between requests; longer than the time for which simultaneous clients share one cached snapshot.

@@ -12,17 +12,13 @@ import contextlib
 import random
 import sys
 import time
-from pathlib import Path
-
-sys.path[:0] = [str(Path(__file__).parents[1] / "tests"), str(Path(__file__).parent)]
 
 import table
-
-from lab.fleet_helpers import CONTROLLER, settled_on, until, until_well
-from lab.harness.hosts import HERE, Host
-from lab.harness.measure import UdpStream
-from lab.harness.namespaces import Process
-from tailscale.cluster import KINDS, ClusterLab, pod_address
+from vagus_lab.fleet import CONTROLLER, settled_on, until, until_well
+from vagus_lab.harness.hosts import HERE, Host
+from vagus_lab.harness.measure import UdpStream
+from vagus_lab.harness.namespaces import Process
+from vagus_lab.tailscale.cluster import KINDS, ClusterLab, pod_address
 
 A, B = "a1", "b1"
 FAILURES = ("silent cut", "tailscale down", "tailscaled stopped", "tailscaled restarted")

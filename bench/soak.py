@@ -26,12 +26,9 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-sys.path[:0] = [str(Path(__file__).parents[1] / "tests"), str(Path(__file__).parent)]
-
 import table
-
-from lab.harness import HostSpec, Lab
-from lab.harness.measure import UdpStream
+from vagus_lab.harness import HostSpec, Lab
+from vagus_lab.harness.measure import UdpStream
 
 _PIS = ("pi-a", "pi-b", "pi-c")
 _NODES = ("vps", *_PIS)

@@ -33,12 +33,7 @@ lazy.postpone(
 )
 
 from vagus_agent.config import Config  # noqa: E402
-from vagus_agent.settings.loader import (
-    ConfigError,  # noqa: E402
-    check_contents,  # noqa: E402
-    load,  # noqa: E402
-    load_keys,  # noqa: E402
-)
+from vagus_agent.settings.loader import ConfigError, check_contents, load, load_keys  # noqa: E402
 from vagus_runtime.output import written_by  # noqa: E402
 from vagus_runtime.service_user import acting_as  # noqa: E402
 from vagus_runtime.settings import read_toml  # noqa: E402

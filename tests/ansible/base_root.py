@@ -18,8 +18,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from lab.harness.namespaces import LabError
-from lab.harness.services import need
+from vagus_lab.harness.namespaces import LabError
+from vagus_lab.harness.services import need
 
 # The packages of a minimal Debian or Raspberry Pi OS installation, with wireguard-go instead of kernel WireGuard.
 BASE: Final = (

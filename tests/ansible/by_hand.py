@@ -12,9 +12,9 @@ from typing import Any
 from packaging.requirements import Requirement
 
 from hosts import BootedHost, Hosts
-from lab.harness import hosts as lab_hosts
-from lab.harness.hosts import PORT, Host, PathName
-from lab.harness.services import FLEET, agent_settings, merge, to_toml
+from vagus_lab.harness import hosts as lab_hosts
+from vagus_lab.harness.hosts import PORT, Host, PathName
+from vagus_lab.harness.services import FLEET, agent_settings, merge, to_toml
 from vagus_protocol import signing
 
 REPOSITORY = Path(__file__).parents[2]

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from hosts import BootedHost
-from lab.harness.services import need
-from patience import until
+from vagus_lab.harness.services import need
+from vagus_lab.polling import until
 
 
 @contextmanager

@@ -43,14 +43,14 @@ import yaml
 import tailscale_real
 import tailscale_standin
 from base_root import base_root
-from lab.harness import hosts as lab_hosts
-from lab.harness.hosts import INTERNET, INTERNET6, PORT, Host, HostSpec, PathName
-from lab.harness.internet import Internet
-from lab.harness.namespaces import LabError, Process, start_time, weigh
-from lab.harness.routers import Router, RouterSpec
-from lab.harness.services import need
-from patience import PATIENCE_S
 from snapshot import ASK, Snapshot, told
+from vagus_lab.harness import hosts as lab_hosts
+from vagus_lab.harness.hosts import INTERNET, INTERNET6, PORT, Host, HostSpec, PathName
+from vagus_lab.harness.internet import Internet
+from vagus_lab.harness.namespaces import LabError, Process, start_time, weigh
+from vagus_lab.harness.routers import Router, RouterSpec
+from vagus_lab.harness.services import need
+from vagus_lab.polling import PATIENCE_S
 
 _PREFIX = "vagus-hosts-"
 # systemd-nspawn's exit status when the host asked for a reboot.

@@ -12,9 +12,9 @@ from pathlib import Path
 
 from base_root import base_root, make
 from hosts import Hosts, Place, booted
-from lab.harness.routers import RouterSpec
-from patience import PATIENCE_S
 from site_fleet import REPOSITORY
+from vagus_lab.harness.routers import RouterSpec
+from vagus_lab.polling import PATIENCE_S
 
 # The stand-in for Tailscale carries only these service addresses.
 PLACES = {"austin": Place("10.99.0.1", "fd99::1"), "tokyo": Place("10.99.0.2", "fd99::2", home="tokyo")}

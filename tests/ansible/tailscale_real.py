@@ -6,9 +6,9 @@ import shutil
 from pathlib import Path
 from typing import Final
 
-from lab.harness.hosts import INTERNET
-from lab.harness.internet import Internet
-from tailscale.fleet import programs
+from vagus_lab.harness.hosts import INTERNET
+from vagus_lab.harness.internet import Internet
+from vagus_lab.tailscale.fleet import programs
 
 LOGIN: Final = f"tailscale up --login-server=http://{INTERNET}:8080 --accept-dns=false"
 _UNIT: Final = """\

@@ -6,8 +6,8 @@ import json
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from lab.harness import tailscale_rules
-from lab.harness.hosts import HERE, PORT, Host, PathName, tunnel_script
+from vagus_lab.harness import tailscale_rules
+from vagus_lab.harness.hosts import HERE, PORT, Host, PathName, tunnel_script
 
 _DIR: Final = "usr/lib/vagus-tests"
 _UNITS: Final = "usr/lib/systemd/system"

@@ -8,9 +8,9 @@ import pytest
 import yaml
 
 from hosts import booted
-from patience import PATIENCE_S
 from site_fleet import Fleet, build_release, changed, proven, source_of
 from snapshot import left_behind
+from vagus_lab.polling import PATIENCE_S
 from vagus_protocol import __version__
 
 RELEASE_0_1 = "ee2775cb0dfb"

@@ -16,9 +16,9 @@ import pytest
 import etcd_cluster
 import manual
 from hosts import Place, booted
-from lab.harness.routers import CARRIER_GRADE, RouterSpec
-from patience import PATIENCE_S
 from site_fleet import Fleet, build_release, proven, transports
+from vagus_lab.harness.routers import CARRIER_GRADE, RouterSpec
+from vagus_lab.polling import PATIENCE_S
 
 HOMES = {"a": RouterSpec(delay_s=0.02), "b": RouterSpec(delay_s=0.02), "c": CARRIER_GRADE}
 PLACES = {

@@ -14,10 +14,10 @@ import pytest
 import etcd_cluster
 import manual
 from hosts import Place, booted
-from lab.harness.routers import RouterSpec
 from line_fleet import LineFleet
 from site_fleet import REPOSITORY, source_of
 from snapshot import left_behind
+from vagus_lab.harness.routers import RouterSpec
 from vagus_protocol import __version__
 
 RELEASE_0_2 = "2f273b39f651"

@@ -19,10 +19,10 @@ import pytest
 
 import manual
 from hosts import BootedHost, Hosts, Place
-from lab.harness.routers import CARRIER_GRADE, RouterSpec
-from patience import PATIENCE_S
 from site_fleet import REPOSITORY
 from snapshot import differences
+from vagus_lab.harness.routers import CARRIER_GRADE, RouterSpec
+from vagus_lab.polling import PATIENCE_S
 from vagus_protocol import __version__
 
 NODES = ("tokyo", "austin", "berlin")

@@ -16,8 +16,8 @@ import pytest
 
 import manual
 from hosts import Hosts, Place
-from patience import until
 from site_fleet import REPOSITORY
+from vagus_lab.polling import until
 
 # austin is the VPS with the controller. It is lost and replaced by dallas, and paris later becomes the standby.
 NAMES = ("austin", "tokyo", "dallas", "paris")

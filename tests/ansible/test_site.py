@@ -17,9 +17,9 @@ import yaml
 
 import wording
 from hosts import Hosts, Place
-from lab.harness.routers import CARRIER_GRADE, RouterSpec
 from site_fleet import PATIENT, Fleet, build_release, changed, proven, words
 from snapshot import Snapshot, differences, left_behind
+from vagus_lab.harness.routers import CARRIER_GRADE, RouterSpec
 
 
 @pytest.fixture(scope="module")

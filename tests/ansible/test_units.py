@@ -12,10 +12,10 @@ from typing import Any
 import pytest
 
 import by_hand
-import patience
 import wording
 from hosts import BootedHost, Hosts
-from lab.harness.services import FLEET
+from vagus_lab import polling
+from vagus_lab.harness.services import FLEET
 from vagus_protocol import topics
 from vagus_protocol.codec import decode
 from vagus_protocol.messages import Report
@@ -33,7 +33,7 @@ AGENT: dict[str, Any] = {
 
 
 def until(host: BootedHost, ready: Callable[[], Any]) -> Any:
-    return patience.until(ready, lambda: f"{status(host)}\n{journal(host)}", every_s=0.2)
+    return polling.until(ready, lambda: f"{status(host)}\n{journal(host)}", every_s=0.2)
 
 
 def until_well(host: BootedHost) -> None:
@@ -151,7 +151,7 @@ def test_sandboxed_agent_reports_full_disks_on_all_mounts(fleet: Hosts) -> None:
         configure(fleet, "tokyo", report={"mounts": mounts})
         tokyo.ssh("systemctl restart vagus-agent")
         mount_full(mounts[-1])
-        patience.until(lambda: used() == dict.fromkeys(mounts, 1.0), used)
+        polling.until(lambda: used() == dict.fromkeys(mounts, 1.0), used)
     finally:
         configure(fleet, "tokyo")
         tokyo.ssh(f"umount --lazy {' '.join(reversed(mounts))}; systemctl restart vagus-agent")

@@ -13,10 +13,10 @@ from pathlib import Path
 import pytest
 
 from hosts import Place, booted
-from lab.harness.routers import RouterSpec
-from patience import PATIENCE_S, until
 from site_fleet import Fleet, build_release, changed, proven, source_of, words
 from snapshot import Snapshot, left_behind
+from vagus_lab.harness.routers import RouterSpec
+from vagus_lab.polling import PATIENCE_S, until
 
 RELEASE_0_2 = "2f273b39f651"
 UNITS = ("wg-quick@wg-vagus", "wg-endpoints@wg-vagus", "vagus-tunnel")

@@ -14,21 +14,10 @@ import pytest
 
 import wording
 from arm64.userlands import PYTHONPATH, built, installed
-from lab.fleet_helpers import (
-    CONTROLLER,
-    VPS,
-    Since,
-    healed,
-    kernel_goes,
-    node,
-    table,
-    until,
-    until_settled,
-    until_well,
-)
-from lab.harness import HostSpec, Lab
-from lab.harness.hosts import Host
 from userland import PROCESSORS, SUITES
+from vagus_lab.fleet import CONTROLLER, VPS, Since, healed, kernel_goes, node, table, until, until_settled, until_well
+from vagus_lab.harness import HostSpec, Lab
+from vagus_lab.harness.hosts import Host
 from wheelhouse import Target
 
 PI = HostSpec("pi", "tokyo")

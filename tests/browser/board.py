@@ -16,8 +16,6 @@ from playwright.sync_api import BrowserContext, Page
 from browser import incident_samples, samples
 from browser.waves import Waves
 from door import PASSWORD, door
-from patience import PATIENCE_S
-from ports import answers, free_port
 from settings_under_test import keeper
 from unit.survival_world import Homes, troubled
 from vagus_controller.api.app import create_app, serve
@@ -51,6 +49,8 @@ from vagus_controller.models.views import (
 from vagus_controller.notify.dispatcher import Messenger
 from vagus_controller.notify.heartbeat import HeartbeatSender
 from vagus_controller.upgrade.orders import Upgrades
+from vagus_lab.polling import PATIENCE_S
+from vagus_lab.ports import answers, free_port
 from whole import Whole
 
 if TYPE_CHECKING:

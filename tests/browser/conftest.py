@@ -11,9 +11,9 @@ import pytest
 from playwright.sync_api import Browser, BrowserContext, Page, expect
 
 from browser.board import Board, Site
-from browser.chromium import chromium
-from patience import PATIENCE_S
 from vagus_controller.accounts import passwords
+from vagus_lab.chromium import chromium
+from vagus_lab.polling import PATIENCE_S
 
 # Playwright's default timeout, generous because a busy machine renders large fleets slowly. Checks that something does
 # not happen use their own timeout.

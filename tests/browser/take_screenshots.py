@@ -21,8 +21,8 @@ from typing import Literal, NamedTuple
 from playwright.sync_api import Page, ViewportSize
 
 from browser.board import Board, Site
-from browser.chromium import chromium
 from browser.scenes import SCENES, played
+from vagus_lab.chromium import chromium
 
 IMAGES = Path(__file__).resolve().parents[2] / "docs" / "images"
 LARGEST = 150_000

@@ -7,10 +7,10 @@ from playwright.sync_api import Page, expect
 
 from browser import incident_samples, samples
 from browser.board import Site
-from browser.chromium import place_of
 from browser.incident_samples import brief, overlay_of_osaka, spike_of_last_week
 from browser.samples import BERLIN, HOSTILE, OSAKA, VPS
 from vagus_controller.models.records import NoteView
+from vagus_lab.chromium import place_of
 
 
 def test_incident_list_separates_open_and_past_incidents(page: Page, site: Site) -> None:

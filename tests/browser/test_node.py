@@ -13,9 +13,9 @@ from playwright.sync_api import Locator, Page, Route, expect
 
 from browser import node_samples, samples
 from browser.board import Board, Site
-from browser.chromium import place_of
 from browser.samples import BERLIN, LISBON, OSAKA, VPS, Severity
 from vagus_controller.models.records import PauseView
+from vagus_lab.chromium import place_of
 
 CHARTS = (
     "Load per core",

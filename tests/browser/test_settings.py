@@ -13,11 +13,11 @@ from playwright.sync_api import Browser, Page, expect
 import wording
 from browser.axe import serious
 from browser.board import Site
-from browser.chromium import place_of
 from contract.hook import SECRET, Hook
 from door import VIEWER, VIEWER_PASSWORD
 from settings_under_test import FILED
 from vagus_controller.config import Failover, Threshold, Window
+from vagus_lab.chromium import place_of
 
 OF_FILE = Window(at="sun 02:00-04:00", reason="firmware")
 

@@ -11,11 +11,11 @@ from playwright.sync_api import BrowserContext, Page, expect
 from browser import samples
 from browser.axe import serious
 from browser.board import HIDE, Board, Site
-from browser.chromium import place_of
 from browser.incident_samples import overlay_of_osaka
 from browser.samples import LISBON, OSAKA
 from door import PASSWORD
 from vagus_controller.api import stream
+from vagus_lab.chromium import place_of
 
 # One sample URL for each page.
 PAGES = ("/", "/nodes/pi-osaka", f"/pairs/{LISBON}--{OSAKA}", "/incidents", "/incidents/12", "/failover", "/events")

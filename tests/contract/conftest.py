@@ -16,10 +16,10 @@ import pytest
 from contract.clients import Command, environment
 from contract.fleet_samples import TOKEN, Running
 from contract.hook import Hook
-from contract.mosquitto import Mosquitto
 from contract.postgresql import PostgresPlace, PostgreSQL
 from contract.vagusctl import vagusctl
-from patience import PATIENCE_S
+from vagus_lab.mosquitto import Mosquitto
+from vagus_lab.polling import PATIENCE_S
 
 # httpx reloads the CA bundle for each client, which costs 30 ms of CPU: more than most of these tests take.
 httpx._transports.default.create_ssl_context = cache(httpx.create_ssl_context)

@@ -14,10 +14,10 @@ from typing import Any
 
 import httpx
 
-from contract.mosquitto import Mosquitto
 from contract.vagusctl import vagusctl
-from patience import PATIENCE_S, until
-from ports import answers, free_port
+from vagus_lab.mosquitto import Mosquitto
+from vagus_lab.polling import PATIENCE_S, until
+from vagus_lab.ports import answers, free_port
 
 TOKEN = "a-token-of-some-length"
 JOIN = """

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from contract.netns import check, libc
+from vagus_lab.harness.hosts import HERE
 
 T = TypeVar("T")
 _CLONE_FS = 0x200
@@ -106,7 +107,7 @@ class Server(Disk):
 
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)
-        program = Path(__file__).parents[1] / "lab" / "harness" / "network_disk.py"
+        program = HERE / "network_disk.py"
         gone = folder.with_name("gone")
         argv = [*self.enter, sys.executable, program, folder, gone]
         self._server = subprocess.Popen(argv, stdout=subprocess.PIPE)

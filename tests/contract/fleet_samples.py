@@ -13,8 +13,6 @@ import msgspec
 
 from browser import incident_samples, samples
 from door import door
-from patience import PATIENCE_S, until
-from ports import answers, free_port
 from settings_under_test import keeper
 from unit.survival_world import Homes, troubled
 from vagus_controller.api.app import create_app, serve
@@ -45,6 +43,8 @@ from vagus_controller.models.views import (
     Operator,
     Snapshot,
 )
+from vagus_lab.polling import PATIENCE_S, until
+from vagus_lab.ports import answers, free_port
 from whole import Whole
 
 PAIR = samples.calm().pairs[0].name

@@ -7,7 +7,7 @@ import ssl
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
-from patience import PATIENCE_S
+from vagus_lab.polling import PATIENCE_S
 
 _ESTABLISHED = 1
 

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import psycopg
 
-from contract.server import ServerProcess
+from vagus_lab.server import ServerProcess
 
 _PROGRAMS: Final = Path("/usr/lib/postgresql")
 # PostgreSQL refuses to run as root. Its Debian package creates this user.

@@ -20,7 +20,6 @@ import wording
 from contract.clients import OURS, problem, read, sign_in, signed_in
 from contract.fleet_samples import TOKEN, Running
 from door import PASSWORD, VIEWER, VIEWER_PASSWORD, no_audit
-from patience import PATIENCE_S, until
 from unit.store_world import fill
 from vagus_controller.__main__ import main
 from vagus_controller.accounts import access as accounts
@@ -31,6 +30,7 @@ from vagus_controller.api import stream
 from vagus_controller.api.auth import COOKIE, DEVICE_COOKIE
 from vagus_controller.api.page import assets
 from vagus_controller.config import Http
+from vagus_lab.polling import PATIENCE_S, until
 from vagus_runtime.settings import ConfigError
 
 BEARER = {"Authorization": f"Bearer {TOKEN}"}

@@ -24,7 +24,6 @@ from browser import samples
 from browser.samples import OSAKA
 from contract.clients import problem, read
 from contract.fleet_samples import PAIR, TOKEN, MemoryOperator, Running
-from patience import PATIENCE_S, until
 from vagus_controller.api import auth, stream
 from vagus_controller.api.app import create_app, serve
 from vagus_controller.api.auth import load_token
@@ -33,6 +32,7 @@ from vagus_controller.api.stream import ChangeFeed, Subscriber, parse_marks
 from vagus_controller.config import Http
 from vagus_controller.models.records import DrillAsk, PlanAsk, Severity
 from vagus_controller.models.views import Change, EventEntry, FleetView, NodeView
+from vagus_lab.polling import PATIENCE_S, until
 from vagus_runtime.settings import ConfigError
 from whole import Whole
 

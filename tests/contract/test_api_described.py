@@ -20,8 +20,8 @@ import share
 from contract.brain_operator import BrainOperator
 from contract.fleet_samples import TOKEN, MemoryOperator, Running
 from door import VIEWER
-from patience import PATIENCE_S
 from unit.brain_world import Floor
+from vagus_lab.polling import PATIENCE_S
 
 POSITIVE, NEGATIVE = schemathesis.GenerationMode.POSITIVE, schemathesis.GenerationMode.NEGATIVE
 BEARER = {"Authorization": f"Bearer {TOKEN}"}

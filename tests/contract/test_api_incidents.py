@@ -12,9 +12,9 @@ import wording
 from browser import incident_samples
 from contract.clients import Command, failed, problem
 from contract.fleet_samples import TOKEN, Running
-from patience import PATIENCE_S, until
 from vagus_controller.models.records import IncidentView, Severity
 from vagus_controller.models.views import ChannelView, Wanted
+from vagus_lab.polling import PATIENCE_S, until
 
 OPEN = 12
 

@@ -19,14 +19,14 @@ from pathlib import Path
 import pytest
 
 from contract.controller import TOKEN, Asked, events
-from contract.mosquitto import Mosquitto
-from patience import until
-from ports import free_port
 from vagus_agent.__main__ import main as agent
 from vagus_controller.__main__ import main
 from vagus_controller.maintenance import backup_file, restore
 from vagus_controller.maintenance.backup import back_up
 from vagus_controller.models.records import Refused
+from vagus_lab.mosquitto import Mosquitto
+from vagus_lab.polling import until
+from vagus_lab.ports import free_port
 from vagus_protocol import __version__
 from vagus_runtime import bug_report
 from vagus_runtime.settings import ConfigError

@@ -9,11 +9,11 @@ import pytest
 
 from contract.controller import Controller
 from contract.hook import Hook
-from contract.mosquitto import Certificates, Mosquitto
 from contract.tls_server import issue, server
-from patience import PATIENCE_S, until
 from vagus_agent.collectors.certificates import missing, reported
 from vagus_agent.config import Mqtt
+from vagus_lab.mosquitto import Certificates, Mosquitto
+from vagus_lab.polling import PATIENCE_S, until
 from vagus_protocol.messages import Certificate
 from vagus_runtime import certificates
 

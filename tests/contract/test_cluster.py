@@ -20,12 +20,12 @@ import pytest
 from msgspec.structs import replace
 
 from contract.netns import Netns
-from patience import PATIENCE_S
 from vagus_agent import config as settings
 from vagus_agent.cluster import changes, firewall, flannel, plan
 from vagus_agent.cluster.ping import Pinger
 from vagus_agent.diagnostics import facts, obstacles
 from vagus_agent.kernel.routes import Netlink
+from vagus_lab.polling import PATIENCE_S
 
 OWN, PEER = ("100.64.0.1", "fd7a:115c:a1e0::1"), ("100.64.0.2", "fd7a:115c:a1e0::2")
 SERVICE = ("10.43.0.1", "fd43::1")

@@ -9,8 +9,8 @@ import pytest
 
 from contract.fleet_samples import TOKEN, Running
 from contract.idlers import closed, idlers
-from patience import until
 from vagus_controller.api import connections
+from vagus_lab.polling import until
 
 UNFINISHED = {
     "nothing": b"",

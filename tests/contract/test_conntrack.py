@@ -27,7 +27,6 @@ import pytest
 
 import wording
 from contract.netns import Netns
-from patience import eventually
 from vagus_agent.config import Config, Mqtt, Path, Peer
 from vagus_agent.config import Steering as Settings
 from vagus_agent.diagnostics import doctor
@@ -35,6 +34,7 @@ from vagus_agent.kernel import conntrack
 from vagus_agent.kernel.routes import Netlink
 from vagus_agent.routing.conntrack_flush import ConntrackFlush
 from vagus_agent.routing.steering import Steering
+from vagus_lab.polling import eventually
 from vagus_runtime import threads
 
 FAR = Peer(

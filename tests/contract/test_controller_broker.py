@@ -13,9 +13,9 @@ from paho.mqtt.enums import CallbackAPIVersion
 from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
 
-from contract.mosquitto import PATIENCE_S, Mosquitto, Relay, Watcher, certificates, stop_loop
 from vagus_controller import config
 from vagus_controller.mqtt.client import BATCH, BrokerSession
+from vagus_lab.mosquitto import PATIENCE_S, Mosquitto, Relay, Watcher, certificates, stop_loop
 from vagus_protocol import brokers, topics
 from vagus_protocol.codec import MAX_ORDERS
 

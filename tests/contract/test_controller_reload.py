@@ -14,9 +14,9 @@ import pytest
 
 import wording
 from contract.controller import TOKEN, Controller
-from contract.mosquitto import Mosquitto, Watcher
 from contract.systemd import Systemd
-from patience import PATIENCE_S, until
+from vagus_lab.mosquitto import Mosquitto, Watcher
+from vagus_lab.polling import PATIENCE_S, until
 from vagus_protocol import topics
 
 

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import wording
 from contract.controller import Controller, events
-from contract.mosquitto import Mosquitto
-from patience import PATIENCE_S, until
+from vagus_lab.mosquitto import Mosquitto
+from vagus_lab.polling import PATIENCE_S, until
 
 
 def test_port_in_use_logs_one_line_and_exits(tmp_path: Path) -> None:

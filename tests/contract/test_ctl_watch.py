@@ -20,7 +20,7 @@ from browser import samples
 from contract.clients import environment
 from contract.fleet_samples import PAIR, Running
 from contract.vagusctl import PROGRAM
-from patience import until
+from vagus_lab.polling import until
 
 ENTER, LEAVE = "\x1b[?1049h", "\x1b[?1049l"
 _HOME = "\x1b[H"

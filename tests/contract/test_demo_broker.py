@@ -6,9 +6,9 @@ import subprocess
 import sys
 from contextlib import ExitStack
 
-from contract.mosquitto import Watcher
-from patience import until
-from ports import answers, free_port
+from vagus_lab.mosquitto import Watcher
+from vagus_lab.polling import until
+from vagus_lab.ports import answers, free_port
 
 
 def test_demo_broker_delivers_messages_while_many_clients_subscribe() -> None:

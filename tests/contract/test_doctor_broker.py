@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from contract.mosquitto import Mosquitto, Watcher, certificates
 from contract.netns import Netns
 from contract.tls_server import server
-from ports import free_port
 from vagus_agent import config
 from vagus_agent.config import Broker, Config, Mqtt
 from vagus_agent.diagnostics import doctor
+from vagus_lab.mosquitto import Mosquitto, Watcher, certificates
+from vagus_lab.ports import free_port
 
 
 def findings(*brokers: Broker, **mqtt: str) -> list[doctor.Finding]:

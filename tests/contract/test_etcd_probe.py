@@ -19,14 +19,14 @@ import psutil
 import pytest
 
 from contract.tls_server import issue
-from patience import PATIENCE_S, until
-from ports import free_port
 from unit.agent_world import A
 from unit.pager_world import Pager
 from vagus_agent import config
 from vagus_agent.collectors import etcd as etcd_probe
 from vagus_agent.collectors.etcd import EtcdProbe
 from vagus_agent.diagnostics import doctor
+from vagus_lab.polling import PATIENCE_S, until
+from vagus_lab.ports import free_port
 from vagus_protocol.messages import Etcd, EtcdMember
 
 TIMEOUT_S = 0.5

@@ -12,9 +12,6 @@ import pytest
 
 import wording
 from contract.controller import JOIN, Controller
-from contract.mosquitto import Mosquitto
-from patience import until
-from ports import free_port
 from unit.archive_world import START, Charts, Site, _breathless
 from unit.store_world import Opener, Place, event, fill, opened, saved
 from vagus_controller.api.auth import load_token
@@ -22,6 +19,9 @@ from vagus_controller.history import journals
 from vagus_controller.joining import registry_file
 from vagus_controller.joining.registry import Entry, Line, Registry
 from vagus_controller.models.views import Wanted
+from vagus_lab.mosquitto import Mosquitto
+from vagus_lab.polling import until
+from vagus_lab.ports import free_port
 
 __all__ = ["_breathless", "opened"]
 

@@ -12,12 +12,12 @@ import pytest
 
 from contract.controller import Asked
 from contract.hook import SECRET, Hook
-from contract.mosquitto import Mosquitto
-from patience import until
 from vagus_controller.config import Heartbeat
 from vagus_controller.notify import heartbeat
 from vagus_controller.notify.heartbeat import HeartbeatSender
 from vagus_controller.settings.loader import mistakes_in
+from vagus_lab.mosquitto import Mosquitto
+from vagus_lab.polling import until
 
 
 def test_controller_sends_heartbeat_only_while_it_has_a_broker(broker: Mosquitto, hook: Hook, tmp_path: Path) -> None:

@@ -18,10 +18,10 @@ from contract.clients import problem
 from contract.controller import TOKEN as ITS_TOKEN
 from contract.controller import Controller
 from contract.fleet_samples import PAIR, TOKEN, Running
-from contract.mosquitto import Mosquitto, Watcher
-from patience import PATIENCE_S, until
-from unit.fleet_builders import config, link, observed, report, system
 from vagus_controller.core.fleet.fleet import Fleet
+from vagus_lab.mosquitto import Mosquitto, Watcher
+from vagus_lab.offline.messages import config, link, observed, report, system
+from vagus_lab.polling import PATIENCE_S, until
 from vagus_protocol import topics
 from vagus_protocol.codec import encode
 

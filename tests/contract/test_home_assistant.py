@@ -12,13 +12,13 @@ from pathlib import Path
 import jinja2
 import pytest
 
-import patience
 from contract.controller import Controller
-from contract.mosquitto import Certificates, Mosquitto, Seen, Watcher
-from patience import PATIENCE_S
-from unit.fleet_builders import presence
 from vagus_controller.__main__ import main
 from vagus_controller.joining import provision
+from vagus_lab import polling
+from vagus_lab.mosquitto import Certificates, Mosquitto, Seen, Watcher
+from vagus_lab.offline.messages import presence
+from vagus_lab.polling import PATIENCE_S
 from vagus_protocol import topics
 from vagus_protocol.codec import encode
 
@@ -145,10 +145,10 @@ def test_documented_bridge_forwards_entities_to_home_assistant_broker(
         try:
             found = until(home, *FLEET, *A, *B)
             config = json.loads(found[f"{PREFIX}/binary_sensor/vagus_lab/node_a_online/config"])
-            patience.until(lambda: config["state_topic"] in kept(home) and available(home), lambda: controller.log)
+            polling.until(lambda: config["state_topic"] in kept(home) and available(home), lambda: controller.log)
             # A removed node also disappears from Home Assistant's broker.
             controller.stop()
-            patience.until(lambda: not available(home), lambda: controller.log)
+            polling.until(lambda: not available(home), lambda: controller.log)
             controller.write(f'nodes = ["a"]\n{settings}')
             controller.start()
             until(home, *FLEET, *A)
@@ -156,9 +156,9 @@ def test_documented_bridge_forwards_entities_to_home_assistant_broker(
             home.kill()
             home.start()
             until(home, *FLEET, *A)
-            patience.until(lambda: available(home), lambda: controller.log)
+            polling.until(lambda: available(home), lambda: controller.log)
             # The broker's host dies, so nobody is left to publish the controller's last will.
             broker.kill()
-            patience.until(lambda: not available(home), lambda: controller.log)
+            polling.until(lambda: not available(home), lambda: controller.log)
         finally:
             controller.stop(crash=True)

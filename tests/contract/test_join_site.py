@@ -26,8 +26,6 @@ import pytest
 from msgspec.structs import replace
 
 from contract.idlers import closed, idlers
-from patience import PATIENCE_S, until
-from ports import answers, free_port
 from vagus_controller.api.join_site import serve_joining
 from vagus_controller.config import Config, Http, Join, Mqtt
 from vagus_controller.joining import provision
@@ -36,6 +34,8 @@ from vagus_controller.joining.registry import VALID_S
 from vagus_controller.models.records import Refused
 from vagus_controller.upgrade.orders import Upgrades
 from vagus_install import authority
+from vagus_lab.polling import PATIENCE_S, until
+from vagus_lab.ports import answers, free_port
 from vagus_protocol.signing import node_key
 from vagus_protocol.upgrades import download_token
 

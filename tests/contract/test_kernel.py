@@ -17,12 +17,12 @@ from msgspec import structs
 import wording
 from contract.kernel_fake import FakeKernel
 from contract.netns import Netns
-from patience import PATIENCE_S, eventually
 from vagus_agent.config import Config, Mqtt, Path, Peer, Tailscale
 from vagus_agent.config import Steering as Settings
 from vagus_agent.kernel.routes import Kernel, Netlink, SteeringError
 from vagus_agent.routing.layout import Route, Rule, Stray, our_rule, wanted
 from vagus_agent.routing.steering import Outcome, Steering, clear
+from vagus_lab.polling import PATIENCE_S, eventually
 
 # The periodic recheck never runs during a test, so every repair must come from a kernel event.
 SETTINGS = Settings(recheck_s=3600.0)

@@ -13,10 +13,10 @@ from pathlib import Path
 import pytest
 
 from contract.tls_server import issue
-from unit import fleet_builders as build
 from vagus_agent import config
 from vagus_agent.collectors import kubernetes
 from vagus_agent.uplink import report
+from vagus_lab.offline import messages as build
 from vagus_protocol.codec import MAX_PAYLOAD, decode
 from vagus_protocol.messages import KUBERNETES_REPEAT_S, Kubernetes, KubernetesNode, Report
 

@@ -8,7 +8,7 @@ import threading
 
 import pytest
 
-from patience import PATIENCE_S
+from vagus_lab.polling import PATIENCE_S
 from vagus_runtime import names
 
 

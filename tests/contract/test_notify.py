@@ -11,7 +11,6 @@ import pytest
 
 import wording
 from contract.hook import SECRET, Hook
-from patience import until
 from vagus_controller.config import Channel
 from vagus_controller.core.incidents.notifications import Notice
 from vagus_controller.models.records import Severity
@@ -19,6 +18,7 @@ from vagus_controller.models.views import ChannelView
 from vagus_controller.notify import dispatcher
 from vagus_controller.notify.dispatcher import Messenger
 from vagus_controller.notify.sender import scrubbed, service_of
+from vagus_lab.polling import until
 from vagus_runtime.settings import ConfigError
 
 

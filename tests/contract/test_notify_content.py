@@ -18,12 +18,12 @@ import pytest
 from markdown_it import MarkdownIt
 
 from contract.hook import Hook
-from patience import PATIENCE_S
 from settings_under_test import keeper
 from vagus_controller.config import Channel
 from vagus_controller.core.incidents.notifications import Notice
 from vagus_controller.models.records import Severity
 from vagus_controller.notify.sender import NAMES_FILE, Sender, reads_files
+from vagus_lab.polling import PATIENCE_S
 
 TITLE = "[home] warning: load at <i>R&D</i> *lab*"
 LINK = "https://my-vagus.example/incidents/1"

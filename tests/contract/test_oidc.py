@@ -17,11 +17,11 @@ from joserfc.jwk import OctKey
 from contract.clients import OURS, problem, signed_in
 from contract.fleet_samples import Running
 from contract.oidc_standin import CLIENT, NAME, SECRET, Standin, new_key, settings
-from patience import PATIENCE_S
 from vagus_controller.api.auth import COOKIE
 from vagus_controller.api.oidc import COOKIE as LEAVING
 from vagus_controller.api.oidc import name_of, role_of
 from vagus_controller.config import Oidc
+from vagus_lab.polling import PATIENCE_S
 from vagus_runtime.settings import ConfigError
 
 

@@ -14,8 +14,6 @@ import pytest
 import wording
 from contract.controller import TOKEN, Controller, events
 from contract.disks import Card, Memory, Server
-from contract.mosquitto import Mosquitto, Watcher
-from patience import PATIENCE_S, until
 from vagus_agent.failover import saver
 from vagus_agent.failover.saver import Saver
 from vagus_agent.failover.state_file import State, StateFile
@@ -23,6 +21,8 @@ from vagus_controller.history import database
 from vagus_controller.history.store import Store
 from vagus_controller.models.records import Severity
 from vagus_controller.models.views import Wanted
+from vagus_lab.mosquitto import Mosquitto, Watcher
+from vagus_lab.polling import PATIENCE_S, until
 
 STATE = State(epoch=3, generation=7)
 

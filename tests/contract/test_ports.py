@@ -15,11 +15,11 @@ import pytest
 from msgspec.structs import replace
 
 from contract.netns import Netns
-from patience import PATIENCE_S
 from vagus_agent.config import Check, Config, Mqtt
 from vagus_agent.ports import findings, syn, usage
 from vagus_agent.ports.proof import Outcome, Target
 from vagus_agent.ports.service import read_firewall
+from vagus_lab.polling import PATIENCE_S
 from vagus_protocol.messages import Etcd, EtcdMember
 
 FOUR, SIX = Target("10.99.0.1", "10.99.0.2", 2380), Target("fd76::1", "fd76::2", 2380)

@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 
 from contract.controller import JOIN, Controller
-from contract.mosquitto import Mosquitto
-from patience import PATIENCE_S, until
-from ports import answers, free_port
 from vagus_install import mosquitto
+from vagus_lab.mosquitto import Mosquitto
+from vagus_lab.polling import PATIENCE_S, until
+from vagus_lab.ports import answers, free_port
 
 DAMAGE: dict[str, Callable[[bytes], bytes]] = {
     "zeros": lambda data: bytes(len(data)),

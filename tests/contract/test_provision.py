@@ -14,14 +14,14 @@ from pathlib import Path
 
 import pytest
 
-from patience import PATIENCE_S
-from ports import free_port
 from vagus_agent.settings.loader import load as load_agent
 from vagus_agent.settings.loader import load_keys
 from vagus_controller.__main__ import main
 from vagus_controller.joining import provision, registry_file
 from vagus_controller.joining.registry import Entry, Registry
 from vagus_install import mosquitto
+from vagus_lab.polling import PATIENCE_S
+from vagus_lab.ports import free_port
 from vagus_protocol.signing import node_key
 
 EXAMPLES = Path(__file__).parents[2]

@@ -9,11 +9,11 @@ from time import monotonic
 
 from msgspec.structs import replace
 
-from patience import eventually
-from ports import free_port
 from vagus_agent.config import Config, Mqtt, Path, Peer, Probe, Roster
 from vagus_agent.links.prober import Prober
 from vagus_agent.links.udp import ProbeSockets
+from vagus_lab.polling import eventually
+from vagus_lab.ports import free_port
 
 
 def test_node_without_peers_receives_a_redirect() -> None:

@@ -19,11 +19,11 @@ import wording
 from contract.brain_operator import BrainOperator
 from contract.clients import environment
 from contract.fleet_samples import TOKEN, Running
-from unit import fleet_builders as build
 from unit.brain_world import Floor, Outbox
 from vagus_controller.ctl.client import Client, CtlError
 from vagus_controller.ctl.main import app
 from vagus_controller.history.event_log import EventLog
+from vagus_lab.offline import messages as build
 from vagus_protocol.codec import encode
 from vagus_protocol.messages import ControllerPresence
 

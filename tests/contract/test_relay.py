@@ -20,11 +20,11 @@ import pytest
 from msgspec.structs import replace
 
 from contract.netns import Netns
-from patience import until
 from vagus_agent.config import Peer, PeerTunnel
 from vagus_agent.settings.loader import load
 from vagus_agent.wireguard import device, endpoints
 from vagus_agent.wireguard.service import WireGuard
+from vagus_lab.polling import until
 from vagus_runtime import names
 
 ALIASES = endpoints.aliases(ip_address("10.88.0.1"))

@@ -17,9 +17,9 @@ import pytest
 
 import install_release
 from build_release import build
-from unit.fleet_builders import World
 from vagus_controller.core.detect.quorum.detector import Quorum
 from vagus_controller.models.records import Severity
+from vagus_lab.offline.messages import World
 from vagus_protocol.messages import Etcd
 from wheelhouse import PYTHONS, Target, Wheelhouse, default_cache, sha256_of, targets
 

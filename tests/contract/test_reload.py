@@ -15,7 +15,7 @@ import pytest
 import wording
 from contract.netns import Netns
 from contract.systemd import Systemd
-from patience import PATIENCE_S, until
+from vagus_lab.polling import PATIENCE_S, until
 
 # Seconds to wait, long enough for an interruption in probing to mark the links as down.
 WATCH_S = 2.0

@@ -13,7 +13,7 @@ import pytest
 from contract.fleet_samples import TOKEN, Running
 from contract.hook import Hook
 from door import PASSWORD, VIEWER, VIEWER_PASSWORD
-from patience import PATIENCE_S
+from vagus_lab.polling import PATIENCE_S
 
 Callers = dict[str, httpx.Client]
 PEOPLE = {"viewer", "operator", "file"}

@@ -13,10 +13,10 @@ from pathlib import Path
 import pytest
 
 import wording
-from patience import PATIENCE_S, eventually
-from ports import free_port
 from vagus_agent.collectors.services import ServiceChecks, run_check
 from vagus_agent.config import Address, Check
+from vagus_lab.polling import PATIENCE_S, eventually
+from vagus_lab.ports import free_port
 from vagus_protocol.messages import Service
 
 # The service addresses. The kernel would never choose 127.0.0.9 as a source by itself.

@@ -18,12 +18,12 @@ import wording
 from contract.controller import Asked
 from contract.fleet_samples import TOKEN, Running
 from contract.hook import SECRET, Hook
-from contract.mosquitto import Mosquitto
 from contract.vagusctl import vagusctl
 from door import VIEWER, VIEWER_PASSWORD
-from patience import until
 from settings_under_test import FILED
 from vagus_controller.config import Channel, Notify, Threshold
+from vagus_lab.mosquitto import Mosquitto
+from vagus_lab.polling import until
 
 WINDOW = {"at": "Sun 02:00-04:00", "reason": "router firmware", "scope": "site", "target": "osaka"}
 

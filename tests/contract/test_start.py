@@ -14,7 +14,7 @@ import pytest
 
 from contract.netns import Netns
 from contract.systemd import Systemd
-from patience import PATIENCE_S
+from vagus_lab.polling import PATIENCE_S
 
 CONFIG = """
 fleet = "f"

@@ -10,11 +10,11 @@ import pytest
 
 import wording
 from contract.postgresql import PostgresPlace, PostgreSQL
-from patience import until
 from unit import test_store as suite
 from unit.store_world import Opener, event, opened, saved
 from vagus_controller.history.store import Store
 from vagus_controller.models.views import Wanted
+from vagus_lab.polling import until
 
 __all__ = ["opened"]
 

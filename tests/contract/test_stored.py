@@ -30,8 +30,6 @@ from contract.recordings import differences
 from contract.stored import joined, record
 from door import no_audit
 from install_release import RECORD, Release, Tree, read_lock, this_node
-from patience import until
-from ports import free_port
 from vagus_agent.cluster.service import ClusterService
 from vagus_agent.failover.state_file import StateFile
 from vagus_agent.settings.loader import load
@@ -46,6 +44,8 @@ from vagus_controller.maintenance import backup_file
 from vagus_install import record as installed
 from vagus_install.apply import Run
 from vagus_install.system import System
+from vagus_lab.polling import until
+from vagus_lab.ports import free_port
 
 RELEASES = sorted(path for path in record.STORED.iterdir() if (path / "shown.json").exists())
 

@@ -13,12 +13,12 @@ import pytest
 from pyroute2.netlink.generic.wireguard import wgmsg
 
 from contract.netns import Netns
-from patience import until
 from vagus_agent.kernel import connections
 from vagus_agent.kernel.connections import connected
 from vagus_agent.ports import usage
 from vagus_agent.wireguard.device import parse_kernel, parse_uapi
 from vagus_agent.wireguard.peers import PeerState
+from vagus_lab.polling import until
 from vagus_protocol.discovery import Endpoint
 
 # Unusual loopback addresses, so that the test machine's own connections do not interfere.

@@ -17,13 +17,13 @@ from pathlib import Path
 import pytest
 
 from contract.netns import Netns
-from patience import eventually
 from vagus_agent import config
 from vagus_agent.routing.restorer import Restorer
 from vagus_agent.settings.loader import load
 from vagus_agent.wireguard import device, service
 from vagus_agent.wireguard.peers import Change
 from vagus_agent.wireguard.service import WireGuard
+from vagus_lab.polling import eventually
 
 AGENT = str(Path(sys.executable).with_name("vagus-agent"))
 PEER, OTHER = (b64encode(letter * 32).decode() for letter in (b"a", b"b"))

@@ -6,8 +6,8 @@ from pathlib import Path
 
 from contract.controller import Controller
 from contract.hook import SECRET, Hook
-from contract.mosquitto import Mosquitto
-from patience import until
+from vagus_lab.mosquitto import Mosquitto
+from vagus_lab.polling import until
 
 
 def test_undelivered_notification_survives_controller_crashes(hook: Hook, tmp_path: Path) -> None:

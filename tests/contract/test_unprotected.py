@@ -11,12 +11,12 @@ import pytest
 from msgspec.structs import replace
 
 from contract.netns import Netns
-from patience import PATIENCE_S
 from vagus_agent import config as settings
 from vagus_agent.cluster import changes
 from vagus_agent.overlay.checks import Services
 from vagus_agent.unprotected import findings, tailscale_ports
 from vagus_agent.unprotected.firewall import Context, FirewallCheck
+from vagus_lab.polling import PATIENCE_S
 
 OWN, PEER = ("100.64.0.1", "fd7a:115c:a1e0::1"), ("100.64.0.2", "fd7a:115c:a1e0::2")
 OTHER_PEER = "100.64.0.3"

@@ -10,14 +10,14 @@ import time
 
 import pytest
 
-from patience import PATIENCE_S, until
-from ports import answers, free_port
 from vagus_agent.upgrade import UpgradeError
 from vagus_agent.upgrade.installation import Installation
 from vagus_agent.upgrade.source import Source, address_of
 from vagus_controller.api.join_site import serve_joining
 from vagus_controller.config import Join
 from vagus_controller.upgrade.orders import Upgrades
+from vagus_lab.polling import PATIENCE_S, until
+from vagus_lab.ports import answers, free_port
 from vagus_protocol.signing import node_key, probe_key
 from vagus_protocol.upgrades import Answer, Order, State
 

@@ -14,10 +14,10 @@ import paho.mqtt.client as mqtt
 import pytest
 from paho.mqtt.enums import CallbackAPIVersion
 
-from contract.mosquitto import PATIENCE_S, Mosquitto, Relay, Seen, Watcher, certificates
-from patience import until
 from vagus_agent import config
 from vagus_agent.uplink.client import Session, Uplink
+from vagus_lab.mosquitto import PATIENCE_S, Mosquitto, Relay, Seen, Watcher, certificates
+from vagus_lab.polling import until
 from vagus_protocol import brokers, compression, topics
 from vagus_protocol.codec import decode, encode
 from vagus_protocol.messages import Event, EventKind, Presence

@@ -9,11 +9,11 @@ from pathlib import Path
 import httpx
 import pytest
 
-import patience
 from contract.controller import TOKEN, Controller
-from contract.mosquitto import Mosquitto
-from patience import PATIENCE_S
 from vagus_controller.api.auth import COOKIE
+from vagus_lab import polling
+from vagus_lab.mosquitto import Mosquitto
+from vagus_lab.polling import PATIENCE_S
 
 
 def faked(clock: Path) -> dict[str, str]:
@@ -32,7 +32,7 @@ def faked(clock: Path) -> dict[str, str]:
     }
 
 
-until = partial(patience.until, every_s=0.2, despite=(httpx.TransportError,))
+until = partial(polling.until, every_s=0.2, despite=(httpx.TransportError,))
 
 
 @pytest.mark.parametrize("off", ["+43y", "+5h"])

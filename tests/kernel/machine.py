@@ -22,8 +22,8 @@ from pathlib import Path
 from typing import Final, TextIO
 
 from base_root import _ALONE, make, own_suite
-from lab.harness.namespaces import LabError
-from lab.harness.services import need
+from vagus_lab.harness.namespaces import LabError
+from vagus_lab.harness.services import need
 
 AGENT: Final = "/opt/vagus/current/bin/vagus-agent"
 # Timeout in seconds. The emulated machine is about twenty times slower than the host.

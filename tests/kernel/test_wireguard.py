@@ -8,10 +8,10 @@ from itertools import combinations
 
 import pytest
 
-import patience
 from kernel.homes import NODES, PUBLIC, Homes
 from kernel.machine import PATIENCE_S, booted
 from sources import REPOSITORY
+from vagus_lab import polling
 
 
 @pytest.fixture(scope="module")
@@ -25,7 +25,7 @@ def homes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Homes]:
 
 
 def until(homes: Homes, ready: Callable[[], object]) -> None:
-    patience.until(ready, homes.logs, PATIENCE_S, every_s=2.0)
+    polling.until(ready, homes.logs, PATIENCE_S, every_s=2.0)
 
 
 def connected(homes: Homes, a: str, b: str, transport: str) -> None:
@@ -88,7 +88,7 @@ def test_doctor_gets_transports_from_the_sandboxed_agent(homes: Homes) -> None:
         fit = {each["code"] for each in found["findings"] if each["state"] == "problem"} == {"broker-unreachable"}
         return fit and all(f"({how}," in str(found) for how in ("LAN", "direct", "relayed by vps"))
 
-    patience.until(said, lambda: homes.doctor("a1"), PATIENCE_S)
+    polling.until(said, lambda: homes.doctor("a1"), PATIENCE_S)
 
 
 def test_confined_agents_find_a_blocked_port_and_name_the_firewall(homes: Homes) -> None:

@@ -15,11 +15,11 @@ from pathlib import Path
 from typing import Any, Final
 
 from kubernetes.programs import programs
-from lab.fleet_helpers import until
-from lab.harness import Lab
-from lab.harness.hosts import Host
-from lab.harness.services import need
-from patience import PATIENCE_S
+from vagus_lab.fleet import until
+from vagus_lab.harness import Lab
+from vagus_lab.harness.hosts import Host
+from vagus_lab.harness.services import need
+from vagus_lab.polling import PATIENCE_S
 
 PORT: Final = 6443
 _NEW_KEY: Final = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "30")

@@ -8,7 +8,7 @@ import os
 from pathlib import Path
 from typing import Final
 
-from lab.harness.namespaces import LabError
+from vagus_lab.harness.namespaces import LabError
 
 VERSION: Final = "1.34.3"
 

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from kubernetes.apiserver import ApiServer
-from lab.fleet_helpers import THREE, Since, restart_agents, running, until, until_well
-from lab.harness import Lab
+from vagus_lab.fleet import THREE, Since, restart_agents, running, until, until_well
+from vagus_lab.harness import Lab
 
 KUBE_PROXY = "/CN=system:kube-proxy"
 READ = """

@@ -12,12 +12,12 @@ import pytest
 from kubernetes.apiserver import PORT as API_PORT
 from kubernetes.apiserver import ApiServer
 from kubernetes.programs import programs
-from lab.fleet_helpers import CONTROLLER, pairs, restart_agents, until, until_settled, until_well
-from lab.harness.hosts import Host
 from lab.survival import predicted
-from tailscale.cluster import KINDS, ClusterLab, Flows, node_port, pod_address, service
-from tailscale.fleet import build
-from tailscale.flows import PORT
+from vagus_lab.fleet import CONTROLLER, pairs, restart_agents, until, until_settled, until_well
+from vagus_lab.harness.hosts import Host
+from vagus_lab.tailscale.cluster import KINDS, ClusterLab, Flows, node_port, pod_address, service
+from vagus_lab.tailscale.fleet import build
+from vagus_lab.tailscale.flows import PORT
 
 CLIENT, SERVER, OUTSIDER = "a1", "b1", "a2"
 

@@ -13,8 +13,8 @@ from typing import Protocol, runtime_checkable
 
 import pytest
 
-from lab.fleet_helpers import THREE, healed, running
-from lab.harness import Lab
+from vagus_lab.fleet import THREE, healed, running
+from vagus_lab.harness import Lab
 
 # Give fleets CPU priority over other test tiers. With an equal share, round trips take hundreds of milliseconds, so
 # fleets probe more, move traffic and run longer. An environment variable also reaches a demo that a test starts.

@@ -6,10 +6,10 @@ import contextlib
 import shutil
 from collections.abc import Iterator
 
-from lab.fleet_helpers import until
-from lab.harness import Lab
-from lab.harness.namespaces import Process
-from lab.harness.services import command, to_toml, write_private
+from vagus_lab.fleet import until
+from vagus_lab.harness import Lab
+from vagus_lab.harness.namespaces import Process
+from vagus_lab.harness.services import command, to_toml, write_private
 
 
 @contextlib.contextmanager

@@ -6,8 +6,8 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from lab.fleet_helpers import pairs, until
-from lab.harness import EtcdWatch, Lab
+from vagus_lab.fleet import pairs, until
+from vagus_lab.harness import EtcdWatch, Lab
 
 
 def predicted(lab: Lab, name: str, *lost: str) -> Any:

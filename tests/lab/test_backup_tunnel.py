@@ -12,9 +12,9 @@ from types import SimpleNamespace
 import jinja2
 import pytest
 
-from lab.harness.hosts import HERE, tunnel_keys
-from lab.harness.namespaces import Namespace
-from patience import until
+from vagus_lab.harness.hosts import HERE, tunnel_keys
+from vagus_lab.harness.namespaces import Namespace
+from vagus_lab.polling import until
 
 ROOT = Path(__file__).parents[2]
 EXAMPLES = ROOT / "agent/vagus_agent/examples"

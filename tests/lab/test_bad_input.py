@@ -17,7 +17,7 @@ from urllib.request import urlopen
 import msgspec
 
 import wording
-from lab.fleet_helpers import (
+from vagus_lab.fleet import (
     REPORT_S,
     Since,
     Wire,
@@ -38,9 +38,9 @@ from lab.fleet_helpers import (
     until_settled,
     until_well,
 )
-from lab.harness import Host, Lab
-from lab.harness.hosts import HERE
-from lab.harness.services import FLEET
+from vagus_lab.harness import Host, Lab
+from vagus_lab.harness.hosts import HERE
+from vagus_lab.harness.services import FLEET
 from vagus_protocol import topics
 from vagus_protocol.codec import MAX_PAYLOAD, Rejected, decode, encode
 from vagus_protocol.messages import (

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from lab.fleet_helpers import SHARED_KERNEL, VPS, kernel_goes, pair, settled_on, state, until, until_well
-from lab.harness import HostSpec, Lab, TcpStream
+from vagus_lab.fleet import SHARED_KERNEL, VPS, kernel_goes, pair, settled_on, state, until, until_well
+from vagus_lab.harness import HostSpec, Lab, TcpStream
 
 
 @pytest.mark.parametrize("led", [True, False], ids=["controller", "reflex"])

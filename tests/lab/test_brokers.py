@@ -13,11 +13,11 @@ from typing import Any
 
 import pytest
 
-from lab.fleet_helpers import SHARED_KERNEL, until
-from lab.harness import HostSpec, Lab, services
-from lab.harness.services import HTTP_PORT, MQTT_TLS_PORT, Settings
 from vagus_controller.maintenance.backup import back_up
 from vagus_controller.maintenance.restore import read, unpack
+from vagus_lab.fleet import SHARED_KERNEL, until
+from vagus_lab.harness import HostSpec, Lab, services
+from vagus_lab.harness.services import HTTP_PORT, MQTT_TLS_PORT, Settings
 
 HOSTS = (
     HostSpec("vps", roles={"broker", "controller"}, agent=False),

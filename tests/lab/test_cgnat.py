@@ -12,7 +12,7 @@ from collections.abc import Iterator
 import pytest
 
 import wording
-from lab.fleet_helpers import (
+from vagus_lab.fleet import (
     Since,
     holds,
     kernel_goes,
@@ -25,9 +25,9 @@ from lab.fleet_helpers import (
     until_well,
     verdict,
 )
-from lab.harness import HostSpec, Lab, TcpStream, tailscale_rules
-from lab.harness.services import command
-from lab.harness.tailscale_rules import End
+from vagus_lab.harness import HostSpec, Lab, TcpStream, tailscale_rules
+from vagus_lab.harness.services import command
+from vagus_lab.harness.tailscale_rules import End
 
 SPECS = [
     HostSpec("vps", roles={"broker", "controller"}),

@@ -10,11 +10,11 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import wording
-from lab.fleet_helpers import CONTROLLER, pairs, until, until_settled, until_well
-from lab.harness import EtcdWatch
 from lab.survival import predicted
-from tailscale.cluster import ClusterLab, Flows
 from vagus_agent.cluster.snat import TABLE
+from vagus_lab.fleet import CONTROLLER, pairs, until, until_settled, until_well
+from vagus_lab.harness import EtcdWatch
+from vagus_lab.tailscale.cluster import ClusterLab, Flows
 
 # Each entry is (client, server, user of the client's NodePorts). They cover a LAN, a direct and a relayed pair.
 WAYS = (("a2", "a1", "vps"), ("a1", "b1", "a2"), ("b1", "c1", "a1"))

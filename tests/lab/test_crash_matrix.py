@@ -13,7 +13,7 @@ from itertools import product
 
 import pytest
 
-from lab.fleet_helpers import (
+from vagus_lab.fleet import (
     PATIENCE_S,
     THREE,
     Heard,
@@ -29,8 +29,8 @@ from lab.fleet_helpers import (
     until_settled,
     until_well,
 )
-from lab.harness import Lab, TcpStream
-from lab.harness.services import FLEET
+from vagus_lab.harness import Lab, TcpStream
+from vagus_lab.harness.services import FLEET
 from vagus_protocol import topics
 from vagus_protocol.codec import decode
 from vagus_protocol.messages import Observed

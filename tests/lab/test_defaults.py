@@ -10,9 +10,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from lab.fleet_helpers import SHARED_KERNEL, Wire, fleet, pairs, settled_on, state, until, until_well
-from lab.harness import HostSpec, Lab
-from lab.harness.measure import TcpStream
+from vagus_lab.fleet import SHARED_KERNEL, Wire, fleet, pairs, settled_on, state, until, until_well
+from vagus_lab.harness import HostSpec, Lab
+from vagus_lab.harness.measure import TcpStream
 from vagus_protocol import topics
 
 NAMES = [f"pi{number:02}" for number in range(1, 10)]

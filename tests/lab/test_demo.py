@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from ports import free_port
+from vagus_lab.ports import free_port
 
 ROOT = Path(__file__).parents[2]
 
@@ -43,7 +43,7 @@ def test_demo_runs_to_completion_and_all_its_checks_pass(tmp_path: Path) -> None
 def test_demo_cleans_up_processes_and_files_on_any_exit_signal(tmp_path: Path) -> None:
     """This must also work if the demo inherits an ignored SIGINT, as background jobs of a script do."""
     signals = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
-    background = ["sh", "-c", 'trap "" INT; exec "$0" "$@"', ROOT / ".venv/bin/python", ROOT / "tests/lab/demo.py"]
+    background = ["sh", "-c", 'trap "" INT; exec "$0" "$@"', ROOT / ".venv/bin/python", ROOT / "lab/vagus_lab/demo.py"]
     with contextlib.ExitStack() as stack:
         demos = []
         for ends in signals:
@@ -113,7 +113,7 @@ def test_demo_falls_back_to_local_mode_without_root() -> None:
             [
                 *nobody,
                 ROOT / ".venv/bin/python",
-                ROOT / "tests/lab/demo.py",
+                ROOT / "lab/vagus_lab/demo.py",
                 "--once",
                 "--port",
                 str(port),

@@ -8,18 +8,9 @@ from typing import Any
 import pytest
 
 import wording
-from lab.fleet_helpers import (
-    Since,
-    ends_go,
-    kernel_goes,
-    retained,
-    table,
-    until,
-    until_settled,
-    until_well,
-)
-from lab.harness import Lab
-from lab.harness.hosts import INTERFACE
+from vagus_lab.fleet import Since, ends_go, kernel_goes, retained, table, until, until_settled, until_well
+from vagus_lab.harness import Lab
+from vagus_lab.harness.hosts import INTERFACE
 
 PAIR = ("pi1", "pi2")
 BACKUP = INTERFACE["backup"]

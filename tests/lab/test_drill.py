@@ -6,18 +6,8 @@ import time
 from typing import Any
 
 import wording
-from lab.fleet_helpers import (
-    begin,
-    failback,
-    pair,
-    pair_name,
-    problem,
-    state,
-    table,
-    until,
-    until_settled,
-)
-from lab.harness import Lab, TcpStream
+from vagus_lab.fleet import begin, failback, pair, pair_name, problem, state, table, until, until_settled
+from vagus_lab.harness import Lab, TcpStream
 
 PAIR = ("pi1", "pi2")
 OTHER = ("pi1", "vps")

@@ -6,7 +6,7 @@ import json
 import time
 
 import wording
-from lab.fleet_helpers import (
+from vagus_lab.fleet import (
     FAILBACK_HOLD_S,
     Since,
     Wire,
@@ -27,7 +27,7 @@ from lab.fleet_helpers import (
     until_settled,
     verdict,
 )
-from lab.harness import Lab, TcpStream, UdpStream
+from vagus_lab.harness import Lab, TcpStream, UdpStream
 
 PAIR = ("pi1", "pi2")
 

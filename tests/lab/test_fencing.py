@@ -14,7 +14,8 @@ import time
 import pytest
 
 import wording
-from lab.fleet_helpers import (
+from lab.second_controller import asking, second, told
+from vagus_lab.fleet import (
     Since,
     Wire,
     desired_of,
@@ -31,10 +32,9 @@ from lab.fleet_helpers import (
     until_settled,
     until_well,
 )
-from lab.harness import Lab
-from lab.harness.hosts import INTERFACE
-from lab.harness.services import CONTROLLER
-from lab.second_controller import asking, second, told
+from vagus_lab.harness import Lab
+from vagus_lab.harness.hosts import INTERFACE
+from vagus_lab.harness.services import CONTROLLER
 
 PAIR = ("pi1", "pi2")
 # Maximum seconds for which the two ends may disagree, generous for a busy machine. tests/sim checks a tight bound in

@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from lab.fleet_helpers import SHARED_KERNEL, VPS, fleet, pair, problem, settled_on, state, until, until_well
-from lab.harness import HostSpec, Lab, TcpStream, services
+from vagus_lab.fleet import SHARED_KERNEL, VPS, fleet, pair, problem, settled_on, state, until, until_well
+from vagus_lab.harness import HostSpec, Lab, TcpStream, services
 
 SPECS = (VPS, HostSpec("pi1", "tokyo"))
 FIX = "ufw allow in on wg0"

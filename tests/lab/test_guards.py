@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from lab.fleet_helpers import (
+from vagus_lab.fleet import (
     FAILBACK_HOLD_S,
     Since,
     ends_go,
@@ -18,7 +18,7 @@ from lab.fleet_helpers import (
     until_well,
     verdict,
 )
-from lab.harness import Lab, TcpStream
+from vagus_lab.harness import Lab, TcpStream
 
 PAIR = ("pi1", "pi2")
 

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from lab.fleet_helpers import until
-from lab.harness import EtcdWatch, HostSpec, Lab, LabError, TcpStream, UdpStream, sweep
+from vagus_lab.fleet import until
+from vagus_lab.harness import EtcdWatch, HostSpec, Lab, LabError, TcpStream, UdpStream, sweep
 
 THREE = (
     HostSpec("pi1", "tokyo", {"etcd"}),
@@ -161,9 +161,8 @@ def test_invalid_fault_command_raises_a_helpful_error(lab: Lab, words: tuple[str
 
 
 _VICTIM = """
-import sys, time
-sys.path.insert(0, sys.argv[1])
-from lab.harness import HostSpec, Lab
+import time
+from vagus_lab.harness import HostSpec, Lab
 with Lab([HostSpec("pi1"), HostSpec("vps", roles={"broker"})]) as lab:
     lab.start_broker()
     lab["pi1"].freeze()
@@ -173,7 +172,7 @@ with Lab([HostSpec("pi1"), HostSpec("vps", roles={"broker"})]) as lab:
 
 
 def test_lab_is_cleaned_up_after_its_parent_process_is_killed() -> None:
-    argv = [sys.executable, "-c", _VICTIM, str(Path(__file__).parents[1])]
+    argv = [sys.executable, "-c", _VICTIM]
     with subprocess.Popen(argv, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as victim:
         assert victim.stdout is not None
         directory, *pids = victim.stdout.readline().split()

@@ -10,11 +10,11 @@ import contextlib
 import time
 from collections.abc import Iterable
 
-from lab.fleet_helpers import Since, fleet, holds, pairs, state, until, until_settled, until_well
-from lab.harness import EtcdWatch, TcpStream
 from lab.survival import comes_true, predicted
-from tailscale.reference import ReferenceLab
 from vagus_controller.core.incidents.lifecycle import SETTLE_S
+from vagus_lab.fleet import Since, fleet, holds, pairs, state, until, until_settled, until_well
+from vagus_lab.harness import EtcdWatch, TcpStream
+from vagus_lab.tailscale.reference import ReferenceLab
 
 LAN, DIRECT, RELAYED = ("a1", "a2"), ("a1", "b1"), ("b1", "c1")
 

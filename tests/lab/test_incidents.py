@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
-from lab.fleet_helpers import FOUR, healed, holds, running, until
-from lab.harness import Lab
-from lab.harness.hosts import HERE
+from vagus_lab.fleet import FOUR, healed, holds, running, until
+from vagus_lab.harness import Lab
+from vagus_lab.harness.hosts import HERE
 
 PORT = 8300
 URL = "https://vagus.example"

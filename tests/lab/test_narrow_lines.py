@@ -6,10 +6,10 @@ import sys
 from dataclasses import replace
 from pathlib import Path
 
-from lab.fleet_helpers import SHARED_KERNEL, VPS, pair, state, until, until_settled, until_well
-from lab.harness import HostSpec
-from lab.harness.homes import HomesLab
-from lab.harness.routers import CARRIER_GRADE, RouterSpec
+from vagus_lab.fleet import SHARED_KERNEL, VPS, pair, state, until, until_settled, until_well
+from vagus_lab.harness import HostSpec
+from vagus_lab.harness.homes import HomesLab
+from vagus_lab.harness.routers import CARRIER_GRADE, RouterSpec
 
 PROGRAM = Path(__file__).with_name("full_packets.py")
 HOMES = {"pppoe": RouterSpec(ipv6=True), "tunnel": RouterSpec(ipv6=True), "lte": CARRIER_GRADE}

@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from lab.fleet_helpers import SHARED_KERNEL, Since, fleet, holds, pair, state, until, until_well, verdict
-from lab.harness import HostSpec, TcpStream, services
-from lab.harness.homes import HomesLab
-from lab.harness.hosts import INTERNET, tunnel_keys
-from lab.harness.routers import RouterSpec
+from vagus_lab.fleet import SHARED_KERNEL, Since, fleet, holds, pair, state, until, until_well, verdict
+from vagus_lab.harness import HostSpec, TcpStream, services
+from vagus_lab.harness.homes import HomesLab
+from vagus_lab.harness.hosts import INTERNET, tunnel_keys
+from vagus_lab.harness.routers import RouterSpec
 
 SPECS = (HostSpec("vps", "cloud", {"broker", "controller"}), HostSpec("pi1", "home"), HostSpec("pi2", "home"))
 MADE = """ip rule; ip -6 rule; ip -br address show lo; ip -br address show wg-vagus scope global

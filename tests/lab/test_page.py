@@ -12,22 +12,11 @@ from collections.abc import Iterator
 import pytest
 from playwright.sync_api import Browser, BrowserContext, Locator, Page, ViewportSize, expect
 
-from browser.chromium import chromium
-from lab.fleet_helpers import (
-    PATIENCE_S,
-    Since,
-    ends_go,
-    holds,
-    pair,
-    pair_name,
-    pairs,
-    state,
-    until,
-    until_settled,
-)
-from lab.harness import Lab, TcpStream, UdpStream
-from lab.harness.hosts import INTERFACE, PathName
-from lab.harness.services import HTTP_PORT
+from vagus_lab.chromium import chromium
+from vagus_lab.fleet import PATIENCE_S, Since, ends_go, holds, pair, pair_name, pairs, state, until, until_settled
+from vagus_lab.harness import Lab, TcpStream, UdpStream
+from vagus_lab.harness.hosts import INTERFACE, PathName
+from vagus_lab.harness.services import HTTP_PORT
 
 PAIR = ("pi1", "pi2")
 NAME = pair_name(*PAIR)

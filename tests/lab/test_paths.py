@@ -15,7 +15,8 @@ from typing import Any, cast
 import pytest
 
 import wording
-from lab.fleet_helpers import (
+from vagus_agent.config import METERED_REPORT_FACTOR
+from vagus_lab.fleet import (
     FAILBACK_HOLD_S,
     REPORT_S,
     THREE,
@@ -31,10 +32,9 @@ from lab.fleet_helpers import (
     state,
     until,
 )
-from lab.harness import HostSpec, Lab, TcpStream, UdpStream, hosts
-from lab.harness.hosts import INTERFACE, Host
-from lab.harness.services import FLEET, merge
-from vagus_agent.config import METERED_REPORT_FACTOR
+from vagus_lab.harness import HostSpec, Lab, TcpStream, UdpStream, hosts
+from vagus_lab.harness.hosts import INTERFACE, Host
+from vagus_lab.harness.services import FLEET, merge
 from vagus_protocol import topics
 
 PAIR = ("pi1", "pi2")

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 import wording
-from lab.fleet_helpers import (
+from vagus_lab.fleet import (
     FOUR_WITH_ETCD,
     Since,
     fleet,
@@ -19,7 +19,7 @@ from lab.fleet_helpers import (
     until_well,
     verdict,
 )
-from lab.harness import Lab
+from vagus_lab.harness import Lab
 
 PAIR = ("pi1", "pi2")
 

@@ -6,9 +6,9 @@ import time
 
 import pytest
 
-from lab.fleet_helpers import Since, settled_on, until
-from lab.harness import Lab
-from lab.harness.measure import TcpStream
+from vagus_lab.fleet import Since, settled_on, until
+from vagus_lab.harness import Lab
+from vagus_lab.harness.measure import TcpStream
 
 HELD_S = (0.15, 0.4, 0.6, 0.25, 2.0, 0.5, 0.3, 0.6)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 
 import wording
-from lab.fleet_helpers import (
+from vagus_lab.fleet import (
     ORPHANED_AFTER_S,
     Since,
     ends_go,
@@ -19,7 +19,7 @@ from lab.fleet_helpers import (
     until_settled,
     until_well,
 )
-from lab.harness import Lab, TcpStream, UdpStream
+from vagus_lab.harness import Lab, TcpStream, UdpStream
 
 PAIR = ("pi1", "pi2")
 # Seconds of traffic that may be lost on a busy machine when the controller takes over from the agents. bench/blackout

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from lab.fleet_helpers import (
+from vagus_lab.fleet import (
     FAILBACK_HOLD_S,
     FOUR,
     PATIENCE_S,
@@ -36,8 +36,8 @@ from lab.fleet_helpers import (
     until_settled,
     until_well,
 )
-from lab.harness import Lab, TcpStream, UdpStream
-from lab.harness.services import FLEET, command, to_toml, write_private
+from vagus_lab.harness import Lab, TcpStream, UdpStream
+from vagus_lab.harness.services import FLEET, command, to_toml, write_private
 from vagus_protocol import topics
 from vagus_protocol.codec import decode
 from vagus_protocol.messages import ControllerPresence

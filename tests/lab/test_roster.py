@@ -6,10 +6,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from lab.fleet_helpers import CONTROLLER, FOUR, Since, ends_go, fleet, holds, merge, until
-from lab.harness import Lab
-from lab.harness.hosts import PORT
-from lab.harness.services import Settings, command
+from vagus_lab.fleet import CONTROLLER, FOUR, Since, ends_go, fleet, holds, merge, until
+from vagus_lab.harness import Lab
+from vagus_lab.harness.hosts import PORT
+from vagus_lab.harness.services import Settings, command
 
 OPEN: Settings = {"peers": [], "roster": {"networks": ["10.118.0.0/24", "fd76::/64"]}}
 

@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from lab.harness.hosts import INTERNET, Host, HostSpec, tunnel_keys
-from lab.harness.internet import Internet
-from lab.harness.namespaces import Namespace
-from lab.harness.routers import CARRIER_GRADE, Router, RouterSpec
-from patience import until
+from vagus_lab.harness.hosts import INTERNET, Host, HostSpec, tunnel_keys
+from vagus_lab.harness.internet import Internet
+from vagus_lab.harness.namespaces import Namespace
+from vagus_lab.harness.routers import CARRIER_GRADE, Router, RouterSpec
+from vagus_lab.polling import until
 
 # This UDP server replies to each datagram with the sender's address and port.
 SERVER = """

@@ -15,7 +15,8 @@ from typing import Any
 import pytest
 
 import wording
-from lab.fleet_helpers import (
+from lab.second_controller import asking, second, told
+from vagus_lab.fleet import (
     FOUR,
     PATIENCE_S,
     Since,
@@ -36,9 +37,8 @@ from lab.fleet_helpers import (
     until_settled,
     until_well,
 )
-from lab.harness import Lab
-from lab.harness.services import FLEET
-from lab.second_controller import asking, second, told
+from vagus_lab.harness import Lab
+from vagus_lab.harness.services import FLEET
 from vagus_protocol import topics
 
 PAIR = ("pi1", "pi2")

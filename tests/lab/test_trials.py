@@ -7,9 +7,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from lab.fleet_helpers import FLEET, THREE, Wire, desired_topic, ends_go, holds, kernel_goes, retained, until
-from lab.harness import Lab, TcpStream, UdpStream
-from lab.harness.hosts import INTERFACE, PathName
+from vagus_lab.fleet import FLEET, THREE, Wire, desired_topic, ends_go, holds, kernel_goes, retained, until
+from vagus_lab.harness import Lab, TcpStream, UdpStream
+from vagus_lab.harness.hosts import INTERFACE, PathName
 from vagus_protocol import topics
 from vagus_protocol.codec import decode
 from vagus_protocol.messages import Assignment, Desired, Observed, Verification

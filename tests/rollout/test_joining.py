@@ -20,13 +20,13 @@ from playwright.sync_api import Page, expect
 
 import etcd_cluster
 import manual
-from browser.chromium import chromium
 from contract.tls_server import issue
 from hosts import BootedHost, Hosts, Place, booted
-from lab.harness.hosts import INTERNET
-from lab.harness.routers import CARRIER_GRADE, RouterSpec
-from patience import PATIENCE_S
 from site_fleet import transports
+from vagus_lab.chromium import chromium
+from vagus_lab.harness.hosts import INTERNET
+from vagus_lab.harness.routers import CARRIER_GRADE, RouterSpec
+from vagus_lab.polling import PATIENCE_S
 
 REPOSITORY = Path(__file__).parents[2]
 NODES = ("austin", "tokyo", "berlin")

@@ -14,12 +14,12 @@ from pathlib import Path
 import pytest
 
 import etcd_cluster
-import patience
 from hosts import Hosts, booted
-from lab.harness.routers import CARRIER_GRADE, RouterSpec
 from quick_start import Computer, places
 from site_fleet import changed, proven, transports
 from snapshot import Snapshot, left_behind
+from vagus_lab import polling
+from vagus_lab.harness.routers import CARRIER_GRADE, RouterSpec
 
 
 class Reader:
@@ -49,7 +49,7 @@ def reader() -> Iterator[Reader]:
 def until(reader: Reader, ready: Callable[[], bool]) -> None:
     vagusctl = "ssh root@203.0.113.7 /opt/vagus/current/bin/vagusctl"
     # Poll slowly, because ssh and vagusctl cost the hosts more CPU than everything else that they run.
-    patience.until(ready, lambda: reader.computer.type(f"{vagusctl} links; {vagusctl} events"), every_s=2)
+    polling.until(ready, lambda: reader.computer.type(f"{vagusctl} links; {vagusctl} events"), every_s=2)
 
 
 def test_quick_start_builds_a_release(reader: Reader) -> None:

@@ -1,7 +1,7 @@
 """Measures in virtual time how long traffic stops after a silent cut, even if machines stall during the failover.
 
-The limit is the detection bound of `links/prober.py` plus the time to deliver and apply the decision. A stall adds twice
-its length, because a stalled agent cannot know how far behind the tunnel daemon is.
+The limit is the detection bound of `links/prober.py` plus the time to deliver and apply the decision. A stall adds
+twice its length, because a stalled agent cannot know how far behind the tunnel daemon is.
 """
 
 from __future__ import annotations

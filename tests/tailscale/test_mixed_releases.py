@@ -6,10 +6,10 @@ import contextlib
 import os
 import time
 
-from lab.fleet_helpers import fleet, until, until_settled, until_well
-from lab.harness import TcpStream
 from site_fleet import source_of
-from tailscale.reference import ReferenceLab
+from vagus_lab.fleet import fleet, until, until_settled, until_well
+from vagus_lab.harness import TcpStream
+from vagus_lab.tailscale.reference import ReferenceLab
 
 RELEASE_0_3 = "e7067cb60534"
 OLD_NODES = ("a1", "c1")

@@ -9,9 +9,9 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 import wording
-from lab.fleet_helpers import CONTROLLER, THREE, Since, pairs, until, verdict
-from lab.harness.services import command, to_toml
-from tailscale.fleet import TailscaleLab, proven
+from vagus_lab.fleet import CONTROLLER, THREE, Since, pairs, until, verdict
+from vagus_lab.harness.services import command, to_toml
+from vagus_lab.tailscale.fleet import TailscaleLab, proven
 
 # Seconds to wait for Tailscale, which looks for better routes only about every half minute.
 PATIENCE_S = 180.0

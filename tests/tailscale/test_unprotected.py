@@ -5,14 +5,14 @@ from __future__ import annotations
 import json
 import sys
 
-from lab.fleet_helpers import SHARED_KERNEL, pair, settled_on, state, until, until_well
-from lab.harness import HostSpec
-from lab.harness.homes import HomesLab
-from lab.harness.routers import RouterSpec
-from tailscale.cluster import ClusterLab, Flow, Flows
-from tailscale.fleet import HERE
-from tailscale.flows import PORT
 from vagus_controller.joining import settings as joining
+from vagus_lab.fleet import SHARED_KERNEL, pair, settled_on, state, until, until_well
+from vagus_lab.harness import HostSpec
+from vagus_lab.harness.homes import HomesLab
+from vagus_lab.harness.routers import RouterSpec
+from vagus_lab.tailscale.cluster import ClusterLab, Flow, Flows
+from vagus_lab.tailscale.fleet import HERE
+from vagus_lab.tailscale.flows import PORT
 
 # This script creates a bridge, a container and the firewall rules that Docker would write for them.
 DOCKER = """ip netns add box; ip link add docker0 up type bridge; ip address add 172.17.0.1/16 dev docker0

@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
-from unit.fleet_builders import config, link, observed, report, system
 from unit.store_world import Place
 from vagus_controller.config import History
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.history import archive as archive_module
 from vagus_controller.history.archive import Archive
+from vagus_lab.offline.messages import config, link, observed, report, system
 from vagus_protocol.codec import encode
 
 # The start time is two hours before the end of a six-hour interval.

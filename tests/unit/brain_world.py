@@ -6,7 +6,6 @@ from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from typing import Any
 
-from unit import fleet_builders as build
 from vagus_controller.config import Failover
 from vagus_controller.core.commands import Commands
 from vagus_controller.core.detect.verdict import Verdict
@@ -15,6 +14,7 @@ from vagus_controller.core.fleet.fleet import Notice
 from vagus_controller.models.records import LedgerEntry, PlanAsk, PlanView, Severity
 from vagus_controller.models.views import PairView
 from vagus_controller.views.snapshot import Snapshot
+from vagus_lab.offline import messages as build
 from vagus_protocol import topics
 from vagus_protocol.codec import encode
 from vagus_protocol.messages import (

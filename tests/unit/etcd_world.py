@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from unit import fleet_builders as build
 from unit.brain_world import NODES
 from unit.pager_world import Pager
+from vagus_lab.offline import messages as build
 from vagus_protocol.messages import Etcd, EtcdMember
 
 STOPPED = Etcd(answering=False, absence="gone", fault="refused", reason="127.0.0.1:2379 refused the connection")

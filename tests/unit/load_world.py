@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from unit.fleet_builders import config, report, system
 from vagus_controller.core.detect.load.detector import LoadDetector
 from vagus_controller.core.detect.verdict import Verdict
+from vagus_lab.offline.messages import config, report, system
 
 
 class Machine:

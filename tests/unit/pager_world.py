@@ -6,15 +6,15 @@ from typing import Any
 
 import msgspec
 
-from unit import fleet_builders as build
 from unit.brain_world import NODES, Floor
-from unit.notice_world import NOON, channel
 from vagus_controller.config import Notify
 from vagus_controller.core.engine import TICK_S
 from vagus_controller.core.incidents.lifecycle import Incidents
 from vagus_controller.core.incidents.notifications import Notice, Notices
 from vagus_controller.models.records import Severity
 from vagus_controller.views.snapshot import summary
+from vagus_lab.offline import messages as build
+from vagus_lab.offline.notifications import NOON, channel
 
 
 class Pager(Floor):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import msgspec
 
-from unit import fleet_builders
 from vagus_controller import config
 from vagus_controller.core.detect.link.detector import Links
 from vagus_controller.core.detect.verdict import Verdict
@@ -13,6 +12,7 @@ from vagus_controller.core.failover.pauses import Pause
 from vagus_controller.core.failover.policy import Decision, Failover, Situation
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.models.records import Severity
+from vagus_lab.offline import messages as fleet_builders
 from vagus_protocol.messages import Link, LinkState, PathOffer, PeerOffer, Presence, Report
 
 PAIR = ("a", "b")

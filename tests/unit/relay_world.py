@@ -9,13 +9,13 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from unit import fleet_builders as build
 from unit.brain_world import KEY, Outbox
-from unit.incident_world import IncidentWorld
 from vagus_controller.core.engine import Brain
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.models.views import FleetView
 from vagus_controller.views.snapshot import Snapshot
+from vagus_lab.offline import messages as build
+from vagus_lab.offline.incidents import IncidentWorld
 from vagus_protocol import topics
 from vagus_protocol.codec import encode
 from vagus_protocol.messages import Link, Observed, ObservedState, Relay, Relayed

@@ -6,10 +6,10 @@ from typing import Any
 
 import msgspec
 
-from unit import fleet_builders as build
 from unit.brain_world import NODES, Floor
 from vagus_controller.models.records import CauseView, IncidentBrief, Severity
 from vagus_controller.views.snapshot import Snapshot
+from vagus_lab.offline import messages as build
 
 OLD, NEW = "0.1.0", "0.2.0"
 

@@ -6,13 +6,13 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from unit import fleet_builders as build
 from unit.brain_world import KEY, Outbox
 from vagus_controller.config import Failover
 from vagus_controller.core.engine import Brain
 from vagus_controller.core.survival.forecast import Forecast
 from vagus_controller.models.survival import KubernetesView, ScenarioView, SurvivalView
 from vagus_controller.views.kubernetes import kubernetes_view
+from vagus_lab.offline import messages as build
 from vagus_protocol import topics
 from vagus_protocol.codec import encode
 from vagus_protocol.messages import Kubernetes, KubernetesNode, PathOffer, PodLink, PodNetwork, Tailscale

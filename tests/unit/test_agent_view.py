@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from unit.fleet_builders import config
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.views.snapshot import agent_view
+from vagus_lab.offline.messages import config
 from vagus_protocol.messages import Observed, ObservedState, PathOffer, PeerOffer, Presence, Verification
 
 BORN = Presence(

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from patience import until
 from vagus_agent.collectors.hang_guard import Asker
+from vagus_lab.polling import until
 
 
 @pytest.fixture

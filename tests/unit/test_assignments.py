@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from unit import fleet_builders as build
 from unit.pair_world import DOWN, PAIR, UP, World
 from vagus_controller.core.failover.policy import Decision, Intent
 from vagus_controller.core.leader.predecessor import Predecessor
 from vagus_controller.core.moves.assignments import Assignments
+from vagus_lab.offline import messages as build
 from vagus_protocol.messages import Assignment, Desired, Origin, PeerOffer
 from vagus_protocol.signing import node_key, open_sealed
 

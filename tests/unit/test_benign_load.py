@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from unit.fleet_builders import config, link
 from unit.load_world import Machine
 from vagus_controller.core.detect.load.detector import LoadDetector
+from vagus_lab.offline.messages import config, link
 
 CALM = {"cores": 2, "active_mean": 0.5, "load1": 0.5, "load5": 0.5, "load15": 0.5}
 QUEUED = CALM | {"active_mean": 15.0, "runnable": 15, "cpu_steal": 0.75}

@@ -9,13 +9,13 @@ import pytest
 
 import wording
 from browser.incident_samples import brief, spike_of_last_week
-from unit import fleet_builders as build
 from unit.brain_world import HOLD_S, KEY, NODES, Floor, Outbox
 from vagus_controller.core.engine import TICK_S, Brain, next_tick
 from vagus_controller.core.leader.leadership import TAKEOVER_S
 from vagus_controller.core.moves.transaction import PATIENCE_S
 from vagus_controller.models.records import CauseView, IncidentBrief, Refused, Severity
 from vagus_controller.views.snapshot import Snapshot, summary
+from vagus_lab.offline import messages as build
 from vagus_protocol import topics
 from vagus_protocol.codec import encode
 from vagus_protocol.messages import (

@@ -8,13 +8,13 @@ import msgspec
 import pytest
 
 import wording
-from unit import fleet_builders as build
-from unit.incident_world import IncidentWorld
 from vagus_controller.core.detect.quorum.detector import Quorum
 from vagus_controller.core.detect.verdict import Facts, Kind, LinkFacts, LoadFacts, QuorumFacts, Verdict
 from vagus_controller.core.incidents.incident_text import doubts, time_of_day, why
 from vagus_controller.core.incidents.scopes import Cause, Trouble
 from vagus_controller.models.records import Severity
+from vagus_lab.offline import messages as build
+from vagus_lab.offline.incidents import IncidentWorld
 from vagus_protocol.messages import Etcd, Process, Relay
 
 THREE = {"austin": ("austin",), "tokyo": ("tokyo",), "berlin": ("berlin",)}

@@ -12,7 +12,6 @@ import pytest
 
 import wording
 from door import door
-from patience import until
 from share import share
 from vagus_controller.accounts.access import Identity
 from vagus_controller.accounts.sessions import Notes, Session, Sessions
@@ -22,6 +21,7 @@ from vagus_controller.core.failover.windows import Windows
 from vagus_controller.history.store import Store
 from vagus_controller.models.records import Severity
 from vagus_controller.models.views import Wanted
+from vagus_lab.polling import until
 
 HOUR, DAY = 3600.0, 86_400.0
 YEAR = 365.25 * DAY

@@ -8,7 +8,6 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from unit import fleet_builders as build
 from unit.brain_world import HOLD_S, Floor
 from unit.load_world import Machine
 from unit.pair_world import DOWN, UP, World
@@ -17,6 +16,7 @@ from vagus_controller.config import Config
 from vagus_controller.core.engine import TICK_S
 from vagus_controller.settings.reload import plan
 from vagus_controller.views.snapshot import Snapshot
+from vagus_lab.offline import messages as build
 
 RUNNING = Config(fleet="f", name="c", mqtt=config.Mqtt(brokers=()), fleet_key_file="/k")
 

@@ -10,12 +10,12 @@ from msgspec.structs import replace
 
 import wording
 from browser import incident_samples
-from patience import until
-from unit.fleet_builders import config, report, system
 from vagus_controller.config import Store
 from vagus_controller.daemon import Controller
 from vagus_controller.models.records import Severity
 from vagus_controller.models.views import Wanted
+from vagus_lab.offline.messages import config, report, system
+from vagus_lab.polling import until
 
 
 def test_broken_store_is_reported_as_a_single_warning_event(tmp_path: Path) -> None:

@@ -277,7 +277,7 @@ def behind(program: str, arguments: list[str]) -> list[Path]:
     if program == "scripts/test" and "sim" in arguments:
         return [REPOSITORY / "tests/sim/conftest.py"]
     name = Path(program).name.replace("-", "_") + ".py"
-    return [file for root in ("bench", "tests/lab") if (file := REPOSITORY / root / name).is_file()]
+    return [file for root in ("bench", "lab/vagus_lab") if (file := REPOSITORY / root / name).is_file()]
 
 
 def wrong(command: list[str]) -> str:

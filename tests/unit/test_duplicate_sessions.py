@@ -11,9 +11,9 @@ import pytest
 from msgspec.structs import replace
 
 from share import share
-from unit import fleet_builders as build
-from unit.incident_world import EVERY_S, TICK_S, IncidentWorld
-from unit.notice_world import NOON, Desk, channel, whats
+from vagus_lab.offline import messages as build
+from vagus_lab.offline.incidents import EVERY_S, TICK_S, IncidentWorld
+from vagus_lab.offline.notifications import NOON, Desk, channel, whats
 from vagus_protocol.brokers import Rotation
 
 NAME = "austin-1"

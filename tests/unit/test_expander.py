@@ -4,9 +4,9 @@ import zlib
 
 import pytest
 
-from unit import fleet_builders as build
 from unit.brain_world import Floor
 from vagus_controller.mqtt.decompression import Expander
+from vagus_lab.offline import messages as build
 from vagus_protocol import compression, topics
 from vagus_protocol.codec import MAX_PAYLOAD, encode
 from vagus_protocol.messages import Compressed

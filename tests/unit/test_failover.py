@@ -10,7 +10,6 @@ from hypothesis import strategies as st
 
 import wording
 from share import examples
-from unit import fleet_builders
 from unit.pair_world import BLIND, DEGRADED, DOWN, PAIR, SUSPECT, UP, World
 from vagus_controller import config
 from vagus_controller.core.failover import guards
@@ -19,6 +18,7 @@ from vagus_controller.core.failover.policy import Decision, Intent
 from vagus_controller.core.failover.policy_text import limitation
 from vagus_controller.core.leader.leadership import TAKEOVER_S, Leadership
 from vagus_controller.models.durations import seconds
+from vagus_lab.offline import messages as fleet_builders
 from vagus_protocol.messages import ControllerPresence, LinkState, Observed, ObservedState, Relay
 
 

@@ -10,19 +10,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from unit.fleet_builders import (
-    PATHS,
-    World,
-    event,
-    goodbye,
-    last_will,
-    link,
-    links,
-    observed,
-    presence,
-    report,
-)
 from vagus_controller.core.fleet.fleet import Fleet
+from vagus_lab.offline.messages import PATHS, World, event, goodbye, last_will, link, links, observed, presence, report
 from vagus_protocol.messages import LinkState, PathOffer, PeerOffer, Presence
 
 

@@ -13,7 +13,6 @@ import msgspec
 import pytest
 
 import wording
-from unit import fleet_builders as build
 from unit.brain_world import KEY, NODES, Floor, Outbox
 from vagus_controller.core.engine import TICK_S
 from vagus_controller.core.failover.pauses import Pause
@@ -24,6 +23,7 @@ from vagus_controller.core.moves.transaction import TAKE_UP_S
 from vagus_controller.models.records import DrillAsk, LedgerEntry, PauseView, Refused, Severity
 from vagus_controller.views.explain import explain_pair
 from vagus_controller.views.snapshot import Snapshot
+from vagus_lab.offline import messages as build
 from vagus_protocol import topics
 from vagus_protocol.messages import Orders, PlanOrder, StepOrder, WindowOrder
 from vagus_protocol.signing import open_orders, orders_key, seal_orders

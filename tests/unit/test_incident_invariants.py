@@ -8,8 +8,8 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from share import examples
-from unit.incident_world import TICK_S, IncidentWorld
 from vagus_controller.core.incidents.scopes import Key
+from vagus_lab.offline.incidents import TICK_S, IncidentWorld
 
 SITES = st.sampled_from(
     (

@@ -9,9 +9,9 @@ from itertools import product
 import pytest
 from msgspec.structs import replace
 
-from unit.incident_world import CITIES, IncidentWorld, coded
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.models.records import Refused, Severity
+from vagus_lab.offline.incidents import CITIES, IncidentWorld, coded
 
 THREE = {"austin": ("a",), "berlin": ("b",), "tokyo": ("c",)}
 FIVE = {"austin": ("a", "d"), "berlin": ("b", "e"), "tokyo": ("c",)}

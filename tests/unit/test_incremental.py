@@ -9,10 +9,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import wording
-from unit.fleet_builders import PATHS, World, event, goodbye, last_will, link, links, member, presence, report
 from vagus_controller.core.detect.link import detector as link_module
 from vagus_controller.core.detect.link.detector import Links
 from vagus_controller.core.detect.liveness.detector import Liveness
+from vagus_lab.offline.messages import PATHS, World, event, goodbye, last_will, link, links, member, presence, report
 from vagus_protocol.codec import encode
 from vagus_protocol.messages import Relay
 

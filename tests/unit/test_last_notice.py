@@ -8,11 +8,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from unit.incident_world import IncidentWorld
-from unit.notice_world import Desk, Feed, channel, whats
 from vagus_controller.core.detect.verdict import Facts, LinkFacts
 from vagus_controller.core.incidents.notifications import Saved
 from vagus_controller.models.records import Severity
+from vagus_lab.offline.incidents import IncidentWorld
+from vagus_lab.offline.notifications import Desk, Feed, channel, whats
 from vagus_protocol.messages import Link
 
 PAIR = ("berlin-1", "tokyo-1")

@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from unit import fleet_builders as build
 from unit.brain_world import NODES
 from unit.pager_world import Pager
 from vagus_controller.config import Window
 from vagus_controller.models.records import Severity
+from vagus_lab.offline import messages as build
 from vagus_protocol.messages import Certificate, Etcd, Throttling, Unread
 
 DAY_S = 86_400.0

@@ -9,11 +9,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import wording
-from unit.fleet_builders import World, event, goodbye, link, presence
 from vagus_controller.core.detect.link.detector import Links
 from vagus_controller.core.detect.link.text import unproven
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.models.records import Severity
+from vagus_lab.offline.messages import World, event, goodbye, link, presence
 from vagus_protocol.messages import Link, LinkState, PathOffer, Relay
 
 A, B = "austin-1", "tokyo-1"

@@ -9,13 +9,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from unit.fleet_builders import World, event, goodbye, last_will, link, links, presence, report
 from vagus_controller.core.detect.liveness.detector import Liveness
 from vagus_controller.core.detect.verdict import Hysteresis, Verdict, follow
 from vagus_controller.core.fleet.local_health import LocalHealth
 from vagus_controller.models.durations import seconds
 from vagus_controller.models.phrases import some
 from vagus_controller.models.records import Severity
+from vagus_lab.offline.messages import World, event, goodbye, last_will, link, links, presence, report
 from vagus_protocol.messages import PathOffer
 
 NODES = ("a", "b", "c", "d", "e")

@@ -10,11 +10,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import wording
-from unit.fleet_builders import config, goodbye, link, presence, report
 from unit.load_world import Machine
 from vagus_controller.core.detect.verdict import LoadFacts
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.models.records import Severity
+from vagus_lab.offline.messages import config, goodbye, link, presence, report
 from vagus_protocol.messages import DiskIo, Pressure, Process, Relay, Throttling
 
 

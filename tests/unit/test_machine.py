@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from unit import fleet_builders as build
 from unit.brain_world import NODES, Floor
-from unit.incident_world import IncidentWorld, coded
 from vagus_controller.core.detect.machine.detector import own_disk
 from vagus_controller.models.records import Severity
 from vagus_controller.views.snapshot import Snapshot, summary
+from vagus_lab.offline import messages as build
+from vagus_lab.offline.incidents import IncidentWorld, coded
 from vagus_protocol.messages import Throttling, Unwritten
 
 THREE = {"austin": ("a",), "berlin": ("b",), "tokyo": ("c",)}

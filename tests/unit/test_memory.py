@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from unit import fleet_builders as build
 from unit.etcd_world import K3S, TIMED_OUT, Cluster
 from vagus_controller.config import Threshold
 from vagus_controller.core.fleet.oom import OomHistory
 from vagus_controller.models.records import Severity
+from vagus_lab.offline import messages as build
 from vagus_protocol.messages import Etcd, Process, Service, System, Tailscale
 
 TOTAL = 2 * 2**30

@@ -10,7 +10,6 @@ from typing import Any, NamedTuple
 import pytest
 from msgspec.structs import replace
 
-from unit import fleet_builders as build
 from unit.brain_world import Floor, Outbox
 from vagus_controller.config import Channel, Notify
 from vagus_controller.core.detect.verdict import Verdict
@@ -19,6 +18,7 @@ from vagus_controller.core.incidents.lifecycle import Incidents
 from vagus_controller.core.incidents.notifications import Notices
 from vagus_controller.history.availability import Meter
 from vagus_controller.models.records import LedgerEntry
+from vagus_lab.offline import messages as build
 from vagus_protocol.messages import Event, Link, LinkState, Observed, Report
 
 Message = Event | Observed | Report

@@ -13,11 +13,11 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from share import examples
-from unit.incident_world import CITIES, IncidentWorld
-from unit.notice_world import NOON, Desk, channel, whats
 from vagus_controller.config import Window
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.models.records import Severity
+from vagus_lab.offline.incidents import CITIES, IncidentWorld
+from vagus_lab.offline.notifications import NOON, Desk, channel, whats
 from vagus_protocol.messages import Unprotected
 
 HOUR = 3600.0

@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from unit import fleet_builders as build
 from unit.agent_world import REPORT_S, A, Word, World
 from unit.brain_world import NODES, Floor
 from vagus_controller.config import Window
 from vagus_controller.core.engine import TICK_S
+from vagus_lab.offline import messages as build
 from vagus_protocol.messages import LinkState, Observed, ObservedState
 
 ALL = {"ab", "ba", "ac", "ca", "bc", "cb"}

@@ -13,13 +13,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import wording
-from unit.fleet_builders import World as Many
-from unit.fleet_builders import link, presence
 from unit.pair_world import BLIND, CONNECTED, DOWN, HEALTHY, PAIR, UP, World, policy
 from vagus_controller.config import Failover as Settings
 from vagus_controller.config import Quality
 from vagus_controller.core.detect.link.reading import Reading
 from vagus_controller.core.failover.policy import Decision, Situation
+from vagus_lab.offline.messages import World as Many
+from vagus_lab.offline.messages import link, presence
 from vagus_protocol.messages import PathOffer, PeerOffer, Relay
 
 AUTO = Quality(mode="auto", members="auto")

@@ -10,7 +10,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import wording
-from unit.fleet_builders import World, goodbye, link, links, member, presence, report, system
 from vagus_agent.collectors import etcd_timers
 from vagus_controller.config import Failover, Quality
 from vagus_controller.core.detect.quorum import members
@@ -23,6 +22,7 @@ from vagus_controller.core.incidents.scopes import Trouble, own_cause
 from vagus_controller.models.records import Severity
 from vagus_controller.models.views import QuorumView
 from vagus_controller.views.snapshot import quorum_view
+from vagus_lab.offline.messages import World, goodbye, link, links, member, presence, report, system
 from vagus_protocol.messages import Certificate, Disk, DiskIo, Etcd, EtcdMember, PathOffer, Relay
 
 DB = ("db-1", "db-2", "db-3")

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from unit.notice_world import Feed, channel, whats
 from vagus_controller.core.detect.verdict import LoadFacts
 from vagus_controller.models.records import Severity
+from vagus_lab.offline.notifications import Feed, channel, whats
 
 DAY = 86_400.0
 BACKUP = LoadFacts(load=9.0, kinds=("io", "process"), takers=("restic",))

@@ -9,7 +9,6 @@ import pytest
 from rich.console import Console
 
 from unit.brain_world import Floor
-from unit.fleet_builders import link, report
 from unit.pair_world import DOWN, PAIR, World
 from unit.relay_world import DERP, DIRECT, EIGHTEEN, FIVE, LAN, VIA_VPS, Homes
 from vagus_controller.api.metrics import exposition
@@ -22,6 +21,7 @@ from vagus_controller.models.records import Severity
 from vagus_controller.models.views import RelayView
 from vagus_controller.views.delta import Deltas
 from vagus_controller.views.snapshot import Snapshot
+from vagus_lab.offline.messages import link, report
 from vagus_protocol.messages import Relay
 
 USUALLY_DIRECT = ("austin-1", "tokyo-1")

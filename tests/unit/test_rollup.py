@@ -8,10 +8,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from unit.fleet_builders import link, member, observed, report, system
 from vagus_controller.history import charts, rollup
 from vagus_controller.history.figures import figures
 from vagus_controller.history.rollup import HOUR, MINUTE, Chunk, Sampler, chunk_of, gather, roll
+from vagus_lab.offline.messages import link, member, observed, report, system
 from vagus_protocol.messages import Disk, DiskIo, LinkState, NetIo, Pressure, Process, Relay, Report, Throttling
 from vagus_protocol.metrics import METRICS
 

@@ -13,12 +13,12 @@ import pytest
 from msgspec.structs import replace
 
 from unit.brain_world import KEY, Floor, Outbox
-from unit.fleet_builders import presence
 from vagus_agent.config import Config, Mqtt, Path, Peer, PeerTunnel, Roster, Tailscale
 from vagus_agent.config import Tunnel as OwnTunnel
 from vagus_agent.uplink import roster
 from vagus_agent.wireguard import peers
 from vagus_agent.wireguard.peers import Change, PeerState, Wanted
+from vagus_lab.offline.messages import presence
 from vagus_protocol import messages, topics
 from vagus_protocol.codec import MAX_LINKS, Rejected
 from vagus_protocol.messages import Card, Member, Tunnel

@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from share import examples
-from unit.incident_world import IncidentWorld
+from vagus_lab.offline.incidents import IncidentWorld
 
 CITIES = {"austin": ("austin-1", "austin-2"), "tokyo": ("tokyo-1",), "berlin": ("berlin-1",)}
 MEMBERS = ("austin-1", "berlin-1", "tokyo-1")

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from unit.incident_world import CITIES, IncidentWorld
 from unit.link_world import DOWN, KEY, UNKNOWN, UP, Network, config, healthy
 from vagus_agent.links.prober import Prober
+from vagus_lab.offline.incidents import CITIES, IncidentWorld
 
 
 def start(network: Network, nodes: str = "ab", *, first: bool, carrier: str = "overlay") -> Network:

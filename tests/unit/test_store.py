@@ -13,11 +13,11 @@ from msgspec.structs import replace
 
 import wording
 from browser import incident_samples
-from patience import until
 from unit.store_world import Opener, Place, event, opened, saved
 from vagus_controller.history.store import SCHEMA_VERSION, Store
 from vagus_controller.models.records import LedgerEntry
 from vagus_controller.models.views import Wanted, concerns
+from vagus_lab.polling import until
 
 __all__ = ["opened"]
 

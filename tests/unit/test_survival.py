@@ -11,11 +11,11 @@ import pytest
 from msgspec.structs import replace
 from rich.console import Console
 
-from unit import fleet_builders as build
 from unit.survival_world import RELAYED, SITES, Homes, troubled
 from vagus_controller.core.commands import Commands
 from vagus_controller.ctl import survival_tables
 from vagus_controller.views.snapshot import Snapshot
+from vagus_lab.offline import messages as build
 from vagus_protocol import topics
 from vagus_protocol.codec import encode
 from vagus_protocol.messages import ControllerPresence, KubernetesNode, PodNetwork

@@ -475,7 +475,8 @@ def test_zombie_process_is_not_reported(host: Host) -> None:
 def test_importing_the_probe_imports_nothing_heavy() -> None:
     code = (
         "import sys;"
-        "from vagus_agent.collectors import etcd, services, system, tailscale;"
+        "from vagus_agent.collectors import etcd, services, system;"
+        "from vagus_agent.overlay import localapi;"
         "sys.exit(', '.join({'grpc', 'etcd3', 'google.protobuf', 'pyroute2', 'http.client'} & sys.modules.keys()) or 0)"
     )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=60, check=False)

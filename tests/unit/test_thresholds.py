@@ -7,13 +7,13 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from unit import fleet_builders as build
 from unit.brain_world import NODES, Floor
 from unit.pair_world import PAIR, World
 from vagus_controller.config import Threshold
 from vagus_controller.core.detect.thresholds import Thresholds
 from vagus_controller.models.records import Severity
 from vagus_controller.views.snapshot import Snapshot
+from vagus_lab.offline import messages as build
 from vagus_protocol.messages import Disk
 
 SITES = {"a": "tokyo", "b": "tokyo", "c": "austin"}

@@ -11,10 +11,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import wording
-from unit.fleet_builders import World, link, report, system
 from vagus_controller.core.detect.link.detector import Links
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.models.records import Severity
+from vagus_lab.offline.messages import World, link, report, system
 from vagus_protocol.messages import Link, LinkState, Relay
 
 A, B = "austin", "tokyo"

@@ -106,7 +106,8 @@ class EtcdProbe:
     """Polls the local etcd member in a background thread.
 
     `on_change` is called in that thread when `answering`, the leader or the term changes. `addresses` are the node's
-    service addresses, which the member's peer certificate must name. `only_path` is the function from `diagnostics/facts.py`.
+    service addresses, which the member's peer certificate must name. `only_path` is the function from
+    `diagnostics/facts.py`.
     """
 
     def __init__(

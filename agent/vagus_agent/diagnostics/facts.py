@@ -1,4 +1,4 @@
-"""Collects the host facts that `diagnostics/obstacles.py` uses: interfaces, addresses, route lookups, WireGuard, firewall.
+"""Collects the host facts that `obstacles.py` uses: interfaces, addresses, route lookups, WireGuard, firewall.
 
 This module only reads. If a tool, socket or file is missing, the corresponding fact is omitted. External programs (nft,
 iptables-save) run only where the kernel cannot be queried directly, a few times an hour, and their output never

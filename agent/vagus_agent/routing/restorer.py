@@ -1,8 +1,8 @@
 """Restores the service addresses and the tunnel interfaces after another program has removed them.
 
-Routing rules and routes are restored by `routing/steering.py`, and WireGuard peers and the relay by `wireguard/service.py`.
-An operator's deliberate changes are left alone: `tunnel down`, a stopped address unit, and settings that were edited
-after the agent started.
+Routing rules and routes are restored by `routing/steering.py`, and WireGuard peers and the relay by
+`wireguard/service.py`. An operator's deliberate changes are left alone: `tunnel down`, a stopped address unit, and
+settings that were edited after the agent started.
 """
 
 from __future__ import annotations

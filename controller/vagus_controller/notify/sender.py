@@ -1,4 +1,4 @@
-"""Sends a single notification through Apprise, and validates channel URLs. `notify/dispatcher.py` queues and retries."""
+"""Sends a single notification through Apprise, and validates channel URLs. `dispatcher.py` queues and retries."""
 
 from __future__ import annotations
 

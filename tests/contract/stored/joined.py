@@ -14,10 +14,10 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from lab.fleet_helpers import THREE, fleet, until
-from lab.harness import Lab
-from lab.harness.hosts import Host
-from lab.harness.services import command
+from vagus_lab.fleet import THREE, fleet, until
+from vagus_lab.harness import Lab
+from vagus_lab.harness.hosts import Host
+from vagus_lab.harness.services import command
 
 STATE = "/var/lib/vagus-controller"
 AGENT_STATE = "/var/lib/vagus-agent"

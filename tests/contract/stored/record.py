@@ -75,7 +75,7 @@ def live(folder: Path) -> dict[str, Any]:
 
     Return the API paths to request and the credentials for them.
     """
-    from lab.fleet_helpers import THREE, begin, running, settled_on, until, until_settled
+    from vagus_lab.fleet import THREE, begin, running, settled_on, until, until_settled
 
     charts = tempfile.mkdtemp()
     hours = _hours(Path(charts))
@@ -181,7 +181,7 @@ def sign_in(url: str, user: str, password: str) -> str:
 def controller(folder: Path, fleet_key: str, store: str = "", more: str = "") -> Iterator[Any]:
     """Run a controller with a broker but no nodes on a copy of `folder`. `more` holds extra settings."""
     from contract.controller import Controller
-    from contract.mosquitto import Mosquitto
+    from vagus_lab.mosquitto import Mosquitto
 
     with Mosquitto() as broker, tempfile.TemporaryDirectory() as name:
         own = Path(name)

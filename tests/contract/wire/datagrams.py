@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from contract.wire.side import FLEET, KEY, NODE, dump
-from unit import fleet_builders as build
+from vagus_lab.offline import messages as build
 from vagus_protocol import compression, discovery, ports, probe, signing, topics, upgrades
 from vagus_protocol.codec import encode
 from vagus_protocol.discovery import Endpoint, Ping

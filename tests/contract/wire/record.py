@@ -22,8 +22,8 @@ from pathlib import Path
 from typing import Any
 
 from contract.wire import datagrams
-from unit import fleet_builders as build
 from unit.brain_world import KEY, NODES, Floor
+from vagus_lab.offline import messages as build
 from vagus_protocol import __version__, topics
 from vagus_protocol.codec import encode
 from vagus_protocol.messages import Card, Member, Presence, Tunnel

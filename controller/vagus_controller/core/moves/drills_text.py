@@ -44,7 +44,8 @@ def describe(facts: NoDrill | Unfit) -> str:
         case OtherDrill(number, what):
             return f"drill {number} is running ({what}): try again when it has finished; see `vagusctl drills`"
         case PlanSummary():
-            return f"a plan is running ({plans_text.describe(facts)}): try again when it has finished; see `vagusctl plans`"
+            plan = plans_text.describe(facts)
+            return f"a plan is running ({plan}): try again when it has finished; see `vagusctl plans`"
         case Blind(controller):
             return f"{guards_text.BLIND} ({controller.reason}): wait until contact is restored"
         case WeakQuorum(quorum):

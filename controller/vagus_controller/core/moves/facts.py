@@ -1,4 +1,4 @@
-"""Data types for the results of trials, plans and drills. `core/moves/plans_text.py` and `core/moves/drills_text.py` render them."""
+"""Data types for the results of trials, plans and drills. `plans_text.py` and `drills_text.py` render them."""
 
 from __future__ import annotations
 

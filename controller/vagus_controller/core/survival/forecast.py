@@ -1,4 +1,4 @@
-"""Builds the "would it survive?" forecast by adding text to the outcomes that `core/survival/prediction.py` predicts."""
+"""Builds the "would it survive?" forecast by adding text to the outcomes that `prediction.py` predicts."""
 
 from __future__ import annotations
 

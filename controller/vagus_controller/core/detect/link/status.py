@@ -1,6 +1,7 @@
 """Defines `Judgement`, the single assessment of a link, as enums and facts without any text.
 
-`Links.judge` creates it. The policy, trials, drills, incidents and views read it, and `core/detect/link/text.py` renders it.
+`Links.judge` creates it. The policy, trials, drills, incidents and views read it, and `core/detect/link/text.py`
+renders it.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Detects load spikes and their causes from the stream of reports, using a few hundred bytes per node.
 
-This module turns reports into samples. `surge.py` decides whether a node is much busier than usual, and `load/causes.py`
-finds the cause.
+This module turns reports into samples. `surge.py` decides whether a node is much busier than usual, and
+`load/causes.py` finds the cause.
 
 The signal is the mean number of running or blocked tasks since the last report. If a report lacks that, the
 instantaneous count is used, or else the count derived from load1 (`load1.py`). Tasks that wait for neither a core nor a

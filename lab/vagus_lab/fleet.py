@@ -17,12 +17,12 @@ from typing import Any, NamedTuple
 from paho.mqtt.client import Client, MQTTMessage
 from paho.mqtt.enums import CallbackAPIVersion
 
-import patience
-from contract.mosquitto import stop_loop
-from lab.harness import HostSpec, Lab
-from lab.harness.hosts import PathName
-from lab.harness.services import FLEET, MQTT_PORT, Settings, merge
-from patience import PATIENCE_S
+from vagus_lab import polling
+from vagus_lab.harness import HostSpec, Lab
+from vagus_lab.harness.hosts import PathName
+from vagus_lab.harness.services import FLEET, MQTT_PORT, Settings, merge
+from vagus_lab.mosquitto import stop_loop
+from vagus_lab.polling import PATIENCE_S
 from vagus_protocol import topics
 from vagus_protocol.messages import Assignment, Desired
 from vagus_protocol.signing import node_key, open_sealed, seal
@@ -50,7 +50,7 @@ CONTROLLER: Settings = {
 
 
 # Keep polling while the controller is temporarily unreachable.
-until = partial(patience.until, every_s=0.15, despite=(urllib.error.URLError, ConnectionError, TimeoutError))
+until = partial(polling.until, every_s=0.15, despite=(urllib.error.URLError, ConnectionError, TimeoutError))
 
 
 def begin(lab: Lab, what: str, body: object) -> None:

@@ -25,15 +25,15 @@ from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from lab.fleet_helpers import Wire, until
-from lab.harness.hosts import Host
-from lab.harness.namespaces import Process
-from lab.harness.services import FLEET, command
-from tailscale.fleet import HERE, build
-from tailscale.flows import PORT
-from tailscale.reference import K3S_TIMERS, ReferenceLab
 from vagus_controller.config import Join
 from vagus_controller.joining import settings as joining
+from vagus_lab.fleet import Wire, until
+from vagus_lab.harness.hosts import Host
+from vagus_lab.harness.namespaces import Process
+from vagus_lab.harness.services import FLEET, command
+from vagus_lab.tailscale.fleet import HERE, build
+from vagus_lab.tailscale.flows import PORT
+from vagus_lab.tailscale.reference import K3S_TIMERS, ReferenceLab
 from vagus_protocol import topics
 from vagus_protocol.codec import decode
 from vagus_protocol.messages import Report

@@ -20,12 +20,12 @@ from dataclasses import replace
 from itertools import combinations
 from typing import Any, Final
 
-from lab.fleet_helpers import fleet, until
-from lab.harness.homes import HomesLab
-from lab.harness.hosts import PORT, Host, HostSpec
-from lab.harness.routers import CARRIER_GRADE, RouterSpec
-from patience import PATIENCE_S
-from tailscale.fleet import TailscaleLab
+from vagus_lab.fleet import fleet, until
+from vagus_lab.harness.homes import HomesLab
+from vagus_lab.harness.hosts import PORT, Host, HostSpec
+from vagus_lab.harness.routers import CARRIER_GRADE, RouterSpec
+from vagus_lab.polling import PATIENCE_S
+from vagus_lab.tailscale.fleet import TailscaleLab
 
 HOMES: Final = {
     "a": RouterSpec(delay_s=0.015),

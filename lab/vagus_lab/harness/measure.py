@@ -11,11 +11,11 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, NamedTuple
 
-from lab.harness.hosts import HERE, Host
-from lab.harness.lab import Lab
-from lab.harness.namespaces import LabError, Process
-from lab.harness.stream import ARRIVAL
-from patience import PATIENCE_S
+from vagus_lab.harness.hosts import HERE, Host
+from vagus_lab.harness.lab import Lab
+from vagus_lab.harness.namespaces import LabError, Process
+from vagus_lab.harness.stream import ARRIVAL
+from vagus_lab.polling import PATIENCE_S
 
 _SCRIPT = HERE / "stream.py"
 _ports = itertools.count(15000)

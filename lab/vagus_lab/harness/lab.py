@@ -31,13 +31,13 @@ from pathlib import Path
 from types import FrameType, TracebackType
 from typing import Any
 
-from lab.harness import faults, hosts, services, tailscale_rules
-from lab.harness.hosts import HERE, INTERFACE, INTERNET, NETWORKS, PORT, Host, HostSpec, PathName
-from lab.harness.internet import MAX_HOSTS, Flow, Internet, relay_port
-from lab.harness.namespaces import LabError, Process, cpu_cgroups, remove_cgroup, start_time, weigh
-from lab.harness.services import Settings, merge
-from patience import PATIENCE_S
 from vagus_demo import forward
+from vagus_lab.harness import faults, hosts, services, tailscale_rules
+from vagus_lab.harness.hosts import HERE, INTERFACE, INTERNET, NETWORKS, PORT, Host, HostSpec, PathName
+from vagus_lab.harness.internet import MAX_HOSTS, Flow, Internet, relay_port
+from vagus_lab.harness.namespaces import LabError, Process, cpu_cgroups, remove_cgroup, start_time, weigh
+from vagus_lab.harness.services import Settings, merge
+from vagus_lab.polling import PATIENCE_S
 
 _PREFIX = "vagus-lab-"
 _PROGRAMS = {"unshare": "util-linux", "ip": "iproute2", "nft": "nftables", "wireguard-go": "wireguard-go"} | {

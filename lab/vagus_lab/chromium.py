@@ -15,7 +15,7 @@ from tempfile import TemporaryDirectory
 
 from playwright.sync_api import Browser, FloatRect, Locator, sync_playwright
 
-from patience import PATIENCE_S
+from vagus_lab.polling import PATIENCE_S
 
 _FLAGS = (
     "--no-sandbox",

@@ -14,9 +14,9 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Literal
 
-from lab.harness import tailscale_rules
-from lab.harness.namespaces import Namespace, Process
-from patience import PATIENCE_S
+from vagus_lab.harness import tailscale_rules
+from vagus_lab.harness.namespaces import Namespace, Process
+from vagus_lab.polling import PATIENCE_S
 
 PathName = Literal["overlay", "backup"]
 HERE = Path(__file__).parent

@@ -16,10 +16,10 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from lab.fleet_helpers import until
-from lab.harness import Lab, hosts
-from lab.harness.hosts import Host, PathName
-from lab.harness.namespaces import LabError
+from vagus_lab.fleet import until
+from vagus_lab.harness import Lab, hosts
+from vagus_lab.harness.hosts import Host, PathName
+from vagus_lab.harness.namespaces import LabError
 
 HERE: Final = Path(__file__).parent
 VERSION: Final = "v1.102.5"

@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Literal
 
 if TYPE_CHECKING:
-    from lab.harness.hosts import Host
+    from vagus_lab.harness.hosts import Host
 
 End = Literal["stopped", "killed", "logged out"]
 

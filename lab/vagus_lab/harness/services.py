@@ -9,8 +9,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from lab.harness.hosts import INTERFACE, NETWORKS, Host
-from lab.harness.namespaces import LabError
+from vagus_lab.harness.hosts import INTERFACE, NETWORKS, Host
+from vagus_lab.harness.namespaces import LabError
 from vagus_protocol import signing, topics
 
 FLEET = "lab"

@@ -26,14 +26,12 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
-sys.path.insert(0, str(Path(__file__).parents[1]))
-
-from lab.harness import HostSpec, Lab, LabError
-from lab.harness.faults import FAULTS, ROUTER_FAULTS
-from lab.harness.homes import HomesLab
-from lab.harness.measure import EtcdWatch, TcpStream, UdpStream
-from lab.harness.routers import CARRIER_GRADE, RouterSpec
-from patience import PATIENCE_S
+from vagus_lab.harness import HostSpec, Lab, LabError
+from vagus_lab.harness.faults import FAULTS, ROUTER_FAULTS
+from vagus_lab.harness.homes import HomesLab
+from vagus_lab.harness.measure import EtcdWatch, TcpStream, UdpStream
+from vagus_lab.harness.routers import CARRIER_GRADE, RouterSpec
+from vagus_lab.polling import PATIENCE_S
 
 T = TypeVar("T")
 

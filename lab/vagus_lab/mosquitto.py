@@ -18,9 +18,9 @@ from typing import Any, NamedTuple
 import paho.mqtt.client as mqtt
 from paho.mqtt.enums import CallbackAPIVersion
 
-from contract.server import ServerProcess
-from patience import PATIENCE_S
-from ports import free_port
+from vagus_lab.polling import PATIENCE_S
+from vagus_lab.ports import free_port
+from vagus_lab.server import ServerProcess
 
 
 class Certificates(NamedTuple):

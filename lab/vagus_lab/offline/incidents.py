@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterable
 from functools import cache
 from itertools import combinations
 
-from unit import fleet_builders as build
 from vagus_controller.config import Failover as FailoverSettings
 from vagus_controller.core.detect.link.detector import Links
 from vagus_controller.core.detect.liveness.detector import Liveness
@@ -20,6 +19,7 @@ from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.incidents.lifecycle import Incidents
 from vagus_controller.core.incidents.scopes import judge
 from vagus_controller.models.records import IncidentView, LedgerEntry, Severity
+from vagus_lab.offline import messages as build
 from vagus_protocol.messages import Link, PeerOffer, Stalls, Throttling, Unprotected, Unwritten
 
 TICK_S = 0.5

@@ -23,11 +23,11 @@ import time
 from ipaddress import ip_address
 from typing import Literal
 
-from lab.harness.hosts import INTERNET, INTERNET6, Host
-from lab.harness.internet import MAX_HOSTS, Internet
-from lab.harness.namespaces import LabError, Namespace
-from lab.harness.services import need
-from patience import PATIENCE_S
+from vagus_lab.harness.hosts import INTERNET, INTERNET6, Host
+from vagus_lab.harness.internet import MAX_HOSTS, Internet
+from vagus_lab.harness.namespaces import LabError, Namespace
+from vagus_lab.harness.services import need
+from vagus_lab.polling import PATIENCE_S
 
 _LAN = "192.168.1"
 # The network between the carrier's NAT and the home's own router.

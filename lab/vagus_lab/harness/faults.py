@@ -6,10 +6,10 @@ import dataclasses
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 
-from lab.harness.namespaces import LabError
+from vagus_lab.harness.namespaces import LabError
 
 if TYPE_CHECKING:
-    from lab.harness.lab import Lab
+    from vagus_lab.harness.lab import Lab
 
 
 @dataclasses.dataclass(frozen=True)

@@ -14,9 +14,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
-from lab.harness.hosts import HERE, INTERNET, INTERNET6, PORT, Host, PathName
-from lab.harness.namespaces import LabError, Namespace
-from patience import PATIENCE_S, until
+from vagus_lab.harness.hosts import HERE, INTERNET, INTERNET6, PORT, Host, PathName
+from vagus_lab.harness.namespaces import LabError, Namespace
+from vagus_lab.polling import PATIENCE_S, until
 
 MAX_HOSTS = 200
 _RELAY_PORTS = 20000

@@ -6,12 +6,12 @@ from typing import Any
 
 import msgspec
 
-from unit.incident_world import TICK_S, IncidentWorld, coded
 from vagus_controller.config import Channel, Notify, Window
 from vagus_controller.core.detect.verdict import Facts, Verdict
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.core.incidents.notifications import Notice, Notices, Saved
 from vagus_controller.models.records import Severity
+from vagus_lab.offline.incidents import TICK_S, IncidentWorld, coded
 
 FOUR = {"austin": ("austin-1",), "tokyo": ("tokyo-1", "tokyo-2"), "berlin": ("berlin-1",)}
 # A Sunday, 12:00 UTC.

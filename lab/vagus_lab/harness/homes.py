@@ -2,7 +2,7 @@
 
 Hosts of a site without a router have a public address. Every host has a firewall that denies by default. The agents
 create the backup network themselves. The overlay is the lab's stand-in for Tailscale, which passes the routers through
-mapped ports; tests/tailscale/reference.py replaces it with real Tailscale.
+mapped ports; lab/vagus_lab/tailscale/reference.py replaces it with real Tailscale.
 """
 
 from __future__ import annotations
@@ -15,16 +15,16 @@ from collections.abc import Mapping, Sequence
 from ipaddress import ip_address, ip_network
 from typing import Any
 
-from lab.harness import hosts, services, tailscale_rules
-from lab.harness.faults import FAULTS, ROUTER_FAULTS, do_fault
-from lab.harness.hosts import HERE, INTERFACE, NETWORKS, PORT, Host, HostSpec, PathName
-from lab.harness.lab import Lab
-from lab.harness.namespaces import LabError, Process, weigh
-from lab.harness.routers import Router, RouterSpec, uplink_script
-from patience import PATIENCE_S
 from vagus_controller.config import Join
 from vagus_controller.joining import settings as joining
 from vagus_controller.joining.registry import Entry
+from vagus_lab.harness import hosts, services, tailscale_rules
+from vagus_lab.harness.faults import FAULTS, ROUTER_FAULTS, do_fault
+from vagus_lab.harness.hosts import HERE, INTERFACE, NETWORKS, PORT, Host, HostSpec, PathName
+from vagus_lab.harness.lab import Lab
+from vagus_lab.harness.namespaces import LabError, Process, weigh
+from vagus_lab.harness.routers import Router, RouterSpec, uplink_script
+from vagus_lab.polling import PATIENCE_S
 
 _SERVICE_NETWORKS = ("10.118.0.0/24", "fd76::/64")
 _RELAY_ALIASES = ip_network("240.0.0.0/4")

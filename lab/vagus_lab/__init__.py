@@ -1,0 +1,1 @@
+"""The test bed that the demo, the benchmarks and the tests share. It is not part of a release."""

@@ -1,0 +1,1 @@
+"""Drives the controller's decision logic with synthetic messages, without a network."""

@@ -1,0 +1,1 @@
+"""Fleets that run Tailscale itself, built from source, and optionally flannel."""
