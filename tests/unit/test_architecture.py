@@ -6,6 +6,7 @@ import ast
 import re
 import subprocess
 import sys
+from collections import defaultdict
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
@@ -79,154 +80,175 @@ def is_in(module: str, package: str) -> bool:
     return module == package or module.startswith(package + ".")
 
 
+def within(package: str, names: str) -> tuple[str, ...]:
+    """Return the dotted names of the space-separated modules `names` of `package`."""
+    return tuple(f"{package}.{name}" for name in names.split())
+
+
+AGENT, CONTROLLER = "vagus_agent", "vagus_controller"
+
+# The parts of each package, from the lowest layer to the highest. A part may import only the parts before it.
+LAYERS = {
+    AGENT: "config settings kernel collectors overlay links wireguard routing netfilter ports cluster unprotected "
+    "failover uplink diagnostics upgrade daemon __main__",
+    CONTROLLER: "models config core views history clock notify mqtt accounts upgrade settings joining api ctl "
+    "maintenance daemon __main__",
+    f"{CONTROLLER}.core": "clock fleet detect outbox failover moves leader incidents engine_text engine commands_text "
+    "commands survival",
+    f"{CONTROLLER}.core.detect": "verdict thresholds certificates liveness machine quorum load link kubernetes",
+}
+
+
+def part_of(module: str, package: str) -> str:
+    """Return the name of the direct child of `package` that contains `module`, or "" if there is none."""
+    return module.removeprefix(f"{package}.").split(".")[0] if module.startswith(f"{package}.") else ""
+
+
+@pytest.mark.parametrize("package", LAYERS)
+def test_every_part_of_a_package_has_a_layer(package: str) -> None:
+    assert {part_of(module, package) for module in sources()} - {""} == set(LAYERS[package].split())
+
+
+@pytest.mark.parametrize("package", LAYERS)
+def test_packages_import_only_lower_layers(package: str) -> None:
+    """This rules out import cycles between packages. Imports in functions and under `TYPE_CHECKING` count too."""
+    level = {part: index for index, part in enumerate(LAYERS[package].split())}
+    found = [
+        str(statement)
+        for statement in imports()
+        if level.get(part_of(statement.module, package), -1)
+        > level.get(part_of(statement.importer, package), len(level))
+    ]
+    assert not found, "move the shared code to a lower layer: " + "; ".join(found)
+
+
+@pytest.mark.parametrize("program", [AGENT, CONTROLLER])
+def test_only_entry_points_and_the_schema_are_outside_packages(program: str) -> None:
+    modules = {file.name for file in (PACKAGES[program] / program).glob("*.py")}
+    assert modules == {"__init__.py", "__main__.py", "config.py", "daemon.py"}
+
+
+@pytest.mark.parametrize("program", [AGENT, CONTROLLER, "vagus_install"])
+def test_class_names_are_unique_within_a_program(program: str) -> None:
+    modules_by_name = defaultdict(list)
+    for module, tree in trees().items():
+        if any(is_in(module, package) for package in (program, "vagus_protocol", "vagus_runtime")):
+            for node in ast.walk(tree):
+                if isinstance(node, ast.ClassDef):
+                    modules_by_name[node.name.lstrip("_")].append(module)
+    assert {name: modules for name, modules in modules_by_name.items() if len(modules) > 1} == {}
+
+
+def test_lab_and_benchmarks_do_not_import_tests() -> None:
+    tests = REPOSITORY / "tests"
+    test_modules = {path.stem for folder in (tests, tests / "ansible") for path in folder.iterdir()}
+    found = [
+        str(statement)
+        for folder in ("lab", "bench")
+        for file in (REPOSITORY / folder).rglob("*.py")
+        for statement in _imports(str(file.relative_to(REPOSITORY)), parsed(file), lazy=False)
+        if statement.module.split(".")[0] in test_modules
+    ]
+    assert not found, "move the shared code to lab/: " + "; ".join(found)
+
+
 # Each ban has the importing package, the modules it must not import, the reason, and the exempt importers.
 BANS: list[tuple[str, tuple[str, ...], str, tuple[str, ...]]] = [
-    ("vagus_agent", ("vagus_controller",), "a node must run, and be tested, without any brain", ()),
-    ("vagus_controller", ("vagus_agent",), "what both need is the contract: it belongs to vagus_protocol", ()),
-    ("vagus_protocol", ("vagus_agent", "vagus_controller", "vagus_runtime"), "the contract depends on nobody", ()),
-    (
-        "vagus_install",
-        ("vagus_agent", "vagus_controller"),
-        "it sets up machines that have neither yet",
-        ("vagus_controller.joining.provision", "vagus_controller.maintenance.setup"),
-    ),
-    ("vagus_agent", ("vagus_install",), "a running agent installs nothing", ("vagus_agent.__main__",)),
-    ("vagus_runtime", ("vagus_agent", "vagus_controller"), "it serves both daemons and knows neither", ()),
-    (
-        "vagus_demo",
-        ("vagus_agent", "vagus_controller"),
-        "it starts the programs as a person does, by their command lines and settings files",
-        (),
-    ),
+    (AGENT, (CONTROLLER,), "a node must run without the controller's code", ()),
+    (CONTROLLER, (AGENT,), "code that both programs need belongs in vagus_protocol or vagus_runtime", ()),
+    ("vagus_protocol", (AGENT, CONTROLLER, "vagus_runtime"), "the protocol depends on no other package", ()),
+    ("vagus_install", (AGENT, CONTROLLER), "the installer runs on machines that have neither program yet", ()),
+    (AGENT, ("vagus_install",), "a running agent installs nothing", within(AGENT, "__main__")),
+    ("vagus_runtime", (AGENT, CONTROLLER), "the runtime is shared by both programs", ()),
+    ("vagus_demo", (AGENT, CONTROLLER), "the demo uses only command lines and settings files, as a user does", ()),
     *(
-        (package, ("vagus_demo",), "the product knows nothing of its demo", ())
-        for package in ("vagus_protocol", "vagus_runtime", "vagus_agent", "vagus_controller")
+        (package, ("vagus_demo", "vagus_lab"), "the product does not depend on its demo or the lab", ())
+        for package in ("vagus_protocol", "vagus_runtime", AGENT, CONTROLLER, "vagus_install")
     ),
     (
         "vagus_runtime",
-        ("vagus_protocol.messages", "vagus_protocol.signing", "vagus_protocol.codec"),
-        "it knows the machine, not the messages",
+        within("vagus_protocol", "messages signing codec"),
+        "the runtime deals with the operating system, not with messages",
         (),
     ),
     (
-        "vagus_agent",
-        ("vagus_agent.daemon",),
-        "data moves from the edges to the daemon; an edge that reaches back is in the wrong place",
-        ("vagus_agent.__main__",),
-    ),
-    ("vagus_controller", ("vagus_controller.daemon",), "as in the agent", ("vagus_controller.__main__",)),
-    (
-        "vagus_agent",
-        ("vagus_agent.uplink.client",),
-        "steering and probing must work without any broker",
-        ("vagus_agent.daemon", "vagus_agent.diagnostics.broker_check"),
+        AGENT,
+        within(AGENT, "uplink.client"),
+        "routing and probing must work without a broker",
+        within(AGENT, "daemon diagnostics.broker_check"),
     ),
     *(
-        (f"vagus_controller.core.detect.{name}", ("vagus_controller.text",), "a link is judged by facts alone", ())
-        for name in ("judgement", "link_judge", "ends", "impairments", "reading")
+        (module, within(CONTROLLER, "core.detect.link.text"), "a link's status depends on facts, not on text", ())
+        for module in within(f"{CONTROLLER}.core.detect.link", "status evaluation ends impairments reading")
     ),
-    ("vagus_agent.collectors", ("vagus_agent.net",), "probes observe; only steering writes", ()),
+    (f"{AGENT}.collectors", within(AGENT, "kernel"), "collectors only observe, and never change the network", ()),
+    (AGENT, ("etcd3", "grpc"), "they use 18 MB, which a node without etcd saves", within(AGENT, "collectors.etcd")),
     (
-        "vagus_agent",
-        ("etcd3", "grpc"),
-        "18 MB that a node without etcd must not pay; etcd3's pin stays behind one module",
-        ("vagus_agent.collectors.etcd",),
-    ),
-    (
-        "vagus_agent",
+        AGENT,
         ("pyroute2",),
-        "one writer of routes; its import costs more than the rest of the agent",
-        (
-            "vagus_agent.kernel.routes",
-            "vagus_agent.kernel.conntrack",
-        ),
+        "importing it costs more than the rest of the agent",
+        within(AGENT, "kernel.routes kernel.conntrack"),
     ),
-    ("vagus_agent", ("paho",), "one place knows the MQTT library", ("vagus_agent.uplink.client",)),
+    (AGENT, ("paho",), "one module wraps the MQTT library", within(AGENT, "uplink.client")),
+    (AGENT, ("psutil",), "few modules depend on psutil", within(AGENT, "collectors.system diagnostics.facts")),
     (
-        "vagus_agent",
-        ("psutil",),
-        "one place knows how the machine is asked",
-        ("vagus_agent.collectors.system", "vagus_agent.diagnostics.facts"),
-    ),
-    (
-        "vagus_agent",
+        AGENT,
         ("sqlite3", "sqlalchemy", "litestar", "uvicorn", "httpx", "typer", "rich", "requests", "urllib.request"),
-        "the agent is small: 36 MB on a Pi",
+        "the agent must stay small enough for a Pi",
         (),
     ),
     (
-        "vagus_agent",
+        AGENT,
         ("subprocess",),
-        "a node at load 25 must not fork to save itself; netlink and /proc tell all (facts only explain, rarely; the "
-        "tunnel starts wireguard-go; an upgrade is a command of its own)",
-        ("vagus_agent.diagnostics.facts", "vagus_agent.wireguard.interface", "vagus_agent.upgrade"),
+        "an overloaded node must be able to fail over without starting a process",
+        within(AGENT, "diagnostics.facts wireguard.interface upgrade"),
     ),
     (
-        "vagus_agent",
-        ("vagus_agent.upgrade",),
-        "it runs as root; the running agent must have no way to install anything",
-        ("vagus_agent.upgrade", "vagus_agent.__main__"),
+        AGENT,
+        within(AGENT, "upgrade"),
+        "upgrades run as root, and the running agent must have no way to install anything",
+        within(AGENT, "upgrade __main__"),
     ),
-    ("vagus_controller", ("etcd3", "grpc", "pyroute2"), "only agents touch etcd and the kernel", ()),
-    ("vagus_controller", ("paho",), "one place knows the MQTT library", ("vagus_controller.mqtt.client",)),
+    (CONTROLLER, ("etcd3", "grpc", "pyroute2"), "only agents access etcd and the kernel", ()),
+    (CONTROLLER, ("paho",), "one module wraps the MQTT library", within(CONTROLLER, "mqtt.client")),
     (
-        "vagus_controller",
+        CONTROLLER,
         ("sqlalchemy",),
-        "one place knows the database",
-        (
-            "vagus_controller.history.database",
-            "vagus_controller.history.store",
-            "vagus_controller.history.journals",
-            "vagus_controller.history.archive",
-            "vagus_controller.settings.loader",
-        ),
+        "only the storage modules access the database",
+        within(CONTROLLER, "history.database history.store history.journals history.archive settings.loader"),
     ),
+    (CONTROLLER, ("litestar", "uvicorn"), "only the API depends on the web framework", within(CONTROLLER, "api")),
     (
-        "vagus_controller",
-        ("litestar", "uvicorn"),
-        "the framework ends at the API's edge",
-        ("vagus_controller.api",),
-    ),
-    (
-        "vagus_controller",
+        CONTROLLER,
         ("authlib", "joserfc", "httpx2"),
-        "an extra: who has no OpenID provider installs no cryptography",
-        ("vagus_controller.api.oidc",),
+        "they are an extra, which only users of OpenID Connect install",
+        within(CONTROLLER, "api.oidc"),
     ),
+    (CONTROLLER, ("argon2",), "one module hashes passwords", within(CONTROLLER, "accounts.passwords")),
     (
-        "vagus_controller",
-        ("argon2",),
-        "one place knows how passwords are kept",
-        ("vagus_controller.accounts.passwords",),
+        f"{CONTROLLER}.accounts",
+        within(CONTROLLER, "core history.store"),
+        "authentication is independent of the fleet and the database",
+        (),
     ),
+    (CONTROLLER, ("typer", "rich"), "only vagusctl needs them", within(CONTROLLER, "ctl")),
     (
-        "vagus_controller.accounts",
-        ("vagus_controller.core", "vagus_controller.api", "vagus_controller.history.store"),
-        "who may come in knows nothing of the fleet, HTTP or the database",
+        CONTROLLER,
+        ("httpx",),
+        "no other module waits for a web server",
+        within(CONTROLLER, "ctl notify.heartbeat"),
+    ),
+    (CONTROLLER, ("apprise",), "one module wraps the notification library", within(CONTROLLER, "notify.sender")),
+    (
+        f"{CONTROLLER}.ctl",
+        within(CONTROLLER, "core views history mqtt"),
+        "vagusctl uses only the API, like any other client",
         (),
     ),
     (
-        "vagus_controller",
-        ("typer", "rich"),
-        "vagusctl speaks to the API only, as any other client",
-        ("vagus_controller.ctl",),
-    ),
-    (
-        "vagus_controller",
-        ("httpx",),
-        "nothing else waits for a web server",
-        ("vagus_controller.ctl", "vagus_controller.notify.heartbeat"),
-    ),
-    ("vagus_controller", ("apprise",), "one place knows how people are told", ("vagus_controller.notify.sender",)),
-    (
-        "vagus_controller.ctl",
-        (
-            "vagus_controller.daemon",
-            "vagus_controller.history.store",
-            "vagus_controller.core",
-            "vagus_controller.mqtt.client",
-        ),
-        "vagusctl speaks to the API only, as any other client",
+        f"{CONTROLLER}.upgrade.health_gate",
+        (*PACKAGES, "msgspec"),
+        "Ansible copies this module to a host and runs it alone",
         (),
     ),
 ]
@@ -270,90 +292,51 @@ _PURE = frozenset(
         "zlib",
     }
 )
-_DECIDING = (
+# The pure modules and packages of vagus. They may import only each other and `_PURE`.
+PURE_MODULES = (
     "vagus_protocol",
-    "vagus_controller.core",
-    "vagus_controller.config",
-    "vagus_controller.models.records",
-    "vagus_controller.text",
-    "vagus_controller.models.durations",
-    "vagus_controller.models.hours",
-    "vagus_controller.models.names",
+    *within("vagus_runtime", "rate_limit"),
+    *within("vagus_install", "machine names toml_text settings plans"),
+    *within(AGENT, "config settings.fleet settings.reload collectors.clock_jumps overlay.checks"),
+    *within(f"{AGENT}.links", "link prober pace route_check"),
+    *within(f"{AGENT}.wireguard", "endpoints peers mesh replay"),
+    *within(f"{AGENT}.routing", "layout nat_entries"),
+    *within(f"{AGENT}.netfilter", "trace masquerade forwarding"),
+    *within(f"{AGENT}.ports", "proof firewall findings"),
+    *within(f"{AGENT}.cluster", "pods plan proof findings"),
+    *within(f"{AGENT}.unprotected", "peers findings"),
+    *within(f"{AGENT}.failover", "selector fencing trial reflex"),
+    *within(f"{AGENT}.uplink", "backlog report roster"),
+    *within(f"{AGENT}.diagnostics", "obstacles volume"),
+    *within(CONTROLLER, "models config core views mqtt.home_assistant_messages upgrade.health_gate"),
+    *within(f"{CONTROLLER}.accounts", "model throttle sessions"),
+    *within(f"{CONTROLLER}.settings", "additions toml_export reload"),
+    *within(f"{CONTROLLER}.history", "figures rollup charts"),
 )
-_SHOWING = (*_DECIDING, "vagus_controller.models.views")
-_WIREGUARD = tuple(f"vagus_agent.wireguard.{name}" for name in ("endpoints", "peers", "mesh", "replay"))
-_CLUSTER = tuple(f"vagus_agent.cluster.{name}" for name in ("pods", "plan", "proof", "findings"))
-_NETFILTER = tuple(f"vagus_agent.netfilter.{name}" for name in ("trace", "masquerade", "forwarding"))
-_PLANNING = tuple(f"vagus_install.{name}" for name in ("machine", "names", "toml_text", "settings", "plans"))
-PURE_PACKAGES = {
-    **dict.fromkeys(_PLANNING, ("json", "tomllib", *_PLANNING)),
-    **dict.fromkeys(_CLUSTER, ("vagus_protocol", "vagus_agent.config", "vagus_agent.core", *_CLUSTER)),
-    **dict.fromkeys(_NETFILTER, ("vagus_agent.config", *_NETFILTER)),
-    "vagus_agent.unprotected.peers": ("vagus_protocol", "vagus_agent.config"),
-    "vagus_agent.unprotected.findings": ("vagus_protocol", "vagus_agent.config", "vagus_agent.core"),
-    "vagus_agent.ports.proof": ("vagus_protocol",),
-    "vagus_agent.ports.firewall": ("vagus_protocol",),
-    "vagus_agent.ports.findings": ("vagus_protocol", "vagus_agent.core"),
-    "vagus_protocol": ("vagus_protocol",),
-    "vagus_agent.core": ("vagus_protocol", "vagus_agent.core", "vagus_agent.config", *_WIREGUARD),
-    **dict.fromkeys(_WIREGUARD, ("vagus_protocol", "vagus_agent.config", *_WIREGUARD)),
-    "vagus_controller.accounts.model": ("vagus_controller.models.records", "vagus_controller.models.views"),
-    "vagus_controller.accounts.throttle": (),
-    "vagus_controller.accounts.sessions": ("vagus_controller.accounts.model",),
-    "vagus_controller.core": _DECIDING,
-    "vagus_controller.models.records": (),
-    "vagus_controller.text": _DECIDING,
-    "vagus_controller.models.views": _SHOWING,
-    "vagus_controller.settings.additions": _SHOWING,
-    "vagus_controller.settings.toml_export": (*_SHOWING, "vagus_controller.settings.additions"),
-    "vagus_controller.settings.reload": _DECIDING,
-    "vagus_controller.history.figures": ("vagus_protocol",),
-    "vagus_controller.history.rollup": (),
-    "vagus_controller.history.charts": (
-        "vagus_protocol.metrics",
-        *(f"vagus_controller.history.{name}" for name in ("chart_views", "figures", "rollup")),
-    ),
-    "vagus_controller.models.durations": (),
+# Further libraries that a module uses without side effects.
+_ALSO_PURE = {
+    "vagus_install": ("json", "tomllib"),
+    f"{CONTROLLER}.config": ("pathlib",),
     # The time zone database is a constant table, and `datetime` only converts a given moment.
-    "vagus_controller.models.hours": ("vagus_controller.models.names", "datetime", "zoneinfo"),
-    "vagus_controller.upgrade.health_gate": (),
-    "vagus_controller.models.names": (),
+    f"{CONTROLLER}.models.hours": ("datetime", "zoneinfo"),
 }
 
 
-@pytest.mark.parametrize("package", PURE_PACKAGES)
-def test_core_packages_import_only_pure_modules(package: str) -> None:
+@pytest.mark.parametrize("package", PURE_MODULES)
+def test_pure_modules_import_only_pure_modules(package: str) -> None:
     """Decisions must depend only on state, observations and `now`, so that a test can replay any failure."""
-    allowed = PURE_PACKAGES[package]
-    found = [
-        str(each)
-        for each in imports()
-        if is_in(each.importer, package)
-        and each.module.split(".")[0] not in _PURE
-        and not any(is_in(each.module, part) for part in allowed)
+    assert package in sources()
+    found = []
+    for statement in imports():
+        if not is_in(statement.importer, package):
+            continue
+        extra = [name for user, names in _ALSO_PURE.items() if is_in(statement.importer, user) for name in names]
+        is_allowed = any(is_in(statement.module, module) for module in (*_PURE, *PURE_MODULES, *extra))
         # `from vagus_agent import config` also counts as an import of `vagus_agent`, so allow parent packages.
-        and not any(part.startswith(each.module + ".") for part in allowed)
-    ]
+        is_parent = any(module.startswith(statement.module + ".") for module in PURE_MODULES)
+        if not is_allowed and not is_parent:
+            found.append(str(statement))
     assert not found, "only pure modules are allowed here: " + "; ".join(found)
-
-
-# The packages of the controller's core, in order from reports to actions. Each may import only earlier ones.
-_DECIDES = ("fleet", "detect", "failover", "moves", "leader")
-CORE = {name: _DECIDES[:turn] for turn, name in enumerate(_DECIDES)}
-CORE["incidents"] = _DECIDES[:3]
-
-
-def test_controller_core_packages_import_only_earlier_layers() -> None:
-    core = "vagus_controller.core"
-    assert {path.name for path in (PACKAGES["vagus_controller"] / "vagus_controller/core").glob("[a-z]*/")} == set(CORE)
-    found = [
-        str(each)
-        for each in imports()
-        for name, before in CORE.items()
-        if is_in(each.importer, f"{core}.{name}")
-        and any(is_in(each.module, f"{core}.{other}") for other in CORE if other not in (name, *before))
-    ]
-    assert not found
 
 
 LAZY = ("etcd3", "grpc", "pyroute2", "apprise")
@@ -361,9 +344,7 @@ LAZY = ("etcd3", "grpc", "pyroute2", "apprise")
 
 def test_heavy_libraries_are_imported_lazily() -> None:
     found = [str(each) for each in imports() if any(is_in(each.module, heavy) for heavy in LAZY) and not each.lazy]
-    assert not found, "these cost 18 and 20 MB, or are an extra, and must load only where they are used: " + "; ".join(
-        found
-    )
+    assert not found, "these libraries are large or optional, so import them where they are used: " + "; ".join(found)
 
 
 @pytest.mark.parametrize("module", ["vagus_agent.daemon", "vagus_agent.__main__"])
@@ -380,19 +361,19 @@ def test_importing_the_agent_loads_no_heavy_library(module: str) -> None:
 # it.
 _WALL_CLOCK = {"time.time", "time.time_ns", "time.CLOCK_REALTIME", "datetime.now", "datetime.utcnow", "datetime.today"}
 WALL_CLOCK_FOR = {
-    "vagus_agent.links.udp": "the age of a kernel receive timestamp, which has no monotonic form",
-    "vagus_agent.diagnostics.facts": "WireGuard tells its last handshake as a date; it only explains a link that is dead",
-    "vagus_runtime.certificates": "a certificate ends at a date; only the seconds left travel, for display",
-    "vagus_agent.collectors.clock": "that it jumped is told, for display",
-    "vagus_agent.overlay.localapi": "Tailscale tells key expiry as a date; only the seconds left travel, for display",
-    "vagus_controller.clock.timekeeper": "it judges the wall clock, and gives all others the time",
-    "vagus_controller.history.event_log": "`at` of what is stored",
-    "vagus_controller.history.incident_service": "`at` of what is stored, and quiet hours",
+    "vagus_agent.links.udp": "the kernel's receive timestamps have no monotonic form",
+    "vagus_agent.diagnostics.facts": "WireGuard reports its last handshake as a date, which only explains a dead link",
+    "vagus_runtime.certificates": "a certificate expires on a date",
+    "vagus_agent.collectors.clock": "it reports jumps of the wall clock",
+    "vagus_agent.overlay.localapi": "Tailscale reports key expiry as a date",
+    "vagus_controller.clock.timekeeper": "it checks the wall clock, and provides the time of day to other modules",
+    "vagus_controller.history.event_log": "timestamps of stored rows",
+    "vagus_controller.history.incident_service": "timestamps of stored rows, and quiet hours",
     "vagus_controller.notify.dispatcher": "display",
-    "vagus_controller.history.store": "retention by age, which must outlive restarts",
-    "vagus_controller.history.journals": "numbers that only ever grow",
+    "vagus_controller.history.store": "retention by age must work across restarts",
+    "vagus_controller.history.journals": "row numbers must keep growing across restarts",
     "vagus_controller.api": "display",
-    "vagus_controller.accounts.access": "when a session or token ends must outlive restarts",
+    "vagus_controller.accounts.access": "sessions and tokens must expire across restarts",
     "vagus_controller.accounts.console": "display",
     "vagus_controller.ctl": "display",
 }
@@ -408,7 +389,7 @@ def test_no_decision_reads_the_wall_clock() -> None:
                 found.append(f"{module}:{node.lineno}: {ast.unparse(node)}")
             if isinstance(node, ast.ImportFrom) and node.module == "time":
                 found += [f"{module}:{node.lineno}" for alias in node.names if f"time.{alias.name}" in _WALL_CLOCK]
-    assert not found, "node clocks jump; use the monotonic `now`: " + "; ".join(found)
+    assert not found, "wall clocks can jump, so use the monotonic `now`: " + "; ".join(found)
 
 
 # The names of variables that hold human-readable text, and the methods that parse or search text.
@@ -452,7 +433,7 @@ def test_controller_never_parses_human_readable_text() -> None:
     """Rewording a message must not change who is paged, so decide by state and facts, and render text last."""
     found, needed = [], set()
     for module, tree in trees().items():
-        if not any(is_in(module, f"vagus_controller.{name}") for name in ("core", "text", "views")):
+        if not any(is_in(module, f"vagus_controller.{name}") for name in ("core", "views")):
             continue
         for function, line, code in readings(tree):
             if f"{module}:{function}" in READS_FOR:
@@ -460,7 +441,7 @@ def test_controller_never_parses_human_readable_text() -> None:
             else:
                 found.append(f"{module}:{line}: {code}")
     assert not found, "give the verdict a fact instead: " + "; ".join(found)
-    assert needed == READS_FOR.keys(), "an exception that nobody uses"
+    assert needed == READS_FOR.keys(), "remove the unused exception from READS_FOR"
 
 
 def _strings(code: ast.AST) -> Iterator[ast.Constant]:
@@ -494,10 +475,15 @@ def prose(code: ast.AST, known: set[str]) -> list[ast.Constant]:
 
 
 def test_controller_core_contains_no_human_readable_text() -> None:
-    core = {module: tree for module, tree in trees().items() if is_in(module, "vagus_controller.core")}
+    """Sentences belong in the modules named `text` or `*_text`."""
+    core = {
+        module: tree
+        for module, tree in trees().items()
+        if is_in(module, "vagus_controller.core") and not module.endswith((".text", "_text"))
+    }
     known = {code for tree in (*core.values(), trees()["vagus_controller.models.records"]) for code in codes(tree)}
     found = [f"{module}:{each.lineno}: {each.value!r}" for module, tree in core.items() for each in prose(tree, known)]
-    assert not found, "return facts, and render them in vagus_controller.text: " + "; ".join(found)
+    assert not found, "return facts, and render them in a text module: " + "; ".join(found)
 
 
 @pytest.mark.parametrize(
