@@ -274,7 +274,7 @@ def test_doctor_reports_whether_nat_entries_can_be_flushed(net: Net) -> None:
 
 _UNPRIVILEGED = """
 import asyncio, pickle, sys
-from vagus_agent import doctor
+from vagus_agent.diagnostics import doctor
 from vagus_agent.conntrack_flush import ConntrackFlush
 
 config = pickle.loads(bytes.fromhex(sys.argv[1]))

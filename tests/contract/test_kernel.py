@@ -410,8 +410,8 @@ def test_permission_error_names_cap_net_admin() -> None:
 _UNPRIVILEGED = """
 import asyncio
 from vagus_agent.config import Steering
-from vagus_agent.core.ladder import Route
-from vagus_agent.net.netlink import Netlink, SteeringError
+from vagus_agent.routing.layout import Route
+from vagus_agent.kernel.routes import Netlink, SteeringError
 
 async def main():
     kernel = Netlink(Steering())

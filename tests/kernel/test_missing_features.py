@@ -13,7 +13,7 @@ POLLS = 10
 SOCKETS = """
 import socket
 from vagus_agent.ports import usage
-from vagus_agent.probes import traffic
+from vagus_agent.kernel import connections as traffic
 
 server = socket.create_server(("127.0.0.2", 2380))
 client = socket.create_connection(("127.0.0.2", 2380))
@@ -27,7 +27,7 @@ def poll():
 INTERFACES = """
 import asyncio
 from vagus_agent.config import Steering
-from vagus_agent.net.netlink import Netlink
+from vagus_agent.kernel.routes import Netlink
 from vagus_agent.wireguard import device
 
 async def check():

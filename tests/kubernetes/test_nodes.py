@@ -18,7 +18,7 @@ KUBE_PROXY = "/CN=system:kube-proxy"
 READ = """
 import asyncio, pathlib, sys, msgspec
 from vagus_agent.config import Kubernetes
-from vagus_agent.probes.kubernetes import KubernetesProbe
+from vagus_agent.collectors.kubernetes import KubernetesProbe
 print(msgspec.json.encode(asyncio.run(KubernetesProbe(Kubernetes()).read(pathlib.Path(sys.argv[1])))).decode())
 """
 

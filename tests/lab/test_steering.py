@@ -322,8 +322,8 @@ def test_other_protocols_routes_and_rules_are_never_touched(hosts: tuple[Host, H
 
 _AGENT = """
 import asyncio, logging, pickle, sys
-from vagus_agent.net.netlink import Netlink
-from vagus_agent.net.steering import Steering
+from vagus_agent.kernel.routes import Netlink
+from vagus_agent.routing.steering import Steering
 
 async def main():
     config = pickle.loads(bytes.fromhex(sys.argv[1]))
