@@ -41,11 +41,11 @@ _CONTROLLER: Final = {
 }
 # Seconds to wait for the fleet to settle. BGP's connect back-off alone can take two minutes.
 _SETTLE_S: Final = 200.0
-_HOME: Final = "every pair is on the overlay"
+_ALL_ON_PRIMARY: Final = "every pair is on the overlay"
 _CUT_S: Final = 1.8
 # Seconds to wait after startup. Starting a fleet on two cores drops and delays probes, and link statistics remember
 # that for a minute.
-_FLAWLESS_S: Final = 60.0
+_WARM_UP_S: Final = 60.0
 ROWS: Final = ("vagus", "broker", "load", "frr", "frr-load")
 _TITLES: Final = {
     "vagus": "vagus",
@@ -56,41 +56,41 @@ _TITLES: Final = {
 }
 
 # Maps each peer to the length of the interruption after each cut, in seconds.
-Silences = dict[str, list[float]]
-During = Callable[[], AbstractContextManager[object]]
+Gaps = dict[str, list[float]]
+ExtraFault = Callable[[], AbstractContextManager[object]]
 
 
 def measure(
-    lab: Lab, cuts: int, rng: random.Random, home: Callable[[], bool], during: During = nullcontext
-) -> Silences:
+    lab: Lab, cuts: int, rng: random.Random, on_primary: Callable[[], bool], extra_fault: ExtraFault = nullcontext
+) -> Gaps:
     """Cut the overlay to each peer `cuts` times, and return the length of each interruption.
 
     A slow background stream keeps every pair in use. Only one fast stream runs at a time, because four would starve the
     two cores that all hosts share.
     """
-    found: Silences = {peer: [] for peer in PEERS}
-    with ExitStack() as trickles:
+    gaps_by_peer: Gaps = {peer: [] for peer in PEERS}
+    with ExitStack() as background_streams:
         for peer in PEERS:
-            trickles.enter_context(UdpStream(lab, SENDER, peer, interval_s=0.1))
+            background_streams.enter_context(UdpStream(lab, SENDER, peer, interval_s=0.1))
         time.sleep(8.0)
         for number in range(cuts):
-            until(home, _HOME, _SETTLE_S)
-            for peer, silences in found.items():
+            until(on_primary, _ALL_ON_PRIMARY, _SETTLE_S)
+            for peer, gaps in gaps_by_peer.items():
                 with UdpStream(lab, SENDER, peer) as stream:
                     time.sleep(0.3 + 0.25 * rng.random())
-                    with during():
+                    with extra_fault():
                         cut = lab.cut("overlay", SENDER, peer)
                         time.sleep(_CUT_S)
-                        silences.append(stream.gap(cut).seconds)
-                lab.mend("overlay", SENDER, peer)
-            shown = ", ".join(table.milliseconds(each[-1]) for each in found.values())
-            print(f"  cut {number + 1}/{cuts}: {shown} (load {os.getloadavg()[0]:.1f})", file=sys.stderr, flush=True)
-        until(home, _HOME, _SETTLE_S)
-    return found
+                        gaps.append(stream.gap(cut).seconds)
+                lab.restore("overlay", SENDER, peer)
+            summary = ", ".join(table.milliseconds(peer_gaps[-1]) for peer_gaps in gaps_by_peer.values())
+            print(f"  cut {number + 1}/{cuts}: {summary} (load {os.getloadavg()[0]:.1f})", file=sys.stderr, flush=True)
+        until(on_primary, _ALL_ON_PRIMARY, _SETTLE_S)
+    return gaps_by_peer
 
 
 @contextmanager
-def broker_hangs(lab: Lab) -> Iterator[None]:
+def frozen_broker(lab: Lab) -> Iterator[None]:
     broker = lab.process("vps", "mosquitto")
     broker.freeze()
     try:
@@ -100,7 +100,7 @@ def broker_hangs(lab: Lab) -> Iterator[None]:
 
 
 @contextmanager
-def loaded(lab: Lab) -> Iterator[None]:
+def cpu_load(lab: Lab) -> Iterator[None]:
     hog = lab[SENDER].hog(25, 600.0)
     try:
         yield
@@ -108,25 +108,25 @@ def loaded(lab: Lab) -> Iterator[None]:
         hog.kill()
 
 
-def settled(lab: Lab) -> bool:
+def is_settled(lab: Lab) -> bool:
     time.sleep(0.3)
     pairs = lab.api("/api/v1/fleet")["pairs"]
     return len(pairs) == 10 and all(
         pair["observed"] == ["overlay"] * 2
         and pair["status"] == "settled"
-        and all(one["proven"] for one in pair["paths"])
+        and all(path["proven"] for path in pair["paths"])
         for pair in pairs
     )
 
 
-def show(measured: dict[str, Silences]) -> None:
-    columns = ["", *(f"{trip} ms" for trip in PEERS.values())]
-    rows = [[_TITLES[row], *map(_cell, found.values())] for row, found in measured.items()]
+def show(measured: dict[str, Gaps]) -> None:
+    columns = ["", *(f"{rtt_ms} ms" for rtt_ms in PEERS.values())]
+    rows = [[_TITLES[row], *map(_format_cell, gaps_by_peer.values())] for row, gaps_by_peer in measured.items()]
     table.show("silence after a cut, by round trip: median (worst)", columns, rows)
 
 
-def _cell(silences: list[float]) -> str:
-    spread = table.spread(silences)
+def _format_cell(gaps: list[float]) -> str:
+    spread = table.spread(gaps)
     return f"{table.milliseconds(spread['median'])} ({table.milliseconds(spread['max'])})"
 
 
@@ -137,29 +137,29 @@ def main() -> None:
     parser.add_argument("--only", choices=ROWS, action="append")
     parser.add_argument("--json", type=Path, metavar="FILE")
     options = parser.parse_args()
-    rng, chosen, few = random.Random(options.seed), options.only or ROWS, (options.cuts + 1) // 2
-    measured: dict[str, Silences] = {}
+    rng, chosen, half_cuts = random.Random(options.seed), options.only or ROWS, (options.cuts + 1) // 2
+    measured: dict[str, Gaps] = {}
     with ReferenceLab(homes=_HOMES, controller=_CONTROLLER) as lab:
         lab.hide_pressure()
         lab.start()
-        home = partial(settled, lab)
-        until(home, _HOME, _SETTLE_S)
-        time.sleep(_FLAWLESS_S)
+        on_primary = partial(is_settled, lab)
+        until(on_primary, _ALL_ON_PRIMARY, _SETTLE_S)
+        time.sleep(_WARM_UP_S)
         if "vagus" in chosen:
-            measured["vagus"] = measure(lab, options.cuts, rng, home)
+            measured["vagus"] = measure(lab, options.cuts, rng, on_primary)
         if "broker" in chosen:
-            measured["broker"] = measure(lab, few, rng, home, partial(broker_hangs, lab))
+            measured["broker"] = measure(lab, half_cuts, rng, on_primary, partial(frozen_broker, lab))
         if "load" in chosen:
-            with loaded(lab):
-                measured["load"] = measure(lab, few, rng, home)
+            with cpu_load(lab):
+                measured["load"] = measure(lab, half_cuts, rng, on_primary)
         if "frr" in chosen or "frr-load" in chosen:
             frr.replace_vagus(lab, SENDER)
-            home = partial(frr.is_ready, lab, SENDER)
+            on_primary = partial(frr.is_ready, lab, SENDER)
         if "frr" in chosen:
-            measured["frr"] = measure(lab, options.cuts, rng, home)
+            measured["frr"] = measure(lab, options.cuts, rng, on_primary)
         if "frr-load" in chosen:
-            with loaded(lab):
-                measured["frr-load"] = measure(lab, few, rng, home)
+            with cpu_load(lab):
+                measured["frr-load"] = measure(lab, half_cuts, rng, on_primary)
     show(measured)
     table.write(options.json, dict(measured))
 

@@ -21,7 +21,7 @@ HOSTS = (
     HostSpec("vps", "cloud", frozenset({"broker", "controller"})),
     *(HostSpec(f"pi-{name}", name, frozenset({"etcd"})) for name in "abc"),
 )
-_HOGGED = "pi-b"
+_LOADED_HOST = "pi-b"
 
 
 def main() -> None:
@@ -37,13 +37,13 @@ def main() -> None:
         time.sleep(8)
         lab.start_etcd()
         time.sleep(5)
-        began, wall = time.monotonic(), time.time()
+        started_at, started_wall = time.monotonic(), time.time()
         for path in ("overlay", "backup"):
             lab.loss(path, 0.05)
-        lab[_HOGGED].hog(25, seconds)
+        lab[_LOADED_HOST].hog(25, seconds)
         restarts = [seconds / 3, seconds * 2 / 3]
         loads = []
-        while (elapsed := time.monotonic() - began) < seconds:
+        while (elapsed := time.monotonic() - started_at) < seconds:
             if restarts and elapsed > restarts[0]:
                 restarts.pop(0)
                 lab.kill_broker()
@@ -52,7 +52,7 @@ def main() -> None:
                 print(f"  {elapsed:.0f} s: broker killed and restarted", file=sys.stderr, flush=True)
             time.sleep(5)
             loads.append(float(Path("/proc/loadavg").read_text().split()[0]))
-        figures = _count(lab, wall, seconds, max(loads))
+        figures = _collect_figures(lab, started_wall, seconds, max(loads))
     columns = ["minutes", "worst load1", "automatic moves", "down by one end", "pairs × paths", "suspicions, est."]
     keys = ["minutes", "load1", "moves", "downs", "links", "suspicions"]
     table.show("weather that is no reason to move", columns, [[figures[key] for key in keys]])
@@ -61,12 +61,16 @@ def main() -> None:
         raise SystemExit("moves:\n" + "\n".join(figures["why"]))
 
 
-def _count(lab: Lab, wall: float, seconds: float, load1: float) -> dict[str, Any]:
+def _collect_figures(lab: Lab, started_wall: float, seconds: float, load1: float) -> dict[str, Any]:
     fleet = lab.api("/api/v1/fleet")
     links = [path for pair in fleet["pairs"] for path in pair["paths"]]
-    ledger = [entry for entry in _all(lab, "ledger", wall) if entry["action"] in ("failover", "failback", "adopt")]
+    ledger = [
+        entry
+        for entry in _fetch_all(lab, "ledger", started_wall)
+        if entry["action"] in ("failover", "failback", "adopt")
+    ]
     downs: collections.Counter[str] = collections.Counter()
-    for event in _all(lab, "events", wall):
+    for event in _fetch_all(lab, "events", started_wall):
         if event["kind"] == "link" and event["source"] != "controller" and " is down" in event["text"]:
             downs[event["subject"]] += 1
     # Both ends send 5 probes per second, and a probe or its echo is lost with probability 1 - 0.95².
@@ -82,16 +86,16 @@ def _count(lab: Lab, wall: float, seconds: float, load1: float) -> dict[str, Any
     }
 
 
-def _all(lab: Lab, what: str, wall: float) -> list[Any]:
-    """Fetch all ledger or event entries since the Unix time `wall`, following the API's pagination."""
-    found: list[Any] = []
+def _fetch_all(lab: Lab, resource: str, started_wall: float) -> list[Any]:
+    """Fetch all ledger or event entries since the Unix time `started_wall`, following the API's pagination."""
+    entries: list[Any] = []
     before = ""
     while True:
-        page = lab.api(f"/api/v1/{what}?limit=500{before}")
+        page = lab.api(f"/api/v1/{resource}?limit=500{before}")
         items = page["items"] if isinstance(page, dict) else page
-        found += [item for item in items if item["at"] >= wall]
-        if not items or items[-1]["at"] < wall or len(items) < 500:
-            return found
+        entries += [item for item in items if item["at"] >= started_wall]
+        if not items or items[-1]["at"] < started_wall or len(items) < 500:
+            return entries
         before = f"&before={items[-1]['id']}"
 
 

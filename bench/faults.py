@@ -51,14 +51,14 @@ _CONTROLLER: dict[str, Any] = {
     "http": {"url": "https://vagus.example"},
     "notify": {"channel": [_CHANNEL]},
 }
-_BAD = ("warning", "critical", "unknown")
+_BAD_SEVERITIES = ("warning", "critical", "unknown")
 # Seconds to wait for duplicate notifications: after the incident appears, and again after the fleet recovers.
 _LISTEN_S = 15.0
-_AFTER_S = 6.0
-_BACK_S = 45.0
+_LISTEN_AFTER_RECOVERY_S = 6.0
+_RECOVERY_WAIT_S = 45.0
 _SETTLE_S = 120.0
 # Matches the fleet name and severity at the start of a notification's title.
-_PREFIX = re.compile(r"^\[[^]]*\] (?:(?:again|worse), |still )?(?:\w+: )?")
+_TITLE_PREFIX = re.compile(r"^\[[^]]*\] (?:(?:again|worse), |still )?(?:\w+: )?")
 
 
 @dataclasses.dataclass(frozen=True)
@@ -80,7 +80,7 @@ class Case:
 
 
 @dataclasses.dataclass(frozen=True)
-class Story:
+class Scenario:
     """A sequence of faults that one controller sees without a restart.
 
     Each step is an action plus one title pattern per expected notification, in any order. A step that only repairs
@@ -92,9 +92,9 @@ class Story:
     etcd: bool = False
 
 
-def _mend(lab: Lab) -> None:
-    lab.mend("overlay")
-    lab.mend("backup")
+def _restore_paths(lab: Lab) -> None:
+    lab.restore("overlay")
+    lab.restore("backup")
 
 
 def _cut_both(lab: Lab, *names: str) -> None:
@@ -102,7 +102,7 @@ def _cut_both(lab: Lab, *names: str) -> None:
     lab.cut("backup", *names)
 
 
-def _part(lab: Lab, *groups: Sequence[str], both: bool = True) -> None:
+def _partition(lab: Lab, *groups: Sequence[str], both: bool = True) -> None:
     """Partition the fleet into `groups` by cutting the overlay between them, and with `both` also the backup."""
     for a, b in itertools.combinations(groups, 2):
         for pair in itertools.product(a, b):
@@ -131,7 +131,7 @@ def _restart_controller(lab: Lab) -> None:
     lab.start_controller()
 
 
-def _clone(lab: Lab) -> None:
+def _start_clone(lab: Lab) -> None:
     """Start a second agent with pi2's name and key on pi3's machine."""
     settings = lab.agent_settings(lab["pi2"])
     settings["addresses"] = lab.agent_settings(lab["pi3"])["addresses"]
@@ -145,15 +145,15 @@ def _clone(lab: Lab) -> None:
     lab["pi3"].spawn([*services.command("vagus-agent"), "run", "--config", str(target)], name="clone")
 
 
-def _writers(lab: Lab) -> None:
+def _start_writers(lab: Lab) -> None:
     host = lab["pi2"]
-    busy = host.directory / "bin" / "writer"
-    busy.parent.mkdir(exist_ok=True)
-    if not busy.exists():
-        busy.symlink_to(shutil.which("dd") or "/bin/dd")
+    writer = host.directory / "bin" / "writer"
+    writer.parent.mkdir(exist_ok=True)
+    if not writer.exists():
+        writer.symlink_to(shutil.which("dd") or "/bin/dd")
     # --foreground keeps each writer in this process group, so that killing the group stops it.
-    one = f"timeout --foreground 40 {busy} if=/dev/zero of={host.directory}/w$i bs=4k count=1000000 oflag=dsync"
-    host.spawn(["sh", "-c", f"i=0; while [ $i -lt 24 ]; do i=$((i+1)); {one} & done; wait"], name="writers")
+    command = f"timeout --foreground 40 {writer} if=/dev/zero of={host.directory}/w$i bs=4k count=1000000 oflag=dsync"
+    host.spawn(["sh", "-c", f"i=0; while [ $i -lt 24 ]; do i=$((i+1)); {command} & done; wait"], name="writers")
 
 
 def _stop_writers(lab: Lab) -> None:
@@ -166,27 +166,27 @@ def _leader(lab: Lab) -> str:
     return str(lab.api("/api/v1/fleet")["quorum"]["leader"])
 
 
-def _etcdctl(lab: Lab, host: str, *words: str, check: bool = True) -> str:
-    argv = ["etcdctl", "--endpoints", "http://127.0.0.1:2379", "--command-timeout=5s", *words]
+def _etcdctl(lab: Lab, host: str, *args: str, check: bool = True) -> str:
+    argv = ["etcdctl", "--endpoints", "http://127.0.0.1:2379", "--command-timeout=5s", *args]
     return str(lab[host].run(argv, check=check, env={"ETCDCTL_API": "3"}).stdout)
 
 
-def _elect(lab: Lab) -> None:
+def _force_election(lab: Lab) -> None:
     """Cause one etcd election by making the leader hand over to another member."""
     members = lab.api("/api/v1/fleet")["quorum"]["members"]
     leader = _leader(lab)
-    other = next(one["etcd"]["member_id"] for one in members if one["node"] != leader)
+    other = next(member["etcd"]["member_id"] for member in members if member["node"] != leader)
     _etcdctl(lab, leader, "move-leader", other)
 
 
-class _Stutter:
+class _LeaderFreezer:
     """Freezes etcd's leader repeatedly, to imitate a disk that takes seconds per write."""
 
     def __init__(self) -> None:
         self._stop = threading.Event()
         self._thread: threading.Thread | None = None
 
-    def begin(self, lab: Lab) -> None:
+    def start(self, lab: Lab) -> None:
         self._stop.clear()
         self._thread = threading.Thread(target=self._run, args=(lab,))
         self._thread.start()
@@ -204,16 +204,16 @@ class _Stutter:
             process.thaw()
             self._stop.wait(3.0)
 
-    def end(self, lab: Lab) -> None:
+    def stop(self, lab: Lab) -> None:
         self._stop.set()
         if self._thread is not None:
             self._thread.join(10)
 
 
-_stutter = _Stutter()
+_leader_freezer = _LeaderFreezer()
 
 
-def _fill(lab: Lab) -> None:
+def _fill_etcd(lab: Lab) -> None:
     """Write enough data to etcd to exceed the quota that the lab's members were started with."""
     for number in range(40):
         lab["pi1"].run(
@@ -227,7 +227,7 @@ def _fill(lab: Lab) -> None:
         )
 
 
-def _empty(lab: Lab) -> None:
+def _empty_etcd(lab: Lab) -> None:
     _etcdctl(lab, "pi1", "del", "k", "--prefix", check=False)
     status = json.loads(_etcdctl(lab, "pi1", "endpoint", "status", "-w", "json"))
     _etcdctl(lab, "pi1", "compact", str(status[0]["Status"]["header"]["revision"]), check=False)
@@ -247,67 +247,67 @@ def _start_etcd(lab: Lab, *names: str) -> None:
 
 
 CASES = (
-    Case("overlay dead everywhere", lambda lab: lab.cut("overlay"), _mend, r"^overlay is dead everywhere$"),
-    Case("overlay of one node dead", lambda lab: lab.cut("overlay", "pi1"), _mend, r"^overlay of pi1 is dead"),
+    Case("overlay dead everywhere", lambda lab: lab.cut("overlay"), _restore_paths, r"^overlay is dead everywhere$"),
+    Case("overlay of one node dead", lambda lab: lab.cut("overlay", "pi1"), _restore_paths, r"^overlay of pi1 is dead"),
     Case(
         "overlay of one pair dead",
         lambda lab: lab.cut("overlay", "pi1", "pi2"),
-        _mend,
+        _restore_paths,
         r"^overlay between pi1 and pi2 is dead",
     ),
     Case(
         "overlay dead one way",
         lambda lab: lab.cut("overlay", "pi1", "pi2", one_way=True),
-        _mend,
+        _restore_paths,
         r"^overlay between pi1 and pi2 works one way only",
     ),
     Case(
         "overlay loses 25 % one way",
         lambda lab: lab.loss("overlay", 0.25, "pi1", "pi2", one_way=True),
-        _mend,
+        _restore_paths,
         r"^overlay between pi1 and pi2 loses packets one way",
         within_s=60.0,
     ),
     Case(
         "overlay loses 20 % both ways",
         lambda lab: lab.loss("overlay", 0.2, "pi1", "pi2"),
-        _mend,
+        _restore_paths,
         r"^overlay between pi1 and pi2 is degraded",
         within_s=60.0,
     ),
     Case(
         "overlay of a pair by a relay, 86 ms more",
         lambda lab: lab.degrade("pi1", "pi2", delay_s=0.086, jitter_s=0.002),
-        _mend,
+        _restore_paths,
         r"^overlay between pi1 and pi2 is relayed",
     ),
     Case(
         "overlay swallows large packets one way",
         lambda lab: lab.narrow("overlay", 1000, "pi1", "pi2", one_way=True),
-        _mend,
+        _restore_paths,
         r"^overlay between pi1 and pi2 drops large packets",
         within_s=60.0,
     ),
     Case(
         "overlay's interface gone on one node",
-        lambda lab: lab.overlay_gone("pi1"),
-        lambda lab: lab.overlay_back("pi1"),
+        lambda lab: lab.kill_overlay("pi1"),
+        lambda lab: lab.restart_overlay("pi1"),
         r"^overlay of pi1 is dead",
     ),
     Case(
         "overlay parted: two nodes from the other two",
-        lambda lab: _part(lab, ("pi1", "pi2"), ("pi3", "vps"), both=False),
-        _mend,
+        lambda lab: _partition(lab, ("pi1", "pi2"), ("pi3", "vps"), both=False),
+        _restore_paths,
         r"^overlay between pi1, pi2 and pi3, vps is dead",
     ),
-    Case("backup dead everywhere", lambda lab: lab.cut("backup"), _mend, r"^backup is dead everywhere"),
+    Case("backup dead everywhere", lambda lab: lab.cut("backup"), _restore_paths, r"^backup is dead everywhere"),
     Case(
         "both paths of a pair dead",
         lambda lab: _cut_both(lab, "pi1", "pi2"),
-        _mend,
+        _restore_paths,
         r"^every path between pi1 and pi2 is dead",
     ),
-    Case("both paths of a node dead", lambda lab: _cut_both(lab, "pi1"), _mend, r"^every path of pi1 is dead"),
+    Case("both paths of a node dead", lambda lab: _cut_both(lab, "pi1"), _restore_paths, r"^every path of pi1 is dead"),
     Case("node frozen", lambda lab: lab["pi3"].freeze(), lambda lab: lab["pi3"].thaw(), r"^pi3 is down"),
     Case("node loses power", lambda lab: lab.kill_host("pi3"), lambda lab: lab.boot_host("pi3"), r"^pi3 is down"),
     Case("node reboots fast", _reboot, lambda lab: None, r"^pi3 (rebooted|is down)"),
@@ -319,7 +319,7 @@ CASES = (
     ),
     Case(
         "two agents of one name",
-        _clone,
+        _start_clone,
         lambda lab: lab.process("pi3", "clone").kill(),
         r"^pi2 is reported by two agents",
     ),
@@ -346,12 +346,12 @@ CASES = (
         lambda lab: lab.process("pi2", "hog").kill(),
         r"^load spike",
     ),
-    Case("I/O hog: 24 synchronous writers", _writers, _stop_writers, r"^load spike"),
+    Case("I/O hog: 24 synchronous writers", _start_writers, _stop_writers, r"^load spike"),
     # --- Faults that need a fleet with etcd. -------------------------------------------------------------------------
     Case(
         "overlay dead under etcd",
         lambda lab: lab.cut("overlay"),
-        _mend,
+        _restore_paths,
         r"^overlay is dead everywhere",
         etcd=True,
     ),
@@ -386,37 +386,37 @@ CASES = (
     Case(
         "etcd member cut off, a minority",
         lambda lab: _cut_both(lab, "pi1"),
-        _mend,
+        _restore_paths,
         r"^every path of pi1 is dead",
         also="and etcd quorum is at risk",
         etcd=True,
     ),
     Case(
         "etcd members parted: one from two",
-        lambda lab: _part(lab, ("pi1",), ("pi2", "pi3")),
-        _mend,
+        lambda lab: _partition(lab, ("pi1",), ("pi2", "pi3")),
+        _restore_paths,
         r"^every path between pi1 and pi2, pi3 is dead",
         also="and etcd quorum is at risk",
         etcd=True,
     ),
     Case(
         "etcd members parted: each from each",
-        lambda lab: _part(lab, ("pi1",), ("pi2",), ("pi3",)),
-        _mend,
+        lambda lab: _partition(lab, ("pi1",), ("pi2",), ("pi3",)),
+        _restore_paths,
         r"^etcd quorum is lost: every path among pi1, pi2, pi3 is dead",
         etcd=True,
     ),
-    Case("etcd election by hand", _elect, lambda lab: None, "", etcd=True),
+    Case("etcd election by hand", _force_election, lambda lab: None, "", etcd=True),
     Case(
         "etcd leader stands still again and again, as on a slow disk",
-        _stutter.begin,
-        _stutter.end,
+        _leader_freezer.start,
+        _leader_freezer.stop,
         r"^etcd (quorum is at risk|keeps changing its leader)",
         also="keeps changing its leader",
         etcd=True,
         within_s=60.0,
     ),
-    Case("etcd's quota is full", _fill, _empty, r"NOSPACE", etcd=True),
+    Case("etcd's quota is full", _fill_etcd, _empty_etcd, r"NOSPACE", etcd=True),
     Case(
         "host of an etcd member frozen",
         lambda lab: lab["pi3"].freeze(),
@@ -433,47 +433,47 @@ _PI3_BACK = (lambda lab: lab.boot_host("pi3"), ())
 _OVERLAY_DEAD = (lambda lab: lab.cut("overlay"), (r"^overlay is dead everywhere",))
 
 
-def _two_members(lab: Lab) -> None:
+def _freeze_two_members(lab: Lab) -> None:
     for name in ("pi1", "pi2"):
         lab[name].freeze()
 
 
-def _thaw(lab: Lab) -> None:
+def _thaw_two_members(lab: Lab) -> None:
     for name in ("pi1", "pi2"):
         lab[name].thaw()
 
 
-_QUORUM_LOST = (_two_members, (r"^etcd quorum is lost: pi[12] is down", r"^pi[12] is down"))
-STORIES = (
-    Story("a node loses power, twice", (_PI3_DOWN, _PI3_BACK, _PI3_DOWN, _PI3_BACK)),
-    Story(
+_QUORUM_LOST = (_freeze_two_members, (r"^etcd quorum is lost: pi[12] is down", r"^pi[12] is down"))
+SCENARIOS = (
+    Scenario("a node loses power, twice", (_PI3_DOWN, _PI3_BACK, _PI3_DOWN, _PI3_BACK)),
+    Scenario(
         "every path of a pair dead, twice",
         2
         * (
             (lambda lab: _cut_both(lab, "pi1", "pi2"), (r"^every path between pi1 and pi2 is dead",)),
-            (_mend, ()),
+            (_restore_paths, ()),
         ),
     ),
-    Story(
+    Scenario(
         "at once: a node loses power, and a pair its overlay",
         (
             (
                 lambda lab: (lab.cut("overlay", "pi1", "pi2"), lab.kill_host("pi3")),
                 (r"^overlay between pi1 and pi2 is dead", r"^pi3 is down"),
             ),
-            (lambda lab: (_mend(lab), lab.boot_host("pi3")), ()),
+            (lambda lab: (_restore_paths(lab), lab.boot_host("pi3")), ()),
         ),
     ),
-    Story(
+    Scenario(
         "a node loses power while the overlay is dead everywhere",
-        (_OVERLAY_DEAD, _PI3_DOWN, _PI3_BACK, (_mend, ())),
+        (_OVERLAY_DEAD, _PI3_DOWN, _PI3_BACK, (_restore_paths, ())),
     ),
-    Story(
+    Scenario(
         "quorum lost with two hosts while the overlay is dead, twice",
-        (_OVERLAY_DEAD, *2 * (_QUORUM_LOST, (_thaw, ())), (_mend, ())),
+        (_OVERLAY_DEAD, *2 * (_QUORUM_LOST, (_thaw_two_members, ())), (_restore_paths, ())),
         etcd=True,
     ),
-    Story(
+    Scenario(
         "quorum lost after a member, twice",
         (
             (lambda lab: _kill_etcd(lab, "pi1"), (r"^etcd quorum is at risk",)),
@@ -489,7 +489,7 @@ STORIES = (
 )
 
 
-EVERY: tuple[Case | Story, ...] = (*CASES, *STORIES)
+ALL_CASES: tuple[Case | Scenario, ...] = (*CASES, *SCENARIOS)
 
 
 @dataclasses.dataclass
@@ -499,94 +499,115 @@ class Result:
     delay_s: float | None
     title: str
     why: str
-    told: str
+    first_notification: str
     notices: int
     ok: bool
     once: bool
 
 
-def run(cases: Sequence[Case | Story], quiet_s: float, end: float) -> Iterator[Result]:
+def run(cases: Sequence[Case | Scenario], quiet_s: float, end: float) -> Iterator[Result]:
     for etcd in (False, True):
         chosen = [case for case in cases if case.etcd is etcd]
         if (not chosen and not (quiet_s and etcd)) or time.monotonic() > end:
             continue
         with Lab(_ETCD if etcd else _PLAIN, agent=_AGENT, controller=_CONTROLLER) as lab:
-            _start(lab, etcd)
+            _start_lab(lab, etcd)
             for number, case in enumerate(chosen):
                 if time.monotonic() > end:
                     break
                 try:
-                    _forget(lab, etcd)
-                    yield _one(lab, case) if isinstance(case, Case) else _story(lab, case)
-                    _mended(lab, etcd, 1.0)
+                    _reset_controller(lab, etcd)
+                    yield _run_case(lab, case) if isinstance(case, Case) else _run_scenario(lab, case)
+                    _wait_until_healthy(lab, etcd, 1.0)
                 except TimeoutError as error:
                     # Stop using this lab, so that leftovers from one fault are not attributed to the next.
                     left = f"; {len(chosen) - number - 1} faults were not judged on this lab, --missing does them"
                     print(f"  {case.name}: {error}{left}", file=sys.stderr, flush=True)
                     break
             if quiet_s and etcd:
-                yield _quiet(lab, quiet_s)
+                yield _run_quiet_period(lab, quiet_s)
 
 
-def _start(lab: Lab, etcd: bool) -> None:
+def _start_lab(lab: Lab, etcd: bool) -> None:
     lab.start_broker()
     lab.start_agents()
     lab.start_controller()
-    host = lab.the("controller")
+    host = lab.host_with_role("controller")
     host.python(HERE / "webhook.py", _HOOK_PORT, host.directory / "told", name="hook")
     if etcd:
         lab.wait_routed()
         lab.start_etcd("--quota-backend-bytes=16000000")
-    until(lambda: _well(lab, etcd), "a fleet that is well", _SETTLE_S)
+    until(lambda: _is_healthy(lab, etcd), "a fleet that is well", _SETTLE_S)
 
 
-def _one(lab: Lab, case: Case) -> Result:
-    before, at = len(_told(lab)), time.time()
+def _run_case(lab: Lab, case: Case) -> Result:
+    before, started_at = len(_notification_titles(lab)), time.time()
     case.do(lab)
     deadline = time.monotonic() + (case.within_s if case.title else 20.0)
-    heard = False
+    detected = False
     while time.monotonic() < deadline:
-        if case.title and not heard and any(_names(case, one["title"]) for one in _incidents(lab)):
-            heard, deadline = True, time.monotonic() + _LISTEN_S
+        if case.title and not detected and any(_names_cause(case, incident["title"]) for incident in _incidents(lab)):
+            detected, deadline = True, time.monotonic() + _LISTEN_S
         time.sleep(0.25)
     incidents = _incidents(lab)
-    first = _first(lab, at)
+    first = _first_bad_verdict(lab, started_at)
     case.undo(lab)
     with contextlib.suppress(TimeoutError):
-        _mended(lab, case.etcd)
-    time.sleep(_AFTER_S)
-    begun = _begun(lab, before)
-    told = begun[0] if begun else ""
-    right = next((one for one in incidents if _names(case, one["title"])), None)
-    shown = right or (incidents[0] if incidents else {"title": "", "why": ""})
-    ok = right is not None and bool(re.search(case.title, told)) if case.title else not incidents and not begun
-    once = len(begun) == 1 if case.title else not begun
-    return Result(case.name, *first, shown["title"], shown["why"], told, len(begun), ok, once)
+        _wait_until_healthy(lab, case.etcd)
+    time.sleep(_LISTEN_AFTER_RECOVERY_S)
+    titles = _new_alert_titles(lab, before)
+    first_title = titles[0] if titles else ""
+    matching = next((incident for incident in incidents if _names_cause(case, incident["title"])), None)
+    shown = matching or (incidents[0] if incidents else {"title": "", "why": ""})
+    ok = (
+        matching is not None and bool(re.search(case.title, first_title))
+        if case.title
+        else not incidents and not titles
+    )
+    once = len(titles) == 1 if case.title else not titles
+    return Result(case.name, *first, shown["title"], shown["why"], first_title, len(titles), ok, once)
 
 
-def _begun(lab: Lab, before: int) -> list[str]:
+def _new_alert_titles(lab: Lab, before: int) -> list[str]:
     """Return the notification titles after the first `before`, leaving out recoveries."""
-    return [_PREFIX.sub("", one) for one in _told(lab)[before:] if "] over " not in one and "] resolved " not in one]
+    return [
+        _TITLE_PREFIX.sub("", title)
+        for title in _notification_titles(lab)[before:]
+        if "] over " not in title and "] resolved " not in title
+    ]
 
 
-def _story(lab: Lab, story: Story) -> Result:
-    at, told, ok = time.time(), [], True
-    for do, wanted in story.steps:
-        before = len(_told(lab))
-        do(lab)
+def _run_scenario(lab: Lab, scenario: Scenario) -> Result:
+    started_at, all_titles, ok = time.time(), [], True
+    for action, wanted in scenario.steps:
+        before = len(_notification_titles(lab))
+        action(lab)
         if wanted:
             with contextlib.suppress(TimeoutError):
-                until(lambda before=before, wanted=wanted: len(_begun(lab, before)) >= len(wanted), "told", 45.0)
+                until(
+                    lambda before=before, wanted=wanted: len(_new_alert_titles(lab, before)) >= len(wanted),
+                    "told",
+                    45.0,
+                )
             time.sleep(_LISTEN_S)
         else:
             # Wait longer than 30 s, because vagus treats a relapse within that time as the same outage.
-            time.sleep(_BACK_S)
-        begun = _begun(lab, before)
-        told += begun
-        ok = ok and _matches(begun, wanted)
-    wanted_total = sum(len(wanted) for _, wanted in story.steps)
-    first = _first(lab, at)
-    return Result(story.name, *first, "; ".join(told), "", "; ".join(told), len(told), ok, len(told) == wanted_total)
+            time.sleep(_RECOVERY_WAIT_S)
+        titles = _new_alert_titles(lab, before)
+        all_titles += titles
+        ok = ok and _matches(titles, wanted)
+    wanted_total = sum(len(wanted) for _, wanted in scenario.steps)
+    first = _first_bad_verdict(lab, started_at)
+    return Result(
+        scenario.name,
+        *first,
+        "; ".join(all_titles),
+        "",
+        "; ".join(all_titles),
+        len(all_titles),
+        ok,
+        len(all_titles) == wanted_total,
+    )
 
 
 def _matches(titles: Sequence[str], patterns: Sequence[str]) -> bool:
@@ -597,37 +618,46 @@ def _matches(titles: Sequence[str], patterns: Sequence[str]) -> bool:
     )
 
 
-def _names(case: Case, title: str) -> bool:
+def _names_cause(case: Case, title: str) -> bool:
     return bool(case.title and re.search(case.title, title) and re.search(case.also, title))
 
 
-def _quiet(lab: Lab, seconds: float) -> Result:
-    _forget(lab, True)
-    before, at = len(_told(lab)), time.time()
+def _run_quiet_period(lab: Lab, seconds: float) -> Result:
+    _reset_controller(lab, True)
+    before, started_at = len(_notification_titles(lab)), time.time()
     time.sleep(seconds)
-    told = _told(lab)[before:]
+    titles = _notification_titles(lab)[before:]
     name = f"nothing, for {seconds / 60:.0f} min"
-    return Result(name, *_first(lab, at), "; ".join(told), "", "; ".join(told), len(told), not told, not told)
+    return Result(
+        name,
+        *_first_bad_verdict(lab, started_at),
+        "; ".join(titles),
+        "",
+        "; ".join(titles),
+        len(titles),
+        not titles,
+        not titles,
+    )
 
 
-def _forget(lab: Lab, etcd: bool) -> None:
+def _reset_controller(lab: Lab, etcd: bool) -> None:
     """Wait until the fleet is healthy, then restart the controller with an empty database."""
-    _mended(lab, etcd)
+    _wait_until_healthy(lab, etcd)
     lab.kill_controller()
-    for file in (lab.the("controller").directory / "controller").glob("vagus*.db*"):
+    for file in (lab.host_with_role("controller").directory / "controller").glob("vagus*.db*"):
         file.unlink()
     lab.start_controller()
-    until(lambda: _well(lab, etcd) and not _incidents(lab), "a controller that has just begun", _SETTLE_S)
+    until(lambda: _is_healthy(lab, etcd) and not _incidents(lab), "a controller that has just begun", _SETTLE_S)
 
 
-def _mended(lab: Lab, etcd: bool, within_s: float = _SETTLE_S) -> None:
-    until(lambda: _well(lab, etcd), "all well again", within_s)
+def _wait_until_healthy(lab: Lab, etcd: bool, within_s: float = _SETTLE_S) -> None:
+    until(lambda: _is_healthy(lab, etcd), "all well again", within_s)
 
 
-def _well(lab: Lab, etcd: bool) -> bool:
+def _is_healthy(lab: Lab, etcd: bool) -> bool:
     fleet = lab.api("/api/v1/fleet")
     agents = {host.name for host in lab.hosts.values() if host.agent}
-    fresh = {one["name"] for one in fleet["nodes"] if one["liveness"]["state"] in ("fresh", "rebooted")}
+    fresh = {node["name"] for node in fleet["nodes"] if node["liveness"]["state"] in ("fresh", "rebooted")}
     paths = [path for pair in fleet["pairs"] for path in pair["paths"]]
     return (
         fleet["observer"]["state"] == "connected"
@@ -644,52 +674,55 @@ def _well(lab: Lab, etcd: bool) -> bool:
 
 def _incidents(lab: Lab) -> list[dict[str, Any]]:
     try:
-        return [one for one in lab.api("/api/v1/incidents") if one["severity"] in _BAD]
+        return [incident for incident in lab.api("/api/v1/incidents") if incident["severity"] in _BAD_SEVERITIES]
     except OSError:
         return []
 
 
-def _first(lab: Lab, at: float) -> tuple[str, float | None]:
+def _first_bad_verdict(lab: Lab, at: float) -> tuple[str, float | None]:
     """Return the first unhealthy verdict after the fault at time `at`, and its delay in seconds."""
     try:
         events = lab.api("/api/v1/events?limit=1000")
     except OSError:
         return "", None
     kinds = ("liveness", "link", "load", "quorum", "controller")
-    found = [
-        one
-        for one in reversed(events)
-        if one["at"] >= at and one["source"] == "controller" and one["kind"] in kinds and one["severity"] in _BAD
+    verdicts = [
+        event
+        for event in reversed(events)
+        if event["at"] >= at
+        and event["source"] == "controller"
+        and event["kind"] in kinds
+        and event["severity"] in _BAD_SEVERITIES
     ]
-    if not found:
+    if not verdicts:
         return "", None
-    state = found[0]["text"].partition(":")[0]
-    return f"{found[0]['kind']} {found[0]['subject']} {state}", found[0]["at"] - at
+    state = verdicts[0]["text"].partition(":")[0]
+    return f"{verdicts[0]['kind']} {verdicts[0]['subject']} {state}", verdicts[0]["at"] - at
 
 
-def _told(lab: Lab) -> list[str]:
-    file = lab.the("controller").directory / "told"
+def _notification_titles(lab: Lab) -> list[str]:
+    file = lab.host_with_role("controller").directory / "told"
     return [json.loads(line)["title"] for line in file.read_text().splitlines()] if file.exists() else []
 
 
-def _line(result: Result) -> str:
+def _format_result(result: Result) -> str:
     delay = "" if result.delay_s is None else f" after {result.delay_s:.1f} s"
-    marks = ("right" if result.ok else f"WRONG, first told: {result.told or 'nothing'}") + (
+    marks = ("right" if result.ok else f"WRONG, first told: {result.first_notification or 'nothing'}") + (
         "" if result.once else f", {result.notices} notices"
     )
     return f"{result.name}: {result.first or 'nothing'}{delay}; {result.title or 'no incident'} [{marks}]"
 
 
-def _table(results: Sequence[Result]) -> str:
+def _format_table(results: Sequence[Result]) -> str:
     lines = [
         "| fault | first verdict | after | root cause named | right | notices |",
         "| --- | --- | ---: | --- | --- | ---: |",
     ]
-    for one in results:
-        delay = "" if one.delay_s is None else f"{one.delay_s:.1f} s"
-        right = "yes" if one.ok else "**no**"
-        lines.append(f"| {one.name} | {one.first} | {delay} | {one.title} | {right} | {one.notices} |")
-    right, once = sum(one.ok for one in results), sum(one.once for one in results)
+    for result in results:
+        delay = "" if result.delay_s is None else f"{result.delay_s:.1f} s"
+        right = "yes" if result.ok else "**no**"
+        lines.append(f"| {result.name} | {result.first} | {delay} | {result.title} | {right} | {result.notices} |")
+    right, once = sum(result.ok for result in results), sum(result.once for result in results)
     lines += [
         "",
         f"{len(results)} faults: the right cause first in {right}, as many notices as there should be in {once}.",
@@ -707,20 +740,20 @@ def main() -> None:
     parser.add_argument("--json", type=Path, metavar="FILE")
     parser.add_argument("--table", action="store_true")
     options = parser.parse_args()
-    known = json.loads(options.json.read_text()) if options.json is not None and options.json.exists() else {}
+    saved = json.loads(options.json.read_text()) if options.json is not None and options.json.exists() else {}
     if options.shared:
         _CONTROLLER["load"] = {"enter_per_core": 100.0}
     if not options.table:
-        wanted = [case for case in EVERY if not options.only or any(words in case.name for words in options.only)]
-        wanted = [case for case in wanted if not (options.missing and case.name in known)]
-        for one in run(wanted, options.quiet, time.monotonic() + options.for_s):
-            print(f"  {_line(one)}", file=sys.stderr, flush=True)
-            known[one.name] = dataclasses.asdict(one)
-            table.write(options.json, known)
-    order = [case.name for case in EVERY]
-    results = [Result(**one) for one in known.values()]
-    results.sort(key=lambda one: order.index(one.name) if one.name in order else len(order))
-    print(_table(results))
+        wanted = [case for case in ALL_CASES if not options.only or any(text in case.name for text in options.only)]
+        wanted = [case for case in wanted if not (options.missing and case.name in saved)]
+        for result in run(wanted, options.quiet, time.monotonic() + options.for_s):
+            print(f"  {_format_result(result)}", file=sys.stderr, flush=True)
+            saved[result.name] = dataclasses.asdict(result)
+            table.write(options.json, saved)
+    order = [case.name for case in ALL_CASES]
+    results = [Result(**result) for result in saved.values()]
+    results.sort(key=lambda result: order.index(result.name) if result.name in order else len(order))
+    print(_format_table(results))
 
 
 if __name__ == "__main__":

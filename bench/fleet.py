@@ -28,29 +28,29 @@ import psutil
 
 import frr
 import table
-from footprint import DAY_S, usage
+from footprint import DAY_S, read_usage
 from until import until
-from vagus_lab.fleet import SHARED_KERNEL, Since, fleet
+from vagus_lab.fleet import SHARED_KERNEL, HistorySince, fleet
 from vagus_lab.harness import HostSpec, Lab, TcpStream, UdpStream
 from vagus_lab.tailscale.reference import K3S_TIMERS, ReferenceLab
 
 MB = 1e6
 # Seconds to wait before counting bytes, because a fleet that has just started sends many extra reports.
 SETTLE_S = 100.0
-PATIENCE_S = 180.0
+TIMEOUT_S = 180.0
 OUTAGE_S = 4.0
 CUT_S = 3.0
 FAILBACK_HOLD_S = 60.0
 # nftables rules that count Tailscale's own pings, recognized by their first bytes. Tailscale pings every peer that it
 # recently carried traffic for.
-_HEARTBEATS = """table inet heartbeats {{
+_HEARTBEAT_RULES = """table inet heartbeats {{
     counter seen {{}}
     chain in {{ type filter hook prerouting priority -400; iifname wan0 {0}; }}
     chain out {{ type filter hook postrouting priority 400; oifname wan0 {0}; }}
 }}""".format("meta l4proto udp @th,64,32 0x5453f09f counter name seen")
 _ETHERNET_BYTES = 14
-_LISTEN = "import socket, time; s = socket.create_server(('', 6443)); time.sleep(3600)"
-_HOLD = """
+_LISTEN_SCRIPT = "import socket, time; s = socket.create_server(('', 6443)); time.sleep(3600)"
+_HOLD_SCRIPT = """
 import socket, sys, time
 held = [socket.create_connection((address, 6443)) for address in sys.argv[1:]]
 for _ in range(720):
@@ -60,7 +60,7 @@ for _ in range(720):
 """
 
 
-class Bytes(NamedTuple):
+class UplinkBytes(NamedTuple):
     """Bytes on a node's uplink in both directions: the total, and the part that is Tailscale's heartbeats."""
 
     all: float
@@ -79,29 +79,33 @@ def start_cluster(lab: Lab, servers: Sequence[str], workers: Sequence[str]) -> N
     else:
         lab.static_routes("overlay")
         lab.start_etcd(*K3S_TIMERS)
-    nft(lab, dict.fromkeys(lab.hosts, _HEARTBEATS))
+    nft(lab, dict.fromkeys(lab.hosts, _HEARTBEAT_RULES))
     for name in servers:
-        lab[name].spawn([sys.executable, "-S", "-c", _LISTEN], name="apiserver")
-        until(partial(lab[name].listens, 6443), f"{name} listens", PATIENCE_S)
+        lab[name].spawn([sys.executable, "-S", "-c", _LISTEN_SCRIPT], name="apiserver")
+        until(partial(lab[name].is_listening, 6443), f"{name} listens", TIMEOUT_S)
     for name in workers:
-        lab[name].spawn([sys.executable, "-S", "-c", _HOLD, *(lab[one].service for one in servers)], name="kubelet")
+        lab[name].spawn(
+            [sys.executable, "-S", "-c", _HOLD_SCRIPT, *(lab[server].service for server in servers)], name="kubelet"
+        )
 
 
-def uplink_bytes(lab: Lab, name: str) -> tuple[Bytes, float]:
-    files = [f"/sys/class/net/wan0/statistics/{way}_bytes" for way in ("rx", "tx")]
+def uplink_bytes(lab: Lab, name: str) -> tuple[UplinkBytes, float]:
+    files = [f"/sys/class/net/wan0/statistics/{direction}_bytes" for direction in ("rx", "tx")]
     total, at = sum(int(count) for count in lab[name].run(["cat", *files]).stdout.split()), time.monotonic()
-    seen = json.loads(lab[name].run(["nft", "-j", "list counter inet heartbeats seen"]).stdout)["nftables"][-1]
-    return Bytes(total, seen["counter"]["bytes"] + _ETHERNET_BYTES * seen["counter"]["packets"]), at
+    heartbeats = json.loads(lab[name].run(["nft", "-j", "list counter inet heartbeats seen"]).stdout)["nftables"][-1]
+    return UplinkBytes(total, heartbeats["counter"]["bytes"] + _ETHERNET_BYTES * heartbeats["counter"]["packets"]), at
 
 
-def mb_per_day(lab: Lab, names: Sequence[str], seconds: float) -> dict[str, Bytes]:
+def mb_per_day(lab: Lab, names: Sequence[str], seconds: float) -> dict[str, UplinkBytes]:
     before = {name: uplink_bytes(lab, name) for name in names}
     time.sleep(seconds)
-    found = {}
-    for name, (old, began) in before.items():
-        new, ended = uplink_bytes(lab, name)
-        found[name] = Bytes(*((b - a) / (ended - began) * DAY_S / MB for a, b in zip(old, new, strict=True)))
-    return found
+    rates = {}
+    for name, (old, started_at) in before.items():
+        new, ended_at = uplink_bytes(lab, name)
+        rates[name] = UplinkBytes(
+            *((b - a) / (ended_at - started_at) * DAY_S / MB for a, b in zip(old, new, strict=True))
+        )
+    return rates
 
 
 def nft(lab: Lab, commands: dict[str, str]) -> None:
@@ -130,7 +134,7 @@ def overlay_cut(lab: Lab, *pair: str) -> Iterator[float]:
         nft(lab, dict.fromkeys(rules, "delete table inet bench"))
 
 
-def silence_s(lab: Lab, a: str, b: str, interval_s: float, rng: random.Random) -> float:
+def measure_gap(lab: Lab, a: str, b: str, interval_s: float, rng: random.Random) -> float:
     """Cut the overlay between two nodes, and return how many seconds a UDP stream is interrupted.
 
     The stream starts only seconds before the cut, as a user's might. A stream that never resumes counts as `CUT_S`.
@@ -142,20 +146,22 @@ def silence_s(lab: Lab, a: str, b: str, interval_s: float, rng: random.Random) -
             return stream.gap(at).seconds
 
 
-def cuts(lab: Lab, members: Iterable[tuple[str, str]], server: str, workers: Sequence[str]) -> dict[str, list[float]]:
+def measure_cuts(
+    lab: Lab, members: Iterable[tuple[str, str]], server: str, workers: Sequence[str]
+) -> dict[str, list[float]]:
     """Measure the interruption for pairs of etcd members, and for a busy server's pairs with workers.
 
     Each pair is cut only once, to avoid flap damping. The server has more busy pairs than it probes at full rate.
     """
     rng = random.Random()
 
-    def each(pairs: Iterable[tuple[str, str]], interval_s: float) -> list[float]:
-        return [silence_s(lab, *pair, interval_s, rng) for pair in pairs if uses_overlay(lab, *pair)]
+    def measure_pairs(pairs: Iterable[tuple[str, str]], interval_s: float) -> list[float]:
+        return [measure_gap(lab, *pair, interval_s, rng) for pair in pairs if uses_overlay(lab, *pair)]
 
-    found = {"two etcd members": each(members, 0.02)}
+    gaps = {"two etcd members": measure_pairs(members, 0.02)}
     with TcpStream(lab, workers[0], server, interval_s=0.01), TcpStream(lab, workers[1], server, interval_s=0.01):
-        found["a server's fifth busy pair"] = each(((name, server) for name in workers[2:7]), 0.05)
-    return found
+        gaps["a server's fifth busy pair"] = measure_pairs(((name, server) for name in workers[2:7]), 0.05)
+    return gaps
 
 
 def uses_overlay(lab: Lab, a: str, b: str) -> bool:
@@ -163,13 +169,13 @@ def uses_overlay(lab: Lab, a: str, b: str) -> bool:
     return lab.interfaces["overlay"] in route
 
 
-def show_cuts(title: str, silences: dict[str, list[float]]) -> None:
-    rows = [[name, ", ".join(map(table.milliseconds, each))] for name, each in silences.items()]
+def show_cuts(title: str, gaps: dict[str, list[float]]) -> None:
+    rows = [[name, ", ".join(map(table.milliseconds, seconds))] for name, seconds in gaps.items()]
     table.show(title, ["", "silence"], rows)
 
 
-def with_frr(
-    lab: Lab, servers: Sequence[str], workers: Sequence[str], without: dict[str, Bytes], seconds: float
+def measure_frr(
+    lab: Lab, servers: Sequence[str], workers: Sequence[str], without: dict[str, UplinkBytes], seconds: float
 ) -> dict[str, Any]:
     """Repeat the traffic and failover measurements with FRR instead of vagus.
 
@@ -177,31 +183,31 @@ def with_frr(
     """
     *others, hub = servers
     frr.replace_vagus(lab, hub)
-    until(partial(frr.is_ready, lab, hub), "FRR's sessions are up", PATIENCE_S)
+    until(partial(frr.is_ready, lab, hub), "FRR's sessions are up", TIMEOUT_S)
     added = mb_per_day(lab, [hub], seconds)[hub].all - without[hub].all
     table.show("MB a day, both ways", ["", "FRR adds"], [[f"server {hub}", f"{added:.0f}"]])
-    silences = cuts(lab, [(other, hub) for other in others], hub, workers)
-    show_cuts("the overlay dies for one pair, with FRR", silences)
-    return {"server": added, "silences_s": silences}
+    gaps = measure_cuts(lab, [(other, hub) for other in others], hub, workers)
+    show_cuts("the overlay dies for one pair, with FRR", gaps)
+    return {"server": added, "silences_s": gaps}
 
 
-def outage(lab: Lab) -> dict[str, Any]:
-    since = Since(lab)
+def measure_outage(lab: Lab) -> dict[str, Any]:
+    since = HistorySince(lab)
     with overlay_cut(lab) as at:
         time.sleep(OUTAGE_S)
     back_s = None
     # No pair fails back before the hold time ends, and polling earlier would only add load.
     time.sleep(FAILBACK_HOLD_S)
     try:
-        until(lambda: is_calm(lab), "all pairs are back on primary", PATIENCE_S - FAILBACK_HOLD_S)
+        until(lambda: is_settled(lab), "all pairs are back on primary", TIMEOUT_S - FAILBACK_HOLD_S)
         back_s = time.monotonic() - at
     except TimeoutError as error:
-        say(str(error))
+        echo(str(error))
     ledger = since.ledger()
     held = {entry["subject"] for entry in ledger if entry["action"] == "hold"}
     checks = [check for name in held for check in lab.api(f"/api/v1/why/{name}")["checks"]]
     if back_s is None:
-        say(f"not back: {[pair['name'] for pair in fleet(lab)['pairs'] if pair['observed'] != ['overlay'] * 2]}")
+        echo(f"not back: {[pair['name'] for pair in fleet(lab)['pairs'] if pair['observed'] != ['overlay'] * 2]}")
     return {
         "moved": len({subject for action, subject in since.moves() if action != "failback"}),
         "rolled back": [entry["outcome"] for entry in ledger if entry["outcome"].startswith("rolled back")],
@@ -211,7 +217,7 @@ def outage(lab: Lab) -> dict[str, Any]:
     }
 
 
-def is_calm(lab: Lab) -> bool:
+def is_settled(lab: Lab) -> bool:
     """Return whether every pair is on the overlay with all paths proven.
 
     This sleeps first, because answering a query about 153 pairs costs more CPU than running an agent.
@@ -223,7 +229,7 @@ def is_calm(lab: Lab) -> bool:
     )
 
 
-def say(text: str) -> None:
+def echo(text: str) -> None:
     """Print progress with the load and CPU steal, because steal delays packets and distorts every measurement."""
     stolen = psutil.cpu_times_percent().steal
     print(f"  {text} (load {os.getloadavg()[0]:.1f}, {stolen:.0f} % of the CPU stolen)", file=sys.stderr, flush=True)
@@ -241,23 +247,23 @@ def main() -> None:
         servers = [host.name for host in lab.with_role("etcd")]
         workers = [host.name for host in lab.hosts.values() if not host.roles]
         start_cluster(lab, servers, workers)
-        say("the cluster runs")
+        echo("the cluster runs")
         time.sleep(5.0)
         without = mb_per_day(lab, [*servers, *workers], options.seconds)
         lab.start_broker()
         lab.start_controller()
         lab.start_agents()
         try:
-            until(lambda: is_calm(lab), "every path is proven, and every pair on primary", PATIENCE_S)
+            until(lambda: is_settled(lab), "every path is proven, and every pair on primary", TIMEOUT_S)
         except TimeoutError as error:
-            say(f"{error}; {fleet(lab)['summary']}")
+            echo(f"{error}; {fleet(lab)['summary']}")
         time.sleep(SETTLE_S)
-        say("vagus runs")
-        before = {name: usage(lab.process(name, "agent").pid) for name in without}
+        echo("vagus runs")
+        before = {name: read_usage(lab.process(name, "agent").pid) for name in without}
         with_vagus = mb_per_day(lab, list(without), options.seconds)
-        after = {name: usage(lab.process(name, "agent").pid) for name in without}
+        after = {name: read_usage(lab.process(name, "agent").pid) for name in without}
         cpu = {name: 100 * (after[name].cpu_s - old.cpu_s) / (after[name].at - old.at) for name, old in before.items()}
-        say("bytes and CPU are counted")
+        echo("bytes and CPU are counted")
         rows = []
         for role, names in (("worker", workers), ("server", servers)):
             added = [with_vagus[name].all - without[name].all for name in names]
@@ -271,22 +277,22 @@ def main() -> None:
                 "CPU of the agent": statistics.median(cpu[name] for name in names),
             }
             *volumes, share = cost.values()
-            rows.append([role, *(f"{each:.0f}" for each in volumes), f"{share:.1f} %"])
+            rows.append([role, *(f"{volume:.0f}" for volume in volumes), f"{share:.1f} %"])
         table.show("MB a day, both ways", ["", *cost], rows)
 
-        found = figures["outage"] = outage(lab)
-        say("the outage is over")
-        back = "never" if found["back_s"] is None else f"{found['back_s']:.0f} s"
-        row = [found["moved"], len(found["rolled back"]), found["damped"], back]
+        outage_result = figures["outage"] = measure_outage(lab)
+        echo("the outage is over")
+        back = "never" if outage_result["back_s"] is None else f"{outage_result['back_s']:.0f} s"
+        row = [outage_result["moved"], len(outage_result["rolled back"]), outage_result["damped"], back]
         title = f"the whole overlay is dead for {OUTAGE_S:.0f} s"
         table.show(title, ["pairs moved", "rolled back", "damped", "all on primary after"], [row])
 
         if len(workers) > 2:
-            figures["silences_s"] = cuts(lab, itertools.combinations(servers, 2), servers[-1], workers)
-            say("the cuts are over")
+            figures["silences_s"] = measure_cuts(lab, itertools.combinations(servers, 2), servers[-1], workers)
+            echo("the cuts are over")
             show_cuts("the overlay dies for one pair", figures["silences_s"])
             if not options.flat:
-                figures["frr"] = with_frr(lab, servers, workers, without, options.seconds / 2)
+                figures["frr"] = measure_frr(lab, servers, workers, without, options.seconds / 2)
     table.write(options.json, figures)
 
 

@@ -26,9 +26,9 @@ from typing import Any
 
 import table
 from until import until
-from vagus_agent.config import Probe
+from vagus_agent.config import ProbeConfig
 from vagus_lab.harness import HostSpec, Lab
-from vagus_lab.harness.hosts import INTERFACE, PORT, Host, PathName
+from vagus_lab.harness.hosts import INTERFACE, PORT, LabHost, PathName
 from vagus_lab.harness.services import FLEET, MQTT_PORT, MQTT_TLS_PORT
 from vagus_protocol import topics
 
@@ -50,12 +50,12 @@ _SETTLE_S = 60.0
 _WARM_UP_S = 20.0
 
 
-def install(directory: Path, what: str) -> Path:
-    """Install `what` (a path, with extras) into a new virtual environment, and return the path of its vagus-agent."""
-    _say(f"installing {what}")
+def install(directory: Path, requirement: str) -> Path:
+    """Install `requirement` (a path, with extras) into a new virtual environment, and return the path of its vagus-agent."""
+    _echo(f"installing {requirement}")
     subprocess.run([sys.executable, "-m", "venv", str(directory)], check=True)
     pip = [str(directory / "bin" / "pip"), "install", "--quiet", "--disable-pip-version-check"]
-    subprocess.run([*pip, what], check=True)
+    subprocess.run([*pip, requirement], check=True)
     return directory / "bin" / "vagus-agent"
 
 
@@ -83,19 +83,19 @@ class Usage:
     switches: int
 
 
-def usage(pid: int) -> Usage:
-    status = _fields(Path(f"/proc/{pid}/status").read_text())
-    memory = _fields(Path(f"/proc/{pid}/smaps_rollup").read_text())
+def read_usage(pid: int) -> Usage:
+    status = _parse_fields(Path(f"/proc/{pid}/status").read_text())
+    memory = _parse_fields(Path(f"/proc/{pid}/smaps_rollup").read_text())
     switches = 0
     for thread in Path(f"/proc/{pid}/task").iterdir():
         with suppress(FileNotFoundError, ProcessLookupError):
-            words = _fields((thread / "status").read_text())
-            switches += int(words["voluntary_ctxt_switches"]) + int(words["nonvoluntary_ctxt_switches"])
+            fields = _parse_fields((thread / "status").read_text())
+            switches += int(fields["voluntary_ctxt_switches"]) + int(fields["nonvoluntary_ctxt_switches"])
     return Usage(
         at=time.monotonic(),
-        rss=_kilobytes(status["VmRSS"]),
-        pss=_kilobytes(memory["Pss"]),
-        anonymous=_kilobytes(status["RssAnon"]),
+        rss=_parse_kilobytes(status["VmRSS"]),
+        pss=_parse_kilobytes(memory["Pss"]),
+        anonymous=_parse_kilobytes(status["RssAnon"]),
         threads=int(status["Threads"]),
         # This is the clock ID that clock_getcpuclockid(3) returns. It includes finished threads, which matters because
         # the agent starts several threads per second.
@@ -104,11 +104,11 @@ def usage(pid: int) -> Usage:
     )
 
 
-def _fields(text: str) -> dict[str, str]:
+def _parse_fields(text: str) -> dict[str, str]:
     return {name: value.strip() for name, _, value in (line.partition(":") for line in text.splitlines())}
 
 
-def _kilobytes(value: str) -> int:
+def _parse_kilobytes(value: str) -> int:
     return int(value.removesuffix(" kB")) * 1024
 
 
@@ -122,30 +122,32 @@ class Counters:
     Keys are ("mqtt", way), or (kind, peer, path, way) with kind "probe", "idle" or "tunnel". `way` is "in" or "out".
     """
 
-    def __init__(self, host: Host, peers: Sequence[Host]) -> None:
+    def __init__(self, host: LabHost, peers: Sequence[LabHost]) -> None:
         self._host = host
         self._keys: dict[str, tuple[str, ...]] = {}
-        port = Probe().port
+        port = ProbeConfig().port
         rules: dict[str, list[str]] = {"in": [], "out": []}
-        for way, far, far_port, device in (
+        for direction, peer_match, port_match, device in (
             ("in", "ip saddr", "sport", "iifname"),
             ("out", "ip daddr", "dport", "oifname"),
         ):
-            rules[way].append(f"tcp {far_port} {MQTT_TLS_PORT} counter name {self._counter('mqtt', way)}")
+            rules[direction].append(f"tcp {port_match} {MQTT_TLS_PORT} counter name {self._counter('mqtt', direction)}")
             for peer in peers:
                 for path, interface in INTERFACE.items():
-                    probe = f'{device} "{interface}" {far} {peer.service} udp dport {port}'
+                    probe = f'{device} "{interface}" {peer_match} {peer.service} udp dport {port}'
                     # The byte after the 4-byte magic is the packet type: 1 is a probe, and 4 is a probe that expects no
                     # echo.
-                    rules[way] += [
-                        f"{probe} counter name {self._counter('probe', peer.name, path, way)}",
-                        f"{probe} @th,96,8 {{ 1, 4 }} counter name {self._counter('idle', peer.name, path, way)}",
-                        f"{far} {peer.underlay} udp dport {PORT[path]} "
-                        f"counter name {self._counter('tunnel', peer.name, path, way)}",
+                    rules[direction] += [
+                        f"{probe} counter name {self._counter('probe', peer.name, path, direction)}",
+                        f"{probe} @th,96,8 {{ 1, 4 }} counter name {self._counter('idle', peer.name, path, direction)}",
+                        f"{peer_match} {peer.underlay} udp dport {PORT[path]} "
+                        f"counter name {self._counter('tunnel', peer.name, path, direction)}",
                     ]
         chains = [
-            f"chain {way} {{ type filter hook {hook} priority 300; policy accept;\n" + "\n".join(rules[way]) + "\n}"
-            for way, hook in (("in", "input"), ("out", "output"))
+            f"chain {direction} {{ type filter hook {hook} priority 300; policy accept;\n"
+            + "\n".join(rules[direction])
+            + "\n}"
+            for direction, hook in (("in", "input"), ("out", "output"))
         ]
         counters = [f"counter {name} {{ }}" for name in self._keys]
         script = "table inet footprint {\n" + "\n".join([*counters, *chains]) + "\n}\n"
@@ -157,9 +159,9 @@ class Counters:
         return name
 
     def read(self) -> Counts:
-        answer = self._host.run(["nft", "-j", "list", "counters", "table", "inet", "footprint"]).stdout
-        found = (one["counter"] for one in json.loads(answer)["nftables"] if "counter" in one)
-        return {self._keys[one["name"]]: (one["packets"], one["bytes"]) for one in found}
+        output = self._host.run(["nft", "-j", "list", "counters", "table", "inet", "footprint"]).stdout
+        counters = (entry["counter"] for entry in json.loads(output)["nftables"] if "counter" in entry)
+        return {self._keys[entry["name"]]: (entry["packets"], entry["bytes"]) for entry in counters}
 
 
 class Rates:
@@ -178,10 +180,10 @@ class Rates:
 
     def _sum(self, key: tuple[str, ...], part: int) -> float:
         """Sum the packet rates (`part` 0) or byte rates (`part` 1) of all keys that start with `key`."""
-        return sum(rate[part] for each, rate in self._rates.items() if each[: len(key)] == key)
+        return sum(rate[part] for rate_key, rate in self._rates.items() if rate_key[: len(key)] == key)
 
 
-def processes(samples: Mapping[str, Sequence[tuple[Usage, Usage]]]) -> dict[str, dict[str, dict[str, float]]]:
+def summarize_processes(samples: Mapping[str, Sequence[tuple[Usage, Usage]]]) -> dict[str, dict[str, dict[str, float]]]:
     """Summarize resource usage by table row and metric. Each sample is a (before, after) pair for one process."""
     figures = {}
     for name, windows in samples.items():
@@ -200,7 +202,7 @@ def measure(lab: Lab, seconds: float, count: int) -> dict[str, object]:
     exporter = lab[PLAIN].spawn(
         ["prometheus-node-exporter", f"--web.listen-address=127.0.0.1:{EXPORTER_PORT}"], name="node-exporter"
     )
-    until(lambda: lab[PLAIN].listens(EXPORTER_PORT), "prometheus-node-exporter listens", _SETTLE_S)
+    until(lambda: lab[PLAIN].is_listening(EXPORTER_PORT), "prometheus-node-exporter listens", _SETTLE_S)
     metrics = lab.publish(lab[PLAIN], EXPORTER_PORT) + "/metrics"
     rows = {
         "agent": [lab.process(name, "agent").pid for name in (PLAIN, VPS)],
@@ -208,33 +210,33 @@ def measure(lab: Lab, seconds: float, count: int) -> dict[str, object]:
         "prometheus-node-exporter": [exporter.pid],
     }
     counters = Counters(lab[PLAIN], lab.others(lab[PLAIN]))
-    _say(f"warming up for {_WARM_UP_S:.0f} s")
+    _echo(f"warming up for {_WARM_UP_S:.0f} s")
     _scrape_for(_WARM_UP_S, metrics)
     samples: dict[str, list[tuple[Usage, Usage]]] = {name: [] for name in rows}
     loads = []
-    began, counted = time.monotonic(), counters.read()
+    started_at, initial_counts = time.monotonic(), counters.read()
     for number in range(count):
-        before = {pid: usage(pid) for pids in rows.values() for pid in pids}
+        before = {pid: read_usage(pid) for pids in rows.values() for pid in pids}
         _scrape_for(seconds / count, metrics)
         for name, pids in rows.items():
-            samples[name] += [(before[pid], usage(pid)) for pid in pids]
+            samples[name] += [(before[pid], read_usage(pid)) for pid in pids]
         loads.append(os.getloadavg()[0])
-        _say(f"sample {number + 1}/{count}, load {loads[-1]:.2f}")
-    rates = Rates(counted, counters.read(), time.monotonic() - began)
+        _echo(f"sample {number + 1}/{count}, load {loads[-1]:.2f}")
+    rates = Rates(initial_counts, counters.read(), time.monotonic() - started_at)
     return {
         "seconds": seconds,
         "load": table.spread(loads),
-        "processes": processes(samples),
-        "bytes": _bytes(lab, rates),
+        "processes": summarize_processes(samples),
+        "bytes": _traffic_figures(lab, rates),
     }
 
 
-def _bytes(lab: Lab, rates: Rates) -> dict[str, float]:
+def _traffic_figures(lab: Lab, rates: Rates) -> dict[str, float]:
     # Measure the links to the etcd members, which carry only probes. The links to the broker's host also carry MQTT.
     links: list[tuple[str, PathName]] = [(name, path) for name in MEMBERS for path in INTERFACE]
     sent = table.spread([rates.packets("idle", *link, "out") for link in links])
     return {
-        "report_payload": float(len(_report(lab))),
+        "report_payload": float(len(_capture_report(lab))),
         "mqtt_per_day": rates.bytes("mqtt") * DAY_S,
         "mqtt_in_tunnel_per_day": (rates.bytes("mqtt") + WIREGUARD_BYTES * rates.packets("mqtt")) * DAY_S,
         "link_probes_per_s": sent["median"],
@@ -245,48 +247,48 @@ def _bytes(lab: Lab, rates: Rates) -> dict[str, float]:
     }
 
 
-def _report(lab: Lab) -> bytes:
+def _capture_report(lab: Lab) -> bytes:
     """Capture one agent report from the broker, exactly as it was published."""
-    broker = lab.the("broker")
-    who = ["-u", "controller", "-P", lab.passwords["controller"]]
-    argv = ["mosquitto_sub", "-h", "127.0.0.1", "-p", str(MQTT_PORT), *who, "-W", "10", "-C", "1"]
+    broker = lab.host_with_role("broker")
+    credentials = ["-u", "controller", "-P", lab.passwords["controller"]]
+    argv = ["mosquitto_sub", "-h", "127.0.0.1", "-p", str(MQTT_PORT), *credentials, "-W", "10", "-C", "1"]
     return broker.run([*argv, "-t", topics.node(FLEET, PLAIN, "report")]).stdout.strip().encode()
 
 
 def _scrape_for(seconds: float, url: str) -> None:
     end = time.monotonic() + seconds
     while (now := time.monotonic()) < end:
-        with urllib.request.urlopen(url, timeout=5) as answer:
-            answer.read()
+        with urllib.request.urlopen(url, timeout=5) as response:
+            response.read()
         time.sleep(max(0.0, min(now + SCRAPE_S, end) - time.monotonic()))
 
 
-def _settled(lab: Lab) -> bool:
+def _is_settled(lab: Lab) -> bool:
     pairs = lab.api("/api/v1/fleet")["pairs"]
     return bool(pairs) and all(
         pair["status"] == "settled" and all(path["proven"] for path in pair["paths"]) for pair in pairs
     )
 
 
-def _say(text: str) -> None:
+def _echo(text: str) -> None:
     print(f"  {text}", file=sys.stderr, flush=True)
 
 
-ALLOWED = {"agent": (36.0, 1.5), "agent, with etcd": (54.0, 1.5)}
+BUDGETS = {"agent": (36.0, 1.5), "agent, with etcd": (54.0, 1.5)}
 
 
 def show(figures: Mapping[str, Any]) -> None:
     rows = []
     for name, row in figures["processes"].items():
-        rss, cpu = ALLOWED.get(name, (None, None))
+        rss, cpu = BUDGETS.get(name, (None, None))
         rows.append(
             [
                 name,
-                _spread(row["rss_mb"], 1),
+                _format_spread(row["rss_mb"], 1),
                 f"{rss:.0f}" if rss else "",
-                _spread(row["pss_mb"], 1),
-                _spread(row["anonymous_mb"], 1),
-                _spread(row["cpu_percent"], 2),
+                _format_spread(row["pss_mb"], 1),
+                _format_spread(row["anonymous_mb"], 1),
+                _format_spread(row["cpu_percent"], 2),
                 f"{cpu:.1f}" if cpu else "",
                 f"{row['threads']['median']:.0f}",
                 f"{row['switches_per_s']['median']:.0f}",
@@ -294,7 +296,7 @@ def show(figures: Mapping[str, Any]) -> None:
         )
     load = figures["load"]
     table.show(
-        f"footprint in a steady state, medians (range); {figures['seconds']:.0f} s, load average {_spread(load, 1)}",
+        f"footprint in a steady state, medians (range); {figures['seconds']:.0f} s, load average {_format_spread(load, 1)}",
         ["", "RSS MB", "allowed", "PSS MB", "anonymous MB", "CPU %", "allowed", "threads", "switches/s"],
         rows,
     )
@@ -320,7 +322,7 @@ def show(figures: Mapping[str, Any]) -> None:
     )
 
 
-def _spread(stats: Mapping[str, float], digits: int) -> str:
+def _format_spread(stats: Mapping[str, float], digits: int) -> str:
     return f"{stats['median']:.{digits}f} ({stats['min']:.{digits}f}–{stats['max']:.{digits}f})"
 
 
@@ -340,7 +342,7 @@ def main() -> None:
         lab.start_etcd()
         lab.start_controller()
         try:
-            until(lambda: _settled(lab), "a lab that has settled", _SETTLE_S)
+            until(lambda: _is_settled(lab), "a lab that has settled", _SETTLE_S)
         except TimeoutError as error:
             raise SystemExit(str(error)) from None
         figures = measure(lab, options.seconds, options.samples)

@@ -13,12 +13,12 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from vagus_lab.harness import Lab, LabError
-from vagus_lab.harness.hosts import Host
+from vagus_lab.harness.hosts import LabHost
 
-_DAEMONS = "/usr/lib/frr"
+_DAEMON_DIR = "/usr/lib/frr"
 
 
-def _neighbors(lab: Lab, hub: str, host: Host) -> list[Host]:
+def _neighbors(lab: Lab, hub: str, host: LabHost) -> list[LabHost]:
     return lab.others(host) if host.name == hub else [lab[hub]]
 
 
@@ -33,7 +33,7 @@ def replace_vagus(lab: Lab, hub: str) -> None:
 
 def start(lab: Lab, hub: str, interval_ms: int, multiplier: int = 3) -> None:
     """Run zebra, bfdd and bgpd on every host, with sessions between `hub` and each of the others."""
-    if not Path(_DAEMONS, "bgpd").exists():
+    if not Path(_DAEMON_DIR, "bgpd").exists():
         raise LabError("FRR is missing: apt-get install frr")
     for host in lab.hosts.values():
         others = _neighbors(lab, hub, host)
@@ -46,14 +46,14 @@ def start(lab: Lab, hub: str, interval_ms: int, multiplier: int = 3) -> None:
         directory.mkdir(exist_ok=True)
         shutil.chown(directory, "frr", "frr")
         config = directory / "frr.conf"
-        config.write_text(_config(host, others, interval_ms, multiplier))
+        config.write_text(_render_config(host, others, interval_ms, multiplier))
         shutil.chown(config, "frr", "frr")
         host.run(["sh", "-c", "mkdir -p /run/frr && chown frr:frr /run/frr"])
         # Start the daemons in this order, waiting for each one's socket. Otherwise bgpd gives up its BFD sessions.
         for daemon, socket in (("zebra", "zserv.api"), ("bfdd", "bfdd.vty"), ("bgpd", "bgpd.vty")):
             host.spawn(
                 [
-                    f"{_DAEMONS}/{daemon}",
+                    f"{_DAEMON_DIR}/{daemon}",
                     "-f",
                     str(config),
                     "-i",
@@ -78,12 +78,12 @@ def is_ready(lab: Lab, hub: str) -> bool:
     """Return whether every BFD session is up and every host routes to its neighbours over the overlay."""
     for host in lab.hosts.values():
         others = _neighbors(lab, hub, host)
-        done = host.run(["vtysh", "--vty_socket", "/run/frr", "-c", "show bfd peers json"], check=False)
+        result = host.run(["vtysh", "--vty_socket", "/run/frr", "-c", "show bfd peers json"], check=False)
         try:
-            sessions = json.loads(done.stdout)
+            sessions = json.loads(result.stdout)
         except ValueError:
             return False
-        if len(sessions) != 2 * len(others) or any(one["status"] != "up" for one in sessions):
+        if len(sessions) != 2 * len(others) or any(session["status"] != "up" for session in sessions):
             return False
         for other in others:
             route = host.run(["ip", "route", "get", other.service, "from", host.service], check=False).stdout
@@ -92,12 +92,14 @@ def is_ready(lab: Lab, hub: str) -> bool:
     return True
 
 
-def _config(host: Host, others: Sequence[Host], interval_ms: int, multiplier: int) -> str:
+def _render_config(host: LabHost, others: Sequence[LabHost], interval_ms: int, multiplier: int) -> str:
     timers = f"{multiplier} {interval_ms} {interval_ms}"
     neighbors, policies = [], []
     for other in others:
         # Make one end of each session passive. If both connect at once, repeated collisions can delay BGP for minutes.
-        passive = [f" neighbor {each} passive" for each in (other.overlay, other.backup) if host.number > other.number]
+        passive = [
+            f" neighbor {address} passive" for address in (other.overlay, other.backup) if host.number > other.number
+        ]
         neighbors += [
             f" neighbor {other.overlay} remote-as {65000 + other.number}",
             f" neighbor {other.overlay} ebgp-multihop 2",
@@ -112,7 +114,7 @@ def _config(host: Host, others: Sequence[Host], interval_ms: int, multiplier: in
         policies += [
             f"  neighbor {other.overlay} route-map OVERLAY in",
             f"  neighbor {other.backup} route-map BACKUP in",
-            *(f"  neighbor {each} prefix-list OWN out" for each in (other.overlay, other.backup)),
+            *(f"  neighbor {address} prefix-list OWN out" for address in (other.overlay, other.backup)),
         ]
     return "\n".join(
         [

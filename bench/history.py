@@ -29,13 +29,13 @@ import psutil
 import sqlalchemy as sa
 
 import table
-from ingest import Brain as Controller
-from ingest import Node, Publisher
-from vagus_controller.config import Broker, Config, History, Mqtt
+from ingest import ControllerProcess as Controller
+from ingest import Publisher, SyntheticNode
+from vagus_controller.config import BrokerConfig, Config, HistoryConfig, MqttConfig
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.history import archive, rollup
-from vagus_controller.history.figures import figures
-from vagus_controller.history.rollup import HOUR, LEVELS, MINUTE, RAW, Chunk, Level, Sample, Sampler
+from vagus_controller.history.figures import scaled_values
+from vagus_controller.history.rollup import HOUR, LEVELS, MINUTE, RAW, Chunk, Level, MetricSample, Sampler
 from vagus_lab.mosquitto import Mosquitto
 from vagus_protocol.codec import decode, encode
 from vagus_protocol.messages import Observed, ObservedState, Report
@@ -43,56 +43,65 @@ from vagus_protocol.metrics import METRICS
 
 DAYS: Final = 30
 _CONFIG: Final = Config(
-    fleet="bench", name="brain", mqtt=Mqtt(brokers=(Broker(host="127.0.0.1"),)), fleet_key_file="/none"
+    fleet="bench", name="brain", mqtt=MqttConfig(brokers=(BrokerConfig(host="127.0.0.1"),)), fleet_key_file="/none"
 )
-_MADE: Final = 10
-_STILL: Final = ("etcd_term", "etcd_leads", "throttled", "undervoltage", "disk_used", "direct", "relayed", "backup")
+_GENERATED_NODES: Final = 10
+_CONSTANT_METRICS: Final = (
+    "etcd_term",
+    "etcd_leads",
+    "throttled",
+    "undervoltage",
+    "disk_used",
+    "direct",
+    "relayed",
+    "backup",
+)
 
 
-class Walk:
+class SampleGenerator:
     """Generates the samples of one synthetic node, at ten-second intervals."""
 
     def __init__(self, number: int, seed: int) -> None:
         self._rng = random.Random(seed + number)
-        report = _report(number, self._rng)
+        report = _build_report(number, self._rng)
         paths = {link.peer: "overlay" for link in report.links}
         state = Observed(
             v=1, node=report.node, session="", epoch=1, generation=1, state=ObservedState.APPLIED, paths=paths
         )
-        self._middle = figures(report, state)
-        self._drift = dict.fromkeys(self._middle, 0.0)
+        self._baseline = scaled_values(report, state)
+        self._drift = dict.fromkeys(self._baseline, 0.0)
         self._sampler = Sampler()
 
-    def sample(self, at: int) -> Sample:
+    def sample(self, at: int) -> MetricSample:
         day = math.sin(at / 86400 * 2 * math.pi)
         noise = self._rng.uniform
-        found = {}
-        for key, middle in self._middle.items():
-            if key.partition(":")[0] in _STILL:
-                found[key] = middle
+        values = {}
+        for key, baseline in self._baseline.items():
+            if key.partition(":")[0] in _CONSTANT_METRICS:
+                values[key] = baseline
                 continue
             drift = self._drift[key] = 0.999 * self._drift[key] + noise(-0.01, 0.01)
-            found[key] = max(round(middle * (1 + 0.3 * day + drift + noise(-0.1, 0.1))), 0)
-        return self._sampler.take("", at, found)
+            values[key] = max(round(baseline * (1 + 0.3 * day + drift + noise(-0.1, 0.1))), 0)
+        return self._sampler.create_sample("", at, values)
 
 
-def _report(number: int, rng: random.Random) -> Report:
-    packet = Node(number, 1000, rng).report()
+def _build_report(number: int, rng: random.Random) -> Report:
+    packet = SyntheticNode(number, 1000, rng).report()
     report = decode(packet[packet.index(b'{"v"') :], Report)
     assert isinstance(report, Report), report
     return report
 
 
-def rows(number: int, seed: int, now: int) -> Iterator[tuple[Level, Chunk]]:
+def generate_rows(number: int, seed: int, now: int) -> Iterator[tuple[Level, Chunk]]:
     """Yield all history rows that a controller would have stored for one node at time `now`."""
-    walk = Walk(number, seed)
-    end = _end(HOUR, now)
+    generator = SampleGenerator(number, seed)
+    end = _last_row_end(HOUR, now)
     raw = [
-        rollup.chunk_of([walk.sample(minute + second) for second in range(0, 60, 10)])
-        for minute in range(end - 86400, _end(RAW, now), RAW.row_s)
+        rollup.build_chunk([generator.sample(minute + second) for second in range(0, 60, 10)])
+        for minute in range(end - 86400, _last_row_end(RAW, now), RAW.row_s)
     ]
-    minutes = _rolled(raw, MINUTE, _end(MINUTE, now))
-    hours = _rolled(minutes, HOUR, end)
+    minutes = _roll_up(raw, MINUTE, _last_row_end(MINUTE, now))
+    hours = _roll_up(minutes, HOUR, end)
     yield from ((RAW, chunk) for chunk in raw[-120:])
     yield from ((MINUTE, chunk) for chunk in minutes if chunk.start >= end)
     for day in range(DAYS):
@@ -101,7 +110,7 @@ def rows(number: int, seed: int, now: int) -> Iterator[tuple[Level, Chunk]]:
             yield from ((MINUTE, _days_before(chunk, day)) for chunk in minutes if chunk.start < end)
 
 
-def _end(level: Level, now: int) -> int:
+def _last_row_end(level: Level, now: int) -> int:
     """Return the end time of the level's newest complete row."""
     return now // level.row_s * level.row_s
 
@@ -110,38 +119,41 @@ def _days_before(chunk: Chunk, days: int) -> Chunk:
     return msgspec.structs.replace(chunk, start=chunk.start - days * 86400)
 
 
-def _rolled(finer: Sequence[Chunk], level: Level, end: int) -> list[Chunk]:
-    rows = [rollup.roll(some, start, level) for start, some in groupby(finer, lambda chunk: _end(level, chunk.start))]
+def _roll_up(finer: Sequence[Chunk], level: Level, end: int) -> list[Chunk]:
+    rows = [
+        rollup.roll_up(group, start, level)
+        for start, group in groupby(finer, lambda chunk: _last_row_end(level, chunk.start))
+    ]
     return [row for row in rows if row is not None and row.start < end]
 
 
 def fill(folder: Path, nodes: int, seed: int) -> dict[str, Any]:
     """Write a month of history for `nodes` nodes into `folder`, and return size statistics by level."""
-    made = archive.Archive(f"sqlite:///{folder}/vagus.db", History())
-    made._open()
-    engine = made._engine
+    store = archive.Archive(f"sqlite:///{folder}/vagus.db", HistoryConfig())
+    store._open()
+    engine = store._engine
     assert engine is not None
     now, size, count = int(time.time()), dict.fromkeys(LEVELS, 0), dict.fromkeys(LEVELS, 0)
-    for which in range(min(_MADE, nodes)):
-        found = list(rows(which, seed, now))
-        numbers = range(which, nodes, _MADE)
+    for template in range(min(_GENERATED_NODES, nodes)):
+        chunks = list(generate_rows(template, seed, now))
+        numbers = range(template, nodes, _GENERATED_NODES)
         with engine.begin() as connection:
             for number in numbers:
                 connection.execute(sa.insert(archive._nodes).values(id=number + 1, name=f"node-{number:05}"))
             for level in LEVELS:
-                for each, chunk in found:
-                    if each is level:
-                        made_row = archive._row(0, chunk)
-                        size[level] += len(made_row["data"])  # type: ignore[arg-type]
+                for chunk_level, chunk in chunks:
+                    if chunk_level is level:
+                        template_row = archive._row(0, chunk)
+                        size[level] += len(template_row["data"])  # type: ignore[arg-type]
                         count[level] += 1
-                        made._insert(
+                        store._insert(
                             connection,
                             level,
-                            [{**archive._row(number + 1, chunk), "data": made_row["data"]} for number in numbers],
+                            [{**archive._row(number + 1, chunk), "data": template_row["data"]} for number in numbers],
                         )
-        _say(f"{len(numbers) * (which + 1)} of {nodes} nodes filled")
+        _echo(f"{len(numbers) * (template + 1)} of {nodes} nodes filled")
     with engine.begin() as connection:
-        until = [{"level": level.name, "until": _end(level, now)} for level in (MINUTE, HOUR)]
+        until = [{"level": level.name, "until": _last_row_end(level, now)} for level in (MINUTE, HOUR)]
         connection.execute(sa.insert(archive._marks), until)
     engine.dispose()
     file = folder / "vagus-history.db"
@@ -156,48 +168,48 @@ def fill(folder: Path, nodes: int, seed: int) -> dict[str, Any]:
     }
 
 
-def ask(brain: Controller, paths: Callable[[int], str], requests: int) -> dict[str, Any]:
+def time_requests(controller: Controller, paths: Callable[[int], str], requests: int) -> dict[str, Any]:
     """Time repeated API requests. Return their latency and controller CPU time in ms, and the response size."""
-    brain._get(paths(0))
-    process = psutil.Process(brain.process.pid)
+    controller._get(paths(0))
+    process = psutil.Process(controller.process.pid)
     cpu = process.cpu_times()
-    spent, length = [], 0
+    latencies_ms, length = [], 0
     for number in range(1, requests + 1):
-        began = time.perf_counter()
-        body = brain._get(paths(number))
-        spent.append((time.perf_counter() - began) * 1000)
+        started_at = time.perf_counter()
+        body = controller._get(paths(number))
+        latencies_ms.append((time.perf_counter() - started_at) * 1000)
         length = max(length, len(body))
-        answer = json.loads(body)
-        if not (answer.get("at") or answer.get("nodes")):
+        response = json.loads(body)
+        if not (response.get("at") or response.get("nodes")):
             raise SystemExit(f"{paths(number)}: the answer is empty")
     after = process.cpu_times()
     used = after.user + after.system - cpu.user - cpu.system
-    return {"ms": table.spread(spent), "cpu_ms": used / requests * 1000, "bytes": length}
+    return {"ms": table.spread(latencies_ms), "cpu_ms": used / requests * 1000, "bytes": length}
 
 
 def measure(nodes: int, requests: int, seed: int) -> dict[str, Any]:
     rng = random.Random(seed)
     with tempfile.TemporaryDirectory(prefix="vagus-history-") as name, Mosquitto() as broker:
         folder = Path(name)
-        figures_of_it = fill(folder, nodes, seed)
-        fleet = [Node(number, nodes, rng) for number in range(nodes)]
+        results = fill(folder, nodes, seed)
+        fleet = [SyntheticNode(number, nodes, rng) for number in range(nodes)]
         publisher = Publisher(broker.port, fleet, rng)
         publisher.announce()
-        brain = Controller(broker.port, folder)
+        controller = Controller(broker.port, folder)
         try:
             with publisher.pace():
-                brain.sees_all_well(nodes)
+                controller.wait_until_healthy(nodes)
                 order = rng.sample(fleet, len(fleet))
 
-                def chart(of: str) -> Callable[[int], str]:
-                    return lambda number: f"/api/v1/nodes/{order[number % nodes].name}/history?range={of}"
+                def chart(span: str) -> Callable[[int], str]:
+                    return lambda number: f"/api/v1/nodes/{order[number % nodes].name}/history?range={span}"
 
                 def pair(number: int) -> str:
                     node = order[number % nodes]
                     first, second = sorted((node.name, node.peers[-1]))
                     return f"/api/v1/links/{first}--{second}/history?range=30d"
 
-                asked = {
+                queries = {
                     "node, 1 hour": chart("1h"),
                     "node, 24 hours": chart("24h"),
                     "node, 7 days": chart("7d"),
@@ -206,40 +218,40 @@ def measure(nodes: int, requests: int, seed: int) -> dict[str, Any]:
                     "pair, 30 days": pair,
                     "sparklines of all": lambda _: "/api/v1/sparklines",
                 }
-                figures_of_it["requests"] = {}
-                for what, paths in asked.items():
-                    figures_of_it["requests"][what] = ask(brain, paths, requests)
-                    _say(f"{what}: {figures_of_it['requests'][what]['ms']['median']:.0f} ms")
+                results["requests"] = {}
+                for label, paths in queries.items():
+                    results["requests"][label] = time_requests(controller, paths, requests)
+                    _echo(f"{label}: {results['requests'][label]['ms']['median']:.0f} ms")
         finally:
-            brain.stop()
+            controller.stop()
             publisher.close()
-    return figures_of_it
+    return results
 
 
-def cost(folder: Path, nodes: int, seed: int) -> dict[str, float]:
+def measure_cost(folder: Path, nodes: int, seed: int) -> dict[str, float]:
     """Measure the CPU microseconds per sample, over 20 simulated minutes with `nodes` reporting nodes.
 
     The event loop and the writer are measured separately. The writer's share includes all work on disk.
     """
-    made, fleet = archive.Archive(f"sqlite:///{folder}/cost.db", History()), Fleet(_CONFIG)
-    made._open()
+    store, fleet = archive.Archive(f"sqlite:///{folder}/cost.db", HistoryConfig()), Fleet(_CONFIG)
+    store._open()
     rng = random.Random(seed)
-    reports = [_report(number, rng) for number in range(nodes)]
-    began, taken, loop, writer = time.time() // 3600 * 3600, 0, 0.0, 0.0
+    reports = [_build_report(number, rng) for number in range(nodes)]
+    started_at, samples, loop, writer = time.time() // 3600 * 3600, 0, 0.0, 0.0
     for second in range(1210):
         if second % 10 == 0:
             for report in reports:
                 fresh = msgspec.structs.replace(report, seq=report.seq + second)
                 fleet.on_report(fresh, float(second), encode(fresh))
         cpu = time.thread_time()
-        made.take(fleet.nodes, float(second), began + second)
+        store.collect(fleet.nodes, float(second), started_at + second)
         loop += time.thread_time() - cpu
-        taken += len(made._queue)
+        samples += len(store._queue)
         cpu = time.thread_time()
-        made.work()
+        store.write_pending()
         writer += time.thread_time() - cpu
-    made.stop()
-    return {"samples": taken, "loop_us": loop / taken * 1e6, "writer_us": writer / taken * 1e6}
+    store.stop()
+    return {"samples": samples, "loop_us": loop / samples * 1e6, "writer_us": writer / samples * 1e6}
 
 
 def main() -> None:
@@ -249,21 +261,21 @@ def main() -> None:
     parser.add_argument("--json", type=Path, metavar="FILE")
     options = parser.parse_args()
     seed = random.randrange(2**32)
-    found = {"nodes": options.nodes, "days": DAYS, "seed": seed, "figures": len(METRICS)}
+    results = {"nodes": options.nodes, "days": DAYS, "seed": seed, "figures": len(METRICS)}
     with tempfile.TemporaryDirectory(prefix="vagus-history-") as folder:
-        found["cost"] = cost(Path(folder), 50, seed)
-    found |= measure(options.nodes, options.requests, seed)
-    show(found)
-    table.write(options.json, found)
+        results["cost"] = measure_cost(Path(folder), 50, seed)
+    results |= measure(options.nodes, options.requests, seed)
+    show(results)
+    table.write(options.json, results)
 
 
-def show(found: dict[str, Any]) -> None:
+def show(results: dict[str, Any]) -> None:
     table.show(
-        f"{found['nodes']} nodes, {found['days']} days: {found['file_bytes'] / 1e6:,.0f} MB on disk",
+        f"{results['nodes']} nodes, {results['days']} days: {results['file_bytes'] / 1e6:,.0f} MB on disk",
         ["", "bytes a row", "kB a node and day"],
         [
-            [level, f"{found['bytes_a_row'][level]:.0f}", f"{size / 1000:.1f}"]
-            for level, size in found["bytes_a_node_and_day"].items()
+            [level, f"{results['bytes_a_row'][level]:.0f}", f"{size / 1000:.1f}"]
+            for level, size in results["bytes_a_node_and_day"].items()
         ],
     )
     table.show(
@@ -271,13 +283,13 @@ def show(found: dict[str, Any]) -> None:
         ["", "median", "range", "CPU", "answer"],
         [
             [
-                what,
-                f"{each['ms']['median']:.0f} ms",
-                f"{each['ms']['min']:.0f} to {each['ms']['max']:.0f} ms",
-                f"{each['cpu_ms']:.0f} ms",
-                f"{each['bytes'] / 1000:,.0f} kB",
+                label,
+                f"{stats['ms']['median']:.0f} ms",
+                f"{stats['ms']['min']:.0f} to {stats['ms']['max']:.0f} ms",
+                f"{stats['cpu_ms']:.0f} ms",
+                f"{stats['bytes'] / 1000:,.0f} kB",
             ]
-            for what, each in found["requests"].items()
+            for label, stats in results["requests"].items()
         ],
     )
 
@@ -285,14 +297,14 @@ def show(found: dict[str, Any]) -> None:
         "CPU of a sample (a node has one in ten seconds)",
         ["", ""],
         [
-            ["event loop", f"{found['cost']['loop_us']:.1f} µs"],
-            ["writer: decoding, rows, minutes, hours", f"{found['cost']['writer_us']:.0f} µs"],
+            ["event loop", f"{results['cost']['loop_us']:.1f} µs"],
+            ["writer: decoding, rows, minutes, hours", f"{results['cost']['writer_us']:.0f} µs"],
         ],
     )
 
 
-def _say(words: str) -> None:
-    print(f"  {words}", file=sys.stderr, flush=True)
+def _echo(text: str) -> None:
+    print(f"  {text}", file=sys.stderr, flush=True)
 
 
 if __name__ == "__main__":

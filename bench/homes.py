@@ -29,8 +29,8 @@ from pathlib import Path
 from typing import Any
 
 import table
-from vagus_lab.fleet import Since, Wire, pairs, until, until_settled
-from vagus_lab.harness import Host, LabError, TcpStream, UdpStream
+from vagus_lab.fleet import HistorySince, LabMqttClient, pairs, until, until_settled
+from vagus_lab.harness import LabError, LabHost, TcpStream, UdpStream
 from vagus_lab.harness.services import FLEET
 from vagus_lab.tailscale.reference import HOMES, ReferenceLab
 from vagus_protocol import topics
@@ -42,11 +42,11 @@ ROWS = ("start", "idle", "busy", "upgrade", "relay", "large", "upkeep")
 REBOOTS = {"reboot": ("a", False), "new address": ("a", True), "new address, carrier-grade NAT": ("c", True)}
 IDLE_TARGET_S = 30.0
 # A gap in a stream that is longer than this many seconds counts as an interruption.
-SILENCE_S = 0.3
+GAP_S = 0.3
 # An nft expression that matches discovery pings by their first four bytes.
 PING = f"@th,64,32 0x{b'vgd1'.hex()}"
 # Bytes of overhead around a relayed packet: IPv4, UDP and WireGuard headers, plus the average padding.
-WRAPPING_BYTES = 68
+RELAY_OVERHEAD_BYTES = 68
 NEBULA_PORT = 4242
 
 
@@ -70,31 +70,31 @@ def wait(ready: Callable[[], object], timeout_s: float) -> None:
         until(ready, timeout_s=timeout_s, every_s=1.0)
 
 
-def count_packets(host: Host, matches: Mapping[str, Sequence[str]]) -> None:
+def count_packets(host: LabHost, matches: Mapping[str, Sequence[str]]) -> None:
     """Start an nftables counter per name, for packets in either direction that match any of its expressions."""
     lines = [f"counter {name} {{ }}" for name in matches]
     for hook in ("prerouting", "postrouting"):
-        rules = [f"{match} counter name {name}" for name, each in matches.items() for match in each]
+        rules = [f"{match} counter name {name}" for name, expressions in matches.items() for match in expressions]
         lines += [f"chain {hook} {{", f"type filter hook {hook} priority -250;", *rules, "}"]
     host.run(["nft", "-f", "-"], input="\n".join(("table inet bench {", *lines, "}\n")))
 
 
-def counters(host: Host) -> dict[str, Any]:
+def read_counters(host: LabHost) -> dict[str, Any]:
     listed = json.loads(host.run(["nft", "-j", "list", "counters", "table", "inet", "bench"]).stdout)["nftables"]
-    return {one["counter"]["name"]: one["counter"] for one in listed if "counter" in one}
+    return {entry["counter"]["name"]: entry["counter"] for entry in listed if "counter" in entry}
 
 
 # --- start ---------------------------------------------------------------------------------------------------------
 
 
-def start(lab: ReferenceLab, results: Results) -> None:
-    size, everyone = len(lab.hosts), pairs(lab)
-    began = lab.start()
+def measure_start(lab: ReferenceLab, results: Results) -> None:
+    size, all_pairs = len(lab.hosts), pairs(lab)
+    started_at = lab.start()
     proven: set[tuple[str, str]] = set()
 
     def all_proven() -> bool:
         proven.update(lab.proven("backup"))
-        return len(proven) == len(everyone)
+        return len(proven) == len(all_pairs)
 
     wait(all_proven, 180)
     results.add(
@@ -102,32 +102,32 @@ def start(lab: ReferenceLab, results: Results) -> None:
         "{proven} of {pairs} after {seconds:.0f} s",
         f"all within {30 if size < 18 else 60} s",
         proven=len(proven),
-        pairs=len(everyone),
-        seconds=time.monotonic() - began,
+        pairs=len(all_pairs),
+        seconds=time.monotonic() - started_at,
     )
     wait(lambda: not lab.detours(), 60)
     # Give Tailscale time to find its own direct paths, and any incident time to appear.
     time.sleep(10)
-    ways, transports = lab.ways(), lab.transports()
-    theirs = {(a, b) for a, b in everyone if ways.get((a, b)) or ways.get((b, a))}
-    ours = {(a, b) for a, b in everyone if {transports[a, b], transports[b, a]} <= {"lan", "direct"}}
+    tailscale_direct, transports = lab.direct_addresses(), lab.transports()
+    tailscale_pairs = {(a, b) for a, b in all_pairs if tailscale_direct.get((a, b)) or tailscale_direct.get((b, a))}
+    backup_pairs = {(a, b) for a, b in all_pairs if {transports[a, b], transports[b, a]} <= {"lan", "direct"}}
     results.add(
         f"{size} nodes: Tailscale's direct pairs, direct on the backup",
         "{both} of {tailscale}, and {more} more",
         "all",
-        both=len(ours & theirs),
-        tailscale=len(theirs),
-        more=len(ours - theirs),
-        missing=sorted(theirs - ours),
+        both=len(backup_pairs & tailscale_pairs),
+        tailscale=len(tailscale_pairs),
+        more=len(backup_pairs - tailscale_pairs),
+        missing=sorted(tailscale_pairs - backup_pairs),
     )
-    titles = [one["title"] for one in lab.api("/api/v1/incidents") if one["cause"]["kind"] != "machine"]
+    titles = [incident["title"] for incident in lab.api("/api/v1/incidents") if incident["cause"]["kind"] != "machine"]
     results.add(f"{size} nodes: incidents at the start", "{count}", "0", count=len(titles), titles=titles)
 
 
 # --- routers -------------------------------------------------------------------------------------------------------
 
 
-def idle(lab: ReferenceLab, results: Results, down_s: float) -> None:
+def measure_idle(lab: ReferenceLab, results: Results, down_s: float) -> None:
     """Reboot routers while the backup is idle, and count the pairs that recover in time.
 
     Test traffic would speed up the recovery, so each pair gets only one ping in each direction, at the deadline.
@@ -137,26 +137,26 @@ def idle(lab: ReferenceLab, results: Results, down_s: float) -> None:
         lab.router(site).reboot(new_address=new_address, down_s=down_s)
         time.sleep(IDLE_TARGET_S)
 
-        def answers(ends: tuple[Host, Host], site: str = site) -> bool:
+        def is_reachable(ends: tuple[LabHost, LabHost], site: str = site) -> bool:
             # Ping from outside first, because a packet from inside the home would open its router's NAT.
             outside, inside = sorted(ends, key=lambda host: host.site == site)
-            both = ((outside, inside), (inside, outside))
-            return all(a.ping(b.backup, count=1, timeout_s=1.0).answered for a, b in both)
+            directions = ((outside, inside), (inside, outside))
+            return all(a.ping(b.backup, count=1, timeout_s=1.0).answered for a, b in directions)
 
         with ThreadPoolExecutor(len(affected)) as pool:
-            back = sum(pool.map(answers, affected))
+            recovered = sum(pool.map(is_reachable, affected))
         results.add(
-            f"idle backup, {name}", "{back} of {pairs} pairs back in 30 s", "all", back=back, pairs=len(affected)
+            f"idle backup, {name}", "{back} of {pairs} pairs back in 30 s", "all", back=recovered, pairs=len(affected)
         )
 
 
 @contextlib.contextmanager
-def traffic(lab: ReferenceLab, which: Sequence[tuple[str, str]], interval_s: float) -> Iterator[list[UdpStream]]:
+def traffic(lab: ReferenceLab, node_pairs: Sequence[tuple[str, str]], interval_s: float) -> Iterator[list[UdpStream]]:
     """Run a TCP connection and numbered UDP streams in both directions for each pair, and yield the UDP streams."""
     with contextlib.ExitStack() as stack:
-        for pair in which:
+        for pair in node_pairs:
             stack.enter_context(TcpStream(lab, *pair))
-        both_ways = [ends for pair in which for ends in (pair, pair[::-1])]
+        both_ways = [ends for pair in node_pairs for ends in (pair, pair[::-1])]
         streams = [stack.enter_context(UdpStream(lab, *ends, interval_s=interval_s)) for ends in both_ways]
         time.sleep(3)
         yield streams
@@ -164,50 +164,51 @@ def traffic(lab: ReferenceLab, which: Sequence[tuple[str, str]], interval_s: flo
 
 def until_steady(streams: Sequence[UdpStream]) -> None:
     time.sleep(3)
-    wait(lambda: all(one.gap(time.monotonic() - 3).seconds < SILENCE_S for one in streams), 60)
+    wait(lambda: all(stream.gap(time.monotonic() - 3).seconds < GAP_S for stream in streams), 60)
 
 
 def resumed_at(stream: UdpStream) -> float:
     """Return when the stream's last interruption ended, or the current time if it is still interrupted."""
     now = time.monotonic()
     arrivals = stream.arrivals()
-    if now - arrivals[-1].arrived > SILENCE_S:
+    if now - arrivals[-1].arrived > GAP_S:
         return now
     steps = itertools.pairwise(arrivals)
-    return max((b.arrived for a, b in steps if b.arrived - a.arrived > SILENCE_S and b.seq > a.seq + 1), default=0.0)
+    return max((b.arrived for a, b in steps if b.arrived - a.arrived > GAP_S and b.seq > a.seq + 1), default=0.0)
 
 
-def busy(lab: ReferenceLab, results: Results, down_s: float) -> None:
+def measure_busy(lab: ReferenceLab, results: Results, down_s: float) -> None:
     with traffic(lab, [("a1", "b1"), ("a1", "c1"), ("a2", "vps")], 0.02) as streams:
         for name, (site, new_address) in REBOOTS.items():
             wait(lambda: not lab.detours(), 60)
-            back = lab.router(site).reboot(new_address=new_address, down_s=down_s)
+            rebooted_at = lab.router(site).reboot(new_address=new_address, down_s=down_s)
             until_steady(streams)
-            each = [round(max(resumed_at(one) - back, 0.0), 2) for one in streams]
-            results.add(f"busy backup, {name}", "back after {seconds:.1f} s", "5 s", seconds=max(each), streams=each)
+            gaps = [round(max(resumed_at(stream) - rebooted_at, 0.0), 2) for stream in streams]
+            results.add(f"busy backup, {name}", "back after {seconds:.1f} s", "5 s", seconds=max(gaps), streams=gaps)
 
 
-def damage(streams: Sequence[UdpStream], since: float) -> dict[str, int]:
+def count_losses(streams: Sequence[UdpStream], since: float) -> dict[str, int]:
     """Count the datagrams that were sent, lost and reordered between `since` and now."""
     end = time.monotonic()
     time.sleep(1)
     sent = lost = reordered = 0
     for stream in streams:
         arrivals = stream.arrivals()
-        first = max(one.seq for one in arrivals if one.sent < since)
+        first = max(arrival.seq for arrival in arrivals if arrival.sent < since)
         last = min(
-            (one.seq for one in arrivals if one.sent > end), default=first + int((end - since) / stream.interval_s)
+            (arrival.seq for arrival in arrivals if arrival.sent > end),
+            default=first + int((end - since) / stream.interval_s),
         )
-        numbers = [one.seq for one in arrivals if first < one.seq <= last]
+        numbers = [arrival.seq for arrival in arrivals if first < arrival.seq <= last]
         sent += last - first
         lost += last - first - len(set(numbers))
         reordered += sum(seq < top for seq, top in zip(numbers, itertools.accumulate(numbers, max), strict=True))
     return {"sent": sent, "lost": lost, "reordered": reordered}
 
 
-def upgrade(lab: ReferenceLab, results: Results) -> None:
+def measure_upgrade(lab: ReferenceLab, results: Results) -> None:
     a, b = lab.router("a"), lab.router("b")
-    words = "{lost} lost, {reordered} reordered of {sent}"
+    template = "{lost} lost, {reordered} reordered of {sent}"
 
     def until_transport(transport: str) -> None:
         until(lambda: lab.transports()["a1", "b1"] == transport, f"a1 ↔ b1 is {transport}", 400, every_s=1.0)
@@ -220,17 +221,21 @@ def upgrade(lab: ReferenceLab, results: Results) -> None:
         seconds = max(map(resumed_at, streams)) - blocked
         results.add("direct path blocked", "relayed after {seconds:.1f} s", seconds=seconds)
 
-        began = time.monotonic()
+        started_at = time.monotonic()
         count_packets(lab["a1"], {"attempts": [f"ip daddr {b.public} meta l4proto udp {PING}"]})
-        until(lambda: counters(lab["a1"])["attempts"]["packets"], "an attempt at the direct path", 400, every_s=1.0)
+        until(
+            lambda: read_counters(lab["a1"])["attempts"]["packets"], "an attempt at the direct path", 400, every_s=1.0
+        )
         time.sleep(3)
-        results.add("trying a dead direct path", words, "none lost", **damage(streams, began))
+        results.add("trying a dead direct path", template, "none lost", **count_losses(streams, started_at))
 
-        began = a.unblock(b)
+        started_at = a.unblock(b)
         until_transport("direct")
-        seconds = time.monotonic() - began
+        seconds = time.monotonic() - started_at
         time.sleep(2)
-        results.add("from relayed to direct", words, "none lost", **damage(streams, began), seconds=seconds)
+        results.add(
+            "from relayed to direct", template, "none lost", **count_losses(streams, started_at), seconds=seconds
+        )
 
 
 # --- relay ---------------------------------------------------------------------------------------------------------
@@ -254,7 +259,9 @@ def start_nebula(lab: ReferenceLab) -> str:
             "punchy": {"punch": True},
             "relay": {"am_relay": not hubs, "relays": hubs},
             "tun": {"dev": "nebula0"},
-            "firewall": {way: [{"port": "any", "proto": "any", "host": "any"}] for way in ("inbound", "outbound")},
+            "firewall": {
+                direction: [{"port": "any", "proto": "any", "host": "any"}] for direction in ("inbound", "outbound")
+            },
         }
         file = lab[name].directory / "nebula.yml"
         file.write_text(json.dumps(settings))
@@ -265,58 +272,61 @@ def start_nebula(lab: ReferenceLab) -> str:
     return addresses["c1"]
 
 
-def throughput(lab: ReferenceLab, address: str) -> float:
+def measure_throughput(lab: ReferenceLab, address: str) -> float:
     """Measure the throughput of one TCP connection from b1 to c1, in Mbit/s."""
     server = lab["c1"].spawn(["iperf3", "--server", "--bind", address], name="iperf")
-    until(lambda: lab["c1"].listens(5201), server.tail)
+    until(lambda: lab["c1"].is_listening(5201), server.tail)
     report = json.loads(lab["b1"].run(["iperf3", "--json", "--time", "5", "--client", address]).stdout)
     server.kill()
     return float(report["end"]["sum_received"]["bits_per_second"]) / 1e6
 
 
-def relay(lab: ReferenceLab, results: Results) -> None:
+def measure_relay(lab: ReferenceLab, results: Results) -> None:
     lab.router("b").block(lab.router("c"))
     lab.start()
     until(lambda: len(lab.proven("backup") & lab.proven("overlay")) == len(pairs(lab)), "all paths are proven")
-    lab.tailscale_dies()
+    lab.cut_tailscale()
     nebula = start_nebula(lab)
     until_settled(lab, "backup")
     speeds: dict[str, list[float]] = {"vagus": [], "Nebula": []}
     # An open connection makes the relay probe b1 at full rate, through the loaded tunnel.
-    with TcpStream(lab, "b1", "vps"), Wire(lab, "controller", topics.node(FLEET, "vps", "report")) as wire:
+    with TcpStream(lab, "b1", "vps"), LabMqttClient(lab, "controller", topics.node(FLEET, "vps", "report")) as wire:
         time.sleep(6)
-        heard = {"idle": wire.heard[-2:], "loaded": []}
-        since = Since(lab)
+        captured = {"idle": wire.received[-2:], "loaded": []}
+        since = HistorySince(lab)
         for _ in range(3):
-            wire.heard.clear()
-            speeds["vagus"].append(throughput(lab, lab["c1"].service))
-            heard["loaded"] += wire.heard
-            speeds["Nebula"].append(throughput(lab, nebula))
-    for name, each in speeds.items():
+            wire.received.clear()
+            speeds["vagus"].append(measure_throughput(lab, lab["c1"].service))
+            captured["loaded"] += wire.received
+            speeds["Nebula"].append(measure_throughput(lab, nebula))
+    for name, samples in speeds.items():
         target = "ahead of Nebula" if name == "vagus" else ""
         results.add(
-            f"through the relay, {name}", "{median:.0f} Mbit/s ({min:.0f} to {max:.0f})", target, **table.spread(each)
+            f"through the relay, {name}",
+            "{median:.0f} Mbit/s ({min:.0f} to {max:.0f})",
+            target,
+            **table.spread(samples),
         )
-    for name, messages in heard.items():
-        reports = [report for one in messages if isinstance(report := decode(one.payload, Report), Report)]
-        links = [link for one in reports for link in one.links if (link.peer, link.path) == ("b1", "backup")]
+    for name, messages in captured.items():
+        reports = [report for item in messages if isinstance(report := decode(item.payload, Report), Report)]
+        links = [link for item in reports for link in item.links if (link.peer, link.path) == ("b1", "backup")]
         results.add(
             f"the relay's own probes, {name}",
             "at most {late_ms:.0f} ms late, round trip {rtt_ms:.1f} ms, {loss:.0%} lost",
             "on time",
             # The agent does not report a lag below 10 ms.
-            late_ms=max(10.0, *(1000 * one.lag_s for one in reports)),
+            late_ms=max(10.0, *(1000 * item.lag_s for item in reports)),
             rtt_ms=1000 * statistics.median(link.rtt_s or 0.0 for link in links),
             loss=max(link.loss_10s or 0.0 for link in links),
         )
-    downs = [one["text"] for one in since.downs() if one["subject"].endswith("/backup")]
+    downs = [item["text"] for item in since.downs() if item["subject"].endswith("/backup")]
     results.add("backup links called down under that load", "{count}", "0", count=len(downs), events=downs)
 
 
 # --- upkeep --------------------------------------------------------------------------------------------------------
 
 
-def upkeep(lab: ReferenceLab, results: Results, seconds: float) -> None:
+def measure_upkeep(lab: ReferenceLab, results: Results, seconds: float) -> None:
     """Measure the daily traffic that keeps a node's backup paths open.
 
     The result counts IP bytes in both directions, including the LAN. Relayed packets are counted inside the tunnel,
@@ -330,18 +340,20 @@ def upkeep(lab: ReferenceLab, results: Results, seconds: float) -> None:
     for name in nodes:
         port = lab[name].run(["wg", "show", tunnel, "listen-port"]).stdout.strip()
         matches = {}
-        for where, device in (("outer", "wan0"), ("inner", tunnel)):
-            ways = (f"iifname {device} udp dport {port}", f"oifname {device} udp sport {port}")
+        for layer, device in (("outer", "wan0"), ("inner", tunnel)):
+            directions = (f"iifname {device} udp dport {port}", f"oifname {device} udp sport {port}")
             matches |= {
-                f"{kind}_{where}": [f"{way} {one}" for way in ways for one in each] for kind, each in kinds.items()
+                f"{kind}_{layer}": [f"{direction} {item}" for direction in directions for item in expressions]
+                for kind, expressions in kinds.items()
             }
         count_packets(lab[name], matches)
     time.sleep(seconds)
     scale = 86400 / seconds / 1e6
     for name, kind in nodes.items():
-        counted = counters(lab[name])
+        counted = read_counters(lab[name])
         size = {
-            key: one["bytes"] + key.endswith("inner") * WRAPPING_BYTES * one["packets"] for key, one in counted.items()
+            key: item["bytes"] + key.endswith("inner") * RELAY_OVERHEAD_BYTES * item["packets"]
+            for key, item in counted.items()
         }
         pings, wireguard = (scale * (size[f"{key}_outer"] + size[f"{key}_inner"]) for key in ("pings", "wireguard"))
         results.add(
@@ -360,25 +372,25 @@ def measure(options: argparse.Namespace, results: Results) -> None:
     fleet = {"etcd": False, "homes": homes, "second_vps": options.second_vps}
     if rows & {"start", "idle", "busy", "upgrade"}:
         with ReferenceLab(5, **fleet) as lab:
-            start(lab, results)
+            measure_start(lab, results)
             if "idle" in rows:
-                idle(lab, results, options.down)
+                measure_idle(lab, results, options.down)
             if rows & {"busy", "upgrade"}:
-                lab.tailscale_dies()
+                lab.cut_tailscale()
                 until_settled(lab, "backup")
             if "upgrade" in rows:
-                upgrade(lab, results)
+                measure_upgrade(lab, results)
             if "busy" in rows:
-                busy(lab, results, options.down)
+                measure_busy(lab, results, options.down)
     if "relay" in rows:
         # Disable simulated latency, because the program that delays packets would be the bottleneck.
         with ReferenceLab(5, etcd=False, distances=False) as lab:
-            relay(lab, results)
+            measure_relay(lab, results)
     if rows & {"large", "upkeep"}:
         with ReferenceLab(18, **fleet) as lab:
-            start(lab, results)
+            measure_start(lab, results)
             if "upkeep" in rows:
-                upkeep(lab, results, options.seconds)
+                measure_upkeep(lab, results, options.seconds)
 
 
 def main() -> int:

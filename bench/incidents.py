@@ -13,10 +13,10 @@ from time import process_time
 from typing import Any
 
 import table
-from vagus_controller.config import Failover as FailoverSettings
-from vagus_controller.core.detect.link.detector import Links
-from vagus_controller.core.detect.liveness.detector import Liveness
-from vagus_controller.core.failover.policy import Failover
+from vagus_controller.config import FailoverConfig as FailoverSettings
+from vagus_controller.core.detect.link.detector import LinkDetector
+from vagus_controller.core.detect.liveness.detector import LivenessDetector
+from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.incidents.lifecycle import Incidents
 from vagus_lab.offline import messages as build
@@ -30,46 +30,46 @@ class Ring:
     def __init__(self, size: int) -> None:
         names = [f"n{number:05}" for number in range(size)]
         self.peers = {
-            name: [names[(place + step) % size] for step in (-2, -1, 1, 2)] for place, name in enumerate(names)
+            name: [names[(index + step) % size] for step in (-2, -1, 1, 2)] for index, name in enumerate(names)
         }
         config = build.config()
         self.now, self.seq, self.ticks = 100.0, 0, 0
         self.fleet = Fleet(config)
         self.fleet.on_session(True, self.now, "bench")
-        for place, name in enumerate(names):
-            self.fleet.on_presence(build.presence(name, *self.peers[name], site=f"s{place % _SITES}"), self.now)
-        self.links, self.liveness = Links(config), Liveness(config)
+        for index, name in enumerate(names):
+            self.fleet.on_presence(build.presence(name, *self.peers[name], site=f"s{index % _SITES}"), self.now)
+        self.links, self.liveness = LinkDetector(config), LivenessDetector(config)
         ids = itertools.count(1)
-        failover = Failover(FailoverSettings(), self.links)
+        failover = FailoverPolicy(FailoverSettings(), self.links)
         self.incidents = Incidents(self.fleet, failover, frozenset, lambda _above: next(ids), dict)
 
     def run(self, seconds: float, dead: str = "") -> dict[str, list[float]]:
         """Simulate `seconds` with the path `dead` down, and return the CPU milliseconds of each tick."""
-        taken: dict[str, list[float]] = {"detectors": [], "incidents": []}
+        cpu_ms: dict[str, list[float]] = {"detectors": [], "incidents": []}
         for _ in range(round(seconds / _TICK_S)):
             if self.ticks % _TICKS_PER_REPORT == 0:
                 self._report(dead)
             self.ticks += 1
             self.now += _TICK_S
-            began = process_time()
+            started_at = process_time()
             observer = self.liveness.controller(self.fleet, self.now)
             self.liveness.evaluate(self.fleet, self.now)
             self.links.evaluate(self.fleet, self.now)
-            judged = process_time()
-            self.incidents.verdicts((observer, *self.liveness.news, *self.links.news))
+            detected_at = process_time()
+            self.incidents.on_verdicts((observer, *self.liveness.updates, *self.links.updates))
             self.incidents.tick(self.now, self.now)
             self.incidents.briefs(self.now)
-            taken["detectors"].append((judged - began) * 1000)
-            taken["incidents"].append((process_time() - judged) * 1000)
-        return taken
+            cpu_ms["detectors"].append((detected_at - started_at) * 1000)
+            cpu_ms["incidents"].append((process_time() - detected_at) * 1000)
+        return cpu_ms
 
     def _report(self, dead: str) -> None:
         self.seq += 1
         for name, peers in self.peers.items():
-            told = tuple(
+            links = tuple(
                 build.link(peer, path, "down" if path == dead else "up") for peer in peers for path in build.PATHS
             )
-            self.fleet.on_report(build.report(name, self.seq, links=told), self.now)
+            self.fleet.on_report(build.report(name, self.seq, links=links), self.now)
 
 
 def main() -> None:
@@ -82,17 +82,17 @@ def main() -> None:
     for size in options.nodes:
         ring = Ring(size)
         ring.run(20)
-        for what, seconds, dead in (
+        for phase, seconds, dead in (
             ("all well", 60, ""),
             ("overlay dies", 10, "overlay"),
             ("overlay dead", 60, "overlay"),
         ):
-            taken = ring.run(seconds, dead)
-            spread = {name: table.spread(values) for name, values in taken.items()}
-            figures[f"{size} nodes, {what}"] = spread
+            cpu_ms = ring.run(seconds, dead)
+            spread = {name: table.spread(values) for name, values in cpu_ms.items()}
+            figures[f"{size} nodes, {phase}"] = spread
             rows.append(
                 [
-                    f"{size:,} nodes, {what}",
+                    f"{size:,} nodes, {phase}",
                     *(f"{spread[name][key]:.2f}" for name in spread for key in ("median", "max")),
                     len(ring.incidents.open(ring.now)),
                 ]

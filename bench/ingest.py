@@ -36,7 +36,7 @@ import psutil
 from paho.mqtt.enums import CallbackAPIVersion
 
 import table
-from mqtt_flood import connect, packet, text
+from mqtt_flood import connect, encode_string, packet
 from vagus_controller import config
 from vagus_controller.mqtt.client import BrokerSession
 from vagus_lab.mosquitto import Mosquitto
@@ -79,24 +79,24 @@ _ROWS: Final = ("paho, counts", "session, counts", "controller")
 # --- the fleet -----------------------------------------------------------------------------------------------------
 
 
-class Node:
+class SyntheticNode:
     """A synthetic node with four peers over two paths, which builds its agent's messages. The first three run etcd."""
 
-    def __init__(self, number: int, of: int, rng: random.Random) -> None:
+    def __init__(self, number: int, fleet_size: int, rng: random.Random) -> None:
         self.name = f"node-{number:05}"
         self.session = secrets.token_hex(8)
         self.boot_id = secrets.token_hex(16)
-        self.peers = sorted(f"node-{(number + step) % of:05}" for step in (-2, -1, 1, 2))
-        self.member = number < 3
+        self.peers = sorted(f"node-{(number + step) % fleet_size:05}" for step in (-2, -1, 1, 2))
+        self.is_etcd_member = number < 3
         self.seq = FIRST_SEQ - 1
         self.event_seq = FIRST_SEQ
         self._number = number
         self._rng = rng
-        self._topic = text(topics.node(FLEET, self.name, "report"))
-        self._well = self._template()
-        self._ill: tuple[bytes, bytes, bytes] | None = None
+        self._topic = encode_string(topics.node(FLEET, self.name, "report"))
+        self._healthy_template = self._build_template()
+        self._degraded_template: tuple[bytes, bytes, bytes] | None = None
 
-    def birth(self) -> bytes:
+    def presence_packet(self) -> bytes:
         paths = ("overlay", "backup")
         presence = Presence(
             v=1,
@@ -109,28 +109,28 @@ class Node:
             addresses=(f"10.{self._number >> 8}.{self._number & 255}.1/32",),
             paths=tuple(PathOffer(name=path) for path in paths),
             peers=tuple(PeerOffer(name=peer, addresses=("10.9.9.9/32",), paths=paths) for peer in self.peers),
-            etcd_member=self.member,
+            etcd_member=self.is_etcd_member,
         )
-        return packet(0x31, text(topics.node(FLEET, self.name, "presence")) + encode(presence))
+        return packet(0x31, encode_string(topics.node(FLEET, self.name, "presence")) + encode(presence))
 
     def report(self) -> bytes:
         """Return the node's next report as an MQTT packet."""
         self.seq += 1
-        head, middle, tail = self._ill or self._well
+        head, middle, tail = self._degraded_template or self._healthy_template
         return b"%b%d%b%d%b" % (head, self.seq, middle, self.event_seq, tail)
 
-    def turn(self) -> bytes:
+    def toggle_link(self) -> bytes:
         """Toggle one overlay link between degraded and up, and return the event as an MQTT packet.
 
         Later reports show the link's new state.
         """
         peer = self.peers[0]
-        state = LinkState.DEGRADED if self._ill is None else LinkState.UP
-        self._ill = self._template(peer) if self._ill is None else None
+        state = LinkState.DEGRADED if self._degraded_template is None else LinkState.UP
+        self._degraded_template = self._build_template(peer) if self._degraded_template is None else None
         links = (self._link(peer, "overlay", state), self._link(peer, "backup"))
         return self.event(links, f"overlay to {peer} is {state.value}")
 
-    def goes_down(self) -> bytes:
+    def link_down_event(self) -> bytes:
         """Return an MQTT packet with the event that the overlay to the last peer is down at both ends."""
         peer = self.peers[-1]
         return self.event(
@@ -138,7 +138,7 @@ class Node:
             f"overlay to {peer} is down: 5 of 5 probes lost",
         )
 
-    def event(self, links: tuple[Link, ...], words: str) -> bytes:
+    def event(self, links: tuple[Link, ...], message: str) -> bytes:
         self.event_seq += 1
         event = Event(
             v=1,
@@ -146,12 +146,12 @@ class Node:
             session=self.session,
             seq=self.event_seq,
             kind=EventKind.LINK,
-            text=words,
+            text=message,
             peer=links[0].peer,
             path="overlay",
             links=links,
         )
-        return packet(0x30, text(topics.node(FLEET, self.name, "event")) + encode(event))
+        return packet(0x30, encode_string(topics.node(FLEET, self.name, "event")) + encode(event))
 
     def _link(
         self, peer: str, path: str, state: LinkState = LinkState.UP, peer_state: LinkState = LinkState.UP
@@ -174,8 +174,8 @@ class Node:
             current=path == "overlay",
         )
 
-    def _template(self, ill: str = "") -> tuple[bytes, bytes, bytes]:
-        """Return a report packet split at its two sequence numbers, with the overlay to the peer `ill` degraded."""
+    def _build_template(self, degraded_peer: str = "") -> tuple[bytes, bytes, bytes]:
+        """Return a report packet split at its two sequence numbers, with the overlay to the peer `degraded_peer` degraded."""
         roll = self._rng.random
         report = Report(
             v=1,
@@ -213,18 +213,20 @@ class Node:
                 processes=(Process(name="tailscaled", count=1, cpu=0.02, rss_bytes=40 << 20),),
             ),
             links=tuple(
-                self._link(peer, path, LinkState.DEGRADED if (peer, path) == (ill, "overlay") else LinkState.UP)
+                self._link(
+                    peer, path, LinkState.DEGRADED if (peer, path) == (degraded_peer, "overlay") else LinkState.UP
+                )
                 for peer in self.peers
                 for path in ("overlay", "backup")
             ),
-            etcd=self._etcd() if self.member else None,
+            etcd=self._etcd() if self.is_etcd_member else None,
             epoch=1,
             generation=1,
             broker="127.0.0.1:1883",
         )
-        whole = packet(0x30, self._topic + encode(report))
+        raw = packet(0x30, self._topic + encode(report))
         digits = len(str(FIRST_SEQ))
-        head, seq, rest = whole.partition(_SEQ_SLOT)
+        head, seq, rest = raw.partition(_SEQ_SLOT)
         middle, event_seq, tail = rest.partition(_EVENT_SEQ_SLOT)
         return head + seq[:-digits], middle + event_seq[:-digits], tail
 
@@ -248,13 +250,13 @@ class Node:
 class Publisher:
     """Publishes the messages of all synthetic nodes over one raw MQTT connection."""
 
-    def __init__(self, port: int, nodes: Sequence[Node], rng: random.Random) -> None:
+    def __init__(self, port: int, nodes: Sequence[SyntheticNode], rng: random.Random) -> None:
         self.port = port
         self._sock = connect("127.0.0.1", port, "", "")
         self._sock.settimeout(60)
         self._nodes = nodes
         self._rng = rng
-        self._at = 0
+        self._next_node = 0
         self._lock = threading.Lock()
         self.sent = 0
 
@@ -263,26 +265,26 @@ class Publisher:
             self._sock.sendall(data)
 
     def announce(self) -> None:
-        self.send(b"".join(node.birth() for node in self._nodes))
+        self.send(b"".join(node.presence_packet() for node in self._nodes))
 
-    def marker(self, name: str) -> None:
+    def send_marker(self, name: str) -> None:
         node = self._nodes[0]
         event = Event(v=1, node=node.name, session=node.session, seq=0, kind=EventKind.AGENT, text=name)
-        self.send(packet(0x30, text(topics.node(FLEET, event.node, "event")) + encode(event)))
+        self.send(packet(0x30, encode_string(topics.node(FLEET, event.node, "event")) + encode(event)))
 
     def flood(self, reports: int, rate: float = 0.0, *, events: bool = True) -> None:
         """Publish `reports` reports, cycling through the nodes, at `rate` per second. A rate of 0 means unlimited."""
-        began, sent = time.monotonic(), 0
+        started_at, sent = time.monotonic(), 0
         while sent < reports:
             if rate:
-                time.sleep(max(began + sent / rate - time.monotonic(), 0))
+                time.sleep(max(started_at + sent / rate - time.monotonic(), 0))
             chunk = []
             for _ in range(min(_CHUNK, reports - sent)):
-                node = self._nodes[self._at]
-                self._at = (self._at + 1) % len(self._nodes)
+                node = self._nodes[self._next_node]
+                self._next_node = (self._next_node + 1) % len(self._nodes)
                 chunk.append(node.report())
                 if events and self._rng.random() < EVENT_SHARE:
-                    chunk.append(node.turn())
+                    chunk.append(node.toggle_link())
             self.send(b"".join(chunk))
             sent += min(_CHUNK, reports - sent)
         self.sent += sent
@@ -290,12 +292,12 @@ class Publisher:
     @contextlib.contextmanager
     def pace(self) -> Iterator[None]:
         """Publish every node's reports at their normal interval while the context is open, and at least once."""
-        over = threading.Event()
+        stopped = threading.Event()
 
         def run() -> None:
             while True:
                 self.flood(len(self._nodes), len(self._nodes) / INTERVAL_S, events=False)
-                if over.is_set():
+                if stopped.is_set():
                     return
 
         thread = threading.Thread(target=run, daemon=True)
@@ -303,7 +305,7 @@ class Publisher:
         try:
             yield
         finally:
-            over.set()
+            stopped.set()
             thread.join()
 
     def close(self) -> None:
@@ -313,7 +315,7 @@ class Publisher:
 # --- subscribers -----------------------------------------------------------------------------------------------------
 
 
-class Counter:
+class CountingSubscriber:
     """A subscriber process that only counts reports, and records when each marker event arrives."""
 
     def __init__(self, port: int, kind: str) -> None:
@@ -321,22 +323,22 @@ class Counter:
         self.process = subprocess.Popen(argv, stdout=subprocess.PIPE, text=True)
         # Maps each marker to its arrival time and the number of reports received before it.
         self._marks: dict[str, tuple[float, int]] = {}
-        self._news = threading.Condition()
+        self._changed = threading.Condition()
         threading.Thread(target=self._read, daemon=True).start()
-        self.marked("ready")
+        self.wait_for_marker("ready")
 
     def _read(self) -> None:
         assert self.process.stdout is not None
         for line in self.process.stdout:
             mark = json.loads(line)
-            with self._news:
+            with self._changed:
                 self._marks[mark["marker"]] = (mark["at"], mark["reports"])
-                self._news.notify_all()
+                self._changed.notify_all()
 
-    def marked(self, name: str) -> float:
+    def wait_for_marker(self, name: str) -> float:
         """Wait for the named marker event, and return its arrival time as a Unix timestamp."""
-        with self._news:
-            if not self._news.wait_for(lambda: name in self._marks, timeout=_READY_S):
+        with self._changed:
+            if not self._changed.wait_for(lambda: name in self._marks, timeout=_READY_S):
                 raise SystemExit(f"the counting subscriber did not see {name!r} within {_READY_S:.0f} s")
             return self._marks[name][0]
 
@@ -346,63 +348,65 @@ class Counter:
             raise SystemExit(f"{count} of {publisher.sent} reports arrived")
 
     def stop(self) -> None:
-        _end(self.process)
+        _terminate(self.process)
 
 
-def count(port: int, kind: str) -> None:
+def run_counter(port: int, kind: str) -> None:
     """Run the counting subscriber. It prints a JSON line once subscribed, and another at each marker event."""
     reports = 0
     event_leaf, report_leaf = "/event", "/report"
 
-    def take(topic: str, payload: bytes) -> None:
+    def on_message(topic: str, payload: bytes) -> None:
         nonlocal reports
         if topic.endswith(report_leaf):
             reports += 1
         elif topic.endswith(event_leaf) and MARKER.encode() in payload:
-            say(json.loads(payload)["text"])
+            print_marker(json.loads(payload)["text"])
 
-    def say(marker: str) -> None:
+    def print_marker(marker: str) -> None:
         print(json.dumps({"marker": marker, "at": time.time(), "reports": reports}), flush=True)
 
     if kind == "paho":
         client = mqtt.Client(CallbackAPIVersion.VERSION2, protocol=mqtt.MQTTv5)
-        client.on_message = lambda _client, _data, message: take(message.topic, message.payload)
+        client.on_message = lambda _client, _data, message: on_message(message.topic, message.payload)
         client.on_connect = lambda *_: client.subscribe(list(topics.controller_subscriptions(FLEET)))
-        client.on_subscribe = lambda *_: say("ready")
+        client.on_subscribe = lambda *_: print_marker("ready")
         client.connect("127.0.0.1", port)
         client.loop_forever()
     else:
-        asyncio.run(_count_by_session(port, take, say))
+        asyncio.run(_count_by_session(port, on_message, print_marker))
 
 
-async def _count_by_session(port: int, take: Callable[[str, bytes], None], say: Callable[[str], None]) -> None:
+async def _count_by_session(
+    port: int, on_message: Callable[[str, bytes], None], print_marker: Callable[[str], None]
+) -> None:
     session = BrokerSession(
-        config.Mqtt(brokers=(config.Broker(host="127.0.0.1", port=port),)),
+        config.MqttConfig(brokers=(config.BrokerConfig(host="127.0.0.1", port=port),)),
         client_id="counter",
         subscriptions=topics.controller_subscriptions(FLEET),
         will=(topics.controller(FLEET, "counter"), b"{}"),
-        on_message=lambda topic, payload, _retained: take(topic, payload),
+        on_message=lambda topic, payload, _retained: on_message(topic, payload),
         on_session=lambda *_: None,
         on_refused=lambda text: print(text, file=sys.stderr),
     )
     session.start()
     await session.barrier()
-    say("ready")
+    print_marker("ready")
     await asyncio.Event().wait()
 
 
-class Brain:
+class ControllerProcess:
     """A real controller in its own process, queried only through its API."""
 
     def __init__(self, port: int, folder: Path) -> None:
-        self._http = free_port()
+        self._http_port = free_port()
         self._folder = folder
-        _private(folder / "fleet.key", secrets.token_hex(32))
+        _write_private(folder / "fleet.key", secrets.token_hex(32))
         self._token = secrets.token_hex(16)
-        _private(folder / "token", self._token)
+        _write_private(folder / "token", self._token)
         (folder / "controller.toml").write_text(
             f'fleet = "{FLEET}"\nname = "brain"\nfleet_key_file = "{folder}/fleet.key"\nlog_level = "warning"\n'
-            f'[http]\nport = {self._http}\ntoken_file = "{folder}/token"\n'
+            f'[http]\nport = {self._http_port}\ntoken_file = "{folder}/token"\n'
             f'[store]\nurl = "sqlite:///{folder}/vagus.db"\n'
             f'[[mqtt.brokers]]\nhost = "127.0.0.1"\nport = {port}\n'
         )
@@ -411,39 +415,39 @@ class Brain:
         with self._log.open("wb") as log:
             self.process = subprocess.Popen(argv, stderr=log)
         try:
-            self.happened("brain", "is the leader in epoch")
+            self.wait_for_event("brain", "is the leader in epoch")
         except BaseException:
             self.stop()
             raise
 
-    def marked(self, name: str) -> float:
-        return self.happened("node-00000", name)
+    def wait_for_marker(self, name: str) -> float:
+        return self.wait_for_event("node-00000", name)
 
-    def happened(self, subject: str, words: str) -> float:
-        """Wait for an event about `subject` that starts with `words`, and return the Unix time of the newest one."""
+    def wait_for_event(self, subject: str, prefix: str) -> float:
+        """Wait for an event about `subject` that starts with `prefix`, and return the Unix time of the newest one."""
         deadline = time.monotonic() + _READY_S
         while time.monotonic() < deadline:
             if self.process.poll() is not None:
                 raise SystemExit(f"the controller ended:\n{self._log.read_text()}")
             with contextlib.suppress(OSError):
                 for event in json.loads(self._get(f"/api/v1/events?limit=100&subject={subject}")):
-                    if event["text"].startswith(words):
+                    if event["text"].startswith(prefix):
                         return float(event["at"])
             # Poll slowly, because each request costs the controller CPU. The event carries its own timestamp anyway.
             time.sleep(1)
         raise SystemExit(
-            f"the controller told no event {words!r} about {subject} within {_READY_S:.0f} s; the end of its log:\n"
+            f"the controller told no event {prefix!r} about {subject} within {_READY_S:.0f} s; the end of its log:\n"
             + self._log.read_text()[-2000:]
         )
 
-    def sees_all_well(self, nodes: int) -> None:
+    def wait_until_healthy(self, nodes: int) -> None:
         """Wait until the controller has finished settling after its connect, and reports every link as up."""
         wanted = {'vagus_controller_state{state="connected"} 1.0'}
         wanted |= {f'vagus_links{{path="{path}",state="up"}} {2.0 * nodes}' for path in ("overlay", "backup")}
         deadline = time.monotonic() + _READY_S
-        while not wanted.issubset(found := self._get("/metrics").decode().splitlines()):
+        while not wanted.issubset(metrics := self._get("/metrics").decode().splitlines()):
             if time.monotonic() > deadline:
-                links = [line for line in found if line.startswith(("vagus_links{", "vagus_controller_state"))]
+                links = [line for line in metrics if line.startswith(("vagus_links{", "vagus_controller_state"))]
                 raise SystemExit(f"after {_READY_S:.0f} s the controller sees {links}, not {sorted(wanted)}")
             time.sleep(2)
 
@@ -451,29 +455,29 @@ class Brain:
         """Check that the controller has the last report that each node sent, and has missed none."""
         nodes = {node["name"]: node for node in json.loads(self._get("/api/v1/nodes"))}
         for node in publisher._nodes:
-            seen = nodes[node.name]
-            if seen["report"]["seq"] != node.seq or seen["reports_lost"]:
+            view = nodes[node.name]
+            if view["report"]["seq"] != node.seq or view["reports_lost"]:
                 raise SystemExit(
-                    f"{node.name}: report {seen['report']['seq']} of {node.seq}, {seen['reports_lost']} lost"
+                    f"{node.name}: report {view['report']['seq']} of {node.seq}, {view['reports_lost']} lost"
                 )
 
     def stop(self) -> None:
-        _end(self.process)
+        _terminate(self.process)
 
     def _get(self, path: str) -> bytes:
-        request = urllib.request.Request(f"http://127.0.0.1:{self._http}{path}")
+        request = urllib.request.Request(f"http://127.0.0.1:{self._http_port}{path}")
         request.add_header("Authorization", f"Bearer {self._token}")
-        with urllib.request.urlopen(request, timeout=30) as answer:
-            body: bytes = answer.read()
+        with urllib.request.urlopen(request, timeout=30) as response:
+            body: bytes = response.read()
             return body
 
 
-class Orders:
+class DesiredListener:
     """Subscribes to the `Desired` messages for all nodes, and records when each arrives."""
 
     def __init__(self, port: int) -> None:
-        self._came: dict[str, float] = {}
-        self._news = threading.Condition()
+        self._arrived_at: dict[str, float] = {}
+        self._changed = threading.Condition()
         self._client = mqtt.Client(CallbackAPIVersion.VERSION2, protocol=mqtt.MQTTv5)
         ready = threading.Event()
         self._client.on_message = self._on_message
@@ -485,29 +489,29 @@ class Orders:
             raise SystemExit("the broker does not answer the subscription to desired")
 
     def _on_message(self, _client: mqtt.Client, _data: Any, message: mqtt.MQTTMessage) -> None:
-        where = topics.parse(message.topic)
-        assert isinstance(where, topics.NodeTopic)
-        with self._news:
-            self._came[where.node] = time.monotonic()
-            self._news.notify_all()
+        topic = topics.parse(message.topic)
+        assert isinstance(topic, topics.NodeTopic)
+        with self._changed:
+            self._arrived_at[topic.node] = time.monotonic()
+            self._changed.notify_all()
 
     def __len__(self) -> int:
-        return len(self._came)
+        return len(self._arrived_at)
 
-    def both(self, nodes: tuple[str, str], since: float) -> float:
+    def wait_for_pair(self, nodes: tuple[str, str], since: float) -> float:
         """Wait until both nodes get a `Desired` message after `since`, and return the later arrival time."""
 
-        def have() -> bool:
-            return all(self._came.get(node, 0.0) > since for node in nodes)
+        def has_arrived() -> bool:
+            return all(self._arrived_at.get(node, 0.0) > since for node in nodes)
 
-        with self._news:
-            if not self._news.wait_for(have, timeout=10):
+        with self._changed:
+            if not self._changed.wait_for(has_arrived, timeout=10):
                 raise SystemExit(f"no orders for {' and '.join(nodes)} within 10 s of the link event")
-            return max(self._came[node] for node in nodes)
+            return max(self._arrived_at[node] for node in nodes)
 
     def wait_for_all(self, nodes: int) -> None:
-        with self._news:
-            if not self._news.wait_for(lambda: len(self) >= nodes, timeout=_READY_S):
+        with self._changed:
+            if not self._changed.wait_for(lambda: len(self) >= nodes, timeout=_READY_S):
                 raise SystemExit(f"orders for {len(self)} of {nodes} nodes after {_READY_S:.0f} s")
 
     def stop(self) -> None:
@@ -519,85 +523,87 @@ class Orders:
 # --- measuring -----------------------------------------------------------------------------------------------------
 
 
-def take(row: str, size: int, reports: int, seed: int) -> dict[str, float]:
+def measure_flood(row: str, size: int, reports: int, seed: int) -> dict[str, float]:
     """Run one round for one subscriber, and return reports per second and CPU microseconds per report."""
     rng = random.Random(seed)
-    nodes = [Node(number, size, rng) for number in range(size)]
-    with _setting(row, nodes, rng) as (who, publisher):
-        publisher.marker(f"{MARKER} begin")
-        process = psutil.Process(who.process.pid)
-        cpu, at = _cpu_s(process), publisher.sent
+    nodes = [SyntheticNode(number, size, rng) for number in range(size)]
+    with _environment(row, nodes, rng) as (subscriber, publisher):
+        publisher.send_marker(f"{MARKER} begin")
+        process = psutil.Process(subscriber.process.pid)
+        cpu, sent_before = _cpu_s(process), publisher.sent
         publisher.flood(reports)
-        publisher.marker(f"{MARKER} end")
-        end = who.marked(f"{MARKER} end")
+        publisher.send_marker(f"{MARKER} end")
+        end = subscriber.wait_for_marker(f"{MARKER} end")
         used = _cpu_s(process) - cpu
-        seconds = end - who.marked(f"{MARKER} begin")
-        who.check(publisher)
-        sent = publisher.sent - at
+        seconds = end - subscriber.wait_for_marker(f"{MARKER} begin")
+        subscriber.check(publisher)
+        sent = publisher.sent - sent_before
         return {"per_s": sent / seconds, "cpu_us": used / sent * 1e6}
 
 
-def paced(size: int, rate: float, seconds: float, seed: int) -> dict[str, Any]:
+def measure_paced(size: int, rate: float, seconds: float, seed: int) -> dict[str, Any]:
     """Run the controller at `rate` reports per second, and measure its CPU share and its reaction time.
 
     The reaction time is the milliseconds from a link event until both nodes have their new assignment.
     """
     rng = random.Random(seed)
-    nodes = [Node(number, size, rng) for number in range(size)]
-    with _setting("controller", nodes, rng) as (who, publisher):
-        assert isinstance(who, Brain)
-        orders = Orders(publisher.port)
+    nodes = [SyntheticNode(number, size, rng) for number in range(size)]
+    with _environment("controller", nodes, rng) as (subscriber, publisher):
+        assert isinstance(subscriber, ControllerProcess)
+        listener = DesiredListener(publisher.port)
         try:
             flood = threading.Thread(target=publisher.flood, args=(int(rate * seconds), rate), daemon=True)
-            process = psutil.Process(who.process.pid)
+            process = psutil.Process(subscriber.process.pid)
             flood.start()
             time.sleep(1)
-            cpu, began = _cpu_s(process), time.monotonic()
+            cpu, started_at = _cpu_s(process), time.monotonic()
             gaps = []
-            while time.monotonic() - began < seconds - 2:
+            while time.monotonic() - started_at < seconds - 2:
                 time.sleep(0.1 + rng.random() / 5)
                 node = nodes[7 * len(gaps) + 10]
-                event = node.goes_down()
+                event = node.link_down_event()
                 sent = time.monotonic()
                 publisher.send(event)
-                gaps.append((orders.both((node.name, node.peers[-1]), sent) - sent) * 1000)
-            share = (_cpu_s(process) - cpu) / (time.monotonic() - began)
+                gaps.append((listener.wait_for_pair((node.name, node.peers[-1]), sent) - sent) * 1000)
+            share = (_cpu_s(process) - cpu) / (time.monotonic() - started_at)
             flood.join()
         finally:
-            orders.stop()
-        publisher.marker(f"{MARKER} end")
-        who.marked(f"{MARKER} end")
-        who.check(publisher)
+            listener.stop()
+        publisher.send_marker(f"{MARKER} end")
+        subscriber.wait_for_marker(f"{MARKER} end")
+        subscriber.check(publisher)
     ordered = sorted(gaps)
     return {"cpu_share": share, "moves": len(gaps), "ms": table.spread(gaps), "p95_ms": ordered[int(len(gaps) * 0.95)]}
 
 
 @contextlib.contextmanager
-def _setting(row: str, nodes: Sequence[Node], rng: random.Random) -> Iterator[tuple[Counter | Brain, Publisher]]:
+def _environment(
+    row: str, nodes: Sequence[SyntheticNode], rng: random.Random
+) -> Iterator[tuple[CountingSubscriber | ControllerProcess, Publisher]]:
     """Set up a broker with an announced fleet, and a subscriber that has received one report from every node."""
     with contextlib.ExitStack() as stack:
         broker = stack.enter_context(Mosquitto(options=("max_queued_messages 0",)))
         publisher = Publisher(broker.port, nodes, rng)
         stack.callback(publisher.close)
         publisher.announce()
-        who: Counter | Brain
+        subscriber: CountingSubscriber | ControllerProcess
         if row == "controller":
-            orders = Orders(broker.port)
-            stack.callback(orders.stop)
+            listener = DesiredListener(broker.port)
+            stack.callback(listener.stop)
             folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="vagus-ingest-"))
-            who = Brain(broker.port, Path(folder))
-            stack.callback(who.stop)
+            subscriber = ControllerProcess(broker.port, Path(folder))
+            stack.callback(subscriber.stop)
             with publisher.pace():
-                orders.wait_for_all(len(nodes))
-                who.sees_all_well(len(nodes))
-            orders.stop()
+                listener.wait_for_all(len(nodes))
+                subscriber.wait_until_healthy(len(nodes))
+            listener.stop()
         else:
-            who = Counter(broker.port, row.partition(",")[0])
-            stack.callback(who.stop)
+            subscriber = CountingSubscriber(broker.port, row.partition(",")[0])
+            stack.callback(subscriber.stop)
             publisher.flood(len(nodes), events=False)
-        publisher.marker(f"{MARKER} warm")
-        who.marked(f"{MARKER} warm")
-        yield who, publisher
+        publisher.send_marker(f"{MARKER} warm")
+        subscriber.wait_for_marker(f"{MARKER} warm")
+        yield subscriber, publisher
 
 
 def _cpu_s(process: psutil.Process) -> float:
@@ -605,12 +611,12 @@ def _cpu_s(process: psutil.Process) -> float:
     return float(times.user + times.system)
 
 
-def _private(file: Path, words: str) -> None:
+def _write_private(file: Path, content: str) -> None:
     file.touch(mode=0o600)
-    file.write_text(words + "\n")
+    file.write_text(content + "\n")
 
 
-def _end(process: subprocess.Popen[Any]) -> None:
+def _terminate(process: subprocess.Popen[Any]) -> None:
     process.terminate()
     try:
         process.wait(15)
@@ -631,7 +637,7 @@ def main() -> None:
     parser.add_argument("--port", type=int, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.count:
-        count(options.port, options.count)
+        run_counter(options.port, options.count)
         return
     seed = random.randrange(2**32)
     figures: dict[str, Any] = {"reports": options.reports, "seed": seed, "flood": {}, "paced": {}}
@@ -639,17 +645,17 @@ def main() -> None:
         samples: dict[str, list[dict[str, float]]] = {row: [] for row in options.rows}
         for number in range(options.rounds):
             for row in options.rows:
-                samples[row].append(take(row, size, options.reports, seed + number))
-                _say(f"{size} nodes, {row}, round {number + 1}: {samples[row][-1]['per_s']:,.0f} reports/s")
+                samples[row].append(measure_flood(row, size, options.reports, seed + number))
+                _echo(f"{size} nodes, {row}, round {number + 1}: {samples[row][-1]['per_s']:,.0f} reports/s")
         figures["flood"][size] = {
-            row: {key: table.spread([sample[key] for sample in taken]) for key in taken[0]}
-            for row, taken in samples.items()
+            row: {key: table.spread([sample[key] for sample in rounds]) for key in rounds[0]}
+            for row, rounds in samples.items()
         }
     if not options.no_pace:
         for size, rate in ((1000, 10_000.0), (10_000, 10_000.0)):
-            figures["paced"][f"{size} at {rate:.0f}"] = paced(size, rate, 10.0, seed)
-            _say(f"{size} nodes at {rate:,.0f} reports/s: done")
-    length = sum(len(Node(number, 10, random.Random(seed)).report()) for number in range(10)) / 10
+            figures["paced"][f"{size} at {rate:.0f}"] = measure_paced(size, rate, 10.0, seed)
+            _echo(f"{size} nodes at {rate:,.0f} reports/s: done")
+    length = sum(len(SyntheticNode(number, 10, random.Random(seed)).report()) for number in range(10)) / 10
     figures["report_bytes"] = length
     show(figures)
     table.write(options.json, figures)
@@ -659,8 +665,8 @@ def show(figures: dict[str, Any]) -> None:
     rows = []
     for size, row in figures["flood"].items():
         base = row.get("session, counts")
-        for name, taken in row.items():
-            rate, cpu = taken["per_s"], taken["cpu_us"]
+        for name, stats in row.items():
+            rate, cpu = stats["per_s"], stats["cpu_us"]
             share = f"{rate['median'] / base['per_s']['median']:.0%}" if base else ""
             rows.append(
                 [
@@ -684,19 +690,19 @@ def show(figures: dict[str, Any]) -> None:
             [
                 [
                     f"{name} reports/s",
-                    f"{found['cpu_share']:.0%}",
-                    found["moves"],
-                    f"{found['ms']['median']:.1f} ms",
-                    f"{found['p95_ms']:.1f} ms",
-                    f"{found['ms']['max']:.1f} ms",
+                    f"{result['cpu_share']:.0%}",
+                    result["moves"],
+                    f"{result['ms']['median']:.1f} ms",
+                    f"{result['p95_ms']:.1f} ms",
+                    f"{result['ms']['max']:.1f} ms",
                 ]
-                for name, found in figures["paced"].items()
+                for name, result in figures["paced"].items()
             ],
         )
 
 
-def _say(words: str) -> None:
-    print(f"  {words}", file=sys.stderr, flush=True)
+def _echo(message: str) -> None:
+    print(f"  {message}", file=sys.stderr, flush=True)
 
 
 if __name__ == "__main__":

@@ -37,26 +37,26 @@ def serve(
 
     Each request is (arrival time, CPU seconds). The episodes must not overlap.
     """
-    calm = Episode(0.0, 0.0)
-    changes = [change for each in episodes for change in ((each.at, each), (each.at + each.lasts_s, calm))]
-    events = sorted((*requests, *changes, (math.inf, calm)), key=lambda event: event[0])
-    # `given` is the CPU time that an always runnable task would have received so far. A request finishes once `given`
-    # has grown by the CPU time that the request needs.
-    now, given, episode = 0.0, 0.0, calm
+    idle = Episode(0.0, 0.0)
+    changes = [change for period in episodes for change in ((period.at, period), (period.at + period.lasts_s, idle))]
+    events = sorted((*requests, *changes, (math.inf, idle)), key=lambda event: event[0])
+    # `service_time` is the CPU time that an always runnable task would have received so far. A request finishes once
+    # `service_time` has grown by the CPU time that the request needs.
+    now, service_time, episode = 0.0, 0.0, idle
     queue: list[tuple[float, float]] = []
     served = []
-    for at, what in events:
+    for at, payload in events:
         while queue:
             speed = (1.0 - episode.steal) * min(1.0, cores / (len(queue) + episode.tasks * (1.0 - episode.waits)))
-            done = now + (queue[0][0] - given) / speed
-            if done > at:
-                given += (at - now) * speed
+            finished_at = now + (queue[0][0] - service_time) / speed
+            if finished_at > at:
+                service_time += (at - now) * speed
                 break
-            given, began = heapq.heappop(queue)
-            served.append((began, now := done))
+            service_time, started_at = heapq.heappop(queue)
+            served.append((started_at, now := finished_at))
         now = at
-        if isinstance(what, Episode):
-            episode = what
+        if isinstance(payload, Episode):
+            episode = payload
         elif len(queue) < _WORKERS:
-            heapq.heappush(queue, (given + what, at))
+            heapq.heappush(queue, (service_time + payload, at))
     return served

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import numpy as np
 
-from load_traces import REPORT_S, Node
+from load_traces import REPORT_S, NodeTrace
 from vagus_controller.core.detect.verdict import Hysteresis
 
 Array = Any
@@ -27,47 +27,47 @@ _SIGMAS_DWELL_S: Final = 4.0
 # is recomputed every minute.
 _MODIFIED_Z: Final = 3.5
 _WINDOW: Final = 1800
-_RENEW: Final = 30
+_RECOMPUTE_EVERY: Final = 30
 
 
-def static(node: Node, threshold: float, dwell_s: float) -> list[float]:
-    return _alerts(node.at, node.loads[0] / node.cores > threshold, dwell_s)
+def static(node: NodeTrace, threshold: float, dwell_s: float) -> list[float]:
+    return _alert_times(node.at, node.loads[0] / node.cores > threshold, dwell_s)
 
 
-def ewma(node: Node) -> list[float]:
+def ewma(node: NodeTrace) -> list[float]:
     mean = variance = 0.0
     above = []
     for value in ((node.running + node.blocked) / node.cores).tolist():
-        off = value - mean
-        above.append(off > _SIGMAS * max(variance, 1e-4) ** 0.5)
-        mean += _EWMA_SHARE * off
-        variance = (1 - _EWMA_SHARE) * (variance + _EWMA_SHARE * off * off)
-    return _alerts(node.at, above, _SIGMAS_DWELL_S)
+        deviation = value - mean
+        above.append(deviation > _SIGMAS * max(variance, 1e-4) ** 0.5)
+        mean += _EWMA_SHARE * deviation
+        variance = (1 - _EWMA_SHARE) * (variance + _EWMA_SHARE * deviation * deviation)
+    return _alert_times(node.at, above, _SIGMAS_DWELL_S)
 
 
-def median_mad(node: Node) -> list[float]:
+def median_mad(node: NodeTrace) -> list[float]:
     window: deque[float] = deque(maxlen=_WINDOW)
     median, spread = 0.0, 1.0
     above = []
     for number, value in enumerate(((node.running + node.blocked) / node.cores).tolist()):
         above.append(value - median > _MODIFIED_Z * spread)
         window.append(value)
-        if number % _RENEW == 0:
+        if number % _RECOMPUTE_EVERY == 0:
             values = np.array(window)
             median = float(np.median(values))
             # A machine that is idle half of the time has a MAD of zero, so use one task as the minimum spread.
             spread = max(1.4826 * float(np.median(np.abs(values - median))), 1 / node.cores)
-    return _alerts(node.at, above, _SIGMAS_DWELL_S)
+    return _alert_times(node.at, above, _SIGMAS_DWELL_S)
 
 
-def _alerts(at: Array, above: Any, dwell_s: float) -> list[float]:
+def _alert_times(at: Array, above: Any, dwell_s: float) -> list[float]:
     """Return the times at which `above` has held for `dwell_s`. An alert ends after 20 s without the condition."""
     alert = Hysteresis(dwell_s, _LEAVE_S)
-    found = []
-    was = False
+    times = []
+    was_active = False
     for now, high in zip(at.tolist(), above if isinstance(above, list) else above.tolist(), strict=True):
-        is_now = alert.update(high, not high, now)
-        if is_now and not was:
-            found.append(now)
-        was = is_now
-    return found
+        active = alert.update(high, not high, now)
+        if active and not was_active:
+            times.append(now)
+        was_active = active
+    return times

@@ -25,7 +25,7 @@ from load_queue import Episode, serve
 
 REPORT_S: Final = 2.0
 # The number of times that an agent samples the task count per report.
-_COUNTS: Final = 4
+_SAMPLES_PER_REPORT: Final = 4
 DAY_S: Final = 86400.0
 # The kernel's load average constants: an update every 5 s plus one tick at 250 Hz, and 11 fractional bits
 # (include/linux/sched/loadavg.h).
@@ -53,7 +53,7 @@ class Spike(NamedTuple):
     process: str
 
 
-class Node(NamedTuple):
+class NodeTrace(NamedTuple):
     """One node's trace. The arrays have one entry per report: monotonic time, task counts, load averages and uptime."""
 
     cores: int
@@ -77,7 +77,7 @@ class _Tasks:
     def add(self, starts: Array, lengths: Array, *, blocked: bool) -> None:
         self._pieces[blocked].append((starts, starts + lengths))
 
-    def work(self, rng: Any, starts: Array, ends: Array, waits: float) -> None:
+    def add_work(self, rng: Any, starts: Array, ends: Array, waits: float) -> None:
         """Add tasks that live from `starts` to `ends`, switching between running and blocked every second or two."""
         for start, end in zip(starts, ends, strict=True):
             cuts = np.cumsum(rng.exponential(2.0, max(4, int((end - start) * 0.8) + 8)))
@@ -86,92 +86,94 @@ class _Tasks:
             for blocked, chosen in ((True, state < waits), (False, (state >= waits) & (state < 0.95))):
                 self.add(edges[:-1][chosen], np.diff(edges)[chosen], blocked=blocked)
 
-    def job(self, rng: Any, start: float, count: int, lasts_s: float, waits: float) -> None:
+    def add_job(self, rng: Any, start: float, count: int, lasts_s: float, waits: float) -> None:
         """Add `count` tasks that start and end together."""
-        self.work(rng, np.full(count, start), np.full(count, start + lasts_s), waits)
+        self.add_work(rng, np.full(count, start), np.full(count, start + lasts_s), waits)
 
-    def counter(self, *, blocked: bool, but: list[tuple[float, float]]) -> tuple[Array, Array]:
-        """Return the sorted start and end times of tasks, leaving out any that overlap a downtime in `but`."""
+    def intervals(self, *, blocked: bool, downtimes: list[tuple[float, float]]) -> tuple[Array, Array]:
+        """Return the sorted start and end times of tasks, leaving out any that overlap a downtime in `downtimes`."""
         starts = np.concatenate([piece[0] for piece in self._pieces[blocked]] or [np.empty(0)])
         ends = np.concatenate([piece[1] for piece in self._pieces[blocked]] or [np.empty(0)])
-        for off, on in but:
-            kept = (ends <= off) | (starts >= on)
-            starts, ends = starts[kept], ends[kept]
+        for off, on in downtimes:
+            mask = (ends <= off) | (starts >= on)
+            starts, ends = starts[mask], ends[mask]
         return np.sort(starts), np.sort(ends)
 
 
-def _count(tasks: tuple[Array, Array], at: Array) -> Array:
+def _count_tasks(tasks: tuple[Array, Array], at: Array) -> Array:
     return np.searchsorted(tasks[0], at, side="right") - np.searchsorted(tasks[1], at, side="right")
 
 
 # --- machines ------------------------------------------------------------------------------------------------------
 
 
-def _pi(rng: Any, tasks: _Tasks, span: float, number: int) -> None:
+def _add_pi_load(rng: Any, tasks: _Tasks, span: float, number: int) -> None:
     """Add a Pi's load. Every fourth Pi also has heavy legitimate work: constantly, in working hours, or nightly."""
     shape = str(rng.choice(("always", "working hours", "nights"))) if number % 4 == 3 else "none"
     means = {"always": (3.0, 6.0), "working hours": (1.5, 3.5)}.get(shape, (0.3, 1.2))
-    _background(rng, tasks, span, means, hours=shape == "working hours")
-    _cron(rng, tasks, span, 6)
+    _add_background(rng, tasks, span, means, hours=shape == "working hours")
+    _add_cron_jobs(rng, tasks, span, 6)
     if shape == "nights":
-        hour, count, long = rng.uniform(0.0, 6.0), int(rng.integers(3, 5)), rng.uniform(1200.0, 5400.0)
+        hour, count, duration_s = rng.uniform(0.0, 6.0), int(rng.integers(3, 5)), rng.uniform(1200.0, 5400.0)
         for day in range(int(span / DAY_S) + 1):
-            tasks.job(rng, (day * 24 + hour) * 3600.0 + rng.uniform(0.0, 60.0), count, long, 0.3)
+            tasks.add_job(rng, (day * 24 + hour) * 3600.0 + rng.uniform(0.0, 60.0), count, duration_s, 0.3)
 
 
-def _zero(rng: Any, tasks: _Tasks, span: float, number: int) -> None:
+def _add_pi_zero_load(rng: Any, tasks: _Tasks, span: float, number: int) -> None:
     """Add a Pi Zero's load: three tasks for about 8 s several times an hour, like a sensor script."""
-    _background(rng, tasks, span, (0.3, 0.6))
-    _cron(rng, tasks, span, 2)
-    for start, lasts in _turns(rng, span, 900.0, (5.0, 11.0)):
-        tasks.job(rng, start, 3, lasts, 0.2)
+    _add_background(rng, tasks, span, (0.3, 0.6))
+    _add_cron_jobs(rng, tasks, span, 2)
+    for start, duration in _recurring_runs(rng, span, 900.0, (5.0, 11.0)):
+        tasks.add_job(rng, start, 3, duration, 0.2)
 
 
-def _vps(rng: Any, tasks: _Tasks, span: float, number: int) -> None:
+def _add_vps_load(rng: Any, tasks: _Tasks, span: float, number: int) -> None:
     """Add a VPS's load: its hypervisor steals CPU for up to a minute, and tasks pile up meanwhile."""
-    _background(rng, tasks, span, (0.4, 1.0))
-    _cron(rng, tasks, span, 3)
-    for start, lasts in _turns(rng, span, 2400.0, (8.0, 60.0)):
-        tasks.job(rng, start, int(rng.integers(2, 5)), lasts, 0.05)
+    _add_background(rng, tasks, span, (0.4, 1.0))
+    _add_cron_jobs(rng, tasks, span, 3)
+    for start, duration in _recurring_runs(rng, span, 2400.0, (8.0, 60.0)):
+        tasks.add_job(rng, start, int(rng.integers(2, 5)), duration, 0.05)
 
 
-def _builds(rng: Any, tasks: _Tasks, span: float, number: int) -> None:
+def _add_build_load(rng: Any, tasks: _Tasks, span: float, number: int) -> None:
     """Add a build server's load: repeated builds that last minutes, with one job per core or up to two more."""
-    _background(rng, tasks, span, (0.5, 1.5))
-    _cron(rng, tasks, span, 6)
-    for start, lasts in _turns(rng, span, 9000.0, (30.0, 900.0)):
-        tasks.job(rng, start, int(rng.integers(8, 11)), lasts, 0.1)
+    _add_background(rng, tasks, span, (0.5, 1.5))
+    _add_cron_jobs(rng, tasks, span, 6)
+    for start, duration in _recurring_runs(rng, span, 9000.0, (30.0, 900.0)):
+        tasks.add_job(rng, start, int(rng.integers(8, 11)), duration, 0.1)
 
 
-def _k3s(rng: Any, tasks: _Tasks, span: float, number: int) -> None:
+def _add_k3s_load(rng: Any, tasks: _Tasks, span: float, number: int) -> None:
     """Add a k3s node's load: pods that start, spend a while unpacking, compiling or reading, and stop."""
-    _background(rng, tasks, span, (0.6, 1.6))
-    _cron(rng, tasks, span, 4)
-    for start, lasts in _turns(rng, span, 900.0, (5.0, 40.0)):
-        tasks.job(rng, start, int(rng.integers(2, 7)), lasts, 0.3)
+    _add_background(rng, tasks, span, (0.6, 1.6))
+    _add_cron_jobs(rng, tasks, span, 4)
+    for start, duration in _recurring_runs(rng, span, 900.0, (5.0, 40.0)):
+        tasks.add_job(rng, start, int(rng.integers(2, 7)), duration, 0.3)
 
 
-def _oversold(rng: Any, tasks: _Tasks, span: float, number: int) -> None:
+def _add_oversold_load(rng: Any, tasks: _Tasks, span: float, number: int) -> None:
     """Add an oversold VPS's load: a dozen times a day, its hypervisor takes 40 to 80 % of the CPU for 10 to 600 s."""
-    turns = _turns(rng, span, DAY_S / 12 - 305.0, (10.0, 600.0))
-    _queue(rng, tasks, span, 2, (0.25, 0.45), [Episode(*turn, steal=rng.uniform(0.4, 0.8)) for turn in turns])
+    runs = _recurring_runs(rng, span, DAY_S / 12 - 305.0, (10.0, 600.0))
+    _add_queued_load(rng, tasks, span, 2, (0.25, 0.45), [Episode(*run, steal=rng.uniform(0.4, 0.8)) for run in runs])
 
 
-def _make(rng: Any, tasks: _Tasks, span: float, number: int) -> None:
+def _add_make_load(rng: Any, tasks: _Tasks, span: float, number: int) -> None:
     """Add the load of running `make -j12` six times a day, for up to 15 minutes each."""
-    turns = _turns(rng, span, DAY_S / 6, (30.0, 900.0))
-    _queue(rng, tasks, span, 8, (0.6, 1.3), [Episode(*turn, tasks=12, process="cc1", waits=0.03) for turn in turns])
+    runs = _recurring_runs(rng, span, DAY_S / 6, (30.0, 900.0))
+    _add_queued_load(
+        rng, tasks, span, 8, (0.6, 1.3), [Episode(*run, tasks=12, process="cc1", waits=0.03) for run in runs]
+    )
 
 
-def _backup(rng: Any, tasks: _Tasks, span: float, number: int) -> None:
+def _add_backup_load(rng: Any, tasks: _Tasks, span: float, number: int) -> None:
     """Add a nightly backup that saturates the disk for 10 to 40 minutes. It is harmless, but as large as a spike."""
     hour, count = rng.uniform(1.0, 5.0), int(rng.integers(8, 13))
     starts = np.arange(hour * 3600.0, span, DAY_S).tolist()
     nights = [Episode(at, rng.uniform(600.0, 2400.0), tasks=count, process="restic", waits=0.7) for at in starts]
-    _queue(rng, tasks, span, 4, (0.3, 1.2), nights)
+    _add_queued_load(rng, tasks, span, 4, (0.3, 1.2), nights)
 
 
-def _queue(
+def _add_queued_load(
     rng: Any, tasks: _Tasks, span: float, cores: int, busy: tuple[float, float], episodes: list[Episode]
 ) -> None:
     """Add queued requests that each need 1/3 s of CPU on average. `busy` is the range of cores they keep busy."""
@@ -180,34 +182,34 @@ def _queue(
     starts, ends = np.array(serve(cores, requests, episodes)).T
     tasks.add(starts, ends - starts, blocked=False)
     tasks.episodes = episodes
-    for each in episodes:
-        tasks.job(rng, each.at, each.tasks, each.lasts_s, each.waits)
+    for episode in episodes:
+        tasks.add_job(rng, episode.at, episode.tasks, episode.lasts_s, episode.waits)
 
 
-class Machine(NamedTuple):
+class MachineProfile(NamedTuple):
     cores: int
-    ordinary: Callable[[Any, _Tasks, float, int], None]
+    add_load: Callable[[Any, _Tasks, float, int], None]
 
 
 MACHINES: Final = {
-    "Pi, 4 cores": Machine(4, _pi),
-    "Pi Zero, 1 core": Machine(1, _zero),
-    "VPS, 2 cores": Machine(2, _vps),
-    "builds, 8 cores": Machine(8, _builds),
-    "k3s, 4 cores": Machine(4, _k3s),
-    "steal, 2 cores": Machine(2, _oversold),
-    "make -j12, 8 cores": Machine(8, _make),
-    "nightly backup, 4 cores": Machine(4, _backup),
+    "Pi, 4 cores": MachineProfile(4, _add_pi_load),
+    "Pi Zero, 1 core": MachineProfile(1, _add_pi_zero_load),
+    "VPS, 2 cores": MachineProfile(2, _add_vps_load),
+    "builds, 8 cores": MachineProfile(8, _add_build_load),
+    "k3s, 4 cores": MachineProfile(4, _add_k3s_load),
+    "steal, 2 cores": MachineProfile(2, _add_oversold_load),
+    "make -j12, 8 cores": MachineProfile(8, _add_make_load),
+    "nightly backup, 4 cores": MachineProfile(4, _add_backup_load),
 }
 
 
-def node(machine: str, seed: int, number: int, days: float) -> Node:
+def generate_trace(machine: str, seed: int, number: int, days: float) -> NodeTrace:
     """Generate the trace of node `number` for this kind of machine and this seed."""
-    cores, ordinary = MACHINES[machine]
+    cores, add_load = MACHINES[machine]
     rng = np.random.default_rng((seed, number, list(MACHINES).index(machine)))
     span = days * DAY_S
     tasks = _Tasks()
-    ordinary(rng, tasks, span, number)
+    add_load(rng, tasks, span, number)
     boots = [(0.0, 0.0)] if rng.random() < 0.1 else []
     for _ in range(rng.poisson(0.15 * days)):
         off = float(rng.uniform(0.02, 0.98) * span)
@@ -216,27 +218,29 @@ def node(machine: str, seed: int, number: int, days: float) -> Node:
     for _, on in boots:
         count = int(rng.integers(8, 21) * max(cores, 4) / 4)
         starts = on + rng.uniform(0.0, 10.0, count)
-        tasks.work(rng, starts, on + rng.uniform(60.0, 150.0) * rng.uniform(0.7, 1.0, count), 0.35)
-    spikes = list(_spikes(rng, span, boots, max(cores, 4) / 4))
+        tasks.add_work(rng, starts, on + rng.uniform(60.0, 150.0) * rng.uniform(0.7, 1.0, count), 0.35)
+    spikes = list(_generate_spikes(rng, span, boots, max(cores, 4) / 4))
     for spike in spikes:
-        _spike(rng, tasks, spike)
-    return _reports(rng, cores, tasks, boots, spikes, span)
+        _add_spike(rng, tasks, spike)
+    return _sample_trace(rng, cores, tasks, boots, spikes, span)
 
 
-def _often(rng: Any, span: float, every_s: float) -> Iterator[float]:
+def _poisson_times(rng: Any, span: float, every_s: float) -> Iterator[float]:
     yield from rng.uniform(0.0, span, rng.poisson(span / every_s)).tolist()
 
 
-def _turns(rng: Any, span: float, pause_s: float, lasts: tuple[float, float]) -> Iterator[tuple[float, float]]:
+def _recurring_runs(
+    rng: Any, span: float, pause_s: float, duration_range: tuple[float, float]
+) -> Iterator[tuple[float, float]]:
     """Yield (start, duration) for a recurring activity whose runs never overlap."""
     at = float(rng.exponential(pause_s))
     while at < span:
-        long = float(rng.uniform(*lasts))
-        yield at, long
-        at += long + float(rng.exponential(pause_s))
+        duration_s = float(rng.uniform(*duration_range))
+        yield at, duration_s
+        at += duration_s + float(rng.exponential(pause_s))
 
 
-def _background(rng: Any, tasks: _Tasks, span: float, means: tuple[float, float], *, hours: bool = False) -> None:
+def _add_background(rng: Any, tasks: _Tasks, span: float, means: tuple[float, float], *, hours: bool = False) -> None:
     """Add background tasks, mostly short ones, at a rate that follows the time of day or working hours.
 
     `means` is the range for the average number of concurrent tasks.
@@ -251,71 +255,81 @@ def _background(rng: Any, tasks: _Tasks, span: float, means: tuple[float, float]
         hour = (at / 3600.0) % 24
         day = day * (0.15 + 0.85 * np.clip(np.minimum(hour - 8.0, 17.0 - hour) * 6, 0.0, 1.0))
     at = at[rng.random(len(at)) * (1 + swing) < day]
-    lasts = rng.choice((0.4, 4.0, 20.0), len(at), p=(0.9, 0.09, 0.01)) * rng.exponential(1.0, len(at)) * length / 0.92
+    duration = (
+        rng.choice((0.4, 4.0, 20.0), len(at), p=(0.9, 0.09, 0.01)) * rng.exponential(1.0, len(at)) * length / 0.92
+    )
     waits = rng.random(len(at)) < 0.12
-    tasks.add(at[~waits], lasts[~waits], blocked=False)
-    tasks.add(at[waits], lasts[waits], blocked=True)
+    tasks.add(at[~waits], duration[~waits], blocked=False)
+    tasks.add(at[waits], duration[waits], blocked=True)
     # Add brief bursts of many tasks, like kubelet housekeeping, compactions and container probes.
-    for start in _often(rng, span, 150.0):
+    for start in _poisson_times(rng, span, 150.0):
         count = int(rng.integers(2, 9))
         tasks.add(start + rng.uniform(0.0, 0.4, count), rng.uniform(0.2, 2.5, count), blocked=False)
 
 
-def _cron(rng: Any, tasks: _Tasks, span: float, most: int) -> None:
-    minute, most = rng.uniform(0.0, 3600.0), int(rng.integers((most + 1) // 2, most + 1))
+def _add_cron_jobs(rng: Any, tasks: _Tasks, span: float, max_tasks: int) -> None:
+    minute, max_tasks = rng.uniform(0.0, 3600.0), int(rng.integers((max_tasks + 1) // 2, max_tasks + 1))
     for hour in range(int(span / 3600.0) + 1):
         start = hour * 3600.0 + minute + rng.uniform(0.0, 8.0)
-        tasks.job(rng, start, int(rng.integers(min(2, most), most + 1)), rng.uniform(30.0, 90.0), 0.25)
+        tasks.add_job(rng, start, int(rng.integers(min(2, max_tasks), max_tasks + 1)), rng.uniform(30.0, 90.0), 0.25)
 
 
-def _spikes(rng: Any, span: float, boots: list[tuple[float, float]], scale: float) -> Iterator[Spike]:
+def _generate_spikes(rng: Any, span: float, boots: list[tuple[float, float]], scale: float) -> Iterator[Spike]:
     at = 3600.0 + float(rng.uniform(0.0, 10_000.0))
     while at < span - 1500.0:
-        lasts = float(rng.uniform(90.0, 600.0))
+        duration = float(rng.uniform(90.0, 600.0))
         rise = float(rng.uniform(20.0, 60.0)) if rng.random() < 0.3 else 0.0
         kind, tasks = str(rng.choice(KINDS)), round(int(rng.integers(8, 31)) * scale)
-        spike = Spike(at, lasts + rise, rise, tasks, kind, str(rng.choice(PROCESSES)))
+        spike = Spike(at, duration + rise, rise, tasks, kind, str(rng.choice(PROCESSES)))
         if not any(off - 1200.0 < at < on + 600.0 for off, on in boots):
             yield spike
         at += spike.lasts_s + 2400.0 + float(rng.exponential(18_000.0))
 
 
-def _spike(rng: Any, tasks: _Tasks, spike: Spike) -> None:
+def _add_spike(rng: Any, tasks: _Tasks, spike: Spike) -> None:
     starts = spike.at + np.sort(rng.uniform(0.0, 1.0, spike.tasks)) * max(spike.rise_s, 0.5)
     waits = {"io": 0.8, "blocked": 0.93, "memory": 0.5}.get(spike.kind, 0.05)
-    tasks.work(rng, starts, np.full(spike.tasks, spike.at + spike.lasts_s), waits)
+    tasks.add_work(rng, starts, np.full(spike.tasks, spike.at + spike.lasts_s), waits)
 
 
-def _reports(
+def _sample_trace(
     rng: Any, cores: int, tasks: _Tasks, boots: list[tuple[float, float]], spikes: list[Spike], span: float
-) -> Node:
-    running, blocked = (tasks.counter(blocked=each, but=boots) for each in (False, True))
+) -> NodeTrace:
+    running, blocked = (tasks.intervals(blocked=series, downtimes=boots) for series in (False, True))
     ticks = np.arange(rng.uniform(0.0, LOAD_FREQ_S), span, LOAD_FREQ_S)
-    active = _count(running, ticks) + _count(blocked, ticks)
+    active = _count_tasks(running, ticks) + _count_tasks(blocked, ticks)
     reports = int(np.ceil(span / REPORT_S))
     at = np.arange(reports) * REPORT_S + rng.uniform(0.0, REPORT_S) + rng.uniform(0.0, 0.02, reports)
     uptime = at + (float(rng.uniform(1e5, 1e6)) if not boots or boots[0][1] > 0 else 0.0)
-    kept = np.ones(len(at), bool)
+    mask = np.ones(len(at), bool)
     restarts = set()
     for off, on in boots:
         uptime = np.where(at >= on, at - on, uptime)
         # Reports resume 8 s after a boot, because the agent is among the last services to start.
-        kept &= (at < off) | (at >= on + 8.0)
+        mask &= (at < off) | (at >= on + 8.0)
         restarts.add(int(np.searchsorted(ticks, on)))
-    loads = _averages(active, restarts)
-    at, uptime = at[kept], uptime[kept]
-    seen = np.maximum(np.searchsorted(ticks, at, side="right") - 1, 0)
-    counts = [at - turn * REPORT_S / _COUNTS for turn in range(_COUNTS)]
-    mean = sum(_count(each, moment) for each in (running, blocked) for moment in counts) / _COUNTS
-    one, five, fifteen = (each[seen] for each in loads)
-    return Node(
-        cores, at, _count(running, at), _count(blocked, at), mean, (one, five, fifteen), uptime, spikes, tasks.episodes
+    loads = _load_averages(active, restarts)
+    at, uptime = at[mask], uptime[mask]
+    tick_index = np.maximum(np.searchsorted(ticks, at, side="right") - 1, 0)
+    counts = [at - index * REPORT_S / _SAMPLES_PER_REPORT for index in range(_SAMPLES_PER_REPORT)]
+    mean = sum(_count_tasks(series, moment) for series in (running, blocked) for moment in counts) / _SAMPLES_PER_REPORT
+    one, five, fifteen = (series[tick_index] for series in loads)
+    return NodeTrace(
+        cores,
+        at,
+        _count_tasks(running, at),
+        _count_tasks(blocked, at),
+        mean,
+        (one, five, fifteen),
+        uptime,
+        spikes,
+        tasks.episodes,
     )
 
 
-def _averages(active: Array, restarts: set[int]) -> list[Array]:
+def _load_averages(active: Array, restarts: set[int]) -> list[Array]:
     """Return the three values of /proc/loadavg after each kernel update, computed as in kernel/sched/loadavg.c."""
-    shown = []
+    averages = []
     for exp in _EXP:
         load = int(active[:200].mean() * _FIXED) if 0 not in restarts else 0
         values = []
@@ -325,46 +339,46 @@ def _averages(active: Array, restarts: set[int]) -> list[Array]:
             grown = load * exp + tasks * (_FIXED - exp)
             load = (grown + _FIXED - 1) // _FIXED if tasks >= load else grown // _FIXED
             values.append(load)
-        shown.append((np.array(values) + _FIXED // 200) * 100 // _FIXED / 100)
-    return shown
+        averages.append((np.array(values) + _FIXED // 200) * 100 // _FIXED / 100)
+    return averages
 
 
-def figures(spike: Spike | None, episode: Episode | None, cores: int) -> dict[str, Any]:
+def other_metrics(spike: Spike | None, episode: Episode | None, cores: int) -> dict[str, Any]:
     """Return a report's other metrics, matching the current spike or episode, for a machine without PSI."""
-    signs: dict[str, Any] = {
+    metrics: dict[str, Any] = {
         "cpu_user": 0.15, "cpu_system": 0.04, "cpu_iowait": 0.01, "cpu_steal": 0.0, "cpu_idle": 0.8,
         "device": "mmcblk0", "disk_busy": 0.03, "await_s": 0.004, "memory_left": 0.5, "retransmits": 0.3,
         "temperature_c": 55.0, "throttled": False, "undervoltage": False, "relayed": False,
         "processes": {"tailscaled": 0.05, "etcd": 0.1, "k3s": 0.25},
     }  # fmt: skip
     if episode is not None and episode.steal:
-        signs |= {"cpu_user": 0.9 - episode.steal, "cpu_steal": episode.steal, "cpu_idle": 0.05}
+        metrics |= {"cpu_user": 0.9 - episode.steal, "cpu_steal": episode.steal, "cpu_idle": 0.05}
     elif episode is not None:
-        taken = min(episode.tasks * (1.0 - episode.waits), 0.9 * cores)
-        signs |= {"cpu_user": taken / cores, "cpu_idle": 0.01}
-        signs["processes"] |= {episode.process: taken}
+        used_cores = min(episode.tasks * (1.0 - episode.waits), 0.9 * cores)
+        metrics |= {"cpu_user": used_cores / cores, "cpu_idle": 0.01}
+        metrics["processes"] |= {episode.process: used_cores}
         if episode.waits > 0.5:
-            signs |= {"cpu_iowait": 0.25, "disk_busy": 0.97, "await_s": 0.05}
+            metrics |= {"cpu_iowait": 0.25, "disk_busy": 0.97, "await_s": 0.05}
     if spike is None:
-        return signs
+        return metrics
     if spike.kind in ("cpu", "process", "throttled", "undervoltage"):
-        signs |= {"cpu_user": 0.93, "cpu_system": 0.05, "cpu_idle": 0.01, "temperature_c": 74.0}
+        metrics |= {"cpu_user": 0.93, "cpu_system": 0.05, "cpu_idle": 0.01, "temperature_c": 74.0}
     if spike.kind == "process":
-        signs["processes"] = signs["processes"] | {spike.process: min(3.4, 0.12 * spike.tasks + 1.0)}
+        metrics["processes"] = metrics["processes"] | {spike.process: min(3.4, 0.12 * spike.tasks + 1.0)}
     elif spike.kind == "io":
-        signs |= {"cpu_user": 0.08, "cpu_iowait": 0.72, "cpu_idle": 0.1, "disk_busy": 0.99, "await_s": 1.4}
+        metrics |= {"cpu_user": 0.08, "cpu_iowait": 0.72, "cpu_idle": 0.1, "disk_busy": 0.99, "await_s": 1.4}
     elif spike.kind == "memory":
-        signs |= {"cpu_user": 0.2, "cpu_system": 0.4, "cpu_iowait": 0.3, "memory_left": 0.015, "disk_busy": 0.9,
+        metrics |= {"cpu_user": 0.2, "cpu_system": 0.4, "cpu_iowait": 0.3, "memory_left": 0.015, "disk_busy": 0.9,
                   "await_s": 0.3}  # fmt: skip
     elif spike.kind == "throttled":
-        signs |= {"throttled": True, "temperature_c": 84.0}
+        metrics |= {"throttled": True, "temperature_c": 84.0}
     elif spike.kind == "undervoltage":
-        signs |= {"undervoltage": True, "throttled": True, "temperature_c": 58.0}
+        metrics |= {"undervoltage": True, "throttled": True, "temperature_c": 58.0}
     elif spike.kind == "steal":
-        signs |= {"cpu_user": 0.3, "cpu_steal": 0.6, "cpu_idle": 0.02}
+        metrics |= {"cpu_user": 0.3, "cpu_steal": 0.6, "cpu_idle": 0.02}
     elif spike.kind == "blocked":
         # Model an unresponsive file server: the tasks sleep while the local disk and the CPU are idle.
-        signs |= {"cpu_iowait": 0.15, "cpu_idle": 0.7}
+        metrics |= {"cpu_iowait": 0.15, "cpu_idle": 0.7}
     elif spike.kind == "retransmits":
-        signs |= {"cpu_user": 0.5, "cpu_system": 0.4, "cpu_idle": 0.05, "retransmits": 400.0, "relayed": True}
-    return signs
+        metrics |= {"cpu_user": 0.5, "cpu_system": 0.4, "cpu_idle": 0.05, "retransmits": 400.0, "relayed": True}
+    return metrics

@@ -20,7 +20,7 @@ from vagus_protocol.codec import encode
 from vagus_protocol.messages import Disk, Link, LinkState, Pressure, Process, Report, System
 
 
-def report(node: str, seq: int = 1) -> bytes:
+def build_report(node: str, seq: int = 1) -> bytes:
     """Return an encoded report of about 800 bytes, with four links and a Pi's system metrics."""
     links = tuple(
         Link(peer=f"peer-{peer}", path=path, state=LinkState.UP, rtt_s=0.0123, loss_60s=0.0, proven_s=0.1)
@@ -60,7 +60,7 @@ def packet(kind: int, body: bytes) -> bytes:
             return bytes((kind, *size)) + body
 
 
-def text(value: str) -> bytes:
+def encode_string(value: str) -> bytes:
     return struct.pack("!H", len(value)) + value.encode()
 
 
@@ -68,11 +68,13 @@ def connect(host: str, port: int, user: str, password: str) -> socket.socket:
     """Open an MQTT 3.1.1 session without keepalive, and return its socket."""
     sock = socket.create_connection((host, port), timeout=10)
     flags = 0x02 | (0xC0 if user else 0)
-    body = text("MQTT") + bytes((4, flags)) + struct.pack("!H", 0) + text(f"flood-{time.monotonic_ns()}")
-    sock.sendall(packet(0x10, body + (text(user) + text(password) if user else b"")))
-    answer = sock.recv(4)
-    if answer != b"\x20\x02\x00\x00":
-        raise SystemExit(f"the broker at {host}:{port} refused the session: {answer!r}")
+    body = (
+        encode_string("MQTT") + bytes((4, flags)) + struct.pack("!H", 0) + encode_string(f"flood-{time.monotonic_ns()}")
+    )
+    sock.sendall(packet(0x10, body + (encode_string(user) + encode_string(password) if user else b"")))
+    connack = sock.recv(4)
+    if connack != b"\x20\x02\x00\x00":
+        raise SystemExit(f"the broker at {host}:{port} refused the session: {connack!r}")
     return sock
 
 
@@ -81,7 +83,7 @@ def flood(sock: socket.socket, *, fleet: str, nodes: int, messages: int, rate: f
     packets = []
     for number in range(nodes):
         name = f"node-{number}"
-        packets.append(packet(0x30, text(topics.node(fleet, name, "report")) + report(name)))
+        packets.append(packet(0x30, encode_string(topics.node(fleet, name, "report")) + build_report(name)))
     started, sent, chunk = time.monotonic(), 0, 50
     while sent < messages:
         if rate:
@@ -107,9 +109,11 @@ def main() -> None:
     arguments = parser.parse_args()
     sock = connect(arguments.host, arguments.port, arguments.user, arguments.password)
     sock.settimeout(120)
-    took = flood(sock, fleet=arguments.fleet, nodes=arguments.nodes, messages=arguments.messages, rate=arguments.rate)
+    elapsed_s = flood(
+        sock, fleet=arguments.fleet, nodes=arguments.nodes, messages=arguments.messages, rate=arguments.rate
+    )
     sock.sendall(packet(0xE0, b""))
-    print(msgspec.json.encode({"messages": arguments.messages, "seconds": round(took, 3)}).decode())
+    print(msgspec.json.encode({"messages": arguments.messages, "seconds": round(elapsed_s, 3)}).decode())
     sock.close()
 
 

@@ -39,31 +39,31 @@ from vagus_lab.chromium import chromium
 
 REPORT_EVERY_S: Final = 5.0
 # Seconds between requests; longer than the time for which simultaneous clients share one cached snapshot.
-_APART_S: Final = 2.3
+_REQUEST_GAP_S: Final = 2.3
 # Seconds of idleness after which the controller has dropped its cached snapshot.
-_FORGOTTEN_S: Final = LINGER_S + 1.0
-_AT: Final = re.compile(rb'"at":([0-9.]+),"nodes"')
+_CACHE_EXPIRY_S: Final = LINGER_S + 1.0
+_AT_PATTERN: Final = re.compile(rb'"at":([0-9.]+),"nodes"')
 # Milliseconds within which the page has rendered a stream message. The page defers rendering by at most 250 ms.
-_DRAWN_MS: Final = 600.0
+_RENDER_WINDOW_MS: Final = 600.0
 _LONG_TASK_MS: Final = 50.0
 
 
-class Lively(ingest.Node):
+class ChangingNode(ingest.SyntheticNode):
     """A synthetic node that reports new random values every time."""
 
     def report(self) -> bytes:
-        self._well = self._template()
+        self._healthy_template = self._build_template()
         return super().report()
 
 
 # --- server and stream ---------------------------------------------------------------------------------------------
 
 
-def _request(path: str, token: str) -> bytes:
+def _build_request(path: str, token: str) -> bytes:
     return f"GET {path} HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {token}\r\nAccept-Encoding: gzip\r\n\r\n".encode()
 
 
-def _answer(stream: BinaryIO) -> None:
+def _skip_headers(stream: BinaryIO) -> None:
     """Consume the headers of an HTTP response, and exit unless its status is 200."""
     if b" 200 " not in (first := stream.readline()):
         raise SystemExit(f"refused: {first!r}")
@@ -71,59 +71,59 @@ def _answer(stream: BinaryIO) -> None:
         pass
 
 
-def page_html(port: int, token: str, rounds: int) -> list[float]:
+def time_page_html(port: int, token: str, rounds: int) -> list[float]:
     """Request the page's HTML `rounds` times, and return the seconds that each request took."""
-    took = []
+    durations = []
     with httpx.Client(base_url=f"http://127.0.0.1:{port}", headers={"Authorization": f"Bearer {token}"}) as client:
         client.get("/").raise_for_status()
         for _ in range(rounds):
-            began = time.perf_counter()
+            started_at = time.perf_counter()
             client.get("/").raise_for_status()
-            took.append(time.perf_counter() - began)
-    return took
+            durations.append(time.perf_counter() - started_at)
+    return durations
 
 
-def first_picture(port: int, token: str) -> tuple[float, int]:
+def time_first_snapshot(port: int, token: str) -> tuple[float, int]:
     """Open a stream, and return the seconds until its first fleet snapshot is complete, and the bytes received."""
-    with socket.create_connection(("127.0.0.1", port), timeout=30) as wire, wire.makefile("rb") as stream:
-        began = time.perf_counter()
-        wire.sendall(_request("/api/v1/stream", token))
-        _answer(stream)
-        inflate, told, taken = zlib.decompressobj(16 + zlib.MAX_WBITS), b"", 0
+    with socket.create_connection(("127.0.0.1", port), timeout=30) as sock, sock.makefile("rb") as stream:
+        started_at = time.perf_counter()
+        sock.sendall(_build_request("/api/v1/stream", token))
+        _skip_headers(stream)
+        inflate, body, received = zlib.decompressobj(16 + zlib.MAX_WBITS), b"", 0
         while size := int(stream.readline(), 16):
             packed = stream.read(size + 2)
-            took = time.perf_counter() - began
-            taken += size
-            told += inflate.decompress(packed[:-2])
-            if told.endswith(b"\n\n") and b'event: fleet\ndata: {"fleet"' in told:
-                return took, taken
+            elapsed_s = time.perf_counter() - started_at
+            received += size
+            body += inflate.decompress(packed[:-2])
+            if body.endswith(b"\n\n") and b'event: fleet\ndata: {"fleet"' in body:
+                return elapsed_s, received
     raise SystemExit("the stream ended before its first picture")
 
 
-def pictures(
-    brain: ingest.Brain, token: str, rounds: int, apart_s: float
+def time_snapshots(
+    controller: ingest.ControllerProcess, token: str, rounds: int, gap_s: float
 ) -> tuple[list[tuple[float, int]], list[float]]:
-    """Call `first_picture` `rounds` times, and return its results and the controller's CPU seconds for each call."""
-    process = psutil.Process(brain.process.pid)
-    found, costs = [], []
+    """Call `time_first_snapshot` `rounds` times, and return its results and the controller's CPU seconds for each call."""
+    process = psutil.Process(controller.process.pid)
+    results, costs = [], []
     for _ in range(rounds):
-        time.sleep(apart_s)
+        time.sleep(gap_s)
         cpu = ingest._cpu_s(process)
-        found.append(first_picture(brain._http, token))
+        results.append(time_first_snapshot(controller._http_port, token))
         costs.append(ingest._cpu_s(process) - cpu)
-    return found, costs
+    return results, costs
 
 
-class Client:
+class StreamClient:
     """One stream subscriber. It counts bytes, and records when each change arrives, keyed by its server timestamp."""
 
     def __init__(self) -> None:
-        self.came: dict[bytes, float] = {}
-        self.taken = 0
+        self.arrived_at: dict[bytes, float] = {}
+        self.received_bytes = 0
 
     async def run(self, port: int, token: str) -> None:
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
-        writer.write(_request("/api/v1/stream", token))
+        writer.write(_build_request("/api/v1/stream", token))
         head = await reader.readuntil(b"\r\n\r\n")
         if b" 200 " not in head.split(b"\r\n")[0]:
             raise SystemExit(f"the stream is refused: {head!r}")
@@ -131,39 +131,41 @@ class Client:
         while size := int(await reader.readline(), 16):
             packed = await reader.readexactly(size + 2)
             now = time.time()
-            self.taken += size
+            self.received_bytes += size
             # Each write by the server is one HTTP chunk, which may contain several changes.
             for change in inflate.decompress(packed[:-2]).split(b"event: change\n")[1:]:
-                found = _AT.search(change)
-                assert found is not None
-                self.came.setdefault(found[1], now)
+                match = _AT_PATTERN.search(change)
+                assert match is not None
+                self.arrived_at.setdefault(match[1], now)
 
 
 async def _listen(port: int, token: str, clients: int, seconds: float) -> dict[str, Any]:
-    listening = [Client() for _ in range(clients)]
-    tasks = [asyncio.create_task(each.run(port, token)) for each in listening]
+    subscribers = [StreamClient() for _ in range(clients)]
+    tasks = [asyncio.create_task(client.run(port, token)) for client in subscribers]
     await asyncio.sleep(seconds / 3)
-    before, began = sum(each.taken for each in listening), time.monotonic()
-    for each in listening:
-        each.came.clear()
+    before, started_at = sum(client.received_bytes for client in subscribers), time.monotonic()
+    for client in subscribers:
+        client.arrived_at.clear()
     print("begin", flush=True)
     await asyncio.sleep(seconds)
-    taken, lasted = sum(each.taken for each in listening) - before, time.monotonic() - began
+    received, elapsed_s = sum(client.received_bytes for client in subscribers) - before, time.monotonic() - started_at
     for task in tasks:
         task.cancel()
     for result in await asyncio.gather(*tasks, return_exceptions=True):
         if isinstance(result, Exception):
             raise result
     # Count only changes that every client saw, because the start and end of the measurement may cut some off.
-    whole = set.intersection(*(set(each.came) for each in listening))
+    common = set.intersection(*(set(client.arrived_at) for client in subscribers))
     return {
-        "last_s": [max(each.came[at] for each in listening) - float(at) for at in whole],
-        "changes": len(whole),
-        "bytes_per_s": taken / lasted / clients,
+        "last_s": [max(client.arrived_at[at] for client in subscribers) - float(at) for at in common],
+        "changes": len(common),
+        "bytes_per_s": received / elapsed_s / clients,
     }
 
 
-def listeners(brain: ingest.Brain, token: str, clients: int, seconds: float) -> subprocess.Popen[str]:
+def start_listeners(
+    controller: ingest.ControllerProcess, token: str, clients: int, seconds: float
+) -> subprocess.Popen[str]:
     """Start a process with `clients` stream subscribers, and return it once they have warmed up.
 
     They then keep listening for `seconds`.
@@ -174,7 +176,7 @@ def listeners(brain: ingest.Brain, token: str, clients: int, seconds: float) -> 
         "--listen",
         str(clients),
         "--port",
-        str(brain._http),
+        str(controller._http_port),
         "--token",
         token,
         "--seconds",
@@ -187,62 +189,62 @@ def listeners(brain: ingest.Brain, token: str, clients: int, seconds: float) -> 
     return process
 
 
-def fan_out(brain: ingest.Brain, token: str, clients: int, seconds: float) -> dict[str, Any]:
-    listening = listeners(brain, token, clients, seconds)
+def fan_out(controller: ingest.ControllerProcess, token: str, clients: int, seconds: float) -> dict[str, Any]:
+    listening = start_listeners(controller, token, clients, seconds)
     assert listening.stdout is not None
-    process = psutil.Process(brain.process.pid)
-    cpu, began = ingest._cpu_s(process), time.monotonic()
-    found: dict[str, Any] = json.loads(listening.stdout.readline())
-    found["cpu_share"] = (ingest._cpu_s(process) - cpu) / (time.monotonic() - began)
+    process = psutil.Process(controller.process.pid)
+    cpu, started_at = ingest._cpu_s(process), time.monotonic()
+    result: dict[str, Any] = json.loads(listening.stdout.readline())
+    result["cpu_share"] = (ingest._cpu_s(process) - cpu) / (time.monotonic() - started_at)
     listening.wait(30)
-    if not found["last_s"]:
+    if not result["last_s"]:
         raise SystemExit("no change reached all clients")
-    return found
+    return result
 
 
 # --- browser -------------------------------------------------------------------------------------------------------
 
 
-class Trace:
+class ChromiumTrace:
     """A Chromium trace of the tasks on the page's main thread. Times are milliseconds on the trace's clock."""
 
     def __init__(self, session: CDPSession) -> None:
         self._session = session
         self._events: list[dict[str, Any]] = []
-        self._over = False
+        self._complete = False
         session.on("Tracing.dataCollected", lambda message: self._events.extend(message["value"]))
-        session.on("Tracing.tracingComplete", lambda _: setattr(self, "_over", True))
+        session.on("Tracing.tracingComplete", lambda _: setattr(self, "_complete", True))
 
-    def take(self, page: Page, seconds: float) -> None:
+    def record(self, page: Page, seconds: float) -> None:
         categories = ["toplevel", "devtools.timeline", "disabled-by-default-devtools.timeline", "blink.user_timing"]
         config = {"includedCategories": categories, "excludedCategories": ["*"]}
         self._session.send("Tracing.start", {"traceConfig": config, "transferMode": "ReportEvents"})
         page.wait_for_timeout(seconds * 1000)
         self._session.send("Tracing.end")
-        while not self._over:
+        while not self._complete:
             page.wait_for_timeout(100)
 
     def tasks(self) -> list[tuple[float, float]]:
         """Return (start, CPU time) for each task on the thread that renders the page."""
-        marks = [each for each in self._events if each.get("name") == "vagus message"]
+        marks = [event for event in self._events if event.get("name") == "vagus message"]
         if not marks:
             raise SystemExit("the trace has no message of the stream")
-        threads = {(each["pid"], each["tid"]) for each in marks}
+        threads = {(event["pid"], event["tid"]) for event in marks}
         return sorted(
             # Use the thread's CPU time, which excludes tracing overhead and time spent waiting on a busy machine.
-            (each["ts"] / 1000, each.get("tdur", each["dur"]) / 1000)
-            for each in self._events
-            if (each["pid"], each["tid"]) in threads
-            and each.get("ph") == "X"
-            and each["name"] == "ThreadControllerImpl::RunTask"
+            (event["ts"] / 1000, event.get("tdur", event["dur"]) / 1000)
+            for event in self._events
+            if (event["pid"], event["tid"]) in threads
+            and event.get("ph") == "X"
+            and event["name"] == "ThreadControllerImpl::RunTask"
         )
 
     def messages(self) -> list[float]:
-        return sorted(each["ts"] / 1000 for each in self._events if each.get("name") == "vagus message")
+        return sorted(event["ts"] / 1000 for event in self._events if event.get("name") == "vagus message")
 
 
 # JavaScript that marks each change message in the trace, before the page's own listener receives it.
-_MARKS: Final = """
+_MARK_SCRIPT: Final = """
 const add = EventSource.prototype.addEventListener;
 EventSource.prototype.addEventListener = function (topic, listener, ...more) {
   if (topic !== 'change') return add.call(this, topic, listener, ...more);
@@ -258,7 +260,7 @@ def browse(url: str, token: str, seconds: float) -> dict[str, Any]:
             viewport={"width": 1360, "height": 900}, extra_http_headers={"Authorization": f"Bearer {token}"}
         )
         page = context.new_page()
-        page.add_init_script(_MARKS)
+        page.add_init_script(_MARK_SCRIPT)
         session = context.new_cdp_session(page)
         session.send("Network.enable")
         sizes: list[float] = []
@@ -267,14 +269,14 @@ def browse(url: str, token: str, seconds: float) -> dict[str, Any]:
         page.wait_for_selector("#content:not([hidden])", timeout=60_000)
         page.wait_for_timeout(3000)
         weight = sum(sizes)
-        trace = Trace(session)
-        trace.take(page, seconds)
+        trace = ChromiumTrace(session)
+        trace.record(page, seconds)
         rows = page.locator("#nodes tbody").count()
     tasks, messages = trace.tasks(), trace.messages()
     work, between = [], 0.0
-    for begin, end in pairwise(messages):
-        until = min(end, begin + _DRAWN_MS)
-        work.append(sum(length for at, length in tasks if begin - 1 <= at < until - 1))
+    for start, end in pairwise(messages):
+        until = min(end, start + _RENDER_WINDOW_MS)
+        work.append(sum(length for at, length in tasks if start - 1 <= at < until - 1))
         between += sum(length for at, length in tasks if until - 1 <= at < end - 1)
     return {
         "weight_bytes": weight,
@@ -293,50 +295,50 @@ def browse(url: str, token: str, seconds: float) -> dict[str, Any]:
 def measure(size: int, clients: int, seconds: float, rounds: int) -> dict[str, Any]:
     ingest.INTERVAL_S = REPORT_EVERY_S  # type: ignore[misc]
     rng = random.Random(size)
-    nodes = [Lively(number, size, rng) for number in range(size)]
-    with ingest._setting("controller", nodes, rng) as (brain, publisher), publisher.pace():
-        assert isinstance(brain, ingest.Brain)
-        url, token = f"http://127.0.0.1:{brain._http}", brain._token
-        process = psutil.Process(brain.process.pid)
-        shells = page_html(brain._http, token, rounds)
-        first, costs = pictures(brain, token, rounds, _FORGOTTEN_S)
-        _say(f"first pictures: {statistics.median(took for took, _ in first) * 1000:.0f} ms")
-        led, led_costs = pictures(brain, token, rounds, _APART_S)
-        _say(f"from one page to another: {statistics.median(took for took, _ in led) * 1000:.0f} ms")
-        other = listeners(brain, token, 1, 2 * rounds * _APART_S)
-        second, second_costs = pictures(brain, token, rounds, _APART_S)
+    nodes = [ChangingNode(number, size, rng) for number in range(size)]
+    with ingest._environment("controller", nodes, rng) as (controller, publisher), publisher.pace():
+        assert isinstance(controller, ingest.ControllerProcess)
+        url, token = f"http://127.0.0.1:{controller._http_port}", controller._token
+        process = psutil.Process(controller.process.pid)
+        html_times = time_page_html(controller._http_port, token, rounds)
+        first, costs = time_snapshots(controller, token, rounds, _CACHE_EXPIRY_S)
+        _echo(f"first pictures: {statistics.median(elapsed_s for elapsed_s, _ in first) * 1000:.0f} ms")
+        navigated, navigated_costs = time_snapshots(controller, token, rounds, _REQUEST_GAP_S)
+        _echo(f"from one page to another: {statistics.median(elapsed_s for elapsed_s, _ in navigated) * 1000:.0f} ms")
+        other = start_listeners(controller, token, 1, 2 * rounds * _REQUEST_GAP_S)
+        second, second_costs = time_snapshots(controller, token, rounds, _REQUEST_GAP_S)
         other.terminate()
         other.wait(30)
-        _say(f"while another listens: {statistics.median(took for took, _ in second) * 1000:.0f} ms")
-        time.sleep(_FORGOTTEN_S)
-        cpu, began = ingest._cpu_s(process), time.monotonic()
+        _echo(f"while another listens: {statistics.median(elapsed_s for elapsed_s, _ in second) * 1000:.0f} ms")
+        time.sleep(_CACHE_EXPIRY_S)
+        cpu, started_at = ingest._cpu_s(process), time.monotonic()
         time.sleep(seconds / 2)
-        alone = (ingest._cpu_s(process) - cpu) / (time.monotonic() - began)
-        spread = fan_out(brain, token, clients, seconds)
-        _say(f"{clients} clients: the last has a change after {statistics.median(spread['last_s']) * 1000:.0f} ms")
-        seen = browse(url, token, seconds)
+        idle_cpu_share = (ingest._cpu_s(process) - cpu) / (time.monotonic() - started_at)
+        spread = fan_out(controller, token, clients, seconds)
+        _echo(f"{clients} clients: the last has a change after {statistics.median(spread['last_s']) * 1000:.0f} ms")
+        browser_result = browse(url, token, seconds)
     return {
         "nodes": size,
         "clients": clients,
-        "shell_s": table.spread(shells),
-        "picture_s": table.spread([took for took, _ in first]),
+        "shell_s": table.spread(html_times),
+        "picture_s": table.spread([elapsed_s for elapsed_s, _ in first]),
         "picture_cpu_s": table.spread(costs),
         "picture_bytes": statistics.median(count for _, count in first),
-        "led_picture_s": table.spread([took for took, _ in led]),
-        "led_picture_cpu_s": table.spread(led_costs),
-        "second_picture_s": table.spread([took for took, _ in second]),
+        "led_picture_s": table.spread([elapsed_s for elapsed_s, _ in navigated]),
+        "led_picture_cpu_s": table.spread(navigated_costs),
+        "second_picture_s": table.spread([elapsed_s for elapsed_s, _ in second]),
         "second_picture_cpu_s": table.spread(second_costs),
         "last_client_s": table.spread(spread["last_s"]),
         "last_client_p95_s": _p95(spread["last_s"]),
         "client_bytes_per_s": spread["bytes_per_s"],
-        "cpu_share_without": alone,
+        "cpu_share_without": idle_cpu_share,
         "cpu_share_with": spread["cpu_share"],
-        "weight_bytes": seen["weight_bytes"],
-        "update_ms": table.spread(seen["work_ms"]),
-        "update_p95_ms": _p95(seen["work_ms"]),
-        "between_ms_per_s": seen["between_ms"] / seen["seconds"],
-        "long_tasks": sum(length > _LONG_TASK_MS for length in seen["task_ms"]),
-        "updates_per_s": seen["messages"] / seen["seconds"],
+        "weight_bytes": browser_result["weight_bytes"],
+        "update_ms": table.spread(browser_result["work_ms"]),
+        "update_p95_ms": _p95(browser_result["work_ms"]),
+        "between_ms_per_s": browser_result["between_ms"] / browser_result["seconds"],
+        "long_tasks": sum(length > _LONG_TASK_MS for length in browser_result["task_ms"]),
+        "updates_per_s": browser_result["messages"] / browser_result["seconds"],
     }
 
 
@@ -348,49 +350,49 @@ def _row(name: str, spread: dict[str, float], bound: str = "") -> list[str]:
     return [name, table.milliseconds(spread["median"]), table.milliseconds(spread["max"]), bound]
 
 
-def show(found: dict[str, Any]) -> None:
-    last, update = found["last_client_s"], found["update_ms"]
+def show(figures: dict[str, Any]) -> None:
+    last, update = figures["last_client_s"], figures["update_ms"]
     rows = [
-        _row("the page's HTML", found["shell_s"], "150 ms"),
-        _row("the whole picture, from request to last byte", found["picture_s"], "150 ms"),
-        _row("CPU of the controller for it", found["picture_cpu_s"]),
-        _row("the same, when another page led there", found["led_picture_s"], "150 ms"),
-        _row("CPU of the controller for it", found["led_picture_cpu_s"]),
-        _row("the same, while another client listens", found["second_picture_s"], "150 ms"),
-        _row("CPU of the controller for it", found["second_picture_cpu_s"]),
+        _row("the page's HTML", figures["shell_s"], "150 ms"),
+        _row("the whole picture, from request to last byte", figures["picture_s"], "150 ms"),
+        _row("CPU of the controller for it", figures["picture_cpu_s"]),
+        _row("the same, when another page led there", figures["led_picture_s"], "150 ms"),
+        _row("CPU of the controller for it", figures["led_picture_cpu_s"]),
+        _row("the same, while another client listens", figures["second_picture_s"], "150 ms"),
+        _row("CPU of the controller for it", figures["second_picture_cpu_s"]),
         [
-            f"a change, until the last of {found['clients']} clients has it",
+            f"a change, until the last of {figures['clients']} clients has it",
             table.milliseconds(last["median"]),
-            table.milliseconds(found["last_client_p95_s"]),
+            table.milliseconds(figures["last_client_p95_s"]),
             "",
         ],
         [
             "CPU of the browser's main thread per message",
             f"{update['median']:.1f} ms",
-            f"{found['update_p95_ms']:.1f} ms",
+            f"{figures['update_p95_ms']:.1f} ms",
             "16 ms",
         ],
     ]
     table.show(
-        f"{found['nodes']:,} nodes, each reports every {REPORT_EVERY_S:.0f} s",
+        f"{figures['nodes']:,} nodes, each reports every {REPORT_EVERY_S:.0f} s",
         ["", "median", "worst or 95 %", "bound"],
         rows,
     )
     sizes = [
-        ["a first visit, compressed", f"{found['weight_bytes'] / 1000:.0f} kB"],
-        ["the first picture, compressed", f"{found['picture_bytes'] / 1000:.0f} kB"],
-        ["each client, a second", f"{found['client_bytes_per_s'] / 1000:.0f} kB"],
-        ["messages a second", f"{found['updates_per_s']:.1f}"],
-        ["the browser between messages, a second", f"{found['between_ms_per_s']:.1f} ms"],
-        ["tasks of the browser over 50 ms", found["long_tasks"]],
-        ["controller, no client", f"{found['cpu_share_without']:.0%} of a core"],
-        [f"controller, {found['clients']} clients", f"{found['cpu_share_with']:.0%} of a core"],
+        ["a first visit, compressed", f"{figures['weight_bytes'] / 1000:.0f} kB"],
+        ["the first picture, compressed", f"{figures['picture_bytes'] / 1000:.0f} kB"],
+        ["each client, a second", f"{figures['client_bytes_per_s'] / 1000:.0f} kB"],
+        ["messages a second", f"{figures['updates_per_s']:.1f}"],
+        ["the browser between messages, a second", f"{figures['between_ms_per_s']:.1f} ms"],
+        ["tasks of the browser over 50 ms", figures["long_tasks"]],
+        ["controller, no client", f"{figures['cpu_share_without']:.0%} of a core"],
+        [f"controller, {figures['clients']} clients", f"{figures['cpu_share_with']:.0%} of a core"],
     ]
     table.show("What it costs", ["", ""], sizes)
 
 
-def _say(words: str) -> None:
-    print(f"  {words}", file=sys.stderr, flush=True)
+def _echo(text: str) -> None:
+    print(f"  {text}", file=sys.stderr, flush=True)
 
 
 def main() -> None:

@@ -14,10 +14,10 @@ import sys
 import time
 
 import table
-from vagus_lab.fleet import CONTROLLER, settled_on, until, until_well
-from vagus_lab.harness.hosts import HERE, Host
+from vagus_lab.fleet import CONTROLLER, settled_on, until, until_healthy
+from vagus_lab.harness.hosts import HERE, LabHost
 from vagus_lab.harness.measure import UdpStream
-from vagus_lab.harness.namespaces import Process
+from vagus_lab.harness.namespaces import LabProcess
 from vagus_lab.tailscale.cluster import KINDS, ClusterLab, pod_address
 
 A, B = "a1", "b1"
@@ -33,23 +33,23 @@ class PodStream(UdpStream):
         self._kind = kind
         self._addresses = pod_address(kind, lab[A]), pod_address(kind, lab[B])
 
-    def _run(self, host: Host, *args: object) -> Process:
+    def _run(self, host: LabHost, *args: object) -> LabProcess:
         argv = ["ip", "netns", "exec", self._kind, sys.executable, "-I", "-S", HERE / "stream.py", *args]
-        self._processes.append(host.spawn([str(each) for each in argv], name=f"{args[0]}-{self._kind}"))
+        self._processes.append(host.spawn([str(arg) for arg in argv], name=f"{args[0]}-{self._kind}"))
         return self._processes[-1]
 
 
-def suffer(lab: ClusterLab, failure: str) -> None:
+def inject_failure(lab: ClusterLab, failure: str) -> None:
     host = lab[A]
     if failure == "silent cut":
-        lab.tailscale_dies()
+        lab.cut_tailscale()
     elif failure == "tailscale down":
         lab.tailscale(host, "down")
     else:
         host.processes["tailscaled"].stop()
     time.sleep(0 if failure == "tailscaled restarted" else _OUTAGE_S)
     if failure == "silent cut":
-        lab.tailscale_returns()
+        lab.restore_tailscale()
     elif failure == "tailscale down":
         lab.tailscale(host, "up")
     else:
@@ -63,34 +63,34 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="bench/pods", description=__doc__)
     parser.add_argument("--rounds", type=int, default=3, help="of each failure (3)")
     rounds, rng = parser.parse_args().rounds, random.Random(1)
-    silences: dict[str, list[list[float]]] = {failure: [] for failure in FAILURES}
+    gaps: dict[str, list[list[float]]] = {failure: [] for failure in FAILURES}
     with ClusterLab(controller=CONTROLLER) as lab, contextlib.ExitStack() as stack:
         lab.hide_pressure()
         lab.start_cluster()
         lab.install()
-        until_well(lab)
+        until_healthy(lab)
         streams = [UdpStream(lab, A, B, interval_s=_INTERVAL_S), *(PodStream(lab, kind) for kind in KINDS)]
         for stream in streams:
             stack.enter_context(stream)
         lab.until_pods_are_proven()
         for failure in FAILURES * rounds:
             time.sleep(1 + rng.random())
-            began = time.monotonic()
-            suffer(lab, failure)
-            ended = time.monotonic()
-            silences[failure].append([stream.gap(began, ended).seconds for stream in streams])
-            print(f"  {failure}:", *map(table.milliseconds, silences[failure][-1]), file=sys.stderr, flush=True)
-    beyond = {failure: max(max(pods) - hosts for hosts, *pods in each) for failure, each in silences.items()}
+            started_at = time.monotonic()
+            inject_failure(lab, failure)
+            ended_at = time.monotonic()
+            gaps[failure].append([stream.gap(started_at, ended_at).seconds for stream in streams])
+            print(f"  {failure}:", *map(table.milliseconds, gaps[failure][-1]), file=sys.stderr, flush=True)
+    pod_excess = {failure: max(max(pods) - hosts for hosts, *pods in samples) for failure, samples in gaps.items()}
     rows = [
         [
             failure,
-            *(table.milliseconds(table.spread(column)["median"]) for column in zip(*each, strict=True)),
-            table.milliseconds(beyond[failure]),
+            *(table.milliseconds(table.spread(column)["median"]) for column in zip(*samples, strict=True)),
+            table.milliseconds(pod_excess[failure]),
         ]
-        for failure, each in silences.items()
+        for failure, samples in gaps.items()
     ]
     table.show(f"Silence, median of {rounds}", ["failure", "hosts", *KINDS, "pods beyond hosts, worst"], rows)
-    return int(max(beyond.values()) > _ALLOWED_S)
+    return int(max(pod_excess.values()) > _ALLOWED_S)
 
 
 if __name__ == "__main__":

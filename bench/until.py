@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 
 
-def until(ready: Callable[[], bool], what: str, within_s: float) -> None:
+def until(ready: Callable[[], bool], description: str, within_s: float) -> None:
     """Poll until `ready()` is true, or raise TimeoutError after `within_s` seconds.
 
     An OSError counts as "not yet", because the controller may be temporarily unreachable.
@@ -19,4 +19,4 @@ def until(ready: Callable[[], bool], what: str, within_s: float) -> None:
         except OSError:
             pass
         time.sleep(0.1)
-    raise TimeoutError(f"not within {within_s:.0f} s: {what}")
+    raise TimeoutError(f"not within {within_s:.0f} s: {description}")

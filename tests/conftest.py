@@ -15,29 +15,29 @@ import pytest
 import share
 
 
-def _unheard(_number: int, _frame: FrameType | None) -> None:
+def _ignore_signal(_number: int, _frame: FrameType | None) -> None:
     """Ignore a signal. Unlike SIG_IGN, this handler is not inherited by child processes."""
 
 
-def _signals_as_in_a_terminal() -> None:
+def _reset_ignored_signals() -> None:
     """Replace ignored signals with handlers, so that child processes react to signals normally.
 
     nohup and background shells set signals to SIG_IGN. Programs that a test starts would inherit that, and ignore the
     signals that the test sends them.
     """
-    for number in signal.valid_signals() - {signal.SIGPIPE, signal.SIGXFSZ}:
-        if signal.getsignal(number) is signal.SIG_IGN:
-            signal.signal(number, signal.default_int_handler if number == signal.SIGINT else _unheard)
+    for signum in signal.valid_signals() - {signal.SIGPIPE, signal.SIGXFSZ}:
+        if signal.getsignal(signum) is signal.SIG_IGN:
+            signal.signal(signum, signal.default_int_handler if signum == signal.SIGINT else _ignore_signal)
 
 
-_signals_as_in_a_terminal()
+_reset_ignored_signals()
 # Root may have a strict umask, but files that tests copy to a host or share with another user must be readable.
 os.umask(0o022)
 # With Python's default threshold of 700, garbage collection takes up to a sixth of the test run.
 gc.set_threshold(50_000)
 
 
-class _Times:
+class _TierTimer:
     """Records the duration of each test tier, from its first test's start to its last test's end, for scripts/test."""
 
     def __init__(self, file: Path) -> None:
@@ -59,8 +59,8 @@ def pytest_collection(session: pytest.Session) -> Generator[None, object, object
     """Let one xdist worker collect at a time, so that in a fresh clone only the first has to compile byte code."""
     if not hasattr(session.config, "workerinput"):
         return (yield)
-    with Path(session.config.option.basetemp).with_name("collecting").open("w") as turn:
-        fcntl.flock(turn, fcntl.LOCK_EX)
+    with Path(session.config.option.basetemp).with_name("collecting").open("w") as lock_file:
+        fcntl.flock(lock_file, fcntl.LOCK_EX)
         return (yield)
 
 
@@ -71,8 +71,10 @@ def pytest_collection_finish() -> None:
 
 def pytest_report_header(config: pytest.Config) -> str:
     part = "everything" if share.PART is None else f"part {share.PART} of {share.PARTS}"
-    again = f"VAGUS_PART={share.PART or 'all'} scripts/test -- --hypothesis-seed={config.option.hypothesis_seed}"
-    return f"random searches: {part} (again: {again})"
+    rerun_command = (
+        f"VAGUS_PART={share.PART or 'all'} scripts/test -- --hypothesis-seed={config.option.hypothesis_seed}"
+    )
+    return f"random searches: {part} (again: {rerun_command})"
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -81,4 +83,4 @@ def pytest_configure(config: pytest.Config) -> None:
         config.option.hypothesis_seed = share.SEED
     file = os.environ.get("VAGUS_TIER_TIMES")
     if file and not hasattr(config, "workerinput"):
-        config.pluginmanager.register(_Times(Path(file)))
+        config.pluginmanager.register(_TierTimer(Path(file)))

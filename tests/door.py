@@ -11,17 +11,17 @@ from typing import Any
 import msgspec
 
 from vagus_controller.accounts import model as books
-from vagus_controller.accounts.access import Access
+from vagus_controller.accounts.access import AccessManager
 from vagus_controller.accounts.files import AccountsFile
-from vagus_controller.accounts.model import Book, User
+from vagus_controller.accounts.model import Accounts, User
 from vagus_controller.accounts.passwords import hash_password
-from vagus_controller.config import Http
+from vagus_controller.config import HttpConfig
 
 PASSWORD = "a-password-for-the-tests"
 VIEWER, VIEWER_PASSWORD = "vera", "a-password-for-who-looks-on"
 
 
-def no_audit(*_who: Any, **_more: Any) -> None:
+def no_audit(*_args: Any, **_kwargs: Any) -> None:
     pass
 
 
@@ -29,28 +29,28 @@ def no_audit(*_who: Any, **_more: Any) -> None:
 _hashed = cache(hash_password)
 
 
-def _with_users(book: Book) -> Book:
+def _with_users(accounts: Accounts) -> Accounts:
     for name, role, password in (("operator", "operator", PASSWORD), (VIEWER, "viewer", VIEWER_PASSWORD)):
-        about = {"name": name, "role": role, "password": _hashed(password), "serial": name, "made_at": 1e9}
-        book = books.add_user(book, msgspec.convert(about, User))
-    return book
+        fields = {"name": name, "role": role, "password": _hashed(password), "serial": name, "made_at": 1e9}
+        accounts = books.add_user(accounts, msgspec.convert(fields, User))
+    return accounts
 
 
-def door(
+def make_access(
     directory: Path,
     token: str,
     audit: Callable[..., object] = no_audit,
     clock: Callable[[], float] = time.time,
     **http: Any,
-) -> tuple[Access, Http]:
+) -> tuple[AccessManager, HttpConfig]:
     """Return started access control and HTTP settings with the users `operator` and `vera`.
 
     An existing accounts file in `directory` is kept.
     """
-    settings = Http(token_file=str(directory / "token"), **http)
+    settings = HttpConfig(token_file=str(directory / "token"), **http)
     file = AccountsFile(settings.accounts)
     if not file.exists():
         file.change(_with_users)
-    access = Access(settings, token, audit, clock)
+    access = AccessManager(settings, token, audit, clock)
     access.start()
     return access, settings

@@ -1,4 +1,4 @@
-"""Builds a `SettingsKeeper` (the settings made on the web page or with vagusctl) for an application under test."""
+"""Builds a `SettingsStore` (the settings made on the web page or with vagusctl) for an application under test."""
 
 from __future__ import annotations
 
@@ -7,19 +7,19 @@ from collections.abc import Callable
 from pathlib import Path
 
 from door import no_audit
-from vagus_controller.config import Config, Mqtt
-from vagus_controller.settings.store import SettingsKeeper
+from vagus_controller.config import Config, MqttConfig
+from vagus_controller.settings.store import SettingsStore
 
-FILED = Config(fleet="harbour", name="brain-1", mqtt=Mqtt(brokers=()), fleet_key_file="/k")
+FILE_CONFIG = Config(fleet="harbour", name="brain-1", mqtt=MqttConfig(brokers=()), fleet_key_file="/k")
 
 
-def keeper(
+def make_settings_store(
     directory: Path,
     audit: Callable[..., object] = no_audit,
-    filed: Config = FILED,
+    file_config: Config = FILE_CONFIG,
     apply: Callable[[Config], None] = no_audit,
-    standing: Callable[[], str] = str,
-) -> SettingsKeeper:
-    found = SettingsKeeper(directory, filed, apply, audit, time.time, standing)
-    found.read()
-    return found
+    standby_reason: Callable[[], str] = str,
+) -> SettingsStore:
+    store = SettingsStore(directory, file_config, apply, audit, time.time, standby_reason)
+    store.read()
+    return store

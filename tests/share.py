@@ -15,7 +15,7 @@ from typing import Final
 PARTS: Final = 3
 
 
-def _commit() -> int:
+def _commit_seed() -> int:
     git = ("git", "-C", str(Path(__file__).parent), "rev-parse", "HEAD")
     try:
         # scripts/unprivileged passes the commit in VAGUS_COMMIT, because its copy of the tree has no git history.
@@ -27,20 +27,20 @@ def _commit() -> int:
 
 
 # The seed for property tests, so that the same commit always draws the same examples.
-SEED: Final = _commit()
+SEED: Final = _commit_seed()
 
 
-def _chosen() -> int | None:
+def _chosen_part() -> int | None:
     """Return the number of the share of seeds to run, or None to run all seeds."""
-    asked = os.environ.setdefault("VAGUS_PART", str(SEED % PARTS + 1))
-    if asked == "all":
+    requested = os.environ.setdefault("VAGUS_PART", str(SEED % PARTS + 1))
+    if requested == "all":
         return None
-    if asked not in map(str, range(1, PARTS + 1)):
-        raise SystemExit(f"VAGUS_PART={asked}: it is a number from 1 to {PARTS}, or all")
-    return int(asked)
+    if requested not in map(str, range(1, PARTS + 1)):
+        raise SystemExit(f"VAGUS_PART={requested}: it is a number from 1 to {PARTS}, or all")
+    return int(requested)
 
 
-PART: Final = _chosen()
+PART: Final = _chosen_part()
 
 
 def share(seeds: range) -> range:
@@ -52,6 +52,6 @@ def sixth(seeds: range) -> range:
     return seeds if PART is None else share(seeds)[SEED // PARTS % 2 :: 2]
 
 
-def examples(everything: int) -> int:
+def examples(total: int) -> int:
     """Scale Hypothesis's `max_examples` down to this run's share. Each commit draws different examples."""
-    return everything if PART is None else math.ceil(everything / PARTS)
+    return total if PART is None else math.ceil(total / PARTS)

@@ -20,22 +20,22 @@ def parsed(file: Path) -> ast.Module:
 def strings(node: ast.AST) -> Iterator[str]:
     """Yield every string in the code except docstrings, with `…` in place of interpolated values."""
     docstrings = set()
-    for each in ast.walk(node):
-        if isinstance(each, ast.Expr):
-            docstrings.add(each.value)
-        elif isinstance(each, ast.JoinedStr):
-            yield "".join(str(part.value) if isinstance(part, ast.Constant) else "…" for part in each.values)
-        elif isinstance(each, ast.Constant) and isinstance(each.value, str) and each not in docstrings:
-            yield re.sub(r"%[-.0-9]*[sdgfr]", "…", each.value)
+    for child in ast.walk(node):
+        if isinstance(child, ast.Expr):
+            docstrings.add(child.value)
+        elif isinstance(child, ast.JoinedStr):
+            yield "".join(str(part.value) if isinstance(part, ast.Constant) else "…" for part in child.values)
+        elif isinstance(child, ast.Constant) and isinstance(child.value, str) and child not in docstrings:
+            yield re.sub(r"%[-.0-9]*[sdgfr]", "…", child.value)
 
 
 @cache
 def texts() -> str:
     """Return all text that the programs and playbooks can print, separated by NUL characters."""
-    found: list[str] = []
+    fragments: list[str] = []
     for root in _ROOTS:
         for file in (REPOSITORY / root).rglob("*.py"):
-            found += strings(parsed(file))
+            fragments += strings(parsed(file))
         for file in (REPOSITORY / root).rglob("*.yml"):
-            found.append(re.sub(r"\{\{.*?\}\}", "…", " ".join(file.read_text().split())))
-    return "\0".join(found)
+            fragments.append(re.sub(r"\{\{.*?\}\}", "…", " ".join(file.read_text().split())))
+    return "\0".join(fragments)

@@ -26,10 +26,10 @@ json_values = st.recursive(
 @cache
 def messages(kind: type[P]) -> st.SearchStrategy[P]:
     """Return a strategy that generates any valid message of type `kind`."""
-    return _of(inspect.type_info(kind))
+    return _strategy_for(inspect.type_info(kind))
 
 
-def _of(info: Any) -> st.SearchStrategy[Any]:
+def _strategy_for(info: Any) -> st.SearchStrategy[Any]:
     match info:
         case inspect.StructType():
             return _struct(info)
@@ -50,17 +50,17 @@ def _of(info: Any) -> st.SearchStrategy[Any]:
         case inspect.EnumType():
             return st.sampled_from(list(info.cls))
         case inspect.VarTupleType():
-            return st.lists(_of(info.item_type), max_size=2).map(tuple)
+            return st.lists(_strategy_for(info.item_type), max_size=2).map(tuple)
         case inspect.DictType():
-            return st.dictionaries(_of(info.key_type), _of(info.value_type), max_size=2)
+            return st.dictionaries(_strategy_for(info.key_type), _strategy_for(info.value_type), max_size=2)
         case inspect.UnionType():
-            return st.one_of([_of(part) for part in info.types])
+            return st.one_of([_strategy_for(part) for part in info.types])
     raise TypeError(f"no strategy for {info}")
 
 
 def _struct(info: inspect.StructType) -> st.SearchStrategy[Any]:
-    required = {field.name: _of(field.type) for field in info.fields if field.required}
-    optional = {field.name: _of(field.type) for field in info.fields if not field.required}
+    required = {field.name: _strategy_for(field.type) for field in info.fields if field.required}
+    optional = {field.name: _strategy_for(field.type) for field in info.fields if not field.required}
     return st.fixed_dictionaries(required, optional=optional).map(lambda values: info.cls(**values))
 
 

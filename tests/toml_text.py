@@ -18,9 +18,9 @@ def to_toml(raw: dict[str, Any]) -> str:
     return "".join(f"{_string(key)} = {_value(value)}\n" for key, value in raw.items())
 
 
-def change(raw: dict[str, Any], where: str, value: Any) -> None:
-    """Set the dotted key `where`, such as "peers.0.via.backup", to `value`. A value of None removes the key."""
-    *parents, last = where.split(".")
+def set_key(raw: dict[str, Any], dotted_key: str, value: Any) -> None:
+    """Set the dotted key `dotted_key`, such as "peers.0.via.backup", to `value`. A value of None removes the key."""
+    *parents, last = dotted_key.split(".")
     table: Any = raw
     for step in parents:
         table = table[int(step)] if isinstance(table, list) else table.setdefault(step, {})
@@ -32,15 +32,15 @@ def change(raw: dict[str, Any], where: str, value: Any) -> None:
         table[last] = value
 
 
-def numbers(kind: type[msgspec.Struct], within: str = "") -> Iterator[str]:
+def numeric_keys(kind: type[msgspec.Struct], prefix: str = "") -> Iterator[str]:
     """Yield the dotted keys of all numeric settings in `kind`, except those inside lists of tables."""
     for field in msgspec.structs.fields(kind):
         parts = get_args(field.type) or (field.type,)
         for part in parts:
             if part in (int, float):
-                yield within + field.encode_name
+                yield prefix + field.encode_name
             elif isinstance(part, type) and issubclass(part, msgspec.Struct) and get_origin(field.type) is not tuple:
-                yield from numbers(part, f"{within}{field.encode_name}.")
+                yield from numeric_keys(part, f"{prefix}{field.encode_name}.")
 
 
 def _string(text: str) -> str:
@@ -57,4 +57,4 @@ def _value(value: Any) -> str:
     return _string(value) if isinstance(value, str) else repr(value)
 
 
-ABSURD = (-1, -0.5, 1e300, float("nan"), float("inf"), float("-inf"))
+INVALID_NUMBERS = (-1, -0.5, 1e300, float("nan"), float("inf"), float("-inf"))

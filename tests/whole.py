@@ -10,7 +10,7 @@ from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.models.views import FleetView, NodeView, PairView
 
 
-class Whole:
+class StaticSnapshot:
     def __init__(self, fleet: FleetView) -> None:
         self._nodes = {node.name: node for node in fleet.nodes}
         self._pairs = {pair.nodes: pair for pair in fleet.pairs}
@@ -24,5 +24,5 @@ class Whole:
     def pair(self, pair: Pair) -> PairView:
         return self._pairs[pair]
 
-    def stirred(self, since: int) -> tuple[Iterable[str], Iterable[Pair], int]:
+    def changed_since(self, since: int) -> tuple[Iterable[str], Iterable[Pair], int]:
         return self.names, self.pairs, since

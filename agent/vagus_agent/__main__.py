@@ -34,29 +34,29 @@ lazy.postpone(
 
 from vagus_agent.config import Config  # noqa: E402
 from vagus_agent.settings.loader import ConfigError, check_contents, load, load_keys  # noqa: E402
-from vagus_runtime.output import written_by  # noqa: E402
+from vagus_runtime.output import handle_output_errors  # noqa: E402
 from vagus_runtime.service_user import acting_as  # noqa: E402
 from vagus_runtime.settings import read_toml  # noqa: E402
 
 DEFAULT_CONFIG = "/etc/vagus/agent.toml"
 SERVICE_USER = "vagus-agent"
 # Exit codes: 1 if the operation failed, 2 if the configuration or the command line is invalid.
-FAILED, WRONG = 1, 2
+EXIT_FAILED, EXIT_USAGE = 1, 2
 # The capability bit that is required to change routes; see capabilities(7).
 _CAP_NET_ADMIN = 12
 
 
-@written_by("vagus-agent")
+@handle_output_errors("vagus-agent")
 def main(arguments: Sequence[str] | None = None) -> int:
-    options = _parser().parse_args(arguments)
+    options = _build_parser().parse_args(arguments)
     if options.version:
-        _say(f"vagus-agent {__version__}")
+        _echo(f"vagus-agent {__version__}")
         return 0
     if options.command is None:
-        _parser().print_help()
-        return WRONG
-    if options.command == "routes" and options.action == "clear" and not _may_change_routes():
-        return _fail("changing routes requires root: run this with sudo", FAILED)
+        _build_parser().print_help()
+        return EXIT_USAGE
+    if options.command == "routes" and options.action == "clear" and not _can_change_routes():
+        return _fail("changing routes requires root: run this with sudo", EXIT_FAILED)
     try:
         if options.command == "example":
             from vagus_runtime import examples
@@ -70,14 +70,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
             return commands.run(options)
         if options.command in ("setup", "discover", "uninstall"):
-            return _install(options)
+            return _run_install_command(options)
         if options.command == "bug-report":
-            return _bug_report(options.config, options.file)
+            return _write_bug_report(options.config, options.file)
         config = load(options.config, files=options.command == "run")
         if options.command == "run":
             return _run(options.config, config)
         if options.command == "tunnel":
-            return _tunnel(config, options.action)
+            return _run_tunnel_command(config, options.action)
         if config.roster is not None:
             from vagus_agent.uplink.membership import with_roster
 
@@ -95,16 +95,16 @@ def main(arguments: Sequence[str] | None = None) -> int:
             return routes_command.show(config, json=options.json)
         return routes_command.clear(config, overrides_only=options.overrides_only, json=options.json)
     except ConfigError as error:
-        return _fail(str(error), WRONG)
+        return _fail(str(error), EXIT_USAGE)
     except KeyboardInterrupt:
         return 130
 
 
-def _parser() -> argparse.ArgumentParser:
+def _build_parser() -> argparse.ArgumentParser:
     shared = argparse.ArgumentParser(add_help=False)
     shared.add_argument("--config", type=Path, default=Path(DEFAULT_CONFIG), metavar="FILE", help=DEFAULT_CONFIG)
-    shown = argparse.ArgumentParser(add_help=False, parents=[shared])
-    shown.add_argument("--json", action="store_true", help="print one JSON object")
+    json_option = argparse.ArgumentParser(add_help=False, parents=[shared])
+    json_option.add_argument("--json", action="store_true", help="print one JSON object")
     parser = argparse.ArgumentParser(
         prog="vagus-agent", description="Monitors this node's links and fails its traffic over."
     )
@@ -119,7 +119,7 @@ def _parser() -> argparse.ArgumentParser:
     )
     example = commands.add_parser("example", help="print example settings or a unit; without NAME, list them")
     example.add_argument("name", nargs="?", metavar="NAME")
-    commands.add_parser("doctor", parents=[shown], help="check whether this node is ready to fail over")
+    commands.add_parser("doctor", parents=[json_option], help="check whether this node is ready to fail over")
     upgrade = commands.add_parser("upgrade", parents=[shared], help="install the controller's release, and restart")
     upgrade.add_argument("--controller", default="", metavar="HOST[:PORT]", help="the brokers' hosts, port 8119")
     remote = upgrade.add_mutually_exclusive_group()
@@ -127,25 +127,29 @@ def _parser() -> argparse.ArgumentParser:
     remote.add_argument("--deny-remote", action="store_true", help="withdraw that")
     remote.add_argument("--follow", action="store_true", help="carry out its orders, as vagus-upgrade.service does")
     commands.add_parser("rollback", help="go back to the release before, and restart")
-    asks = argparse.ArgumentParser(add_help=False)
-    asks.add_argument("--check", action="store_true", help="only list what would change")
-    asks.add_argument("--yes", action="store_true", help="do not ask")
-    commands.add_parser("setup", parents=[asks], help="install and start the units that the settings need")
+    confirm_options = argparse.ArgumentParser(add_help=False)
+    confirm_options.add_argument("--check", action="store_true", help="only list what would change")
+    confirm_options.add_argument("--yes", action="store_true", help="do not ask")
+    commands.add_parser("setup", parents=[confirm_options], help="install and start the units that the settings need")
     commands.add_parser("discover", help="find etcd and k3s on this machine now, as a timer does")
-    gone = commands.add_parser("uninstall", parents=[asks], help="remove this node's part of vagus from the machine")
-    gone.add_argument("--keep-addresses", action="store_true", help="leave the service addresses and their units")
+    uninstall = commands.add_parser(
+        "uninstall", parents=[confirm_options], help="remove this node's part of vagus from the machine"
+    )
+    uninstall.add_argument("--keep-addresses", action="store_true", help="leave the service addresses and their units")
     bug = commands.add_parser("bug-report", parents=[shared], help="collect settings, state and logs, without secrets")
     bug.add_argument("file", type=Path, nargs="?", default=Path("vagus-agent-report.txt"), metavar="FILE")
     tunnel = commands.add_parser("tunnel", help="manage the configured WireGuard interfaces")
-    ends = tunnel.add_subparsers(dest="action", required=True)
-    ends.add_parser("up", parents=[shared], help="create the interfaces, or update them to match the settings")
-    ends.add_parser("down", parents=[shared], help="remove the interfaces")
+    tunnel_actions = tunnel.add_subparsers(dest="action", required=True)
+    tunnel_actions.add_parser(
+        "up", parents=[shared], help="create the interfaces, or update them to match the settings"
+    )
+    tunnel_actions.add_parser("down", parents=[shared], help="remove the interfaces")
     routes = commands.add_parser("routes", help="manage this agent's routes and rules, without daemon or broker")
     actions = routes.add_subparsers(dest="action", required=True)
     actions.add_parser(
-        "show", parents=[shown], help="show the routes and rules in the kernel, and any that are missing"
+        "show", parents=[json_option], help="show the routes and rules in the kernel, and any that are missing"
     )
-    clear = actions.add_parser("clear", parents=[shown], help="remove all routes and rules")
+    clear = actions.add_parser("clear", parents=[json_option], help="remove all routes and rules")
     clear.add_argument(
         "--overrides-only", action="store_true", help="only the routes that move traffic off its primary path"
     )
@@ -160,42 +164,42 @@ def _run(file: Path, config: Config) -> int:
     return run(file, config, load_keys(config))
 
 
-def _install(options: argparse.Namespace) -> int:
+def _run_install_command(options: argparse.Namespace) -> int:
     from vagus_install import commands
-    from vagus_install.machine import Failed
+    from vagus_install.machine import InstallError
 
     try:
         if options.command == "setup":
-            commands.set_up_node(_say, check=options.check, yes=options.yes)
+            commands.set_up_node(_echo, check=options.check, yes=options.yes)
         elif options.command == "discover":
-            commands.discover(_say)
+            commands.discover(_echo)
         else:
             keep = options.keep_addresses
-            commands.uninstall(["node"], _say, check=options.check, yes=options.yes, keep_addresses=keep)
-    except (Failed, OSError) as error:
-        return _fail(str(error), FAILED)
+            commands.uninstall(["node"], _echo, check=options.check, yes=options.yes, keep_addresses=keep)
+    except (InstallError, OSError) as error:
+        return _fail(str(error), EXIT_FAILED)
     return 0
 
 
-def _bug_report(settings: Path, file: Path) -> int:
+def _write_bug_report(settings: Path, file: Path) -> int:
     from vagus_agent.diagnostics import bug_report
 
     try:
-        bug_report.collect(settings.absolute(), file, _say)
+        bug_report.collect(settings.absolute(), file, _echo)
     except OSError as error:
-        return _fail(f"{file} cannot be written: {error.strerror}. Name another file", FAILED)
+        return _fail(f"{file} cannot be written: {error.strerror}. Name another file", EXIT_FAILED)
     return 0
 
 
-def _tunnel(config: Config, action: str) -> int:
+def _run_tunnel_command(config: Config, action: str) -> int:
     from vagus_agent.wireguard import interface
 
-    if not _may_change_routes():
-        return _fail("changing interfaces requires root: run this with sudo", FAILED)
+    if not _can_change_routes():
+        return _fail("changing interfaces requires root: run this with sudo", EXIT_FAILED)
     try:
-        interface.run(config, action, _say)
+        interface.run(config, action, _echo)
     except OSError as error:
-        return _fail(f"tunnel {action}: {error.strerror or error}", FAILED)
+        return _fail(f"tunnel {action}: {error.strerror or error}", EXIT_FAILED)
     return 0
 
 
@@ -207,27 +211,27 @@ def _check_config(path: Path, *, files: bool) -> int:
                 read_toml(path)
             load_keys(config)
             check_contents(path, config)
-    _say(
+    _echo(
         f"{path}: valid: node {config.node} of fleet {config.fleet}, {len(config.peers)} peers, paths "
         f"{', '.join(p.name for p in config.paths)}"
     )
     if config.etcd is not None:
         from vagus_agent.collectors import etcd
 
-        if trouble := etcd.unimportable():
+        if import_error := etcd.import_error():
             # This is only a note, because the agent still runs and reports etcd as unknown.
-            sys.stderr.write(f"vagus-agent: note: etcd: this node's member cannot be monitored: {trouble}\n")
+            sys.stderr.write(f"vagus-agent: note: etcd: this node's member cannot be monitored: {import_error}\n")
     return 0
 
 
-def _may_change_routes() -> bool:
+def _can_change_routes() -> bool:
     for line in Path("/proc/self/status").read_text().splitlines():
         if line.startswith("CapEff:"):
             return bool(int(line.split()[1], 16) >> _CAP_NET_ADMIN & 1)
     return os.geteuid() == 0
 
 
-def _say(text: str) -> None:
+def _echo(text: str) -> None:
     sys.stdout.write(text + "\n")
 
 

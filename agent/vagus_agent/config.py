@@ -18,7 +18,7 @@ class Section(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Base class for the tables of the TOML file. Unknown keys are errors."""
 
 
-class Tunnel(Section, frozen=True, kw_only=True):
+class TunnelConfig(Section, frozen=True, kw_only=True):
     """A WireGuard interface that `vagus-agent tunnel up` creates, with peers from the roster and `peers.tunnels`."""
 
     # This node's tunnel addresses, which must lie inside the path's networks.
@@ -34,7 +34,7 @@ class Tunnel(Section, frozen=True, kw_only=True):
     relay: bool = True
 
 
-class Path(Section, frozen=True, kw_only=True):
+class PathConfig(Section, frozen=True, kw_only=True):
     """A network between nodes. The file lists paths in order of preference, with the primary path first."""
 
     name: str
@@ -51,7 +51,7 @@ class Path(Section, frozen=True, kw_only=True):
     # The host:port where other nodes reach this node's WireGuard, published in the roster. Empty behind NAT.
     endpoint: str = ""
     # The WireGuard interface to create, or None if another tool creates the path's interface.
-    tunnel: Tunnel | None = None
+    tunnel: TunnelConfig | None = None
 
 
 class PeerTunnel(Section, frozen=True, kw_only=True):
@@ -84,7 +84,7 @@ class Peer(Section, frozen=True, kw_only=True):
     tunnels: dict[str, PeerTunnel] = {}
 
 
-class Broker(Section, frozen=True, kw_only=True):
+class BrokerConfig(Section, frozen=True, kw_only=True):
     """An MQTT broker address. Addresses are tried in the order listed: backup first, then public, then overlay."""
 
     host: str
@@ -96,8 +96,8 @@ class Broker(Section, frozen=True, kw_only=True):
     path: str = ""
 
 
-class Mqtt(Section, frozen=True, kw_only=True):
-    brokers: tuple[Broker, ...]
+class MqttConfig(Section, frozen=True, kw_only=True):
+    brokers: tuple[BrokerConfig, ...]
     username: str = ""
     password_file: str = ""
     ca_file: str = ""
@@ -108,7 +108,7 @@ class Mqtt(Section, frozen=True, kw_only=True):
     backlog: int = 500
 
 
-class Probe(Section, frozen=True, kw_only=True):
+class ProbeConfig(Section, frozen=True, kw_only=True):
     port: int = 5180
     # As in RFC 6298, timeout = srtt + max(floor, 4 × rttvar), limited by the cap. The floor can be low, because a first
     # missed probe only starts the confirmation burst.
@@ -131,7 +131,7 @@ class Probe(Section, frozen=True, kw_only=True):
     degraded_exit_loss: float = 0.015
 
 
-class Steering(Section, frozen=True, kw_only=True):
+class SteeringConfig(Section, frozen=True, kw_only=True):
     enabled: bool = True
     table: int = 5180
     priority: int = 5180
@@ -147,7 +147,7 @@ class Steering(Section, frozen=True, kw_only=True):
     flush_conntrack: bool = False
 
 
-class Cluster(Section, frozen=True, kw_only=True):
+class ClusterConfig(Section, frozen=True, kw_only=True):
     """What the agent may change outside its routing table, so that a running cluster survives a failover."""
 
     # Add a rule to Tailscale's firewall that lets the host's own firewall decide on packets from 100.64.0.0/10 that
@@ -168,7 +168,7 @@ class Cluster(Section, frozen=True, kw_only=True):
     flannel_dir: str = "/run/flannel"
 
 
-class Etcd(Section, frozen=True, kw_only=True):
+class EtcdConfig(Section, frozen=True, kw_only=True):
     endpoint: str = "127.0.0.1:2379"
     ca_file: str = ""
     cert_file: str = ""
@@ -179,7 +179,7 @@ class Etcd(Section, frozen=True, kw_only=True):
     timeout_s: float = 2.0
 
 
-class Tailscale(Section, frozen=True, kw_only=True):
+class TailscaleConfig(Section, frozen=True, kw_only=True):
     # The name of the path that Tailscale provides.
     path: str = "overlay"
     socket: str = "/var/run/tailscale/tailscaled.sock"
@@ -187,14 +187,14 @@ class Tailscale(Section, frozen=True, kw_only=True):
     timeout_s: float = 2.0
 
 
-class Kubernetes(Section, frozen=True, kw_only=True):
+class KubernetesConfig(Section, frozen=True, kw_only=True):
     # A kubeconfig file with one cluster and a user that may list Nodes. If empty, the agent uses the systemd credential
     # `kubeconfig` if it exists.
     kubeconfig: str = ""
     interval_s: float = 10.0
 
 
-class Check(Section, frozen=True, kw_only=True):
+class CheckConfig(Section, frozen=True, kw_only=True):
     """A service check, sent from this node's service address. Set either `tcp` (host:port) or `http` (a URL)."""
 
     name: str
@@ -209,14 +209,14 @@ class Check(Section, frozen=True, kw_only=True):
     timeout_s: float = 2.0
 
 
-class Roster(Section, frozen=True, kw_only=True):
+class RosterConfig(Section, frozen=True, kw_only=True):
     """Settings for accepting peers from the controller's roster, in addition to the peers in this file."""
 
     # A peer from the roster is accepted only if all of its service addresses lie inside these networks.
     networks: tuple[Network, ...]
 
 
-class Report(Section, frozen=True, kw_only=True):
+class ReportConfig(Section, frozen=True, kw_only=True):
     interval_s: float = 2.0
     processes: tuple[str, ...] = ("tailscaled", "etcd", "k3s")
     mounts: tuple[str, ...] = ("/",)
@@ -226,8 +226,8 @@ class Config(Section, frozen=True, kw_only=True):
     fleet: str
     node: str
     addresses: tuple[Address, ...]
-    paths: tuple[Path, ...]
-    mqtt: Mqtt
+    paths: tuple[PathConfig, ...]
+    mqtt: MqttConfig
     # A TOML file (mode 0600) with the keys `node` and `probe`, 64 hex digits each. `vagus-controller node-keys` prints
     # its content.
     keys_file: str
@@ -243,19 +243,19 @@ class Config(Section, frozen=True, kw_only=True):
     automatic: bool = True
     # Whether a clean stop keeps or removes the routes that move peers off their primary path.
     on_stop: Literal["keep", "clear"] = "keep"
-    probe: Probe = Probe()
-    steering: Steering = Steering()
-    cluster: Cluster = Cluster()
-    report: Report = Report()
-    etcd: Etcd | None = None
-    tailscale: Tailscale | None = None
-    kubernetes: Kubernetes = Kubernetes()
-    checks: tuple[Check, ...] = ()
+    probe: ProbeConfig = ProbeConfig()
+    steering: SteeringConfig = SteeringConfig()
+    cluster: ClusterConfig = ClusterConfig()
+    report: ReportConfig = ReportConfig()
+    etcd: EtcdConfig | None = None
+    tailscale: TailscaleConfig | None = None
+    kubernetes: KubernetesConfig = KubernetesConfig()
+    checks: tuple[CheckConfig, ...] = ()
     # None means that the node uses only the peers in this file, and does not appear in other nodes' rosters.
-    roster: Roster | None = None
+    roster: RosterConfig | None = None
     log_level: Literal["debug", "info", "warning", "error"] = "info"
 
-    def paths_to(self, peer: Peer) -> tuple[Path, ...]:
+    def paths_to(self, peer: Peer) -> tuple[PathConfig, ...]:
         """Return the paths to `peer` in order of preference."""
         return tuple(path for path in self.paths if not peer.paths or path.name in peer.paths)
 

@@ -13,7 +13,7 @@ from vagus_protocol import __version__
 from vagus_protocol.signing import KEY_BYTES
 from vagus_protocol.topics import is_name
 from vagus_runtime import durable, examples, extras
-from vagus_runtime.output import is_not_taken, written_by
+from vagus_runtime.output import handle_output_errors, is_output_error
 from vagus_runtime.service_user import acting_as
 from vagus_runtime.settings import read_toml
 
@@ -24,39 +24,39 @@ try:
     from vagus_controller.maintenance import commands as maintenance
     from vagus_controller.models.records import Refused
     from vagus_controller.settings.loader import ConfigError, check_contents, load, load_fleet_key, read_fleet_key
-    from vagus_install.machine import Failed
+    from vagus_install.machine import InstallError
 except ModuleNotFoundError as error:
-    extras.missing("vagus-controller", "controller", error)
+    extras.exit_missing("vagus-controller", "controller", error)
 
 DEFAULT_CONFIG = "/etc/vagus/controller.toml"
 SERVICE_USER = "vagus-controller"
 # Exit codes: 1 if the operation failed, 2 if the configuration or the command line is invalid.
-FAILED, WRONG = 1, 2
+EXIT_FAILED, EXIT_USAGE = 1, 2
 
 
-@written_by("vagus-controller")
+@handle_output_errors("vagus-controller")
 def main(arguments: Sequence[str] | None = None) -> int:
-    options = _parser().parse_args(arguments)
+    options = _build_parser().parse_args(arguments)
     if options.version:
-        _say(f"vagus-controller {__version__}")
+        _echo(f"vagus-controller {__version__}")
         return 0
     if options.command is None:
-        _parser().print_help()
-        return WRONG
+        _build_parser().print_help()
+        return EXIT_USAGE
     try:
         if options.command == "new-key":
-            return _new_key(options.file)
+            return _create_fleet_key(options.file)
         if options.command == "node-keys":
-            return _node_keys(options)
+            return _write_node_keys(options)
         if options.command == "setup":
             return _set_up(options)
         if options.command == "provision":
-            provision(load(options.config), options.out, options.addresses, _say)
+            provision(load(options.config), options.out, options.addresses, _echo)
             return 0
         if options.command == "uninstall":
             from vagus_install import commands, remove
 
-            commands.uninstall(remove.ROLES, _say, check=options.check, yes=options.yes, keep_addresses=False)
+            commands.uninstall(remove.ROLES, _echo, check=options.check, yes=options.yes, keep_addresses=False)
             return 0
         if options.command == "example":
             sys.stdout.write(examples.text(Path(__file__).with_name("examples"), options.name))
@@ -64,25 +64,25 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if options.command == "check-config":
             return _check_config(options.config, files=not options.no_files)
         if options.command == "users":
-            return _users(options)
+            return _run_users_command(options)
         if options.command in maintenance.NAMES:
-            return _maintain(options)
+            return _run_maintenance_command(options)
         return _run(options.config, load(options.config, files=True))
     except ConfigError as error:
-        return _fail(str(error), WRONG)
-    except Failed as error:
-        return _fail(str(error), FAILED)
+        return _fail(str(error), EXIT_USAGE)
+    except InstallError as error:
+        return _fail(str(error), EXIT_FAILED)
     except OSError as error:
-        if is_not_taken(error):
+        if is_output_error(error):
             raise
-        return _fail(f"{error.filename or ''}: {error.strerror or error}", FAILED)
+        return _fail(f"{error.filename or ''}: {error.strerror or error}", EXIT_FAILED)
     except ModuleNotFoundError as error:
-        extras.missing("vagus-controller", "controller", error)
+        extras.exit_missing("vagus-controller", "controller", error)
     except KeyboardInterrupt:
         return 130
 
 
-def _parser() -> argparse.ArgumentParser:
+def _build_parser() -> argparse.ArgumentParser:
     shared = argparse.ArgumentParser(add_help=False)
     shared.add_argument("--config", type=Path, default=Path(DEFAULT_CONFIG), metavar="FILE", help=DEFAULT_CONFIG)
     parser = argparse.ArgumentParser(
@@ -111,63 +111,67 @@ def _parser() -> argparse.ArgumentParser:
     node_keys.add_argument(
         "--out", type=Path, metavar="DIR", help="write DIR/NODE.toml, mode 0600, instead of printing"
     )
-    fresh = commands.add_parser(
+    setup_parser = commands.add_parser(
         "setup", parents=[shared], help="set up or update a controller and broker on this machine"
     )
-    fresh.add_argument(
+    setup_parser.add_argument(
         "fleet", nargs="?", metavar="FLEET", help="a new fleet's name, such as home; without it, as the settings say"
     )
-    fresh.add_argument(
+    setup_parser.add_argument(
         "address", nargs="?", metavar="ADDRESS", help="host name or address at which nodes reach this machine"
     )
-    fresh.add_argument(
+    setup_parser.add_argument(
         "--keep-addresses",
         action="store_true",
         help="protect the nodes' Tailscale addresses and their pods; without it, nodes get service addresses",
     )
-    fresh.add_argument(
+    setup_parser.add_argument(
         "--release",
         type=Path,
         default=Path(),
         metavar="DIR",
         help="release directory for nodes to install (default: this one)",
     )
-    fresh.add_argument("--backup-network", default="", metavar="NETWORK", help="instead of 10.88.0.0/24")
-    fresh.add_argument(
+    setup_parser.add_argument("--backup-network", default="", metavar="NETWORK", help="instead of 10.88.0.0/24")
+    setup_parser.add_argument(
         "--broker",
         action="append",
         default=[],
         metavar="ADDRESS",
         help="address at which nodes reach the broker; repeatable",
     )
-    fresh.add_argument("--yes", action="store_true", help="open its ports in the firewall without asking")
-    gone = commands.add_parser("uninstall", help="remove all of vagus from this machine, with keys and history")
-    gone.add_argument("--check", action="store_true", help="only list what would be removed")
-    gone.add_argument("--yes", action="store_true", help="do not ask")
-    secret = commands.add_parser(
+    setup_parser.add_argument("--yes", action="store_true", help="open its ports in the firewall without asking")
+    uninstall_parser = commands.add_parser(
+        "uninstall", help="remove all of vagus from this machine, with keys and history"
+    )
+    uninstall_parser.add_argument("--check", action="store_true", help="only list what would be removed")
+    uninstall_parser.add_argument("--yes", action="store_true", help="do not ask")
+    provision_parser = commands.add_parser(
         "provision", parents=[shared], help="create keys, broker files and node files from the configuration"
     )
-    secret.add_argument("addresses", nargs="*", metavar="ADDRESS", help="address at which nodes reach the broker")
-    secret.add_argument("--out", type=Path, default=Path("/etc/vagus"), metavar="DIR", help="/etc/vagus")
-    maintenance.add(commands, shared)
+    provision_parser.add_argument(
+        "addresses", nargs="*", metavar="ADDRESS", help="address at which nodes reach the broker"
+    )
+    provision_parser.add_argument("--out", type=Path, default=Path("/etc/vagus"), metavar="DIR", help="/etc/vagus")
+    maintenance.add_commands(commands, shared)
     users = commands.add_parser("users", help="manage the web page's users; works while the controller runs")
     console.add_commands(users, shared)
     return parser
 
 
-def _users(options: argparse.Namespace) -> int:
+def _run_users_command(options: argparse.Namespace) -> int:
     try:
-        console.run(load(options.config).http, options, _say)
+        console.run(load(options.config).http, options, _echo)
     except Refused as error:
-        return _fail(str(error), FAILED)
+        return _fail(str(error), EXIT_FAILED)
     return 0
 
 
-def _maintain(options: argparse.Namespace) -> int:
+def _run_maintenance_command(options: argparse.Namespace) -> int:
     try:
-        return 0 if maintenance.run(options) else FAILED
+        return 0 if maintenance.run(options) else EXIT_FAILED
     except Refused as error:
-        return _fail(str(error), FAILED)
+        return _fail(str(error), EXIT_FAILED)
 
 
 def _run(file: Path, config: Config) -> int:
@@ -189,49 +193,49 @@ def _check_config(path: Path, *, files: bool) -> int:
             load_fleet_key(config)
             check_contents(path, config)
     nodes = f"{len(config.nodes)} nodes" if config.nodes else "any node that the broker accepts"
-    _say(f"{path}: valid: controller {config.name} of fleet {config.fleet}, {nodes}, mode {config.failover.mode}")
+    _echo(f"{path}: valid: controller {config.name} of fleet {config.fleet}, {nodes}, mode {config.failover.mode}")
     return 0
 
 
-def _new_key(file: Path) -> int:
+def _create_fleet_key(file: Path) -> int:
     if os.path.lexists(file):
-        return _fail(f"{file}: already exists; a new fleet key would lock out every node", FAILED)
+        return _fail(f"{file}: already exists; a new fleet key would lock out every node", EXIT_FAILED)
     durable.write(file, secrets.token_hex(KEY_BYTES).encode() + b"\n", owner=(0, 0))
-    _say(f"{file}: new fleet key, mode 0600. Back it up on another machine.")
+    _echo(f"{file}: new fleet key, mode 0600. Back it up on another machine.")
     return 0
 
 
-def _node_keys(options: argparse.Namespace) -> int:
+def _write_node_keys(options: argparse.Namespace) -> int:
     for node in options.nodes:
         if not is_name(node):
-            return _fail(f"{node!r} is not a valid node name", WRONG)
+            return _fail(f"{node!r} is not a valid node name", EXIT_USAGE)
     key = read_fleet_key(options.key_file) if options.key_file else load_fleet_key(load(options.config))
     if options.out is not None:
         options.out.mkdir(mode=0o700, parents=True, exist_ok=True)
     for node in options.nodes:
         text = keys_file(key, node)
         if options.out is None:
-            _say(text)
+            _echo(text)
         else:
             durable.write(options.out / f"{node}.toml", text.encode(), owner=(0, 0))
-            _say(f"{options.out / node}.toml")
+            _echo(f"{options.out / node}.toml")
     return 0
 
 
 def _set_up(options: argparse.Namespace) -> int:
-    from vagus_controller.maintenance.setup import Fleet, set_up
-    from vagus_install.consent import asker
+    from vagus_controller.maintenance.setup import FleetOptions, set_up
+    from vagus_install.consent import make_confirm
 
     if options.address is None and (options.fleet or options.keep_addresses or options.backup_network):
-        return _fail("a new fleet needs its name and this machine's address: setup FLEET ADDRESS", WRONG)
+        return _fail("a new fleet needs its name and this machine's address: setup FLEET ADDRESS", EXIT_USAGE)
     fleet = None
     if options.address is not None:
-        fleet = Fleet(options.fleet, options.address, options.keep_addresses, options.backup_network)
-    set_up(fleet, options.broker, options.release.absolute(), options.config, _say, asker(yes=options.yes))
+        fleet = FleetOptions(options.fleet, options.address, options.keep_addresses, options.backup_network)
+    set_up(fleet, options.broker, options.release.absolute(), options.config, _echo, make_confirm(yes=options.yes))
     return 0
 
 
-def _say(text: str) -> None:
+def _echo(text: str) -> None:
     sys.stdout.write(text + "\n")
 
 

@@ -17,14 +17,14 @@ class Section(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """A table of the TOML file; unknown keys are errors."""
 
 
-class Broker(Section, frozen=True, kw_only=True):
+class BrokerConfig(Section, frozen=True, kw_only=True):
     host: str
     port: int = 1883
     tls: bool = False
 
 
-class Mqtt(Section, frozen=True, kw_only=True):
-    brokers: tuple[Broker, ...]
+class MqttConfig(Section, frozen=True, kw_only=True):
+    brokers: tuple[BrokerConfig, ...]
     username: str = ""
     password_file: str = ""
     ca_file: str = ""
@@ -33,7 +33,7 @@ class Mqtt(Section, frozen=True, kw_only=True):
     protocol: Literal["5", "3.1.1"] = "5"
 
 
-class Oidc(Section, frozen=True, kw_only=True):
+class OidcConfig(Section, frozen=True, kw_only=True):
     """Settings for signing in through an OpenID Connect provider."""
 
     issuer: str
@@ -60,7 +60,7 @@ class StatusGroup(Section, frozen=True, kw_only=True):
     sites: tuple[str, ...] = ()
 
 
-class PublicStatus(Section, frozen=True, kw_only=True):
+class PublicStatusConfig(Section, frozen=True, kw_only=True):
     """Settings for the public /status page, which needs no sign-in and shows only what is configured here."""
 
     title: str
@@ -71,7 +71,7 @@ class PublicStatus(Section, frozen=True, kw_only=True):
     incidents: bool = False
 
 
-class Http(Section, frozen=True, kw_only=True):
+class HttpConfig(Section, frozen=True, kw_only=True):
     host: str = "127.0.0.1"
     port: int = 8118
     # External URL of the web page, used in links, such as "https://vagus.example.org".
@@ -88,9 +88,9 @@ class Http(Section, frozen=True, kw_only=True):
     # A session expires after this many seconds without use (an open page counts as use), and always after `session_s`.
     session_idle_s: float = 86_400.0
     session_s: float = 604_800.0
-    oidc: Oidc | None = None
+    oidc: OidcConfig | None = None
     # None disables the public status page.
-    public_status: PublicStatus | None = None
+    public_status: PublicStatusConfig | None = None
 
     @property
     def accounts(self) -> Path:
@@ -103,7 +103,7 @@ class Http(Section, frozen=True, kw_only=True):
         return f"http://{f'[{host}]' if ':' in host else host}:{self.port}"
 
 
-class Store(Section, frozen=True, kw_only=True):
+class StoreConfig(Section, frozen=True, kw_only=True):
     # Database URL: an SQLite file, or postgresql://user@host/name.
     url: str = "sqlite:////var/lib/vagus-controller/vagus.db"
     # Rows older than `keep_days` are deleted, and so are the oldest rows beyond `keep_rows`.
@@ -111,7 +111,7 @@ class Store(Section, frozen=True, kw_only=True):
     keep_rows: int = 500_000
 
 
-class History(Section, frozen=True, kw_only=True):
+class HistoryConfig(Section, frozen=True, kw_only=True):
     # Retention of chart data at each resolution: raw samples (one every ten seconds), and the minimum, mean and maximum
     # per minute and per hour.
     raw_hours: float = 2.0
@@ -122,7 +122,7 @@ class History(Section, frozen=True, kw_only=True):
     max_mb: float = 1000.0
 
 
-class Liveness(Section, frozen=True, kw_only=True):
+class LivenessConfig(Section, frozen=True, kw_only=True):
     # Number of report intervals without a report after which a node counts as late, and as silent.
     late_intervals: float = 2.5
     silent_intervals: float = 5.0
@@ -130,7 +130,7 @@ class Liveness(Section, frozen=True, kw_only=True):
     blind_share: float = 0.6
 
 
-class Load(Section, frozen=True, kw_only=True):
+class LoadConfig(Section, frozen=True, kw_only=True):
     # Runnable and blocked tasks per core that a node may have above its baseline. Only the excess over this allowance
     # accumulates as evidence of a load spike.
     enter_per_core: float = 1.4
@@ -143,27 +143,27 @@ class Load(Section, frozen=True, kw_only=True):
 
 def with_limits(base: type[Struct], *, required: bool = False) -> Any:
     """Return a subclass of `base` with one field for each threshold in the metric registry."""
-    fields = [(each.key, float | None) if required else (each.key, float | None, None) for each in LIMITS]
+    fields = [(limit.key, float | None) if required else (limit.key, float | None, None) for limit in LIMITS]
     return defstruct(base.__name__, fields, bases=(base,), frozen=True, kw_only=True)
 
 
-class Scoped(Section, frozen=True, kw_only=True):
+class ScopedSection(Section, frozen=True, kw_only=True):
     scope: Literal["fleet", "site", "node"] = "fleet"
     # Name of the site or node that `scope` refers to.
     target: str = ""
 
 
 # Unset fields are omitted when encoding, so that a release that lacks a sensor can still read stored thresholds.
-class Threshold(with_limits(Scoped), frozen=True, kw_only=True, omit_defaults=True):  # type: ignore[misc, call-arg]
+class Threshold(with_limits(ScopedSection), frozen=True, kw_only=True, omit_defaults=True):  # type: ignore[misc, call-arg]
     """Alert thresholds for nodes and their links. An omitted value is inherited from the wider scope."""
 
     @property
     def limits(self) -> dict[str, float]:
         """Return the thresholds that are set, by key."""
-        return {each.key: value for each in LIMITS if (value := getattr(self, each.key)) is not None}
+        return {limit.key: value for limit in LIMITS if (value := getattr(self, limit.key)) is not None}
 
 
-class Damping(Section, frozen=True, kw_only=True):
+class DampingConfig(Section, frozen=True, kw_only=True):
     # Each move of a pair adds a penalty of 1000, and each failure of its primary path while it waits to fail back adds
     # 500. Above `suppress`, the pair stays on its path (unless that path is dead) until the penalty decays below
     # `reuse`. Both values are the ones that routers use (RFC 7196). The half-life is shorter than their 15 minutes,
@@ -178,7 +178,7 @@ class Damping(Section, frozen=True, kw_only=True):
     longest_hold_s: float = 3600.0
 
 
-class Quality(Section, frozen=True, kw_only=True):
+class QualityConfig(Section, frozen=True, kw_only=True):
     # Whether to move pairs off a path that works but performs badly. By default (`mode`) an operator decides: quality
     # measurements are noisy, the backup is often metered, and waiting only costs speed. Pairs of etcd members
     # (`members`) move automatically, because waiting can cost the cluster its leader, and etcd's timers give a clear
@@ -218,7 +218,7 @@ class Window(Section, frozen=True, kw_only=True):
     target: str = ""
 
 
-class Failover(Section, frozen=True, kw_only=True):
+class FailoverConfig(Section, frozen=True, kw_only=True):
     mode: Literal["auto", "recommend"] = "auto"
     # Seconds for which the overlay must be proven before traffic fails back. The hold grows after a failback that did
     # not last.
@@ -235,19 +235,19 @@ class Failover(Section, frozen=True, kw_only=True):
     # Whether the controller adopts moves that agents made on their own. If False, it fails them back as soon as the
     # primary path is proven.
     adopt_reflex: bool = True
-    damping: Damping = Damping()
-    quality: Quality = Quality()
+    damping: DampingConfig = DampingConfig()
+    quality: QualityConfig = QualityConfig()
     # Maintenance windows, during which automatic moves are blocked.
     windows: tuple[Window, ...] = ()
 
 
-class Drill(Section, frozen=True, kw_only=True):
+class DrillConfig(Section, frozen=True, kw_only=True):
     # When to rehearse failover and failback for every pair, as a cron expression in UTC, such as "0 4 * * 0". If empty,
     # drills run only on request.
     schedule: str = ""
 
 
-class HomeAssistant(Section, frozen=True, kw_only=True):
+class HomeAssistantConfig(Section, frozen=True, kw_only=True):
     # Whether to publish the fleet's health, quorum, nodes and pairs to Home Assistant through MQTT discovery.
     enabled: bool = False
     # Home Assistant's MQTT discovery prefix.
@@ -276,11 +276,11 @@ class Channel(Section, frozen=True, kw_only=True):
     recovery: bool = True
 
 
-class Notify(Section, frozen=True, kw_only=True):
+class NotifyConfig(Section, frozen=True, kw_only=True):
     channel: tuple[Channel, ...] = ()
 
 
-class Heartbeat(Section, frozen=True, kw_only=True):
+class HeartbeatConfig(Section, frozen=True, kw_only=True):
     """A URL that the controller requests regularly while it is healthy, for Healthchecks or Uptime Kuma."""
 
     # The URL, or a file that contains it (mode 0600). The URL is a secret: anyone who has it can hide an outage.
@@ -290,7 +290,7 @@ class Heartbeat(Section, frozen=True, kw_only=True):
     interval_s: float = 30.0
 
 
-class Join(Section, frozen=True, kw_only=True):
+class JoinConfig(Section, frozen=True, kw_only=True):
     """Settings for adding nodes with a join line that an operator runs on the new machine."""
 
     # Host name or address at which new machines reach this controller, and nodes reach its broker.
@@ -315,7 +315,7 @@ class Join(Section, frozen=True, kw_only=True):
     former_brokers: tuple[str, ...] = ()
 
 
-class Report(Section, frozen=True, kw_only=True):
+class ReportConfig(Section, frozen=True, kw_only=True):
     """Fleet-wide report settings, which a node's own `[report]` table overrides. None means the agent's default."""
 
     interval_s: float | None = None
@@ -326,24 +326,24 @@ class Report(Section, frozen=True, kw_only=True):
 class Config(Section, frozen=True, kw_only=True):
     fleet: str
     name: str
-    mqtt: Mqtt
+    mqtt: MqttConfig
     # File with the fleet key (64 hex digits, mode 0600). `vagus-controller new-key FILE` creates one.
     fleet_key_file: str
     # The expected nodes; reports from other nodes are rejected. If empty, every node that the broker admits is
     # accepted.
     nodes: tuple[str, ...] = ()
-    http: Http = Http()
-    store: Store = Store()
-    history: History = History()
-    liveness: Liveness = Liveness()
-    load: Load = Load()
+    http: HttpConfig = HttpConfig()
+    store: StoreConfig = StoreConfig()
+    history: HistoryConfig = HistoryConfig()
+    liveness: LivenessConfig = LivenessConfig()
+    load: LoadConfig = LoadConfig()
     thresholds: tuple[Threshold, ...] = ()
-    failover: Failover = Failover()
-    drill: Drill = Drill()
-    report: Report = Report()
-    home_assistant: HomeAssistant = HomeAssistant()
-    notify: Notify = Notify()
-    heartbeat: Heartbeat | None = None
+    failover: FailoverConfig = FailoverConfig()
+    drill: DrillConfig = DrillConfig()
+    report: ReportConfig = ReportConfig()
+    home_assistant: HomeAssistantConfig = HomeAssistantConfig()
+    notify: NotifyConfig = NotifyConfig()
+    heartbeat: HeartbeatConfig | None = None
     # None disables the join line, so nodes come only from the settings.
-    join: Join | None = None
+    join: JoinConfig | None = None
     log_level: Literal["debug", "info", "warning", "error"] = "info"

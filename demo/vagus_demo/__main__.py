@@ -20,12 +20,12 @@ from pathlib import Path
 from typing import Final
 
 from vagus_demo import prompt
-from vagus_demo.fleet import Failed, Fleet
+from vagus_demo.fleet import DemoFleet, StartupError
 from vagus_protocol import __version__
 from vagus_runtime import extras
 
 # The port on which vagusctl expects a controller by default.
-USUAL_PORT: Final = 8118
+DEFAULT_PORT: Final = 8118
 
 DESCRIPTION = f"""\
 Runs a real vagus fleet on this machine: an MQTT broker, the controller with its page, and three agents with two
@@ -44,7 +44,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         "--port",
         type=int,
         default=0,
-        help=f"port of the web page on 127.0.0.1 (default: {USUAL_PORT}, or any free port)",
+        help=f"port of the web page on 127.0.0.1 (default: {DEFAULT_PORT}, or any free port)",
     )
     parser.add_argument("--once", action="store_true", help="cut the overlay once, print the failover time, and exit")
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the measurements to this file")
@@ -63,19 +63,19 @@ def run(*, port: int, once: bool, json_file: Path | None) -> int:
     if isinstance(sys.stdout, io.TextIOWrapper):
         # Print "?" instead of crashing if the terminal's encoding has no arrow characters.
         sys.stdout.reconfigure(errors="replace")
-    _heed_signals()
+    _install_signal_handlers()
     try:
-        with _door(port) as door, tempfile.TemporaryDirectory(prefix="vagus-demo-") as directory:
-            fleet = Fleet(Path(directory), door)
+        with _open_listener(port) as listener, tempfile.TemporaryDirectory(prefix="vagus-demo-") as directory:
+            fleet = DemoFleet(Path(directory), listener)
             try:
-                return _show(fleet, once=once, json_file=json_file)
-            except Failed as error:
+                return _run_fleet(fleet, once=once, json_file=json_file)
+            except StartupError as error:
                 sys.stderr.write(fleet.logs())
                 return _fail(f"{error}; see the logs above")
             finally:
-                for number in _ENDS:
+                for signum in _STOP_SIGNALS:
                     # Ignore further signals, so that a second Ctrl-C cannot interrupt the cleanup.
-                    signal.signal(number, signal.SIG_IGN)
+                    signal.signal(signum, signal.SIG_IGN)
                 fleet.close()
     except OSError as error:
         return _fail(": ".join(str(part) for part in (error.filename, error.strerror or error) if part))
@@ -83,46 +83,46 @@ def run(*, port: int, once: bool, json_file: Path | None) -> int:
         return 128 + signal.SIGINT
 
 
-def _show(fleet: Fleet, *, once: bool, json_file: Path | None) -> int:
-    began = time.monotonic()
+def _run_fleet(fleet: DemoFleet, *, once: bool, json_file: Path | None) -> int:
+    started_at = time.monotonic()
     nodes = "one node" if fleet.obstacle else f"the nodes {', '.join(fleet.nodes)}"
-    _say(f"Starting vagus {__version__} on this machine, with {nodes} …")
+    _echo(f"Starting vagus {__version__} on this machine, with {nodes} …")
     fleet.start()
-    steps = [prompt.Step("fleet is up", time.monotonic() - began)]
-    _say("The node is reporting.\n" if fleet.obstacle else "Every pair of nodes has a working overlay and backup.\n")
-    _introduce(fleet)
+    steps = [prompt.DemoStep("fleet is up", time.monotonic() - started_at)]
+    _echo("The node is reporting.\n" if fleet.obstacle else "Every pair of nodes has a working overlay and backup.\n")
+    _print_instructions(fleet)
     if once and fleet.networks is not None:
-        steps.append(prompt.rehearse(fleet))
-        _say("vagus moved every pair to its backup." if steps[-1].held else "FAILED: some pairs did not move.")
-    held = all(step.held for step in steps)
+        steps.append(prompt.measure_failover(fleet))
+        _echo("vagus moved every pair to its backup." if steps[-1].passed else "FAILED: some pairs did not move.")
+    passed = all(step.passed for step in steps)
     if json_file is not None:
-        json_file.write_text(json.dumps({"held": held, "steps": [step.as_json() for step in steps]}, indent=2) + "\n")
+        json_file.write_text(json.dumps({"held": passed, "steps": [step.as_json() for step in steps]}, indent=2) + "\n")
     if not once:
-        if _is_asked_here():
-            prompt.listen(fleet)
+        if _is_interactive():
+            prompt.run_prompt(fleet)
         else:
-            _say("Press Ctrl-C to stop.")
+            _echo("Press Ctrl-C to stop.")
             threading.Event().wait()
-    return 0 if held else 1
+    return 0 if passed else 1
 
 
-def _introduce(fleet: Fleet) -> None:
-    _say(f"Web page: {fleet.url}  (user operator, password {fleet.password})")
+def _print_instructions(fleet: DemoFleet) -> None:
+    _echo(f"Web page: {fleet.url}  (user operator, password {fleet.password})")
     if server := os.environ.get("SSH_CONNECTION", "").split()[2:3]:
         port = fleet.url.rpartition(":")[2]
-        _say(f"From another machine, first run: ssh -L {port}:127.0.0.1:{port} {server[0]}")
-    beside = Path(sys.executable).with_name("vagusctl")
-    vagusctl = "vagusctl" if shutil.which("vagusctl") == str(beside) else shlex.quote(str(beside))
-    _say(f"In another terminal:\n  export VAGUS_URL={fleet.url} VAGUS_TOKEN={fleet.token}\n  {vagusctl} status")
+        _echo(f"From another machine, first run: ssh -L {port}:127.0.0.1:{port} {server[0]}")
+    sibling = Path(sys.executable).with_name("vagusctl")
+    vagusctl = "vagusctl" if shutil.which("vagusctl") == str(sibling) else shlex.quote(str(sibling))
+    _echo(f"In another terminal:\n  export VAGUS_URL={fleet.url} VAGUS_TOKEN={fleet.token}\n  {vagusctl} status")
     if fleet.networks is None:
-        _say(
+        _echo(
             f"Cannot create network namespaces on this system ({fleet.obstacle}),\n"
             "so the demo runs a single node. Its load and charts are real, but there is no\nlink to fail over."
         )
-    _say("")
+    _echo("")
 
 
-def _is_asked_here() -> bool:
+def _is_interactive() -> bool:
     """Return whether we can prompt on a terminal. Reading a terminal from the background would suspend us."""
     if not os.isatty(0):
         return False
@@ -133,9 +133,9 @@ def _is_asked_here() -> bool:
         return True
 
 
-def _door(port: int) -> socket.socket:
+def _open_listener(port: int) -> socket.socket:
     """Open the listening socket for the web page. Raises OSError."""
-    for candidate in (port,) if port else (USUAL_PORT, 0):
+    for candidate in (port,) if port else (DEFAULT_PORT, 0):
         try:
             return socket.create_server(("127.0.0.1", candidate))
         except OSError as error:
@@ -146,23 +146,23 @@ def _door(port: int) -> socket.socket:
     raise OSError("no free port on 127.0.0.1")
 
 
-_ENDS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+_STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
-def _heed_signals() -> None:
+def _install_signal_handlers() -> None:
     """Make Ctrl-C, SIGTERM and SIGHUP stop the demo and all its child processes.
 
     SIGINT is always re-enabled, because a script's background jobs inherit it as ignored and would never stop. Other
     ignored signals stay ignored, for example SIGHUP under nohup.
     """
     signal.signal(signal.SIGINT, signal.default_int_handler)
-    for number in _ENDS[1:]:
-        if signal.getsignal(number) is not signal.SIG_IGN:
-            signal.signal(number, lambda received, _: sys.exit(128 + received))
+    for signum in _STOP_SIGNALS[1:]:
+        if signal.getsignal(signum) is not signal.SIG_IGN:
+            signal.signal(signum, lambda received, _: sys.exit(128 + received))
 
 
-def _say(text: str) -> None:
-    prompt.say(text)
+def _echo(text: str) -> None:
+    prompt.echo(text)
 
 
 def _fail(text: str) -> int:

@@ -24,27 +24,27 @@ from vagus_protocol import signing
 
 NODES: Final = ("austin", "berlin", "tokyo")
 # Seconds to wait for the fleet to start or fail over. This is enough for a machine with a load average of 25.
-PATIENCE_S: Final = 60.0
+TIMEOUT_S: Final = 60.0
 _PDEATHSIG: Final = 1  # PR_SET_PDEATHSIG from linux/prctl.h
 _libc = ctypes.CDLL(None)
 
 
-class Failed(Exception):
+class StartupError(Exception):
     """The demo fleet could not be started. The message is shown to the user."""
 
 
-class Fleet:
-    """The demo's processes. All files go into `directory`, and `door` is the web page's listening socket."""
+class DemoFleet:
+    """The demo's processes. All files go into `directory`, and `listener` is the web page's listening socket."""
 
-    def __init__(self, directory: Path, door: socket.socket) -> None:
+    def __init__(self, directory: Path, listener: socket.socket) -> None:
         self.directory = directory
-        self.url = f"http://127.0.0.1:{door.getsockname()[1]}"
+        self.url = f"http://127.0.0.1:{listener.getsockname()[1]}"
         self.token, self.password = secrets.token_urlsafe(16), secrets.token_urlsafe(9)
         # Why network namespaces are unavailable, or "". Without them, this machine is the only node.
         self.obstacle = networks.obstacle(NODES)
         self.networks: Networks | None = None
-        self.nodes: Sequence[str] = (_own_name(),) if self.obstacle else NODES
-        self._door = door
+        self.nodes: Sequence[str] = (_local_node_name(),) if self.obstacle else NODES
+        self._listener = listener
         self._processes: list[subprocess.Popen[bytes]] = []
 
     def start(self) -> None:
@@ -55,16 +55,16 @@ class Fleet:
         self._api = f"http://127.0.0.1:{http}/api/v1"
         self._write_settings(mqtt, http)
         # Listen on all addresses only inside the demo's own network namespace. Otherwise stay on loopback.
-        self._start("broker", "vagus_demo.broker", "0.0.0.0" if self.networks else "127.0.0.1", str(mqtt))
-        page = [str(self._door.fileno()), "127.0.0.1", str(http)]
-        self._start("page", "vagus_demo.forward", *page, descriptors=[self._door.fileno()])
-        self._door.close()
-        self._until(lambda: _listens(mqtt))
-        self._start("controller", "vagus_controller", "run", "--config", str(self.directory / "controller.toml"))
+        self._spawn_module("broker", "vagus_demo.broker", "0.0.0.0" if self.networks else "127.0.0.1", str(mqtt))
+        page = [str(self._listener.fileno()), "127.0.0.1", str(http)]
+        self._spawn_module("page", "vagus_demo.forward", *page, descriptors=[self._listener.fileno()])
+        self._listener.close()
+        self._wait_until(lambda: _is_listening(mqtt))
+        self._spawn_module("controller", "vagus_controller", "run", "--config", str(self.directory / "controller.toml"))
         for node in self.nodes:
             with self.networks.inside(node) if self.networks else contextlib.nullcontext():
-                self._start(node, "vagus_agent", "run", "--config", str(self.directory / node / "agent.toml"))
-        self._until(self._is_there)
+                self._spawn_module(node, "vagus_agent", "run", "--config", str(self.directory / node / "agent.toml"))
+        self._wait_until(self._is_ready)
 
     def close(self) -> None:
         for process in self._processes:
@@ -76,52 +76,56 @@ class Fleet:
                 process.kill()
                 process.wait()
 
-    def ask(self, path: str) -> Any:
+    def api_get(self, path: str) -> Any:
         """Send a GET request to the controller's API and return the decoded JSON."""
         # Do not use `self.url`: it listens in the host's network namespace, and this process is in the demo's.
         request = urllib.request.Request(f"{self._api}/{path}", headers={"Authorization": f"Bearer {self.token}"})
         # Ignore any proxy set in the environment.
-        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=10) as answer:
-            return json.loads(answer.read())
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=10) as response:
+            return json.loads(response.read())
 
     def logs(self, characters: int = 2000) -> str:
         return "\n".join(f"--- {log.name}\n{log.read_text()[-characters:]}" for log in self.directory.glob("*.log"))
 
-    def _is_there(self) -> bool:
-        fleet = self.ask("fleet")
-        heard = [node["name"] for node in fleet["nodes"] if node["report"]]
+    def _is_ready(self) -> bool:
+        fleet = self.api_get("fleet")
+        reporting = [node["name"] for node in fleet["nodes"] if node["report"]]
         proven = all(path["proven"] for pair in fleet["pairs"] for path in pair["paths"])
-        return sorted(heard) == sorted(self.nodes) and proven and fleet["observer"]["state"] == "connected"
+        return sorted(reporting) == sorted(self.nodes) and proven and fleet["observer"]["state"] == "connected"
 
-    def _until(self, ready: Callable[[], bool]) -> None:
-        end = time.monotonic() + PATIENCE_S
-        while time.monotonic() < end:
+    def _wait_until(self, ready: Callable[[], bool]) -> None:
+        deadline = time.monotonic() + TIMEOUT_S
+        while time.monotonic() < deadline:
             with contextlib.suppress(urllib.error.URLError, ConnectionError, TimeoutError):
                 if ready():
                     return
             for process in self._processes:
                 if process.poll() is not None:
-                    raise Failed(f"{' '.join(map(str, process.args[1:4]))} exited")  # type: ignore[index]
+                    raise StartupError(f"{' '.join(map(str, process.args[1:4]))} exited")  # type: ignore[index]
             time.sleep(0.05)
-        raise Failed(f"the fleet did not start within {PATIENCE_S:.0f} s")
+        raise StartupError(f"the fleet did not start within {TIMEOUT_S:.0f} s")
 
     def _write_settings(self, mqtt: int, http: int) -> None:
         key = secrets.token_bytes(signing.KEY_BYTES)
         files = {
-            "controller.toml": settings.controller(self.directory, self.nodes, mqtt, http),
+            "controller.toml": settings.controller_toml(self.directory, self.nodes, mqtt, http),
             "fleet.key": key.hex() + "\n",
             "token": self.token + "\n",
             "password": self.password + "\n",
         }
         for node in self.nodes:
-            place = self.directory / node
-            files[f"{node}/keys.toml"] = settings.keys(signing.node_key(key, node).hex(), signing.probe_key(key).hex())
+            node_dir = self.directory / node
+            files[f"{node}/keys.toml"] = settings.keys_toml(
+                signing.node_key(key, node).hex(), signing.probe_key(key).hex()
+            )
             files[f"{node}/agent.toml"] = (
-                settings.member(place, node, self.nodes, mqtt) if self.networks else settings.alone(place, node, mqtt)
+                settings.agent_toml(node_dir, node, self.nodes, mqtt)
+                if self.networks
+                else settings.single_agent_toml(node_dir, node, mqtt)
             )
         settings.write({self.directory / name: text for name, text in files.items()})
 
-    def _start(self, name: str, module: str, *arguments: str, descriptors: Sequence[int] = ()) -> None:
+    def _spawn_module(self, name: str, module: str, *arguments: str, descriptors: Sequence[int] = ()) -> None:
         self.spawn(name, [sys.executable, "-m", module, *arguments], descriptors)
 
     def spawn(self, name: str, command: Sequence[str], descriptors: Sequence[int] = ()) -> None:
@@ -142,11 +146,11 @@ class Fleet:
         self._processes.append(process)
 
 
-def _own_name() -> str:
+def _local_node_name() -> str:
     return re.sub("[^a-z0-9]+", "-", socket.gethostname().lower())[:63].strip("-") or "here"
 
 
-def _listens(port: int) -> bool:
+def _is_listening(port: int) -> bool:
     with socket.create_connection(("127.0.0.1", port), 1):
         return True
 

@@ -17,13 +17,13 @@ from typing import Final, NamedTuple
 # CLONE_NEWUSER and CLONE_NEWNET from linux/sched.h.
 _NEWUSER, _NEWNET = 0x10000000, 0x40000000
 # The address prefix of each network. Node number N has the host part N. The central namespace, where the broker and
-# controller run, has the host part `MIDDLE`.
+# controller run, has the host part `HUB_HOST`.
 PREFIXES: Final = {"overlay": "100.64.0.", "backup": "10.88.0."}
 SERVICE_PREFIX: Final = "10.99.0."
-MIDDLE: Final = 254
+HUB_HOST: Final = 254
 
 
-class Wire(NamedTuple):
+class Attachment(NamedTuple):
     network: str
     node: str
 
@@ -49,37 +49,37 @@ class Networks:
             # Fail early if Python was readable only through a capability, which does not apply inside the user
             # namespace.
             os.stat(sys.executable)
-        self._middle = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
-        self._nodes = {node: self._namespace() for node in nodes}
-        self._wires: dict[Wire, int] = {}
+        self._hub_namespace = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
+        self._nodes = {node: self._create_namespace() for node in nodes}
+        self._veths: dict[Attachment, int] = {}
         self._bridges: dict[str, int] = {}
-        with _reasons(), IPRoute() as kernel:
+        with _netlink_errors(), IPRoute() as kernel:
             kernel.link("set", index=1, state="up")
             for network, prefix in PREFIXES.items():
                 kernel.link("add", ifname=network, kind="bridge")
                 (bridge,) = kernel.link_lookup(ifname=network)
                 self._bridges[network] = bridge
-                kernel.addr("add", index=bridge, address=f"{prefix}{MIDDLE}", prefixlen=24)
+                kernel.addr("add", index=bridge, address=f"{prefix}{HUB_HOST}", prefixlen=24)
                 kernel.link("set", index=bridge, state="up")
                 for number, (node, namespace) in enumerate(self._nodes.items(), 1):
-                    far = {"ifname": f"{network}0", "net_ns_fd": namespace}
-                    kernel.link("add", ifname=f"{network}{number}", kind="veth", peer=far)
-                    (wire,) = kernel.link_lookup(ifname=f"{network}{number}")
-                    kernel.link("set", index=wire, state="up", master=bridge)
-                    self._wires[Wire(network, node)] = wire
+                    peer = {"ifname": f"{network}0", "net_ns_fd": namespace}
+                    kernel.link("add", ifname=f"{network}{number}", kind="veth", peer=peer)
+                    (veth,) = kernel.link_lookup(ifname=f"{network}{number}")
+                    kernel.link("set", index=veth, state="up", master=bridge)
+                    self._veths[Attachment(network, node)] = veth
         for number, node in enumerate(nodes, 1):
             self._set_up(node, number)
 
     def _set_up(self, node: str, number: int) -> None:
         from pyroute2 import IPRoute
 
-        with self.inside(node), _reasons(), IPRoute() as kernel:
+        with self.inside(node), _netlink_errors(), IPRoute() as kernel:
             kernel.link("set", index=1, state="up")
             kernel.addr("add", index=1, address=f"{SERVICE_PREFIX}{number}", prefixlen=32)
             for network, prefix in PREFIXES.items():
-                (wire,) = kernel.link_lookup(ifname=f"{network}0")
-                kernel.addr("add", index=wire, address=f"{prefix}{number}", prefixlen=24)
-                kernel.link("set", index=wire, state="up")
+                (veth,) = kernel.link_lookup(ifname=f"{network}0")
+                kernel.addr("add", index=veth, address=f"{prefix}{number}", prefixlen=24)
+                kernel.link("set", index=veth, state="up")
             with suppress(OSError):
                 # Strict reverse path filtering would drop packets that arrive over the backup.
                 Path("/proc/sys/net/ipv4/conf/all/rp_filter").write_text("0")
@@ -91,23 +91,23 @@ class Networks:
         try:
             yield
         finally:
-            self._call("setns", self._middle, 0)
+            self._call("setns", self._hub_namespace, 0)
 
     def connect(self, network: str, node: str, *, connected: bool) -> None:
         """Connect a node to a network, or disconnect it. The interfaces stay up, so packets are dropped silently."""
         from pyroute2 import IPRoute
 
-        with _reasons(), IPRoute() as kernel:
+        with _netlink_errors(), IPRoute() as kernel:
             kernel.link(
-                "set", index=self._wires[Wire(network, node)], master=self._bridges[network] if connected else 0
+                "set", index=self._veths[Attachment(network, node)], master=self._bridges[network] if connected else 0
             )
 
-    def _namespace(self) -> int:
+    def _create_namespace(self) -> int:
         self._call("unshare", _NEWNET)
         try:
             return os.open("/proc/thread-self/ns/net", os.O_RDONLY)
         finally:
-            self._call("setns", self._middle, 0)
+            self._call("setns", self._hub_namespace, 0)
 
     def _call(self, name: str, *arguments: int) -> None:
         if getattr(self._libc, name)(*arguments) != 0:
@@ -116,7 +116,7 @@ class Networks:
 
 
 @contextmanager
-def _reasons() -> Iterator[None]:
+def _netlink_errors() -> Iterator[None]:
     """Convert pyroute2's NetlinkError to OSError."""
     from pyroute2 import NetlinkError
 
@@ -131,17 +131,17 @@ def obstacle(nodes: Sequence[str]) -> str:
     reader, writer = os.pipe()
     child = os.fork()
     if child == 0:
-        why = "unknown error"
+        reason = "unknown error"
         try:
             Networks(nodes)
-            why = ""
+            reason = ""
         except OSError as error:
-            why = error.strerror or str(error)
+            reason = error.strerror or str(error)
         finally:
-            os.write(writer, why.encode())
+            os.write(writer, reason.encode())
             os._exit(0)
     os.close(writer)
-    with os.fdopen(reader) as words:
-        why = words.read()
+    with os.fdopen(reader) as pipe:
+        reason = pipe.read()
     os.waitpid(child, 0)
-    return why
+    return reason

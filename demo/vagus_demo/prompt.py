@@ -8,7 +8,7 @@ import time
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
-from vagus_demo.fleet import PATIENCE_S, Fleet
+from vagus_demo.fleet import TIMEOUT_S, DemoFleet
 from vagus_demo.settings import FAILBACK_HOLD_S
 
 HELP: Final = (
@@ -21,101 +21,101 @@ HELP: Final = (
 _BUSY_S: Final = 40
 
 
-class Step(NamedTuple):
+class DemoStep(NamedTuple):
     name: str
     took_s: float
-    held: bool = True
+    passed: bool = True
 
     def as_json(self) -> dict[str, Any]:
-        return {"name": self.name, "took_s": round(self.took_s, 3), "held": self.held, "figures": {}}
+        return {"name": self.name, "took_s": round(self.took_s, 3), "held": self.passed, "figures": {}}
 
 
-def say(text: str) -> None:
+def echo(text: str) -> None:
     sys.stdout.write(text + "\n")
     sys.stdout.flush()
 
 
-def listen(fleet: Fleet) -> None:
+def run_prompt(fleet: DemoFleet) -> None:
     """Read and run commands until `quit` or the end of input."""
-    say(
+    echo(
         "Type cut and watch the page. Type help for more commands."
         if fleet.networks
         else "Type load and watch the page. Type help for more commands."
     )
     while True:
         try:
-            words = input("vagus-demo> ").split()
+            args = input("vagus-demo> ").split()
         except EOFError:
             return
-        match words:
+        match args:
             case []:
                 continue
             case ["quit" | "exit"]:
                 return
             case ["status"]:
-                say(fleet.ask("fleet")["summary"])
+                echo(fleet.api_get("fleet")["summary"])
             case ["load"]:
-                _load(fleet)
+                _start_load(fleet)
             case ["cut" | "restore" | "mend", *_] if fleet.networks is None:
-                say("this demo has no network to cut")
+                echo("this demo has no network to cut")
             case ["cut"]:
                 cut(fleet, fleet.nodes)
             case ["cut", node] if node in fleet.nodes:
                 cut(fleet, [node])
             case ["cut", _]:
-                say(f"the nodes are {', '.join(fleet.nodes)}")
+                echo(f"the nodes are {', '.join(fleet.nodes)}")
             case ["restore" | "mend"]:
-                mend(fleet)
+                restore(fleet)
             case _:
-                say(HELP)
+                echo(HELP)
 
 
-def rehearse(fleet: Fleet) -> Step:
+def measure_failover(fleet: DemoFleet) -> DemoStep:
     """Cut the overlay at all nodes and measure the failover, for `--once`."""
-    took = cut(fleet, fleet.nodes)
-    return Step("failover of every pair", took if took is not None else PATIENCE_S, took is not None)
+    elapsed_s = cut(fleet, fleet.nodes)
+    return DemoStep("failover of every pair", elapsed_s if elapsed_s is not None else TIMEOUT_S, elapsed_s is not None)
 
 
-def cut(fleet: Fleet, nodes: Sequence[str]) -> float | None:
+def cut(fleet: DemoFleet, nodes: Sequence[str]) -> float | None:
     """Cut the overlay at `nodes`. Return the seconds until all their pairs have failed over, or None on timeout."""
     assert fleet.networks is not None
     for node in nodes:
         fleet.networks.connect("overlay", node, connected=False)
-    say(f"The overlay dies{'' if len(nodes) > 1 else f' at {nodes[0]}'}.")
-    return _follow(fleet, "backup", nodes)
+    echo(f"The overlay dies{'' if len(nodes) > 1 else f' at {nodes[0]}'}.")
+    return _wait_for_path(fleet, "backup", nodes)
 
 
-def mend(fleet: Fleet) -> float | None:
+def restore(fleet: DemoFleet) -> float | None:
     assert fleet.networks is not None
     for node in fleet.nodes:
         fleet.networks.connect("overlay", node, connected=True)
-    say(f"The overlay works again. Traffic returns once it has been stable for {FAILBACK_HOLD_S:.0f} s.")
-    return _follow(fleet, "overlay", fleet.nodes)
+    echo(f"The overlay works again. Traffic returns once it has been stable for {FAILBACK_HOLD_S:.0f} s.")
+    return _wait_for_path(fleet, "overlay", fleet.nodes)
 
 
-def _follow(fleet: Fleet, path: str, nodes: Sequence[str]) -> float | None:
+def _wait_for_path(fleet: DemoFleet, path: str, nodes: Sequence[str]) -> float | None:
     """Print each pair involving `nodes` once both its ends use `path`. Return the total time, or None on timeout."""
-    began = time.monotonic()
-    there: set[str] = set()
-    while (took := time.monotonic() - began) < PATIENCE_S:
-        pairs = [pair for pair in fleet.ask("fleet")["pairs"] if set(pair["nodes"]) & set(nodes)]
+    started_at = time.monotonic()
+    moved: set[str] = set()
+    while (elapsed_s := time.monotonic() - started_at) < TIMEOUT_S:
+        pairs = [pair for pair in fleet.api_get("fleet")["pairs"] if set(pair["nodes"]) & set(nodes)]
         for pair in pairs:
-            if pair["observed"] == [path, path] and pair["name"] not in there:
-                there.add(pair["name"])
-                say(f"{took:6.2f} s  {' ↔ '.join(pair['nodes'])}: traffic on {path}")
-        if len(there) == len(pairs):
-            return took
+            if pair["observed"] == [path, path] and pair["name"] not in moved:
+                moved.add(pair["name"])
+                echo(f"{elapsed_s:6.2f} s  {' ↔ '.join(pair['nodes'])}: traffic on {path}")
+        if len(moved) == len(pairs):
+            return elapsed_s
         time.sleep(0.02)
     for pair in pairs:
-        if pair["name"] not in there:
-            say(f"{' ↔ '.join(pair['nodes'])} is not on {path}: {pair['status']}, {pair['reason']}")
+        if pair["name"] not in moved:
+            echo(f"{' ↔ '.join(pair['nodes'])} is not on {path}: {pair['status']}, {pair['reason']}")
     return None
 
 
-def _load(fleet: Fleet) -> None:
+def _start_load(fleet: DemoFleet) -> None:
     # Start at least 10 processes, because fewer do not count as a load spike, even on a single core.
     tasks = max(10, 3 * (os.cpu_count() or 1))
     for number in range(tasks):
         # Discard the output of `yes`, which would otherwise fill the disk through the log file.
         fleet.spawn(f"busy{number}", ["timeout", str(_BUSY_S), "sh", "-c", "exec yes >/dev/null"])
-    say(f"Running {tasks} `yes` processes for {_BUSY_S} s; the page shows the spike within seconds.")
+    echo(f"Running {tasks} `yes` processes for {_BUSY_S} s; the page shows the spike within seconds.")

@@ -7,22 +7,22 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from vagus_demo.networks import MIDDLE, PREFIXES, SERVICE_PREFIX
+from vagus_demo.networks import HUB_HOST, PREFIXES, SERVICE_PREFIX
 
 FLEET: Final = "demo"
 # Seconds before failback. This is shorter than the default of 60 s, because the user is watching.
 FAILBACK_HOLD_S: Final = 6.0
 
 
-def keys(node: str, probe: str) -> str:
+def keys_toml(node: str, probe: str) -> str:
     return f'node = "{node}"\nprobe = "{probe}"\n'
 
 
-def member(directory: Path, node: str, nodes: Sequence[str], mqtt_port: int) -> str:
+def agent_toml(directory: Path, node: str, nodes: Sequence[str], mqtt_port: int) -> str:
     """Return the agent.toml for one of `nodes`, which are connected by two networks."""
     numbers = {name: number for number, name in enumerate(nodes, 1)}
-    brokers = [(f"{prefix}{MIDDLE}", mqtt_port) for prefix in reversed(PREFIXES.values())]
-    text = _agent(directory, node, [f"{SERVICE_PREFIX}{numbers.pop(node)}"], brokers)
+    brokers = [(f"{prefix}{HUB_HOST}", mqtt_port) for prefix in reversed(PREFIXES.values())]
+    text = _agent_base_toml(directory, node, [f"{SERVICE_PREFIX}{numbers.pop(node)}"], brokers)
     # The demo's nodes have no traffic, so probe their idle links as often as busy ones.
     text += "\n[probe]\nquiet_interval_s = 0.25\n"
     for network, prefix in PREFIXES.items():
@@ -33,21 +33,21 @@ def member(directory: Path, node: str, nodes: Sequence[str], mqtt_port: int) -> 
     return text
 
 
-def alone(directory: Path, node: str, mqtt_port: int) -> str:
+def single_agent_toml(directory: Path, node: str, mqtt_port: int) -> str:
     """Return the agent.toml for a single-node demo, which has no peers to probe and changes no routes."""
-    text = _agent(directory, node, (), [("127.0.0.1", mqtt_port)])
+    text = _agent_base_toml(directory, node, (), [("127.0.0.1", mqtt_port)])
     return f'{text}\n[steering]\nenabled = false\n\n[[paths]]\nname = "overlay"\ninterface = "tailscale0"\n'
 
 
-def _agent(directory: Path, node: str, addresses: Sequence[str], brokers: Sequence[tuple[str, int]]) -> str:
+def _agent_base_toml(directory: Path, node: str, addresses: Sequence[str], brokers: Sequence[tuple[str, int]]) -> str:
     servers = ", ".join(f'{{ host = "{host}", port = {port} }}' for host, port in brokers)
     return f"""\
 fleet = "{FLEET}"
 node = "{node}"
 site = "{node.capitalize()}"
 addresses = {json.dumps(addresses)}
-keys_file = {_text(directory / "keys.toml")}
-state_dir = {_text(directory / "state")}
+keys_file = {_toml_string(directory / "keys.toml")}
+state_dir = {_toml_string(directory / "state")}
 
 [cluster]
 flannel_dir = ""
@@ -58,12 +58,12 @@ brokers = [{servers}]
 """
 
 
-def controller(directory: Path, nodes: Sequence[str], mqtt_port: int, http_port: int) -> str:
+def controller_toml(directory: Path, nodes: Sequence[str], mqtt_port: int, http_port: int) -> str:
     return f"""\
 fleet = "{FLEET}"
 name = "controller"
 nodes = {json.dumps(nodes)}
-fleet_key_file = {_text(directory / "fleet.key")}
+fleet_key_file = {_toml_string(directory / "fleet.key")}
 
 [mqtt]
 protocol = "3.1.1"
@@ -71,18 +71,18 @@ brokers = [{{ host = "127.0.0.1", port = {mqtt_port} }}]
 
 [http]
 port = {http_port}
-token_file = {_text(directory / "token")}
-password_file = {_text(directory / "password")}
+token_file = {_toml_string(directory / "token")}
+password_file = {_toml_string(directory / "password")}
 
 [store]
-url = {_text(f"sqlite:///{directory}/vagus.db")}
+url = {_toml_string(f"sqlite:///{directory}/vagus.db")}
 
 [failover]
 failback_hold_s = {FAILBACK_HOLD_S}
 """
 
 
-def _text(value: object) -> str:
+def _toml_string(value: object) -> str:
     """Format a value as a TOML string, which is a JSON string with non-ASCII characters left unescaped."""
     return json.dumps(str(value), ensure_ascii=False)
 

@@ -10,34 +10,38 @@ import shlex
 from contextlib import suppress
 
 from vagus_install import outside, record, settings, survey
-from vagus_install.apply import Change, Run
+from vagus_install.apply import InstallChange, InstallRun
 from vagus_install.machine import AGENT, ETC
-from vagus_install.record import Record
+from vagus_install.record import InstallRecord
 
 
-def restore(run: Run, agent_settings: settings.Table) -> list[str]:
+def restore(run: InstallRun, agent_settings: settings.Table) -> list[str]:
     """Advertise our missing routes again, keeping all others. Return any manual steps for the user."""
     system = run.system
-    routes = _our_routes(record.read(system.path(ETC)), agent_settings)
+    routes = _managed_routes(record.read(system.path(ETC)), agent_settings)
     state = survey.tailscale(system) if routes else None
     # After `tailscale down` or a logout, a changed preference would make the user's next `tailscale up` fail.
     if state is None or not state.up:
         return []
-    command = outside.restoration(state, routes)
-    if command and run.note(Change("run", shlex.join(command))) and (done := system.call(*command)).returncode != 0:
-        error = (done.stderr or done.stdout).strip()
+    command = outside.restore_command(state, routes)
+    if (
+        command
+        and run.record_change(InstallChange("run", shlex.join(command)))
+        and (result := system.call(*command)).returncode != 0
+    ):
+        error = (result.stderr or result.stdout).strip()
         return [f"Tailscale has lost this node's routes, and restoring them failed ({error}): `{shlex.join(command)}`"]
     return []
 
 
-def _our_routes(kept: Record, agent_settings: settings.Table) -> list[str]:
+def _managed_routes(installed: InstallRecord, agent_settings: settings.Table) -> list[str]:
     # Leave Tailscale alone if the install record is damaged or agent.toml is invalid.
     with suppress(KeyError, TypeError, ValueError):
-        if AGENT in kept.ansible:
-            return outside.routes(kept.advertised)
+        if AGENT in installed.ansible:
+            return outside.routes(installed.advertised)
         interfaces = [path["interface"] for path in agent_settings["paths"]]
         if survey.TAILSCALE_INTERFACE in interfaces and len(interfaces) > 1:
             current = outside.routes(agent_settings["addresses"])
             # Release 0.3 recorded only the addresses, but its setup always advertised them.
-            return [route for route in outside.routes(kept.advertised or kept.addresses) if route in current]
+            return [route for route in outside.routes(installed.advertised or installed.addresses) if route in current]
     return []

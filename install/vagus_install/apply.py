@@ -15,13 +15,13 @@ from pathlib import Path
 from typing import Final, Literal, NamedTuple
 
 from vagus_install import record as records
-from vagus_install.machine import CURRENT, ETC, UNITS, Failed, File, Plan
-from vagus_install.record import Record, digest
-from vagus_install.system import System
+from vagus_install.machine import CURRENT, ETC, UNITS, InstallError, InstallPlan, PlannedFile
+from vagus_install.record import InstallRecord, digest
+from vagus_install.system import LocalSystem
 from vagus_runtime import durable
 
 # Digests of the units and mosquitto.conf shipped with releases 0.1 and 0.2, which kept no install record.
-_RELEASED: Final = frozenset(
+_LEGACY_DIGESTS: Final = frozenset(
     {
         *("371a2857f67cbae2", "eb72486945ba23e0", "291369bc3152f168", "8cf2caf88a292363", "c2e24b8e17739ea9"),
         *("4e3de83d43334d12", "89598f1c36928ecb", "45ffcef6b9442b14", "ee7327e01d2b7bdd", "0ee3085fa536906f"),
@@ -29,19 +29,19 @@ _RELEASED: Final = frozenset(
     }
 )
 
-Kind = Literal[
+ChangeKind = Literal[
     "add user", "create", "update", "set owner", "delete", "keep", "start", "restart", "reload", "stop", "run"
 ]
 
 
-class Change(NamedTuple):
+class InstallChange(NamedTuple):
     """One change to the machine.
 
     `before` and `after` hold a file's content, unless it is secret. The kind "keep" means that a file is left alone
     because the user edited it.
     """
 
-    kind: Kind
+    kind: ChangeKind
     subject: str
     before: str = ""
     after: str = ""
@@ -50,42 +50,49 @@ class Change(NamedTuple):
         return f"keep {self.subject}: it has your edits" if self.kind == "keep" else f"{self.kind} {self.subject}"
 
 
-class Run:
+class InstallRun:
     """One installer run, which applies plans and collects the changes.
 
     With `check`, nothing is changed (a dry run). With `force`, files are overwritten even if the user edited them.
     """
 
     def __init__(
-        self, system: System, *, check: bool = False, force: bool = False, say: Callable[[str], object] = lambda _: None
+        self,
+        system: LocalSystem,
+        *,
+        check: bool = False,
+        force: bool = False,
+        echo: Callable[[str], object] = lambda _: None,
     ) -> None:
         self.system = system
-        self.say = say
+        self.echo = echo
         self.check = check
         self.force = force
-        self.changes: list[Change] = []
+        self.changes: list[InstallChange] = []
 
-    def note(self, change: Change) -> bool:
+    def record_change(self, change: InstallChange) -> bool:
         """Record and print a change. Return whether to carry it out, which is False in a dry run."""
         if change not in self.changes:
             self.changes.append(change)
-            self.say(f"  {change}")
+            self.echo(f"  {change}")
         return not self.check
 
-    def apply(self, plan: Plan, *, restart: Collection[str] = (), reload: Collection[str] = (), wait: str = "") -> None:
+    def apply(
+        self, plan: InstallPlan, *, restart: Collection[str] = (), reload: Collection[str] = (), wait: str = ""
+    ) -> None:
         """Create the plan's users and files, then start, restart or reload its units.
 
         Units in `restart` and `reload` are restarted or reloaded even if no file changes. The unit `wait` is left for a
         later call.
         """
         system = self.system
-        with nullcontext(records.read(system.path(ETC))) if self.check else records.changing(system) as record:
+        with nullcontext(records.read(system.path(ETC))) if self.check else records.edit(system) as record:
             record.ansible = sorted({*record.ansible, *(plan.users if self.force else ())})
             for user in plan.users:
                 self.add_user(user)
-            due = [(file, change) for file in plan.files if (change := self._difference(file, record))]
-            due += [(file, change) for file in plan.obsolete if (change := self._leftover(file, record))]
-            changed = [file for file, change in due if change.kind in ("create", "update", "delete")]
+            file_changes = [(file, change) for file in plan.files if (change := self._diff(file, record))]
+            file_changes += [(file, change) for file in plan.obsolete if (change := self._diff_obsolete(file, record))]
+            changed = [file for file, change in file_changes if change.kind in ("create", "update", "delete")]
             record.pending = (
                 dict.fromkeys((*reload, *(file.reload for file in changed if file.reload)), "reload")
                 | record.pending
@@ -96,27 +103,27 @@ class Run:
                     record.written[file.path] = [*record.written.get(file.path, ())[-1:], digest(file.content)]
             if not self.check:
                 records.save(system.path(ETC), record)
-            for file, change in due:
-                if self.note(change):
-                    self._carry_out(file, change)
+            for file, change in file_changes:
+                if self.record_change(change):
+                    self._apply_change(file, change)
             if not self.check and (record.pending or any(file.path.startswith(UNITS) for file in changed)):
                 system.run("systemctl", "daemon-reload")
             for unit in dict.fromkeys((*plan.units, *record.pending)):
                 if unit != wait:
-                    self._run_unit(unit, record.pending.get(unit, ""), wanted=unit in plan.units)
+                    self._sync_unit(unit, record.pending.get(unit, ""), wanted=unit in plan.units)
                     record.pending.pop(unit, None)
 
     def add_user(self, user: str) -> None:
         system = self.system
-        if system.ids(user, user) is None and self.note(Change("add user", user)):
+        if system.ids(user, user) is None and self.record_change(InstallChange("add user", user)):
             system.run("groupadd", "--system", "--force", user)
             if system.ids(user, user) is None:
-                nobody = ("--no-create-home", "--home-dir", "/nonexistent", "--shell", "/usr/sbin/nologin")
-                system.run("useradd", "--system", "--gid", user, *nobody, user)
+                no_login_options = ("--no-create-home", "--home-dir", "/nonexistent", "--shell", "/usr/sbin/nologin")
+                system.run("useradd", "--system", "--gid", user, *no_login_options, user)
 
     def stop(self, unit: str) -> None:
         """Stop and disable a systemd unit."""
-        if any(self._state(unit)) and self.note(Change("stop", unit)):
+        if any(self._unit_state(unit)) and self.record_change(InstallChange("stop", unit)):
             self.system.run("systemctl", "stop", unit)
             self.system.call("systemctl", "disable", "--quiet", unit)
         if not self.check:
@@ -129,44 +136,44 @@ class Run:
         with tempfile.TemporaryDirectory(prefix="vagus-") as folder:
             file = Path(folder, "settings.toml")
             file.write_text(settings, encoding="utf-8")
-            done = self.system.call(f"{CURRENT}/bin/{program}", "check-config", "--no-files", "--config", str(file))
-        if done.returncode != 0:
-            raise Failed(f"{path} was not changed: {done.stderr.replace(f'{file}: ', '').strip()}")
+            result = self.system.call(f"{CURRENT}/bin/{program}", "check-config", "--no-files", "--config", str(file))
+        if result.returncode != 0:
+            raise InstallError(f"{path} was not changed: {result.stderr.replace(f'{file}: ', '').strip()}")
 
-    def is_edited(self, path: str, record: Record) -> bool:
+    def is_edited(self, path: str, record: InstallRecord) -> bool:
         """Return whether the user has edited an existing file.
 
         A unit shipped with any installed release counts as unedited, because upgrades and rollbacks install those.
         """
         content, name = self.system.read(path) or "", os.path.basename(path)
-        if self.force or digest(content) in (*_RELEASED, *record.written.get(path, ())):
+        if self.force or digest(content) in (*_LEGACY_DIGESTS, *record.written.get(path, ())):
             return False
         examples = self.system.glob(f"/opt/vagus/releases/*/lib/python3*/site-packages/vagus_*/examples/{name}")
         return not any(example.read_text() == content for example in examples)
 
-    def _difference(self, file: File, record: Record) -> Change | None:
+    def _diff(self, file: PlannedFile, record: InstallRecord) -> InstallChange | None:
         path = self.system.path(file.path)
         after = "" if file.secret else file.content or ""
         if not os.path.lexists(path):
-            return Change("create", file.path, "", after)
+            return InstallChange("create", file.path, "", after)
         before = self.system.read(file.path)
         if before != file.content and file.existing != "keep":
             if file.existing == "edits" and self.is_edited(file.path, record):
-                return Change("keep", file.path)
-            return Change("update", file.path, "" if file.secret else before or "", after)
+                return InstallChange("keep", file.path)
+            return InstallChange("update", file.path, "" if file.secret else before or "", after)
         if file.existing == "edits" and not self.force:
             return None
-        found = path.stat()
+        info = path.stat()
         wanted = self.system.ids(file.owner, file.group), file.mode
-        same = wanted == ((found.st_uid, found.st_gid), stat.S_IMODE(found.st_mode))
-        return None if same else Change("set owner", file.path)
+        same = wanted == ((info.st_uid, info.st_gid), stat.S_IMODE(info.st_mode))
+        return None if same else InstallChange("set owner", file.path)
 
-    def _leftover(self, file: File, record: Record) -> Change | None:
+    def _diff_obsolete(self, file: PlannedFile, record: InstallRecord) -> InstallChange | None:
         if not self.system.path(file.path).exists() or (file.existing == "edits" and self.is_edited(file.path, record)):
             return None
-        return Change("delete", file.path)
+        return InstallChange("delete", file.path)
 
-    def _carry_out(self, file: File, change: Change) -> None:
+    def _apply_change(self, file: PlannedFile, change: InstallChange) -> None:
         path, owner = self.system.path(file.path), self.system.ids(file.owner, file.group)
         if change.kind == "keep":
             return
@@ -174,7 +181,7 @@ class Run:
             path.unlink()
             return
         if owner is None:
-            raise Failed(f"{file.path} needs the user {file.group}, which does not exist")
+            raise InstallError(f"{file.path} needs the user {file.group}, which does not exist")
         for folder in reversed(path.parents):
             if not folder.exists():
                 folder.mkdir()
@@ -187,21 +194,21 @@ class Run:
         else:
             durable.write(path, file.content.encode(errors="surrogateescape"), file.mode, owner)
 
-    def _state(self, unit: str) -> tuple[bool, bool]:
+    def _unit_state(self, unit: str) -> tuple[bool, bool]:
         """Return whether a unit is running and whether it is enabled."""
         lines = self.system.call("systemctl", "show", "--property=ActiveState,UnitFileState", unit).stdout.splitlines()
-        shown = {key: value for key, _, value in (line.partition("=") for line in lines)}
-        runs = shown.get("ActiveState", "inactive") not in ("inactive", "failed")
-        return runs, shown.get("UnitFileState") == "enabled"
+        properties = {key: value for key, _, value in (line.partition("=") for line in lines)}
+        running = properties.get("ActiveState", "inactive") not in ("inactive", "failed")
+        return running, properties.get("UnitFileState") == "enabled"
 
-    def _run_unit(self, unit: str, pending: str, *, wanted: bool) -> None:
-        runs, enabled = self._state(unit)
-        verbs: list[Kind] = []
-        if wanted and not (runs and enabled):
+    def _sync_unit(self, unit: str, pending: str, *, wanted: bool) -> None:
+        running, enabled = self._unit_state(unit)
+        verbs: list[ChangeKind] = []
+        if wanted and not (running and enabled):
             verbs.append("start")
-        if runs and pending:
+        if running and pending:
             verbs.append("restart" if pending == "restart" else "reload")
         for verb in verbs:
-            if self.note(Change(verb, unit)):
+            if self.record_change(InstallChange(verb, unit)):
                 command = ("enable", "--quiet", "--now") if verb == "start" else (verb,)
                 self.system.run("systemctl", *command, unit)

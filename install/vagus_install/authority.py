@@ -19,14 +19,14 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from vagus_install.machine import Failed
+from vagus_install.machine import InstallError
 from vagus_install.names import is_address, is_host
 
 # A dict with the entries "key" and "certificate".
-Pair = dict[str, str]
+KeyPair = dict[str, str]
 
-_VALID: Final = ("-startdate", "20000101000000Z", "-enddate", "20991231235959Z")
-_SETTINGS: Final = """\
+_VALIDITY_OPTIONS: Final = ("-startdate", "20000101000000Z", "-enddate", "20991231235959Z")
+_OPENSSL_CONFIG: Final = """\
 [req]
 distinguished_name = names
 [ca]
@@ -57,44 +57,44 @@ def require(hosts: Iterable[str] = ()) -> None:
     """Raise Failed unless openssl is installed and all `hosts` are valid certificate names."""
     for host in hosts:
         if not is_host(host.removeprefix("*.")):
-            raise Failed(f"{host!r} is neither an address nor a host name")
+            raise InstallError(f"{host!r} is neither an address nor a host name")
     if shutil.which("openssl") is None:
-        raise Failed("openssl is not installed: apt-get install openssl")
+        raise InstallError("openssl is not installed: apt-get install openssl")
 
 
-def authority() -> Pair:
+def create_ca() -> KeyPair:
     return _issue("vagus broker authority", ["localhost"], None)
 
 
-def server(ca: Mapping[str, str], hosts: Iterable[str], key: str = "") -> Pair:
+def issue_server_certificate(ca: Mapping[str, str], hosts: Iterable[str], key: str = "") -> KeyPair:
     """Issue a server certificate for `hosts`. It reuses `key` if given, and otherwise gets a new key."""
     return _issue("vagus broker", list(dict.fromkeys(map(canonical, hosts))), ca, key)
 
 
-def pinned(ca: Mapping[str, str], host: str, old: str = "") -> str:
+def pinned_pem(ca: Mapping[str, str], host: str, old: str = "") -> str:
     """Return one PEM file with a certificate, its key, and the public key pin that join lines use.
 
     The key from the `old` file is reused, so the pin stays the same.
     """
-    kept = re.search(r"-----BEGIN ([A-Z ]*PRIVATE KEY)-----.*?-----END \1-----\n", old, re.DOTALL)
-    made = server(ca, [host], kept[0] if kept else "")
-    pin = b64encode(hashlib.sha256(_openssl("pkey -pubout -outform DER", made["key"])).digest()).decode()
-    return f"# For curl --pinnedpubkey: sha256//{pin}\n{made['certificate']}{made['key']}"
+    old_key = re.search(r"-----BEGIN ([A-Z ]*PRIVATE KEY)-----.*?-----END \1-----\n", old, re.DOTALL)
+    issued = issue_server_certificate(ca, [host], old_key[0] if old_key else "")
+    pin = b64encode(hashlib.sha256(_openssl("pkey -pubout -outform DER", issued["key"])).digest()).decode()
+    return f"# For curl --pinnedpubkey: sha256//{pin}\n{issued['certificate']}{issued['key']}"
 
 
-def hosts_of(certificate: str) -> list[str]:
+def certificate_hosts(certificate: str) -> list[str]:
     """Return the host names and addresses in a certificate, or an empty list if it cannot be parsed."""
     try:
-        shown = _openssl("x509 -noout -text", certificate).decode()
-    except Failed:
+        output = _openssl("x509 -noout -text", certificate).decode()
+    except InstallError:
         return []
-    return [canonical(host) for host in re.findall(r"(?:DNS|IP Address):([^,\s]+)", shown)]
+    return [canonical(host) for host in re.findall(r"(?:DNS|IP Address):([^,\s]+)", output)]
 
 
 def has_issued(ca: Path, certificate: str) -> bool:
     try:
         _openssl("verify -no-CApath -CAfile", certificate, str(ca))
-    except Failed:
+    except InstallError:
         return False
     return True
 
@@ -103,25 +103,25 @@ def canonical(host: str) -> str:
     return str(ip_address(host)) if is_address(host) else host.lower()
 
 
-def _issue(subject: str, hosts: list[str], ca: Mapping[str, str] | None, key: str = "") -> Pair:
+def _issue(subject: str, hosts: list[str], ca: Mapping[str, str] | None, key: str = "") -> KeyPair:
     """Issue a certificate, self-signed if `ca` is None. No private key is written to disk."""
     require(hosts)
     key = key or _openssl("genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256", "").decode()
     names = ", ".join(f"{'IP' if is_address(host) else 'DNS'}:{host}" for host in hosts)
-    with TemporaryDirectory(prefix="vagus-") as work:
-        files = {"settings": _SETTINGS.format(names=names), "index": "", "serial": f"01{secrets.token_hex(16)}\n"}
+    with TemporaryDirectory(prefix="vagus-") as work_dir:
+        files = {"settings": _OPENSSL_CONFIG.format(names=names), "index": "", "serial": f"01{secrets.token_hex(16)}\n"}
         for name, text in (files | {"ca": ca["certificate"] if ca else ""}).items():
-            Path(work, name).write_text(text)
-        _openssl("req -config settings -new -key /dev/stdin -out request -subj", key, f"/CN={subject}", folder=work)
-        signed = "-cert ca -extensions server" if ca else "-selfsign -extensions authority"
-        command = f"ca -config settings -batch -notext -keyfile /dev/stdin -in request {signed}"
-        certificate = _openssl(command, ca["key"] if ca else key, *_VALID, folder=work).decode()
+            Path(work_dir, name).write_text(text)
+        _openssl("req -config settings -new -key /dev/stdin -out request -subj", key, f"/CN={subject}", folder=work_dir)
+        signing_options = "-cert ca -extensions server" if ca else "-selfsign -extensions authority"
+        command = f"ca -config settings -batch -notext -keyfile /dev/stdin -in request {signing_options}"
+        certificate = _openssl(command, ca["key"] if ca else key, *_VALIDITY_OPTIONS, folder=work_dir).decode()
     return {"key": key, "certificate": certificate}
 
 
-def _openssl(command: str, given: str, *more: str, folder: str | None = None) -> bytes:
-    argv = ["openssl", *command.split(), *more]
-    done = subprocess.run(argv, input=given.encode(), cwd=folder, capture_output=True, check=False, timeout=600)
-    if done.returncode != 0:
-        raise Failed(f"openssl {argv[1]}: {os.fsdecode(done.stderr).strip()}")
-    return done.stdout
+def _openssl(command: str, stdin_text: str, *extra_args: str, folder: str | None = None) -> bytes:
+    argv = ["openssl", *command.split(), *extra_args]
+    result = subprocess.run(argv, input=stdin_text.encode(), cwd=folder, capture_output=True, check=False, timeout=600)
+    if result.returncode != 0:
+        raise InstallError(f"openssl {argv[1]}: {os.fsdecode(result.stderr).strip()}")
+    return result.stdout

@@ -42,7 +42,7 @@ for name, source in SOURCES:
 """
 
 
-def program(entry: str, parameters: object) -> str:
+def build_script(entry: str, parameters: object) -> str:
     """Return an ASCII-only script that calls `main(parameters)` in the module `entry` and exits with its result."""
     sources = [
         (name, files(name.partition(".")[0]).joinpath(f"{name.partition('.')[2]}.py").read_text("utf-8"))

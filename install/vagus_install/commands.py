@@ -9,64 +9,68 @@ import tomllib
 from collections.abc import Callable, Collection
 
 from vagus_install import consent, node, record, remove
-from vagus_install.apply import Run
-from vagus_install.machine import AGENT, CURRENT, ETC, Failed
-from vagus_install.system import System
+from vagus_install.apply import InstallRun
+from vagus_install.machine import AGENT, CURRENT, ETC, InstallError
+from vagus_install.system import LocalSystem
 
-Say = Callable[[str], object]
+Printer = Callable[[str], object]
 
 
-def _run(say: Say, *, check: bool) -> Run:
-    system = System()
+def _start_run(echo: Printer, *, check: bool) -> InstallRun:
+    system = LocalSystem()
     system.require_root_and_systemd()
     if check:
-        say("Nothing is changed. Without --check:")
-    return Run(system, check=check, say=say)
+        echo("Nothing is changed. Without --check:")
+    return InstallRun(system, check=check, echo=echo)
 
 
-def set_up_node(say: Say, *, check: bool, yes: bool) -> None:
-    run = _run(say, check=check)
+def set_up_node(echo: Printer, *, check: bool, yes: bool) -> None:
+    run = _start_run(echo, check=check)
     system = run.system
     if AGENT in record.read(system.path(ETC)).ansible:
-        raise Failed("nothing was changed: Ansible set this machine up: change the inventory and run site.yml")
-    described = node.described(system)
+        raise InstallError("nothing was changed: Ansible set this machine up: change the inventory and run site.yml")
+    spec = node.current_spec(system)
     system.shipped()
     system.run(f"{CURRENT}/bin/{AGENT}", "check-config", "--no-files")
-    if system.read(keys := tomllib.loads(described.settings)["keys_file"]) is None:
-        raise Failed(f"nothing was changed: {keys} does not exist: unpack this node's file from the controller first")
-    notes = node.set_up(run, described, consent.asker(yes=yes))
+    if system.read(keys := tomllib.loads(spec.settings)["keys_file"]) is None:
+        raise InstallError(
+            f"nothing was changed: {keys} does not exist: unpack this node's file from the controller first"
+        )
+    notes = node.set_up(run, spec, consent.make_confirm(yes=yes))
     for note in notes:
-        say(f"To do: {note}")
+        echo(f"To do: {note}")
     if not check:
-        say("The agent is running. `vagus-agent doctor` shows anything that would block a failover.")
+        echo("The agent is running. `vagus-agent doctor` shows anything that would block a failover.")
     elif not run.changes:
-        say("  nothing to change")
+        echo("  nothing to change")
 
 
-def discover(say: Say) -> None:
-    for note in node.discover(_run(say, check=False)):
-        say(f"To do: {note}")
+def discover(echo: Printer) -> None:
+    for note in node.discover(_start_run(echo, check=False)):
+        echo(f"To do: {note}")
 
 
-def uninstall(roles: Collection[remove.Role], say: Say, *, check: bool, yes: bool, keep_addresses: bool) -> None:
-    system = System()
+def uninstall(roles: Collection[remove.Role], echo: Printer, *, check: bool, yes: bool, keep_addresses: bool) -> None:
+    system = LocalSystem()
     system.require_root_and_systemd()
-    rest = set(remove.installed(system)) <= set(roles)
+    remove_shared = set(remove.installed_roles(system)) <= set(roles)
     if check or not yes:
-        say("This would:")
-        remove.remove(Run(system, check=True, say=say), roles, rest=rest, keep_addresses=keep_addresses)
+        echo("This would:")
+        remove.remove(
+            InstallRun(system, check=True, echo=echo), roles, remove_shared=remove_shared, keep_addresses=keep_addresses
+        )
     if check:
         return
-    lost = "The fleet key and all history are deleted too. " if "controller" in roles else ""
-    if not consent.asker(yes=yes)(f"{lost}Remove vagus from this machine?"):
-        raise Failed("nothing was changed: confirm at a terminal, or with --yes")
+    warning = "The fleet key and all history are deleted too. " if "controller" in roles else ""
+    if not consent.make_confirm(yes=yes)(f"{warning}Remove vagus from this machine?"):
+        raise InstallError("nothing was changed: confirm at a terminal, or with --yes")
     packages = (system.read(f"{ETC}/packages") or "").split()
-    run = Run(system, say=say)
-    for note in remove.remove(run, roles, rest=rest, keep_addresses=keep_addresses):
-        say(f"To do: {note}")
-    if not rest:
-        say("The node is removed. The controller or broker on this machine stays: `vagus-controller uninstall`.")
+    run = InstallRun(system, echo=echo)
+    for note in remove.remove(run, roles, remove_shared=remove_shared, keep_addresses=keep_addresses):
+        echo(f"To do: {note}")
+    if not remove_shared:
+        echo("The node is removed. The controller or broker on this machine stays: `vagus-controller uninstall`.")
         return
     if packages:
-        say(f"Packages that came with vagus stay: apt-get purge {' '.join(packages)}")
-    say("vagus is removed.")
+        echo(f"Packages that came with vagus stay: apt-get purge {' '.join(packages)}")
+    echo("vagus is removed.")

@@ -9,18 +9,18 @@ import sys
 from collections.abc import Callable, Iterable, Iterator
 
 from vagus_install import record
-from vagus_install.apply import Change, Run
-from vagus_install.outside import Step
-from vagus_install.system import System
+from vagus_install.apply import InstallChange, InstallRun
+from vagus_install.outside import ExternalStep
+from vagus_install.system import LocalSystem
 
-Ask = Callable[[str], bool]
-
-
-def asker(*, yes: bool) -> Ask:
-    return (lambda _: True) if yes else _at_the_terminal
+Confirm = Callable[[str], bool]
 
 
-def _at_the_terminal(question: str) -> bool:
+def make_confirm(*, yes: bool) -> Confirm:
+    return (lambda _: True) if yes else _confirm_on_terminal
+
+
+def _confirm_on_terminal(question: str) -> bool:
     """Ask a yes/no question on the terminal. Return False if there is no terminal.
 
     This reads /dev/tty, because standard input carries the join line's script.
@@ -36,30 +36,30 @@ def _at_the_terminal(question: str) -> bool:
         return False
 
 
-def carry_out(run: Run, steps: Iterable[Step], ask: Ask) -> Iterator[str]:
+def run_steps(run: InstallRun, steps: Iterable[ExternalStep], confirm: Confirm) -> Iterator[str]:
     """Run the steps that are safe or approved, and yield a manual instruction for each of the others."""
     for step in steps:
-        if _is_in_force(run.system, step):
+        if _is_applied(run.system, step):
             continue
-        question = f"To {step.purpose}: {step.shown}\n{step.risk}\nRun it?"
-        if step.harms or (step.risk and (run.check or not ask(question))):
-            yield f"to {step.purpose}, run `{step.shown}`. {step.risk}"
-        elif run.note(Change("run", step.shown)):
-            with record.changing(run.system) as kept:
-                kept.undo += [list(command) for command in step.undo if list(command) not in kept.undo]
+        question = f"To {step.purpose}: {step.command_line}\n{step.risk}\nRun it?"
+        if step.harmful or (step.risk and (run.check or not confirm(question))):
+            yield f"to {step.purpose}, run `{step.command_line}`. {step.risk}"
+        elif run.record_change(InstallChange("run", step.command_line)):
+            with record.edit(run.system) as installed:
+                installed.undo += [list(command) for command in step.undo if list(command) not in installed.undo]
             for command in step.commands:
                 run.system.run(*command)
 
 
-def _is_in_force(system: System, step: Step) -> bool:
+def _is_applied(system: LocalSystem, step: ExternalStep) -> bool:
     """Return whether the step's firewall rule already exists. Uninstall must not remove a rule that the user added."""
     command = step.commands[0]
     if command[0] == "ufw":
-        return " ".join(command) in (line.partition(" comment ")[0] for line in _added(system))
+        return " ".join(command) in (line.partition(" comment ")[0] for line in _ufw_rules(system))
     if command[0] == "firewall-cmd":
-        return system.call(*(word.replace("--add-", "--query-") for word in command)).returncode == 0
+        return system.call(*(arg.replace("--add-", "--query-") for arg in command)).returncode == 0
     return False
 
 
-def _added(system: System) -> list[str]:
+def _ufw_rules(system: LocalSystem) -> list[str]:
     return system.call("ufw", "show", "added").stdout.splitlines()

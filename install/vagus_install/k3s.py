@@ -15,10 +15,10 @@ from contextlib import suppress
 from typing import Final
 
 from vagus_install import systemd_unit
-from vagus_install.machine import K3S_DATA, K3S_DROP_IN, K3s, Problem
+from vagus_install.machine import K3S_DATA, K3S_DROP_IN, K3s, K3sProblem
 from vagus_install.record import digest
-from vagus_install.system import System
-from vagus_install.systemd_unit import Service
+from vagus_install.system import LocalSystem
+from vagus_install.systemd_unit import SystemdService
 
 _CONFIG: Final = "/etc/rancher/k3s/config.yaml"
 _DATA_DIR_OPTIONS: Final = ("data-dir", "d")
@@ -30,7 +30,7 @@ _YAML_ENTRY: Final = r"""(?m)^{indent}["']?(?:data-dir|d)["']?[ \t]*:(?:[ \t]*\n
 _YAML_VALUE: Final = r"""(?:"([^"\n]*)"|'([^'\n]*)'|(.*?)(?:[ \t]*(?<=[ \t])#.*|[ \t]*)$)"""
 
 
-def find(system: System) -> K3s | None:
+def find(system: LocalSystem) -> K3s | None:
     """Return k3s, or None if it is not on this machine.
 
     k3s' uninstall script removes its unit. A unit without a data directory therefore means that a disk is not mounted,
@@ -39,29 +39,29 @@ def find(system: System) -> K3s | None:
     units = [unit for unit in systemd_unit.services(system, "*k3s*.service") if _arguments(unit)]
     units.sort(key=lambda unit: (not unit.enabled, _role(unit) != "server"))
     # k3s hides the arguments of its process once it has started, so the unit is needed as well.
-    launchers = [*_processes(system), *units[:1]]
+    launchers = [*_running_processes(system), *units[:1]]
     data_dir, source = _data_dir(system, launchers)
     roles = [role for role in _ROLES if os.path.isdir(system.path(f"{data_dir}/{role}"))]
     if not launchers and not roles:
         return None
     role = _role(launchers[0]) if launchers else roles[0]
-    found = K3s(data_dir, server=role == "server")
+    install = K3s(data_dir, server=role == "server")
     # A k3s agent node gets the kubeconfig drop-in only if the user installed it, because one node listing the Nodes is
     # enough.
-    if not found.server and not system.path(K3S_DROP_IN).exists():
-        return found
+    if not install.server and not system.path(K3S_DROP_IN).exists():
+        return install
     if missing := _missing_path(system, f"{data_dir}/{role}"):
-        problem = Problem(
+        problem = K3sProblem(
             "k3s-data-missing",
             f"k3s is installed, but {missing} does not exist (the data directory is {source})",
             f"mount its disk or start k3s, or set data-dir in {_CONFIG} to the directory that k3s uses; "
             "then run `vagus-agent discover`",
         )
-        return found._replace(problem=problem)
-    return found._replace(credentials=digest(system.read(f"{data_dir}/agent/client-kube-proxy.crt") or "") + "\n")
+        return install._replace(problem=problem)
+    return install._replace(credentials=digest(system.read(f"{data_dir}/agent/client-kube-proxy.crt") or "") + "\n")
 
 
-def _missing_path(system: System, directory: str) -> str:
+def _missing_path(system: LocalSystem, directory: str) -> str:
     """Return the first path that should exist in a server's or agent's directory and does not, or ""."""
     needed = [directory]
     # Some users move only the database to an SSD.
@@ -72,7 +72,7 @@ def _missing_path(system: System, directory: str) -> str:
     return next((path for path in needed if not os.path.exists(system.path(path))), "")
 
 
-def _data_dir(system: System, launchers: Sequence[Service]) -> tuple[str, str]:
+def _data_dir(system: LocalSystem, launchers: Sequence[SystemdService]) -> tuple[str, str]:
     """Return the data directory, and a phrase that names where it is set."""
     environment = {key: value for launcher in launchers for key, value in launcher.environment.items()}
     directory = launchers[-1].directory if launchers else "/"
@@ -91,35 +91,37 @@ def _data_dir(system: System, launchers: Sequence[Service]) -> tuple[str, str]:
     return K3S_DATA, "k3s' default"
 
 
-def _arguments(launcher: Service) -> list[str]:
+def _arguments(launcher: SystemdService) -> list[str]:
     """Return the k3s arguments starting at `server` or `agent`, or an empty list for any other command."""
     # The second attempt finds k3s inside the script of `sh -c`.
-    for words in (launcher.command, [part for word in launcher.command for part in systemd_unit.split(word)]):
-        for index, word in enumerate(words):
-            if _PROGRAM.fullmatch(os.path.basename(word)):
+    for argv in (launcher.command, [part for token in launcher.command for part in systemd_unit.split(token)]):
+        for index, token in enumerate(argv):
+            if _PROGRAM.fullmatch(os.path.basename(token)):
                 # Only options such as --debug can come before the subcommand.
-                rest = words[index + 1 :]
-                start = next((at for at, argument in enumerate(rest) if not argument.startswith("-")), len(rest))
+                rest = argv[index + 1 :]
+                start = next(
+                    (position for position, argument in enumerate(rest) if not argument.startswith("-")), len(rest)
+                )
                 if rest[start:] and rest[start] in _ROLES:
                     return rest[start:]
     return []
 
 
-def _role(launcher: Service) -> str:
+def _role(launcher: SystemdService) -> str:
     return _arguments(launcher)[0]
 
 
-def _option(launcher: Service, names: Sequence[str]) -> str:
+def _option(launcher: SystemdService, names: Sequence[str]) -> str:
     """Return the last value of an option, given as `--name value` or `--name=value`, with one dash or two."""
-    arguments, found = _arguments(launcher), ""
+    arguments, result = _arguments(launcher), ""
     for argument, following in zip(arguments, [*arguments[1:], ""], strict=True):
         name, equals, value = argument.partition("=")
         if name.startswith("-") and name.lstrip("-") in names:
-            found = value if equals else following
-    return found
+            result = value if equals else following
+    return result
 
 
-def _config_files(system: System, config: str) -> list[str]:
+def _config_files(system: LocalSystem, config: str) -> list[str]:
     """Return the configuration file and its drop-ins, in the order in which k3s reads them."""
     directory = system.path(f"{config}.d")
     names = sorted(os.listdir(directory)) if os.path.isdir(directory) else []
@@ -138,7 +140,7 @@ def _configured_data_dir(text: str) -> str:
     return "" if value in ("~", "null") else value
 
 
-def _processes(system: System) -> Iterator[Service]:
+def _running_processes(system: LocalSystem) -> Iterator[SystemdService]:
     """Yield the k3s servers and agents that root runs outside of containers."""
     for path in system.glob("/proc/[0-9]*"):
         # The process may end at any moment.
@@ -148,6 +150,6 @@ def _processes(system: System) -> Iterator[Service]:
                 continue
             status = (path / "status").read_text(errors="replace")
             in_container = re.search(r"(?m)^NSpid:\s+\d+[ \t]+\d", status)
-            process = Service("the command line of k3s", command, {})
+            process = SystemdService("the command line of k3s", command, {})
             if re.search(r"(?m)^Uid:\s+0\s", status) and not in_container and _arguments(process):
                 yield process

@@ -26,9 +26,19 @@ from ipaddress import ip_network
 from typing import Any
 
 from vagus_install import consent, node, outside, record, settings, survey
-from vagus_install.apply import Run
-from vagus_install.machine import AGENT, AGENT_TOML, CURRENT, ETC, TUNNEL_KEY, Failed, File, Node, Plan
-from vagus_install.system import System
+from vagus_install.apply import InstallRun
+from vagus_install.machine import (
+    AGENT,
+    AGENT_TOML,
+    CURRENT,
+    ETC,
+    TUNNEL_KEY,
+    InstallError,
+    InstallPlan,
+    NodeSpec,
+    PlannedFile,
+)
+from vagus_install.system import LocalSystem
 
 # Set by the controller: url, ca, node, fleet, keep (whether to keep the Tailscale addresses), networks, asked (the
 # settings given for this join line), and the release's version and digest.
@@ -37,32 +47,32 @@ PARAMETERS: dict[str, Any] = {}
 INTERFACE = "wg-vagus"
 # Every node gets the etcd client, so that an etcd installed later can be monitored.
 PARTS = ("agent", "etcd")
-PATIENCE_S = 120
+WAIT_TIMEOUT_S = 120
 
 
 def main(parameters: Mapping[str, Any]) -> int:
     PARAMETERS.update(parameters)
-    name, fleet, system = PARAMETERS["node"], PARAMETERS["fleet"], System()
-    run, ask_person = Run(system, say=say), consent.asker(yes="--yes" in sys.argv[1:])
+    name, fleet, system = PARAMETERS["node"], PARAMETERS["fleet"], LocalSystem()
+    run, confirm = InstallRun(system, echo=echo), consent.make_confirm(yes="--yes" in sys.argv[1:])
     os.umask(0o022)
     try:
-        look(system, ask_person)
+        preflight(system, confirm)
         if is_installed(system):
-            say(f"1/5  vagus {PARAMETERS['version']} is already installed")
+            echo(f"1/5  vagus {PARAMETERS['version']} is already installed")
         else:
             install(system)
-        say("3/5  Generating this machine's key and fetching its settings from the controller")
-        described = claim(system, make_key(run))
-        say("4/5  Starting the backup network and the agent")
-        described, notes = keep_edits(run, described)
-        notes += [*node.set_up(run, described, ask_person), *port_notes(described)]
+        echo("3/5  Generating this machine's key and fetching its settings from the controller")
+        spec = claim(system, create_key(run))
+        echo("4/5  Starting the backup network and the agent")
+        spec, notes = merge_edits(run, spec)
+        notes += [*node.set_up(run, spec, confirm), *port_notes(spec)]
         # Print the manual steps before waiting, because the node may not connect until they are done.
         for note in notes:
-            say(f"To do: {note}")
-        say("5/5  Waiting up to 2 minutes for this node to report, and for its paths")
-        state = wait()
-    except Failed as failed:
-        sys.stderr.write(f"vagus: {failed}\n")
+            echo(f"To do: {note}")
+        echo("5/5  Waiting up to 2 minutes for this node to report, and for its paths")
+        state = wait_until_proven()
+    except InstallError as failure:
+        sys.stderr.write(f"vagus: {failure}\n")
         return 1
     except OSError as error:
         sys.stderr.write(f"vagus: {error}\nvagus: fix that, then run the same line again\n")
@@ -70,57 +80,59 @@ def main(parameters: Mapping[str, Any]) -> int:
     except KeyboardInterrupt:
         sys.stderr.write("\nvagus: interrupted: run the same line again\n")
         return 130
-    say("")
+    echo("")
     kind, addresses = (
         "its Tailscale" if PARAMETERS["keep"] else "the service",
-        tomllib.loads(described.settings)["addresses"],
+        tomllib.loads(spec.settings)["addresses"],
     )
-    say(f"This machine is node {name} of fleet {fleet}, with {kind} address {' and '.join(addresses)}.")
+    echo(f"This machine is node {name} of fleet {fleet}, with {kind} address {' and '.join(addresses)}.")
     if state["others"]:
-        say(f"Proven: {state['proven']} of {state['paths']} paths to the other nodes ({state['others']}).")
-    say(f"Its settings are in {AGENT_TOML}. `sudo vagus-agent doctor` shows anything that would block a failover.")
+        echo(f"Proven: {state['proven']} of {state['paths']} paths to the other nodes ({state['others']}).")
+    echo(f"Its settings are in {AGENT_TOML}. `sudo vagus-agent doctor` shows anything that would block a failover.")
     if PARAMETERS["keep"]:
-        say("`vagus-agent routes show` lists what vagus changes in Tailscale's firewall and for flannel's pods.")
-    say(f"To undo this: `vagusctl nodes remove {name}` on the controller, then `sudo vagus-agent uninstall` here.")
+        echo("`vagus-agent routes show` lists what vagus changes in Tailscale's firewall and for flannel's pods.")
+    echo(f"To undo this: `vagusctl nodes remove {name}` on the controller, then `sudo vagus-agent uninstall` here.")
     return 0
 
 
-def look(system: System, ask_person: consent.Ask) -> None:
+def preflight(system: LocalSystem, confirm: consent.Confirm) -> None:
     """Check that this machine can become a node, before anything is changed. Raises Failed."""
     system.require_root_and_systemd()
     if PARAMETERS["keep"] and not survey.addresses(system).get(survey.TAILSCALE_INTERFACE):
-        raise Failed(
+        raise InstallError(
             "nothing was changed: this fleet protects the nodes' Tailscale addresses, and tailscale0 has none here. "
             "Install Tailscale, run `tailscale up`, then run the same line again"
         )
-    if (told := present_settings(system)) is not None:
+    if (existing := existing_settings(system)) is not None:
         # This machine is already set up. Continue only if the join line is for the same node and fleet.
-        same = (told.get("node"), told.get("fleet")) == (PARAMETERS["node"], PARAMETERS["fleet"])
+        same = (existing.get("node"), existing.get("fleet")) == (PARAMETERS["node"], PARAMETERS["fleet"])
         if not same or not system.path(TUNNEL_KEY).exists():
-            raise Failed(
-                f"nothing was changed: this machine is node {told.get('node', '?')} already, according to "
+            raise InstallError(
+                f"nothing was changed: this machine is node {existing.get('node', '?')} already, according to "
                 f"{AGENT_TOML}. `vagus-agent uninstall` removes it"
             )
         return
     wanted = map(ip_network, PARAMETERS["networks"])
     for network, used in outside.overlaps(wanted, survey.networks(system, [INTERFACE])):
-        trouble = f"the fleet's network {network} overlaps {used.network}, which {used.by} uses here"
-        if not ask_person(f"Addresses in {network} would no longer reach {used.by}: {trouble}.\nJoin anyway?"):
-            raise Failed(
-                f"nothing was changed: {trouble}. Give {used.by} another network. If it needs no address in {network}, "
+        conflict = f"the fleet's network {network} overlaps {used.network}, which {used.by} uses here"
+        if not confirm(f"Addresses in {network} would no longer reach {used.by}: {conflict}.\nJoin anyway?"):
+            raise InstallError(
+                f"nothing was changed: {conflict}. Give {used.by} another network. If it needs no address in {network}, "
                 "end the line with `sudo sh -s -- --yes`"
             )
 
 
-def present_settings(system: System) -> settings.Table | None:
+def existing_settings(system: LocalSystem) -> settings.Table | None:
     text = system.read(AGENT_TOML)
     try:
         return None if text is None else tomllib.loads(text)
     except (tomllib.TOMLDecodeError, RecursionError) as error:
-        raise Failed(f"nothing was changed: {AGENT_TOML}: {error}. Correct it, or delete it for a new one") from None
+        raise InstallError(
+            f"nothing was changed: {AGENT_TOML}: {error}. Correct it, or delete it for a new one"
+        ) from None
 
 
-def is_installed(system: System) -> bool:
+def is_installed(system: LocalSystem) -> bool:
     """Return whether this release is already installed and working, as on the controller's own machine.
 
     A release whose Python is missing counts as not installed.
@@ -130,27 +142,27 @@ def is_installed(system: System) -> bool:
     return set(PARTS) <= set(json.loads(system.read(f"{CURRENT}/vagus-release.json") or "{}").get("parts", ()))
 
 
-def install(system: System) -> None:
-    say(f"1/5  Downloading vagus {PARAMETERS['version']} from the controller")
+def install(system: LocalSystem) -> None:
+    echo(f"1/5  Downloading vagus {PARAMETERS['version']} from the controller")
     with tempfile.TemporaryDirectory(prefix="vagus-join-", dir="/var/tmp") as folder:
         installer = download(folder)
-        say("2/5  Installing it in /opt/vagus")
+        echo("2/5  Installing it in /opt/vagus")
         system.run(sys.executable, installer, "--release", folder, "--parts", ",".join(PARTS), "--activate")
 
 
 def download(folder: str) -> str:
     """Download and verify the release files that this machine needs. Return the installer's path."""
-    sums_text = ask("release/SHA256SUMS")
+    sums_text = request("release/SHA256SUMS")
     if hashlib.sha256(sums_text).hexdigest() != PARAMETERS["digest"]:
-        raise Failed("the controller's release changed during the download: run the line again")
-    keep(folder, "SHA256SUMS", sums_text)
+        raise InstallError("the controller's release changed during the download: run the line again")
+    save_file(folder, "SHA256SUMS", sums_text)
     sums = {name: sha256 for sha256, _, name in (line.partition("  ") for line in sums_text.decode().splitlines())}
 
     def fetch(name: str) -> str:
-        content = ask(f"release/{name}")
+        content = request(f"release/{name}")
         if hashlib.sha256(content).hexdigest() != sums[name]:
-            raise Failed(f"nothing was changed: the controller's release is corrupt: {name}")
-        return keep(folder, name, content)
+            raise InstallError(f"nothing was changed: the controller's release is corrupt: {name}")
+        return save_file(folder, name, content)
 
     installer = fetch("install-release")
     loader = importlib.machinery.SourceFileLoader("install_release", installer)
@@ -175,11 +187,11 @@ def download(folder: str) -> str:
             for name in sums:
                 fetch(name)
     except module.Refused as refused:
-        raise Failed(f"nothing was changed: {refused}") from None
+        raise InstallError(f"nothing was changed: {refused}") from None
     return installer
 
 
-def keep(folder: str, name: str, content: bytes) -> str:
+def save_file(folder: str, name: str, content: bytes) -> str:
     path = os.path.join(folder, name)
     os.makedirs(os.path.dirname(path), exist_ok=True)
     with open(path, "wb") as file:
@@ -187,22 +199,25 @@ def keep(folder: str, name: str, content: bytes) -> str:
     return path
 
 
-def make_key(run: Run) -> str:
+def create_key(run: InstallRun) -> str:
     """Create this machine's WireGuard key and return its hash.
 
     The key never leaves the machine. The hash tells the controller which machine is using the join token.
     """
     key = node.tunnel_key(run.system)
     run.apply(
-        Plan([File(f"{ETC}/agent", None, 0o750, AGENT), File(TUNNEL_KEY, key, 0o600, secret=True)], [AGENT]), wait=AGENT
+        InstallPlan(
+            [PlannedFile(f"{ETC}/agent", None, 0o750, AGENT), PlannedFile(TUNNEL_KEY, key, 0o600, secret=True)], [AGENT]
+        ),
+        wait=AGENT,
     )
     return hashlib.sha256(key.encode()).hexdigest()
 
 
-def claim(system: System, claimant: str) -> Node:
+def claim(system: LocalSystem, claimant: str) -> NodeSpec:
     """Redeem the join token, and return the node's settings, keys and password from the controller."""
     interfaces = survey.addresses(system)
-    own = {settings.port(path) for path in settings.tunnels(present_settings(system) or {})}
+    own_ports = {settings.port(path) for path in settings.tunnels(existing_settings(system) or {})}
     body = {
         "claimant": claimant,
         "tailscale": system.has("tailscale"),
@@ -210,68 +225,70 @@ def claim(system: System, claimant: str) -> Node:
         "tailscale_addresses": interfaces.get(survey.TAILSCALE_INTERFACE, []),
         "flannel_wireguard": any(name in interfaces for name in ("flannel-wg", "flannel-wg-v6")),
         "ipv6": survey.has_ipv6(system),
-        "udp_ports": sorted(port for port in survey.ports(system, "udp") - own if 51820 <= port < 53200)[:500],
+        "udp_ports": sorted(port for port in survey.ports(system, "udp") - own_ports if 51820 <= port < 53200)[:500],
     }
-    with tarfile.open(fileobj=io.BytesIO(ask("claim", json.dumps(body).encode()))) as archive:
+    with tarfile.open(fileobj=io.BytesIO(request("claim", json.dumps(body).encode()))) as archive:
         streams = {os.path.basename(member.name): archive.extractfile(member) for member in archive}
         files = {name: stream.read().decode() for name, stream in streams.items() if stream is not None}
-    return Node(files["agent.toml"], files["ca.pem"], files["keys.toml"], files["mqtt-password"])
+    return NodeSpec(files["agent.toml"], files["ca.pem"], files["keys.toml"], files["mqtt-password"])
 
 
-def keep_edits(run: Run, offered: Node) -> tuple[Node, list[str]]:
+def merge_edits(run: InstallRun, offered: NodeSpec) -> tuple[NodeSpec, list[str]]:
     """Merge the offered settings into an agent.toml that the user has edited. Also return any manual steps.
 
     Only the addresses and the settings given for this join line are changed.
     """
-    system, present = run.system, run.system.read(AGENT_TOML)
-    if present in (None, offered.settings) or not run.is_edited(AGENT_TOML, record.read(system.path(ETC))):
+    system, existing = run.system, run.system.read(AGENT_TOML)
+    if existing in (None, offered.settings) or not run.is_edited(AGENT_TOML, record.read(system.path(ETC))):
         return offered, []
-    assert present is not None
+    assert existing is not None
     try:
         return offered._replace(
-            settings=settings.amended(present, offered.settings, PARAMETERS["asked"]), edited=True
+            settings=settings.amend(existing, offered.settings, PARAMETERS["asked"]), edited=True
         ), []
     except (ValueError, KeyError, TypeError) as error:
-        return offered._replace(settings=present), [f"set {error} in {AGENT_TOML}, then run `vagus-agent setup`"]
+        return offered._replace(settings=existing), [f"set {error} in {AGENT_TOML}, then run `vagus-agent setup`"]
 
 
-def port_notes(described: Node) -> list[str]:
+def port_notes(spec: NodeSpec) -> list[str]:
     return [
         f"UDP port 51820 is taken, so the backup listens on {settings.port(path)}: open it at {path['endpoint']}"
-        for path in settings.tunnels(tomllib.loads(described.settings))
+        for path in settings.tunnels(tomllib.loads(spec.settings))
         if path.get("endpoint") and settings.port(path) != 51820
     ]
 
 
-def wait() -> dict[str, int]:
+def wait_until_proven() -> dict[str, int]:
     """Wait until all paths to the other nodes are proven, or for two minutes. Return the latest state."""
-    deadline, state = time.monotonic() + PATIENCE_S, {"heard": 0}
+    deadline, state = time.monotonic() + WAIT_TIMEOUT_S, {"heard": 0}
     while time.monotonic() < deadline:
-        state = json.loads(ask("state"))
+        state = json.loads(request("state"))
         if state["heard"] and state["peers"] >= state["others"] and state["proven"] == state["paths"]:
             break
         time.sleep(2)
     if not state["heard"]:
-        raise Failed(
+        raise InstallError(
             "the agent is running and keeps retrying, but has not reached the controller yet: see `journalctl -u "
             "vagus-agent`"
         )
     return state
 
 
-def ask(what: str, body: bytes | None = None) -> bytes:
+def request(path: str, body: bytes | None = None) -> bytes:
     context = ssl.create_default_context(cadata=PARAMETERS["ca"])
     try:
-        with urllib.request.urlopen(f"{PARAMETERS['url']}/{what}", body, timeout=60, context=context) as answer:
-            content: bytes = answer.read()
+        with urllib.request.urlopen(f"{PARAMETERS['url']}/{path}", body, timeout=60, context=context) as response:
+            content: bytes = response.read()
             return content
     except urllib.error.HTTPError as error:
-        raise Failed(error.read().decode(errors="replace").strip() or str(error)) from None
+        raise InstallError(error.read().decode(errors="replace").strip() or str(error)) from None
     except OSError as error:
-        why = getattr(error, "reason", error)
-        raise Failed(f"the controller is not responding ({why}): run the same line again before it expires") from None
+        reason = getattr(error, "reason", error)
+        raise InstallError(
+            f"the controller is not responding ({reason}): run the same line again before it expires"
+        ) from None
 
 
-def say(text: str) -> None:
+def echo(text: str) -> None:
     sys.stdout.write(text + "\n")
     sys.stdout.flush()

@@ -30,17 +30,17 @@ CONTROLLER: Final = "vagus-controller"
 TUNNEL: Final = "vagus-tunnel"
 
 # The contents of a release's example files, by file name.
-Shipped = Mapping[str, str]
+ShippedFiles = Mapping[str, str]
 
 
-class Failed(Exception):
+class InstallError(Exception):
     """The installer cannot continue. The message gives the cause and the fix."""
 
 
 # --- desired state: an empty string leaves the corresponding file unchanged ------------------------------------------
 
 
-class Node(NamedTuple):
+class NodeSpec(NamedTuple):
     """The desired state of a node.
 
     `reloads` means that a reload is enough to apply the new settings. `discovers` enables automatic monitoring of etcd
@@ -60,7 +60,7 @@ class Node(NamedTuple):
     advertised: Sequence[str] = ()
 
 
-class Controller(NamedTuple):
+class ControllerSpec(NamedTuple):
     """The desired state of a controller. `joins` means that nodes can be added with the join line."""
 
     settings: str
@@ -74,7 +74,7 @@ class Controller(NamedTuple):
     reloads: bool = False
 
 
-class Broker(NamedTuple):
+class BrokerSpec(NamedTuple):
     settings: str = ""
     unit: str = ""
     acl: str = ""
@@ -86,7 +86,7 @@ class Broker(NamedTuple):
 # --- what was found on the machine -----------------------------------------------------------------------------------
 
 
-class Etcd(NamedTuple):
+class LocalEtcd(NamedTuple):
     """An etcd member on this machine. `ca`, `cert` and `key` are PEM text, or empty without TLS."""
 
     source: Literal["k3s", "kubeadm", "debian", "port"]
@@ -96,7 +96,7 @@ class Etcd(NamedTuple):
     key: str = ""
 
 
-class Problem(NamedTuple):
+class K3sProblem(NamedTuple):
     code: str
     text: str
     remedy: str
@@ -112,19 +112,19 @@ class K3s(NamedTuple):
     data_dir: str
     server: bool
     credentials: str = ""
-    problem: Problem | None = None
+    problem: K3sProblem | None = None
 
 
-class Found(NamedTuple):
+class HostFacts(NamedTuple):
     """Facts about the machine that affect the plan.
 
-    `backs_off` is whether systemd supports increasing restart delays. `unmanaged` lists the service addresses that must
-    not be added to `lo`. `kubeadm_drop_in` says what to do with a kubeadm.conf that the user installed.
+    `supports_backoff` is whether systemd supports increasing restart delays. `unmanaged` lists the service addresses
+    that must not be added to `lo`. `kubeadm_drop_in` says what to do with a kubeadm.conf that the user installed.
     """
 
-    backs_off: bool = False
+    supports_backoff: bool = False
     wireguard_go: bool = False
-    etcd: Etcd | None = None
+    etcd: LocalEtcd | None = None
     k3s: K3s | None = None
     unmanaged: Sequence[str] = ()
     kubeadm_drop_in: Literal["keep", "remove", "restore"] = "keep"
@@ -133,7 +133,7 @@ class Found(NamedTuple):
 # --- plans -----------------------------------------------------------------------------------------------------------
 
 
-class File(NamedTuple):
+class PlannedFile(NamedTuple):
     """A file to install, or a directory if `content` is None.
 
     `existing` says what to do if the file exists with other content: "edits" replaces it unless the user has edited it.
@@ -151,13 +151,13 @@ class File(NamedTuple):
     reload: str = ""
 
 
-class Plan(NamedTuple):
+class InstallPlan(NamedTuple):
     """The files, users and systemd units to install.
 
     `units` are enabled and started in order. `obsolete` files are deleted, unless the user has edited them.
     """
 
-    files: Sequence[File]
+    files: Sequence[PlannedFile]
     users: Sequence[str] = ()
     units: Sequence[str] = ()
-    obsolete: Sequence[File] = ()
+    obsolete: Sequence[PlannedFile] = ()

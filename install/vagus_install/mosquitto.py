@@ -17,12 +17,12 @@ _SPARE_FILES: Final = 256
 
 
 def settings(*, port: int = 8883, connections: int = 2000) -> str:
-    text = _changed("mosquitto.conf", "listener 8883", f"listener {port}")
+    text = _patched_example("mosquitto.conf", "listener 8883", f"listener {port}")
     return text.replace("max_connections 2000", f"max_connections {connections}")
 
 
 def unit(*, memory: str, connections: int) -> str:
-    text = _changed("vagus-broker.service", "MemoryMax=256M", f"MemoryMax={memory}")
+    text = _patched_example("vagus-broker.service", "MemoryMax=256M", f"MemoryMax={memory}")
     return text.replace("LimitNOFILE=2256", f"LimitNOFILE={connections + _SPARE_FILES}")
 
 
@@ -31,7 +31,7 @@ def acl(fleet: str, *, controller: str = "controller", home_assistant: str = "")
 
     `home_assistant` is the prefix of Home Assistant's discovery topics. If it is empty, Home Assistant gets no access.
     """
-    text = _changed("mosquitto.acl", "vagus/1/home/", f"vagus/1/{fleet}/")
+    text = _patched_example("mosquitto.acl", "vagus/1/home/", f"vagus/1/{fleet}/")
     text = text.replace("user controller\n", f"user {controller}\n")
     if home_assistant:
         text = re.sub(r"^# (?=user |topic )", "", text, flags=re.MULTILINE)
@@ -46,5 +46,5 @@ def password_line(user: str, password: str) -> str:
     return f"{user}:$7${_ROUNDS}${base64.b64encode(salt).decode()}${base64.b64encode(digest).decode()}"
 
 
-def _changed(example: str, old: str, new: str) -> str:
+def _patched_example(example: str, old: str, new: str) -> str:
     return (files("vagus_controller") / "examples" / example).read_text().replace(old, new)

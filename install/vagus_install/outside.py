@@ -7,32 +7,32 @@ from collections.abc import Iterable, Iterator, Sequence
 from ipaddress import ip_network
 from typing import Final, NamedTuple
 
-from vagus_install.survey import Firewall, Network, Tailscale, Used
+from vagus_install.survey import Firewall, Network, TailscalePrefs, UsedNetwork
 
 Command = Sequence[str]
 
-_TAILSCALES: Final = (ip_network("100.64.0.0/10"), ip_network("fd7a:115c:a1e0::/48"))
+_TAILSCALE_RANGES: Final = (ip_network("100.64.0.0/10"), ip_network("fd7a:115c:a1e0::/48"))
 
 
-class Step(NamedTuple):
+class ExternalStep(NamedTuple):
     """One change to Tailscale or the firewall.
 
-    `risk` explains why the step needs consent, or is "" if it is harmless. `harms` means that it would cause damage on
-    this machine, so it is only suggested and never run.
+    `risk` explains why the step needs consent, or is "" if it is harmless. `harmful` means that it would cause damage
+    on this machine, so it is only suggested and never run.
     """
 
     purpose: str
     commands: Sequence[Command]
     undo: Sequence[Command] = ()
     risk: str = ""
-    harms: bool = False
+    harmful: bool = False
 
     @property
-    def shown(self) -> str:
+    def command_line(self) -> str:
         return " && ".join(map(shlex.join, self.commands))
 
 
-def overlaps(wanted: Iterable[Network], used: Sequence[Used]) -> list[tuple[Network, Used]]:
+def overlaps(wanted: Iterable[Network], used: Sequence[UsedNetwork]) -> list[tuple[Network, UsedNetwork]]:
     return [
         (network, other)
         for network in wanted
@@ -43,14 +43,18 @@ def overlaps(wanted: Iterable[Network], used: Sequence[Used]) -> list[tuple[Netw
 
 def routes(addresses: Iterable[str]) -> list[str]:
     """Return the routes that Tailscale must advertise: the service addresses outside Tailscale's own ranges."""
-    return [str(host) for host in map(ip_network, addresses) if not any(host[0] in each for each in _TAILSCALES)]
+    return [
+        str(host) for host in map(ip_network, addresses) if not any(host[0] in network for network in _TAILSCALE_RANGES)
+    ]
 
 
-def tailscale(state: Tailscale, addresses: Iterable[str], local: Sequence[Used]) -> Iterator[Step]:
-    mine = routes(addresses)
-    if missing := [route for route in mine if route not in state.advertised]:
-        yield Step("advertise the service addresses", [_advertise([*state.advertised, *missing])])
-    if mine and not state.accepts:
+def tailscale_steps(
+    state: TailscalePrefs, addresses: Iterable[str], local: Sequence[UsedNetwork]
+) -> Iterator[ExternalStep]:
+    own_routes = routes(addresses)
+    if missing := [route for route in own_routes if route not in state.advertised]:
+        yield ExternalStep("advertise the service addresses", [_advertise_command([*state.advertised, *missing])])
+    if own_routes and not state.accepts_routes:
         captured = overlaps(state.offered, local)
         risk = "If a machine of the tailnet advertises this machine's LAN, the LAN no longer reaches this machine."
         if captured:
@@ -59,52 +63,52 @@ def tailscale(state: Tailscale, addresses: Iterable[str], local: Sequence[Used])
                 f"{captured[0][1].by}. Withdraw that route first."
             )
         command, undo = (("tailscale", "set", f"--accept-routes={value}") for value in ("true", "false"))
-        yield Step("reach the other nodes' service addresses", [command], [undo], risk, harms=bool(captured))
+        yield ExternalStep("reach the other nodes' service addresses", [command], [undo], risk, harmful=bool(captured))
 
 
-def withdrawal(state: Tailscale, addresses: Iterable[str]) -> list[Command]:
-    mine = routes(addresses)
-    rest = [route for route in state.advertised if route not in mine]
-    return [_advertise(rest)] if len(rest) < len(state.advertised) else []
+def withdraw_commands(state: TailscalePrefs, addresses: Iterable[str]) -> list[Command]:
+    own_routes = routes(addresses)
+    remaining = [route for route in state.advertised if route not in own_routes]
+    return [_advertise_command(remaining)] if len(remaining) < len(state.advertised) else []
 
 
-def restoration(state: Tailscale, ours: Iterable[str]) -> Command | None:
+def restore_command(state: TailscalePrefs, own_routes: Iterable[str]) -> Command | None:
     """Return the command that re-advertises our missing routes, or None if advertised routes already cover them."""
     # Ignore an exit node's /0, because other nodes do not use it to reach a service address.
     advertised = [network for network in map(ip_network, state.advertised) if network.prefixlen]
     missing = [
         str(route)
-        for route in map(ip_network, ours)
+        for route in map(ip_network, own_routes)
         if not any(route[0] in network and route[-1] in network for network in advertised)
     ]
-    return _advertise([*state.advertised, *missing]) if missing else None
+    return _advertise_command([*state.advertised, *missing]) if missing else None
 
 
-def _advertise(routes: Iterable[str]) -> Command:
+def _advertise_command(routes: Iterable[str]) -> Command:
     return "tailscale", "set", f"--advertise-routes={','.join(routes)}"
 
 
-def open_interface(firewall: Firewall, interface: str) -> Step:
+def open_interface(firewall: Firewall, interface: str) -> ExternalStep:
     purpose, risk = "let the backup through the firewall", "Other nodes then reach every port of this machine over it."
     if firewall == "ufw":
-        return _ufw(purpose, risk, "in", "on", interface)
-    return _firewalld(purpose, risk, "interface", interface, "--zone=trusted")
+        return _ufw_step(purpose, risk, "in", "on", interface)
+    return _firewalld_step(purpose, risk, "interface", interface, "--zone=trusted")
 
 
-def open_port(firewall: Firewall, port: str, what: str) -> Step:
+def open_port(firewall: Firewall, port: str, service: str) -> ExternalStep:
     """Return the step that opens a firewall port, given in a form such as "8883/tcp"."""
-    purpose, risk = f"let nodes reach {what}", f"This opens {port} to every address."
-    return _ufw(purpose, risk, port) if firewall == "ufw" else _firewalld(purpose, risk, "port", port)
+    purpose, risk = f"let nodes reach {service}", f"This opens {port} to every address."
+    return _ufw_step(purpose, risk, port) if firewall == "ufw" else _firewalld_step(purpose, risk, "port", port)
 
 
-def _ufw(purpose: str, risk: str, *rule: str) -> Step:
-    return Step(purpose, [("ufw", "allow", *rule)], [("ufw", "delete", "allow", *rule)], risk)
+def _ufw_step(purpose: str, risk: str, *rule: str) -> ExternalStep:
+    return ExternalStep(purpose, [("ufw", "allow", *rule)], [("ufw", "delete", "allow", *rule)], risk)
 
 
-def _firewalld(purpose: str, risk: str, kind: str, value: str, *zone: str) -> Step:
+def _firewalld_step(purpose: str, risk: str, kind: str, value: str, *zone: str) -> ExternalStep:
     # Change both the permanent and the runtime rules, because --reload would drop other programs' runtime rules.
     add, remove = (
-        [("firewall-cmd", *when, *zone, f"--{verb}-{kind}={value}") for when in (("--permanent",), ())]
+        [("firewall-cmd", *scope, *zone, f"--{verb}-{kind}={value}") for scope in (("--permanent",), ())]
         for verb in ("add", "remove")
     )
-    return Step(purpose, add, remove, risk)
+    return ExternalStep(purpose, add, remove, risk)

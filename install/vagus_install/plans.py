@@ -25,27 +25,27 @@ from vagus_install.machine import (
     TUNNEL,
     TUNNEL_KEY,
     UNITS,
-    Broker,
-    Controller,
-    File,
-    Found,
+    BrokerSpec,
+    ControllerSpec,
+    HostFacts,
+    InstallPlan,
     K3s,
-    Node,
-    Plan,
-    Shipped,
+    NodeSpec,
+    PlannedFile,
+    ShippedFiles,
 )
 
 DISCOVER: Final = "vagus-discover"
 # The systemd unit that groups all address units on machines set up by Ansible.
 ADDRESSES: Final = "vagus-addresses"
 
-_WIREGUARD_GO: Final = """\
+_WIREGUARD_GO_DROP_IN: Final = """\
 # The agent keeps the peers of wireguard-go, which listens to root alone.
 [Service]
 CapabilityBoundingSet=CAP_DAC_OVERRIDE
 AmbientCapabilities=CAP_DAC_OVERRIDE
 """
-_ADDRESSES: Final = """\
+_ADDRESSES_UNIT: Final = """\
 [Unit]
 Description=vagus: this node's service addresses
 Wants={units}
@@ -60,85 +60,92 @@ ExecStart=/bin/true
 [Install]
 WantedBy=multi-user.target
 """
-_ETCD: Final = """\
+_ETCD_TEMPLATE: Final = """\
 # Found by vagus-discover.timer ({source}). An [etcd] in agent.toml takes precedence.
 # Your edits stay. To stop watching etcd, empty this file and restart vagus-agent.
 [etcd]
 """
 
 
-def node(node: Node, shipped: Shipped, found: Found) -> Plan:
-    told, own = tomllib.loads(node.settings), _settings(AGENT_TOML, node.settings, AGENT, reloads=node.reloads)
+def node_plan(node: NodeSpec, shipped: ShippedFiles, facts: HostFacts) -> InstallPlan:
+    config, settings_file = (
+        tomllib.loads(node.settings),
+        _settings_file(AGENT_TOML, node.settings, AGENT, reloads=node.reloads),
+    )
     files = [
-        *_home(AGENT, node.authority),
-        _secret(AGENT, "keys.toml", node.keys)._replace(restart=AGENT),
+        *_base_files(AGENT, node.authority),
+        _secret_file(AGENT, "keys.toml", node.keys)._replace(restart=AGENT),
         # A new password needs no restart, because the agent reads it on each connection.
-        _secret(AGENT, "mqtt-password", node.password),
+        _secret_file(AGENT, "mqtt-password", node.password),
         # Do not record a user-edited file as ours, or the next run would overwrite the edits.
-        own._replace(existing="replace") if node.edited else own,
-        *_service(AGENT, shipped, found),
+        settings_file._replace(existing="replace") if node.edited else settings_file,
+        *_service_files(AGENT, shipped, facts),
     ]
-    units = address_units(addresses(node, found))
-    obsolete: list[File] = []
+    units = address_units(managed_addresses(node, facts))
+    obsolete: list[PlannedFile] = []
     if units:
-        files.append(_unit("vagus-address@.service", shipped))
-    if settings.tunnels(told):
-        files.append(File(TUNNEL_KEY, node.tunnel_key, 0o600, secret=True, restart=AGENT, reload=TUNNEL))
-        files.append(_unit(f"{TUNNEL}.service", shipped))
+        files.append(_unit_file("vagus-address@.service", shipped))
+    if settings.tunnels(config):
+        files.append(PlannedFile(TUNNEL_KEY, node.tunnel_key, 0o600, secret=True, restart=AGENT, reload=TUNNEL))
+        files.append(_unit_file(f"{TUNNEL}.service", shipped))
         units.append(TUNNEL)
-    if found.wireguard_go:
-        files.append(_drop_in(AGENT, "wireguard-go.conf", _WIREGUARD_GO))
+    if facts.wireguard_go:
+        files.append(_drop_in(AGENT, "wireguard-go.conf", _WIREGUARD_GO_DROP_IN))
     # Releases before 0.3 do not ship the discovery timer.
     if node.discovers and f"{DISCOVER}.timer" in shipped:
-        cluster = discovered(node.settings, shipped, found)
-        files += [*cluster.files, _unit(f"{DISCOVER}.service", shipped), _unit(f"{DISCOVER}.timer", shipped)]
+        cluster = discovery_plan(node.settings, shipped, facts)
+        files += [*cluster.files, _unit_file(f"{DISCOVER}.service", shipped), _unit_file(f"{DISCOVER}.timer", shipped)]
         obsolete += cluster.obsolete
         units.append(f"{DISCOVER}.timer")
-    return Plan(_given(files), [AGENT], [*units, AGENT], obsolete)
+    return InstallPlan(_non_empty(files), [AGENT], [*units, AGENT], obsolete)
 
 
-def addresses(node: Node, found: Found) -> list[str]:
+def managed_addresses(node: NodeSpec, facts: HostFacts) -> list[str]:
     """Return the service addresses that vagus adds to `lo`."""
-    own = tomllib.loads(node.settings)["addresses"] if node.manages_addresses else ()
-    return [address for address in own if address not in found.unmanaged]
+    configured = tomllib.loads(node.settings)["addresses"] if node.manages_addresses else ()
+    return [address for address in configured if address not in facts.unmanaged]
 
 
 def address_units(addresses: Iterable[str]) -> list[str]:
     return [f"vagus-address@{address}.service" for address in addresses]
 
 
-def with_addresses_unit(plan: Plan, addresses: Sequence[str]) -> Plan:
+def with_addresses_unit(plan: InstallPlan, addresses: Sequence[str]) -> InstallPlan:
     """Add vagus-addresses.service to the plan, because users' own units may be ordered after it."""
     if not addresses:
         return plan
-    file = File(f"{UNITS}/{ADDRESSES}.service", _ADDRESSES.format(units=" ".join(address_units(addresses))))
+    file = PlannedFile(f"{UNITS}/{ADDRESSES}.service", _ADDRESSES_UNIT.format(units=" ".join(address_units(addresses))))
     return plan._replace(files=[*plan.files, file], units=[ADDRESSES, *plan.units])
 
 
-def discovered(agent_toml: str, shipped: Shipped, found: Found) -> Plan:
+def discovery_plan(agent_toml: str, shipped: ShippedFiles, facts: HostFacts) -> InstallPlan:
     """Return the plan that lets the agent monitor the etcd and Kubernetes found on its machine.
 
     Certificates are copied, because the agent cannot read the originals. It picks up renewed copies without a restart.
     """
-    etcd = None if "etcd" in tomllib.loads(agent_toml) else found.etcd
+    etcd = None if "etcd" in tomllib.loads(agent_toml) else facts.etcd
     pems = {"ca": etcd.ca, "cert": etcd.cert, "key": etcd.key} if etcd else dict.fromkeys(("ca", "cert", "key"), "")
-    copies = {name: File(ETCD_COPY.format(name), pem, 0o640, AGENT, secret=True) for name, pem in pems.items()}
+    copies = {name: PlannedFile(ETCD_COPY.format(name), pem, 0o640, AGENT, secret=True) for name, pem in pems.items()}
     text = ""
     if etcd is not None:
         values = {"endpoint": etcd.endpoint} | {f"{name}_file": copies[name].path for name in pems if pems[name]}
-        text = _ETCD.format(source=etcd.source) + toml_text.written(values)
-    files = [*copies.values(), File(ETCD_TOML, text, existing="edits", restart=AGENT), *_k3s_files(found.k3s, shipped)]
-    if found.kubeadm_drop_in != "keep":
-        content = shipped["kubeadm.conf"] if found.kubeadm_drop_in == "restore" else ""
-        files.append(File(KUBEADM_DROP_IN, content, restart=AGENT))
-    return Plan(_given(files), obsolete=[file for file in files if not file.content])
+        text = _ETCD_TEMPLATE.format(source=etcd.source) + toml_text.dumps(values)
+    files = [
+        *copies.values(),
+        PlannedFile(ETCD_TOML, text, existing="edits", restart=AGENT),
+        *_k3s_files(facts.k3s, shipped),
+    ]
+    if facts.kubeadm_drop_in != "keep":
+        content = shipped["kubeadm.conf"] if facts.kubeadm_drop_in == "restore" else ""
+        files.append(PlannedFile(KUBEADM_DROP_IN, content, restart=AGENT))
+    return InstallPlan(_non_empty(files), obsolete=[file for file in files if not file.content])
 
 
-def _k3s_files(k3s: K3s | None, shipped: Shipped) -> list[File]:
+def _k3s_files(k3s: K3s | None, shipped: ShippedFiles) -> list[PlannedFile]:
     """Return the files that depend on k3s. Those without content are to be deleted."""
     if k3s is not None and k3s.problem is not None:
         # Leave the other k3s-related files unchanged until the k3s data directory is available again.
-        return [File(K3S_PROBLEM, json.dumps(k3s.problem._asdict()) + "\n")]
+        return [PlannedFile(K3S_PROBLEM, json.dumps(k3s.problem._asdict()) + "\n")]
     credentials = drop_in = ""
     if k3s is not None and k3s.credentials:
         credentials = k3s.credentials
@@ -146,48 +153,48 @@ def _k3s_files(k3s: K3s | None, shipped: Shipped) -> list[File]:
     # Each change restarts the agent, because systemd passes credentials only at startup. The agent may also have
     # started while they were missing.
     return [
-        File(K3S_DIGEST, credentials, 0o640, AGENT, secret=True, restart=AGENT),
-        File(K3S_DROP_IN, drop_in, existing="edits", restart=AGENT),
-        File(K3S_PROBLEM, "", restart=AGENT),
+        PlannedFile(K3S_DIGEST, credentials, 0o640, AGENT, secret=True, restart=AGENT),
+        PlannedFile(K3S_DROP_IN, drop_in, existing="edits", restart=AGENT),
+        PlannedFile(K3S_PROBLEM, "", restart=AGENT),
     ]
 
 
-def controller(controller: Controller, shipped: Shipped, found: Found) -> Plan:
+def controller_plan(controller: ControllerSpec, shipped: ShippedFiles, facts: HostFacts) -> InstallPlan:
     files = [
-        *_home(CONTROLLER, controller.authority),
-        _secret(CONTROLLER, "fleet.key", controller.fleet_key)._replace(restart=CONTROLLER),
-        _secret(CONTROLLER, "operator-password", controller.operator_password)._replace(restart=CONTROLLER),
-        _secret(CONTROLLER, "mqtt-password", controller.password),
-        _settings(CONTROLLER_TOML, controller.settings, CONTROLLER, reloads=controller.reloads),
-        *_service(CONTROLLER, shipped, found),
+        *_base_files(CONTROLLER, controller.authority),
+        _secret_file(CONTROLLER, "fleet.key", controller.fleet_key)._replace(restart=CONTROLLER),
+        _secret_file(CONTROLLER, "operator-password", controller.operator_password)._replace(restart=CONTROLLER),
+        _secret_file(CONTROLLER, "mqtt-password", controller.password),
+        _settings_file(CONTROLLER_TOML, controller.settings, CONTROLLER, reloads=controller.reloads),
+        *_service_files(CONTROLLER, shipped, facts),
     ]
     units = [CONTROLLER]
     if controller.joins:
         # Never replace an existing join certificate, because join lines contain its public key pin.
-        pinned = _secret(CONTROLLER, "", controller.join_certificate)
+        pinned = _secret_file(CONTROLLER, "", controller.join_certificate)
         files.append(pinned._replace(path=controller.join_certificate_file, existing="keep"))
-        files += [_unit(f"vagus-provision.{kind}", shipped) for kind in ("service", "path")]
+        files += [_unit_file(f"vagus-provision.{kind}", shipped) for kind in ("service", "path")]
         units.append("vagus-provision.path")
-    return Plan(_given(files), [CONTROLLER], units)
+    return InstallPlan(_non_empty(files), [CONTROLLER], units)
 
 
-def broker(broker: Broker, folder: str = f"{ETC}/broker") -> Plan:
-    readable = File("", "", 0o640, BROKER, reload=BROKER)
+def broker_plan(broker: BrokerSpec, folder: str = f"{ETC}/broker") -> InstallPlan:
+    readable = PlannedFile("", "", 0o640, BROKER, reload=BROKER)
     # mosquitto requires that it owns its password and ACL files.
     owned = readable._replace(mode=0o400, owner=BROKER)
     files = [
-        File(folder, None, 0o750, BROKER),
+        PlannedFile(folder, None, 0o750, BROKER),
         owned._replace(path=f"{folder}/passwords", content=broker.passwords, secret=True),
         owned._replace(path=f"{folder}/acl", content=broker.acl),
         readable._replace(path=f"{folder}/key.pem", content=broker.key, secret=True),
         readable._replace(path=f"{folder}/certificate.pem", content=broker.certificate),
-        File(f"{folder}/mosquitto.conf", broker.settings, 0o640, BROKER, existing="edits", restart=BROKER),
-        File(f"{UNITS}/{BROKER}.service", broker.unit, existing="edits", restart=BROKER),
+        PlannedFile(f"{folder}/mosquitto.conf", broker.settings, 0o640, BROKER, existing="edits", restart=BROKER),
+        PlannedFile(f"{UNITS}/{BROKER}.service", broker.unit, existing="edits", restart=BROKER),
     ]
-    return Plan(_given(files), [BROKER], [BROKER])
+    return InstallPlan(_non_empty(files), [BROKER], [BROKER])
 
 
-def _given(files: Iterable[File]) -> list[File]:
+def _non_empty(files: Iterable[PlannedFile]) -> list[PlannedFile]:
     return [file for file in files if file.content != ""]
 
 
@@ -195,28 +202,28 @@ def _folder(user: str) -> str:
     return f"{ETC}/{user.removeprefix('vagus-')}"
 
 
-def _home(user: str, authority: str) -> list[File]:
-    return [File(_folder(user), None, 0o750, user), File(f"{ETC}/ca.pem", authority)]
+def _base_files(user: str, authority: str) -> list[PlannedFile]:
+    return [PlannedFile(_folder(user), None, 0o750, user), PlannedFile(f"{ETC}/ca.pem", authority)]
 
 
-def _secret(user: str, name: str, content: str) -> File:
-    return File(f"{_folder(user)}/{name}", content, 0o640, user, secret=True)
+def _secret_file(user: str, name: str, content: str) -> PlannedFile:
+    return PlannedFile(f"{_folder(user)}/{name}", content, 0o640, user, secret=True)
 
 
-def _settings(path: str, content: str, user: str, *, reloads: bool) -> File:
-    file = File(path, content, 0o640, user, existing="edits")
+def _settings_file(path: str, content: str, user: str, *, reloads: bool) -> PlannedFile:
+    file = PlannedFile(path, content, 0o640, user, existing="edits")
     return file._replace(reload=user) if reloads else file._replace(restart=user)
 
 
-def _unit(name: str, shipped: Shipped) -> File:
-    return File(f"{UNITS}/{name}", shipped[name], existing="edits")
+def _unit_file(name: str, shipped: ShippedFiles) -> PlannedFile:
+    return PlannedFile(f"{UNITS}/{name}", shipped[name], existing="edits")
 
 
-def _drop_in(service: str, name: str, content: str) -> File:
-    return File(f"{UNITS}/{service}.service.d/{name}", content, existing="edits", restart=service)
+def _drop_in(service: str, name: str, content: str) -> PlannedFile:
+    return PlannedFile(f"{UNITS}/{service}.service.d/{name}", content, existing="edits", restart=service)
 
 
-def _service(service: str, shipped: Shipped, found: Found) -> Iterator[File]:
-    yield _unit(f"{service}.service", shipped)._replace(restart=service)
-    if found.backs_off:
+def _service_files(service: str, shipped: ShippedFiles, facts: HostFacts) -> Iterator[PlannedFile]:
+    yield _unit_file(f"{service}.service", shipped)._replace(restart=service)
+    if facts.supports_backoff:
         yield _drop_in(service, "backoff.conf", shipped["backoff.conf"])._replace(restart="")

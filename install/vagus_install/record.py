@@ -16,14 +16,14 @@ from pathlib import Path
 from typing import Final
 
 from vagus_install.machine import ETC
-from vagus_install.system import System
+from vagus_install.system import LocalSystem
 from vagus_runtime import durable
 
-NAME: Final = "installed.json"
+FILE_NAME: Final = "installed.json"
 
 
 @dataclass
-class Record:
+class InstallRecord:
     # For each path, the digests of the content that vagus last wrote there.
     written: dict[str, list[str]] = field(default_factory=dict)
     # Units that still need a "restart" or "reload" to pick up a changed file.
@@ -45,29 +45,31 @@ def digest(content: str) -> str:
     return hashlib.sha256(content.encode(errors="surrogateescape")).hexdigest()[:16]
 
 
-def read(folder: Path) -> Record:
+def read(folder: Path) -> InstallRecord:
     """Load the install record. If it is missing or damaged, return an empty one, so all files count as the user's."""
     try:
-        stored, empty = json.loads((folder / NAME).read_bytes()), Record()
-        known = [each.name for each in fields(Record)]
-        return Record(**{key: stored[key] for key in known if type(stored.get(key)) is type(getattr(empty, key))})
+        stored, empty = json.loads((folder / FILE_NAME).read_bytes()), InstallRecord()
+        names = [item.name for item in fields(InstallRecord)]
+        return InstallRecord(
+            **{key: stored[key] for key in names if type(stored.get(key)) is type(getattr(empty, key))}
+        )
     except (OSError, ValueError, AttributeError, RecursionError):
-        return Record()
+        return InstallRecord()
 
 
-def save(folder: Path, record: Record) -> None:
+def save(folder: Path, record: InstallRecord) -> None:
     if record != read(folder):
-        durable.write(folder / NAME, json.dumps(asdict(record), indent=1, sort_keys=True).encode() + b"\n")
+        durable.write(folder / FILE_NAME, json.dumps(asdict(record), indent=1, sort_keys=True).encode() + b"\n")
 
 
 @contextmanager
-def changing(system: System) -> Iterator[Record]:
+def edit(system: LocalSystem) -> Iterator[InstallRecord]:
     """Lock and yield the install record. It is saved on exit, even after an exception."""
     folder = system.path(ETC)
     if not folder.exists():
         folder.mkdir(parents=True)
         folder.chmod(0o755)
-    with durable.directory_of(folder / NAME) as lock:
+    with durable.open_directory(folder / FILE_NAME) as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         record = read(folder)
         try:

@@ -14,10 +14,10 @@ Table = Mapping[str, Any]
 
 OVERLAY: Final = "overlay"
 BACKUP: Final = "backup"
-_CLUSTER: Final = ("admit_backup", "rebind_vxlan", "snat_pods", "keep_tailscale_out", "route_pods")
+_CLUSTER_KEYS: Final = ("admit_backup", "rebind_vxlan", "snat_pods", "keep_tailscale_out", "route_pods")
 
 
-def tables(
+def agent_tables(
     fleet: str,
     node: str,
     site: str,
@@ -35,7 +35,7 @@ def tables(
     `roster` lists the networks of the peers that the controller supplies, or is None if it supplies none.
     """
     files = {"password_file": f"{ETC}/agent/mqtt-password", "ca_file": f"{ETC}/ca.pem"}
-    host_changes = dict.fromkeys(_CLUSTER * cluster + ("snat_containers",) * containers, True)
+    host_changes = dict.fromkeys(_CLUSTER_KEYS * cluster + ("snat_containers",) * containers, True)
     return {
         "fleet": fleet,
         "node": node,
@@ -50,7 +50,7 @@ def tables(
     }
 
 
-def broker(host: object, port: int, peer: str = "", path: str = BACKUP) -> Table:
+def broker_entry(host: object, port: int, peer: str = "", path: str = BACKUP) -> Table:
     """Return a broker entry. If `host` is an address on `path`, `peer` names the node on the broker's machine."""
     return {"host": str(host), "port": port, "tls": True, **({"peer": peer, "path": path} if peer else {})}
 
@@ -77,10 +77,10 @@ def tunnel_change(old: str, new: str) -> Literal["none", "reload", "recreate", "
     `tunnel up` only adds and updates. Removing an interface, address or rule takes `tunnel down` with the old settings.
     """
     try:
-        before = _live(tomllib.loads(old))
+        before = _live_settings(tomllib.loads(old))
     except (KeyError, ValueError, TypeError, RecursionError):
         return "reload"
-    after = _live(tomllib.loads(new))
+    after = _live_settings(tomllib.loads(new))
     if before and not after:
         return "remove"
     if before.keys() - after.keys():
@@ -88,7 +88,7 @@ def tunnel_change(old: str, new: str) -> Literal["none", "reload", "recreate", "
     return "none" if before == after else "reload"
 
 
-def _live(settings: Table) -> dict[tuple[str, str], object]:
+def _live_settings(settings: Table) -> dict[tuple[str, str], object]:
     """Map each (interface, address) to the tunnel settings that can change without recreating the interface."""
     return {
         (path["interface"], address): (path["tunnel"], settings.get("steering", {}).get("mark"))
@@ -97,25 +97,25 @@ def _live(settings: Table) -> dict[tuple[str, str], object]:
     }
 
 
-def amended(edited: str, offered: str, asked: Collection[str]) -> str:
+def amend(edited: str, offered: str, requested: Collection[str]) -> str:
     """Return the user's `edited` agent.toml, updated with the addresses that the controller `offered`.
 
-    "site" and "endpoint" are also updated if `asked` names them. Raises ValueError if the file's layout has no safe
+    "site" and "endpoint" are also updated if `requested` names them. Raises ValueError if the file's layout has no safe
     place for a value.
     """
     new, wanted, text = tomllib.loads(offered), tomllib.loads(edited), edited
     changes: list[tuple[Any, str, str, object]]
-    changes = [(wanted, "", key, new[key]) for key in ("addresses", "site") if key == "addresses" or key in asked]
-    [theirs] = tunnels(new)
-    for path in (each for each in tunnels(wanted) if each["interface"] == theirs["interface"]):
-        changes.append((path["tunnel"], "paths.tunnel", "addresses", theirs["tunnel"]["addresses"]))
-        if "endpoint" in asked and "endpoint" in theirs:
-            changes.append((path, "paths", "endpoint", theirs["endpoint"]))
-            changes.append((path["tunnel"], "paths.tunnel", "port", port(theirs)))
+    changes = [(wanted, "", key, new[key]) for key in ("addresses", "site") if key == "addresses" or key in requested]
+    [offered_path] = tunnels(new)
+    for path in (candidate for candidate in tunnels(wanted) if candidate["interface"] == offered_path["interface"]):
+        changes.append((path["tunnel"], "paths.tunnel", "addresses", offered_path["tunnel"]["addresses"]))
+        if "endpoint" in requested and "endpoint" in offered_path:
+            changes.append((path, "paths", "endpoint", offered_path["endpoint"]))
+            changes.append((path["tunnel"], "paths.tunnel", "port", port(offered_path)))
     for table, header, key, value in changes:
         if table.get(key) != value:
             table[key] = value
-            if (found := toml_text.with_value(text, header, key, value, wanted)) is None:
-                raise ValueError(toml_text.line(key, value).strip())
-            text = found
+            if (updated := toml_text.with_value(text, header, key, value, wanted)) is None:
+                raise ValueError(toml_text.format_line(key, value).strip())
+            text = updated
     return text

@@ -11,12 +11,12 @@ import subprocess
 from pathlib import Path
 from typing import Any, Final
 
-from vagus_install.machine import CURRENT, Failed, Shipped
+from vagus_install.machine import CURRENT, InstallError, ShippedFiles
 
-_SLOWEST_S: Final = 1800
+_COMMAND_TIMEOUT_S: Final = 1800
 
 
-class System:
+class LocalSystem:
     def __init__(self, root: Path = Path("/")) -> None:
         self.root = root
 
@@ -41,7 +41,7 @@ class System:
                 capture_output=True,
                 errors="replace",
                 env={**os.environ, "LC_ALL": "C.UTF-8", "PATH": _search_path()},
-                timeout=_SLOWEST_S,
+                timeout=_COMMAND_TIMEOUT_S,
                 check=False,
             )
         except (OSError, subprocess.TimeoutExpired) as error:
@@ -49,10 +49,10 @@ class System:
 
     def run(self, *command: str) -> str:
         """Run a command and return its output. Raises Failed if the command fails."""
-        done = self.call(*command)
-        if done.returncode != 0:
-            raise Failed(f"{' '.join(command)} failed: {(done.stderr or done.stdout).strip()}")
-        return done.stdout
+        result = self.call(*command)
+        if result.returncode != 0:
+            raise InstallError(f"{' '.join(command)} failed: {(result.stderr or result.stdout).strip()}")
+        return result.stdout
 
     def json(self, *command: str) -> Any:
         """Run a command and return its parsed JSON output, or None if it prints no valid JSON."""
@@ -69,15 +69,17 @@ class System:
 
     def require_root_and_systemd(self) -> None:
         if os.geteuid() != 0:
-            raise Failed("nothing was changed: root is required: run this with sudo")
+            raise InstallError("nothing was changed: root is required: run this with sudo")
         if not self.path("/run/systemd/system").is_dir():
-            raise Failed("nothing was changed: this machine does not run systemd; see docs/install.md#install-by-hand")
+            raise InstallError(
+                "nothing was changed: this machine does not run systemd; see docs/install.md#install-by-hand"
+            )
 
-    def shipped(self) -> Shipped:
+    def shipped(self) -> ShippedFiles:
         """Return the example files of the active release, by name."""
         files = self.glob(f"{CURRENT}/lib/python3*/site-packages/vagus_*/examples/*")
         if not files:
-            raise Failed(f"nothing was changed: {CURRENT} has no release; see docs/install.md#install-a-release")
+            raise InstallError(f"nothing was changed: {CURRENT} has no release; see docs/install.md#install-a-release")
         return {file.name: file.read_text() for file in files}
 
 

@@ -7,7 +7,7 @@ import shlex
 from typing import Final, NamedTuple
 
 from vagus_install.machine import UNITS
-from vagus_install.system import System
+from vagus_install.system import LocalSystem
 
 # A file in an earlier directory hides one of the same name in a later directory.
 _DIRECTORIES: Final = (
@@ -19,7 +19,7 @@ _DIRECTORIES: Final = (
 )
 
 
-class Service(NamedTuple):
+class SystemdService(NamedTuple):
     """A systemd service. `command` has its variables expanded, and `directory` is the working directory."""
 
     name: str
@@ -29,9 +29,9 @@ class Service(NamedTuple):
     enabled: bool = False
 
 
-def services(system: System, pattern: str) -> list[Service]:
+def services(system: LocalSystem, pattern: str) -> list[SystemdService]:
     """Return the services whose names match a glob pattern."""
-    return [_service(system, name, file) for name, file in _files(system, pattern).items()]
+    return [_load_service(system, name, file) for name, file in _find_files(system, pattern).items()]
 
 
 def split(text: str) -> list[str]:
@@ -42,30 +42,30 @@ def split(text: str) -> list[str]:
         return text.split()
 
 
-def _files(system: System, pattern: str) -> dict[str, str]:
+def _find_files(system: LocalSystem, pattern: str) -> dict[str, str]:
     """Return the path of each matching file by its name, sorted by name."""
     matches = (path for directory in reversed(_DIRECTORIES) for path in system.glob(f"{directory}/{pattern}"))
     return dict(sorted({path.name: f"/{path.relative_to(system.root)}" for path in matches}.items()))
 
 
-def _service(system: System, name: str, file: str) -> Service:
+def _load_service(system: LocalSystem, name: str, file: str) -> SystemdService:
     settings: dict[str, list[str]] = {}
-    for path in (file, *_files(system, f"{name}.d/*.conf").values()):
-        for key, value in _assignments(system.read(path) or ""):
+    for path in (file, *_find_files(system, f"{name}.d/*.conf").values()):
+        for key, value in _parse_assignments(system.read(path) or ""):
             # An empty value resets a setting.
             settings[key] = [*settings.get(key, ()), _expand_specifiers(value, name)] if value else []
-    pairs = (word.partition("=") for line in settings.get("Environment", ()) for word in split(line))
+    pairs = (token.partition("=") for line in settings.get("Environment", ()) for token in split(line))
     environment = {key: value for key, _, value in pairs}
     for path in settings.get("EnvironmentFile", ()):
-        for key, value in _assignments(system.read(path.removeprefix("-")) or ""):
+        for key, value in _parse_assignments(system.read(path.removeprefix("-")) or ""):
             environment[key] = " ".join(split(value))
-    words = split(" ".join(settings.get("ExecStart", ())))
-    command = [expanded for word in words for expanded in _expand_variables(word, environment)]
+    tokens = split(" ".join(settings.get("ExecStart", ())))
+    command = [expanded for token in tokens for expanded in _expand_variables(token, environment)]
     directory = (settings.get("WorkingDirectory") or ["/"])[-1].removeprefix("-")
-    return Service(name, command, environment, directory, bool(system.glob(f"{UNITS}/*.wants/{name}")))
+    return SystemdService(name, command, environment, directory, bool(system.glob(f"{UNITS}/*.wants/{name}")))
 
 
-def _assignments(text: str) -> list[tuple[str, str]]:
+def _parse_assignments(text: str) -> list[tuple[str, str]]:
     """Return the KEY=VALUE lines, with continued lines joined and comments removed."""
     lines = (line.strip() for line in text.splitlines())
     joined = "".join(f"{line}\n" for line in lines if not line.startswith(("#", ";"))).replace("\\\n", " ")
@@ -74,12 +74,12 @@ def _assignments(text: str) -> list[tuple[str, str]]:
 
 
 def _expand_specifiers(value: str, name: str) -> str:
-    known = {"%%": "%", "%n": name, "%N": name.removesuffix(".service"), "%h": "/root"}
-    return re.sub("%.", lambda match: known.get(match[0], match[0]), value)
+    specifiers = {"%%": "%", "%n": name, "%N": name.removesuffix(".service"), "%h": "/root"}
+    return re.sub("%.", lambda match: specifiers.get(match[0], match[0]), value)
 
 
-def _expand_variables(word: str, environment: dict[str, str]) -> list[str]:
+def _expand_variables(token: str, environment: dict[str, str]) -> list[str]:
     """Expand as systemd does: `$NAME` as a whole word is split into words, and `${NAME}` is not."""
-    if re.fullmatch(r"\$\w+", word):
-        return split(environment.get(word[1:], ""))
-    return [re.sub(r"\$\{(\w+)\}", lambda match: environment.get(match[1], ""), word)]
+    if re.fullmatch(r"\$\w+", token):
+        return split(environment.get(token[1:], ""))
+    return [re.sub(r"\$\{(\w+)\}", lambda match: environment.get(match[1], ""), token)]

@@ -8,31 +8,31 @@ import tomllib
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from vagus_install.machine import Failed
+from vagus_install.machine import InstallError
 
 _HEADER: Final = re.compile(r"\s*\[")
 
 
-def written(tables: Mapping[str, Any], comments: Mapping[str, str] | None = None, prefix: str = "") -> str:
+def dumps(tables: Mapping[str, Any], comments: Mapping[str, str] | None = None, prefix: str = "") -> str:
     """Format `tables` as TOML. `comments` maps a table's name to the comment placed above it."""
-    keys, below = "", ""
+    keys, subtables = "", ""
     for key, value in tables.items():
-        name, is_list = prefix + key, isinstance(value, list) and any(isinstance(each, Mapping) for each in value)
+        name, is_list = prefix + key, isinstance(value, list) and any(isinstance(item, Mapping) for item in value)
         if not is_list and not isinstance(value, Mapping):
-            keys += line(key, value)
+            keys += format_line(key, value)
             continue
-        above = f"# {comments[name]}\n" if comments and name in comments else ""
+        comment = f"# {comments[name]}\n" if comments and name in comments else ""
         for table in value if is_list else [value]:
-            below += f"\n{above}{f'[[{name}]]' if is_list else f'[{name}]'}\n{written(table, comments, f'{name}.')}"
-    return keys + below
+            subtables += f"\n{comment}{f'[[{name}]]' if is_list else f'[{name}]'}\n{dumps(table, comments, f'{name}.')}"
+    return keys + subtables
 
 
-def line(key: str, value: object) -> str:
+def format_line(key: str, value: object) -> str:
     """Format one `key = value` line, or "" for None. JSON strings, numbers and lists are also valid TOML."""
     return "" if value is None else f"{key} = {json.dumps(value, ensure_ascii=False)}\n"
 
 
-def edited(text: str, table: str, values: Mapping[str, object]) -> str:
+def set_values(text: str, table: str, values: Mapping[str, object]) -> str:
     """Return `text` with `values` set in `table`, where "" means the top level.
 
     A value of None removes its key. Raises Failed.
@@ -43,22 +43,31 @@ def edited(text: str, table: str, values: Mapping[str, object]) -> str:
             continue
         target = wanted.setdefault(table, {}) if table else wanted
         target.pop(key, None)
-        target |= tomllib.loads(line(key, value))
-        if (found := with_value(text, table, key, value, wanted)) is None:
-            raise Failed(f"cannot set {key} in the settings file: write its table as [{table}], with one key a line")
-        text = found
+        target |= tomllib.loads(format_line(key, value))
+        if (updated := with_value(text, table, key, value, wanted)) is None:
+            raise InstallError(
+                f"cannot set {key} in the settings file: write its table as [{table}], with one key a line"
+            )
+        text = updated
     return text
 
 
 def with_value(text: str, table: str, key: str, value: object, wanted: Mapping[str, Any]) -> str | None:
     """Return the first edit of `text` that parses as `wanted`, or None if there is no safe place for the key."""
-    return next((each for each in _candidates(text, table, key, line(key, value)) if _parsed(each) == wanted), None)
+    return next(
+        (
+            candidate
+            for candidate in _candidates(text, table, key, format_line(key, value))
+            if _try_parse(candidate) == wanted
+        ),
+        None,
+    )
 
 
 def _candidates(text: str, table: str, key: str, new: str) -> Iterator[str]:
-    lines = [f"{each}\n" for each in text.removesuffix("\n").split("\n")]
+    lines = [f"{row}\n" for row in text.removesuffix("\n").split("\n")]
     header = re.compile(rf"\s*\[+\s*{re.escape(table)}\s*\]")
-    starts = [number + 1 for number, each in enumerate(lines) if header.match(each)] if table else [0]
+    starts = [number + 1 for number, row in enumerate(lines) if header.match(row)] if table else [0]
     if not starts:
         yield "".join((*lines, f"\n[{table}]\n", new))
     for start in starts:
@@ -72,7 +81,7 @@ def _candidates(text: str, table: str, key: str, new: str) -> Iterator[str]:
         yield "".join((*lines[:end], new, *lines[end:]))
 
 
-def _parsed(text: str) -> object:
+def _try_parse(text: str) -> object:
     try:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError:

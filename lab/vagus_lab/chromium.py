@@ -15,7 +15,7 @@ from tempfile import TemporaryDirectory
 
 from playwright.sync_api import Browser, FloatRect, Locator, sync_playwright
 
-from vagus_lab.polling import PATIENCE_S
+from vagus_lab.polling import DEFAULT_TIMEOUT_S
 
 _FLAGS = (
     "--no-sandbox",
@@ -40,18 +40,18 @@ def chromium(*, windows: bool = False, network_of: int = 0) -> Iterator[Browser]
     program = (None if windows else shutil.which("chromium-headless-shell")) or "/usr/bin/chromium"
     with sync_playwright() as playwright, TemporaryDirectory(prefix="vagus-chromium-") as directory:
         if network_of:
-            inside = Path(directory, "chromium")
-            inside.write_text(f'#!/bin/sh\nexec nsenter --net=/proc/{network_of}/ns/net -- {program} "$@"\n')
-            inside.chmod(0o755)
-            program = str(inside)
+            wrapper = Path(directory, "chromium")
+            wrapper.write_text(f'#!/bin/sh\nexec nsenter --net=/proc/{network_of}/ns/net -- {program} "$@"\n')
+            wrapper.chmod(0o755)
+            program = str(wrapper)
         browser = playwright.chromium.launch(executable_path=program, args=list(_FLAGS))
         yield browser
         browser.close()
 
 
-def place_of(locator: Locator) -> FloatRect:
+def bounding_box(locator: Locator) -> FloatRect:
     """Return an element's bounding box, retrying because the element has none while the page is redrawing it."""
-    until = time.monotonic() + PATIENCE_S
-    while (place := locator.bounding_box()) is None:
-        assert time.monotonic() < until, locator
-    return place
+    deadline = time.monotonic() + DEFAULT_TIMEOUT_S
+    while (box := locator.bounding_box()) is None:
+        assert time.monotonic() < deadline, locator
+    return box

@@ -31,7 +31,7 @@ from vagus_lab.harness.faults import FAULTS, ROUTER_FAULTS
 from vagus_lab.harness.homes import HomesLab
 from vagus_lab.harness.measure import EtcdWatch, TcpStream, UdpStream
 from vagus_lab.harness.routers import CARRIER_GRADE, RouterSpec
-from vagus_lab.polling import PATIENCE_S
+from vagus_lab.polling import DEFAULT_TIMEOUT_S
 
 T = TypeVar("T")
 
@@ -62,7 +62,7 @@ CONTROLLER = {
 # The timers that k3s gives its etcd, in milliseconds.
 ETCD_TIMERS = ("--heartbeat-interval=500", "--election-timeout=5000")
 # Seconds to wait for an optional detail of the demo, such as a direct path in place of a relayed one.
-DETAIL_S = 5.0
+OPTIONAL_WAIT_S = 5.0
 COLUMNS = 80
 
 
@@ -71,7 +71,7 @@ def _wrap(text: str, first: str = "", rest: str | None = None) -> str:
     return textwrap.fill(text, COLUMNS - 1, initial_indent=first, subsequent_indent=indent, break_on_hyphens=False)
 
 
-def _commands() -> str:
+def _commands_help() -> str:
     """Return the help for the prompt's commands."""
     commands = {f"{name} {fault.usage}".strip(): fault.help for name, fault in {**FAULTS, **ROUTER_FAULTS}.items()}
     commands |= {
@@ -101,16 +101,16 @@ Hosts: {", ".join(host.name for host in HOSTS)}
 Homes: {", ".join(HOMES)}
 
 Commands at the prompt:
-{_commands()}
+{_commands_help()}
 """
 
 
-class Broken(Exception):
+class StepTimeout(Exception):
     """A required step of the demo did not happen in time."""
 
 
 @dataclass
-class Step:
+class DemoStep:
     name: str
     at_s: float
     took_s: float | None = None
@@ -119,26 +119,26 @@ class Step:
     figures: dict[str, Any] = field(default_factory=dict)
 
 
-class Story:
+class DemoReport:
     """Prints the demo's steps as they happen, and records them for the JSON file."""
 
     def __init__(self) -> None:
-        self.began = time.monotonic()
-        self.steps: list[Step] = []
-        self._chapters = 0
+        self.started_at = time.monotonic()
+        self.steps: list[DemoStep] = []
+        self._sections = 0
 
-    def chapter(self, title: str) -> None:
-        self._chapters += 1
-        print(f"\n{self._chapters}. {title}", flush=True)
+    def start_section(self, title: str) -> None:
+        self._sections += 1
+        print(f"\n{self._sections}. {title}", flush=True)
 
     def note(self, text: str, took_s: float | None = None, **figures: Any) -> None:
         """Print a description or a measurement, which does not affect the exit status."""
-        self.steps.append(Step(text, self._elapsed_s(), _rounded(took_s), figures=figures))
+        self.steps.append(DemoStep(text, self._elapsed_s(), _rounded(took_s), figures=figures))
         print(_wrap(text, "   "), flush=True)
 
     def check(self, claim: str, held: bool, **figures: Any) -> None:
         """Print the result of a check. A failed check makes the demo exit with status 1."""
-        self.steps.append(Step("claim", self._elapsed_s(), None, claim, held, figures))
+        self.steps.append(DemoStep("claim", self._elapsed_s(), None, claim, held, figures))
         print(_wrap(claim, "   ✓ " if held else "   ✗ FAILED: ", "     "), flush=True)
 
     @property
@@ -146,66 +146,66 @@ class Story:
         return all(step.held is not False for step in self.steps)
 
     def _elapsed_s(self) -> float:
-        return round(time.monotonic() - self.began, 3)
+        return round(time.monotonic() - self.started_at, 3)
 
 
-class Traffic(NamedTuple):
+class DemoTraffic(NamedTuple):
     udp: UdpStream
     tcp: TcpStream
     etcd: EtcdWatch
 
 
-def run_story(lab: Lab, story: Story, port: int) -> None:
-    """Run all steps of the demo. Raise `Broken` if a step does not complete."""
-    _start_fleet(lab, story, port)
+def run_demo(lab: Lab, report: DemoReport, port: int) -> None:
+    """Run all steps of the demo. Raise `StepTimeout` if a step does not complete."""
+    _start_fleet(lab, report, port)
     with UdpStream(lab, *STREAM) as udp, TcpStream(lab, *STREAM, interval_s=0.02) as tcp, EtcdWatch(lab) as etcd:
-        traffic = Traffic(udp, tcp, etcd)
-        story.note(f"A TCP connection and a UDP stream run from {STREAM[0]} to {STREAM[1]}.")
+        traffic = DemoTraffic(udp, tcp, etcd)
+        report.note(f"A TCP connection and a UDP stream run from {STREAM[0]} to {STREAM[1]}.")
         # Agents probe a pair faster once they have noticed its traffic. This shortens the measured pause.
         time.sleep(3)
-        _cut_overlay(lab, story, traffic)
-        _restore_overlay(lab, story, traffic)
-    _overload_node(lab, story)
+        _cut_overlay(lab, report, traffic)
+        _restore_overlay(lab, report, traffic)
+    _overload_node(lab, report)
 
 
-def _start_fleet(lab: Lab, story: Story, port: int) -> None:
-    story.chapter("Start the fleet")
-    story.note(
+def _start_fleet(lab: Lab, report: DemoReport, port: int) -> None:
+    report.start_section("Start the fleet")
+    report.note(
         "Four Pis in Austin, Berlin and Tokyo sit behind home routers, and a VPS runs the controller. "
         "They talk over an overlay network that stands in for Tailscale. Three Pis run etcd with k3s' timers."
     )
     lab.start_broker()
     lab.start_agents()
     lab.start_controller(port=port)
-    story.note(_page(lab))
+    report.note(_page_line(lab))
     lab.wait_routed()
     lab.start_etcd(*ETCD_TIMERS)
-    _until(lambda: _protected(lab), "both paths of every pair to be proven", lambda: _unprotected(lab))
-    with contextlib.suppress(Broken):
-        _until(lambda: _transports(lab) == TRANSPORTS, "the best backup paths", timeout_s=DETAIL_S)
-    found = _until(lambda: _transports(lab), "the controller to answer")
-    story.note(
+    _until(lambda: _is_protected(lab), "both paths of every pair to be proven", lambda: _describe_unprotected(lab))
+    with contextlib.suppress(StepTimeout):
+        _until(lambda: _transports(lab) == TRANSPORTS, "the best backup paths", timeout_s=OPTIONAL_WAIT_S)
+    transports = _until(lambda: _transports(lab), "the controller to answer")
+    report.note(
         f"vagus has built and tested a WireGuard backup for all {PAIRS} pairs of nodes, without port forwarding: "
-        f"{found.get('lan', 0)} on a LAN, {found.get('direct', 0)} direct, "
-        f"{found.get('relayed', 0)} relayed by the VPS.",
-        transports=found,
+        f"{transports.get('lan', 0)} on a LAN, {transports.get('direct', 0)} direct, "
+        f"{transports.get('relayed', 0)} relayed by the VPS.",
+        transports=transports,
     )
 
 
-def _cut_overlay(lab: Lab, story: Story, traffic: Traffic) -> None:
-    story.chapter("Cut the overlay")
-    _until(lambda: _protected(lab), "both paths of every pair to be proven", lambda: _unprotected(lab))
+def _cut_overlay(lab: Lab, report: DemoReport, traffic: DemoTraffic) -> None:
+    report.start_section("Cut the overlay")
+    _until(lambda: _is_protected(lab), "both paths of every pair to be proven", lambda: _describe_unprotected(lab))
     leaders = _etcd_leaders(traffic.etcd, time.monotonic())
     cut = lab.cut("overlay")
-    story.note("The overlay now drops every packet silently. Its interfaces stay up.")
-    _until(lambda: _all_on(lab, "backup"), "every pair to move to the backup", lambda: _not_on(lab, "backup"))
+    report.note("The overlay now drops every packet silently. Its interfaces stay up.")
+    _until(lambda: _all_on(lab, "backup"), "every pair to move to the backup", lambda: _describe_not_on(lab, "backup"))
     moved = time.monotonic()
-    story.check(f"All {PAIRS} pairs moved to the backup.", True)
-    _check_traffic(story, traffic, cut, leaders)
+    report.check(f"All {PAIRS} pairs moved to the backup.", True)
+    _check_traffic(report, traffic, cut, leaders)
     gap, stall = traffic.udp.gap(cut, moved), traffic.tcp.stall(cut, moved)
-    story.note(
-        f"Measured: the UDP stream paused for {_duration(gap.seconds)}. "
-        f"All pairs had moved after {_duration(moved - cut)}.",
+    report.note(
+        f"Measured: the UDP stream paused for {_format_duration(gap.seconds)}. "
+        f"All pairs had moved after {_format_duration(moved - cut)}.",
         moved - cut,
         gap_s=gap.seconds,
         lost=gap.lost,
@@ -213,29 +213,33 @@ def _cut_overlay(lab: Lab, story: Story, traffic: Traffic) -> None:
     )
     failovers = _until(lambda: _failovers(lab), "the ledger to record a failover")
     example = failovers.get("--".join(STREAM)) or next(iter(failovers.values()))
-    story.note(f'vagus recorded why: "{example}".', failovers=len(failovers))
+    report.note(f'vagus recorded why: "{example}".', failovers=len(failovers))
 
 
-def _restore_overlay(lab: Lab, story: Story, traffic: Traffic) -> None:
-    story.chapter("Restore the overlay")
-    story.note(f"vagus waits until the overlay has worked for {FAILBACK_HOLD_S:.0f} s (60 s outside the demo).")
+def _restore_overlay(lab: Lab, report: DemoReport, traffic: DemoTraffic) -> None:
+    report.start_section("Restore the overlay")
+    report.note(f"vagus waits until the overlay has worked for {FAILBACK_HOLD_S:.0f} s (60 s outside the demo).")
     leaders = _etcd_leaders(traffic.etcd, time.monotonic())
-    restored = lab.mend("overlay")
-    _until(lambda: _all_on(lab, "overlay"), "every pair to return to the overlay", lambda: _not_on(lab, "overlay"))
+    restored = lab.restore("overlay")
+    _until(
+        lambda: _all_on(lab, "overlay"), "every pair to return to the overlay", lambda: _describe_not_on(lab, "overlay")
+    )
     took_s = time.monotonic() - restored
-    story.check(f"All {PAIRS} pairs returned to the overlay.", True)
-    _check_traffic(story, traffic, restored, leaders)
+    report.check(f"All {PAIRS} pairs returned to the overlay.", True)
+    _check_traffic(report, traffic, restored, leaders)
     lost = round(traffic.udp.lost_s(restored) / traffic.udp.interval_s)
-    story.note(f"Measured: the move back lost {lost} UDP {'packet' if lost == 1 else 'packets'}.", took_s, lost=lost)
+    report.note(f"Measured: the move back lost {lost} UDP {'packet' if lost == 1 else 'packets'}.", took_s, lost=lost)
 
 
-def _check_traffic(story: Story, traffic: Traffic, since: float, leaders_before: set[tuple[str, int]]) -> None:
+def _check_traffic(
+    report: DemoReport, traffic: DemoTraffic, since: float, leaders_before: set[tuple[str, int]]
+) -> None:
     """Check that the TCP connection and etcd work now, with no reconnect or election after `since`."""
     tcp, now = traffic.tcp, time.monotonic()
     _until(lambda: not tcp.alive or tcp.receipts()[-1].sent > now, "the TCP connection to carry data again")
-    story.check("The TCP connection survived.", tcp.alive and tcp.connections() == 1, ended=tcp.ended())
+    report.check("The TCP connection survived.", tcp.alive and tcp.connections() == 1, ended=tcp.ended())
     leaders = leaders_before | _etcd_leaders(traffic.etcd, now) | traffic.etcd.leaders(since)
-    story.check(
+    report.check(
         "etcd kept its leader.",
         len(leaders) == 1,
         leaders=sorted(map(str, leaders)),
@@ -248,39 +252,41 @@ def _etcd_leaders(etcd: EtcdWatch, since: float) -> set[tuple[str, int]]:
     members = {host.name for host in HOSTS if "etcd" in host.roles}
 
     def serving() -> set[str]:
-        return {each.member for each in etcd.readings(since) if each.read_s is not None and each.leader}
+        return {reading.member for reading in etcd.readings(since) if reading.read_s is not None and reading.leader}
 
     _until(lambda: serving() == members, "etcd to serve reads", lambda: f"Members that do: {sorted(serving())}")
     return etcd.leaders(since)
 
 
-def _overload_node(lab: Lab, story: Story) -> None:
-    story.chapter("Overload a node")
+def _overload_node(lab: Lab, report: DemoReport) -> None:
+    report.start_section("Overload a node")
     victim = STREAM[0]
     tasks = int(2.5 * SPIKE_PER_CORE * max(os.cpu_count() or 1, 3.2))
-    story.note(f'{tasks} busy processes named "k3s" start on {victim}.')
-    began = time.monotonic()
+    report.note(f'{tasks} busy processes named "k3s" start on {victim}.')
+    started_at = time.monotonic()
     # A lab host gets only part of one machine. At normal priority, the busy processes would starve its agent and
     # tunnels.
-    hog = lab[victim].hog(tasks, PATIENCE_S + DETAIL_S, name="k3s", nice=19)
+    hog = lab[victim].hog(tasks, DEFAULT_TIMEOUT_S + OPTIONAL_WAIT_S, name="k3s", nice=19)
     try:
-        reason = _until(lambda: _spike(lab, victim, tasks), f"vagus to report a load spike on {victim}")
-        took_s = time.monotonic() - began
+        reason = _until(lambda: _spike_reason(lab, victim, tasks), f"vagus to report a load spike on {victim}")
+        took_s = time.monotonic() - started_at
         # On a busy machine these processes may get too little CPU to stand out as the cause.
-        with contextlib.suppress(Broken):
-            reason = _until(lambda: _spike(lab, victim, math.inf), "the spike's cause", timeout_s=DETAIL_S)
+        with contextlib.suppress(StepTimeout):
+            reason = _until(
+                lambda: _spike_reason(lab, victim, math.inf), "the spike's cause", timeout_s=OPTIONAL_WAIT_S
+            )
     finally:
         hog.kill()
-    story.check("vagus reported the load spike.", True)
-    story.note(f'Its report: "{reason}".', took_s)
+    report.check("vagus reported the load spike.", True)
+    report.note(f'Its report: "{reason}".', took_s)
     if "k3s" not in reason:
-        story.note("This machine is busy, so k3s got too little CPU to be named as the cause.")
+        report.note("This machine is busy, so k3s got too little CPU to be named as the cause.")
 
 
 # --- Querying the controller -----------------------------------------------------------------------------------------
 
 
-def _page(lab: Lab) -> str:
+def _page_line(lab: Lab) -> str:
     return f"Web page: {lab.urls['controller']}  (user operator, password {lab.password})"
 
 
@@ -288,7 +294,7 @@ def _fleet(lab: Lab) -> Any:
     return lab.api("/api/v1/fleet")
 
 
-def _spike(lab: Lab, name: str, tasks: float) -> str:
+def _spike_reason(lab: Lab, name: str, tasks: float) -> str:
     """Return the description of the node's load spike if it names k3s or the node counts at least `tasks` tasks.
 
     Otherwise return "": other work on this machine may have caused a spike before the demo's processes started.
@@ -308,10 +314,10 @@ def _failovers(lab: Lab) -> dict[str, str]:
 
 def _backups(lab: Lab) -> dict[str, list[str]]:
     """Return the pairs grouped by the transport that their backup uses."""
-    found: dict[str, list[str]] = {}
+    by_transport: dict[str, list[str]] = {}
     for pair in _fleet(lab)["pairs"]:
-        found.setdefault(pair["paths"][-1]["transport"], []).append(" ↔ ".join(pair["nodes"]))
-    return found
+        by_transport.setdefault(pair["paths"][-1]["transport"], []).append(" ↔ ".join(pair["nodes"]))
+    return by_transport
 
 
 def _transports(lab: Lab) -> dict[str, int]:
@@ -320,8 +326,8 @@ def _transports(lab: Lab) -> dict[str, int]:
 
 def _backup_lines(lab: Lab) -> list[str]:
     labels = {"lan": "on the LAN", "direct": "direct", "relayed": "relayed by the VPS", "": "not connected"}
-    found = _backups(lab)
-    return [f"{pair:32}{label}" for transport, label in labels.items() for pair in found.get(transport, ())]
+    by_transport = _backups(lab)
+    return [f"{pair:32}{label}" for transport, label in labels.items() for pair in by_transport.get(transport, ())]
 
 
 def _is_on(pair: Any, path: str) -> bool:
@@ -333,37 +339,39 @@ def _all_on(lab: Lab, path: str) -> bool:
     return len(pairs) == PAIRS and all(_is_on(pair, path) for pair in pairs)
 
 
-def _not_on(lab: Lab, path: str) -> str:
+def _describe_not_on(lab: Lab, path: str) -> str:
     pairs = (pair for pair in _fleet(lab)["pairs"] if not _is_on(pair, path))
     return " ".join(f"{pair['name']} is {pair['status']} on {pair['observed']}: {pair['reason']}." for pair in pairs)
 
 
-def _protected(lab: Lab) -> bool:
+def _is_protected(lab: Lab) -> bool:
     pairs = _fleet(lab)["pairs"]
     proven = all(path["proven"] for pair in pairs for path in pair["paths"])
     return len(pairs) == PAIRS and proven and all(_is_on(pair, "overlay") for pair in pairs)
 
 
-def _unprotected(lab: Lab) -> str:
-    return f"{_fleet(lab)['summary']}. {_not_on(lab, 'overlay')}"
+def _describe_unprotected(lab: Lab) -> str:
+    return f"{_fleet(lab)['summary']}. {_describe_not_on(lab, 'overlay')}"
 
 
-def _until(ready: Callable[[], T], what: str, details: Callable[[], str] = str, timeout_s: float = PATIENCE_S) -> T:
+def _until(
+    ready: Callable[[], T], description: str, details: Callable[[], str] = str, timeout_s: float = DEFAULT_TIMEOUT_S
+) -> T:
     """Poll until `ready` returns a true value, and return it. A controller that does not answer counts as not ready."""
     deadline = time.monotonic() + timeout_s
     while time.monotonic() < deadline:
         with contextlib.suppress(OSError, http.client.HTTPException):
-            if answer := ready():
-                return answer
+            if result := ready():
+                return result
         time.sleep(0.2)
     try:
-        found = details()
+        detail = details()
     except (OSError, http.client.HTTPException) as error:
-        found = f"The controller does not answer: {error}"
-    raise Broken(f"Waited {timeout_s:.0f} s in vain for {what}. {found}".strip())
+        detail = f"The controller does not answer: {error}"
+    raise StepTimeout(f"Waited {timeout_s:.0f} s in vain for {description}. {detail}".strip())
 
 
-def _duration(seconds: float) -> str:
+def _format_duration(seconds: float) -> str:
     return f"{seconds * 1000:.0f} ms" if seconds < 1 else f"{seconds:.1f} s"
 
 
@@ -374,31 +382,31 @@ def _rounded(seconds: float | None) -> float | None:
 # --- Interactive prompt ----------------------------------------------------------------------------------------------
 
 
-def play(lab: Lab) -> None:
+def run_prompt(lab: Lab) -> None:
     """Read and run fault commands until `quit`, end of input or a signal."""
-    print(f"\nThe fleet keeps running.\n{_page(lab)}")
+    print(f"\nThe fleet keeps running.\n{_page_line(lab)}")
     if not sys.stdin.isatty():
         print("Press Ctrl-C to stop.", flush=True)
         threading.Event().wait()
     print("Type help for the faults that you can inject, or quit to exit.")
     while True:
         try:
-            words = input("vagus-demo> ").split()
+            args = input("vagus-demo> ").split()
         except EOFError:
             return
-        if not words:
+        if not args:
             continue
-        if words[0] in ("quit", "exit"):
+        if args[0] in ("quit", "exit"):
             return
         try:
-            if words[0] == "help":
+            if args[0] == "help":
                 print(INTRODUCTION)
-            elif words[0] == "status":
+            elif args[0] == "status":
                 print(_wrap(_fleet(lab)["summary"]))
-            elif words[0] == "links":
+            elif args[0] == "links":
                 print("\n".join(_backup_lines(lab)))
             else:
-                lab.fault(words[0], *words[1:])
+                lab.fault(args[0], *args[1:])
                 print("Done. Watch the web page.")
         except (LabError, KeyError, OSError) as error:
             print(error)
@@ -429,33 +437,33 @@ def main(arguments: Sequence[str] | None = None) -> int:
     # Restore Ctrl-C handling, because a shell starts background jobs with SIGINT ignored.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     # Also clean up on SIGTERM and when the terminal closes, unless the signal is ignored, as under nohup.
-    for ends in (signal.SIGTERM, signal.SIGHUP):
-        if signal.getsignal(ends) is not signal.SIG_IGN:
-            signal.signal(ends, lambda number, _frame: sys.exit(128 + number))
+    for signum in (signal.SIGTERM, signal.SIGHUP):
+        if signal.getsignal(signum) is not signal.SIG_IGN:
+            signal.signal(signum, lambda number, _frame: sys.exit(128 + number))
     # The controller is on this machine, so a proxy from the environment must not be used.
     urllib.request.install_opener(urllib.request.build_opener(urllib.request.ProxyHandler({})))
-    story = Story()
+    demo_report = DemoReport()
     print("This demo simulates a small fleet on this machine. It takes about a minute.", flush=True)
     try:
         with HomesLab(HOSTS, HOMES, controller=CONTROLLER) as lab:
             try:
-                run_story(lab, story, options.port)
-            except (Broken, LabError) as error:
-                story.check(str(error), False)
+                run_demo(lab, demo_report, options.port)
+            except (StepTimeout, LabError) as error:
+                demo_report.check(str(error), False)
                 print(lab.logs(15), file=sys.stderr)
-            print("\nAll checks passed." if story.held else "\nA check FAILED; see ✗ above.", flush=True)
+            print("\nAll checks passed." if demo_report.held else "\nA check FAILED; see ✗ above.", flush=True)
             if options.json is not None:
-                report = {"held": story.held, "steps": [asdict(step) for step in story.steps]}
+                report = {"held": demo_report.held, "steps": [asdict(step) for step in demo_report.steps]}
                 options.json.write_text(json.dumps(report, indent=2) + "\n")
             if not options.once:
-                play(lab)
+                run_prompt(lab)
     except KeyboardInterrupt:
         print("\nCleaned up.")
         return 130
     except LabError as error:
         print(f"The demo could not be built: {error}", file=sys.stderr)
         return 1
-    return 0 if story.held else 1
+    return 0 if demo_report.held else 1
 
 
 if __name__ == "__main__":

@@ -22,15 +22,15 @@ from vagus_lab.harness import HostSpec, Lab
 from vagus_lab.harness.hosts import PathName
 from vagus_lab.harness.services import FLEET, MQTT_PORT, Settings, merge
 from vagus_lab.mosquitto import stop_loop
-from vagus_lab.polling import PATIENCE_S
+from vagus_lab.polling import DEFAULT_TIMEOUT_S
 from vagus_protocol import topics
 from vagus_protocol.messages import Assignment, Desired
 from vagus_protocol.signing import node_key, open_sealed, seal
 
 VPS = HostSpec("vps", "frankfurt", {"broker", "controller"})
-THREE = (VPS, HostSpec("pi1", "tokyo"), HostSpec("pi2", "austin"))
-FOUR = (*THREE, HostSpec("pi3", "berlin"))
-FOUR_WITH_ETCD = (VPS, *(HostSpec(spec.name, spec.site, {"etcd"}) for spec in FOUR[1:]))
+THREE_HOSTS = (VPS, HostSpec("pi1", "tokyo"), HostSpec("pi2", "austin"))
+FOUR_HOSTS = (*THREE_HOSTS, HostSpec("pi3", "berlin"))
+FOUR_WITH_ETCD = (VPS, *(HostSpec(spec.name, spec.site, {"etcd"}) for spec in FOUR_HOSTS[1:]))
 
 # Agent defaults that tests depend on, in seconds. Lab agents run with the shipped settings.
 REPORT_S = 2.0
@@ -50,20 +50,20 @@ CONTROLLER: Settings = {
 
 
 # Keep polling while the controller is temporarily unreachable.
-until = partial(polling.until, every_s=0.15, despite=(urllib.error.URLError, ConnectionError, TimeoutError))
+until = partial(polling.until, every_s=0.15, ignoring=(urllib.error.URLError, ConnectionError, TimeoutError))
 
 
-def begin(lab: Lab, what: str, body: object) -> None:
-    """POST `body` to /api/v1/`what`, retrying while the controller refuses it.
+def start_operation(lab: Lab, resource: str, body: object) -> None:
+    """POST `body` to /api/v1/`resource`, retrying while the controller refuses it.
 
     On a busy machine, a standby path is occasionally unproven. If the controller dies before it responds, this returns,
     and the caller can check what had started.
     """
     refusals: list[str] = []
 
-    def begun() -> bool:
+    def is_started() -> bool:
         try:
-            lab.api(f"/api/v1/{what}", method="POST", body=body)
+            lab.api(f"/api/v1/{resource}", method="POST", body=body)
         except urllib.error.HTTPError as error:
             with error:
                 refusals.append(str(json.loads(error.read())["detail"]))
@@ -72,27 +72,27 @@ def begin(lab: Lab, what: str, body: object) -> None:
             return True
         return True
 
-    until(begun, lambda: f"{what} begin: {refusals[-1:]}")
+    until(is_started, lambda: f"{resource} begin: {refusals[-1:]}")
 
 
-def holds(condition: Callable[[], object], seconds: float, what: str) -> None:
+def assert_holds(condition: Callable[[], object], seconds: float, message: str) -> None:
     """Assert that `condition` stays true for `seconds`."""
     end = time.monotonic() + seconds
     while time.monotonic() < end:
-        assert condition(), what
+        assert condition(), message
         time.sleep(0.2)
 
 
-def shake_hands(lab: Lab) -> None:
+def trigger_handshakes(lab: Lab) -> None:
     """Trigger the WireGuard handshake of every tunnel. Experiments use this; tests start without it."""
     hosts = list(lab.hosts.values())
-    for turn, host in enumerate(hosts[:-1], 1):
-        peers = [address for peer in hosts[turn:] for address in (peer.overlay, peer.backup)]
+    for index, host in enumerate(hosts[:-1], 1):
+        peers = [address for peer in hosts[index:] for address in (peer.overlay, peer.backup)]
         host.run(["bash", "-c", 'for peer; do echo >"/dev/udp/$peer/9"; done', "bash", *peers], check=False)
 
 
 @contextlib.contextmanager
-def running(
+def running_fleet(
     specs: Sequence[HostSpec],
     *,
     agent: Settings | None = None,
@@ -106,7 +106,7 @@ def running(
     """
     with Lab(specs, cgnat=cgnat, agent=agent, controller=merge(CONTROLLER, controller or {})) as lab:
         if cgnat:
-            lab.cgnat_drop(False)
+            lab.set_cgnat_drop(False)
         lab.start_broker()
         lab.start_agents()
         lab.start_controller()
@@ -114,7 +114,7 @@ def running(
             lab.wait_routed()
             lab.start_etcd()
         try:
-            until_well(lab)
+            until_healthy(lab)
         except AssertionError:
             print(lab.logs())
             raise
@@ -129,7 +129,7 @@ def fleet(lab: Lab) -> Any:
 
 
 def node(lab: Lab, name: str) -> Any:
-    return next(one for one in fleet(lab)["nodes"] if one["name"] == name)
+    return next(entry for entry in fleet(lab)["nodes"] if entry["name"] == name)
 
 
 def pair_name(a: str, b: str) -> str:
@@ -137,52 +137,52 @@ def pair_name(a: str, b: str) -> str:
 
 
 def pair(lab: Lab, a: str, b: str) -> Any:
-    return next(one for one in fleet(lab)["pairs"] if one["name"] == pair_name(a, b))
+    return next(entry for entry in fleet(lab)["pairs"] if entry["name"] == pair_name(a, b))
 
 
 def verdict(lab: Lab, a: str, b: str, path: PathName) -> Any:
     """Return the controller's verdict on one path of a pair."""
-    return next(one["verdict"] for one in pair(lab, a, b)["paths"] if one["path"] == path)
+    return next(entry["verdict"] for entry in pair(lab, a, b)["paths"] if entry["path"] == path)
 
 
-def problem(lab: Lab, path: str, body: object) -> tuple[int, str]:
+def post_expecting_error(lab: Lab, path: str, body: object) -> tuple[int, str]:
     """POST a request that must fail, and return its status and error detail."""
     try:
-        answer = lab.api(path, method="POST", body=body)
+        response = lab.api(path, method="POST", body=body)
     except urllib.error.HTTPError as error:
         with error:
             return error.code, str(json.loads(error.read())["detail"])
-    raise AssertionError(f"{path} took {body}: {answer}")
+    raise AssertionError(f"{path} took {body}: {response}")
 
 
-class Since:
+class HistorySince:
     """Gives access to the ledger entries and events recorded after this object was created."""
 
     def __init__(self, lab: Lab) -> None:
         self._lab = lab
-        self._ids = {what: self._newest(what) for what in ("ledger", "events")}
+        self._ids = {resource: self._newest_id(resource) for resource in ("ledger", "events")}
 
-    def _newest(self, what: str) -> int:
-        found = self._lab.api(f"/api/v1/{what}?limit=1")
-        return int(found[0]["id"]) if found else 0
+    def _newest_id(self, resource: str) -> int:
+        entries = self._lab.api(f"/api/v1/{resource}?limit=1")
+        return int(entries[0]["id"]) if entries else 0
 
-    def _entries(self, what: str) -> list[Any]:
-        found = self._lab.api(f"/api/v1/{what}?limit=1000")
-        return [one for one in reversed(found) if one["id"] > self._ids[what]]
+    def _entries(self, resource: str) -> list[Any]:
+        entries = self._lab.api(f"/api/v1/{resource}?limit=1000")
+        return [entry for entry in reversed(entries) if entry["id"] > self._ids[resource]]
 
     def ledger(self, action: str = "", subject: str = "") -> list[Any]:
         """Return the new ledger entries that match, oldest first."""
-        found = self._entries("ledger")
-        return [one for one in found if action in ("", one["action"]) and subject in ("", one["subject"])]
+        entries = self._entries("ledger")
+        return [entry for entry in entries if action in ("", entry["action"]) and subject in ("", entry["subject"])]
 
-    def moves(self, *which: tuple[str, str]) -> set[tuple[str, str]]:
-        """Return (action, pair) for each new ledger entry that moved traffic, limited to `which` if given."""
-        names = {pair_name(*one) for one in which}
+    def moves(self, *selected: tuple[str, str]) -> set[tuple[str, str]]:
+        """Return (action, pair) for each new ledger entry that moved traffic, limited to `selected` if given."""
+        names = {pair_name(*entry) for entry in selected}
         moving = ("failover", "failback", "switchover", "adopt", "revert")
-        found = [one for one in self.ledger() if one["action"] in moving]
-        return {(one["action"], one["subject"]) for one in found if not names or one["subject"] in names}
+        entries = [entry for entry in self.ledger() if entry["action"] in moving]
+        return {(entry["action"], entry["subject"]) for entry in entries if not names or entry["subject"] in names}
 
-    def unfounded(self) -> set[str]:
+    def unexplained_failovers(self) -> set[str]:
         """Return the pairs that failed over although neither end reported the overlay as down.
 
         On an overloaded machine, a tunnel can stall long enough for a pair to fail over correctly without being cut.
@@ -196,11 +196,11 @@ class Since:
 
     def events(self, kind: str = "", text: str = "", subject: str = "") -> list[Any]:
         """Return the new events that match, oldest first."""
-        found = self._entries("events")
+        entries = self._entries("events")
         return [
-            one
-            for one in found
-            if kind in ("", one["kind"]) and text in one["text"] and subject in ("", one["subject"])
+            event
+            for event in entries
+            if kind in ("", event["kind"]) and text in event["text"] and subject in ("", event["subject"])
         ]
 
 
@@ -210,22 +210,22 @@ class Since:
 def routes(lab: Lab, host: str, peers: Iterable[str]) -> dict[str, tuple[str, str]]:
     """Return the devices that `host` uses to reach each peer, as (IPv4, IPv6). "" means no route."""
     wanted = {peer: (lab[peer].service, lab[peer].service6) for peer in peers}
-    asked = "".join(f"route get {address}\n" for addresses in wanted.values() for address in addresses)
-    done = lab[host].run(["ip", "-force", "-json", "-batch", "-"], check=False, input=asked)
-    found = [one for line in done.stdout.splitlines() if line.strip() for one in json.loads(line)]
-    device = {one["dst"]: str(one.get("dev", "")) for one in found if one}
-    return {peer: (device.get(four, ""), device.get(six, "")) for peer, (four, six) in wanted.items()}
+    batch = "".join(f"route get {address}\n" for addresses in wanted.values() for address in addresses)
+    result = lab[host].run(["ip", "-force", "-json", "-batch", "-"], check=False, input=batch)
+    entries = [entry for line in result.stdout.splitlines() if line.strip() for entry in json.loads(line)]
+    device = {entry["dst"]: str(entry.get("dev", "")) for entry in entries if entry}
+    return {peer: (device.get(ipv4, ""), device.get(ipv6, "")) for peer, (ipv4, ipv6) in wanted.items()}
 
 
 def route(lab: Lab, host: str, peer: str) -> tuple[str, str]:
     return routes(lab, host, [peer])[peer]
 
 
-def kernel_goes(lab: Lab, host: str, peer: str, path: PathName) -> bool:
+def kernel_uses(lab: Lab, host: str, peer: str, path: PathName) -> bool:
     return route(lab, host, peer) == (lab.interfaces[path],) * 2
 
 
-def table(lab: Lab, host: str, peer: str = "") -> list[str]:
+def routing_table(lab: Lab, host: str, peer: str = "") -> list[str]:
     """Return the host's rules and the agent's routes as `ip` prints them, or only the routes to `peer`."""
     commands = ("ip rule", "ip -6 rule", "ip route show table 5180", "ip -6 route show table 5180")
     lines = sorted(line.strip() for line in lab[host].run(["sh", "-c", "; ".join(commands)]).stdout.splitlines())
@@ -243,182 +243,194 @@ def pairs(lab: Lab) -> list[tuple[str, str]]:
     return [(a, b) for a in names for b in names if a < b]
 
 
-def ends_go(lab: Lab, path: PathName, which: Iterable[tuple[str, str]]) -> bool:
+def both_ends_use(lab: Lab, path: PathName, selected: Iterable[tuple[str, str]]) -> bool:
     """Return whether the kernels at both ends of every pair use `path`, for IPv4 and IPv6."""
     peers: dict[str, list[str]] = {}
-    for a, b in which:
+    for a, b in selected:
         peers.setdefault(a, []).append(b)
         peers.setdefault(b, []).append(a)
-    return all({*routes(lab, host, mine).values()} == {(lab.interfaces[path],) * 2} for host, mine in peers.items())
+    return all(
+        {*routes(lab, host, host_peers).values()} == {(lab.interfaces[path],) * 2} for host, host_peers in peers.items()
+    )
 
 
-def settled_on(lab: Lab, path: PathName, which: Iterable[tuple[str, str]] | None = None) -> bool:
+def settled_on(lab: Lab, path: PathName, selected: Iterable[tuple[str, str]] | None = None) -> bool:
     """Return whether the controller and the kernels agree that the pairs (default: all) have settled on `path`."""
-    wanted = list(which if which is not None else pairs(lab))
-    told = {one["name"]: one for one in fleet(lab)["pairs"]}
+    wanted = list(selected if selected is not None else pairs(lab))
+    by_name = {entry["name"]: entry for entry in fleet(lab)["pairs"]}
     for a, b in wanted:
-        one = told.get(pair_name(a, b))
-        if one is None or one["observed"] != [path, path] or one["status"] not in ("settled", "held"):
+        entry = by_name.get(pair_name(a, b))
+        if entry is None or entry["observed"] != [path, path] or entry["status"] not in ("settled", "held"):
             return False
-    return ends_go(lab, path, wanted)
+    return both_ends_use(lab, path, wanted)
 
 
-def until_settled(lab: Lab, path: PathName, which: Iterable[tuple[str, str]] | None = None) -> None:
-    wanted = None if which is None else list(which)
-    until(lambda: settled_on(lab, path, wanted), lambda: f"{wanted or 'all pairs'} settled on {path}: {state(lab)}")
+def until_settled(lab: Lab, path: PathName, selected: Iterable[tuple[str, str]] | None = None) -> None:
+    wanted = None if selected is None else list(selected)
+    until(
+        lambda: settled_on(lab, path, wanted),
+        lambda: f"{wanted or 'all pairs'} settled on {path}: {describe_state(lab)}",
+    )
 
 
-def until_well(lab: Lab) -> None:
+def until_healthy(lab: Lab) -> None:
     """Wait until every node reports, every path is proven, and all traffic is on the overlay."""
 
-    def well() -> bool:
-        told = fleet(lab)
-        ready = [one["name"] for one in told["nodes"] if one["liveness"]["state"] == "fresh"]
+    def is_healthy() -> bool:
+        view = fleet(lab)
+        ready = [entry["name"] for entry in view["nodes"] if entry["liveness"]["state"] == "fresh"]
         # Check "proven" instead of "up": busy CPUs lose probes, which leaves a link degraded for a minute.
-        proven = [path["proven"] for one in told["pairs"] for path in one["paths"]]
+        proven = [path["proven"] for entry in view["pairs"] for path in entry["paths"]]
         return (
-            told["observer"]["state"] == "connected"
+            view["observer"]["state"] == "connected"
             and set(ready) >= set(agents(lab))
             and len(proven) == 2 * len(pairs(lab))
             and all(proven)
             and settled_on(lab, "overlay")
         )
 
-    until(well, lambda: f"all well: {state(lab)}")
+    until(is_healthy, lambda: f"all well: {describe_state(lab)}")
 
 
 def failback(lab: Lab, a: str, b: str) -> None:
     """Wait until the overlay is proven, then fail the pair back as an operator would."""
     name = pair_name(a, b)
-    until(lambda: next(one["proven"] for one in pair(lab, a, b)["paths"] if one["path"] == "overlay"), "overlay proven")
+    until(
+        lambda: next(entry["proven"] for entry in pair(lab, a, b)["paths"] if entry["path"] == "overlay"),
+        "overlay proven",
+    )
     lab.api("/api/v1/failback", method="POST", body={"pair": name})
     until_settled(lab, "overlay", [(a, b)])
 
 
 def heal(lab: Lab) -> None:
     """Restore both networks, fail back held pairs, and wait until the fleet is healthy."""
-    lab.mend("overlay")
-    lab.mend("backup")
-    for one in fleet(lab)["pairs"]:
-        if one["status"] == "held":
-            failback(lab, *one["nodes"])
-    until_well(lab)
+    lab.restore("overlay")
+    lab.restore("backup")
+    for entry in fleet(lab)["pairs"]:
+        if entry["status"] == "held":
+            failback(lab, *entry["nodes"])
+    until_healthy(lab)
 
 
 @contextlib.contextmanager
-def healed(lab: Lab) -> Iterator[Lab]:
+def healthy_fleet(lab: Lab) -> Iterator[Lab]:
     """Ensure that the fleet is healthy before and after a test, and that no packet left a host unencrypted."""
-    until_well(lab)
+    until_healthy(lab)
     leaks = lab.leaks()
     yield lab
     heal(lab)
     assert lab.leaks() == leaks, "packets to service addresses left a host in the clear"
 
 
-def state(lab: Lab) -> str:
+def describe_state(lab: Lab) -> str:
     """Describe the fleet's current state for an assertion message."""
     try:
-        told = fleet(lab)
+        view = fleet(lab)
     except OSError as error:
         return f"the controller does not answer: {error}"
-    lines = [f"{told['summary']} (observer {told['observer']['state']})"]
-    for one in told["pairs"]:
-        a, b = one["nodes"]
-        paths = {path["path"]: (path["verdict"]["state"], path["verdict"]["reason"]) for path in one["paths"]}
+    lines = [f"{view['summary']} (observer {view['observer']['state']})"]
+    for entry in view["pairs"]:
+        a, b = entry["nodes"]
+        paths = {path["path"]: (path["verdict"]["state"], path["verdict"]["reason"]) for path in entry["paths"]}
         kernels = route(lab, a, b), route(lab, b, a)
-        lines.append(f"{one['name']}: {one['status']} {one['assigned']} {one['observed']} {one['reason']!r} {kernels}")
+        lines.append(
+            f"{entry['name']}: {entry['status']} {entry['assigned']} {entry['observed']} {entry['reason']!r} {kernels}"
+        )
         lines.append(f"    {paths}")
-        lines += [f"    {path['path']} is unproven: {path['unproven']}" for path in one["paths"] if not path["proven"]]
-        if one["assigned"] != "overlay":
-            lines += [f"    {check}" for check in lab.api(f"/api/v1/why/{one['name']}")["checks"]]
+        lines += [
+            f"    {path['path']} is unproven: {path['unproven']}" for path in entry["paths"] if not path["proven"]
+        ]
+        if entry["assigned"] != "overlay":
+            lines += [f"    {check}" for check in lab.api(f"/api/v1/why/{entry['name']}")["checks"]]
     return "\n".join(lines)
 
 
 def restart_agents(lab: Lab, *names: str, settings: Settings | None = None) -> None:
     """Stop the agents (default: all) with SIGTERM and start them again, optionally with other settings."""
     names = names or tuple(agents(lab))
-    with ThreadPoolExecutor() as side_by_side:
-        list(side_by_side.map(lambda name: lab.process(name, "agent").stop(), names))
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(lambda name: lab.process(name, "agent").stop(), names))
     lab.start_agents(*names, settings=settings)
 
 
 # --- Querying the broker ---------------------------------------------------------------------------------------------
 
 
-class Heard(NamedTuple):
+class ReceivedMessage(NamedTuple):
     topic: str
     payload: bytes
     retained: bool
 
 
-class Wire:
+class LabMqttClient:
     """An external MQTT client of the lab's broker that logs in with `user`'s password."""
 
     def __init__(self, lab: Lab, user: str = "controller", *subscribe: str) -> None:
-        broker = lab.the("broker")
+        broker = lab.host_with_role("broker")
         if "broker" not in lab.urls:
             lab.urls["broker"] = lab.publish(broker, MQTT_PORT)
         self._port = int(lab.urls["broker"].rpartition(":")[2])
         self._lab = lab
         self._subscribe = subscribe
         self._ready = threading.Event()
-        self.heard: list[Heard] = []
-        self.on_heard: Callable[[Heard], None] = lambda _: None
+        self.received: list[ReceivedMessage] = []
+        self.on_received: Callable[[ReceivedMessage], None] = lambda _: None
         self._client = Client(CallbackAPIVersion.VERSION2)
         self._client.max_queued_messages_set(0)
         self._client.username_pw_set(user, lab.passwords[user])
-        self._client.on_connect = self._connected
+        self._client.on_connect = self._on_connect
         self._client.on_subscribe = lambda *_: self._ready.set()
-        self._client.on_message = self._message
+        self._client.on_message = self._on_message
 
-    def __enter__(self) -> Wire:
+    def __enter__(self) -> LabMqttClient:
         self._client.connect("127.0.0.1", self._port)
         self._client.loop_start()
-        assert self._ready.wait(PATIENCE_S), "the broker does not answer"
+        assert self._ready.wait(DEFAULT_TIMEOUT_S), "the broker does not answer"
         return self
 
     def __exit__(self, *_: object) -> None:
         self._client.disconnect()
         stop_loop(self._client)
 
-    def _connected(self, client: Client, *_: object) -> None:
+    def _on_connect(self, client: Client, *_: object) -> None:
         if self._subscribe:
-            client.subscribe([(one, 1) for one in self._subscribe])
+            client.subscribe([(topic, 1) for topic in self._subscribe])
         else:
             self._ready.set()
 
-    def _message(self, _client: Client, _data: object, message: MQTTMessage) -> None:
-        heard = Heard(message.topic, bytes(message.payload), message.retain)
-        self.heard.append(heard)
-        self.on_heard(heard)
+    def _on_message(self, _client: Client, _data: object, message: MQTTMessage) -> None:
+        received = ReceivedMessage(message.topic, bytes(message.payload), message.retain)
+        self.received.append(received)
+        self.on_received(received)
 
     def publish(self, topic: str, payload: bytes, *, retain: bool = False) -> None:
         """Publish with QoS 1 and wait for the broker's acknowledgement."""
-        self._client.publish(topic, payload, qos=1, retain=retain).wait_for_publish(PATIENCE_S)
+        self._client.publish(topic, payload, qos=1, retain=retain).wait_for_publish(DEFAULT_TIMEOUT_S)
 
 
 def retained(lab: Lab, leaf: topics.NodeLeaf) -> dict[str, bytes]:
     """Return each node's retained message on the topic `leaf`, keyed by node name."""
     wanted, echo = f"{topics.ROOT}/{FLEET}/nodes/+/{leaf}", f"{topics.ROOT}/{FLEET}/echo/{secrets.token_hex(4)}"
-    with Wire(lab, "controller", wanted, echo) as wire:
+    with LabMqttClient(lab, "controller", wanted, echo) as client:
         # Retained messages arrive before any later message, so the echo marks their end.
-        wire.publish(echo, b"that is all")
-        until(lambda: any(one.topic == echo for one in wire.heard), "the broker's echo")
-        found = {}
-        for one in wire.heard:
-            where = topics.parse(one.topic)
-            if one.retained and isinstance(where, topics.NodeTopic):
-                found[where.node] = one.payload
-        return found
+        client.publish(echo, b"that is all")
+        until(lambda: any(message.topic == echo for message in client.received), "the broker's echo")
+        payloads = {}
+        for message in client.received:
+            topic = topics.parse(message.topic)
+            if message.retained and isinstance(topic, topics.NodeTopic):
+                payloads[topic.node] = message.payload
+        return payloads
 
 
-def desired_of(lab: Lab, name: str, payload: bytes) -> Desired:
-    found = open_sealed(payload, node_key(lab.fleet_key, name), FLEET, name)
-    assert isinstance(found, Desired), found
-    return found
+def open_desired(lab: Lab, name: str, payload: bytes) -> Desired:
+    desired = open_sealed(payload, node_key(lab.fleet_key, name), FLEET, name)
+    assert isinstance(desired, Desired), desired
+    return desired
 
 
-def sealed(
+def rogue_desired(
     lab: Lab, name: str, term: tuple[int, int], assignments: Mapping[str, str], *, key: bytes | None = None
 ) -> bytes:
     """Return a signed `Desired` message from a rogue controller named "mallory".

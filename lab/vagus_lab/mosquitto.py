@@ -18,18 +18,18 @@ from typing import Any, NamedTuple
 import paho.mqtt.client as mqtt
 from paho.mqtt.enums import CallbackAPIVersion
 
-from vagus_lab.polling import PATIENCE_S
+from vagus_lab.polling import DEFAULT_TIMEOUT_S
 from vagus_lab.ports import free_port
 from vagus_lab.server import ServerProcess
 
 
-class Certificates(NamedTuple):
+class BrokerCertificates(NamedTuple):
     ca: Path
     cert: Path
     key: Path
 
 
-def certificates(folder: Path) -> Certificates:
+def create_certificates(folder: Path) -> BrokerCertificates:
     """Create a CA and a server certificate for 127.0.0.1 and localhost with `openssl`."""
 
     def openssl(*arguments: str) -> None:
@@ -43,7 +43,7 @@ def certificates(folder: Path) -> Certificates:
         *("x509", "-req", "-in", "server.csr", "-CA", "ca.pem", "-CAkey", "ca.key", "-CAcreateserial"),
         *("-out", "server.pem", "-days", "2", "-extfile", "san"),
     )
-    return Certificates(folder / "ca.pem", folder / "server.pem", folder / "server.key")
+    return BrokerCertificates(folder / "ca.pem", folder / "server.pem", folder / "server.key")
 
 
 class Mosquitto(ServerProcess):
@@ -59,7 +59,7 @@ class Mosquitto(ServerProcess):
         listeners: int = 1,
         users: dict[str, str] | None = None,
         acl: str = "",
-        tls: Certificates | None = None,
+        tls: BrokerCertificates | None = None,
         options: tuple[str, ...] = (),
     ) -> None:
         self.ports = tuple(free_port() for _ in range(listeners))
@@ -99,9 +99,9 @@ class Mosquitto(ServerProcess):
         self._folder.cleanup()
 
     def start(self) -> None:
-        self._launch(["mosquitto", "-c", str(self._conf)], self._answers, 10)
+        self._launch(["mosquitto", "-c", str(self._conf)], self._is_ready, 10)
 
-    def _answers(self) -> bool:
+    def _is_ready(self) -> bool:
         try:
             socket.create_connection(("127.0.0.1", self.port), timeout=1).close()
         except OSError:
@@ -110,10 +110,10 @@ class Mosquitto(ServerProcess):
 
     def kill(self) -> None:
         """Kill the broker with SIGKILL, so that it neither disconnects its clients nor saves anything."""
-        self._end(signal.SIGKILL)
+        self._terminate(signal.SIGKILL)
 
 
-class Relay:
+class TcpRelay:
     """A TCP relay on `port` that gives a running broker a second address."""
 
     def __init__(self, port: int, target: int) -> None:
@@ -122,7 +122,7 @@ class Relay:
         self._sockets: list[socket.socket] = []
         self._threads = [threading.Thread(target=self._accept, daemon=True)]
 
-    def __enter__(self) -> Relay:
+    def __enter__(self) -> TcpRelay:
         self._threads[0].start()
         return self
 
@@ -138,10 +138,10 @@ class Relay:
     def _accept(self) -> None:
         with contextlib.suppress(OSError):
             while True:
-                near, _ = self._server.accept()
-                far = socket.create_connection(("127.0.0.1", self._target))
-                self._sockets += [near, far]
-                for source, sink in ((near, far), (far, near)):
+                client, _ = self._server.accept()
+                upstream = socket.create_connection(("127.0.0.1", self._target))
+                self._sockets += [client, upstream]
+                for source, sink in ((client, upstream), (upstream, client)):
                     thread = threading.Thread(target=self._copy, args=(source, sink), daemon=True)
                     self._threads.append(thread)
                     thread.start()
@@ -154,7 +154,7 @@ class Relay:
             sink.shutdown(socket.SHUT_RDWR)
 
 
-class Seen(NamedTuple):
+class RecordedMessage(NamedTuple):
     topic: str
     payload: bytes
     retained: bool
@@ -170,14 +170,14 @@ def stop_loop(client: mqtt.Client) -> None:
     client._reset_sockets()
 
 
-class Watcher:
+class MqttRecorder:
     """An MQTT client that records a broker's messages in order.
 
     It uses plain paho, so it shares no code with the clients under test.
     """
 
     def __init__(self, port: int, topic: str = "#", *, user: str = "", password: str = "", ca: str = "") -> None:
-        self._queue: queue.Queue[Seen] = queue.Queue()
+        self._queue: queue.Queue[RecordedMessage] = queue.Queue()
         self._ready: queue.Queue[bool] = queue.Queue()
         self._client = mqtt.Client(CallbackAPIVersion.VERSION2)
         if user:
@@ -190,8 +190,8 @@ class Watcher:
         self._client.connect("127.0.0.1", port)
         self._client.loop_start()
 
-    def __enter__(self) -> Watcher:
-        self._ready.get(timeout=PATIENCE_S)
+    def __enter__(self) -> MqttRecorder:
+        self._ready.get(timeout=DEFAULT_TIMEOUT_S)
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, tb: TracebackType | None) -> None:
@@ -199,33 +199,35 @@ class Watcher:
         stop_loop(self._client)
 
     def _on_message(self, _client: mqtt.Client, _data: Any, message: mqtt.MQTTMessage) -> None:
-        self._queue.put(Seen(message.topic, bytes(message.payload), message.retain, message.qos))
+        self._queue.put(RecordedMessage(message.topic, bytes(message.payload), message.retain, message.qos))
 
     def publish(self, topic: str, payload: bytes, *, retain: bool = False) -> None:
-        self._client.publish(topic, payload, qos=1, retain=retain).wait_for_publish(PATIENCE_S)
+        self._client.publish(topic, payload, qos=1, retain=retain).wait_for_publish(DEFAULT_TIMEOUT_S)
 
     def send(self, topic: str, payload: bytes) -> None:
         """Publish with QoS 0 and return without waiting."""
         self._client.publish(topic, payload, qos=0)
 
-    def wait_for(self, wanted: Callable[[Seen], bool], what: str, timeout: float = PATIENCE_S) -> Seen:
-        """Return the next message for which `wanted` is true, discarding earlier messages."""
+    def wait_for(
+        self, predicate: Callable[[RecordedMessage], bool], description: str, timeout: float = DEFAULT_TIMEOUT_S
+    ) -> RecordedMessage:
+        """Return the next message for which `predicate` is true, discarding earlier messages."""
         deadline = time.monotonic() + timeout
-        passed: list[Seen] = []
+        skipped: list[RecordedMessage] = []
         while True:
             try:
-                seen = self._queue.get(timeout=max(deadline - time.monotonic(), 0.001))
+                message = self._queue.get(timeout=max(deadline - time.monotonic(), 0.001))
             except queue.Empty:
-                raise AssertionError(f"no {what} within {timeout:g} s; saw {passed[-20:]}") from None
-            if wanted(seen):
-                return seen
-            passed.append(seen)
+                raise AssertionError(f"no {description} within {timeout:g} s; saw {skipped[-20:]}") from None
+            if predicate(message):
+                return message
+            skipped.append(message)
 
-    def drain(self, quiet_s: float = 0.3) -> list[Seen]:
+    def drain(self, quiet_s: float = 0.3) -> list[RecordedMessage]:
         """Return all messages received until none has arrived for `quiet_s` seconds."""
-        seen: list[Seen] = []
+        messages: list[RecordedMessage] = []
         while True:
             try:
-                seen.append(self._queue.get(timeout=quiet_s))
+                messages.append(self._queue.get(timeout=quiet_s))
             except queue.Empty:
-                return seen
+                return messages

@@ -11,13 +11,13 @@ import threading
 from collections.abc import Iterator
 from pathlib import Path
 
-_LOWEST = 10_000
+_MIN_PORT = 10_000
 _EPHEMERAL = int(Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split()[0])
-_PORTS = range(_LOWEST, max(_EPHEMERAL, 2 * _LOWEST))
+_PORTS = range(_MIN_PORT, max(_EPHEMERAL, 2 * _MIN_PORT))
 _BLOCK = 50
 
 
-def _unclaimed() -> Iterator[int]:
+def _reserve_ports() -> Iterator[int]:
     """Yield ports from blocks that this process has reserved.
 
     A block is reserved by binding an abstract Unix socket, whose name stays taken until the process exits.
@@ -35,7 +35,7 @@ def _unclaimed() -> Iterator[int]:
         yield from range(block, block + _BLOCK)
 
 
-_ours = _unclaimed()
+_reserved_ports = _reserve_ports()
 _lock = threading.Lock()
 
 
@@ -46,14 +46,14 @@ def free_port() -> int:
     process.
     """
     with _lock:
-        for port in _ours:
+        for port in _reserved_ports:
             with socket.socket() as sock, contextlib.suppress(OSError):
                 sock.bind(("127.0.0.1", port))
                 return port
     raise AssertionError(f"no free port in {_PORTS}")
 
 
-def answers(port: int) -> bool:
+def is_listening(port: int) -> bool:
     """Return whether a server accepts connections on this loopback port."""
     try:
         socket.create_connection(("127.0.0.1", port), timeout=5).close()

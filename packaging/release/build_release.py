@@ -31,118 +31,124 @@ from install_release import PARTS, Refused, Requirement
 from wheelhouse import (
     PLATFORMS,
     PYTHONS,
-    Target,
+    BuildTarget,
     Wheelhouse,
     default_cache,
-    epoch_of,
     needed_glibc,
-    read,
+    read_lock_file,
     run,
     sha256_of,
+    source_epoch,
     targets,
 )
 
 SOURCE: Final = Path(__file__).parents[2]
 
 
-def build(house: Wheelhouse, source: Path, out: Path, wanted: Sequence[Target], *, may_compile: bool) -> Path:
+def build(wheelhouse: Wheelhouse, source: Path, out: Path, wanted: Sequence[BuildTarget], *, may_compile: bool) -> Path:
     """Build the release and return its directory. An existing directory is replaced only after the build succeeds."""
-    epoch = epoch_of(source)
+    epoch = source_epoch(source)
     # Process the oldest Python first, because abi3 wheels compiled for it also work on newer ones.
-    locks = {target: read(target.lock) for target in sorted(wanted, key=lambda one: PYTHONS.index(one.python))}
-    files = {target: house.fetch(target, lock) for target, lock in locks.items()}
-    wheels = {target: _wheels(house, target, found, may_compile=may_compile) for target, found in files.items()}
-    house.say("building vagus")
-    own = house.build(source, epoch)
-    version = own.name.split("-")[1]
+    locks = {
+        target: read_lock_file(target.lock)
+        for target in sorted(wanted, key=lambda candidate: PYTHONS.index(candidate.python))
+    }
+    files = {target: wheelhouse.fetch(target, lock) for target, lock in locks.items()}
+    wheels = {
+        target: _collect_wheels(wheelhouse, target, target_files, may_compile=may_compile)
+        for target, target_files in files.items()
+    }
+    wheelhouse.echo("building vagus")
+    vagus_wheel = wheelhouse.build(source, epoch)
+    version = vagus_wheel.name.split("-")[1]
     partial = out / f".vagus-{version}.partial"
     shutil.rmtree(partial, ignore_errors=True)
-    for target, found in wheels.items():
-        _lay_out(partial, target, version, {**found, _own(own, version): own})
-    about = {
+    for target, target_files in wheels.items():
+        _lay_out(partial, target, version, {**target_files, _vagus_requirement(vagus_wheel, version): vagus_wheel})
+    manifest = {
         "version": version,
         "commit": _commit(source),
         "targets": {
-            str(target): {"glibc": needed_glibc((path.name for path in found.values()), target.python)}
-            for target, found in wheels.items()
+            str(target): {"glibc": needed_glibc((path.name for path in target_files.values()), target.python)}
+            for target, target_files in wheels.items()
         },
     }
-    (partial / "release.json").write_text(json.dumps(about, indent=1, sort_keys=True) + "\n")
+    (partial / "release.json").write_text(json.dumps(manifest, indent=1, sort_keys=True) + "\n")
     shutil.copyfile(source / "packaging/release/install_release.py", partial / "install-release")
     for example in source.glob("*/vagus_*/examples/*"):
         units = (".service", ".path", ".timer", "backoff.conf", "k3s.conf", "kubeadm.conf")
         folder = partial / ("systemd" if example.name.endswith(units) else "examples")
         folder.mkdir(exist_ok=True)
         shutil.copyfile(example, folder / example.name)
-    _seal(partial, epoch)
+    _finalize(partial, epoch)
     final = out / f"vagus-{version}"
     shutil.rmtree(final, ignore_errors=True)
     partial.replace(final)
     return final
 
 
-def _wheels(
-    house: Wheelhouse, target: Target, files: dict[Requirement, Path], *, may_compile: bool
+def _collect_wheels(
+    wheelhouse: Wheelhouse, target: BuildTarget, files: dict[Requirement, Path], *, may_compile: bool
 ) -> dict[Requirement, Path]:
     """Return the wheel for each requirement, building those that are available only as source."""
-    compiled = {each: path for each, path in files.items() if each.build == "compile"}
-    missing = [each for each in compiled if compiled_wheel(house, each, target) is None]
+    compiled = {requirement: path for requirement, path in files.items() if requirement.build == "compile"}
+    missing = [requirement for requirement in compiled if compiled_wheel(wheelhouse, requirement, target) is None]
     if missing and not (may_compile and target.platform == "armv7l"):
-        names = ", ".join(f"{each.name} {each.version}" for each in missing)
+        names = ", ".join(f"{requirement.name} {requirement.version}" for requirement in missing)
         raise Refused(
             f"{target}: no published wheels for {names}. Compile them with --compile-armv7l (needs root, mmdebstrap "
             "and qemu-user-static; takes a few minutes the first time), or skip the platform: --platform x86_64 "
             "--platform aarch64"
         )
     if missing:
-        compile_all(house, target, {each: compiled[each] for each in missing})
-    found = {}
-    for each, path in files.items():
-        if each.build == "pure":
-            found[each] = house.pure(each, path)
-        elif each.build == "compile":
-            wheel = compiled_wheel(house, each, target)
+        compile_all(wheelhouse, target, {requirement: compiled[requirement] for requirement in missing})
+    wheels = {}
+    for requirement, path in files.items():
+        if requirement.build == "pure":
+            wheels[requirement] = wheelhouse.pure_wheel(requirement, path)
+        elif requirement.build == "compile":
+            wheel = compiled_wheel(wheelhouse, requirement, target)
             assert wheel is not None
-            found[each] = wheel
+            wheels[requirement] = wheel
         else:
-            found[each] = path
-    return found
+            wheels[requirement] = path
+    return wheels
 
 
-def compiled_wheel(house: Wheelhouse, each: Requirement, target: Target) -> Path | None:
+def compiled_wheel(wheelhouse: Wheelhouse, requirement: Requirement, target: BuildTarget) -> Path | None:
     """Return the cached wheel that was compiled for `target`, or None.
 
     An abi3 wheel for an older Python is preferred, because a release can hold only one file with a given name.
     """
     for python in PYTHONS[: PYTHONS.index(target.python) + 1]:
-        wheel = house.built(f"{each.sha256}-{target._replace(python=python)}")
+        wheel = wheelhouse.built_wheel(f"{requirement.sha256}-{target._replace(python=python)}")
         if wheel is not None and (python == target.python or "-abi3-" in wheel.name):
             return wheel
     return None
 
 
-def _own(wheel: Path, version: str) -> Requirement:
+def _vagus_requirement(wheel: Path, version: str) -> Requirement:
     return Requirement("vagus", version, sha256_of(wheel), tuple(PARTS), wheel.name)
 
 
-def _lay_out(folder: Path, target: Target, version: str, wheels: dict[Requirement, Path]) -> None:
+def _lay_out(folder: Path, target: BuildTarget, version: str, wheels: dict[Requirement, Path]) -> None:
     lines = [
         f"# vagus {version} for {target}. By hand, in a virtual environment, from this folder:",
         "# pip install --no-index --no-deps --require-hashes --find-links ../wheels/any "
         f"--find-links ../wheels/{target.platform} -r {target}.txt",
     ]
-    for each, path in sorted(wheels.items(), key=lambda one: one[0].name):
-        place = folder / "wheels" / ("any" if path.name.endswith("-any.whl") else target.platform)
-        place.mkdir(parents=True, exist_ok=True)
-        if not (place / path.name).exists():
-            shutil.copyfile(path, place / path.name)
-        line = Requirement(each.name, each.version, sha256_of(path), each.parts, path.name)
-        lines.append(lock_release.line_of(line))
+    for requirement, path in sorted(wheels.items(), key=lambda item: item[0].name):
+        wheel_dir = folder / "wheels" / ("any" if path.name.endswith("-any.whl") else target.platform)
+        wheel_dir.mkdir(parents=True, exist_ok=True)
+        if not (wheel_dir / path.name).exists():
+            shutil.copyfile(path, wheel_dir / path.name)
+        line = Requirement(requirement.name, requirement.version, sha256_of(path), requirement.parts, path.name)
+        lines.append(lock_release.format_line(line))
     (folder / "locks").mkdir(exist_ok=True)
     (folder / "locks" / f"{target}.txt").write_text("\n".join(lines) + "\n")
 
 
-def _seal(folder: Path, epoch: int) -> None:
+def _finalize(folder: Path, epoch: int) -> None:
     """Write SHA256SUMS, and normalize file modes and timestamps to make the build reproducible."""
     files = sorted(path.relative_to(folder) for path in folder.rglob("*") if path.is_file())
     (folder / "SHA256SUMS").write_text("".join(f"{sha256_of(folder / path)}  {path}\n" for path in files))
@@ -160,20 +166,26 @@ def _commit(source: Path) -> str:
         return ""
 
 
-def show(house: Wheelhouse, wanted: Sequence[Target]) -> str:
+def format_contents(wheelhouse: Wheelhouse, wanted: Sequence[BuildTarget]) -> str:
     """Return a listing of the packages that a release would contain, marking those that still need compiling."""
     lines = []
     for target in wanted:
-        lock = read(target.lock)
-        glibc = needed_glibc((each.file for each in lock if each.build != "pure"), target.python)
+        lock = read_lock_file(target.lock)
+        glibc = needed_glibc((requirement.file for requirement in lock if requirement.build != "pure"), target.python)
         lines.append(f"{target}: {len(lock)} packages, glibc 2.{glibc[1]} or newer")
-        for each in lock:
-            how = ""
-            if each.build == "compile":
-                how = "compiled" if compiled_wheel(house, each, target) else "TO BE COMPILED: --compile-armv7l"
-            elif each.build == "pure":
-                how = "built here, platform-independent"
-            lines.append(f"  {each.name} {each.version}  {each.file}{f'  ({how})' if how else ''}")
+        for requirement in lock:
+            remark = ""
+            if requirement.build == "compile":
+                remark = (
+                    "compiled"
+                    if compiled_wheel(wheelhouse, requirement, target)
+                    else "TO BE COMPILED: --compile-armv7l"
+                )
+            elif requirement.build == "pure":
+                remark = "built here, platform-independent"
+            lines.append(
+                f"  {requirement.name} {requirement.version}  {requirement.file}{f'  ({remark})' if remark else ''}"
+            )
     return "\n".join(lines)
 
 
@@ -182,26 +194,26 @@ def main(arguments: Sequence[str] | None = None) -> int:
     # Exit cleanly on SIGTERM, so that the binfmt_misc registration for qemu is removed.
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     wanted = targets(options.platform or PLATFORMS, options.python or PYTHONS)
-    house = Wheelhouse(options.cache, _say)
+    wheelhouse = Wheelhouse(options.cache, _echo)
     try:
-        if lacking := set(options.platform or ()) - {each.platform for each in wanted}:
+        if lacking := set(options.platform or ()) - {target.platform for target in wanted}:
             raise Refused(f"{lacking.pop()} has only the Pythons of Debian 12 and 13: --python 3.11 or --python 3.13")
         if options.lock:
-            lock_release.write(house, options.source, targets(PLATFORMS, PYTHONS))
+            lock_release.write(wheelhouse, options.source, targets(PLATFORMS, PYTHONS))
         elif options.list:
-            sys.stdout.write(show(house, wanted) + "\n")
+            sys.stdout.write(format_contents(wheelhouse, wanted) + "\n")
         else:
-            release = build(house, options.source, options.out, wanted, may_compile=options.compile_armv7l)
-            _say(f"{', '.join(map(str, wanted))}; digest for install-release --digest:")
-            _say(sha256_of(release / "SHA256SUMS"))
+            release = build(wheelhouse, options.source, options.out, wanted, may_compile=options.compile_armv7l)
+            _echo(f"{', '.join(map(str, wanted))}; digest for install-release --digest:")
+            _echo(sha256_of(release / "SHA256SUMS"))
             sys.stdout.write(f"{release}\n")
     except Refused as refused:
-        _say(str(refused))
+        _echo(str(refused))
         return 1
     return 0
 
 
-def _say(text: str) -> None:
+def _echo(text: str) -> None:
     sys.stderr.write(f"build-release: {text}\n")
 
 
@@ -218,9 +230,9 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--compile-armv7l", action="store_true", help="compile packages without armv7l wheels under qemu"
     )
-    what = parser.add_mutually_exclusive_group()
-    what.add_argument("--list", action="store_true", help="only list what the release would contain")
-    what.add_argument(
+    mode = parser.add_mutually_exclusive_group()
+    mode.add_argument("--list", action="store_true", help="only list what the release would contain")
+    mode.add_argument(
         "--lock", action="store_true", help="update the locks to the newest versions that pyproject.toml allows"
     )
     return parser

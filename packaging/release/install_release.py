@@ -37,10 +37,10 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-OLDEST = (3, 11)
+MIN_PYTHON = (3, 11)
 DEFAULT_ROOT = "/opt/vagus"
 # The directory for links to the programs. It is on the PATH of every shell and of sudo.
-COMMANDS = "/usr/local/bin"
+BIN_DIR = "/usr/local/bin"
 RECORD = "vagus-release.json"
 # For each installable part, the modules that must import successfully before a release counts as complete.
 PARTS = {
@@ -59,13 +59,13 @@ _LOCK_LINE = re.compile(
 )
 _SUMS_LINE = re.compile(r"([0-9a-f]{64})  (\S.*)")
 # Disk space needed, as a multiple of the unpacked wheels' size. It allows for bytecode and pip's temporary copies.
-_ROOM_FACTOR = 2.5
-_SLOW_S = 1800
+_DISK_SPACE_FACTOR = 2.5
+_COMMAND_TIMEOUT_S = 1800
 _EXAMPLES = "lib/python*/site-packages/vagus_*/examples"
 # The number of releases that --upgrade keeps.
-_KEPT = 3
+_DEFAULT_KEEP = 3
 # SHA-256 hashes of the systemd units of release 0.1, whose wheel does not include them.
-_FIRST_UNITS = (
+_LEGACY_UNIT_HASHES = (
     "eb72486945ba23e0d98bbcb71c03d68ac2156998f6ec22fcfc7441a7045b9764",
     "291369bc3152f1681ac5da580c321edeba86f7ea672e19b2a18e293c8459d354",
 )
@@ -123,27 +123,27 @@ def read_sums(text: str) -> dict[str, str]:
 
 
 def read_lock(text: str, name: str) -> list[Requirement]:
-    found = []
+    requirements = []
     for number, line in enumerate(text.splitlines(), 1):
         if line and not line.startswith("#"):
             match = _LOCK_LINE.fullmatch(line)
             if match is None:
                 raise Refused(f"{name} line {number} is corrupt: copy the release again")
             build = (match[6] or "").strip(" ()")
-            found.append(Requirement(match[1], match[2], match[3], tuple(match[4].split()), match[5], build))
-    return found
+            requirements.append(Requirement(match[1], match[2], match[3], tuple(match[4].split()), match[5], build))
+    return requirements
 
 
-def versions_kept(serials: dict[str, int], needed: Sequence[str | None], keep: int) -> list[str]:
+def versions_to_keep(serials: dict[str, int], needed: Sequence[str | None], keep: int) -> list[str]:
     """Return the versions to keep: all `needed` ones, plus the most recently installed until there are `keep`.
 
     `serials` maps each complete release to its installation sequence number.
     """
-    kept = list(dict.fromkeys(version for version in needed if version is not None))
-    for version in sorted(serials, key=lambda each: -serials[each]):
-        if version not in kept and len(kept) < keep:
-            kept.append(version)
-    return kept
+    versions = list(dict.fromkeys(version for version in needed if version is not None))
+    for version in sorted(serials, key=lambda name: -serials[name]):
+        if version not in versions and len(versions) < keep:
+            versions.append(version)
+    return versions
 
 
 class Release:
@@ -157,10 +157,10 @@ class Release:
             raise Refused(f"{folder} is not a vagus release: SHA256SUMS: {error.strerror}") from None
         if digest and hashlib.sha256(content).hexdigest() != digest.lower():
             raise Refused(f"{folder}: SHA256SUMS does not match --digest")
-        self.sums = read_sums(_text(content, "SHA256SUMS"))
+        self.sums = read_sums(_decode_ascii(content, "SHA256SUMS"))
         try:
-            about = json.loads(self._read("release.json"))
-            self.version, self.targets = str(about["version"]), dict(about["targets"])
+            manifest = json.loads(self._read("release.json"))
+            self.version, self.targets = str(manifest["version"]), dict(manifest["targets"])
         except (ValueError, KeyError, TypeError, RecursionError):
             raise Refused(f"{folder}/release.json is corrupt: copy the release again") from None
         _check_version(self.version)
@@ -168,33 +168,40 @@ class Release:
     def wheels(self, target: str, parts: Sequence[str]) -> dict[Requirement, Path]:
         """Return the verified wheel for each requirement of `parts` on `target`, and for pip itself."""
         name = f"locks/{target}.txt"
-        places = {sha256: path for path, sha256 in self.sums.items() if path.endswith(".whl")}
-        found = {}
-        for each in read_lock(_text(self._read(name), name), name):
-            if TOOL in each.parts or set(parts) & set(each.parts):
-                path = places.get(each.sha256)
+        paths_by_hash = {sha256: path for path, sha256 in self.sums.items() if path.endswith(".whl")}
+        files = {}
+        for requirement in read_lock(_decode_ascii(self._read(name), name), name):
+            if TOOL in requirement.parts or set(parts) & set(requirement.parts):
+                path = paths_by_hash.get(requirement.sha256)
                 if path is None:
-                    raise Refused(f"{name} requires {each.name} {each.version}, which SHA256SUMS does not list")
+                    raise Refused(
+                        f"{name} requires {requirement.name} {requirement.version}, which SHA256SUMS does not list"
+                    )
                 self._verify(path)
-                found[each] = self.folder / path
-        return found
+                files[requirement] = self.folder / path
+        return files
 
-    def newer_pythons(self, node: Node) -> dict[str, str]:
+    def newer_pythons(self, node: NodePlatform) -> dict[str, str]:
         """Map each newer Python version that this release supports on `node` to its target name."""
-        found = (node._replace(python=f"3.{minor}") for minor in range(_minor(node.python) + 1, 100))
-        return {each.python: each.target for each in found if each.target in self.targets}
+        candidates = (node._replace(python=f"3.{minor}") for minor in range(_minor(node.python) + 1, 100))
+        return {candidate.python: candidate.target for candidate in candidates if candidate.target in self.targets}
 
     def has(self, name: str) -> bool:
         return (self.folder / name).is_file()
 
-    def missing(self, node: Node, parts: Sequence[str]) -> list[str]:
+    def missing(self, node: NodePlatform, parts: Sequence[str]) -> list[str]:
         """Return the files that `node` needs and that are not in the directory yet.
 
         The wheels are known only once the lock files are present, so call this again until it returns nothing.
         """
         locks = [f"locks/{target}.txt" for target in (node.target, *self.newer_pythons(node).values())]
-        lines = [each for name in locks if self.has(name) for each in read_lock(_text(self._read(name), name), name)]
-        wheels = {each.sha256 for each in lines if {TOOL, *parts} & set(each.parts)}
+        lines = [
+            requirement
+            for name in locks
+            if self.has(name)
+            for requirement in read_lock(_decode_ascii(self._read(name), name), name)
+        ]
+        wheels = {requirement.sha256 for requirement in lines if {TOOL, *parts} & set(requirement.parts)}
         return [
             name for name, sha256 in self.sums.items() if (name in locks or sha256 in wheels) and not self.has(name)
         ]
@@ -206,7 +213,7 @@ class Release:
             (folder / name).chmod(0o755 if name == "install-release" else 0o644)
         shutil.copyfile(self.folder / "SHA256SUMS", folder / "SHA256SUMS")
 
-    def check_node(self, node: Node) -> None:
+    def check_node(self, node: NodePlatform) -> None:
         if node.target not in self.targets:
             raise Refused(
                 f"this node is {node.platform} with Python {node.python}; release {self.version} has wheels for "
@@ -215,8 +222,8 @@ class Release:
             )
         needed = tuple(self.targets[node.target].get("glibc", ()))
         if node.glibc < needed:
-            has = f"has {_dotted(node.glibc)}" if node.glibc else "has another C library, such as musl"
-            raise Refused(f"the wheels need glibc {_dotted(needed)} or newer; this system {has}")
+            actual = f"has {_dotted(node.glibc)}" if node.glibc else "has another C library, such as musl"
+            raise Refused(f"the wheels need glibc {_dotted(needed)} or newer; this system {actual}")
 
     def _read(self, name: str) -> bytes:
         self._verify(name)
@@ -239,7 +246,7 @@ class Release:
 # --- this node's platform --------------------------------------------------------------------------------------------
 
 
-class Node(NamedTuple):
+class NodePlatform(NamedTuple):
     platform: str
     python: str
     # The glibc version, or () if the system uses another C library.
@@ -250,10 +257,10 @@ class Node(NamedTuple):
         return f"{self.platform}-cp{self.python.replace('.', '')}"
 
 
-def this_node() -> Node:
-    if sys.version_info < OLDEST:
+def this_node() -> NodePlatform:
+    if sys.version_info < MIN_PYTHON:
         raise Refused(
-            f"{sys.executable} is Python {platform.python_version()}; vagus needs {_dotted(OLDEST)} or newer, as in "
+            f"{sys.executable} is Python {platform.python_version()}; vagus needs {_dotted(MIN_PYTHON)} or newer, as in "
             "Debian 12 and Raspberry Pi OS 12"
         )
     if sys.implementation.name != "cpython":
@@ -265,7 +272,7 @@ def this_node() -> Node:
     name, version = platform.libc_ver()
     glibc = tuple(int(part) for part in version.split(".") if part.isdigit()) if name == "glibc" else ()
     bits = 64 if sys.maxsize > 2**32 else 32
-    return Node(platform_of(os.uname().machine, bits), _dotted(sys.version_info[:2]), glibc)
+    return NodePlatform(platform_of(os.uname().machine, bits), _dotted(sys.version_info[:2]), glibc)
 
 
 # --- installed releases ----------------------------------------------------------------------------------------------
@@ -282,13 +289,13 @@ class Tree:
 
     @property
     def active(self) -> str | None:
-        return self._named_by("current")
+        return self._link_target("current")
 
     @property
     def previous(self) -> str | None:
-        return self._named_by("previous")
+        return self._link_target("previous")
 
-    def _named_by(self, link: str) -> str | None:
+    def _link_target(self, link: str) -> str | None:
         try:
             version = Path(os.readlink(self.root / link)).name
         except OSError:
@@ -301,7 +308,7 @@ class Tree:
     def present(self) -> list[str]:
         """Return the versions of all installed releases, including incomplete ones."""
         with contextlib.suppress(FileNotFoundError):
-            return sorted(each.name for each in (self.root / "releases").iterdir() if each.is_dir())
+            return sorted(entry.name for entry in (self.root / "releases").iterdir() if entry.is_dir())
         return []
 
     def record(self, version: str) -> dict[str, Any] | None:
@@ -312,15 +319,15 @@ class Tree:
         except (OSError, ValueError, KeyError, TypeError, RecursionError):
             return None
 
-    def parts(self, version: str, asked: Sequence[str]) -> list[str]:
+    def parts(self, version: str, requested: Sequence[str]) -> list[str]:
         """Return the parts to install: the requested ones, plus all that `version` or the active release has."""
-        found = {"agent", *asked}
+        wanted = {"agent", *requested}
         for record in (self.record(version), self.record(self.active or "")):
-            found.update(record["parts"] if record is not None else ())
+            wanted.update(record["parts"] if record is not None else ())
         if self.record(self.active or "") is None:
             with contextlib.suppress(FileNotFoundError):
-                found.update((self.root / "parts").read_text(errors="replace").split())
-        return [part for part in PARTS if part in found]
+                wanted.update((self.root / "parts").read_text(errors="replace").split())
+        return [part for part in PARTS if part in wanted]
 
     def shipped(self, version: str) -> dict[str, bytes]:
         """Return the units and other example files that came with `version`, by name."""
@@ -330,13 +337,13 @@ class Tree:
     def write_record(
         self,
         version: str,
-        node: Node,
+        node: NodePlatform,
         parts: Sequence[str],
         wheels: dict[str, str],
         newer: dict[str, Any] | None = None,
     ) -> None:
         """Mark a release as complete. `newer` has the wheel hashes for each newer Python that it is prepared for."""
-        serials = [each["serial"] for each in map(self.record, self.present()) if each is not None]
+        serials = [other["serial"] for other in map(self.record, self.present()) if other is not None]
         before = self.record(version)
         record = {
             "version": version,
@@ -362,19 +369,19 @@ class Tree:
         `previous` is updated first, so that it points to the formerly active release even if we are interrupted.
         """
         if self.active is not None:
-            self._point("previous", self.active)
-        self._point("current", version)
+            self._set_link("previous", self.active)
+        self._set_link("current", version)
 
     def roll_back(self, version: str) -> None:
         """Activate `version` without changing `previous`, so that a second rollback changes nothing."""
-        self._point("current", version)
+        self._set_link("current", version)
 
-    def _point(self, link: str, version: str) -> None:
-        fresh = self.root / f".{link}.new"
+    def _set_link(self, link: str, version: str) -> None:
+        staging = self.root / f".{link}.new"
         with contextlib.suppress(FileNotFoundError):
-            fresh.unlink()
-        fresh.symlink_to(f"releases/{version}")
-        fresh.replace(self.root / link)
+            staging.unlink()
+        staging.symlink_to(f"releases/{version}")
+        staging.replace(self.root / link)
         _sync_folder(self.root)
 
     def remove(self, version: str) -> None:
@@ -390,7 +397,7 @@ class Tree:
         shutil.rmtree(self.path(version))
 
 
-class Settings:
+class SavedSettings:
     """Saves and restores the settings files and systemd units of this node's agent and controller.
 
     `folder` is the directory that holds the settings.
@@ -407,12 +414,12 @@ class Settings:
                 if file.is_file():
                     yield program, file
 
-    def keep(self, version: str) -> None:
+    def save(self, version: str) -> None:
         """Save the current settings and units in the directory of `version`, the release that ran with them."""
         for _, file in self._files():
             _replace(self.tree.path(version) / file.name, file.read_bytes(), file.stat())
 
-    def bring_back(self, version: str, other: str, *, units: bool, check: bool) -> list[str]:
+    def restore(self, version: str, other: str, *, units: bool, check: bool) -> list[str]:
         """Restore the saved files that `version` needs in order to start, and return notes for the user.
 
         The files that they replace, from release `other`, are backed up. A settings file that `version` accepts is left
@@ -420,71 +427,73 @@ class Settings:
         """
         notes, reload = [], False
         for program, file in self._files():
-            kept, is_settings = self.tree.path(version) / file.name, file.parent == self.folder
+            saved, is_settings = self.tree.path(version) / file.name, file.parent == self.folder
             if is_settings:
-                why = self._refusal(version, program, file)
-                if why and (not kept.is_file() or self._refusal(version, program, kept)):
-                    notes.append(f"release {version} rejects {file}: {why}. Fix the file, then restart vagus-{program}")
+                reason = self._config_error(version, program, file)
+                if reason and (not saved.is_file() or self._config_error(version, program, saved)):
+                    notes.append(
+                        f"release {version} rejects {file}: {reason}. Fix the file, then restart vagus-{program}"
+                    )
                     continue
             else:
-                why = "it was installed with that release" if units and kept.is_file() else ""
-            if not why:
+                reason = "it was installed with that release" if units and saved.is_file() else ""
+            if not reason:
                 continue
-            before, now = kept.read_bytes(), file.read_bytes()
-            if before == now:
+            previous, current = saved.read_bytes(), file.read_bytes()
+            if previous == current:
                 continue
             copy = self.tree.path(other) / file.name
             shipped = (self.tree.shipped(other).get(file.name), copy.read_bytes() if copy.is_file() else None)
-            if is_settings or now not in shipped:
-                where = self._aside(file.name, other, now)
+            if is_settings or current not in shipped:
+                backup = self._backup_path(file.name, other, current)
                 notes.append(
-                    f"restored {file} from release {version} ({why}); the file from {other} is saved as {where}"
+                    f"restored {file} from release {version} ({reason}); the file from {other} is saved as {backup}"
                 )
-                if not check and not where.exists():
-                    _replace(where, now, file.stat())
+                if not check and not backup.exists():
+                    _replace(backup, current, file.stat())
             if not check:
-                _replace(file, before, file.stat())
+                _replace(file, previous, file.stat())
                 reload = reload or not is_settings
         if reload and Path(SYSTEMD).is_dir():
             _run(["systemctl", "daemon-reload"], self.tree.root)
         return notes
 
-    def _refusal(self, version: str, program: str, file: Path) -> str:
+    def _config_error(self, version: str, program: str, file: Path) -> str:
         """Return the first error that `check-config` finds in `file`, or "" if there is none or it cannot run."""
         command = [str(self.tree.path(version) / f"bin/vagus-{program}"), "check-config", "--no-files", "--config"]
         try:
-            done = _run([*command, str(file)], self.tree.path(version))
+            result = _run([*command, str(file)], self.tree.path(version))
         except (OSError, subprocess.TimeoutExpired):
             return ""
-        words = (done.stderr.strip().splitlines() or ["no error message"])[0]
-        return words.replace(f"vagus-{program}: ", "").replace(f"{file}: ", "") if done.returncode == 2 else ""
+        output = (result.stderr.strip().splitlines() or ["no error message"])[0]
+        return output.replace(f"vagus-{program}: ", "").replace(f"{file}: ", "") if result.returncode == 2 else ""
 
-    def _aside(self, name: str, version: str, content: bytes) -> Path:
+    def _backup_path(self, name: str, version: str, content: bytes) -> Path:
         """Return a path for a backup copy that does not overwrite a different file."""
-        at = self.folder / f"{name}.of-{version}"
+        path = self.folder / f"{name}.of-{version}"
         number = 1
-        while at.exists() and at.read_bytes() != content:
+        while path.exists() and path.read_bytes() != content:
             number += 1
-            at = self.folder / f"{name}.of-{version}.{number}"
-        return at
+            path = self.folder / f"{name}.of-{version}.{number}"
+        return path
 
 
-class Services:
+class ServiceManager:
     """Updates this machine's systemd units and restarts their services.
 
     It never adds or enables a unit, and never starts one that was stopped.
     """
 
-    def __init__(self, tree: Tree, units: Path, say: Callable[[str], None]) -> None:
+    def __init__(self, tree: Tree, units: Path, echo: Callable[[str], None]) -> None:
         self.tree = tree
         self.units = units
-        self.say = say
+        self.echo = echo
         self.changed = False
         self.notes: list[str] = []
 
-    def follow(self, version: str) -> None:
+    def switch_to(self, version: str) -> None:
         """Update the unit files, and restart the services that do not run `version` yet."""
-        renewed = self._renew(version)
+        renewed = self._update_units(version)
         self._systemctl("daemon-reload")
         if "vagus-broker.service" in renewed and self._state("vagus-broker")[0] == "active":
             self._restart("vagus-broker")
@@ -500,19 +509,19 @@ class Services:
         if self._state("vagus-upgrade")[0] == "failed":
             self._systemctl("restart", "vagus-upgrade")
 
-    def _renew(self, version: str) -> list[str]:
+    def _update_units(self, version: str) -> list[str]:
         """Replace the unit files with those of `version`, and return the names of the replaced files.
 
         A unit that matches no release's shipped copy was edited by the user and is left alone.
         """
         shipped, renewed = self.tree.shipped(version), []
-        others = [self.tree.shipped(each) for each in self.tree.present() if each != version]
+        others = [self.tree.shipped(other) for other in self.tree.present() if other != version]
         for file in sorted([*self.units.glob("vagus-*"), *self.units.glob("vagus-*.d/*.conf")]):
             if file.name not in shipped or not file.is_file() or file.read_bytes() == shipped[file.name]:
                 continue
-            now, earlier = file.read_bytes(), [each.get(file.name) for each in others]
-            if now in earlier or hashlib.sha256(now).hexdigest() in _FIRST_UNITS:
-                self.say(f"Renewing {file}")
+            current, earlier = file.read_bytes(), [other.get(file.name) for other in others]
+            if current in earlier or hashlib.sha256(current).hexdigest() in _LEGACY_UNIT_HASHES:
+                self.echo(f"Renewing {file}")
                 _replace(file, shipped[file.name], file.stat())
                 renewed.append(file.name)
                 self.changed = True
@@ -530,16 +539,16 @@ class Services:
             maps = Path(f"/proc/{pid}/maps").read_text(errors="replace").splitlines()
         except OSError:
             return True
-        own = f"{self.tree.path(version).resolve()}/"
-        return not any(own in line and not line.endswith("(deleted)") for line in maps)
+        release_dir = f"{self.tree.path(version).resolve()}/"
+        return not any(release_dir in line and not line.endswith("(deleted)") for line in maps)
 
     def _state(self, unit: str) -> tuple[str, str]:
         lines = self._systemctl("show", "--property=ActiveState,MainPID", unit).stdout.splitlines()
-        shown = {key: value for key, _, value in (line.partition("=") for line in lines)}
-        return shown.get("ActiveState", "inactive"), shown.get("MainPID", "0")
+        properties = {key: value for key, _, value in (line.partition("=") for line in lines)}
+        return properties.get("ActiveState", "inactive"), properties.get("MainPID", "0")
 
     def _restart(self, unit: str, verb: str = "restart") -> None:
-        self.say(f"{verb.capitalize()}ing {unit}")
+        self.echo(f"{verb.capitalize()}ing {unit}")
         self.changed = True
         if self._systemctl(verb, unit).returncode != 0:
             raise Refused(f"{unit} failed to {verb}: see journalctl -u {unit}")
@@ -548,15 +557,15 @@ class Services:
         return _run(["systemctl", *arguments], self.tree.root)
 
 
-class Offer:
+class OfferedRelease:
     """The release that a controller on this machine offers to its nodes. The previous one is kept next to it."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        self.before = folder.with_name(f"{folder.name}.previous")
+        self.previous_folder = folder.with_name(f"{folder.name}.previous")
 
     @classmethod
-    def of(cls, settings: Path) -> Offer | None:
+    def from_settings(cls, settings: Path) -> OfferedRelease | None:
         import tomllib
 
         try:
@@ -566,57 +575,57 @@ class Offer:
 
     def put(self, release: Release) -> bool:
         """Offer `release` to the nodes, and return whether that changed anything."""
-        offered = _release_in(self.folder)
+        offered = _try_load_release(self.folder)
         if offered is not None and offered.sums == release.sums:
             return False
-        fresh = self.folder.with_name(f".{self.folder.name}.new")
-        shutil.rmtree(fresh, ignore_errors=True)
-        release.copy(fresh)
+        staging = self.folder.with_name(f".{self.folder.name}.new")
+        shutil.rmtree(staging, ignore_errors=True)
+        release.copy(staging)
         os.sync()
         if offered is not None and offered.version != release.version:
-            shutil.rmtree(self.before, ignore_errors=True)
-            self.folder.replace(self.before)
+            shutil.rmtree(self.previous_folder, ignore_errors=True)
+            self.folder.replace(self.previous_folder)
         shutil.rmtree(self.folder, ignore_errors=True)
-        fresh.replace(self.folder)
+        staging.replace(self.folder)
         return True
 
-    def follow(self, version: str) -> bool:
+    def switch_to(self, version: str) -> bool:
         """Offer `version` again if it is the previously offered release. Return whether that changed anything."""
-        offered, before = _release_in(self.folder), _release_in(self.before)
-        if before is None or before.version != version or (offered is not None and offered.version == version):
+        offered, previous = _try_load_release(self.folder), _try_load_release(self.previous_folder)
+        if previous is None or previous.version != version or (offered is not None and offered.version == version):
             return False
-        return self.put(before)
+        return self.put(previous)
 
 
-def _release_in(folder: Path) -> Release | None:
+def _try_load_release(folder: Path) -> Release | None:
     try:
         return Release(folder)
     except Refused:
         return None
 
 
-def trouble_of(venv: Path, version: str, parts: Sequence[str]) -> str:
+def startup_error(venv: Path, version: str, parts: Sequence[str]) -> str:
     """Return why a release fails to start on this machine, or "" if it starts."""
-    loads = ", ".join(imports for part, imports in PARTS.items() if part in parts)
+    modules = ", ".join(imports for part, imports in PARTS.items() if part in parts)
     try:
-        done = _run([str(venv / "bin/python"), "-I", "-W", "ignore", "-c", f"import {loads}"], venv)
-        if done.returncode == 0:
-            done = _run([str(venv / "bin/vagus-agent"), "--version"], venv)
+        result = _run([str(venv / "bin/python"), "-I", "-W", "ignore", "-c", f"import {modules}"], venv)
+        if result.returncode == 0:
+            result = _run([str(venv / "bin/vagus-agent"), "--version"], venv)
     except OSError as error:
         return f"{error.filename}: {error.strerror}"
     except subprocess.TimeoutExpired:
         return "it did not start within 30 minutes"
-    if done.returncode < 0:
-        return f"killed by signal {-done.returncode}" + (
-            ": built for another processor" if done.returncode == -4 else ""
+    if result.returncode < 0:
+        return f"killed by signal {-result.returncode}" + (
+            ": built for another processor" if result.returncode == -4 else ""
         )
-    if done.returncode != 0:
-        return (done.stderr.strip().splitlines() or ["no error message"])[-1]
-    said = done.stdout.strip()
-    return "" if said == f"vagus-agent {version}" else f"it reports version {said!r}"
+    if result.returncode != 0:
+        return (result.stderr.strip().splitlines() or ["no error message"])[-1]
+    output = result.stdout.strip()
+    return "" if output == f"vagus-agent {version}" else f"it reports version {output!r}"
 
 
-def make(tree: Tree, version: str, wheels: dict[Requirement, Path], parts: Sequence[str]) -> None:
+def create_venv(tree: Tree, version: str, wheels: dict[Requirement, Path], parts: Sequence[str]) -> None:
     """Create the virtual environment for `version`, deleting anything that an earlier run left there."""
     import venv
 
@@ -627,78 +636,80 @@ def make(tree: Tree, version: str, wheels: dict[Requirement, Path], parts: Seque
     if folder.exists():
         tree.clear(version)
     folder.parent.mkdir(parents=True, exist_ok=True)
-    _check_room(folder.parent, wheels.values(), _ROOM_FACTOR)
+    _check_disk_space(folder.parent, wheels.values(), _DISK_SPACE_FACTOR)
     try:
         venv.EnvBuilder(symlinks=True).create(folder)
-        fill(tree, version, wheels, parts)
+        install_wheels(tree, version, wheels, parts)
     except OSError as error:
         raise Refused(
             f"{error.filename or folder}: {error.strerror}; run this again to finish installing {version}"
         ) from None
 
 
-def fill(tree: Tree, version: str, wheels: dict[Requirement, Path], parts: Sequence[str]) -> None:
+def install_wheels(tree: Tree, version: str, wheels: dict[Requirement, Path], parts: Sequence[str]) -> None:
     """Install `wheels` into the environment and check that the release starts. Installed packages are kept.
 
     pip runs with --no-deps, because the lock lists all dependencies and platform markers are wrong on a 32-bit system
     with a 64-bit kernel.
     """
     folder = tree.path(version)
-    tool = next(path for each, path in wheels.items() if TOOL in each.parts)
-    lines = [each.line for each in wheels if TOOL not in each.parts]
+    tool = next(path for item, path in wheels.items() if TOOL in item.parts)
+    lines = [item.line for item in wheels if TOOL not in item.parts]
     temporary = folder / "tmp"
     temporary.mkdir(exist_ok=True)
     try:
         (temporary / "lock.txt").write_text("\n".join(lines) + "\n")
-        where = [f"--find-links={each}" for each in sorted({str(path.parent) for path in wheels.values()})]
+        find_links = [f"--find-links={item}" for item in sorted({str(path.parent) for path in wheels.values()})]
         pip = [str(folder / "bin/python"), "-I", f"{tool}/pip", "--no-cache-dir", "--disable-pip-version-check"]
         install = [
             "install",
             "--no-input",
             "--no-index",
-            *where,
+            *find_links,
             "--only-binary=:all:",
             "--require-hashes",
             "--no-deps",
         ]
-        done = _run([*pip, *install, "--compile", "-r", str(temporary / "lock.txt")], folder, TMPDIR=str(temporary))
+        result = _run([*pip, *install, "--compile", "-r", str(temporary / "lock.txt")], folder, TMPDIR=str(temporary))
     except subprocess.TimeoutExpired:
         raise Refused(f"pip did not finish within 30 minutes; run this again to finish installing {version}") from None
     finally:
         shutil.rmtree(temporary, ignore_errors=True)
-    if done.returncode != 0:
-        words = "\n".join((done.stderr.strip() or done.stdout.strip()).splitlines()[-8:])
-        raise Refused(f"pip could not install {version}; run this again to finish it:\n{words}")
-    trouble = trouble_of(folder, version, parts)
-    if trouble:
-        raise Refused(f"release {version} does not start on this node: {trouble}")
+    if result.returncode != 0:
+        output = "\n".join((result.stderr.strip() or result.stdout.strip()).splitlines()[-8:])
+        raise Refused(f"pip could not install {version}; run this again to finish it:\n{output}")
+    problem = startup_error(folder, version, parts)
+    if problem:
+        raise Refused(f"release {version} does not start on this node: {problem}")
 
 
-def prepare(venv: Path, python: str, newer: str, wheels: Sequence[Path]) -> None:
+def prepare_newer_python(venv: Path, python: str, newer: str, wheels: Sequence[Path]) -> None:
     """Create the site-packages directory for the Python version `newer`.
 
     It holds `wheels`, which differ from those for `python`, and a .pth file that points to all other packages.
     """
-    folder, fresh = venv / f"lib/python{newer}", venv / f"lib/.python{newer}.new"
-    shutil.rmtree(fresh, ignore_errors=True)
-    _check_room(venv, wheels, 1.0)
-    (fresh / "site-packages").mkdir(parents=True)
+    folder, staging = venv / f"lib/python{newer}", venv / f"lib/.python{newer}.new"
+    shutil.rmtree(staging, ignore_errors=True)
+    _check_disk_space(venv, wheels, 1.0)
+    (staging / "site-packages").mkdir(parents=True)
     for path in wheels:
         with zipfile.ZipFile(path) as wheel:
-            wheel.extractall(fresh / "site-packages")
-    (fresh / "site-packages/vagus.pth").write_text("".join(f"{each}\n" for each in _site_packages(venv, python)))
+            wheel.extractall(staging / "site-packages")
+    (staging / "site-packages/vagus.pth").write_text(
+        "".join(f"{directory}\n" for directory in _site_packages(venv, python))
+    )
     shutil.rmtree(folder, ignore_errors=True)
-    fresh.replace(folder)
+    staging.replace(folder)
 
 
 def _site_packages(venv: Path, python: str) -> list[Path]:
     """Return the site-packages directories that `python` can use, starting with its own."""
-    found = (venv / f"lib/python3.{minor}/site-packages" for minor in range(_minor(python), 0, -1))
-    return [each for each in found if each.is_dir()]
+    candidates = (venv / f"lib/python3.{minor}/site-packages" for minor in range(_minor(python), 0, -1))
+    return [directory for directory in candidates if directory.is_dir()]
 
 
 def _hashes(wheels: Iterable[Requirement]) -> dict[str, str]:
-    return {each.name: each.sha256 for each in wheels if TOOL not in each.parts}
+    return {requirement.name: requirement.sha256 for requirement in wheels if TOOL not in requirement.parts}
 
 
 # --- command line actions --------------------------------------------------------------------------------------------
@@ -711,17 +722,22 @@ class Installer:
     """
 
     def __init__(
-        self, tree: Tree, *, check: bool, settings: Settings | None = None, say: Callable[[str], None] = lambda _: None
+        self,
+        tree: Tree,
+        *,
+        check: bool,
+        settings: SavedSettings | None = None,
+        echo: Callable[[str], None] = lambda _: None,
     ) -> None:
         self.tree = tree
-        self.say = say
+        self.echo = echo
         self.check = check
         self.settings = settings
         self.changed = False
         # Messages for the user about settings and units.
         self.notes: list[str] = []
         # The releases that this run has already verified to start.
-        self._proven: set[str] = set()
+        self._verified: set[str] = set()
         # The targets of the two links. With `check`, these are the targets that they would have.
         self.active, self.previous = tree.active, tree.previous
 
@@ -739,56 +755,63 @@ class Installer:
             for python, target in release.newer_pythons(node).items()
             if release.has(f"locks/{target}.txt")
         }
-        prepared, was_prepared = {python: _hashes(found) for python, found in newer.items()}, before.get("newer", {})
-        sound = record is not None and not trouble_of(tree.path(version), version, before["parts"])
-        if sound:
-            self._proven.add(version)
+        prepared, was_prepared = (
+            {python: _hashes(newer_wheels) for python, newer_wheels in newer.items()},
+            before.get("newer", {}),
+        )
+        starts = record is not None and not startup_error(tree.path(version), version, before["parts"])
+        if starts:
+            self._verified.add(version)
         # True if the OS was upgraded and the release now runs on a newer Python that it was prepared for.
-        carried = sound and node.python in was_prepared and (tree.path(version) / "bin/python").samefile(sys.executable)
-        if carried:
+        python_upgraded = (
+            starts and node.python in was_prepared and (tree.path(version) / "bin/python").samefile(sys.executable)
+        )
+        if python_upgraded:
             before = {**before, "python": node.python, "wheels": was_prepared[node.python]}
-        other = [name for name in wanted if before["wheels"].get(name, wanted[name]) != wanted[name]]
-        if sound and version == self.active and before["python"] != node.python:
+        differing = [name for name in wanted if before["wheels"].get(name, wanted[name]) != wanted[name]]
+        if starts and version == self.active and before["python"] != node.python:
             raise Refused(
                 f"{version} is active and was installed for Python {before['python']}: run this with "
                 f"python{before['python']}"
             )
-        if sound and version == self.active and other:
+        if starts and version == self.active and differing:
             raise Refused(
-                f"{version} is active and was installed from different files ({', '.join(other)}): give the changed "
+                f"{version} is active and was installed from different files ({', '.join(differing)}): give the changed "
                 "release a new version"
             )
-        whole = sound and before["python"] == node.python and not other
+        reusable = starts and before["python"] == node.python and not differing
         complete = wanted.items() <= before["wheels"].items() and prepared.items() <= was_prepared.items()
-        if whole and complete and not carried:
+        if reusable and complete and not python_upgraded:
             return
         self.changed = True
         if self.check:
             return
-        self.say(f"Installing vagus {version} ({', '.join(parts)}) for Python {node.python}")
+        self.echo(f"Installing vagus {version} ({', '.join(parts)}) for Python {node.python}")
         folder = tree.path(version)
-        if whole:
-            fill(tree, version, wheels, parts)
+        if reusable:
+            install_wheels(tree, version, wheels, parts)
         else:
-            make(tree, version, wheels, parts)
-        if carried:
+            create_venv(tree, version, wheels, parts)
+        if python_upgraded:
             sources = map(str, _site_packages(folder, node.python))
             _run([str(folder / "bin/python"), "-I", "-m", "compileall", "-qq", *sources], folder)
-        for python, found in newer.items():
-            prepare(folder, node.python, python, [path for path in found.values() if path not in wheels.values()])
+        for python, newer_wheels in newer.items():
+            prepare_newer_python(
+                folder, node.python, python, [path for path in newer_wheels.values() if path not in wheels.values()]
+            )
         tree.write_record(version, node, parts, wanted, prepared)
-        self._proven.add(version)
+        self._verified.add(version)
 
     def activate(self, version: str) -> None:
-        self._must_be_whole(version)
+        self._require_complete(version)
         if version == self.active:
             return
         self.changed = True
         if self.settings is not None and self.active is not None:
             if not self.check:
-                self.settings.keep(self.active)
+                self.settings.save(self.active)
             # Do not restore units here. --restart or rollout.yml installs the newer release's units.
-            self.notes = self.settings.bring_back(version, self.active, units=False, check=self.check)
+            self.notes = self.settings.restore(version, self.active, units=False, check=self.check)
         self.active, self.previous = version, self.active or self.previous
         if not self.check:
             self.tree.activate(version)
@@ -796,29 +819,29 @@ class Installer:
     def roll_back(self) -> str:
         if self.previous is None:
             raise Refused("cannot roll back: there is no previous release")
-        self._must_be_whole(self.previous)
+        self._require_complete(self.previous)
         if self.previous != self.active:
             self.changed = True
             # Restore the old files before switching. This is safe, because the newer release can start with them too.
             if self.settings is not None and self.active is not None:
-                self.notes = self.settings.bring_back(self.previous, self.active, units=True, check=self.check)
+                self.notes = self.settings.restore(self.previous, self.active, units=True, check=self.check)
             self.active = self.previous
             if not self.check:
                 self.tree.roll_back(self.previous)
         return self.previous
 
-    def restart(self, services: Services, *, undo: bool) -> None:
+    def restart(self, services: ServiceManager, *, undo: bool) -> None:
         """Restart the services on the active release. With `undo`, roll back to the previous release if that fails."""
         failed = self.active
         if self.check or failed is None:
             return
         try:
-            services.follow(failed)
+            services.switch_to(failed)
         except Refused as refused:
             if not undo:
                 raise
-            self.say(f"{refused}. Rolling back")
-            services.follow(self.roll_back())
+            self.echo(f"{refused}. Rolling back")
+            services.switch_to(self.roll_back())
             raise Refused(f"with release {failed}, {refused}. Rolled back to {self.active}") from None
         self.changed = self.changed or services.changed
         self.notes += services.notes
@@ -834,27 +857,27 @@ class Installer:
         if not self.check:
             self.tree.remove(version)
 
-    def keep(self, count: int) -> None:
+    def prune(self, count: int) -> None:
         records = {version: self.tree.record(version) for version in self.tree.present()}
         serials = {version: record["serial"] for version, record in records.items() if record is not None}
-        kept = versions_kept(serials, (self.active, self.previous), count)
+        kept = versions_to_keep(serials, (self.active, self.previous), count)
         for version in records:
             if version not in kept:
                 self.remove(version)
 
-    def make_reachable(self, commands: Path | None) -> None:
+    def install_commands(self, commands: Path | None) -> None:
         """Copy this program into ROOT, and add links to the active release's programs in `commands`.
 
         Existing files in `commands` are not replaced.
         """
         if self.check:
             return
-        own = self.tree.root / "install-release"
-        if not own.exists() or own.read_bytes() != Path(__file__).read_bytes():
-            fresh = own.with_name(".install-release.new")
-            shutil.copyfile(__file__, fresh)
-            fresh.chmod(0o755)
-            fresh.replace(own)
+        installed_copy = self.tree.root / "install-release"
+        if not installed_copy.exists() or installed_copy.read_bytes() != Path(__file__).read_bytes():
+            staging = installed_copy.with_name(".install-release.new")
+            shutil.copyfile(__file__, staging)
+            staging.chmod(0o755)
+            staging.replace(installed_copy)
         record = self.tree.record(self.active) if self.active is not None else None
         for name, part in PROGRAMS.items():
             if commands is None or record is None or part not in record["parts"]:
@@ -863,31 +886,31 @@ class Installer:
             with contextlib.suppress(OSError):
                 (commands / name).symlink_to(self.tree.root / "current/bin" / name)
 
-    def _must_be_whole(self, version: str) -> None:
-        if version in self._proven or (self.check and self.changed):
+    def _require_complete(self, version: str) -> None:
+        if version in self._verified or (self.check and self.changed):
             return
         record = self.tree.record(version)
         if record is None:
-            there = version in self.tree.present()
-            raise Refused(f"release {version} is {'incomplete: install it again' if there else 'not installed'}")
-        trouble = trouble_of(self.tree.path(version), version, record["parts"])
-        if trouble:
-            raise Refused(f"release {version} does not start on this node: {trouble}; install it again")
+            present = version in self.tree.present()
+            raise Refused(f"release {version} is {'incomplete: install it again' if present else 'not installed'}")
+        problem = startup_error(self.tree.path(version), version, record["parts"])
+        if problem:
+            raise Refused(f"release {version} does not start on this node: {problem}; install it again")
 
     def releases(self) -> list[dict[str, Any]]:
-        found = []
+        releases = []
         for version in self.tree.present():
             record = self.tree.record(version)
             parts = record["parts"] if record is not None else []
-            found.append({"version": version, "whole": record is not None, "parts": parts})
-        return found
+            releases.append({"version": version, "whole": record is not None, "parts": parts})
+        return releases
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    options = _options(arguments)
+    options = _parse_options(arguments)
     os.umask(0o022)
     try:
-        answer = carry_out(options)
+        response = execute(options)
     except Refused as refused:
         sys.stderr.write(f"install-release: {refused}\n")
         return 1
@@ -897,12 +920,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except KeyboardInterrupt:
         sys.stderr.write("install-release: interrupted; run it again to finish\n")
         return 130
-    sys.stdout.write(json.dumps(answer) + "\n")
+    sys.stdout.write(json.dumps(response) + "\n")
     return 0
 
 
-def carry_out(options: argparse.Namespace) -> dict[str, Any]:
-    if sys.version_info < OLDEST:
+def execute(options: argparse.Namespace) -> dict[str, Any]:
+    if sys.version_info < MIN_PYTHON:
         this_node()
     root = Path(os.path.abspath(options.root))
     release = Release(Path(os.path.abspath(options.release)), options.digest) if options.release else None
@@ -910,17 +933,17 @@ def carry_out(options: argparse.Namespace) -> dict[str, Any]:
         raise Refused(f"{release.folder} is release {release.version}, not {options.activate}")
     if options.restart and not (root == Path(DEFAULT_ROOT) and Path(SYSTEMD).is_dir()):
         raise Refused(f"--upgrade and --restart need systemd, and vagus in {DEFAULT_ROOT}")
-    say = _say if options.restart else lambda _: None
-    with _alone(root, read_only=options.check or options.list or options.missing):
+    echo = _echo if options.restart else lambda _: None
+    with _locked(root, read_only=options.check or options.list or options.missing):
         tree = Tree(root)
-        settings = Settings(tree, Path(SETTINGS), Path(UNITS)) if root == Path(DEFAULT_ROOT) else None
-        offer = Offer.of(Path(SETTINGS, "controller.toml")) if options.restart else None
+        settings = SavedSettings(tree, Path(SETTINGS), Path(UNITS)) if root == Path(DEFAULT_ROOT) else None
+        offer = OfferedRelease.from_settings(Path(SETTINGS, "controller.toml")) if options.restart else None
         if release is not None and options.missing:
             release.check_node(this_node())
             needed = release.missing(this_node(), tree.parts(release.version, options.parts))
             return {"missing": needed if offer is None else [name for name in release.sums if not release.has(name)]}
-        installer = Installer(tree, check=options.check, settings=settings, say=say)
-        version, was = options.remove, tree.active
+        installer = Installer(tree, check=options.check, settings=settings, echo=echo)
+        version, previously_active = options.remove, tree.active
         if release is not None:
             version = release.version
             installer.install(release, options.parts)
@@ -932,30 +955,30 @@ def carry_out(options: argparse.Namespace) -> dict[str, Any]:
         if options.remove:
             installer.remove(options.remove)
         if release is not None or options.activate or options.rollback:
-            installer.make_reachable(Path(COMMANDS) if str(root) == DEFAULT_ROOT else None)
+            installer.install_commands(Path(BIN_DIR) if str(root) == DEFAULT_ROOT else None)
         if options.restart:
-            undo = not options.rollback and was not in (None, installer.active)
-            installer.restart(Services(tree, Path(UNITS), say), undo=undo)
-        if offer is not None and not options.check and (offer.put(release) if release else offer.follow(version)):
-            say(f"{offer.folder}: nodes now get release {version}")
+            undo = not options.rollback and previously_active not in (None, installer.active)
+            installer.restart(ServiceManager(tree, Path(UNITS), echo), undo=undo)
+        if offer is not None and not options.check and (offer.put(release) if release else offer.switch_to(version)):
+            echo(f"{offer.folder}: nodes now get release {version}")
             installer.changed = True
         if options.keep:
-            installer.keep(options.keep)
-        answer = {
+            installer.prune(options.keep)
+        response = {
             "changed": installer.changed,
             "version": version,
             "active": installer.active,
             "previous": installer.previous,
         }
         if installer.notes:
-            answer["notes"] = installer.notes
+            response["notes"] = installer.notes
         if options.list:
-            answer["releases"] = installer.releases()
-        return answer
+            response["releases"] = installer.releases()
+        return response
 
 
 @contextlib.contextmanager
-def _alone(root: Path, *, read_only: bool) -> Iterator[None]:
+def _locked(root: Path, *, read_only: bool) -> Iterator[None]:
     """Lock ROOT against other installers. The lock is on the directory itself and ends with this process."""
     if read_only and not root.is_dir():
         yield
@@ -975,17 +998,17 @@ def _alone(root: Path, *, read_only: bool) -> Iterator[None]:
         os.close(folder)
 
 
-def _say(text: str) -> None:
+def _echo(text: str) -> None:
     # A closed terminal must not stop an upgrade halfway.
     with contextlib.suppress(OSError):
         os.write(2, f"{text}\n".encode())
 
 
-def _check_room(folder: Path, wheels: Iterable[Path], factor: float) -> None:
+def _check_disk_space(folder: Path, wheels: Iterable[Path], factor: float) -> None:
     unpacked = 0
     for path in wheels:
         with zipfile.ZipFile(path) as wheel:
-            unpacked += sum(each.file_size for each in wheel.infolist())
+            unpacked += sum(info.file_size for info in wheel.infolist())
     needed, free = int(unpacked * factor), shutil.disk_usage(folder).free
     if free < needed:
         raise Refused(
@@ -994,33 +1017,33 @@ def _check_room(folder: Path, wheels: Iterable[Path], factor: float) -> None:
         )
 
 
-def _run(command: Sequence[str], folder: Path, **more: str) -> subprocess.CompletedProcess[str]:
+def _run(command: Sequence[str], folder: Path, **extra_env: str) -> subprocess.CompletedProcess[str]:
     """Run a command in a clean environment, so that the caller's Python and pip settings do not affect it."""
     environment = {
         "PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
         "LC_ALL": "C.UTF-8",
         "HOME": str(folder),
         "PIP_CONFIG_FILE": os.devnull,
-        **more,
+        **extra_env,
     }
     return subprocess.run(
-        list(command), env=environment, cwd="/", capture_output=True, text=True, timeout=_SLOW_S, check=False
+        list(command), env=environment, cwd="/", capture_output=True, text=True, timeout=_COMMAND_TIMEOUT_S, check=False
     )
 
 
 def _replace(file: Path, content: bytes, like: os.stat_result) -> None:
     """Replace a file atomically, following symlinks. The new file gets the owner and mode of `like`."""
     file = Path(os.path.realpath(file))
-    fresh = file.with_name(f".{file.name}.new")
+    staging = file.with_name(f".{file.name}.new")
     with contextlib.suppress(FileNotFoundError):
-        fresh.unlink()
-    with os.fdopen(os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as stream:
+        staging.unlink()
+    with os.fdopen(os.open(staging, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as stream:
         os.fchown(stream.fileno(), like.st_uid, like.st_gid)
         os.fchmod(stream.fileno(), like.st_mode & 0o777)
         stream.write(content)
         stream.flush()
         os.fsync(stream.fileno())
-    fresh.replace(file)
+    staging.replace(file)
     _sync_folder(file.parent)
 
 
@@ -1032,7 +1055,7 @@ def _sync_folder(folder: Path) -> None:
         os.close(handle)
 
 
-def _text(content: bytes, name: str) -> str:
+def _decode_ascii(content: bytes, name: str) -> str:
     try:
         return content.decode("ascii")
     except UnicodeDecodeError:
@@ -1053,19 +1076,19 @@ def _minor(python: str) -> int:
     return int(python.split(".")[1])
 
 
-def _version(text: str) -> str:
+def _version_arg(text: str) -> str:
     if not _VERSION.fullmatch(text):
         raise argparse.ArgumentTypeError(f"{text!r} is not a valid version (example: 0.1.0)")
     return text
 
 
-def _count(text: str) -> int:
+def _count_arg(text: str) -> int:
     if not text.isdigit() or int(text) < 1:
         raise argparse.ArgumentTypeError("expected a number of releases, 1 or more")
     return int(text)
 
 
-def _parts(text: str) -> list[str]:
+def _parts_arg(text: str) -> list[str]:
     parts = text.split(",")
     if not set(parts) <= set(PARTS):
         raise argparse.ArgumentTypeError(f"{text!r}: expected a comma-separated list of {', '.join(PARTS)}")
@@ -1078,33 +1101,36 @@ def _parser() -> argparse.ArgumentParser:
         description="Installs vagus releases side by side, offline, and switches between them. Prints one line of "
         "JSON: changed, version, active, previous.",
     )
-    what = parser.add_mutually_exclusive_group()
-    what.add_argument("--release", metavar="DIR", help="install the release in DIR, or finish an interrupted install")
-    what.add_argument("--rollback", action="store_true", help="switch to the previous release")
-    what.add_argument("--list", action="store_true", help="list the installed releases")
-    what.add_argument("--remove", metavar="VERSION", type=_version, help="remove a release that is not active")
+    action = parser.add_mutually_exclusive_group()
+    action.add_argument("--release", metavar="DIR", help="install the release in DIR, or finish an interrupted install")
+    action.add_argument("--rollback", action="store_true", help="switch to the previous release")
+    action.add_argument("--list", action="store_true", help="list the installed releases")
+    action.add_argument("--remove", metavar="VERSION", type=_version_arg, help="remove a release that is not active")
     parser.add_argument(
         "--activate",
         nargs="?",
         const=True,
         metavar="VERSION",
-        type=_version,
+        type=_version_arg,
         help="switch to VERSION, or to the release given with --release",
     )
     parser.add_argument(
-        "--keep", metavar="N", type=_count, help="keep only N releases: the active, the previous and the newest ones"
+        "--keep",
+        metavar="N",
+        type=_count_arg,
+        help="keep only N releases: the active, the previous and the newest ones",
     )
     parser.add_argument(
         "--parts",
         metavar="PART,…",
-        type=_parts,
+        type=_parts_arg,
         help=f"any of {', '.join(PARTS)}, besides those of the active release (default: all)",
     )
     parser.add_argument("--restart", action="store_true", help="after a switch, renew the units and restart what runs")
     parser.add_argument(
         "--upgrade",
         action="store_true",
-        help=f"with --release: the active release's parts, --activate, --restart, --keep {_KEPT}",
+        help=f"with --release: the active release's parts, --activate, --restart, --keep {_DEFAULT_KEEP}",
     )
     parser.add_argument("--missing", action="store_true", help="with --release: only list the files that DIR lacks")
     parser.add_argument("--digest", metavar="SHA256", default="", help="expected SHA-256 of SHA256SUMS")
@@ -1115,13 +1141,13 @@ def _parser() -> argparse.ArgumentParser:
     return parser
 
 
-def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
+def _parse_options(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser = _parser()
     options = parser.parse_args(arguments)
     if (options.upgrade or options.missing) and not options.release:
         parser.error("--upgrade and --missing need --release DIR")
     if options.upgrade:
-        options.activate, options.restart, options.keep = options.activate or True, True, options.keep or _KEPT
+        options.activate, options.restart, options.keep = options.activate or True, True, options.keep or _DEFAULT_KEEP
     if options.parts is None:
         options.parts = [] if options.upgrade else list(PARTS)
     if options.restart and not (options.activate or options.rollback):

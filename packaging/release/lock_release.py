@@ -16,11 +16,11 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from install_release import PARTS, TOOL, Refused, Requirement
-from wheelhouse import LOCKS, PYTHONS, Target, Wheelhouse, run
+from wheelhouse import LOCKS, PYTHONS, BuildTarget, Wheelhouse, run
 
 BUILD_TOOLS: Final = ("pip", "hatchling>=1.27", "setuptools", "wheel")
 # Extra requirements that a build backend requests only during the build, if the machine lacks those tools.
-_ASKED_LATER: Final = {"scikit_build_core.build": ("cmake", "ninja")}
+_DYNAMIC_BUILD_REQUIRES: Final = {"scikit_build_core.build": ("cmake", "ninja")}
 _HEADER: Final = (
     "# Written by scripts/build-release --lock: requirement, hash, parts: file (how a wheel is made of a source)."
 )
@@ -36,7 +36,7 @@ class Pin(NamedTuple):
     marker: str
     hashes: tuple[str, ...]
 
-    def holds(self, target: Target) -> bool:
+    def applies_to(self, target: BuildTarget) -> bool:
         # Import `packaging` lazily, so that building from existing locks needs only the standard library.
         from packaging.markers import Marker
 
@@ -44,10 +44,10 @@ class Pin(NamedTuple):
 
     @property
     def line(self) -> str:
-        return f"{self.name}=={self.version} " + " ".join(f"--hash={each}" for each in self.hashes)
+        return f"{self.name}=={self.version} " + " ".join(f"--hash={digest}" for digest in self.hashes)
 
 
-def environment(target: Target) -> dict[str, str]:
+def environment(target: BuildTarget) -> dict[str, str]:
     """Return the environment marker values of Debian's Python on `target`."""
     return {
         "implementation_name": "cpython",
@@ -70,23 +70,23 @@ def read_pins(text: str) -> list[Pin]:
     for line in text.replace("\\\n", " ").splitlines():
         line = line.split(" #")[0].strip()
         if line and not line.startswith("#"):
-            wish, *hashes = line.split(" --hash=")
-            match = _PIN.fullmatch(wish.strip())
+            spec, *hashes = line.split(" --hash=")
+            match = _PIN.fullmatch(spec.strip())
             if match is None:
-                raise Refused(f"uv returned {wish.strip()!r}, which is not a pinned version")
-            pins.append(Pin(match[1], match[2], match[3] or "", tuple(each.strip() for each in hashes)))
+                raise Refused(f"uv returned {spec.strip()!r}, which is not a pinned version")
+            pins.append(Pin(match[1], match[2], match[3] or "", tuple(digest.strip() for digest in hashes)))
     return pins
 
 
-def line_of(each: Requirement) -> str:
-    built = f" ({each.build})" if each.build else ""
-    return f"{each.line}  # {' '.join(each.parts)}: {each.file}{built}"
+def format_line(requirement: Requirement) -> str:
+    built = f" ({requirement.build})" if requirement.build else ""
+    return f"{requirement.line}  # {' '.join(requirement.parts)}: {requirement.file}{built}"
 
 
-def write(house: Wheelhouse, source: Path, wanted: Sequence[Target]) -> None:
+def write(wheelhouse: Wheelhouse, source: Path, wanted: Sequence[BuildTarget]) -> None:
     LOCKS.mkdir(exist_ok=True)
-    house.say("resolving versions with uv")
-    with house.scratch() as folder:
+    wheelhouse.echo("resolving versions with uv")
+    with wheelhouse.scratch() as folder:
         tools = folder / "tools.in"
         tools.write_text("\n".join(BUILD_TOOLS) + "\n")
         (LOCKS / "build.txt").write_text(_resolve(tools))
@@ -96,35 +96,38 @@ def write(house: Wheelhouse, source: Path, wanted: Sequence[Target]) -> None:
         chosen = {part: read_pins(_resolve(project, "--constraint", everything, *_extra(part))) for part in PARTS} | {
             TOOL: [pin for pin in read_pins((LOCKS / "build.txt").read_text()) if pin.name == TOOL]
         }
-    needs: dict[Target, dict[Pin, tuple[str, ...]]] = {}
+    needs: dict[BuildTarget, dict[Pin, tuple[str, ...]]] = {}
     for target in wanted:
         parts: dict[Pin, tuple[str, ...]] = {}
         for part, pins in chosen.items():
             for pin in pins:
-                if pin.holds(target):
+                if pin.applies_to(target):
                     parts[pin] = (*parts.get(pin, ()), part)
-        needs[target] = _one_each(parts, target)
-    locks = {target: _files(house, target, parts) for target, parts in needs.items()}
-    pure = _pure(locks)
-    locks = {target: [_how(each, pure) for each in sorted(lock)] for target, lock in locks.items()}
+        needs[target] = _merge_pins(parts, target)
+    locks = {target: _select_files(wheelhouse, target, parts) for target, parts in needs.items()}
+    pure = _pure_packages(locks)
+    locks = {target: [_mark_pure(requirement, pure) for requirement in sorted(lock)] for target, lock in locks.items()}
     for target, lock in locks.items():
-        target.lock.write_text("\n".join([_HEADER, *map(line_of, lock)]) + "\n")
-    write_compile(house, {each for lock in locks.values() for each in lock if each.build == "compile"})
+        target.lock.write_text("\n".join([_HEADER, *map(format_line, lock)]) + "\n")
+    write_compile(
+        wheelhouse, {requirement for lock in locks.values() for requirement in lock if requirement.build == "compile"}
+    )
 
 
-def write_compile(house: Wheelhouse, sources: Iterable[Requirement]) -> None:
+def write_compile(wheelhouse: Wheelhouse, sources: Iterable[Requirement]) -> None:
     """Write locks/compile.txt, which pins the build requirements of the packages that we compile."""
-    with house.scratch() as folder:
-        wishes = folder / "compile.in"
-        wishes.write_text(
-            "\n".join(["pip", *(wish for each in sources for wish in build_requires(house, each))]) + "\n"
+    with wheelhouse.scratch() as folder:
+        input_file = folder / "compile.in"
+        input_file.write_text(
+            "\n".join(["pip", *(spec for requirement in sources for spec in build_requires(wheelhouse, requirement))])
+            + "\n"
         )
-        (LOCKS / "compile.txt").write_text(_resolve(wishes))
+        (LOCKS / "compile.txt").write_text(_resolve(input_file))
 
 
-def build_requires(house: Wheelhouse, source: Requirement) -> list[str]:
+def build_requires(wheelhouse: Wheelhouse, source: Requirement) -> list[str]:
     """Return the build requirements of a source package."""
-    path = house.path(source.sha256)
+    path = wheelhouse.path(source.sha256)
     assert path is not None
     with tarfile.open(path) as archive:
         try:
@@ -133,8 +136,8 @@ def build_requires(house: Wheelhouse, source: Requirement) -> list[str]:
             member = None
         project = tomllib.loads(member.read().decode()) if member is not None else {}
     system = project.get("build-system", {})
-    found: list[str] = system.get("requires", ["setuptools", "wheel"])
-    return [*found, *_ASKED_LATER.get(system.get("build-backend", ""), ())]
+    requires: list[str] = system.get("requires", ["setuptools", "wheel"])
+    return [*requires, *_DYNAMIC_BUILD_REQUIRES.get(system.get("build-backend", ""), ())]
 
 
 def _extra(part: str) -> list[str]:
@@ -147,28 +150,28 @@ def _resolve(project: Path, *options: object) -> str:
     return run([*command, "--python-version", PYTHONS[0], *options, project], "uv pip compile")
 
 
-def _one_each(parts: dict[Pin, tuple[str, ...]], target: Target) -> dict[Pin, tuple[str, ...]]:
+def _merge_pins(parts: dict[Pin, tuple[str, ...]], target: BuildTarget) -> dict[Pin, tuple[str, ...]]:
     """Merge the pins of a package that several parts require with different markers."""
     merged: dict[tuple[str, str], tuple[Pin, tuple[str, ...]]] = {}
     for pin, names in parts.items():
-        known = merged.get((pin.name, pin.version), (pin, ()))
-        merged[pin.name, pin.version] = known[0], tuple(dict.fromkeys((*known[1], *names)))
-    twice = {name for name, _ in merged if [each for each, _ in merged].count(name) > 1}
-    if twice:
-        raise Refused(f"{target}: two versions of {', '.join(sorted(twice))}")
+        entry = merged.get((pin.name, pin.version), (pin, ()))
+        merged[pin.name, pin.version] = entry[0], tuple(dict.fromkeys((*entry[1], *names)))
+    duplicates = {name for name, _ in merged if [other for other, _ in merged].count(name) > 1}
+    if duplicates:
+        raise Refused(f"{target}: two versions of {', '.join(sorted(duplicates))}")
     return dict(merged.values())
 
 
-def _files(house: Wheelhouse, target: Target, pins: dict[Pin, tuple[str, ...]]) -> list[Requirement]:
+def _select_files(wheelhouse: Wheelhouse, target: BuildTarget, pins: dict[Pin, tuple[str, ...]]) -> list[Requirement]:
     """Return the file to use for each package: its wheel, or its source distribution if it has no wheel."""
-    house.say(f"{target}: listing the available files")
+    wheelhouse.echo(f"{target}: listing the available files")
     sources: list[Pin] = []
-    with house.scratch() as folder:
+    with wheelhouse.scratch() as folder:
         while True:
             lines = [pin.line for pin in pins if pin not in sources]
             try:
-                house.download(
-                    lines, folder, "--only-binary=:all:", *target.pip_options(), what=f"resolving for {target}"
+                wheelhouse.download(
+                    lines, folder, "--only-binary=:all:", *target.pip_options(), description=f"resolving for {target}"
                 )
                 break
             except Refused as refused:
@@ -178,25 +181,25 @@ def _files(house: Wheelhouse, target: Target, pins: dict[Pin, tuple[str, ...]]) 
                     raise
                 sources += absent
         for pin in sources:
-            house.download_source(pin.line, pin.name, folder)
-        by_hash = {house.keep(path): path.name for path in folder.glob("*.*")}
-    found = []
+            wheelhouse.download_source(pin.line, pin.name, folder)
+        by_hash = {wheelhouse.store(path): path.name for path in folder.glob("*.*")}
+    requirements = []
     for pin, parts in pins.items():
-        hashes = {each.removeprefix("sha256:") for each in pin.hashes}
+        hashes = {digest.removeprefix("sha256:") for digest in pin.hashes}
         (sha256,) = hashes & set(by_hash)
         build = "compile" if pin in sources else ""
-        found.append(Requirement(pin.name, pin.version, sha256, parts, by_hash[sha256], build))
-    return found
+        requirements.append(Requirement(pin.name, pin.version, sha256, parts, by_hash[sha256], build))
+    return requirements
 
 
-def _pure(locks: dict[Target, list[Requirement]]) -> set[str]:
+def _pure_packages(locks: dict[BuildTarget, list[Requirement]]) -> set[str]:
     """Return the packages that have no wheel for any target. We assume that they are pure Python."""
     return {
-        each.name
-        for each in next(iter(locks.values()))
-        if all(other.build for lock in locks.values() for other in lock if other.name == each.name)
+        requirement.name
+        for requirement in next(iter(locks.values()))
+        if all(other.build for lock in locks.values() for other in lock if other.name == requirement.name)
     }
 
 
-def _how(each: Requirement, pure: set[str]) -> Requirement:
-    return each._replace(build="pure") if each.name in pure else each
+def _mark_pure(requirement: Requirement, pure: set[str]) -> Requirement:
+    return requirement._replace(build="pure") if requirement.name in pure else requirement

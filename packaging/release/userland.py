@@ -39,7 +39,7 @@ _BINFMT: Final = Path("/proc/sys/fs/binfmt_misc")
 # fail.
 _MIRROR: Final = "http://deb.debian.org/debian"
 # On Debian 13, base-files provides the top-level symlinks such as /lib.
-_ALWAYS: Final = ("base-files",)
+_BASE_PACKAGES: Final = ("base-files",)
 
 
 def check_machine() -> None:
@@ -56,7 +56,7 @@ def unpack(arch: str, suite: str, packages: Sequence[str], cache: Path, folder: 
 
     The packages are unpacked but not configured, so there are no services and no linker cache.
     """
-    names = sorted({*packages, *_ALWAYS})
+    names = sorted({*packages, *_BASE_PACKAGES})
     key = hashlib.sha256(" ".join(names).encode()).hexdigest()[:16]
     tar = cache / f"userland-{arch}-{suite}-{key}.tar"
     if not tar.exists():
@@ -92,15 +92,15 @@ def emulated(arch: str) -> Iterator[None]:
         if mounted:
             run(["mount", "-t", "binfmt_misc", "binfmt_misc", _BINFMT], "mounting binfmt_misc")
         try:
-            _forget(name)
-            ours = not (_BINFMT / f"qemu-{processor}").exists()
-            if ours:
+            _unregister(name)
+            needs_registration = not (_BINFMT / f"qemu-{processor}").exists()
+            if needs_registration:
                 _register(name, processor)
             try:
                 yield
             finally:
-                if ours:
-                    _forget(name)
+                if needs_registration:
+                    _unregister(name)
         finally:
             if mounted:
                 run(["umount", _BINFMT], "unmounting binfmt_misc")
@@ -109,7 +109,7 @@ def emulated(arch: str) -> Iterator[None]:
 def _register(name: str, processor: str) -> None:
     """Register qemu with binfmt_misc. The F flag makes the kernel open qemu now, so that it works in a chroot."""
     lines = Path(f"/usr/lib/binfmt.d/qemu-{processor}.conf").read_text().splitlines()
-    line = next(each for each in lines if each.startswith(":"))
+    line = next(row for row in lines if row.startswith(":"))
     _, _, rest = line[1:].partition(":")
     try:
         (_BINFMT / "register").write_text(f":{name}:{rest}")
@@ -117,13 +117,13 @@ def _register(name: str, processor: str) -> None:
         raise Refused(f"cannot register qemu-{processor} with binfmt_misc: {error.strerror}") from None
 
 
-def _forget(name: str) -> None:
+def _unregister(name: str) -> None:
     """Remove our binfmt_misc registration, including one left by an earlier run that was killed."""
     if (_BINFMT / name).exists():
         (_BINFMT / name).write_text("-1")
 
 
-def run_in(root: Path, arch: str, command: Sequence[object], what: str) -> str:
+def run_in(root: Path, arch: str, command: Sequence[object], description: str) -> str:
     """Run `command` in a chroot at `root` and return its output. /proc, /sys and /dev are mounted temporarily."""
     core = f"QEMU_CPU={PROCESSORS[arch].core}"
     script = (
@@ -131,4 +131,4 @@ def run_in(root: Path, arch: str, command: Sequence[object], what: str) -> str:
         'exec chroot "$0" /usr/bin/env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin LC_ALL=C.UTF-8 HOME=/root TMPDIR=/tmp "$@"'
     )
     inside = ["unshare", "--mount", "--pid", "--fork", "--kill-child", "sh", "-c", script, root, core]
-    return run([*inside, *command], what)
+    return run([*inside, *command], description)

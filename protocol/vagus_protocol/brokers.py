@@ -78,8 +78,8 @@ class Rotation:
             return broker, self._blocked_until[broker] - now
         return self._round[0], start - now
 
-    def connected(self, now: float, broker: int, roll: float) -> None:
-        """Record a new session with `broker`, which `next` or `earlier` proposed."""
+    def on_connected(self, now: float, broker: int, roll: float) -> None:
+        """Record a new session with `broker`, which `next` or `preferred_due` proposed."""
         self._returned = self.current is not None
         self.current = broker
         self._since = now
@@ -89,7 +89,7 @@ class Rotation:
         self._return_to = 0
         self._plan_return(now, roll)
 
-    def failed(self, now: float, broker: int, roll: float, *, refused: bool = False) -> None:
+    def on_failed(self, now: float, broker: int, roll: float, *, refused: bool = False) -> None:
         """Record a failed attempt to connect to `broker`."""
         if refused:
             wait = min(REFUSED_FIRST_S * 2 ** min(self._refusals[broker], 8), REFUSED_CAP_S)
@@ -102,39 +102,39 @@ class Rotation:
             self._failed_rounds += 1
             self._not_before = now + wait * (0.5 + 0.5 * roll)
 
-    def lost(self, now: float, roll: float, *, hinted: bool = False) -> None:
+    def on_lost(self, now: float, roll: float, *, hinted: bool = False) -> None:
         """Record that the session ended.
 
         `hinted` means that the client left because the path to the broker is down, so it may try the next broker at
         once.
         """
-        broker, lived = self.current, now - self._since
+        broker, duration_s = self.current, now - self._since
         if broker is None:
             return
         self.current = None
-        if lived < STABLE_S:
+        if duration_s < STABLE_S:
             if self._returned:
                 self._return_wait_s = min(self._return_wait_s * 2, RETURN_CAP_S)
-            self.failed(now, broker, roll)
+            self.on_failed(now, broker, roll)
             return
-        if lived >= RETURN_S:
+        if duration_s >= RETURN_S:
             self._return_wait_s = RETURN_S
         self._failed_rounds = 0
         order = [(broker + step) % self._count for step in range(1, self._count + 1)]
         self._round = [other for other in order if self._blocked_until[other] <= now]
         self._not_before = now if hinted else now + SPREAD_S * roll
 
-    def earlier(self, now: float) -> int | None:
+    def preferred_due(self, now: float) -> int | None:
         """Return a preferred broker to try while the current session continues, or None if no attempt is due."""
         if self.current is None or self.current == 0 or now < self._return_at:
             return None
         return self._return_to
 
-    def hurry(self, now: float, within_s: float) -> None:
+    def expedite_return(self, now: float, within_s: float) -> None:
         """Try a preferred broker within `within_s` seconds, because the rest of the fleet may be connected there."""
         self._return_at = min(self._return_at, now + within_s)
 
-    def stayed(self, now: float, roll: float) -> None:
+    def on_return_failed(self, now: float, roll: float) -> None:
         """Record that the preferred broker did not answer, and schedule the next attempt."""
         if self.current is None:
             return
@@ -148,7 +148,7 @@ class Rotation:
         self._return_at = now + self._return_wait_s * (0.75 + 0.5 * roll)
 
 
-class Silence:
+class SilenceDetector:
     """Detects a broker that has stopped responding.
 
     The timeout starts when a ping is sent, not at the last byte received. A client that was itself stalled for seconds
@@ -156,31 +156,31 @@ class Silence:
     """
 
     def __init__(self, now: float) -> None:
-        self._heard = now
-        self._asked: float | None = None
+        self._received_at = now
+        self._pinged_at: float | None = None
 
-    def heard(self, now: float) -> None:
-        self._heard = now
-        self._asked = None
+    def on_received(self, now: float) -> None:
+        self._received_at = now
+        self._pinged_at = None
 
     def check(self, now: float) -> Literal["ping", "silent"] | None:
         """Return "ping" to send a ping, "silent" to abandon the session, or None to do nothing.
 
         Read all pending input before calling this.
         """
-        if self._asked is not None:
-            return "silent" if now - self._asked >= PING_WAIT_S else None
-        if now - self._heard >= PING_AFTER_S:
-            self._asked = now
+        if self._pinged_at is not None:
+            return "silent" if now - self._pinged_at >= PING_WAIT_S else None
+        if now - self._received_at >= PING_AFTER_S:
+            self._pinged_at = now
             return "ping"
         return None
 
     def deadline(self) -> float:
         """Return the time at which `check` must be called next."""
-        return self._heard + PING_AFTER_S if self._asked is None else self._asked + PING_WAIT_S
+        return self._received_at + PING_AFTER_S if self._pinged_at is None else self._pinged_at + PING_WAIT_S
 
 
-class Said:
+class LogRateLimiter:
     """Rate-limits log lines: a line for a key is due if its text has changed or `every_s` seconds have passed."""
 
     def __init__(self, every_s: float = 60.0) -> None:

@@ -29,13 +29,13 @@ def encode(message: msgspec.Struct) -> bytes:
     return _encoder.encode(message)
 
 
-def decode(payload: bytes, kind: type[P], most: int = MAX_PAYLOAD) -> P | Rejected:
+def decode(payload: bytes, kind: type[P], max_bytes: int = MAX_PAYLOAD) -> P | Rejected:
     """Decode `payload` as `kind`.
 
-    Return `Rejected` if the payload exceeds `most` bytes, is not JSON, has a wrong type or has another version.
+    Return `Rejected` if the payload exceeds `max_bytes` bytes, is not JSON, has a wrong type or has another version.
     """
-    if len(payload) > most:
-        return Rejected(f"{kind.__name__}: {len(payload)} bytes, more than the {most} allowed")
+    if len(payload) > max_bytes:
+        return Rejected(f"{kind.__name__}: {len(payload)} bytes, more than the {max_bytes} allowed")
     decoder = _decoders.get(kind)
     if decoder is None:
         decoder = _decoders[kind] = msgspec.json.Decoder(kind)

@@ -86,7 +86,7 @@ def unpack(data: bytes, key: bytes, receiver: str, path: str) -> Ping | None:
     return Ping(sender, nonce, bool(flags & _PONG), bool(flags & _KEEPALIVE), observed, candidates)
 
 
-def counter_in(data: bytes) -> int | None:
+def read_counter(data: bytes) -> int | None:
     """Return the sender's counter from a packet that `unpack` has accepted, or None if it has none."""
     port_at = len(data) - _TAG - 2
     return int.from_bytes(data[port_at - 8 : port_at]) if data[len(MAGIC)] & _COUNTER else None

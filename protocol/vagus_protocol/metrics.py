@@ -118,21 +118,21 @@ def _field(path: str) -> Callable[[Report], Value]:
     """Return a function that reads the report field with this dotted path."""
 
     def read(report: Report) -> Value:
-        found: Any = report
+        value: Any = report
         for name in path.split("."):
-            found = None if found is None else getattr(found, name)
-        return cast("Value", found)
+            value = None if value is None else getattr(value, name)
+        return cast("Value", value)
 
     return read
 
 
-def _each(field: str, name: str, value: str) -> Callable[[Report], Value]:
+def _per_item(field: str, name: str, value: str) -> Callable[[Report], Value]:
     return _system(lambda system: dict(map(attrgetter(name, value), getattr(system, field))))
 
 
 def _cpu(system: System) -> Value:
-    known = [part for part in (system.cpu_user, system.cpu_system) if part is not None]
-    return min(sum(known), 1.0) if known else None
+    shares = [part for part in (system.cpu_user, system.cpu_system) if part is not None]
+    return min(sum(shares), 1.0) if shares else None
 
 
 def memory_used(system: System) -> float | None:
@@ -155,12 +155,12 @@ def _undervoltage(system: System) -> Value:
     return system.throttling.undervoltage if system.throttling and system.throttling.voltage_known else None
 
 
-def _leads(report: Report) -> Value:
+def _is_etcd_leader(report: Report) -> Value:
     etcd = report.etcd
     return etcd.leader_id == etcd.member_id if etcd and etcd.leader_id and etcd.member_id else None
 
 
-def _of_sensor(sensor: Sensor) -> Metric:
+def _sensor_metric(sensor: Sensor) -> Metric:
     source = _system(lambda system: system.sensors.get(sensor.name))
     return Metric(sensor.title, sensor.unit, source, f"vagus_node_{sensor.name}_{sensor.unit.long}")
 
@@ -201,7 +201,7 @@ METRICS: Final = {
         "vagus_node_undervoltage",
         "1 while the Raspberry Pi firmware reports under-voltage",
     ),
-    **{sensor.name: _of_sensor(sensor) for sensor in SENSORS},
+    **{sensor.name: _sensor_metric(sensor) for sensor in SENSORS},
     "agent_lag": Metric(
         "Largest delay of the agent's event loop in a report interval",
         SECONDS,
@@ -216,20 +216,26 @@ METRICS: Final = {
         "Raft term of the member",
     ),
     "etcd_leads": Metric(
-        "Time as etcd leader", SHARE, _leads, "vagus_node_etcd_leads", "1 while the node's etcd member is the leader"
+        "Time as etcd leader",
+        SHARE,
+        _is_etcd_leader,
+        "vagus_node_etcd_leads",
+        "1 while the node's etcd member is the leader",
     ),
     "etcd_read": Metric(
         "Latency of a linearizable read", SECONDS, _field("etcd.read_s"), "vagus_node_etcd_read_seconds"
     ),
-    "disk_used": Metric("Usage of each file system", SHARE, _each("disks", "mount", "used")),
-    "disk_busy": Metric("Utilisation of each disk", SHARE, _each("disk_io", "device", "busy")),
+    "disk_used": Metric("Usage of each file system", SHARE, _per_item("disks", "mount", "used")),
+    "disk_busy": Metric("Utilisation of each disk", SHARE, _per_item("disk_io", "device", "busy")),
     "net_received": Metric(
-        "Received by each physical interface and each path", BYTES_PER_S, _each("net_io", "interface", "received_bps")
+        "Received by each physical interface and each path",
+        BYTES_PER_S,
+        _per_item("net_io", "interface", "received_bps"),
     ),
     "net_sent": Metric(
-        "Sent by each physical interface and each path", BYTES_PER_S, _each("net_io", "interface", "sent_bps")
+        "Sent by each physical interface and each path", BYTES_PER_S, _per_item("net_io", "interface", "sent_bps")
     ),
-    "process": Metric("CPU usage of each configured process", CORES, _each("processes", "name", "cpu")),
+    "process": Metric("CPU usage of each configured process", CORES, _per_item("processes", "name", "cpu")),
     # These metrics have one series per PEER:PATH.
     "rtt": Metric("Round-trip time", SECONDS),
     "jitter": Metric("Jitter", SECONDS),
@@ -262,7 +268,7 @@ class Limit(NamedTuple):
     default: float | None = None
 
 
-def _limit(sensor: Sensor) -> Limit:
+def _sensor_limit(sensor: Sensor) -> Limit:
     unit, name = sensor.unit, sensor.name.replace("_", " ")
     return Limit(
         sensor.key, name, sensor.title, unit.step, unit.highest, unit.symbol, 1, {unit.suffix: 1}, sensor.threshold
@@ -276,7 +282,7 @@ LIMITS: Final = (
     Limit("disk_used", "disk", "Disk in use", 0.01, 1, "%", 100),
     Limit("memory_used", "memory", "Memory in use", 0.01, 1, "%", 100, default=MEMORY_USED),
     Limit("temperature_c", "temperature", "CPU temperature", 1, 150, "°C", units={"c": 1, "°": 1}),
-    *map(_limit, SENSORS),
+    *map(_sensor_limit, SENSORS),
     Limit("link_loss", "loss", "Packet loss of links", 0.001, 1, "%", 100),
     Limit("link_rtt_s", "round trip", "Round trip of links", 0.001, 60, "ms", 1000, {"s": 1000}),
 )

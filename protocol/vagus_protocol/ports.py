@@ -16,19 +16,19 @@ MAX_PORTS: Final = 64
 
 Port = Annotated[int, Meta(ge=1, le=65535)]
 # The characters are restricted, because this text becomes part of a command that an operator pastes into a shell.
-_Words = Annotated[str, Meta(pattern=r"\A[\w./ -]{0,100}\Z")]
+_ShellSafeText = Annotated[str, Meta(pattern=r"\A[\w./ -]{0,100}\Z")]
 
 
 class Firewall(Struct, frozen=True, kw_only=True):
     """Describes the firewall that filters a path's interface."""
 
     # "ufw", "firewalld", "nftables" or "iptables". Any other value means that the firewall is unknown.
-    kind: _Words = ""
-    interface: _Words
+    kind: _ShellSafeText = ""
+    interface: _ShellSafeText
     # True if the interface is a tunnel. Only the fleet can send on a tunnel, so it is safe to open all of its ports.
     tunnel: bool = True
     # The family, table and chain, if the firewall is nftables.
-    chain: _Words = ""
+    chain: _ShellSafeText = ""
     # True if an explicit rule denies the traffic, rather than the default policy.
     explicit: bool = False
 

@@ -44,7 +44,7 @@ MAX_PACKET: Final = _HEAD.size + MAX_VIEWS * _VIEW.size + TAG
 MAX_WIDE: Final = 1472
 ANSWERS_WIDE: Final = 1
 # A node that supports beats starts its `boot` value with these 24 bits. Before release 0.3, all bits are random.
-_KNOWS_BEATS, _RANDOM_BITS = 0xBEA703, 40
+_BEATS_MARKER, _RANDOM_BITS = 0xBEA703, 40
 _STATES: Final = (LinkState.UNKNOWN, LinkState.UP, LinkState.DEGRADED, LinkState.SUSPECT, LinkState.DOWN)
 _CODES: Final = {state: code for code, state in enumerate(_STATES)}
 
@@ -87,12 +87,12 @@ def path_hash(name: str) -> int:
     return int.from_bytes(hashlib.blake2b(name.encode(), digest_size=4).digest())
 
 
-def own_boot(random: int) -> int:
-    return _KNOWS_BEATS << _RANDOM_BITS | random % (1 << _RANDOM_BITS)
+def make_boot(random: int) -> int:
+    return _BEATS_MARKER << _RANDOM_BITS | random % (1 << _RANDOM_BITS)
 
 
-def knows_beats(boot: int | None) -> bool:
-    return boot is not None and boot >> _RANDOM_BITS == _KNOWS_BEATS
+def supports_beats(boot: int | None) -> bool:
+    return boot is not None and boot >> _RANDOM_BITS == _BEATS_MARKER
 
 
 def pack(packet: Packet, key: bytes, size: int = 0) -> bytes:

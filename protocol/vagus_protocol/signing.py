@@ -148,17 +148,17 @@ def _seal(message: Payload, key: bytes, purpose: bytes) -> bytes:
     return msgspec.json.encode(_Envelope(1, _signature(key, purpose, body), msgspec.Raw(body)))
 
 
-def _open(payload: bytes, kind: type[P], key: bytes, purpose: bytes, most: int, whose: str) -> P | Rejected:
-    if len(payload) > most:
-        return Rejected(f"{kind.__name__}: {len(payload)} bytes, more than the {most} allowed")
+def _open(payload: bytes, kind: type[P], key: bytes, purpose: bytes, max_bytes: int, key_name: str) -> P | Rejected:
+    if len(payload) > max_bytes:
+        return Rejected(f"{kind.__name__}: {len(payload)} bytes, more than the {max_bytes} allowed")
     try:
         envelope = _envelope.decode(payload)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         return Rejected(f"{kind.__name__}: {str(error)[:300]}")
     body = bytes(envelope.body)
     if not hmac.compare_digest(_signature(key, purpose, body).encode(), envelope.sig.encode()):
-        return Rejected(f"{kind.__name__}: the signature does not match {whose}")
-    return decode(body, kind, most)
+        return Rejected(f"{kind.__name__}: the signature does not match {key_name}")
+    return decode(body, kind, max_bytes)
 
 
 def _signature(key: bytes, purpose: bytes, body: bytes) -> str:

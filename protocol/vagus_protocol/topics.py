@@ -56,8 +56,8 @@ def compressed(fleet: str, name: str) -> str:
 
 def parse_compressed(topic: str) -> NodeTopic | None:
     """Return the report topic that corresponds to a `compressed` topic, or None for any other topic."""
-    where = parse(topic.removesuffix("compressed") + "report") if topic.endswith("/compressed") else None
-    return where if isinstance(where, NodeTopic) else None
+    parsed = parse(topic.removesuffix("compressed") + "report") if topic.endswith("/compressed") else None
+    return parsed if isinstance(parsed, NodeTopic) else None
 
 
 def controller(fleet: str, name: str) -> str:
@@ -76,8 +76,8 @@ def is_node_list(topic: str) -> bool:
     return topic.endswith("/nodes") and topic.split("/")[3::2] == ["controllers", "nodes"]
 
 
-def assistant(fleet: str, what: str) -> str:
-    return f"{ROOT}/{fleet}/assistant/{what}"
+def assistant(fleet: str, leaf: str) -> str:
+    return f"{ROOT}/{fleet}/assistant/{leaf}"
 
 
 def controller_subscriptions(fleet: str) -> tuple[tuple[str, int], ...]:

@@ -23,7 +23,7 @@ PATH: Final = "upgrade"
 TRIAL_S: Final = 300.0
 MAX_TEXT: Final = 1000
 
-Word = Annotated[str, Meta(max_length=64, pattern=r"^[0-9A-Za-z.+!]*\Z")]
+Token = Annotated[str, Meta(max_length=64, pattern=r"^[0-9A-Za-z.+!]*\Z")]
 Text = Annotated[str, Meta(max_length=MAX_TEXT)]
 # "upgrade" installs the offered release on trial, "keep" ends the trial, and "rollback" returns to the previous
 # release.
@@ -33,7 +33,7 @@ Action = Literal["upgrade", "keep", "rollback"]
 class Order(Struct, frozen=True, kw_only=True):
     """An upgrade order from the controller. A node carries out each `id` only once."""
 
-    id: Word
+    id: Token
     action: Action
 
 
@@ -45,19 +45,19 @@ class State(Struct, frozen=True, kw_only=True):
     controller.
     """
 
-    active: Word = ""
-    previous: Word = ""
+    active: Token = ""
+    previous: Token = ""
     on_trial: bool = False
     controller: bool = False
     step: Text = ""
-    done: Word = ""
+    done: Token = ""
     error: Text = ""
 
 
 class Status(Struct, frozen=True, kw_only=True):
     """A node's request to the controller. `state` is None unless the node accepts upgrade orders."""
 
-    nonce: Word
+    nonce: Token
     state: State | None = None
 
 
@@ -68,9 +68,9 @@ class Answer(Struct, frozen=True, kw_only=True):
     offered.
     """
 
-    nonce: Word
-    version: Word = ""
-    digest: Word = ""
+    nonce: Token
+    version: Token = ""
+    digest: Token = ""
     order: Order | None = None
 
 
@@ -98,10 +98,10 @@ def download_token(key: bytes) -> str:
 
 def is_older(version: str, other: str) -> bool:
     """Return whether `version` is older than `other`, comparing numerically: 0.3.1 is older than 0.10.0."""
-    return _numbers(version) < _numbers(other)
+    return _version_numbers(version) < _version_numbers(other)
 
 
-def _numbers(version: str) -> list[int]:
+def _version_numbers(version: str) -> list[int]:
     head = version[: len(version) - len(version.lstrip("0123456789."))]
     return [int(part) for part in head.split(".") if part]
 

@@ -23,11 +23,11 @@ from vagus_runtime import redaction
 from vagus_runtime.redaction import REMOVED
 from vagus_runtime.settings import ConfigError, parse_toml, read_text
 
-_COMMAND_S: Final = 30.0
+_COMMAND_TIMEOUT_S: Final = 30.0
 _MAX_OUTPUT: Final = 1 << 20
 _JOURNAL_LINES: Final = 2000
 # The minimum length of a secret that is redacted. Shorter values would match ordinary words.
-_SHORTEST: Final = 4
+_MIN_SECRET_LENGTH: Final = 4
 # Error messages quote this many characters of a value.
 _QUOTED_LENGTH: Final = 60
 _PRIVATE_KEY: Final = re.compile(r"(?s)-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(?:-----END [A-Z ]*PRIVATE KEY-----|\Z)")
@@ -48,79 +48,79 @@ def write(
     commands: Sequence[Sequence[str]],
     units: Sequence[str],
     secret_files: Iterable[Path],
-    say: Callable[[str], None],
+    echo: Callable[[str], None],
 ) -> None:
     """Write the report to `target`. Raises OSError.
 
     `schema` is the struct of the settings file. `secret_files` adds to the files that the settings name.
     """
     secrets = {secret for file in secret_files for secret in _secrets_in(file)}
-    shown = _settings(settings, schema, secrets)
+    printable = _printable_settings(settings, schema, secrets)
     journal = ["journalctl", "--no-pager", "-o", "short-iso-precise", "-n", str(_JOURNAL_LINES), "-u"]
     machine = (["uname", "-a"], ["cat", "/etc/os-release"], [sys.executable, "--version"], ["uptime"], ["date", "-u"])
-    listed = ["systemctl", "list-units", "--all", "--no-pager", "vagus*"]
-    everything = [*machine, *commands, listed, *([*journal, unit] for unit in units)]
+    list_units = ["systemctl", "list-units", "--all", "--no-pager", "vagus*"]
+    all_commands = [*machine, *commands, list_units, *([*journal, unit] for unit in units)]
     try:
         # Create a temporary file first, so that an unwritable directory fails at once. The report gets its name only
         # when it is complete.
         with tempfile.TemporaryFile(dir=target.parent):
-            sections = [f"### {settings}\n{shown}\n"]
-        for number, command in enumerate(everything, 1):
+            sections = [f"### {settings}\n{printable}\n"]
+        for number, command in enumerate(all_commands, 1):
             title = shlex.join((Path(command[0]).name, *command[1:]))
             brief = re.sub(r" --(url|token-file|config) \S+", "", title)
-            say(f"{number}/{len(everything)} {brief}")
-            output = _output(command)
+            echo(f"{number}/{len(all_commands)} {brief}")
+            output = _run_command(command)
             if command[0] == journal[0]:
                 output = _without_quoted_settings(output)
             sections.append(f"### {title}\n{output}\n")
         with tempfile.TemporaryDirectory(dir=target.parent, prefix=".vagus-") as folder:
             partial = Path(folder, "report")
             partial.touch(0o600)
-            partial.write_text("\n".join(redacted(each, secrets) for each in sections), "utf-8", "replace")
+            partial.write_text("\n".join(redact(section, secrets) for section in sections), "utf-8", "replace")
             partial.replace(target)
     except OSError as error:
         error.filename = str(target)
         raise
-    say(f"Wrote {target}, without keys, passwords, tokens or URLs.")
-    say("It has names and addresses: read it before you send it.")
+    echo(f"Wrote {target}, without keys, passwords, tokens or URLs.")
+    echo("It has names and addresses: read it before you send it.")
     if os.geteuid() != 0:
-        say("Run this with sudo for a complete report.")
+        echo("Run this with sudo for a complete report.")
 
 
-def redacted(text: str, secrets: Iterable[str]) -> str:
+def redact(text: str, secrets: Iterable[str]) -> str:
     text = _PRIVATE_KEY.sub(REMOVED, text)
     # Remove known secrets first. The patterns stop at a space, and would leave part of a secret that contains one.
     for secret in sorted(secrets, key=len, reverse=True):
-        if len(secret) >= _SHORTEST:
+        if len(secret) >= _MIN_SECRET_LENGTH:
             text = text.replace(secret, REMOVED)
     for pattern in _PATTERNS:
         text = pattern.sub(rf"\1{REMOVED}", text)
     return text
 
 
-def _settings(file: Path, schema: type, secrets: set[str]) -> str:
+def _printable_settings(file: Path, schema: type, secrets: set[str]) -> str:
     """Return the printable settings, or the error if they cannot be read. Add all hidden values to `secrets`."""
     content = ""
     hidden: list[tuple[str, str]] = []
     try:
         content = read_text(file)
-        shown = json.dumps(
+        printable = json.dumps(
             redaction.masked(schema, parse_toml(file, content), hidden), indent=1, ensure_ascii=False, default=str
         )
     except ConfigError as error:
-        shown, hidden = str(error), list(_suspects(content, schema))
+        printable, hidden = str(error), list(_possible_secrets(content, schema))
     for path in re.findall(r"""_file\s*=\s*["'](/[^"'\n]+)""", content):
         secrets.update(_secrets_in(Path(path)))
     for _, value in hidden:
         # Do not redact a value that is printed anyway. A misspelt key may repeat a name without which the logs are
         # useless.
-        if f'"{value}"' not in shown:
+        if f'"{value}"' not in printable:
             forms = (value, str(Path(value)), json.dumps(value, ensure_ascii=False)[1:-1], *value.splitlines())
             secrets.update(*((form.strip(), form[:_QUOTED_LENGTH].strip()) for form in forms))
-    return shown
+    return printable
 
 
-def _suspects(content: str, schema: type) -> Iterator[tuple[str, str]]:
+def _possible_secrets(content: str, schema: type) -> Iterator[tuple[str, str]]:
     """Yield the keys and values that may be secrets in a file that is not valid TOML."""
     kinds = dict(redaction.leaves(schema))
     for key, *values in re.findall(r"""(?<![\w-])([\w-]+)\s*=\s*(?:"([^"\n]*)|'([^'\n]*)|([^\s\[{,]+))""", content):
@@ -135,14 +135,14 @@ def _without_quoted_settings(journal: str) -> str:
     Releases before 0.4 logged them. The file may have been corrected since, so they cannot be recognized by value.
     """
 
-    def file(found: re.Match[str]) -> str:
-        return found[0] if redaction.is_path(found[2]) else found[1] + REMOVED
+    def redact_file(match: re.Match[str]) -> str:
+        return match[0] if redaction.is_path(match[2]) else match[1] + REMOVED
 
-    def line(found: re.Match[str]) -> str:
-        text = re.sub(r'"(?:[^"\\]|\\.)*"', REMOVED, found[0])
-        return re.sub(r"(_file: )(.+)(?=: does not exist|: cannot be read)", file, text)
+    def redact_line(match: re.Match[str]) -> str:
+        text = re.sub(r'"(?:[^"\\]|\\.)*"', REMOVED, match[0])
+        return re.sub(r"(_file: )(.+)(?=: does not exist|: cannot be read)", redact_file, text)
 
-    return re.sub(r"\.toml: .*", line, journal)
+    return re.sub(r"\.toml: .*", redact_line, journal)
 
 
 def _secrets_in(file: Path) -> list[str]:
@@ -152,26 +152,26 @@ def _secrets_in(file: Path) -> list[str]:
     return []
 
 
-def _output(command: Sequence[str]) -> str:
+def _run_command(command: Sequence[str]) -> str:
     # Do not inherit the caller's environment, which may select another controller or make `wg` show private keys.
     path = f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin"
     environment = {"PATH": path, "LC_ALL": "C.UTF-8", "COLUMNS": "200", "NO_COLOR": "1"}
     try:
-        done = subprocess.run(
+        result = subprocess.run(
             command,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             env=environment,
-            timeout=_COMMAND_S,
+            timeout=_COMMAND_TIMEOUT_S,
             check=False,
         )
     except subprocess.TimeoutExpired:
-        return f"(no answer within {_COMMAND_S:g} s)"
+        return f"(no answer within {_COMMAND_TIMEOUT_S:g} s)"
     except OSError as error:
         return f"(cannot be run: {error.strerror})"
-    text = done.stdout.decode(errors="replace")
+    text = result.stdout.decode(errors="replace")
     if len(text) > _MAX_OUTPUT:
         # Cut at the start of a line, because a partial secret would not be recognized and redacted.
         text = "(shortened)\n" + text[-_MAX_OUTPUT:].partition("\n")[2]
-    return text + (f"(exit status {done.returncode})" if done.returncode else "")
+    return text + (f"(exit status {result.returncode})" if result.returncode else "")

@@ -18,21 +18,21 @@ from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple, Protocol
 
 from vagus_runtime import names, threads, tls
-from vagus_runtime.text import Unusable
+from vagus_runtime.text import UnusableFile
 
 # A certificate expires "soon" within this many seconds. This is a day more than the controller's warning period, so
 # that no warning is late.
-SOON_S: Final = 15 * 86_400.0
-CHECK_EVERY_S: Final = 3600.0
+EXPIRES_SOON_S: Final = 15 * 86_400.0
+CHECK_INTERVAL_S: Final = 3600.0
 # The minimum number of seconds between two checks, however often sessions start and end.
-_PAUSE_S: Final = 10.0
+_MIN_INTERVAL_S: Final = 10.0
 _TIMEOUT_S: Final = 5.0
 _PEM: Final = re.compile("-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----", re.DOTALL)
 _VERSION_TAG: Final = 0xA0
 _UTC_TIME_TAG: Final = 0x17
 
 
-class Files(Protocol):
+class TlsFiles(Protocol):
     """The paths of a client's TLS files. A path is "" if that file is not configured."""
 
     @property
@@ -59,55 +59,55 @@ class Expiry(NamedTuple):
         return self.at - time.time()
 
 
-class _Fields(NamedTuple):
+class _CertificateFields(NamedTuple):
     subject: bytes
     issuer: bytes
     not_after: float
 
 
-def of_server(host: str, port: int, files: Files, timeout_s: float) -> list[Expiry]:
+def server_expiries(host: str, port: int, files: TlsFiles, timeout_s: float) -> list[Expiry]:
     """Return the expiry of the server's certificate and of the CA in its chain that expires first.
 
     The list is empty if the server presents no certificate. This call blocks.
     """
     where = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
     try:
-        chain = _chain(host, port, files, timeout_s)
+        chain = _fetch_chain(host, port, files, timeout_s)
     except (OSError, ValueError):
         return []
-    served = _decode("".join(each.public_bytes() for each in chain))
+    served = _decode("".join(certificate.public_bytes() for certificate in chain))
     if not served:
         return []
-    found = [Expiry("server", where, served[0].not_after, chain[0].get_info().get("subjectAltName", ()))]
+    expiries = [Expiry("server", where, served[0].not_after, chain[0].get_info().get("subjectAltName", ()))]
     trusted = _read(files.ca_file)
-    ca = min(_issuers(served, trusted), key=lambda each: each.not_after, default=None)
+    ca = min(_issuers(served, trusted), key=lambda certificate: certificate.not_after, default=None)
     if ca is not None:
-        found.append(Expiry("ca", files.ca_file if ca in trusted else where, ca.not_after))
-    return found
+        expiries.append(Expiry("ca", files.ca_file if ca in trusted else where, ca.not_after))
+    return expiries
 
 
-def of_client(files: Files) -> list[Expiry]:
-    return [Expiry("client", files.cert_file, each.not_after) for each in _read(files.cert_file)[:1]]
+def client_expiries(files: TlsFiles) -> list[Expiry]:
+    return [Expiry("client", files.cert_file, certificate.not_after) for certificate in _read(files.cert_file)[:1]]
 
 
-class Watch:
+class CertificateMonitor:
     """Checks the client's and its servers' certificates every hour, or every `recheck_s` while one expires soon.
 
     The checks use separate connections, because a session can outlive both the expiry and the renewal of its
     certificate.
     """
 
-    def __init__(self, servers: Iterable[tuple[str, int]], files: Files, recheck_s: float) -> None:
+    def __init__(self, servers: Iterable[tuple[str, int]], files: TlsFiles, recheck_s: float) -> None:
         self._servers = tuple(servers)
         self._files = files
         self._recheck_s = recheck_s
-        self._served: list[Expiry] = []
-        self._found: Sequence[Expiry] = ()
+        self._server_expiries: list[Expiry] = []
+        self._expiries: Sequence[Expiry] = ()
         self._due = asyncio.Event()
 
     def expiring(self) -> list[Expiry]:
         """Return the certificates that expire soon or have expired."""
-        return [each for each in self._found if each.left_s < SOON_S]
+        return [expiry for expiry in self._expiries if expiry.left_s < EXPIRES_SOON_S]
 
     def check_soon(self) -> None:
         """Request a check. Call this when a session starts or ends, since the server's certificate may have changed."""
@@ -117,27 +117,29 @@ class Watch:
         while True:
             self._due.clear()
             if self._servers:
-                self._found = await threads.run("certificates", self._check)
-            await asyncio.sleep(_PAUSE_S)
+                self._expiries = await threads.run("certificates", self._check)
+            await asyncio.sleep(_MIN_INTERVAL_S)
             with suppress(TimeoutError):
-                async with asyncio.timeout(self._recheck_s if self.expiring() else CHECK_EVERY_S):
+                async with asyncio.timeout(self._recheck_s if self.expiring() else CHECK_INTERVAL_S):
                     await self._due.wait()
 
     def _check(self) -> list[Expiry]:
-        served = [each for host, port in self._servers for each in of_server(host, port, self._files, _TIMEOUT_S)]
+        served = [
+            expiry for host, port in self._servers for expiry in server_expiries(host, port, self._files, _TIMEOUT_S)
+        ]
         # Several addresses may belong to one server, so keep the previous results only while no address answers.
-        self._served = served or self._served
-        return list(dict.fromkeys((*self._served, *of_client(self._files))))
+        self._server_expiries = served or self._server_expiries
+        return list(dict.fromkeys((*self._server_expiries, *client_expiries(self._files))))
 
 
-def _chain(host: str, port: int, files: Files, timeout_s: float) -> list[Any]:
+def _fetch_chain(host: str, port: int, files: TlsFiles, timeout_s: float) -> list[Any]:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     if files.cert_file:
         # The client certificate is loaded only to keep a refused handshake out of the server's log.
         with (
-            suppress(OSError, Unusable),
+            suppress(OSError, UnusableFile),
             tls.pem(files.cert_file) as certificate,
             tls.pem(files.key_file or files.cert_file) as key,
         ):
@@ -153,7 +155,7 @@ def _chain(host: str, port: int, files: Files, timeout_s: float) -> list[Any]:
         return list(connection._sslobj.get_unverified_chain() or ())  # type: ignore[attr-defined]
 
 
-def _issuers(served: list[_Fields], trusted: list[_Fields]) -> list[_Fields]:
+def _issuers(served: list[_CertificateFields], trusted: list[_CertificateFields]) -> list[_CertificateFields]:
     """Return the chain of CAs that issued the server's certificate.
 
     Unrelated CAs in a bundle are left out. If a CA was renewed, only its newest certificate counts.
@@ -161,49 +163,49 @@ def _issuers(served: list[_Fields], trusted: list[_Fields]) -> list[_Fields]:
     chain = served[:1]
     while chain[-1].issuer != chain[-1].subject:
         name = chain[-1].issuer
-        candidates = [each for each in trusted if each.subject == name]
-        candidates = candidates or [each for each in served if each.subject == name]
-        issuer = max(candidates, key=lambda each: each.not_after, default=None)
+        candidates = [certificate for certificate in trusted if certificate.subject == name]
+        candidates = candidates or [certificate for certificate in served if certificate.subject == name]
+        issuer = max(candidates, key=lambda certificate: certificate.not_after, default=None)
         if issuer is None or issuer in chain:
             break
         chain.append(issuer)
     return chain[1:]
 
 
-def _read(file: str) -> list[_Fields]:
+def _read(file: str) -> list[_CertificateFields]:
     """Return the certificates in `file`. An unusable file gives an empty list; the code that connects reports it."""
     if file:
-        with suppress(OSError, Unusable), tls.pem(file) as clean:
+        with suppress(OSError, UnusableFile), tls.pem(file) as clean:
             return _decode(Path(clean).read_text(errors="replace"))
     return []
 
 
-def _decode(pem: str) -> list[_Fields]:
-    found = []
+def _decode(pem: str) -> list[_CertificateFields]:
+    certificates = []
     for block in _PEM.findall(pem):
         with suppress(ValueError, IndexError):
-            certificate = _elements(ssl.PEM_cert_to_DER_cert(block))[0][1]
-            fields = [value for tag, value in _elements(_elements(certificate)[0][1]) if tag != _VERSION_TAG]
+            certificate = _der_elements(ssl.PEM_cert_to_DER_cert(block))[0][1]
+            fields = [value for tag, value in _der_elements(_der_elements(certificate)[0][1]) if tag != _VERSION_TAG]
             _serial, _algorithm, issuer, validity, subject = fields[:5]
-            found.append(_Fields(subject, issuer, _time(*_elements(validity)[1])))
-    return found
+            certificates.append(_CertificateFields(subject, issuer, _parse_time(*_der_elements(validity)[1])))
+    return certificates
 
 
-def _elements(der: bytes) -> list[tuple[int, bytes]]:
+def _der_elements(der: bytes) -> list[tuple[int, bytes]]:
     """Return the tag and value of each top-level DER element."""
-    found, at = [], 0
-    while at < len(der):
-        tag, length = der[at], der[at + 1]
-        at += 2
+    elements, offset = [], 0
+    while offset < len(der):
+        tag, length = der[offset], der[offset + 1]
+        offset += 2
         if length & 0x80:
             size = length & 0x7F
-            length, at = int.from_bytes(der[at : at + size]), at + size
-        found.append((tag, der[at : at + length]))
-        at += length
-    return found
+            length, offset = int.from_bytes(der[offset : offset + size]), offset + size
+        elements.append((tag, der[offset : offset + length]))
+        offset += length
+    return elements
 
 
-def _time(tag: int, digits: bytes) -> float:
+def _parse_time(tag: int, digits: bytes) -> float:
     if tag == _UTC_TIME_TAG:
         digits = (b"20" if digits < b"50" else b"19") + digits
-    return calendar.timegm((int(digits[:4]), *(int(digits[at : at + 2]) for at in range(4, 14, 2))))
+    return calendar.timegm((int(digits[:4]), *(int(digits[offset : offset + 2]) for offset in range(4, 14, 2))))

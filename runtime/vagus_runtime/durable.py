@@ -32,7 +32,7 @@ def replacing(path: Path, mode: int = 0o600, owner: tuple[int, int] | None = Non
             stream.flush()
             os.fsync(stream.fileno())
         partial.replace(path)
-        with directory_of(path) as directory:
+        with open_directory(path) as directory:
             os.fsync(directory)
     except OSError as error:
         error.filename = str(path)
@@ -47,12 +47,12 @@ def _owner(path: Path) -> tuple[int, int]:
 
     The daemon runs as that user, and must be able to read the files that root writes.
     """
-    found = path.lstat() if os.path.lexists(path) else path.parent.stat()
-    return found.st_uid, found.st_gid
+    info = path.lstat() if os.path.lexists(path) else path.parent.stat()
+    return info.st_uid, info.st_gid
 
 
 @contextlib.contextmanager
-def directory_of(path: Path) -> Iterator[int]:
+def open_directory(path: Path) -> Iterator[int]:
     descriptor = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)
     try:
         yield descriptor

@@ -12,7 +12,7 @@ def text(folder: Path, name: str | None) -> str:
     files = {file.name: file for file in sorted(folder.iterdir())}
     if name is None:
         width = max(map(len, files))
-        return "".join(f"{each:{width}}  {_title(file)}\n" for each, file in files.items())
+        return "".join(f"{file_name:{width}}  {_title(file)}\n" for file_name, file in files.items())
     if name not in files:
         raise ConfigError([f"{name}: no such example; available: {', '.join(files)}"])
     return files[name].read_text()

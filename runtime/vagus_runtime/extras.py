@@ -8,14 +8,14 @@ from pathlib import Path
 from typing import Final, NoReturn
 
 # `install-release` writes this file into the virtual environment that it creates.
-_RELEASE: Final = "vagus-release.json"
+_RELEASE_MARKER: Final = "vagus-release.json"
 # The extras that a release includes, named as in the `--parts` option of `install-release`.
 _PARTS: Final = frozenset({"etcd", "controller", "oidc"})
 
 
 def remedy(extra: str) -> str:
     """Return instructions for installing `extra`, worded as the end of a sentence."""
-    if not Path(sys.prefix, _RELEASE).exists():
+    if not Path(sys.prefix, _RELEASE_MARKER).exists():
         # vagus itself is already installed, so pip does not look it up in a package index.
         return f"install it: {shlex.quote(sys.executable)} -m pip install 'vagus[{extra}]'"
     if extra in _PARTS:
@@ -23,7 +23,7 @@ def remedy(extra: str) -> str:
     return f"releases do not include it: install vagus[{extra}] with pip in a separate virtual environment"
 
 
-def missing(program: str, extra: str, error: ModuleNotFoundError) -> NoReturn:
+def exit_missing(program: str, extra: str, error: ModuleNotFoundError) -> NoReturn:
     """Exit with a message that `program` needs `extra`. Re-raise `error` if the missing module is part of vagus."""
     if error.name is None or error.name.startswith("vagus_"):
         raise error

@@ -12,7 +12,7 @@ from importlib.util import LazyLoader
 from types import ModuleType
 
 
-class _Postponed:
+class _LazyFinder:
     """A `sys.meta_path` finder that loads matching modules lazily."""
 
     def __init__(self, prefixes: tuple[str, ...]) -> None:
@@ -35,4 +35,4 @@ def postpone(*prefixes: str) -> None:
     Use this only for modules that at most one thread uses. Before Python 3.12, two concurrent first uses load a module
     twice.
     """
-    sys.meta_path.insert(0, _Postponed(prefixes))
+    sys.meta_path.insert(0, _LazyFinder(prefixes))

@@ -40,7 +40,7 @@ class JournalHandler(logging.Handler):
         super().__init__()
         self._journal = journal
         self._lost = 0
-        self._torn = False
+        self._partial_line = False
 
     def emit(self, record: logging.LogRecord) -> None:
         try:
@@ -50,14 +50,14 @@ class JournalHandler(logging.Handler):
             return
         if self._lost:
             data = f"<4>vagus: {self._lost} log lines dropped: the journal did not accept them\n".encode() + data
-        if self._torn:
+        if self._partial_line:
             data = b"\n" + data
         try:
             sent = self._journal.send(data, socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
         except OSError:
             self._lost += 1
             return
-        self._lost, self._torn = 0, sent < len(data)
+        self._lost, self._partial_line = 0, sent < len(data)
 
 
 def is_journal(environ: Mapping[str, str], fileno: int) -> bool:

@@ -11,14 +11,14 @@ from typing import Final
 # `mallopt` parameters from malloc.h.
 _M_MMAP_THRESHOLD: Final = -3
 _M_ARENA_MAX: Final = -8
-_LARGE: Final = 64 * 1024
+_MMAP_THRESHOLD_BYTES: Final = 64 * 1024
 # Garbage collector thresholds, as in `gc.set_threshold`. With these values, all unfrozen objects are scanned after
 # about 1,000 new objects, which takes a millisecond. Python's defaults (700, 10, 10) suit programs with many old
 # objects, and let garbage pile up so that the process grows.
 _THRESHOLDS: Final = (250, 3, 1)
 
 
-def one_heap() -> bool:
+def use_single_heap() -> bool:
     """Make all threads share one heap, and allocate large blocks outside it. Call this before starting any thread.
 
     Return False if the C library does not support these options.
@@ -32,7 +32,7 @@ def one_heap() -> bool:
         set_option = ctypes.CDLL(None).mallopt
     except (AttributeError, OSError):
         return False
-    return bool(set_option(_M_ARENA_MAX, 1) and set_option(_M_MMAP_THRESHOLD, _LARGE))
+    return bool(set_option(_M_ARENA_MAX, 1) and set_option(_M_MMAP_THRESHOLD, _MMAP_THRESHOLD_BYTES))
 
 
 @contextmanager
@@ -49,7 +49,7 @@ def importing() -> Iterator[None]:
         gc.enable()
 
 
-def settle() -> None:
+def freeze_objects() -> None:
     """Freeze all existing objects and collect newer ones often. Call this after imports and setup.
 
     Python runs a full collection only after the number of old objects has grown by a quarter. With 100,000 objects from

@@ -16,34 +16,34 @@ from ipaddress import ip_address
 from typing import Final
 
 # Seconds to wait for a lookup when the name has cached addresses. A later answer is cached for the next call.
-_AGAIN_S: Final = 0.3
+_CACHED_TIMEOUT_S: Final = 0.3
 # The maximum number of concurrent lookups. Each needs a thread, and systemd limits a service's threads.
-_MOST: Final = 8
+_MAX_THREADS: Final = 8
 
 Addresses = Sequence[str]
 
 
-class _Resolver:
+class _CachingResolver:
     def __init__(self) -> None:
-        self.known: dict[str, Addresses] = {}
+        self.cache: dict[str, Addresses] = {}
         self._lock = threading.Lock()
-        self._asked: dict[str, Future[Addresses]] = {}
+        self._pending: dict[str, Future[Addresses]] = {}
         self._waiting: deque[str] = deque()
         self._threads = 0
 
-    def ask(self, host: str) -> Future[Addresses]:
+    def submit(self, host: str) -> Future[Addresses]:
         """Start a lookup of `host` and return its future. Concurrent callers share one lookup."""
         with self._lock:
-            if (answer := self._asked.get(host)) is not None:
-                return answer
-            answer = self._asked[host] = Future()
+            if (future := self._pending.get(host)) is not None:
+                return future
+            future = self._pending[host] = Future()
             # Mark the future as running, so that a caller that times out cannot cancel it for the other callers.
-            answer.set_running_or_notify_cancel()
+            future.set_running_or_notify_cancel()
             self._waiting.append(host)
-            if self._threads < _MOST:
+            if self._threads < _MAX_THREADS:
                 self._threads += 1
                 threading.Thread(target=self._work, name="look-up", daemon=True).start()
-            return answer
+            return future
 
     def _work(self) -> None:
         while True:
@@ -53,38 +53,38 @@ class _Resolver:
                     return
                 host = self._waiting.popleft()
             try:
-                answer = _ask(host)
+                addresses = _getaddrinfo(host)
             except OSError as error:
                 if error.errno == socket.EAI_NONAME:
-                    self.known.pop(host, None)
-                self._asked.pop(host).set_exception(error)
+                    self.cache.pop(host, None)
+                self._pending.pop(host).set_exception(error)
             else:
-                self.known[host] = answer
-                self._asked.pop(host).set_result(answer)
+                self.cache[host] = addresses
+                self._pending.pop(host).set_result(addresses)
 
 
-def _ask(host: str) -> Addresses:
+def _getaddrinfo(host: str) -> Addresses:
     try:
         # Pass the name as bytes if possible. A str would load the IDNA codec, which costs 0.3 MB.
-        found = socket.getaddrinfo(host.encode() if host.isascii() else host, None, type=socket.SOCK_STREAM)
+        results = socket.getaddrinfo(host.encode() if host.isascii() else host, None, type=socket.SOCK_STREAM)
     except UnicodeError as error:
         raise socket.gaierror(socket.EAI_NONAME, str(error)) from None
-    return [str(each[4][0]) for each in found]
+    return [str(result[4][0]) for result in results]
 
 
-_resolver: Final = _Resolver()
+_resolver: Final = _CachingResolver()
 
 
-async def look_up(host: str, timeout_s: float) -> Addresses:
+async def resolve(host: str, timeout_s: float) -> Addresses:
     """Return the addresses of `host`, best first. An IP address is returned as it is. Raises OSError."""
     if _is_address(host):
         return [host]
-    known = _resolver.known.get(host)
+    cached = _resolver.cache.get(host)
     try:
-        answer = asyncio.wrap_future(_resolver.ask(host))
-        return await asyncio.wait_for(answer, _AGAIN_S if known else timeout_s)
+        future = asyncio.wrap_future(_resolver.submit(host))
+        return await asyncio.wait_for(future, _CACHED_TIMEOUT_S if cached else timeout_s)
     except OSError as error:
-        return _last(host, error)
+        return _cached_or_raise(host, error)
 
 
 def connect(host: str, port: int, timeout_s: float) -> socket.socket:
@@ -95,22 +95,22 @@ def connect(host: str, port: int, timeout_s: float) -> socket.socket:
     addresses: Addresses = [host]
     if not _is_address(host):
         try:
-            addresses = _resolver.ask(host).result(_AGAIN_S if host in _resolver.known else timeout_s)
+            addresses = _resolver.submit(host).result(_CACHED_TIMEOUT_S if host in _resolver.cache else timeout_s)
         except OSError as error:
-            addresses = _last(host, error)
-    failed = OSError(f"{host} has no address")
+            addresses = _cached_or_raise(host, error)
+    last_error = OSError(f"{host} has no address")
     for address in addresses:
         try:
             return socket.create_connection((address, port), timeout_s)
         except OSError as error:
-            failed = error
-    raise failed
+            last_error = error
+    raise last_error
 
 
-def _last(host: str, error: OSError) -> Addresses:
+def _cached_or_raise(host: str, error: OSError) -> Addresses:
     """Return the cached addresses of `host` after a failed lookup, or raise if there are none."""
-    if known := _resolver.known.get(host):
-        return known
+    if cached := _resolver.cache.get(host):
+        return cached
     if isinstance(error, TimeoutError):
         raise socket.gaierror(socket.EAI_AGAIN, "no DNS server responds") from None
     raise error

@@ -10,15 +10,15 @@ import sys
 from collections.abc import Callable, Sequence
 
 Main = Callable[..., int]
-_NOT_TAKEN = (errno.EPIPE, errno.ENOSPC)
+_OUTPUT_ERRNOS = (errno.EPIPE, errno.ENOSPC)
 
 
-def is_not_taken(error: OSError) -> bool:
+def is_output_error(error: OSError) -> bool:
     """Return whether `error` is a failed write to standard output. Errors on other files carry a file name."""
-    return error.filename is None and error.errno in _NOT_TAKEN
+    return error.filename is None and error.errno in _OUTPUT_ERRNOS
 
 
-def written_by(program: str) -> Callable[[Main], Main]:
+def handle_output_errors(program: str) -> Callable[[Main], Main]:
     """Decorate a command's main function to exit with status 1 if its output cannot be written.
 
     The error is reported in one line, except for a broken pipe, as with `| head`.
@@ -36,7 +36,7 @@ def written_by(program: str) -> Callable[[Main], Main]:
                 finally:
                     sys.stdout.flush()
             except OSError as error:
-                if not is_not_taken(error):
+                if not is_output_error(error):
                     raise
                 # Redirect stdout to /dev/null, or Python would report the error again when it flushes at exit.
                 os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())

@@ -4,21 +4,26 @@ from __future__ import annotations
 
 from typing import Final
 
-# Within `_AGAIN_S` seconds, each warning is logged once, and at most `_MOST` different warnings per subject.
-_AGAIN_S: Final = 60.0
-_MOST: Final = 10
+# Within `_WINDOW_S` seconds, each warning is logged once, and at most `_MAX_PER_SUBJECT` different warnings per
+# subject.
+_WINDOW_S: Final = 60.0
+_MAX_PER_SUBJECT: Final = 10
 
 
-class Complaints:
+class RateLimiter:
     def __init__(self) -> None:
         # Maps each subject to its recent warnings and the times when they were logged.
-        self._told: dict[str, dict[str, float]] = {}
+        self._logged: dict[str, dict[str, float]] = {}
 
-    def worth(self, about: str, text: str, now: float) -> str | None:
+    def admit(self, subject: str, text: str, now: float) -> str | None:
         """Return the prefix with which to log `text` (usually ""), or None if the warning should be suppressed."""
-        told = {known: at for known, at in self._told.get(about, {}).items() if now - at < _AGAIN_S}
-        self._told[about] = told
-        if text in told or len(told) >= _MOST:
+        recent = {
+            message: logged_at
+            for message, logged_at in self._logged.get(subject, {}).items()
+            if now - logged_at < _WINDOW_S
+        }
+        self._logged[subject] = recent
+        if text in recent or len(recent) >= _MAX_PER_SUBJECT:
             return None
-        told[text] = now
-        return "(suppressing similar messages for a minute) " if len(told) == _MOST else ""
+        recent[text] = now
+        return "(suppressing similar messages for a minute) " if len(recent) == _MAX_PER_SUBJECT else ""

@@ -33,10 +33,10 @@ _NEAR_MISS: Final = re.compile(
 )
 _FILE_NAME: Final = re.compile(r"[\w./~-]{1,60}\.(pem|crt|key|toml|yaml|txt)")
 _PLAIN_PATH: Final = re.compile(r"(/[a-z._-]{1,30}){2,}")
-_LONGEST_KEY: Final = 32
-_MOST_DIGITS_IN_KEY: Final = 4
+_MAX_KEY_LENGTH: Final = 32
+_MAX_DIGITS_IN_KEY: Final = 4
 # Python refuses to convert much longer numbers to text.
-_LONGEST_NUMBER_BITS: Final = 4096
+_MAX_NUMBER_BITS: Final = 4096
 
 
 def is_file_key(key: str) -> bool:
@@ -62,14 +62,14 @@ def file_name(file: object) -> str:
 
 def key_name(key: str) -> str:
     """Return an unknown settings key for display, or a placeholder if the key looks like a URL or a token."""
-    suspect = len(key) > _LONGEST_KEY or re.search(r"[:/@=]", key) or sum(map(str.isdigit, key)) > _MOST_DIGITS_IN_KEY
+    suspect = len(key) > _MAX_KEY_LENGTH or re.search(r"[:/@=]", key) or sum(map(str.isdigit, key)) > _MAX_DIGITS_IN_KEY
     return REMOVED if suspect else key
 
 
 def without_credentials(text: str) -> str:
     """Reduce a URL to its scheme, host and port, and remove the user and password from `user:password@host`."""
-    scheme, found, rest = text.partition("://")
-    if not found:
+    scheme, separator, rest = text.partition("://")
+    if not separator:
         return re.sub(r"^[^@:]*:.*@", "…@", text, flags=re.DOTALL)
     if scheme == "sqlite":
         return text
@@ -87,7 +87,7 @@ def is_near_miss(value: str) -> bool:
 
 def is_harmless(kind: Any, key: str, value: object) -> bool:
     """Return whether the scalar `value` may be printed, given its known `key` and the key's type `kind`."""
-    kind = required(kind)
+    kind = unwrap_optional(kind)
     if kind is str:
         if not isinstance(value, str):
             return key in HARMLESS_TEXT and isinstance(value, int | float)
@@ -106,23 +106,23 @@ def is_harmless(kind: Any, key: str, value: object) -> bool:
 
 def masked(kind: Any, value: object, hidden: list[tuple[str, str]], key: str = "") -> object:
     """Return a copy of `value` that is safe to print. Append each removed value to `hidden`, with its key."""
-    kind = required(kind)
+    kind = unwrap_optional(kind)
     if isinstance(value, Mapping) and (is_table(kind) or get_origin(kind) is dict):
-        known = fields(kind) if is_table(kind) else dict.fromkeys(value, get_args(kind)[1])
+        field_types = fields(kind) if is_table(kind) else dict.fromkeys(value, get_args(kind)[1])
         return {
-            name if is_table(kind) and name in known else _masked_key(name, hidden): (
-                masked(known[name], each, hidden, name) if name in known else _hide(name, each, hidden)
+            name if is_table(kind) and name in field_types else _masked_key(name, hidden): (
+                masked(field_types[name], item, hidden, name) if name in field_types else _hide(name, item, hidden)
             )
-            for name, each in value.items()
+            for name, item in value.items()
         }
     if isinstance(value, list) and get_origin(kind) is tuple:
-        return [masked(get_args(kind)[0], each, hidden, key) for each in value]
+        return [masked(get_args(kind)[0], item, hidden, key) for item in value]
     return value if is_harmless(kind, key, value) else _hide(key, value, hidden)
 
 
 def leaves(kind: Any, key: str = "") -> Iterator[tuple[str, Any]]:
     """Yield the name and type of every scalar key in the schema `kind`, including its nested tables."""
-    kind = required(kind)
+    kind = unwrap_optional(kind)
     if is_table(kind):
         for name, inner in fields(kind).items():
             yield from leaves(inner, name)
@@ -141,7 +141,7 @@ def is_table(kind: Any) -> bool:
     return isinstance(kind, type) and issubclass(kind, msgspec.Struct)
 
 
-def required(kind: Any) -> Any:
+def unwrap_optional(kind: Any) -> Any:
     """Return `X` for the type `X | None`."""
     if get_origin(kind) in (Union, types.UnionType):
         return next(part for part in get_args(kind) if part is not types.NoneType)
@@ -156,11 +156,13 @@ def _hide(key: str, value: object, hidden: list[tuple[str, str]]) -> str:
     # Use a loop, because a file can nest values deeper than Python's recursion limit.
     pending = [(key, value)]
     while pending:
-        name, each = pending.pop()
-        if isinstance(each, Mapping):
-            pending += each.items()
-        elif isinstance(each, list):
-            pending += [(name, item) for item in each]
-        elif not isinstance(each, bool) and not (isinstance(each, int) and each.bit_length() > _LONGEST_NUMBER_BITS):
-            hidden.append((name, str(each)))
+        name, current = pending.pop()
+        if isinstance(current, Mapping):
+            pending += current.items()
+        elif isinstance(current, list):
+            pending += [(name, item) for item in current]
+        elif not isinstance(current, bool) and not (
+            isinstance(current, int) and current.bit_length() > _MAX_NUMBER_BITS
+        ):
+            hidden.append((name, str(current)))
     return REMOVED

@@ -31,7 +31,7 @@ def acting_as(name: str) -> Iterator[None]:
         os.setgroups(groups)
 
 
-def how_to_let_in(path: str) -> str:
+def permission_hint(path: str) -> str:
     """Return a message that names the user who cannot read `path` and the command that grants access."""
     try:
         user = pwd.getpwuid(os.geteuid())
@@ -42,8 +42,8 @@ def how_to_let_in(path: str) -> str:
         return f"is not readable by user {user.pw_name}; run as root"
     parts = os.path.abspath(path).split("/")
     folders = ("/".join(parts[:count]) for count in range(2, len(parts)))
-    closed = next((folder for folder in folders if not os.access(folder, os.X_OK, effective_ids=True)), None)
+    blocked = next((folder for folder in folders if not os.access(folder, os.X_OK, effective_ids=True)), None)
     # Several services may share a directory such as /etc/vagus, so let everyone traverse it. Its files keep their own
     # permissions.
-    remedy = f"chgrp {group} {path} && chmod 0640 {path}" if closed is None else f"chmod o+x {closed}"
+    remedy = f"chgrp {group} {path} && chmod 0640 {path}" if blocked is None else f"chmod o+x {blocked}"
     return f"is not readable by user {user.pw_name}: {remedy}"

@@ -23,11 +23,11 @@ from vagus_runtime import redaction, text
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 S = TypeVar("S", bound=msgspec.Struct)
-Say = Callable[[str, str], None]
+ErrorSink = Callable[[str, str], None]
 """Reports an error as (key, message). The key is relative to the checked table; "" is the table itself."""
-Check = Callable[[Any, Say], None]
+Check = Callable[[Any, ErrorSink], None]
 
-_BAD: Final = object()
+_INVALID: Final = object()
 # Cached, because msgspec evaluates a struct's annotations on every call.
 _fields: Final = cache(msgspec.structs.fields)
 # The placeholder that error messages show instead of a value that may be a secret.
@@ -40,18 +40,18 @@ _DEEP_KEY: Final = r"""(?m)(?:^|[\[{,])(?:[ \t]*+(?:[\w-]++|"(?:[^"\\\n]|\\.)*+"
 class ConfigError(Exception):
     """Lists all errors found in the settings, one per line, as `FILE: KEY: description`."""
 
-    def __init__(self, mistakes: Sequence[str]) -> None:
-        super().__init__("\n".join(mistakes))
-        self.mistakes = tuple(mistakes)
+    def __init__(self, errors: Sequence[str]) -> None:
+        super().__init__("\n".join(errors))
+        self.errors = tuple(errors)
 
     @property
     def brief(self) -> str:
         """Return a one-line summary: the first error and the number of other errors."""
-        more = len(self.mistakes) - 1
-        return self.mistakes[0] + (f" (and {more} more)" if more else "")
+        more = len(self.errors) - 1
+        return self.errors[0] + (f" (and {more} more)" if more else "")
 
 
-class Mistakes:
+class ErrorCollector:
     """Collects the errors found in one settings file."""
 
     def __init__(self, file: Path) -> None:
@@ -60,14 +60,14 @@ class Mistakes:
         self._hidden: list[tuple[str, str]] = []
 
     def protect(self, kind: type[msgspec.Struct], raw: Mapping[str, Any]) -> None:
-        """Keep the credentials in `raw` out of error messages, even if a check quotes a value without using `show`."""
+        """Keep the credentials in `raw` out of error messages, even if a check quotes a value without using `format_value`."""
         redaction.masked(kind, raw, self._hidden)
 
-    def add(self, key: str, what: str) -> None:
-        self._lines.append(f"{self._file}: {key}: {what}" if key else f"{self._file}: {what}")
+    def add(self, key: str, message: str) -> None:
+        self._lines.append(f"{self._file}: {key}: {message}" if key else f"{self._file}: {message}")
 
-    def within(self, key: str) -> Say:
-        return lambda inner, what: self.add(_join(key, inner), what)
+    def sink_for(self, key: str) -> ErrorSink:
+        return lambda inner, message: self.add(_join(key, inner), message)
 
     def raise_if_any(self) -> None:
         if self._lines:
@@ -97,67 +97,67 @@ def parse_toml(file: Path, content: str) -> dict[str, Any]:
     except ValueError as error:  # also catches a 5000-digit number; TOMLDecodeError is a ValueError
         # tomllib quotes keys and single characters, but never a value.
         reason = re.sub(r"""(['"])(.*?)\1""", _quoted_key, str(error))
-        raise ConfigError([f"{file}: not valid TOML: {reason}{_lookalike(content, str(error))}"]) from None
+        raise ConfigError([f"{file}: not valid TOML: {reason}{_lookalike_hint(content, str(error))}"]) from None
 
 
 def _quoted_key(quoted: re.Match[str]) -> str:
     return quoted[0] if len(quoted[2]) == 1 else f"{quoted[1]}{redaction.key_name(quoted[2])}{quoted[1]}"
 
 
-def _lookalike(content: str, error: str) -> str:
+def _lookalike_hint(content: str, error: str) -> str:
     """Return a hint if the failing line has a code fence or a lookalike character, such as a curly quote.
 
     Text copied from word processors, chats and web pages often contains these.
     """
     # Before Python 3.14, the error's position is available only in its message.
-    place = re.search(r"\(at line (\d+), column", error)
-    line = content.split("\n")[int(place[1]) - 1] if place else ""
+    position = re.search(r"\(at line (\d+), column", error)
+    line = content.split("\n")[int(position[1]) - 1] if position else ""
     if line.startswith("```"):
         return "; this line is a Markdown code fence: remove it"
-    for letter in line:
-        plain = text.LOOKALIKES.get(letter, "")
-        if plain or letter in text.UNSEEN or (letter.isspace() and letter not in " \t"):
+    for char in line:
+        plain = text.LOOKALIKES.get(char, "")
+        if plain or char in text.INVISIBLE or (char.isspace() and char not in " \t"):
             from unicodedata import name  # imported late, because only error messages need it
 
-            called = name(letter, f"character {ord(letter):#x}").lower()
-            return f"; the line contains the character “{called}”: " + (
+            char_name = name(char, f"character {ord(char):#x}").lower()
+            return f"; the line contains the character “{char_name}”: " + (
                 f"type {plain}" if plain else "type a normal space"
             )
     return ""
 
 
-def build(kind: type[S], raw: Mapping[str, Any], mistakes: Mistakes, checks: Mapping[type, Check]) -> S | None:
-    """Build a `kind` struct from `raw`, or return None if it cannot be built. Errors are added to `mistakes`.
+def build(kind: type[S], raw: Mapping[str, Any], errors: ErrorCollector, checks: Mapping[type, Check]) -> S | None:
+    """Build a `kind` struct from `raw`, or return None if it cannot be built. Errors are added to `errors`.
 
     `checks` maps struct types to validators, which run on every table that could be read.
     """
-    mistakes.protect(kind, raw)
-    value = _Builder(mistakes, checks).table(kind, raw, "")
-    return None if value is _BAD else value
+    errors.protect(kind, raw)
+    value = _StructBuilder(errors, checks).table(kind, raw, "")
+    return None if value is _INVALID else value
 
 
 def within(bounds: Mapping[str, tuple[float, float]]) -> Check:
     """Return a check that each named number lies within its inclusive bounds. NaN always fails."""
 
-    def check(table: Any, say: Say) -> None:
+    def check(table: Any, report_error: ErrorSink) -> None:
         for name, (low, high) in bounds.items():
             value = getattr(table, name)
             if not low <= value <= high:
-                say(name, f"must be between {low:g} and {high:g}, not {show(value)}")
+                report_error(name, f"must be between {low:g} and {high:g}, not {format_value(value)}")
 
     return check
 
 
 def element(key: str, index: int, name: str = "") -> str:
     """Return the label of a list element for error messages. `index` counts from 0, and the label from 1."""
-    return f"{key}[{index + 1}] {show(name)}" if name else f"{key}[{index + 1}]"
+    return f"{key}[{index + 1}] {format_value(name)}" if name else f"{key}[{index + 1}]"
 
 
 def read_text(file: Path, *, secret: bool = False) -> str:
     """Read a hand-written text file, detecting its encoding and line endings. Raises ConfigError."""
     try:
         return text.decode(read_secret(file) if secret else text.read(file)[0])
-    except text.Unusable as error:
+    except text.UnusableFile as error:
         raise ConfigError([f"{file}: {error}"]) from None
 
 
@@ -165,24 +165,24 @@ def read_line(file: Path, *, secret: bool = False) -> str:
     """Read a password, token or URL from the first non-blank line of `file`. Raises ConfigError."""
     try:
         return text.first_line(text.decode(read_secret(file) if secret else text.read(file)[0]))
-    except text.Unusable as error:
+    except text.UnusableFile as error:
         raise ConfigError([f"{redaction.file_name(file)}: {error}"]) from None
 
 
-def doubt_of(file: Path) -> str:
+def typography_hint(file: Path) -> str:
     """Return a hint if the password in `file` has typographic characters, or "". The hint does not reveal it."""
     try:
         line = read_line(file)
     except ConfigError:
         return ""
-    return "" if text.plain(line) == line else ": it contains a typographic quote, dash or space"
+    return "" if text.normalize_typography(line) == line else ": it contains a typographic quote, dash or space"
 
 
-def read_secret(file: Path, most: int = text.MAX_BYTES) -> bytes:
+def read_secret(file: Path, max_bytes: int = text.MAX_BYTES) -> bytes:
     """Read a key file. Raises ConfigError if the file is unreadable or its permissions are too open."""
     try:
-        data, mode = text.read(file, most)
-    except text.Unusable as error:
+        data, mode = text.read(file, max_bytes)
+    except text.UnusableFile as error:
         raise ConfigError([f"{redaction.file_name(file)}: {error}"]) from None
     # Only the owner may write, and only the owner and group may read (as with root:vagus 0640).
     if mode & 0o027:
@@ -190,14 +190,14 @@ def read_secret(file: Path, most: int = text.MAX_BYTES) -> bytes:
     return data
 
 
-def show(value: object) -> str:
+def format_value(value: object) -> str:
     """Format a value in TOML style for an error message, shortened to fit on one line."""
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, str):
         plain = msgspec.json.encode(redaction.without_credentials(value)[:60]).decode()
         # Show invisible characters as escape sequences.
-        return "".join(each if each.isprintable() else _escaped(each) for each in plain)
+        return "".join(char if char.isprintable() else _escaped(char) for char in plain)
     if isinstance(value, Mapping):
         return "a table"
     if isinstance(value, list | tuple):
@@ -207,66 +207,66 @@ def show(value: object) -> str:
     return str(value)
 
 
-def _show_if_harmless(kind: Any, name: str, value: object) -> str:
+def _format_if_harmless(kind: Any, name: str, value: object) -> str:
     """Show the value of the key `name`, or a placeholder if it may be a secret."""
-    # `show` prints neither the content of tables and lists nor the secret parts of a URL.
+    # `format_value` prints neither the content of tables and lists nor the secret parts of a URL.
     if isinstance(value, Mapping | list) or redaction.is_harmless(kind, name, value):
-        return show(value)
+        return format_value(value)
     if isinstance(value, str):
-        return show(value) if "://" in value and not redaction.is_file_key(name) else _WITHHELD
+        return format_value(value) if "://" in value and not redaction.is_file_key(name) else _WITHHELD
     return "true or false" if isinstance(value, bool) else "a number" if isinstance(value, int | float) else "a date"
 
 
-def _escaped(letter: str) -> str:
-    return f"\\u{ord(letter):04x}" if ord(letter) < 0x10000 else f"\\U{ord(letter):08x}"
+def _escaped(char: str) -> str:
+    return f"\\u{ord(char):04x}" if ord(char) < 0x10000 else f"\\U{ord(char):08x}"
 
 
 def _join(key: str, inner: str) -> str:
     return f"{key}.{inner}" if key and inner else key or inner
 
 
-class _Builder:
-    def __init__(self, mistakes: Mistakes, checks: Mapping[type, Check]) -> None:
-        self._mistakes = mistakes
+class _StructBuilder:
+    def __init__(self, errors: ErrorCollector, checks: Mapping[type, Check]) -> None:
+        self._errors = errors
         self._checks = checks
 
     def table(self, kind: type[msgspec.Struct], raw: object, key: str) -> Any:
         if not isinstance(raw, Mapping):
-            return self._wrong(kind, raw, key, f"a table [{key}]")
+            return self._reject_type(kind, raw, key, f"a table [{key}]")
         fields = {field.name: field for field in _fields(kind)}
-        sound = True
+        valid = True
         for unknown in (name for name in raw if name not in fields):
-            sound = False
-            self._mistakes.add(_join(key, redaction.key_name(unknown)), _unknown_key(unknown, sorted(fields)))
+            valid = False
+            self._errors.add(_join(key, redaction.key_name(unknown)), _unknown_key(unknown, sorted(fields)))
         values: dict[str, Any] = {}
         complete = True
         for name, field in fields.items():
             if name in raw:
                 value = self.value(field.type, raw[name], _join(key, name))
-                sound = sound and value is not _BAD
-                if value is not _BAD:
+                valid = valid and value is not _INVALID
+                if value is not _INVALID:
                     values[name] = value
-                complete = complete and (value is not _BAD or not field.required)
+                complete = complete and (value is not _INVALID or not field.required)
             elif field.required:
-                sound = complete = False
-                self._mistakes.add(_join(key, name), f"is missing: {_allowed(field.type)}")
+                valid = complete = False
+                self._errors.add(_join(key, name), f"is missing: {_describe_allowed(field.type)}")
         if not complete:
-            return _BAD
+            return _INVALID
         # Invalid values have been reported already. Their defaults stand in, so that the rest of the table can still be
         # checked.
         table = kind(**values)
         check = self._checks.get(kind)
         if check is not None:
-            check(table, self._withholding(values, key))
-        return table if sound else _BAD
+            check(table, self._redacting_sink(values, key))
+        return table if valid else _INVALID
 
-    def _withholding(self, values: Mapping[str, Any], key: str) -> Say:
+    def _redacting_sink(self, values: Mapping[str, Any], key: str) -> ErrorSink:
         """Return the error callback for a table's check. The callback hides any secret value that a message quotes."""
 
-        def add(inner: str, what: str) -> None:
+        def add(inner: str, message: str) -> None:
             if isinstance(value := values.get(inner), str) and inner not in redaction.HARMLESS_TEXT:
-                what = what.replace(show(value), _show_if_harmless(str, inner, value))
-            self._mistakes.add(_join(key, inner), what)
+                message = message.replace(format_value(value), _format_if_harmless(str, inner, value))
+            self._errors.add(_join(key, inner), message)
 
         return add
 
@@ -287,74 +287,78 @@ class _Builder:
         try:
             return msgspec.convert(raw, kind)
         except msgspec.ValidationError:
-            return self._wrong(kind, raw, key, _allowed(kind))
+            return self._reject_type(kind, raw, key, _describe_allowed(kind))
 
     def _list(self, kind: Any, raw: object, key: str) -> Any:
         is_tables = isinstance(kind, type) and issubclass(kind, msgspec.Struct)
         if not isinstance(raw, list):
-            return self._wrong(kind, raw, key, f"tables [[{key}]]" if is_tables else "a list [ … ]")
+            return self._reject_type(kind, raw, key, f"tables [[{key}]]" if is_tables else "a list [ … ]")
         values = []
         for index, item in enumerate(raw):
             name = item.get("name", "") if isinstance(item, Mapping) else ""
             values.append(self.value(kind, item, element(key, index, name if isinstance(name, str) else "")))
-        return _BAD if any(value is _BAD for value in values) else tuple(values)
+        return _INVALID if any(value is _INVALID for value in values) else tuple(values)
 
     def _mapping(self, kind: Any, raw: object, key: str) -> Any:
         if not isinstance(raw, Mapping):
-            return self._wrong(dict[str, Any], raw, key, "a table")
+            return self._reject_type(dict[str, Any], raw, key, "a table")
         values = {name: self.value(kind, item, f"{key}.{redaction.key_name(name)}") for name, item in raw.items()}
-        return _BAD if any(value is _BAD for value in values.values()) else values
+        return _INVALID if any(value is _INVALID for value in values.values()) else values
 
     def _address(self, raw: object, key: str) -> Any:
         try:
-            return ipaddress.ip_address(raw) if isinstance(raw, str) else self._bad(key, _not_a("an address", raw))
+            return (
+                ipaddress.ip_address(raw)
+                if isinstance(raw, str)
+                else self._reject(key, _address_error("an address", raw))
+            )
         except ValueError:
-            return self._bad(key, _not_a("an address", raw))
+            return self._reject(key, _address_error("an address", raw))
 
     def _network(self, raw: object, key: str) -> Any:
         if not isinstance(raw, str):
-            return self._bad(key, _not_a("a network", raw))
+            return self._reject(key, _address_error("a network", raw))
         try:
             network = ipaddress.ip_network(raw, strict=False)
         except ValueError:
-            return self._bad(key, _not_a("a network", raw))
+            return self._reject(key, _address_error("a network", raw))
         if ipaddress.ip_address(raw.partition("/")[0]) != network.network_address:
-            return self._bad(key, f'{show(raw)} has host bits set: did you mean "{network}"?')
+            return self._reject(key, f'{format_value(raw)} has host bits set: did you mean "{network}"?')
         return network
 
-    def _wrong(self, kind: Any, raw: object, key: str, expected: str) -> object:
+    def _reject_type(self, kind: Any, raw: object, key: str, expected: str) -> object:
         name = key.rpartition(".")[2].partition("[")[0]
-        return self._bad(key, f"must be {expected}, not {_show_if_harmless(kind, name, raw)}")
+        return self._reject(key, f"must be {expected}, not {_format_if_harmless(kind, name, raw)}")
 
-    def _bad(self, key: str, what: str) -> object:
-        self._mistakes.add(key, what)
-        return _BAD
+    def _reject(self, key: str, message: str) -> object:
+        self._errors.add(key, message)
+        return _INVALID
 
 
-def _not_a(what: str, raw: object) -> str:
+def _address_error(expected: str, raw: object) -> str:
     examples = {
         "an address": 'an IP address such as "10.77.0.1" or "fd77::1"',
         "a network": 'a network such as "10.77.0.0/24" or "fd77::/64"',
     }
-    return f"must be {examples[what]}, not {_show_if_harmless(Address, '', raw)}"
+    return f"must be {examples[expected]}, not {_format_if_harmless(Address, '', raw)}"
 
 
-def _allowed(kind: Any) -> str:
+def _describe_allowed(kind: Any) -> str:
     """Describe the values that a key of type `kind` accepts."""
     origin = get_origin(kind)
     if origin is Literal:
-        return "one of " + ", ".join(show(choice) for choice in get_args(kind))
+        return "one of " + ", ".join(format_value(choice) for choice in get_args(kind))
     if origin is tuple:
         item = get_args(kind)[0]
         tables = isinstance(item, type) and issubclass(item, msgspec.Struct)
         return "at least one table" if tables else "a list [ … ]"
-    words = {str: 'text "…"', int: "a whole number", float: "a number", bool: "true or false"}
-    return words.get(kind, "a table")
+    descriptions = {str: 'text "…"', int: "a whole number", float: "a number", bool: "true or false"}
+    return descriptions.get(kind, "a table")
 
 
-def _unknown_key(name: str, known: Sequence[str]) -> str:
+def _unknown_key(name: str, valid_keys: Sequence[str]) -> str:
     import difflib  # imported late to save memory, because only error messages need it
 
-    nearest = difflib.get_close_matches(name, known, n=1)
+    nearest = difflib.get_close_matches(name, valid_keys, n=1)
     hint = f"did you mean {nearest[0]}? " if nearest else ""
-    return f"unknown key: {hint}valid keys are {', '.join(known)}"
+    return f"unknown key: {hint}valid keys are {', '.join(valid_keys)}"

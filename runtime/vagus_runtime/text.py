@@ -18,16 +18,16 @@ from pathlib import Path
 from time import monotonic
 from typing import Final
 
-from vagus_runtime.service_user import how_to_let_in
+from vagus_runtime.service_user import permission_hint
 
 MAX_BYTES: Final = 1 << 20
 # The size limit for certificate files. A complete system CA bundle is about 250 KB.
 MAX_BUNDLE_BYTES: Final = 8 << 20
 # Seconds to wait for a pipe's writer to appear and to finish. A program that writes a secret may first prompt the user.
-_WRITER_S: Final = 1.0
-_PIPE_S: Final = 20.0
+_WRITER_TIMEOUT_S: Final = 1.0
+_PIPE_TIMEOUT_S: Final = 20.0
 
-_MARKS: Final = (
+_BYTE_ORDER_MARKS: Final = (
     # Test UTF-32 first, because its byte-order mark begins with the mark of UTF-16.
     (codecs.BOM_UTF32_LE, "utf-32-le"),
     (codecs.BOM_UTF32_BE, "utf-32-be"),
@@ -37,12 +37,12 @@ _MARKS: Final = (
 )
 _LINE_END: Final = re.compile("\r*\n|\r")
 # Invisible characters: a byte-order mark inside concatenated files, and zero-width characters from web pages and chats.
-UNSEEN: Final = "\ufeff\u200b\u200c\u200d\u200e\u200f\u2060"
+INVISIBLE: Final = "\ufeff\u200b\u200c\u200d\u200e\u200f\u2060"
 # Maps the typographic characters that word processors, phones and chats substitute back to what the user typed.
 LOOKALIKES: Final = (
     dict.fromkeys("“”„‟″«»", '"') | dict.fromkeys("‘’‚‛′", "'") | dict.fromkeys("–—−", "-") | {"＝": "="}
 )
-_KINDS: Final = (
+_NON_FILE_ERRORS: Final = (
     (stat.S_ISDIR, "is a directory, not a file"),
     (stat.S_ISCHR, "is a device, not a file"),
     (stat.S_ISBLK, "is a device, not a file"),
@@ -50,41 +50,41 @@ _KINDS: Final = (
 )
 
 
-class Unusable(ValueError):
+class UnusableFile(ValueError):
     """A file or its text cannot be used. The message gives the reason, without the file's name."""
 
 
-class Missing(Unusable):
+class MissingFile(UnusableFile):
     """The file does not exist."""
 
 
 # --- files -----------------------------------------------------------------------------------------------------------
 
 
-def read(file: str | Path, most: int = MAX_BYTES) -> tuple[bytes, int]:
+def read(file: str | Path, max_bytes: int = MAX_BYTES) -> tuple[bytes, int]:
     """Return the content and mode of `file`. Raises Unusable, and never waits long for a pipe or device."""
     try:
         kind = os.stat(file).st_mode
-        for is_kind, words in _KINDS:
+        for is_kind, message in _NON_FILE_ERRORS:
             if is_kind(kind):
-                raise Unusable(words)
+                raise UnusableFile(message)
         # Without O_NONBLOCK, opening a named pipe that has no writer would block forever.
         descriptor = os.open(file, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
         try:
             mode = os.fstat(descriptor).st_mode
-            _refuse_planted(file, descriptor)
-            data = _pour(descriptor, most) if stat.S_ISFIFO(mode) else _all(descriptor, most)
+            _reject_foreign_symlink(file, descriptor)
+            data = _read_pipe(descriptor, max_bytes) if stat.S_ISFIFO(mode) else _read_all(descriptor, max_bytes)
         finally:
             os.close(descriptor)
     except OSError as error:
         missing = isinstance(error, FileNotFoundError) and not os.path.islink(file)
-        raise (Missing if missing else Unusable)(_unreadable(error, file)) from None
-    if len(data) > most:
-        raise Unusable(f"is larger than {most} bytes: is it the right file?")
+        raise (MissingFile if missing else UnusableFile)(_describe_read_error(error, file)) from None
+    if len(data) > max_bytes:
+        raise UnusableFile(f"is larger than {max_bytes} bytes: is it the right file?")
     return data, stat.S_IMODE(mode)
 
 
-def _refuse_planted(file: str | Path, descriptor: int) -> None:
+def _reject_foreign_symlink(file: str | Path, descriptor: int) -> None:
     """When running as root, refuse to follow a symlink in a vagus service's directory to another user's file.
 
     The service could otherwise trick root into reading any file.
@@ -97,14 +97,16 @@ def _refuse_planted(file: str | Path, descriptor: int) -> None:
     with suppress(KeyError):
         user = pwd.getpwuid(owner).pw_name
         if user.startswith("vagus-") and not os.path.samestat(os.lstat(file), os.fstat(descriptor)):
-            raise Unusable(f"is a link in a folder of {user}, which root does not follow: put the file itself there")
+            raise UnusableFile(
+                f"is a link in a folder of {user}, which root does not follow: put the file itself there"
+            )
 
 
-def _unreadable(error: OSError, file: str | Path) -> str:
+def _describe_read_error(error: OSError, file: str | Path) -> str:
     if isinstance(error, FileNotFoundError) and os.path.islink(file):
         return f"is a symlink to {os.readlink(file)}, which does not exist"
     if isinstance(error, PermissionError):
-        return how_to_let_in(str(file))
+        return permission_hint(str(file))
     remedy = {
         FileNotFoundError: "does not exist",
         IsADirectoryError: "is a directory, not a file",
@@ -114,32 +116,32 @@ def _unreadable(error: OSError, file: str | Path) -> str:
     return remedy.get(type(error), f"cannot be read: {error.strerror or error}")
 
 
-def _all(descriptor: int, most: int) -> bytes:
+def _read_all(descriptor: int, max_bytes: int) -> bytes:
     data = b""
-    while len(data) <= most and (more := os.read(descriptor, most + 1 - len(data))):
-        data += more
+    while len(data) <= max_bytes and (chunk := os.read(descriptor, max_bytes + 1 - len(data))):
+        data += chunk
     return data
 
 
-def _pour(descriptor: int, most: int) -> bytes:
+def _read_pipe(descriptor: int, max_bytes: int) -> bytes:
     """Read a pipe, such as the shell's <(command), until its writer closes it."""
-    data, deadline = b"", monotonic() + _PIPE_S
+    data, deadline = b"", monotonic() + _PIPE_TIMEOUT_S
     poll = select.poll()
     poll.register(descriptor, select.POLLIN)
     # Wait for a writer first. Until a writer has opened the pipe, a read returns end of file instead of waiting.
-    poll.poll(_WRITER_S * 1000)
-    while len(data) <= most:
+    poll.poll(_WRITER_TIMEOUT_S * 1000)
+    while len(data) <= max_bytes:
         try:
-            more = os.read(descriptor, most + 1 - len(data))
+            chunk = os.read(descriptor, max_bytes + 1 - len(data))
         except BlockingIOError:
             if not poll.poll(max(0.0, deadline - monotonic()) * 1000):
-                raise Unusable(f"is a pipe whose writer did not finish within {_PIPE_S:g} s") from None
+                raise UnusableFile(f"is a pipe whose writer did not finish within {_PIPE_TIMEOUT_S:g} s") from None
             continue
-        if not more:
+        if not chunk:
             break
-        data += more
+        data += chunk
     if not data:
-        raise Unusable("is a pipe with no writer")
+        raise UnusableFile("is a pipe with no writer")
     return data
 
 
@@ -153,7 +155,7 @@ def decode(data: bytes) -> str:
         text = data[start:].decode(encoding)
     except UnicodeDecodeError as error:
         line = len(_LINE_END.findall(data[start : start + error.start].decode(encoding, "replace"))) + 1
-        raise Unusable(
+        raise UnusableFile(
             f"line {line} is not valid {encoding.upper()}: save the file as UTF-8, or convert it with `iconv -f "
             "WINDOWS-1252 -t UTF-8`"
         ) from None
@@ -161,7 +163,7 @@ def decode(data: bytes) -> str:
     text = _LINE_END.sub("\n", text.removesuffix("\x1a"))
     if "\0" in text:
         line = text.count("\n", 0, text.index("\0")) + 1
-        raise Unusable(
+        raise UnusableFile(
             f"line {line} contains NUL bytes: the file is corrupt (a power cut can do that) or not UTF-8; recreate it"
         )
     return text
@@ -172,7 +174,7 @@ def _encoding(data: bytes) -> tuple[str, int]:
 
     Without a mark, a zero byte in the first character indicates UTF-16.
     """
-    for mark, encoding in _MARKS:
+    for mark, encoding in _BYTE_ORDER_MARKS:
         if data.startswith(mark):
             return encoding, len(mark)
     if len(data) % 2 == 0 and data[:1] != data[1:2] and b"\0" in data[:2]:
@@ -180,24 +182,24 @@ def _encoding(data: bytes) -> tuple[str, int]:
     return "utf-8", 0
 
 
-def is_marked(data: bytes) -> bool:
+def has_encoding_mark(data: bytes) -> bool:
     """Return whether `data` has a byte-order mark or looks like UTF-16."""
     return _encoding(data) != ("utf-8", 0)
 
 
 def trimmed(text: str) -> str:
     """Strip all kinds of whitespace and invisible characters from both ends of `text`."""
-    while (less := text.strip().strip(UNSEEN)) != text:
-        text = less
+    while (stripped := text.strip().strip(INVISIBLE)) != text:
+        text = stripped
     return text
 
 
-def plain(text: str) -> str:
+def normalize_typography(text: str) -> str:
     """Replace typographic quotes, dashes and spaces with their ASCII forms, and drop invisible characters."""
-    letters = (LOOKALIKES.get(each, " " if each.isspace() else each) for each in text if each not in UNSEEN)
-    return "".join(letters)
+    chars = (LOOKALIKES.get(char, " " if char.isspace() else char) for char in text if char not in INVISIBLE)
+    return "".join(chars)
 
 
 def first_line(text: str) -> str:
     """Return the first non-blank line, trimmed. Passwords, tokens and URLs are read from files this way."""
-    return next((line for each in text.split("\n") if (line := trimmed(each))), "")
+    return next((line for raw_line in text.split("\n") if (line := trimmed(raw_line))), "")

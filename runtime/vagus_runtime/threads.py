@@ -17,15 +17,15 @@ async def run(name: str, call: Callable[[], T]) -> T:
     `asyncio.to_thread` is unsuitable: it keeps its threads forever, and waits for them at exit however long they block.
     """
     loop = asyncio.get_running_loop()
-    done: asyncio.Future[T] = loop.create_future()
+    future: asyncio.Future[T] = loop.create_future()
 
     def settle(result: T | None, error: BaseException | None) -> None:
-        if done.done():
+        if future.done():
             return
         if error is not None:
-            done.set_exception(error)
+            future.set_exception(error)
         else:
-            done.set_result(result)  # type: ignore[arg-type]
+            future.set_result(result)  # type: ignore[arg-type]
 
     def work() -> None:
         result, error = None, None
@@ -38,4 +38,4 @@ async def run(name: str, call: Callable[[], T]) -> T:
             loop.call_soon_threadsafe(settle, result, error)
 
     threading.Thread(target=work, name=name, daemon=True).start()
-    return await done
+    return await future

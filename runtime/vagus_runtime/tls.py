@@ -15,9 +15,9 @@ from contextlib import ExitStack, contextmanager
 from typing import Final
 
 from vagus_runtime import redaction, text
-from vagus_runtime.text import Unusable
+from vagus_runtime.text import UnusableFile
 
-_BEGIN: Final = b"-----BEGIN "
+_PEM_MARKER: Final = b"-----BEGIN "
 # OpenSSL's X509_V_ERR_CERT_NOT_YET_VALID and X509_V_ERR_CERT_HAS_EXPIRED.
 _NOT_YET_VALID: Final = 9
 _EXPIRED: Final = 10
@@ -29,8 +29,8 @@ def pem(file: str) -> Iterator[str]:
     """Yield the path of a cleaned copy of `file` for OpenSSL, or `file` itself if it is clean. Raises Unusable."""
     data, _ = text.read(file, text.MAX_BUNDLE_BYTES)
     clean = _cleaned(data)
-    if _BEGIN not in clean:
-        raise Unusable(
+    if _PEM_MARKER not in clean:
+        raise UnusableFile(
             "is not a PEM file (-----BEGIN …): convert a DER file with `openssl x509 -inform der -in FILE -out NEW`"
         )
     if clean == data:
@@ -52,39 +52,39 @@ def context(ca_file: str = "", cert_file: str = "", key_file: str = "") -> ssl.S
     """
     with ExitStack() as files:
 
-        def named(file: str) -> str | None:
+        def pem_path(file: str) -> str | None:
             try:
                 return files.enter_context(pem(file)) if file else None
-            except Unusable as error:
-                raise Unusable(f"{redaction.file_name(file)} {error}") from None
+            except UnusableFile as error:
+                raise UnusableFile(f"{redaction.file_name(file)} {error}") from None
 
         try:
-            made = ssl.create_default_context(cafile=named(ca_file))
+            ssl_context = ssl.create_default_context(cafile=pem_path(ca_file))
         except ssl.SSLError as error:
-            raise Unusable(f"{ca_file} contains no readable certificate ({error.reason})") from None
+            raise UnusableFile(f"{ca_file} contains no readable certificate ({error.reason})") from None
         if cert_file:
-            key = named(key_file) or named(cert_file)
+            key = pem_path(key_file) or pem_path(cert_file)
             try:
                 # Without `password`, OpenSSL would prompt for a passphrase on the terminal and block.
-                made.load_cert_chain(named(cert_file) or "", key, password=_no_passphrase)
+                ssl_context.load_cert_chain(pem_path(cert_file) or "", key, password=_no_passphrase)
             except ssl.SSLError as error:
                 mismatch = error.reason == "KEY_VALUES_MISMATCH"
-                words = "do not match" if mismatch else f"cannot be used ({error.reason or error})"
-                raise Unusable(f"{cert_file} and {key_file or 'the key in it'} {words}") from None
-            except _Locked:
-                raise Unusable(
+                problem = "do not match" if mismatch else f"cannot be used ({error.reason or error})"
+                raise UnusableFile(f"{cert_file} and {key_file or 'the key in it'} {problem}") from None
+            except _PassphraseRequired:
+                raise UnusableFile(
                     f"{key_file or cert_file} is protected by a passphrase: remove it with `openssl pkey -in FILE "
                     "-out NEW`"
                 ) from None
-    return made
+    return ssl_context
 
 
-class _Locked(Exception):
+class _PassphraseRequired(Exception):
     pass
 
 
 def _no_passphrase() -> str:
-    raise _Locked
+    raise _PassphraseRequired
 
 
 def _cleaned(data: bytes) -> bytes:
@@ -92,7 +92,7 @@ def _cleaned(data: bytes) -> bytes:
 
     All other bytes are preserved, because comments between certificates may use any encoding.
     """
-    if text.is_marked(data):
+    if text.has_encoding_mark(data):
         data = text.decode(data).encode()
     lines = re.split("\r*\n|\r", data.decode("utf-8", "surrogateescape"))
     return "\n".join(map(text.trimmed, lines)).encode("utf-8", "surrogateescape")
@@ -102,7 +102,7 @@ def reason(error: ssl.SSLError) -> str:
     return getattr(error, "verify_message", "") or error.reason or str(error)
 
 
-def clock_trouble(error: ssl.SSLError) -> str:
+def clock_hint(error: ssl.SSLError) -> str:
     """Return advice if a certificate was rejected because of its dates, otherwise "".
 
     A machine without a clock battery may have the wrong time and reject valid certificates.

@@ -13,13 +13,13 @@ import msgspec
 
 from vagus_protocol.json_text import from_json
 from vagus_runtime.settings import ConfigError, read_secret
-from vagus_runtime.text import Unusable, decode
+from vagus_runtime.text import UnusableFile, decode
 
 # File size limit, far above what the maximum number of users, tokens, sessions and settings versions needs.
 _MAX_BYTES: Final = 64 << 20
 
 
-class Unsaved(Exception):
+class SaveError(Exception):
     """A change could not be written to disk, so it was not applied."""
 
 
@@ -31,15 +31,15 @@ class _Versioned(Protocol):
 T = TypeVar("T", bound=_Versioned)
 
 
-class _Version(msgspec.Struct):
+class _VersionHeader(msgspec.Struct):
     v: int = 1
 
 
-def own(path: Path, version: int) -> Path:
+def compatible_path(path: Path, version: int) -> Path:
     """Return `path`, or the path of this release's own copy if the file's format is newer than `version`."""
     try:
-        newer = from_json(decode(read_secret(path, _MAX_BYTES)), _Version).v > version
-    except (ConfigError, msgspec.MsgspecError, Unusable):
+        newer = from_json(decode(read_secret(path, _MAX_BYTES)), _VersionHeader).v > version
+    except (ConfigError, msgspec.MsgspecError, UnusableFile):
         # Leave it to `read` to report an unreadable file.
         return path
     return path.with_name(f"{path.stem}.version-{version}{path.suffix}") if newer else path
@@ -48,14 +48,14 @@ def own(path: Path, version: int) -> Path:
 def read(path: Path, kind: type[T], version: int) -> T:
     """Read and decode a file. Raises `ConfigError` if it is unreadable, corrupt or newer than `version`."""
     try:
-        found = from_json(decode(read_secret(path, _MAX_BYTES)), kind)
-    except (msgspec.MsgspecError, Unusable) as error:
+        content = from_json(decode(read_secret(path, _MAX_BYTES)), kind)
+    except (msgspec.MsgspecError, UnusableFile) as error:
         raise ConfigError([f"{path}: corrupt ({error}): restore it from a backup, or move it away"]) from None
-    if found.v > version:
+    if content.v > version:
         raise ConfigError(
             [f"{path}: written by a newer vagus-controller; upgrade to that version, or move the file away"]
         )
-    return found
+    return content
 
 
 def is_blank(path: Path) -> bool:

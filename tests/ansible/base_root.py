@@ -2,7 +2,8 @@
 changed.
 
 It is cached under ${XDG_CACHE_HOME:-~/.cache}/vagus-tests, keyed by a hash of its build options. The packages in
-`LATER` are only downloaded into apt's cache, so that the code under test can `apt-get install` them without a network.
+`DOWNLOAD_ONLY` are only downloaded into apt's cache, so that the code under test can `apt-get install` them without a
+network.
 """
 
 from __future__ import annotations
@@ -19,32 +20,32 @@ from pathlib import Path
 from typing import Final
 
 from vagus_lab.harness.namespaces import LabError
-from vagus_lab.harness.services import need
+from vagus_lab.harness.services import require_program
 
 # The packages of a minimal Debian or Raspberry Pi OS installation, with wireguard-go instead of kernel WireGuard.
-BASE: Final = (
+BASE_PACKAGES: Final = (
     *("systemd", "systemd-sysv", "dbus", "libpam-systemd", "openssh-server", "sudo", "ca-certificates"),
     *("python3", "python3-venv", "python3-apt", "iproute2", "procps", "nftables", "wireguard-go", "wireguard-tools"),
 )
-LATER: Final = ("mosquitto", "mosquitto-clients", "openssl", "acl", "rsync", "curl")
+DOWNLOAD_ONLY: Final = ("mosquitto", "mosquitto-clients", "openssl", "acl", "rsync", "curl")
 SUITES: Final = ("bookworm", "trixie")
 
-# This hook downloads the `LATER` packages. Its stdin is /dev/null, so that apt cannot prompt.
-_LATER = (
+# This hook downloads the `DOWNLOAD_ONLY` packages. Its stdin is /dev/null, so that apt cannot prompt.
+_DOWNLOAD_HOOK = (
     'chroot "$1" apt-get clean </dev/null && '
-    f'chroot "$1" apt-get install --download-only --no-install-recommends -qq -y {" ".join(LATER)} </dev/null'
+    f'chroot "$1" apt-get install --download-only --no-install-recommends -qq -y {" ".join(DOWNLOAD_ONLY)} </dev/null'
 )
 _OPTIONS: Final = (
-    *("--mode=root", "--variant=minbase", f"--include={','.join(BASE)}", f"--customize-hook={_LATER}"),
+    *("--mode=root", "--variant=minbase", f"--include={','.join(BASE_PACKAGES)}", f"--customize-hook={_DOWNLOAD_HOOK}"),
     *("--skip=cleanup/apt/lists", "--skip=cleanup/apt/cache"),
 )
 
 # Run mmdebstrap in its own namespaces, so that its /proc and /sys mounts vanish however it ends. Otherwise, deleting a
 # half-built root could descend into this machine's own /proc and /sys.
-_ALONE: Final = ("unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc")
+_UNSHARE: Final = ("unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc")
 
 
-def own_suite() -> str:
+def local_suite() -> str:
     """Return this machine's Debian suite, so that the hosts get the same Python, or else the oldest supported suite."""
     lines = Path("/etc/os-release").read_text().splitlines()
     name = next((line.partition("=")[2].strip('"') for line in lines if line.startswith("VERSION_CODENAME=")), "")
@@ -56,7 +57,7 @@ def base_root(suite: str = "") -> Path:
 
     The first call builds it, which takes a minute and needs the network.
     """
-    suite = suite or own_suite()
+    suite = suite or local_suite()
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "vagus-tests"
     cache.mkdir(parents=True, exist_ok=True)
     target = cache / f"{suite}-{hashlib.sha256(repr(_OPTIONS).encode()).hexdigest()[:12]}"
@@ -70,16 +71,19 @@ def base_root(suite: str = "") -> Path:
 
 def _build(suite: str, target: Path) -> None:
     sys.stderr.write(f"building {target}, from which hosts boot: once on this machine, a minute\n")
-    for left in target.parent.glob(f"{target.name}.new-*"):
-        shutil.rmtree(left)
-    fresh = Path(tempfile.mkdtemp(prefix=f"{target.name}.new-", dir=target.parent))
-    fresh.chmod(0o755)
-    make([*_ALONE, need("mmdebstrap", "mmdebstrap"), *_OPTIONS, suite, fresh], f"mmdebstrap of a {suite} root")
-    fresh.rename(target)
+    for leftover in target.parent.glob(f"{target.name}.new-*"):
+        shutil.rmtree(leftover)
+    staging = Path(tempfile.mkdtemp(prefix=f"{target.name}.new-", dir=target.parent))
+    staging.chmod(0o755)
+    run_checked(
+        [*_UNSHARE, require_program("mmdebstrap", "mmdebstrap"), *_OPTIONS, suite, staging],
+        f"mmdebstrap of a {suite} root",
+    )
+    staging.rename(target)
 
 
-def make(argv: Sequence[str | Path], what: str) -> None:
+def run_checked(argv: Sequence[str | Path], description: str) -> None:
     """Run a local program to completion. If it fails, raise `LabError` with the end of its error output."""
-    done = subprocess.run(argv, check=False, stdin=subprocess.DEVNULL, capture_output=True, text=True)
-    if done.returncode != 0:
-        raise LabError(f"{what} failed:\n{done.stderr.strip()[-3000:]}")
+    result = subprocess.run(argv, check=False, stdin=subprocess.DEVNULL, capture_output=True, text=True)
+    if result.returncode != 0:
+        raise LabError(f"{description} failed:\n{result.stderr.strip()[-3000:]}")

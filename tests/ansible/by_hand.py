@@ -13,7 +13,7 @@ from packaging.requirements import Requirement
 
 from hosts import BootedHost, Hosts
 from vagus_lab.harness import hosts as lab_hosts
-from vagus_lab.harness.hosts import PORT, Host, PathName
+from vagus_lab.harness.hosts import PORT, LabHost, PathName
 from vagus_lab.harness.services import FLEET, agent_settings, merge, to_toml
 from vagus_protocol import signing
 
@@ -27,7 +27,7 @@ from {package}.__main__ import main
 sys.exit(main())
 """
 
-_ADDRESS = """\
+_ADDRESS_UNIT = """\
 [Unit]
 Description=The service addresses
 Before=network-online.target
@@ -42,7 +42,7 @@ ExecStart=/sbin/ip addr replace {host.service6}/128 dev lo nodad
 WantedBy=multi-user.target
 """
 
-_BACKUP = """\
+_BACKUP_UNIT = """\
 [Unit]
 Description=The backup network: wireguard-go
 
@@ -62,7 +62,7 @@ def install(host: BootedHost, *programs: str) -> None:
     extras = {"controller"} if "controller" in programs else set()
     archive = host.directory / "release.tar"
     with tarfile.open(archive, "w") as tar:
-        for source, name in _files(extras):
+        for source, name in _package_files(extras):
             tar.add(source, f"lib/{name}", recursive=False)
         for program in programs:
             text = _PROGRAM.format(release=_RELEASE, package=f"vagus_{program}").encode()
@@ -85,7 +85,7 @@ def install(host: BootedHost, *programs: str) -> None:
     host.ssh("systemctl daemon-reload")
 
 
-def _files(extras: set[str]) -> Iterator[tuple[Path, str]]:
+def _package_files(extras: set[str]) -> Iterator[tuple[Path, str]]:
     """Yield each file of vagus and its dependencies, with its path relative to site-packages."""
     for package in ("vagus_protocol", "vagus_runtime", "vagus_agent", "vagus_controller", "vagus_install"):
         root = REPOSITORY / package.removeprefix("vagus_")
@@ -93,57 +93,57 @@ def _files(extras: set[str]) -> Iterator[tuple[Path, str]]:
             if file.is_file() and "__pycache__" not in file.parts:
                 yield file, str(file.relative_to(root))
     # Include vagus's own distribution metadata, from which the controller reads its version.
-    for name in sorted(_closure("vagus", extras)):
+    for name in sorted(_dependency_closure("vagus", extras)):
         for entry in distribution(name).files or ():
             source = Path(str(entry.locate()))
             if ".." not in entry.parts and entry.suffix not in (".pyc", ".pth") and source.is_file():
                 yield source, str(entry)
 
 
-def _closure(name: str, extras: set[str], seen: set[str] | None = None) -> set[str]:
-    seen = set() if seen is None else seen
+def _dependency_closure(name: str, extras: set[str], message: set[str] | None = None) -> set[str]:
+    message = set() if message is None else message
     for line in distribution(name).requires or ():
-        wanted = Requirement(line)
-        marker = wanted.marker
+        requirement = Requirement(line)
+        marker = requirement.marker
         if marker is not None and not any(marker.evaluate({"extra": extra}) for extra in (*extras, "")):
             continue
         try:
-            distribution(wanted.name)
+            distribution(requirement.name)
         except PackageNotFoundError:
             continue
-        if wanted.name not in seen:
-            seen.add(wanted.name)
-            _closure(wanted.name, set(wanted.extras), seen)
-    return seen | {name}
+        if requirement.name not in message:
+            message.add(requirement.name)
+            _dependency_closure(requirement.name, set(requirement.extras), message)
+    return message | {name}
 
 
-def network(hosts: Hosts) -> None:
+def set_up_network(hosts: Hosts) -> None:
     """Set up the service addresses and the backup network on every host, as systemd units."""
 
-    def endpoint(host: Host, peer: Host, path: PathName) -> str:
+    def endpoint(host: LabHost, peer: LabHost, path: PathName) -> str:
         return f"{peer.underlay}:{PORT[path]}"
 
     for host in hosts.values():
         peers = [peer for peer in hosts.values() if peer is not host]
         script = lab_hosts.tunnel_script(host, peers, "backup", True, endpoint)
         host.write("/usr/lib/vagus-tests/backup-up", script + "\n", "0600")
-        host.write("/etc/systemd/system/service-address.service", _ADDRESS.format(host=host))
-        host.write("/etc/systemd/system/backup-network.service", _BACKUP)
+        host.write("/etc/systemd/system/service-address.service", _ADDRESS_UNIT.format(host=host))
+        host.write("/etc/systemd/system/backup-network.service", _BACKUP_UNIT)
         host.ssh("systemctl daemon-reload && systemctl enable -q --now service-address backup-network")
 
 
-def broker(host: BootedHost) -> None:
+def start_broker(host: BootedHost) -> None:
     """Run a mosquitto that is open to all lab hosts. Access control is tested elsewhere."""
     host.ssh("DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends mosquitto mosquitto-clients")
     host.write("/etc/mosquitto/conf.d/test.conf", "listener 1883\nallow_anonymous true\n")
     host.ssh("systemctl restart mosquitto")
 
 
-def configure_agent(hosts: Hosts, name: str, at: str, fleet_key: bytes, **over: Any) -> None:
-    """Write agent.toml and its key files on the host `name`, using the broker on the host `at`."""
+def configure_agent(hosts: Hosts, name: str, broker_host: str, fleet_key: bytes, **overrides: Any) -> None:
+    """Write agent.toml and its key files on the host `name`, using the broker on the host `broker_host`."""
     host = hosts[name]
     peers = [peer for peer in hosts.values() if peer is not host]
-    base = agent_settings(host, peers, hosts[at], ipv6=True, tls=False)
+    base = agent_settings(host, peers, hosts[broker_host], ipv6=True, tls=False)
     base = merge(
         base,
         {
@@ -160,11 +160,11 @@ def configure_agent(hosts: Hosts, name: str, at: str, fleet_key: bytes, **over: 
     )
     keys = {"node": signing.node_key(fleet_key, name).hex(), "probe": signing.probe_key(fleet_key).hex()}
     host.write("/etc/vagus/keys.toml", to_toml(keys), "0640", "root:vagus-agent")
-    host.write("/etc/vagus/agent.toml", to_toml(merge(base, over)), "0640", "root:vagus-agent")
+    host.write("/etc/vagus/agent.toml", to_toml(merge(base, overrides)), "0640", "root:vagus-agent")
     host.ssh("systemctl daemon-reload")
 
 
-def configure_controller(host: BootedHost, fleet_key: bytes, nodes: list[str], **over: Any) -> None:
+def configure_controller(host: BootedHost, fleet_key: bytes, nodes: list[str], **overrides: Any) -> None:
     settings = {
         "fleet": FLEET,
         "name": "brain",
@@ -173,4 +173,4 @@ def configure_controller(host: BootedHost, fleet_key: bytes, nodes: list[str], *
         "mqtt": {"brokers": [{"host": "127.0.0.1"}]},
     }
     host.write("/etc/vagus/fleet.key", fleet_key.hex() + "\n", "0640", "root:vagus-controller")
-    host.write("/etc/vagus/controller.toml", to_toml(merge(settings, over)), "0640", "root:vagus-controller")
+    host.write("/etc/vagus/controller.toml", to_toml(merge(settings, overrides)), "0640", "root:vagus-controller")

@@ -5,8 +5,8 @@
         hosts.run(["ansible-playbook", "-i", str(inventory(hosts)), "site.yml"])
 
 The hosts use the lab's network. Each has `wan0` on the simulated internet's bridge, where `hosts.run` runs ssh and
-Ansible as an operator would. No host can reach the real internet. A host whose `Place` names a home is behind that
-home's router, which forwards ssh and the Tailscale stand-in's port, but no port of vagus.
+Ansible as an operator would. No host can reach the real internet. A host whose `HostPlacement` names a home is behind
+that home's router, which forwards ssh and the Tailscale stand-in's port, but no port of vagus.
 
 By default, a stand-in replaces Tailscale: a tailscaled.service with tailscale0 (wireguard-go), Tailscale's rules, table
 52, source filter and LocalAPI. Its peers' AllowedIPs include the service addresses 10.118.0.N and fd76::N, but the
@@ -43,18 +43,18 @@ import yaml
 import tailscale_real
 import tailscale_standin
 from base_root import base_root
-from snapshot import ASK, Snapshot, told
+from snapshot import COLLECT_SCRIPT, HostSnapshot, parse_snapshot
 from vagus_lab.harness import hosts as lab_hosts
-from vagus_lab.harness.hosts import INTERNET, INTERNET6, PORT, Host, HostSpec, PathName
+from vagus_lab.harness.hosts import INTERNET, INTERNET6, PORT, HostSpec, LabHost, PathName
 from vagus_lab.harness.internet import Internet
-from vagus_lab.harness.namespaces import LabError, Process, start_time, weigh
+from vagus_lab.harness.namespaces import LabError, LabProcess, set_cpu_weight, start_time
 from vagus_lab.harness.routers import Router, RouterSpec
-from vagus_lab.harness.services import need
-from vagus_lab.polling import PATIENCE_S
+from vagus_lab.harness.services import require_program
+from vagus_lab.polling import DEFAULT_TIMEOUT_S
 
 _PREFIX = "vagus-hosts-"
 # systemd-nspawn's exit status when the host asked for a reboot.
-_REBOOT = 133
+_REBOOT_STATUS = 133
 
 # Unlike other lab hosts, do not mount a new /sys: it would hide the cgroups that nspawn needs, and nspawn mounts the
 # host's /sys itself.
@@ -74,8 +74,8 @@ _BOOT = 'for cgroup in $1; do echo 0 > "$cgroup/cgroup.procs"; done; shift; exec
 
 
 @dataclass(frozen=True)
-class Place:
-    """A host's addresses and location, to match an inventory. Hosts without a `Place` get the lab's defaults."""
+class HostPlacement:
+    """A host's addresses and location, to match an inventory. Hosts without a `HostPlacement` get the lab's defaults."""
 
     service: str
     service6: str
@@ -105,11 +105,11 @@ ip link set lan{number} up
 """
 
 
-class BootedHost(Host):
+class BootedHost(LabHost):
     """A host that boots from its own overlay of the base root.
 
-    It inherits its addresses and `run` from `Host`; `run` uses the host's network namespace but this machine's files.
-    `address` is where ssh answers: the host's own address, or its router's.
+    It inherits its addresses and `run` from `LabHost`; `run` uses the host's network namespace but this machine's
+    files. `address` is where ssh answers: the host's own address, or its router's.
     """
 
     init = _INIT
@@ -121,13 +121,13 @@ class BootedHost(Host):
         self.address = self.underlay
         self.ssh_port = 22
         self.router: Router | None = None
-        if (place := fleet.places.get(name)) is not None:
-            self.service, self.service6 = place.service, place.service6
-            if place.service.startswith("100."):
+        if (placement := fleet.placements.get(name)) is not None:
+            self.service, self.service6 = placement.service, placement.service6
+            if placement.service.startswith("100."):
                 self.overlay, self.overlay6 = self.service, self.service6
-            self.prefixes = place.prefixes
-            if place.home:
-                self.router = fleet.routers[place.home]
+            self.prefixes = placement.prefixes
+            if placement.home:
+                self.router = fleet.routers[placement.home]
                 self.router.lease(self)
                 self.address = self.router.public
                 self.ssh_port += sum(host.router is self.router for host in fleet.values())
@@ -140,7 +140,7 @@ class BootedHost(Host):
     def boot(self) -> None:
         """Power the host on, and wait until systemd has finished booting."""
         self.power_on()
-        self.await_boot()
+        self.wait_for_boot()
 
     def power_on(self) -> None:
         if self.alive:
@@ -150,15 +150,22 @@ class BootedHost(Host):
         if self.router is not None:
             self.router.plug_in(self)
         else:
-            self._fleet.internet.wire([self])
+            self._fleet.internet.connect([self])
             self.run(["sh", "-ec", _NETWORK.format(host=self, INTERNET=INTERNET, INTERNET6=INTERNET6)])
         for number, prefix in enumerate(self.prefixes):
-            self.run(["sh", "-ec", _LAN.format(number=number, address=_first(prefix))])
+            self.run(["sh", "-ec", _LAN.format(number=number, address=_first_address(prefix))])
         for cgroup in self._cgroups:
             cgroup.mkdir(parents=True, exist_ok=True)
-            weigh(cgroup.parent, len(self._fleet))
+            set_cpu_weight(cgroup.parent, len(self._fleet))
         nspawn = [
-            *(need("systemd-nspawn", "systemd-container"), "-q", "-D", str(self.directory / "root"), "-M", self.name),
+            *(
+                require_program("systemd-nspawn", "systemd-container"),
+                "-q",
+                "-D",
+                str(self.directory / "root"),
+                "-M",
+                self.name,
+            ),
             *("--boot", "--register=no", "--keep-unit", "--link-journal=no", "--resolv-conf=off", "--timezone=off"),
             *("--network-namespace-path=/proc/self/ns/net", "--capability=CAP_NET_ADMIN,CAP_NET_RAW"),
             *("--console=read-only", "--kill-signal=SIGRTMIN+3"),
@@ -166,21 +173,21 @@ class BootedHost(Host):
         argv = ["sh", "-c", _BOOT, "sh", " ".join(map(str, self._cgroups)), *nspawn]
         self.spawn(argv, name="nspawn", env={"SYSTEMD_NSPAWN_API_VFS_WRITABLE": "network"})
 
-    def await_boot(self) -> None:
+    def wait_for_boot(self) -> None:
         """Wait until ssh answers and systemd has no startup jobs left."""
-        deadline = time.monotonic() + PATIENCE_S
-        while (done := self.ssh("systemctl is-system-running --wait", check=False)).returncode == 255:
+        deadline = time.monotonic() + DEFAULT_TIMEOUT_S
+        while (result := self.ssh("systemctl is-system-running --wait", check=False)).returncode == 255:
             if not self.processes["nspawn"].alive or time.monotonic() > deadline:
-                raise LabError(f"{self.name} does not boot: {done.stderr.strip()}\n{self.processes['nspawn'].tail()}")
+                raise LabError(f"{self.name} does not boot: {result.stderr.strip()}\n{self.processes['nspawn'].tail()}")
             time.sleep(0.1)
-        if done.stdout.strip() not in ("running", "degraded"):
-            raise LabError(f"{self.name} is {done.stdout.strip() or done.stderr.strip()} after its boot")
+        if result.stdout.strip() not in ("running", "degraded"):
+            raise LabError(f"{self.name} is {result.stdout.strip() or result.stderr.strip()} after its boot")
 
     def reboot(self) -> None:
         """Reboot with `systemctl reboot`, and return when the host is up again with fresh kernel state."""
         nspawn = self.processes["nspawn"]
         self.ssh("systemctl reboot", check=False)
-        if (code := nspawn.wait(PATIENCE_S)) != _REBOOT:
+        if (code := nspawn.wait(DEFAULT_TIMEOUT_S)) != _REBOOT_STATUS:
             raise LabError(f"{self.name} did not reboot: systemd-nspawn ended with {code}\n{nspawn.tail()}")
         self.power_cut()
         self.boot()
@@ -199,29 +206,36 @@ class BootedHost(Host):
         *,
         check: bool = True,
         input: str | None = None,
-        timeout_s: float = PATIENCE_S,
+        timeout_s: float = DEFAULT_TIMEOUT_S,
     ) -> subprocess.CompletedProcess[str]:
         """Run a shell command or argument list on the host as root."""
         line = command if isinstance(command, str) else shlex.join(command)
         # Reuse one ssh connection per boot of the host, because logging in costs more than most commands.
-        kept = ("-S", f"{self._fleet.dir}/ssh-{self.pid}", "-o", "ControlMaster=auto", "-o", "ControlPersist=yes")
-        argv = ["ssh", *self._fleet.ssh_options, *kept, f"-p{self.ssh_port}", f"root@{self.address}", line]
+        multiplexing = (
+            "-S",
+            f"{self._fleet.dir}/ssh-{self.pid}",
+            "-o",
+            "ControlMaster=auto",
+            "-o",
+            "ControlPersist=yes",
+        )
+        argv = ["ssh", *self._fleet.ssh_options, *multiplexing, f"-p{self.ssh_port}", f"root@{self.address}", line]
         return self._fleet.internet.run(argv, check=check, input=input, timeout_s=timeout_s)
 
     def write(self, path: str, text: str, mode: str = "0644", owner: str = "root:root") -> None:
         """Write a file on the host, creating its parent directories."""
-        where, mine = shlex.quote(path), shlex.quote(owner)
-        self.ssh(f"install -D -m {mode} /dev/stdin {where} && chown {mine} {where}", input=text)
+        quoted_path, quoted_owner = shlex.quote(path), shlex.quote(owner)
+        self.ssh(f"install -D -m {mode} /dev/stdin {quoted_path} && chown {quoted_owner} {quoted_path}", input=text)
 
     def copy(self, source: Path, target: str) -> None:
         """Copy a file from this machine to the host."""
         argv = ["scp", f"-qP{self.ssh_port}", *self._fleet.ssh_options, str(source), f"root@{self.address}:{target}"]
-        self._fleet.internet.run(argv, timeout_s=PATIENCE_S)
+        self._fleet.internet.run(argv, timeout_s=DEFAULT_TIMEOUT_S)
 
-    def snapshot(self) -> Snapshot:
+    def snapshot(self) -> HostSnapshot:
         """Capture the host's files, users, rules, routes and units, for comparison with `snapshot.differences`."""
-        done = self.ssh("python3 -I -", input=ASK)
-        return told(done.stdout, self.directory / "up", self._fleet.base)
+        result = self.ssh("python3 -I -", input=COLLECT_SCRIPT)
+        return parse_snapshot(result.stdout, self.directory / "up", self._fleet.base)
 
     def logs(self, lines: int = 60) -> str:
         """Return the last lines of the host's console and journal, for the report of a failed test."""
@@ -236,14 +250,14 @@ class BootedHost(Host):
 
     def prepare(self) -> None:
         """Write the host's identity, ssh key and Tailscale setup to its disk."""
-        self._put("etc/hostname", self.name + "\n")
-        self._put("etc/hosts", f"127.0.0.1 localhost\n::1 localhost\n127.0.1.1 {self.name}\n")
+        self._write_to_disk("etc/hostname", self.name + "\n")
+        self._write_to_disk("etc/hosts", f"127.0.0.1 localhost\n::1 localhost\n127.0.1.1 {self.name}\n")
         # With an empty file, systemd generates a machine ID at the first boot.
-        self._put("etc/machine-id", "")
-        self._put("root/.ssh/authorized_keys", (self._fleet.dir / "id.pub").read_text())
+        self._write_to_disk("etc/machine-id", "")
+        self._write_to_disk("root/.ssh/authorized_keys", (self._fleet.dir / "id.pub").read_text())
         (self.directory / "up/root").chmod(0o700)
         # Clear resolv.conf, because the base root has this machine's name servers.
-        self._put("etc/resolv.conf", "")
+        self._write_to_disk("etc/resolv.conf", "")
         if self.router is not None:
             self.router.forward(self.ssh_port, self, 22, "tcp")
         if self._fleet.real_tailscale:
@@ -258,14 +272,14 @@ class BootedHost(Host):
             self.router.forward(PORT["overlay"], self, PORT["overlay"])
         peers = [host for host in self._fleet.values() if host is not self]
         for name, text in tailscale_standin.files(self, peers, {peer.name: peer.address for peer in peers}).items():
-            self._put(name, text)
+            self._write_to_disk(name, text)
         (self.directory / "up" / tailscale_standin.COMMAND).chmod(0o755)
         for name, target in tailscale_standin.LINKS.items():
             link = self.directory / "up" / name
             link.parent.mkdir(parents=True, exist_ok=True)
             link.symlink_to(target)
 
-    def _put(self, name: str, text: str) -> None:
+    def _write_to_disk(self, name: str, text: str) -> None:
         path = self.directory / "up" / name
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text)
@@ -278,13 +292,13 @@ class Hosts(dict[str, BootedHost]):
         self,
         names: Sequence[str],
         suite: str,
-        places: Mapping[str, Place],
+        placements: Mapping[str, HostPlacement],
         homes: Mapping[str, RouterSpec],
         *,
         real_tailscale: bool,
     ) -> None:
         super().__init__()
-        self.places = places
+        self.placements = placements
         self.real_tailscale = real_tailscale
         self.base = base_root(suite)
         self.dir = Path(tempfile.gettempdir()) / f"{_PREFIX}{secrets.token_hex(6)}"
@@ -315,7 +329,7 @@ class Hosts(dict[str, BootedHost]):
             host.prepare()
             host.power_on()
         for host in self.values():
-            host.await_boot()
+            host.wait_for_boot()
             if self.real_tailscale:
                 host.ssh(tailscale_real.LOGIN)
 
@@ -331,11 +345,11 @@ class Hosts(dict[str, BootedHost]):
 
         Each run has its own Ansible home and ssh control sockets, because those sockets are named only by address.
         """
-        own = {"ANSIBLE_HOME": str(self.dir / "ansible"), "ANSIBLE_SSH_CONTROL_PATH_DIR": str(self.dir / "cp")}
-        return self.internet.run(argv, check=check, env=own | dict(env or {}), timeout_s=timeout_s)
+        ansible_env = {"ANSIBLE_HOME": str(self.dir / "ansible"), "ANSIBLE_SSH_CONTROL_PATH_DIR": str(self.dir / "cp")}
+        return self.internet.run(argv, check=check, env=ansible_env | dict(env or {}), timeout_s=timeout_s)
 
     def cut(self, path: PathName, a: str, b: str) -> None:
-        """Silently drop the packets of the tunnel `path` between two hosts, until `mend` is called or they reboot."""
+        """Silently drop the packets of the tunnel `path` between two hosts, until `restore_links` is called or they reboot."""
         for here, there in ((self[a], self[b]), (self[b], self[a])):
             here.run(["nft", _CUT.format(packets=f"ip saddr {there.address} udp dport {PORT[path]}")])
 
@@ -345,7 +359,7 @@ class Hosts(dict[str, BootedHost]):
             for host in self.values():
                 host.run(["nft", _CUT.format(packets=packets)])
 
-    def mend(self) -> None:
+    def restore_links(self) -> None:
         for host in self.values():
             host.run(["nft", "add table inet cut; delete table inet cut"])
 
@@ -368,19 +382,21 @@ class Hosts(dict[str, BootedHost]):
 def booted(
     *names: str,
     suite: str = "",
-    places: Mapping[str, Place] | None = None,
+    placements: Mapping[str, HostPlacement] | None = None,
     homes: Mapping[str, RouterSpec] | None = None,
     real_tailscale: bool = False,
 ) -> Iterator[Hosts]:
     """Boot the named hosts and yield them. Everything is removed on exit, including after SIGTERM."""
     if os.geteuid() != 0:
         raise LabError("hosts are booted in namespaces: run it as root")
-    need("systemd-nspawn", "systemd-container")
+    require_program("systemd-nspawn", "systemd-container")
     sweep()
-    hosts = Hosts(names, suite, places or {}, homes or {}, real_tailscale=real_tailscale)
+    hosts = Hosts(names, suite, placements or {}, homes or {}, real_tailscale=real_tailscale)
     atexit.register(hosts.close)
-    ours = threading.current_thread() is threading.main_thread() and signal.getsignal(signal.SIGTERM) is signal.SIG_DFL
-    if ours:
+    handle_sigterm = (
+        threading.current_thread() is threading.main_thread() and signal.getsignal(signal.SIGTERM) is signal.SIG_DFL
+    )
+    if handle_sigterm:
         signal.signal(signal.SIGTERM, _exit_on_sigterm)
     try:
         hosts.build()
@@ -388,7 +404,7 @@ def booted(
     finally:
         hosts.close()
         atexit.unregister(hosts.close)
-        if ours:
+        if handle_sigterm:
             signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
 
@@ -400,7 +416,7 @@ def inventory(
 ) -> Path:
     """Write an Ansible inventory for `hosts`, with connection settings, groups and variables, and return its path."""
     common = shlex.join(hosts.ssh_options)
-    each = {
+    host_vars = {
         name: {
             "ansible_host": host.address,
             "ansible_port": host.ssh_port,
@@ -414,12 +430,12 @@ def inventory(
     children = {group: {"hosts": {name: {} for name in members}} for group, members in (groups or {}).items()}
     path = hosts.dir / "inventory" / "hosts.yml"
     path.parent.mkdir(exist_ok=True)
-    whole = {"all": {"hosts": each, "vars": dict(variables or {}), "children": children}}
-    path.write_text(yaml.safe_dump(whole, sort_keys=False))
+    document = {"all": {"hosts": host_vars, "vars": dict(variables or {}), "children": children}}
+    path.write_text(yaml.safe_dump(document, sort_keys=False))
     return path
 
 
-def _first(prefix: str) -> str:
+def _first_address(prefix: str) -> str:
     """Return a network's first address with its prefix length, such as 192.168.30.1/24."""
     network = ip_network(prefix)
     return f"{network[1]}/{network.prefixlen}"
@@ -436,10 +452,10 @@ def sweep() -> list[str]:
     swept = []
     for owner in Path(tempfile.gettempdir()).glob(f"{_PREFIX}*/owner"):
         try:
-            who = json.loads(owner.read_text())
+            process = json.loads(owner.read_text())
         except (OSError, ValueError):
             continue  # another run is writing or has just deleted this file
-        if who["start"] != start_time(who["pid"]):
+        if process["start"] != start_time(process["pid"]):
             _remove(owner.parent)
             swept.append(owner.parent.name)
     return swept
@@ -465,10 +481,10 @@ def cgroup_roots() -> list[Path]:
 def remove_cgroups(cgroup: Path) -> None:
     """Remove a tree of empty cgroups, retrying because the kernel needs a moment after the last process exits."""
     for _ in range(200):
-        left = [Path(directory) for directory, _, _ in os.walk(cgroup, topdown=False)]
-        for each in left:
+        remaining = [Path(directory) for directory, _, _ in os.walk(cgroup, topdown=False)]
+        for child in remaining:
             with suppress(OSError):
-                each.rmdir()
+                child.rmdir()
         if not cgroup.exists():
             return
         time.sleep(0.01)
@@ -478,4 +494,4 @@ def _exit_on_sigterm(number: int, frame: FrameType | None) -> None:
     sys.exit(128 + number)
 
 
-__all__ = ["BootedHost", "Hosts", "LabError", "Place", "Process", "booted", "inventory", "sweep"]
+__all__ = ["BootedHost", "HostPlacement", "Hosts", "LabError", "LabProcess", "booted", "inventory", "sweep"]

@@ -12,7 +12,7 @@ DOCS: Final = Path(__file__).parents[2] / "docs"
 _BLOCK: Final = re.compile(r"(?<=\n\n)```\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 
 
-class Step(NamedTuple):
+class DocStep(NamedTuple):
     """A block of commands from the documentation. `where` is the machine that the preceding text names."""
 
     where: str
@@ -25,19 +25,23 @@ def sections(page: str) -> dict[str, str]:
     return {title: text for title, text in zip(parts[1::2], parts[2::2], strict=True) if _BLOCK.search(text)}
 
 
-def steps(page: str, title: str, places: Sequence[str]) -> list[Step]:
-    """Return a section's command blocks, each with the last of `places` that the text just before it mentions."""
+def steps(page: str, title: str, locations: Sequence[str]) -> list[DocStep]:
+    """Return a section's command blocks, each with the last of `locations` that the text just before it mentions."""
     text = sections(page)[title]
-    found, start = [], 0
+    result, start = [], 0
     for block in _BLOCK.finditer(text):
         before = " ".join(text[start : block.start()].lower().split())
-        named = [place for place in places if place in before]
+        named = [location for location in locations if location in before]
         assert named, f"{page}, {title}: nothing says where this runs:\n{block[1]}"
-        found.append(Step(max(named, key=before.rindex), block[1]))
+        result.append(DocStep(max(named, key=before.rindex), block[1]))
         start = block.end()
-    return found
+    return result
 
 
-def replaced(text: str, what: Mapping[str, str]) -> str:
+def replace_all(text: str, replacements: Mapping[str, str]) -> str:
     """Apply all replacements in a single pass, so that two names can be swapped."""
-    return re.sub("|".join(map(re.escape, what)), lambda match: what[match[0]], text) if what else text
+    return (
+        re.sub("|".join(map(re.escape, replacements)), lambda match: replacements[match[0]], text)
+        if replacements
+        else text
+    )

@@ -10,7 +10,7 @@ from site_fleet import REPOSITORY
 from vagus_protocol import __version__
 
 
-def source(directory: Path, version: str, *changes: tuple[str, str, str]) -> Path:
+def copy_source(directory: Path, version: str, *changes: tuple[str, str, str]) -> Path:
     """Copy this source tree to `directory` with a new version number, applying (file, old text, new text) changes."""
     listed = subprocess.run(
         ["git", "-C", REPOSITORY, "ls-files", "--cached", "--others", "--exclude-standard"],
@@ -22,9 +22,13 @@ def source(directory: Path, version: str, *changes: tuple[str, str, str]) -> Pat
         if (REPOSITORY / name).is_file() and not name.startswith(("tests/", "docs/images/")):
             (directory / name).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(REPOSITORY / name, directory / name)
-    itself = ("protocol/vagus_protocol/__init__.py", f'__version__ = "{__version__}"', f'__version__ = "{version}"')
-    for name, was, becomes in (itself, *changes):
+    version_change = (
+        "protocol/vagus_protocol/__init__.py",
+        f'__version__ = "{__version__}"',
+        f'__version__ = "{version}"',
+    )
+    for name, old, new in (version_change, *changes):
         text = (directory / name).read_text()
-        assert was in text, f"{name} has no {was!r} any more: change this test"
-        (directory / name).write_text(text.replace(was, becomes))
+        assert old in text, f"{name} has no {old!r} any more: change this test"
+        (directory / name).write_text(text.replace(old, new))
     return directory

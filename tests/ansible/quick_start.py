@@ -16,7 +16,7 @@ from typing import Final
 
 import yaml
 
-from hosts import Hosts, LabError, Place
+from hosts import HostPlacement, Hosts, LabError
 
 REPOSITORY: Final = Path(__file__).parents[2]
 PAGE: Final = REPOSITORY / "docs/ansible.md"
@@ -35,7 +35,7 @@ if [ -e "$1/terminal" ]; then . "$1/terminal"; else rm -rf dist ansible/inventor
 trap '{ export -p; printf "cd %q\\n" "$PWD"; } >"$1/terminal"' EXIT
 """
 
-_ONLY_LOOK: Final = """
+_APT_SIMULATE: Final = """
 APT::Get::Simulate "true";
 Dir::Etc::sourcelist "/dev/null";
 Dir::Etc::sourceparts "/dev/null";
@@ -46,31 +46,31 @@ Dir::Cache::srcpkgcache "";
 
 # Matches alarming output that a user who follows the page should never see. It allows a recap's failed=0, and Ansible's
 # FAILED - RETRYING while it waits for a node's first report.
-_TROUBLE: Final = re.compile(
+_ALARMING_OUTPUT: Final = re.compile(
     r"warning|deprecat|error|fatal|fail(?!ed=0|ed - retrying|over|back)|unreachable(?!=0)|traceback|ignoring|denied",
     re.I,
 )
 
 
-def blocks() -> dict[str, list[str]]:
+def command_blocks() -> dict[str, list[str]]:
     """Return the quick start's command blocks, grouped by the heading that they are under."""
-    found: dict[str, list[str]] = {}
+    by_heading: dict[str, list[str]] = {}
     text = PAGE.read_text().split("\n## Quick start\n")[1].split("\n## ")[0]
     for part in re.split(r"^### ", "### Quick start\n" + text, flags=re.MULTILINE)[1:]:
-        found[part.splitlines()[0]] = re.findall(r"^```\n(.*?)^```", part, re.MULTILINE | re.DOTALL)
-    return found
+        by_heading[part.splitlines()[0]] = re.findall(r"^```\n(.*?)^```", part, re.MULTILINE | re.DOTALL)
+    return by_heading
 
 
-def edited(inventory: str) -> str:
+def edit_inventory(inventory: str) -> str:
     """Return the example inventory without the tokyo host, edited as the quick start describes."""
     return re.sub(r"^    tokyo:\n(?: {6}.*\n)+", "", inventory, flags=re.MULTILINE)
 
 
-def places() -> dict[str, Place]:
+def placements() -> dict[str, HostPlacement]:
     """Return the example inventory's hosts. Each host without an endpoint is placed in a home named after it."""
-    nodes = yaml.safe_load(edited(EXAMPLE.read_text()))["vagus_nodes"]["hosts"]
+    nodes = yaml.safe_load(edit_inventory(EXAMPLE.read_text()))["vagus_nodes"]["hosts"]
     return {
-        name: Place(
+        name: HostPlacement(
             *node["vagus_service_addresses"],
             node.get("vagus_prefixes", ()),
             "" if "vagus_backup_endpoint" in node else name,
@@ -79,12 +79,12 @@ def places() -> dict[str, Place]:
     }
 
 
-class Computer:
-    """The user's computer. `follow` runs the commands under a heading, and `type` runs any command."""
+class Workstation:
+    """The user's computer. `follow` runs the commands under a heading, and `run` runs any command."""
 
     def __init__(self, hosts: Hosts) -> None:
         self._hosts = hosts
-        self._todo = blocks()
+        self._pending = command_blocks()
         self._dir = hosts.dir / "computer"
         for part in ("up", "work", "ssh", "lists/partial"):
             (self._dir / part).mkdir(parents=True)
@@ -99,28 +99,28 @@ class Computer:
         (self._dir / "ssh/known_hosts").write_text("".join(keys))
         # scripts/lib has already installed the packages that the page names. apt only simulates, without sources, so it
         # succeeds only if they are present.
-        (self._dir / "apt.conf").write_text(_ONLY_LOOK.format(lists=self._dir / "lists"))
+        (self._dir / "apt.conf").write_text(_APT_SIMULATE.format(lists=self._dir / "lists"))
 
     def follow(self, heading: str, *, online: bool = False) -> str:
         """Run the commands under `heading` with the test hosts' addresses, and return the output."""
-        shown = ""
-        for commands in self._todo.pop(heading):
-            shown += self.type(commands, online=online)
+        output = ""
+        for commands in self._pending.pop(heading):
+            output += self.run(commands, online=online)
             if "inventory.example" in commands:
                 file = self._dir / "up/ansible/inventory/hosts.yml"
-                file.write_text(self._addressed(edited(file.read_text())))
-        return shown
+                file.write_text(self._with_addresses(edit_inventory(file.read_text())))
+        return output
 
-    def left_out(self) -> list[str]:
+    def skipped_commands(self) -> list[str]:
         """Return the quick start's command blocks that have not been run."""
-        return [commands for each in self._todo.values() for commands in each]
+        return [commands for section in self._pending.values() for commands in section]
 
-    def type(self, commands: str, *, online: bool = False) -> str:
+    def run(self, commands: str, *, online: bool = False) -> str:
         """Run commands in the terminal and return the output. Raise `LabError` if anything looks like an error.
 
         With `online`, the commands use the real internet instead of the lab's network.
         """
-        script = _TERMINAL + self._addressed(commands)
+        script = _TERMINAL + self._with_addresses(commands)
         argv = ["unshare", "--mount", "bash", "-c", script, "bash", str(self._dir), str(self._ssh)]
         env = {
             "APT_CONFIG": str(self._dir / "apt.conf"),
@@ -131,18 +131,18 @@ class Computer:
         output = self._dir / "output"
         with output.open("w") as out:
             start = subprocess.Popen if online else self._hosts.internet.popen
-            started = start(
+            process = start(
                 argv, env=os.environ | env, stdin=subprocess.DEVNULL, stdout=out, stderr=subprocess.STDOUT, text=True
             )
-            code = started.wait(1800)
-        shown = output.read_text()
-        trouble = [line for line in shown.splitlines() if _TROUBLE.search(line)]
-        if code != 0 or trouble:
-            why = f"exit {code}" if code else "\n".join(trouble[:20])
-            raise LabError(f"not as the quick start says: {why}\n$ {commands}\n{shown[-20000:]}")
-        return shown
+            code = process.wait(1800)
+        text = output.read_text()
+        alarming = [line for line in text.splitlines() if _ALARMING_OUTPUT.search(line)]
+        if code != 0 or alarming:
+            reason = f"exit {code}" if code else "\n".join(alarming[:20])
+            raise LabError(f"not as the quick start says: {reason}\n$ {commands}\n{text[-20000:]}")
+        return text
 
-    def _addressed(self, text: str) -> str:
+    def _with_addresses(self, text: str) -> str:
         for name, host in self._hosts.items():
             text = text.replace(f"{name}.example.org", host.address)
         return text.replace("203.0.113.7", self._hosts["vps"].address)

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 import yaml
 
-from base_root import make
+from base_root import run_checked
 from hosts import BootedHost, Hosts, LabError, inventory
 
 REPOSITORY: Final = Path(__file__).parents[2]
@@ -21,7 +21,7 @@ FLEET: Final = "proving"
 _RECAP: Final = re.compile(r"^(\S+) +: ok=(\d+) +changed=(\d+) +unreachable=(\d+) +failed=(\d+)", re.MULTILINE)
 
 
-def source_of(commit: str, tree: Path) -> Path:
+def extract_source(commit: str, tree: Path) -> Path:
     """Extract the sources of `commit` into `tree`. This needs a clone with git history."""
     tree.mkdir(exist_ok=True)
     archive = subprocess.run(["git", "-C", REPOSITORY, "archive", commit], check=True, stdout=subprocess.PIPE)
@@ -31,40 +31,40 @@ def source_of(commit: str, tree: Path) -> Path:
 
 def build_release(out: Path, source: Path = REPOSITORY, builder: Path = REPOSITORY) -> Path:
     """Build a release of `source` for the hosts' architecture and Python, using the build script in `builder`."""
-    options = ["--platform", "x86_64", "--python", _python(), "--out", out, "--source", source]
-    make([sys.executable, builder / "packaging/release/build_release.py", *options], "scripts/build-release")
+    options = ["--platform", "x86_64", "--python", _python_version(), "--out", out, "--source", source]
+    run_checked([sys.executable, builder / "packaging/release/build_release.py", *options], "scripts/build-release")
     return next(path for path in out.iterdir() if path.name.startswith("vagus-"))
 
 
-def _python() -> str:
+def _python_version() -> str:
     """Return the hosts' Python version, which is the same as this machine's system Python."""
-    done = subprocess.run(["/usr/bin/python3", "-V"], check=True, capture_output=True, text=True)
-    return ".".join(done.stdout.split()[1].split(".")[:2])
+    result = subprocess.run(["/usr/bin/python3", "-V"], check=True, capture_output=True, text=True)
+    return ".".join(result.stdout.split()[1].split(".")[:2])
 
 
 # Probe settings that tolerate stalls. All hosts share one machine, so every tunnel can pause while Ansible works on all
 # of them at once.
-PATIENT = {"confirm_floor_s": 0.5}
+TOLERANT_PROBES = {"confirm_floor_s": 0.5}
 
 
-class Fleet:
+class PlaybookFleet:
     """Booted hosts with an Ansible inventory.
 
-    `vps` runs the broker and the controller. All other hosts are nodes, and with `whole`, so is `vps`. `strangers`
-    names hosts that are left out of the inventory.
+    `vps` runs the broker and the controller. All other hosts are nodes, and with `vps_is_node`, so is `vps`.
+    `unmanaged` names hosts that are left out of the inventory.
     """
 
     def __init__(
-        self, hosts: Hosts, release: Path, *, whole: bool = False, strangers: Collection[str] = frozenset()
+        self, hosts: Hosts, release: Path, *, vps_is_node: bool = False, unmanaged: Collection[str] = frozenset()
     ) -> None:
-        self.strangers = strangers
+        self.unmanaged = unmanaged
         self.hosts = hosts
         self.release = release
-        self.whole = whole
-        self.said: list[str] = []
+        self.vps_is_node = vps_is_node
+        self.outputs: list[str] = []
         # Every secret that the fleet has had so far, including replaced ones.
-        self.private: set[str] = set()
-        self.write()
+        self.known_secrets: set[str] = set()
+        self.write_inventory()
 
     @property
     def vps(self) -> BootedHost:
@@ -72,8 +72,8 @@ class Fleet:
 
     @property
     def nodes(self) -> list[BootedHost]:
-        known = [host for host in self.hosts.values() if host.name not in self.strangers]
-        return [host for host in known if self.whole or host is not self.vps]
+        managed = [host for host in self.hosts.values() if host.name not in self.unmanaged]
+        return [host for host in managed if self.vps_is_node or host is not self.vps]
 
     @property
     def dir(self) -> Path:
@@ -89,20 +89,25 @@ class Fleet:
 
     def secrets(self) -> Any:
         """Return the content of the secrets file, and remember its secrets unless it is encrypted."""
-        found = yaml.safe_load(self.secrets_file.read_text())
-        if isinstance(found, dict):
-            keys = [line for name in ("ca", "broker") for line in found[name]["key"].splitlines()[1:-1]]
-            self.private |= {found["fleet_key"], found["operator_password"], *found["passwords"].values(), *keys}
-            self.private |= set(found["wireguard"].values())
-        return found
+        content = yaml.safe_load(self.secrets_file.read_text())
+        if isinstance(content, dict):
+            keys = [line for name in ("ca", "broker") for line in content[name]["key"].splitlines()[1:-1]]
+            self.known_secrets |= {
+                content["fleet_key"],
+                content["operator_password"],
+                *content["passwords"].values(),
+                *keys,
+            }
+            self.known_secrets |= set(content["wireguard"].values())
+        return content
 
-    def write(
+    def write_inventory(
         self,
         variables: Mapping[str, object] | None = None,
         host_variables: Mapping[str, Mapping[str, object]] | None = None,
     ) -> None:
         """Write the inventory, with the given variables overriding the defaults."""
-        each: dict[str, dict[str, object]] = {
+        per_host: dict[str, dict[str, object]] = {
             host.name: {
                 "vagus_site": host.name.capitalize(),
                 "vagus_service_addresses": [host.service, host.service6],
@@ -111,30 +116,30 @@ class Fleet:
             }
             for host in self.nodes
         }
-        each["vps"] = each.get("vps", {}) | {"vagus_broker_addresses": [self.vps.underlay]}
-        for name, more in (host_variables or {}).items():
-            each[name] = each.get(name, {}) | dict(more)
+        per_host["vps"] = per_host.get("vps", {}) | {"vagus_broker_addresses": [self.vps.underlay]}
+        for name, overrides in (host_variables or {}).items():
+            per_host[name] = per_host.get(name, {}) | dict(overrides)
         shared: dict[str, object] = {
             "vagus_fleet": FLEET,
             "vagus_release_dir": str(self.release),
             "vagus_backup_networks": ["10.60.0.0/16", "fd60::/64"],
             # Disable load alerts: the hosts share one kernel, so each reports the load of this whole machine.
             "vagus_controller_settings": {"load": {"enter_per_core": 1000.0}},
-            "vagus_agent_settings": {"probe": PATIENT},
+            "vagus_agent_settings": {"probe": TOLERANT_PROBES},
         }
         groups = {
             "vagus_brokers": ["vps"],
             "vagus_controllers": ["vps"],
             "vagus_nodes": [host.name for host in self.nodes],
         }
-        self.inventory = inventory(self.hosts, groups, shared | dict(variables or {}), each)
+        self.inventory = inventory(self.hosts, groups, shared | dict(variables or {}), per_host)
 
     def play(
         self, playbook: str, *options: str, check: bool = True, source: Path = REPOSITORY
     ) -> subprocess.CompletedProcess[str]:
         """Run a playbook from the tree `source`, as an operator would."""
         argv = [str(Path(sys.executable).with_name("ansible-playbook")), "-i", str(self.inventory), *options]
-        done = self.hosts.run(
+        result = self.hosts.run(
             [*argv, str(source / "ansible" / playbook)],
             check=False,
             env={
@@ -147,16 +152,16 @@ class Fleet:
             },
             timeout_s=900,
         )
-        self.said.append(done.stdout + done.stderr)
+        self.outputs.append(result.stdout + result.stderr)
         if self.secrets_file.exists():
             self.secrets()
-        if check and done.returncode != 0:
-            raise LabError(f"{playbook}: {done.stdout[-6000:]}\n{done.stderr[-2000:]}")
-        return done
+        if check and result.returncode != 0:
+            raise LabError(f"{playbook}: {result.stdout[-6000:]}\n{result.stderr[-2000:]}")
+        return result
 
     # --- querying the controller -------------------------------------------------------------------------------------
 
-    def ask(self, path: str) -> Any:
+    def api_get(self, path: str) -> Any:
         """Return the controller's API response for `path`, or None if the request fails."""
         script = (
             "import json,sys,urllib.request as r\n"
@@ -164,31 +169,33 @@ class Fleet:
             "q=r.Request('http://127.0.0.1:8118/api/v1'+sys.argv[1],headers={'Authorization':'Bearer '+token})\n"
             "print(r.urlopen(q,timeout=5).read().decode())"
         )
-        done = self.vps.ssh(["python3", "-c", script, path], check=False)
-        return json.loads(done.stdout) if done.returncode == 0 else None
+        result = self.vps.ssh(["python3", "-c", script, path], check=False)
+        return json.loads(result.stdout) if result.returncode == 0 else None
 
-    def until(self, path: str, wanted: Any, timeout_s: float = 60.0) -> Any:
-        """Poll the API at `path` until `wanted` accepts the response, and return that response."""
+    def until(self, path: str, predicate: Any, timeout_s: float = 60.0) -> Any:
+        """Poll the API at `path` until `predicate` accepts the response, and return that response."""
         deadline = time.monotonic() + timeout_s
         while True:
-            answer = self.ask(path)
-            if answer is not None and wanted(answer):
-                return answer
+            response = self.api_get(path)
+            if response is not None and predicate(response):
+                return response
             if time.monotonic() > deadline:
-                shown = self.vps.ssh("vagusctl status; vagusctl links", check=False).stdout + json.dumps(answer)[:3000]
-                raise LabError(f"{path} did not become what is wanted in {timeout_s:g} s:\n{shown}")
+                output = (
+                    self.vps.ssh("vagusctl status; vagusctl links", check=False).stdout + json.dumps(response)[:3000]
+                )
+                raise LabError(f"{path} did not become what is wanted in {timeout_s:g} s:\n{output}")
             time.sleep(0.5)
 
 
-def words(done: subprocess.CompletedProcess[str]) -> str:
+def flat_output(result: subprocess.CompletedProcess[str]) -> str:
     """Return a playbook's output as one line, undoing YAML's line folding and doubled quotes."""
-    return " ".join(done.stdout.split()).replace("''", "'")
+    return " ".join(result.stdout.split()).replace("''", "'")
 
 
-def changed(done: subprocess.CompletedProcess[str] | str) -> dict[str, int]:
+def changed_tasks(result: subprocess.CompletedProcess[str] | str) -> dict[str, int]:
     """Return the number of changed tasks for each host in a playbook's recap, except localhost."""
-    shown = done if isinstance(done, str) else done.stdout
-    return {host: int(count) for host, _, count, _, _ in _RECAP.findall(shown) if host != "localhost"}
+    output = result if isinstance(result, str) else result.stdout
+    return {host: int(count) for host, _, count, _, _ in _RECAP.findall(output) if host != "localhost"}
 
 
 def transports(pairs: Sequence[Mapping[str, Any]]) -> dict[str, str]:
@@ -196,5 +203,5 @@ def transports(pairs: Sequence[Mapping[str, Any]]) -> dict[str, str]:
     return {pair["name"]: path["transport"] for pair in pairs for path in pair["paths"] if path["path"] == "backup"}
 
 
-def proven(pairs: Sequence[Mapping[str, Any]]) -> bool:
+def all_proven(pairs: Sequence[Mapping[str, Any]]) -> bool:
     return bool(pairs) and all(path["proven"] for pair in pairs for path in pair["paths"])

@@ -13,7 +13,7 @@ from typing import NamedTuple
 Section = Mapping[str, str]
 
 
-class Snapshot(NamedTuple):
+class HostSnapshot(NamedTuple):
     """A host's state at one moment. Each field maps the names of items to descriptions of them.
 
     `files` holds only the files that differ from the base root.
@@ -33,31 +33,31 @@ class Snapshot(NamedTuple):
     """nftables, and the sysctls of the network."""
 
 
-def differences(before: Snapshot, after: Snapshot) -> list[str]:
+def differences(before: HostSnapshot, after: HostSnapshot) -> list[str]:
     """Describe each difference between two snapshots in one line. An empty list means that they are equal."""
-    found = []
-    for section, old, new in zip(Snapshot._fields, before, after, strict=True):
+    lines = []
+    for section, old, new in zip(HostSnapshot._fields, before, after, strict=True):
         for name in sorted(old.keys() | new.keys()):
-            was, now = old.get(name), new.get(name)
-            if was is None:
-                found.append(f"{section}: {name} is new: {now}")
-            elif now is None:
-                found.append(f"{section}: {name} is gone; it was {was}")
-            elif was != now:
-                found.append(f"{section}: {name} was {was}, is {now}")
-    return found
+            old_value, new_value = old.get(name), new.get(name)
+            if old_value is None:
+                lines.append(f"{section}: {name} is new: {new_value}")
+            elif new_value is None:
+                lines.append(f"{section}: {name} is gone; it was {old_value}")
+            elif old_value != new_value:
+                lines.append(f"{section}: {name} was {old_value}, is {new_value}")
+    return lines
 
 
 # Differences that apt and adduser always cause in their own files, regardless of what was installed.
-_DEBIANS_OWN = (
+_DEBIAN_BOOKKEEPING = (
     *("files: /var/lib/dpkg/status-old ", "run: adduser ", "files: /etc/passwd ", "files: /etc/shadow "),
     *("files: /etc/group ", "files: /etc/gshadow "),
 )
 
 
-def left_behind(before: Snapshot, after: Snapshot) -> list[str]:
+def left_behind(before: HostSnapshot, after: HostSnapshot) -> list[str]:
     """Return what remains of an installation after its removal, ignoring Debian's own bookkeeping."""
-    return [line for line in differences(before, after) if not line.startswith(_DEBIANS_OWN)]
+    return [line for line in differences(before, after) if not line.startswith(_DEBIAN_BOOKKEEPING)]
 
 
 # --- files ---------------------------------------------------------------------------------------------------------
@@ -72,16 +72,16 @@ _VOLATILE = (
 
 def files(upper: Path, base: Path) -> dict[str, str]:
     """Describe the files in the overlay's `upper` layer that differ from those in `base`."""
-    found = {}
+    changed = {}
     for name, entry in _walk(upper, ""):
-        now = describe(entry)
-        if now != describe(base / name):
-            found["/" + name] = now
-    return found
+        description = describe(entry)
+        if description != describe(base / name):
+            changed["/" + name] = description
+    return changed
 
 
 def _walk(directory: Path, name: str) -> Iterator[tuple[str, Path]]:
-    for entry in sorted(os.scandir(directory), key=lambda one: one.name):
+    for entry in sorted(os.scandir(directory), key=lambda item: item.name):
         inner = f"{name}/{entry.name}".lstrip("/")
         if inner in _VOLATILE:
             continue
@@ -98,19 +98,19 @@ def describe(path: Path) -> str:
         return ""
     if stat.S_ISCHR(status.st_mode) and status.st_rdev == 0:
         return "deleted"  # overlayfs marks a deleted file with a 0:0 character device
-    whose = f"{stat.filemode(status.st_mode)} {status.st_uid}:{status.st_gid}"
+    ownership = f"{stat.filemode(status.st_mode)} {status.st_uid}:{status.st_gid}"
     if stat.S_ISLNK(status.st_mode):
         return f"link to {path.readlink()}"
     if stat.S_ISREG(status.st_mode):
         with path.open("rb") as file:
-            return f"{whose} {hashlib.file_digest(file, 'sha256').hexdigest()[:16]}"
-    return whose
+            return f"{ownership} {hashlib.file_digest(file, 'sha256').hexdigest()[:16]}"
+    return ownership
 
 
 # --- state collected on the host -------------------------------------------------------------------------------------
 
 # This script runs on the host with its own Python, so that a snapshot needs only one ssh command.
-ASK = r"""
+COLLECT_SCRIPT = r"""
 import json, os, re, subprocess
 def out(*argv):
     return subprocess.run(argv, check=True, capture_output=True, text=True).stdout.splitlines()
@@ -150,6 +150,6 @@ print(json.dumps({
 """
 
 
-def told(answer: str, upper: Path, base: Path) -> Snapshot:
-    """Build a snapshot from `answer`, the output of the `ASK` script, and from the host's overlay files."""
-    return Snapshot(files=files(upper, base), **json.loads(answer))
+def parse_snapshot(output: str, upper: Path, base: Path) -> HostSnapshot:
+    """Build a snapshot from `output`, the output of the `COLLECT_SCRIPT` script, and from the host's overlay files."""
+    return HostSnapshot(files=files(upper, base), **json.loads(output))

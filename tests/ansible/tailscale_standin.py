@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from vagus_lab.harness import tailscale_rules
-from vagus_lab.harness.hosts import HERE, PORT, Host, PathName, tunnel_script
+from vagus_lab.harness.hosts import HERE, PORT, LabHost, PathName, tunnel_script
 
 _DIR: Final = "usr/lib/vagus-tests"
 _UNITS: Final = "usr/lib/systemd/system"
@@ -86,13 +86,13 @@ LINKS: Mapping[str, str] = {
 }
 
 
-def files(host: Host, peers: Sequence[Host], public: Mapping[str, str]) -> dict[str, str]:
+def files(host: LabHost, peers: Sequence[LabHost], public: Mapping[str, str]) -> dict[str, str]:
     """Return the stand-in's files by path relative to the root; its symlinks are in `LINKS`.
 
     `public` maps each peer to its public address.
     """
 
-    def endpoint(host: Host, peer: Host, path: PathName) -> str:
+    def endpoint(host: LabHost, peer: LabHost, path: PathName) -> str:
         return f"{public[peer.name]}:{PORT[path]}"
 
     up = [

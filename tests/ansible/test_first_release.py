@@ -8,22 +8,22 @@ import pytest
 import yaml
 
 from hosts import booted
-from site_fleet import Fleet, build_release, changed, proven, source_of
+from site_fleet import PlaybookFleet, all_proven, build_release, changed_tasks, extract_source
 from snapshot import left_behind
-from vagus_lab.polling import PATIENCE_S
+from vagus_lab.polling import DEFAULT_TIMEOUT_S
 from vagus_protocol import __version__
 
 RELEASE_0_1 = "ee2775cb0dfb"
-KEPT = (
+SHOW_KEYS = (
     """cd /etc/vagus; cat ca.pem agent/mqtt-password /sys/class/net/wg-vagus/ifindex; grep -o '".*' agent/keys.toml"""
 )
 
 
 @pytest.fixture
 def fleet(tmp_path):
-    source = source_of(RELEASE_0_1, tmp_path / "source")
+    source = extract_source(RELEASE_0_1, tmp_path / "source")
     with booted("vps", "tokyo") as hosts:
-        yield Fleet(hosts, build_release(tmp_path / "old", source, builder=source), whole=True)
+        yield PlaybookFleet(hosts, build_release(tmp_path / "old", source, builder=source), vps_is_node=True)
 
 
 def test_upgrade_from_0_1_keeps_keys_and_tunnels_and_uninstalls_cleanly(fleet, tmp_path):
@@ -31,16 +31,16 @@ def test_upgrade_from_0_1_keeps_keys_and_tunnels_and_uninstalls_cleanly(fleet, t
     # Convert the inventory to JSON, because the 0.1 playbooks cannot store names that Ansible has read from YAML.
     fleet.inventory.write_text(json.dumps(yaml.safe_load(fleet.inventory.read_text())))
     fleet.play("site.yml", source=tmp_path / "source")
-    fleet.until("/links", proven, PATIENCE_S)
-    kept = [host.ssh(KEPT).stdout for host in fleet.nodes]
+    fleet.until("/links", all_proven, DEFAULT_TIMEOUT_S)
+    keys = [host.ssh(SHOW_KEYS).stdout for host in fleet.nodes]
 
     fleet.release = build_release(tmp_path / "new")
-    fleet.write()
+    fleet.write_inventory()
     fleet.play("site.yml", "-e", "vagus_activate=true")
-    fleet.until("/links", proven, PATIENCE_S)
-    assert [node["version"] for node in fleet.ask("/nodes")] == [__version__] * 2
-    assert [host.ssh(KEPT).stdout for host in fleet.nodes] == kept
-    assert set(changed(fleet.play("site.yml")).values()) == {0}
+    fleet.until("/links", all_proven, DEFAULT_TIMEOUT_S)
+    assert [node["version"] for node in fleet.api_get("/nodes")] == [__version__] * 2
+    assert [host.ssh(SHOW_KEYS).stdout for host in fleet.nodes] == keys
+    assert set(changed_tasks(fleet.play("site.yml")).values()) == {0}
 
     fleet.play("uninstall.yml", "-e", "vagus_uninstall=proving")
     for name, host in fleet.hosts.items():

@@ -15,17 +15,17 @@ import pytest
 
 import etcd_cluster
 import manual
-from hosts import Place, booted
-from site_fleet import Fleet, build_release, proven, transports
+from hosts import HostPlacement, booted
+from site_fleet import PlaybookFleet, all_proven, build_release, transports
 from vagus_lab.harness.routers import CARRIER_GRADE, RouterSpec
-from vagus_lab.polling import PATIENCE_S
+from vagus_lab.polling import DEFAULT_TIMEOUT_S
 
 HOMES = {"a": RouterSpec(delay_s=0.02), "b": RouterSpec(delay_s=0.02), "c": CARRIER_GRADE}
-PLACES = {
-    name: Place(f"10.99.0.{number}", f"fd99::{number}", home="" if name == "vps" else name[0])
+PLACEMENTS = {
+    name: HostPlacement(f"10.99.0.{number}", f"fd99::{number}", home="" if name == "vps" else name[0])
     for number, name in enumerate(("vps", "a1", "a2", "b1", "c1"), 1)
 }
-BEST = {
+BEST_TRANSPORTS = {
     "a1--a2": "lan",
     **dict.fromkeys(("a1--b1", "a2--b1", "a1--vps", "a2--vps", "b1--vps", "c1--vps"), "direct"),
     **dict.fromkeys(("a1--c1", "a2--c1", "b1--c1"), "relayed"),
@@ -47,13 +47,13 @@ table inet firewall {
 """
 
 
-def by_line(fleet: Fleet, option: str = "") -> None:
+def install_by_join_line(fleet: PlaybookFleet, option: str = "") -> None:
     archive = fleet.dir / "release.tar"
     subprocess.run(["tar", "-C", fleet.release.parent, "-cf", archive, fleet.release.name], check=True)
     fleet.vps.copy(archive, "/root/release.tar")
     [step] = manual.steps("install.md", "Set up the controller", ("austin",))
-    commands = manual.replaced(step.commands, {"apt-get update\n": "", "austin.example.org": fleet.vps.address})
-    commands = manual.replaced(commands, {" --keep-addresses": option})
+    commands = manual.replace_all(step.commands, {"apt-get update\n": "", "austin.example.org": fleet.vps.address})
+    commands = manual.replace_all(commands, {" --keep-addresses": option})
     fleet.vps.ssh(f"set -e\nexport DEBIAN_FRONTEND=noninteractive\ntar -xf release.tar\n{commands}", timeout_s=600)
     for host in fleet.nodes:
         host.ssh("DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends curl")
@@ -62,14 +62,14 @@ def by_line(fleet: Fleet, option: str = "") -> None:
         host.ssh(line if option else f"{line} -s -- --yes", timeout_s=600)
 
 
-def by_line_on_own_addresses(fleet: Fleet) -> None:
+def install_on_tailscale_addresses(fleet: PlaybookFleet) -> None:
     for host in fleet.nodes:
         host.service, host.service6 = host.ssh("tailscale ip").stdout.split()
-    by_line(fleet, " --keep-addresses")
+    install_by_join_line(fleet, " --keep-addresses")
 
 
-def by_playbook(fleet: Fleet) -> None:
-    fleet.write({"vagus_tailscale_manage": True, "vagus_agent_settings": {}, "vagus_controller_settings": {}})
+def install_by_playbook(fleet: PlaybookFleet) -> None:
+    fleet.write_inventory({"vagus_tailscale_manage": True, "vagus_agent_settings": {}, "vagus_controller_settings": {}})
     fleet.play("site.yml")
 
 
@@ -78,40 +78,42 @@ def release(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return build_release(tmp_path_factory.mktemp("dist"))
 
 
-@pytest.fixture(scope="module", params=[by_line_on_own_addresses, by_line, by_playbook])
-def fleet(request: pytest.FixtureRequest, release: Path) -> Iterator[Fleet]:
-    with booted(*PLACES, places=PLACES, homes=HOMES, real_tailscale=True) as hosts:
+@pytest.fixture(scope="module", params=[install_on_tailscale_addresses, install_by_join_line, install_by_playbook])
+def fleet(request: pytest.FixtureRequest, release: Path) -> Iterator[PlaybookFleet]:
+    with booted(*PLACEMENTS, placements=PLACEMENTS, homes=HOMES, real_tailscale=True) as hosts:
         for host in hosts.values():
             host.write("/etc/nftables.conf", FIREWALL)
             host.ssh("systemctl enable -q nftables && nft -f /etc/nftables.conf")
-        made = Fleet(hosts, release, whole=True)
-        request.param(made)
-        yield made
+        installed = PlaybookFleet(hosts, release, vps_is_node=True)
+        request.param(installed)
+        yield installed
 
 
 def all_on_backup(pairs: list[Any]) -> bool:
-    return [pair["observed"] for pair in pairs] == [["backup", "backup"]] * len(BEST)
+    return [pair["observed"] for pair in pairs] == [["backup", "backup"]] * len(BEST_TRANSPORTS)
 
 
-def test_all_ten_pairs_get_proven_backup_over_best_transport(fleet: Fleet) -> None:
-    fleet.until("/links", lambda pairs: proven(pairs) and transports(pairs) == BEST, PATIENCE_S)
+def test_all_ten_pairs_get_proven_backup_over_best_transport(fleet: PlaybookFleet) -> None:
+    fleet.until("/links", lambda pairs: all_proven(pairs) and transports(pairs) == BEST_TRANSPORTS, DEFAULT_TIMEOUT_S)
 
 
-def test_etcd_keeps_quorum_when_tailscale_fails(fleet: Fleet) -> None:
+def test_etcd_keeps_quorum_when_tailscale_fails(fleet: PlaybookFleet) -> None:
     members = [fleet.hosts[name] for name in ("a1", "b1", "c1")]
-    with etcd_cluster.running(*members):
+    with etcd_cluster.running_cluster(*members):
         fleet.hosts.kill_overlay()
-        etcd_cluster.await_quorum(*members)
-    fleet.until("/links", all_on_backup, PATIENCE_S)
+        etcd_cluster.wait_for_quorum(*members)
+    fleet.until("/links", all_on_backup, DEFAULT_TIMEOUT_S)
 
 
 @pytest.mark.parametrize("name", ["c1", "vps"])
-def test_backup_path_returns_after_reboot_without_tailscale(fleet: Fleet, name: str) -> None:
+def test_backup_path_returns_after_reboot_without_tailscale(fleet: PlaybookFleet, name: str) -> None:
     fleet.hosts[name].ssh("systemctl disable -q tailscaled")
     fleet.hosts[name].reboot()
     a1, c1 = fleet.hosts["a1"], fleet.hosts["c1"]
     fleet.until(
         "/links",
-        lambda pairs: transports(pairs) == BEST and a1.ping(c1.service, source=a1.service, timeout_s=1).answered == 3,
-        PATIENCE_S,
+        lambda pairs: (
+            transports(pairs) == BEST_TRANSPORTS and a1.ping(c1.service, source=a1.service, timeout_s=1).answered == 3
+        ),
+        DEFAULT_TIMEOUT_S,
     )

@@ -37,10 +37,10 @@ def test_hosts_reach_each_other_but_not_the_real_internet(pair: Hosts) -> None:
     assert tokyo.ping(austin.overlay, timeout_s=6).answered == 3
     assert tokyo.ping("1.1.1.1", count=1, timeout_s=0.3).answered == 0
     assert tokyo.ssh("cat /run/tailscale/no-such", check=False).returncode == 1
-    ask = "import socket; s = socket.socket(socket.AF_UNIX); s.connect('/run/tailscale/tailscaled.sock');"
-    ask += "s.sendall(b'GET /localapi/v0/status HTTP/1.1\\r\\nHost: local-tailscaled.sock\\r\\n\\r\\n');"
-    ask += "print(s.makefile().read())"
-    assert '"BackendState": "Running"' in tokyo.ssh(["python3", "-c", ask]).stdout
+    script = "import socket; s = socket.socket(socket.AF_UNIX); s.connect('/run/tailscale/tailscaled.sock');"
+    script += "s.sendall(b'GET /localapi/v0/status HTTP/1.1\\r\\nHost: local-tailscaled.sock\\r\\n\\r\\n');"
+    script += "print(s.makefile().read())"
+    assert '"BackendState": "Running"' in tokyo.ssh(["python3", "-c", script]).stdout
 
 
 def test_packages_can_be_installed_without_the_internet(pair: Hosts) -> None:
@@ -63,7 +63,7 @@ def test_host_reboot_keeps_disk_and_resets_kernel_state(pair: Hosts) -> None:
 
 
 # Each case is (command, command that undoes it, snapshot sections in which the change must appear).
-TRACES = (
+CHANGES = (
     ("echo x > /opt/left; mkdir -p /opt/dir", "rm -r /opt/left /opt/dir", {"files"}),
     ("cp -p /etc/issue /root/i; echo x >> /etc/issue", "cp -p /root/i /etc/issue; rm /root/i", {"files"}),
     ("mv /etc/issue.net /opt", "mv /opt/issue.net /etc", {"files"}),
@@ -90,10 +90,10 @@ def test_host_snapshot_detects_each_change_and_nothing_else(pair: Hosts) -> None
     rp = host.ssh("sysctl -n net.ipv4.conf.all.rp_filter").stdout.strip()
     before = host.snapshot()
     assert differences(before, host.snapshot()) == []
-    for do, undo, sections in TRACES:
+    for do, undo, sections in CHANGES:
         host.ssh(do)
-        found = differences(before, host.snapshot())
-        assert {line.partition(":")[0] for line in found} == sections, (do, found)
+        changes = differences(before, host.snapshot())
+        assert {line.partition(":")[0] for line in changes} == sections, (do, changes)
         host.ssh(undo.format(rp=rp))
         assert differences(before, host.snapshot()) == [], undo
 
@@ -109,7 +109,7 @@ def test_generated_inventory_has_host_addresses_groups_and_variables(pair: Hosts
     )
 
 
-_VICTIM = """
+_BOOT_AND_SLEEP = """
 import sys, time
 sys.path[:0] = sys.argv[1:]
 from hosts import booted
@@ -119,18 +119,18 @@ with booted("tokyo") as hosts:
 """
 
 
-def processes_below(directory: Path) -> list[str]:
+def run_processes(directory: Path) -> list[str]:
     """Return the processes in a run's cgroups: each host's PID 1 and everything that it started."""
-    found: list[str] = []
+    pids: list[str] = []
     for root in cgroup_roots():
         for procs in (root / directory.name).glob("**/cgroup.procs"):
             # A login session's cgroup may disappear at any moment.
             with suppress(OSError):
-                found += procs.read_text().split()
-    return found
+                pids += procs.read_text().split()
+    return pids
 
 
-def gone(check: Callable[[], object], timeout_s: float = 30.0) -> bool:
+def wait_until_gone(check: Callable[[], object], timeout_s: float = 30.0) -> bool:
     deadline = time.monotonic() + timeout_s
     while check():
         if time.monotonic() > deadline:
@@ -139,23 +139,23 @@ def gone(check: Callable[[], object], timeout_s: float = 30.0) -> bool:
     return True
 
 
-@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
-def test_hosts_are_cleaned_up_when_test_process_is_killed(number: signal.Signals) -> None:
+@pytest.mark.parametrize("signum", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
+def test_hosts_are_cleaned_up_when_test_process_is_killed(signum: signal.Signals) -> None:
     mounts = Path("/proc/mounts").read_text()
     paths = [str(Path(__file__).parents[1]), str(Path(__file__).parent)]
-    argv = [sys.executable, "-c", _VICTIM, *paths]
-    with subprocess.Popen(argv, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as victim:
-        assert victim.stdout is not None
-        name, pid = victim.stdout.readline().split()
+    argv = [sys.executable, "-c", _BOOT_AND_SLEEP, *paths]
+    with subprocess.Popen(argv, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as process:
+        assert process.stdout is not None
+        name, pid = process.stdout.readline().split()
         directory = Path(name)
-        assert processes_below(directory)
+        assert run_processes(directory)
         assert directory.name not in sweep()
-        victim.send_signal(number)
-        victim.wait(60)
-    assert gone(lambda: processes_below(directory))
-    assert gone(lambda: os.path.exists(f"/proc/{pid}"))
-    if number == signal.SIGKILL:
+        process.send_signal(signum)
+        process.wait(60)
+    assert wait_until_gone(lambda: run_processes(directory))
+    assert wait_until_gone(lambda: os.path.exists(f"/proc/{pid}"))
+    if signum == signal.SIGKILL:
         sweep()
-    assert gone(directory.exists)
+    assert wait_until_gone(directory.exists)
     assert not [root for root in cgroup_roots() if (root / directory.name).exists()]
     assert Path("/proc/mounts").read_text() == mounts

@@ -16,66 +16,66 @@ PLAYBOOKS = Path(__file__).parents[2] / "ansible"
 BIN = Path(sys.executable).parent
 
 
-def said(*argv: str, home: Path) -> str:
+def run_ansible(*argv: str, home: Path) -> str:
     """Run an Ansible program, and return its exit status and output as text."""
     path = f"{BIN}:{os.environ['PATH']}"
     env = {**os.environ, "PATH": path, "ANSIBLE_HOME": str(home), "XDG_CACHE_HOME": str(home), "NO_COLOR": "1"}
-    done = subprocess.run(argv, check=False, cwd=PLAYBOOKS, env=env, capture_output=True, text=True)
-    return f"exit {done.returncode}\n{done.stdout}{done.stderr}"
+    result = subprocess.run(argv, check=False, cwd=PLAYBOOKS, env=env, capture_output=True, text=True)
+    return f"exit {result.returncode}\n{result.stdout}{result.stderr}"
 
 
-def run(*argv: str, home: Path) -> str:
+def failure_output(*argv: str, home: Path) -> str:
     """Run an Ansible program, and return its output if it failed, or "" if it succeeded."""
-    told = said(*argv, home=home)
-    return "" if told.startswith("exit 0\n") else told
+    output = run_ansible(*argv, home=home)
+    return "" if output.startswith("exit 0\n") else output
 
 
 def test_playbooks_and_roles_pass_ansible_lint(tmp_path: Path) -> None:
-    assert run(str(BIN / "ansible-lint"), "--offline", "-q", "--nocolor", home=tmp_path) == ""
+    assert failure_output(str(BIN / "ansible-lint"), "--offline", "-q", "--nocolor", home=tmp_path) == ""
 
 
 def test_all_playbooks_parse_with_the_example_inventory(tmp_path: Path) -> None:
     playbooks = sorted(path.name for path in PLAYBOOKS.glob("*.yml") if path.name != "variables.yml")
     argv = ["--syntax-check", "-i", "inventory.example", *playbooks]
-    assert run(str(BIN / "ansible-playbook"), *argv, home=tmp_path) == ""
+    assert failure_output(str(BIN / "ansible-playbook"), *argv, home=tmp_path) == ""
 
 
-def judged(inventory: Path, home: Path, *more: str) -> str:
+def check_inventory(inventory: Path, home: Path, *extra: str) -> str:
     argv = [str(BIN / "ansible"), "-i", str(inventory), "vps", "-m", "vagus_fleet", "-a", "do=check"]
-    return said(*argv, "-e", f"vagus_release_dir={home}/vagus-0.1.0", *more, home=home)
+    return run_ansible(*argv, "-e", f"vagus_release_dir={home}/vagus-0.1.0", *extra, home=home)
 
 
 def test_inventory_check_reports_invalid_and_misplaced_variables(tmp_path: Path) -> None:
     """Ansible runs the check plugin that starts every playbook, which contacts no host."""
     inventory = tmp_path / "inventory"
     shutil.copytree(PLAYBOOKS / "inventory.example", inventory)
-    told = judged(inventory, tmp_path)
-    assert f"1 problem; {wording.NOTHING_CHANGED}" in told
-    assert f"vagus_release_dir: {wording.NO_RELEASE}" in told
+    output = check_inventory(inventory, tmp_path)
+    assert f"1 problem; {wording.NOTHING_CHANGED}" in output
+    assert f"vagus_release_dir: {wording.NO_RELEASE}" in output
 
     given = {"vagus_rollout_batches": ["1"], "vagus_backup_port": "wireguard"}
     (inventory / "group_vars/all.yml").write_text(
         (inventory / "group_vars/all.yml").read_text() + "".join(f"{name}: {value}\n" for name, value in given.items())
     )
-    told = judged(inventory, tmp_path)
-    assert "vps: vagus_backup_port: must be a whole number, not 'wireguard'" in told
-    assert "vagus_rollout_batches: has no effect in the inventory: pass it on the command line with -e" in told
+    output = check_inventory(inventory, tmp_path)
+    assert "vps: vagus_backup_port: must be a whole number, not 'wireguard'" in output
+    assert "vagus_rollout_batches: has no effect in the inventory: pass it on the command line with -e" in output
 
-    more = ("-e", '{"vagus_rollout_batches": ["0"], "vagus_backup_port": 51820}')
-    told = judged(inventory, tmp_path, *more)
-    assert "vagus_rollout_batches: '0' is neither a number of nodes" in told
-    assert "has no effect" not in told
+    extra = ("-e", '{"vagus_rollout_batches": ["0"], "vagus_backup_port": 51820}')
+    output = check_inventory(inventory, tmp_path, *extra)
+    assert "vagus_rollout_batches: '0' is neither a number of nodes" in output
+    assert "has no effect" not in output
 
 
 @pytest.mark.parametrize(
-    ("playbook", "more"),
+    ("playbook", "extra"),
     [("drill.yml", "vagus_drill_piar=austin--tokyo"), ("uninstall.yml", "vagus_uninstall=home vagus_drill_piar=x")],
 )
-def test_drill_and_uninstall_playbooks_report_misspelled_variable(playbook: str, more: str, tmp_path: Path) -> None:
+def test_drill_and_uninstall_playbooks_report_misspelled_variable(playbook: str, extra: str, tmp_path: Path) -> None:
     """Without the check, drill.yml would drill the whole fleet, and uninstall.yml would hide its error message."""
-    told = said(str(BIN / "ansible-playbook"), "-i", "inventory.example", playbook, "-e", more, home=tmp_path)
-    assert f"vagus_drill_piar: {wording.UNKNOWN_VARIABLE}; {wording.SUGGESTION} vagus_drill_pair?" in told
-    assert "has been hidden" not in told
+    output = run_ansible(str(BIN / "ansible-playbook"), "-i", "inventory.example", playbook, "-e", extra, home=tmp_path)
+    assert f"vagus_drill_piar: {wording.UNKNOWN_VARIABLE}; {wording.SUGGESTION} vagus_drill_pair?" in output
+    assert "has been hidden" not in output
 
 
 def test_uninstall_reports_secrets_file_with_unsafe_permissions(tmp_path: Path) -> None:
@@ -84,5 +84,5 @@ def test_uninstall_reports_secrets_file_with_unsafe_permissions(tmp_path: Path) 
     (inventory / "vagus-secrets.yml").write_text("fleet_key: x\n")
     (inventory / "vagus-secrets.yml").chmod(0o644)
     argv = [str(BIN / "ansible-playbook"), "-i", str(inventory), "uninstall.yml", "-e", "vagus_uninstall=home"]
-    told = said(*argv, home=tmp_path)
-    assert "vagus-secrets.yml: mode 0644 is too open for secrets: chmod 600" in told
+    output = run_ansible(*argv, home=tmp_path)
+    assert "vagus-secrets.yml: mode 0644 is too open for secrets: chmod 600" in output

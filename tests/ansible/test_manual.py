@@ -18,16 +18,16 @@ from typing import Any
 import pytest
 
 import manual
-from hosts import BootedHost, Hosts, Place
+from hosts import BootedHost, HostPlacement, Hosts
 from site_fleet import REPOSITORY
 from snapshot import differences
 from vagus_lab.harness.routers import CARRIER_GRADE, RouterSpec
-from vagus_lab.polling import PATIENCE_S
+from vagus_lab.polling import DEFAULT_TIMEOUT_S
 from vagus_protocol import __version__
 
 NODES = ("tokyo", "austin", "berlin")
 # Maps the documentation's phrases for where a step runs to the hosts; no hosts means the build machine.
-PLACES: Mapping[str, tuple[str, ...]] = {
+LOCATIONS: Mapping[str, tuple[str, ...]] = {
     "on every node": NODES,
     "on austin": ("austin",),
     "on the node": ("tokyo",),
@@ -37,7 +37,7 @@ PLACES: Mapping[str, tuple[str, ...]] = {
     "from the machine that built it": (),
 }
 # Replace the documented service addresses with the only ones that the hosts' Tailscale stand-in carries.
-REPLACED = {"10.99.0.": "10.118.0.", "fd99::": "fd76::"}
+ADDRESS_REPLACEMENTS = {"10.99.0.": "10.118.0.", "fd99::": "fd76::"}
 SECTIONS_NOT_RUN = {
     ("install.md", "Set up the controller"): "tests/rollout/test_joining.py runs it",
     ("install.md", "Set up the controller from a clone"): "test_node_upgrade.py runs it",
@@ -65,7 +65,7 @@ EDITS: Mapping[str, tuple[tuple[str, str], ...]] = {
 ON_AUSTIN = {"# endpoint =": "endpoint =", "port = 52002": "port = 51820"}
 
 
-def as_on(name: str, text: str) -> str:
+def adapt_for_node(name: str, text: str) -> str:
     """Adapt commands for the node `name`. The documentation shows the commands for all nodes with tokyo's values."""
     if name == "tokyo":
         return text
@@ -73,10 +73,10 @@ def as_on(name: str, text: str) -> str:
     pairs = [("tokyo", name), ("Tokyo", name.capitalize())]
     pairs += [(f"{network}1", f"{network}{other}") for network in ("10.99.0.", "10.88.0.", "fd99::", "fd88::")]
     pairs.append(("52001", f"5200{other}"))
-    return manual.replaced(manual.replaced(text, dict(pairs)), ON_AUSTIN if name == "austin" else {})
+    return manual.replace_all(manual.replace_all(text, dict(pairs)), ON_AUSTIN if name == "austin" else {})
 
 
-class Reader:
+class ManualUser:
     """Simulates a user who follows the documentation."""
 
     def __init__(self, hosts: Hosts, out: Path) -> None:
@@ -89,31 +89,31 @@ class Reader:
 
     def follow(self, page: str, title: str) -> list[str]:
         """Run every step of a documentation section, and return each step's output."""
-        return [self.do(step) for step in manual.steps(page, title, tuple(PLACES))]
+        return [self.run_step(step) for step in manual.steps(page, title, tuple(LOCATIONS))]
 
-    def do(self, step: manual.Step) -> str:
-        if not PLACES[step.where]:
-            return self.at_home(step.commands)
+    def run_step(self, step: manual.DocStep) -> str:
+        if not LOCATIONS[step.where]:
+            return self.run_on_builder(step.commands)
         with ThreadPoolExecutor() as pool:
-            return "".join(pool.map(lambda name: self.on(name, step), PLACES[step.where]))
+            return "".join(pool.map(lambda name: self.run_on(name, step), LOCATIONS[step.where]))
 
-    def on(self, name: str, step: manual.Step) -> str:
+    def run_on(self, name: str, step: manual.DocStep) -> str:
         """Run a step in a root shell on the named host, applying `EDITS` wherever it opens an editor."""
-        commands = as_on(name, step.commands) if step.where == "on every node" else step.commands
-        host, said = self.hosts[name], ""
+        commands = adapt_for_node(name, step.commands) if step.where == "on every node" else step.commands
+        host, output = self.hosts[name], ""
         for part in re.split(r"^(nano .*)\n", commands, flags=re.MULTILINE):
             if part.startswith("nano "):
                 self.edit(name, part.split()[1])
             elif part:
-                said += self.shell(host, part)
-        return said
+                output += self.shell(host, part)
+        return output
 
     def shell(self, host: BootedHost, commands: str) -> str:
-        text = manual.replaced(commands, REPLACED)
+        text = manual.replace_all(commands, ADDRESS_REPLACEMENTS)
         host.write("/run/step", f"set -e\n{text}\n")
-        done = host.ssh("bash -l /run/step </dev/null", check=False, timeout_s=300)
-        assert done.returncode == 0, f"on {host.name}:\n{text}\n--- said\n{done.stdout}{done.stderr}"
-        return done.stdout
+        result = host.ssh("bash -l /run/step </dev/null", check=False, timeout_s=300)
+        assert result.returncode == 0, f"on {host.name}:\n{text}\n--- said\n{result.stdout}{result.stderr}"
+        return result.stdout
 
     def edit(self, name: str, file: str) -> None:
         host = self.hosts[name]
@@ -121,41 +121,45 @@ class Reader:
         for old, new in EDITS[file]:
             assert text.count(old) == 1, f"{file}: {old}"
             text = text.replace(old, new)
-        host.ssh(["tee", file], input=manual.replaced(text, REPLACED))
+        host.ssh(["tee", file], input=manual.replace_all(text, ADDRESS_REPLACEMENTS))
 
-    def at_home(self, commands: str) -> str:
+    def run_on_builder(self, commands: str) -> str:
         """Run commands on the machine that builds releases, which reaches the hosts by address with its own ssh key."""
         if "scp " in commands:
             for name in NODES:
-                target = {f"root@{name}": f"root@{self.hosts[name].address}", "dist/": f"{self.out}/", **REPLACED}
-                text = manual.replaced(as_on(name, commands), target)
+                target = {
+                    f"root@{name}": f"root@{self.hosts[name].address}",
+                    "dist/": f"{self.out}/",
+                    **ADDRESS_REPLACEMENTS,
+                }
+                text = manual.replace_all(adapt_for_node(name, commands), target)
                 self.hosts.run(["bash", "-ec", text.replace("scp ", f"scp -q {' '.join(self.hosts.ssh_options)} ")])
             return ""
         # Build only for the test hosts' platform, and write the release outside this clone.
         python = subprocess.run(["/usr/bin/python3", "-V"], check=True, capture_output=True, text=True).stdout.split()[
             1
         ]
-        mine = f"--platform x86_64 --python {python.rpartition('.')[0]} --out {self.out}"
-        commands = commands.replace("--platform x86_64 --platform aarch64", mine)
-        done = subprocess.run(["bash", "-ec", commands], cwd=REPOSITORY, capture_output=True, text=True, check=False)
-        assert done.returncode == 0, commands + done.stderr
-        return done.stdout
+        options = f"--platform x86_64 --python {python.rpartition('.')[0]} --out {self.out}"
+        commands = commands.replace("--platform x86_64 --platform aarch64", options)
+        result = subprocess.run(["bash", "-ec", commands], cwd=REPOSITORY, capture_output=True, text=True, check=False)
+        assert result.returncode == 0, commands + result.stderr
+        return result.stdout
 
     def until(self, ready: Callable[[], Any]) -> Any:
-        deadline = time.monotonic() + PATIENCE_S
-        while not (answer := ready()):
+        deadline = time.monotonic() + DEFAULT_TIMEOUT_S
+        while not (result := ready()):
             assert time.monotonic() < deadline, self.hosts["austin"].ssh("vagusctl status; vagusctl links").stdout
             time.sleep(0.5)
-        return answer
+        return result
 
     def all_proven(self) -> bool:
         """Return whether `vagusctl links` shows every path as proven, which is required before moving traffic."""
-        done = self.hosts["austin"].ssh("vagusctl links --json", check=False)
-        pairs = json.loads(done.stdout) if done.returncode == 0 else []
+        result = self.hosts["austin"].ssh("vagusctl links --json", check=False)
+        pairs = json.loads(result.stdout) if result.returncode == 0 else []
         paths = [path for pair in pairs for path in pair["paths"]]
         return len(pairs) == 3 and len(paths) == 6 and all(path["proven"] for path in paths)
 
-    def way(self, source: str, target: str) -> str:
+    def route_device(self, source: str, target: str) -> str:
         """Return the interface through which `source` actually routes traffic to `target`."""
         route = self.hosts[source].run(["ip", "route", "get", self.hosts[target].service]).stdout
         return route.split(" dev ")[1].split()[0]
@@ -169,7 +173,7 @@ def test_every_doc_section_with_commands_is_run_or_listed_as_skipped() -> None:
 
 
 # Installs a user's own mosquitto, typical for Home Assistant, on the machine that will also run vagus's broker.
-HOUSE = """
+EXISTING_BROKER = """
 DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends mosquitto mosquitto-clients
 mosquitto_passwd -b -c /etc/mosquitto/passwd zigbee secret
 chown mosquitto /etc/mosquitto/passwd
@@ -184,100 +188,108 @@ mosquitto_pub -u zigbee -P secret -r -t zigbee2mqtt/lamp -m on
 
 
 @pytest.fixture(scope="module")
-def reader(booted: Callable[..., Hosts], tmp_path_factory: pytest.TempPathFactory) -> Reader:
+def user(booted: Callable[..., Hosts], tmp_path_factory: pytest.TempPathFactory) -> ManualUser:
     homes = {"tokyo": RouterSpec(), "berlin": CARRIER_GRADE}
-    places = {name: Place(f"10.118.0.{n}", f"fd76::{n}", home=name) for n, name in enumerate(NODES, 1) if name in homes}
-    hosts = booted(*NODES, places=places, homes=homes)
+    placements = {
+        name: HostPlacement(f"10.118.0.{n}", f"fd76::{n}", home=name)
+        for n, name in enumerate(NODES, 1)
+        if name in homes
+    }
+    hosts = booted(*NODES, placements=placements, homes=homes)
     names = "".join(f"{host.address} {name} {name}.example.org\n" for name, host in hosts.items())
     for host in hosts.values():
         host.ssh("cat >> /etc/hosts", input=names)
     austin = hosts["austin"]
     austin.copy(hosts.dir / "id", "/root/.ssh/id_ed25519")
     austin.write("/root/.ssh/config", "StrictHostKeyChecking accept-new\n", "0600")
-    austin.ssh(HOUSE)
-    return Reader(hosts, tmp_path_factory.mktemp("dist"))
+    austin.ssh(EXISTING_BROKER)
+    return ManualUser(hosts, tmp_path_factory.mktemp("dist"))
 
 
-def test_documented_commands_build_and_install_a_release(reader: Reader) -> None:
-    reader.follow("install.md", "Build a release")
-    *_, said = reader.follow("install.md", "Install a release")
-    assert json.loads(said)["active"] == __version__
+def test_documented_commands_build_and_install_a_release(user: ManualUser) -> None:
+    user.follow("install.md", "Build a release")
+    *_, output = user.follow("install.md", "Install a release")
+    assert json.loads(output)["active"] == __version__
 
 
-def test_documented_manual_install_brings_up_a_healthy_fleet(reader: Reader) -> None:
-    reader.follow("install.md", "1. Install the release")
-    reader.follow("install.md", "2. Describe each node")
-    *_, said = reader.follow("install.md", "3. Start broker and controller")
-    assert "operator" in said
-    reader.follow("install.md", "4. Start the agents")
-    reader.until(reader.all_proven)
-    for host in reader.hosts.values():
-        reader.until(lambda host=host: host.ssh("vagus-agent doctor", check=False).returncode == 0)
+def test_documented_manual_install_brings_up_a_healthy_fleet(user: ManualUser) -> None:
+    user.follow("install.md", "1. Install the release")
+    user.follow("install.md", "2. Describe each node")
+    *_, output = user.follow("install.md", "3. Start broker and controller")
+    assert "operator" in output
+    user.follow("install.md", "4. Start the agents")
+    user.until(user.all_proven)
+    for host in user.hosts.values():
+        user.until(lambda host=host: host.ssh("vagus-agent doctor", check=False).returncode == 0)
     units = "vagus-agent vagus-tunnel"
-    for name, host in reader.hosts.items():
-        more = " vagus-broker vagus-controller" if name == "austin" else ""
-        assert set(host.ssh(f"systemctl is-active {units}{more}").stdout.split()) == {"active"}
+    for name, host in user.hosts.items():
+        extra = " vagus-broker vagus-controller" if name == "austin" else ""
+        assert set(host.ssh(f"systemctl is-active {units}{extra}").stdout.split()) == {"active"}
 
 
-def test_documented_failover_rehearsal_moves_traffic_and_fails_back(reader: Reader) -> None:
+def test_documented_failover_rehearsal_moves_traffic_and_fails_back(user: ManualUser) -> None:
     """After each documented step, check which interface the traffic actually uses."""
-    seen = []
-    for step in manual.steps("install.md", "5. Rehearse a failover", tuple(PLACES)):
-        reader.do(step)
-        ways = "tailscale0" if "failback" in step.commands else "wg-vagus"
-        reader.until(lambda ways=ways: {reader.way("austin", "tokyo"), reader.way("tokyo", "austin")} == {ways})
-        seen.append(ways)
-    assert seen == ["wg-vagus", "tailscale0"]
+    devices = []
+    for step in manual.steps("install.md", "5. Rehearse a failover", tuple(LOCATIONS)):
+        user.run_step(step)
+        device = "tailscale0" if "failback" in step.commands else "wg-vagus"
+        user.until(
+            lambda device=device: (
+                {user.route_device("austin", "tokyo"), user.route_device("tokyo", "austin")} == {device}
+            )
+        )
+        devices.append(device)
+    assert devices == ["wg-vagus", "tailscale0"]
 
 
-def test_documented_backup_and_restore_preserve_history(reader: Reader) -> None:
-    austin = reader.hosts["austin"]
+def test_documented_backup_and_restore_preserve_history(user: ManualUser) -> None:
+    austin = user.hosts["austin"]
     before = json.loads(austin.ssh("vagusctl events --json -n 1000").stdout)
-    reader.follow("maintenance.md", "Back up")
+    user.follow("maintenance.md", "Back up")
     austin.ssh("systemctl stop vagus-controller && rm -r /var/lib/vagus-controller/*")
-    reader.follow("maintenance.md", "Restore")
-    reader.until(reader.all_proven)
+    user.follow("maintenance.md", "Restore")
+    user.until(user.all_proven)
     after = json.loads(austin.ssh("vagusctl events --json -n 1000").stdout)
     assert before
     assert [event for event in before if event not in after] == []
 
 
-def test_documented_key_rotation_and_node_addition_keep_paths_proven(reader: Reader) -> None:
-    key = reader.hosts["tokyo"].ssh("cat /etc/vagus/agent/keys.toml").stdout
-    reader.follow("maintenance.md", "Change keys without Ansible")
-    assert reader.hosts["tokyo"].ssh("cat /etc/vagus/agent/keys.toml").stdout != key
-    reader.until(reader.all_proven)
-    reader.follow("maintenance.md", "Add or remove a node by hand")
-    reader.until(reader.all_proven)
+def test_documented_key_rotation_and_node_addition_keep_paths_proven(user: ManualUser) -> None:
+    key = user.hosts["tokyo"].ssh("cat /etc/vagus/agent/keys.toml").stdout
+    user.follow("maintenance.md", "Change keys without Ansible")
+    assert user.hosts["tokyo"].ssh("cat /etc/vagus/agent/keys.toml").stdout != key
+    user.until(user.all_proven)
+    user.follow("maintenance.md", "Add or remove a node by hand")
+    user.until(user.all_proven)
 
 
-def test_documented_upgrade_without_ansible_keeps_paths_proven(reader: Reader) -> None:
-    reader.follow("maintenance.md", "Upgrade without Ansible")
-    reader.until(reader.all_proven)
+def test_documented_upgrade_without_ansible_keeps_paths_proven(user: ManualUser) -> None:
+    user.follow("maintenance.md", "Upgrade without Ansible")
+    user.until(user.all_proven)
 
 
-def test_existing_mosquitto_on_controller_host_is_left_untouched(reader: Reader) -> None:
-    austin = reader.hosts["austin"]
+def test_existing_mosquitto_on_controller_host_is_left_untouched(user: ManualUser) -> None:
+    austin = user.hosts["austin"]
     assert austin.ssh("mosquitto_sub -u zigbee -P secret -t zigbee2mqtt/lamp -C 1 -W 10").stdout == "on\n"
     assert austin.ssh("ls /etc/mosquitto/conf.d").stdout.split() == ["README", "house.conf"]
     assert austin.ssh("systemctl show mosquitto -P NRestarts").stdout == "0\n"
 
 
-def test_fleet_recovers_by_itself_after_controller_host_reboots(reader: Reader) -> None:
-    reader.hosts["austin"].reboot()
-    reader.until(reader.all_proven)
+def test_fleet_recovers_by_itself_after_controller_host_reboots(user: ManualUser) -> None:
+    user.hosts["austin"].reboot()
+    user.until(user.all_proven)
 
 
-def test_documented_node_removal_leaves_nothing_of_vagus(reader: Reader) -> None:
-    tokyo, austin = reader.hosts["tokyo"], reader.hosts["austin"]
-    reader.follow("maintenance.md", "2. Remove vagus from the machine")
+def test_documented_node_removal_leaves_nothing_of_vagus(user: ManualUser) -> None:
+    tokyo, austin = user.hosts["tokyo"], user.hosts["austin"]
+    user.follow("maintenance.md", "2. Remove vagus from the machine")
     # Ignore the release directory in /root, which the user copied there.
-    found = differences(reader.before, tokyo.snapshot())
-    assert [line for line in found if "vagus" in line and "/root/vagus-" not in line] == []
-    assert [line for line in found if line.startswith(("users", "groups", "rules", "routes", "links"))] == []
+    changes = differences(user.before, tokyo.snapshot())
+    assert [line for line in changes if "vagus" in line and "/root/vagus-" not in line] == []
+    assert [line for line in changes if line.startswith(("users", "groups", "rules", "routes", "links"))] == []
     settings = austin.ssh("cat /etc/vagus/controller.toml").stdout
     austin.ssh("cat > /etc/vagus/controller.toml", input=settings.replace('"tokyo", ', ""))
-    reader.follow("maintenance.md", "Add or remove a node by hand")
-    reader.follow("maintenance.md", "3. Remove it from the fleet")
-    reader.until(lambda: austin.ssh("vagusctl nodes --json", check=False).returncode == 0)
+    user.follow("maintenance.md", "Add or remove a node by hand")
+    user.follow("maintenance.md", "3. Remove it from the fleet")
+    user.until(lambda: austin.ssh("vagusctl nodes --json", check=False).returncode == 0)
     assert {node["name"] for node in json.loads(austin.ssh("vagusctl nodes --json").stdout)} == {"austin", "berlin"}

@@ -8,47 +8,49 @@ import pytest
 
 import manual
 import other_version
-from line_fleet import line_fleet
+from line_fleet import joined_fleet
 from vagus_protocol import __version__ as NOW
-from wheelhouse import LOCKS, default_cache, read
+from wheelhouse import LOCKS, default_cache, read_lock_file
 
 GOOD, BAD = "9.1", "9.2"
 # A source change for a broken release, whose agent starts and reports but answers no probes.
-DEAF = ("protocol/vagus_protocol/probe.py", 'b"vgs1"', 'b"vgs9"')
+BREAK_PROBES = ("protocol/vagus_protocol/probe.py", 'b"vgs1"', 'b"vgs9"')
 
 
 @pytest.fixture(scope="module")
 def fleet():
-    with line_fleet() as fleet:
+    with joined_fleet() as fleet:
         yield fleet
 
 
-def offer(fleet, folder, version, *changes):
-    source = other_version.source(folder / "source", version, *changes)
-    fleet.send_release(source, folder / "dist", fleet.on("austin", "python3 -V")[7:11])
-    fleet.on("austin", f"cd vagus-{version} && ./install-release --release . --upgrade")
+def offer_release(fleet, folder, version, *changes):
+    source = other_version.copy_source(folder / "source", version, *changes)
+    fleet.send_release(source, folder / "dist", fleet.run_on("austin", "python3 -V")[7:11])
+    fleet.run_on("austin", f"cd vagus-{version} && ./install-release --release . --upgrade")
 
 
 def test_one_command_sets_up_controller_from_a_clone(fleet, tmp_path):
     """The hosts cannot reach a package index, so austin gets the download cache of a build on this machine."""
-    clone = other_version.source(tmp_path / "clone", NOW)
+    clone = other_version.copy_source(tmp_path / "clone", NOW)
     fleet.send_release(clone, tmp_path / "dist")
     cache = default_cache()
-    hashes = {each.sha256 for lock in LOCKS.glob("x86_64-*") for each in read(lock)}
+    hashes = {item.sha256 for lock in LOCKS.glob("x86_64-*") for item in read_lock_file(lock)}
     hashes |= {note.read_text() for note in cache.glob("built/*")}
-    files = [cache / "built", *cache.glob("tools-*"), *(cache / "files" / each for each in hashes)]
-    fleet.on("austin", "rm -r vagus-*")
-    fleet.send(cache.parent, *(str(each.relative_to(cache.parent)) for each in files))
+    files = [cache / "built", *cache.glob("tools-*"), *(cache / "files" / item for item in hashes)]
+    fleet.run_on("austin", "rm -r vagus-*")
+    fleet.send(cache.parent, *(str(item.relative_to(cache.parent)) for item in files))
     fleet.send(tmp_path, "clone")
-    fleet.on("austin", "mkdir -p .cache && mv vagus-release .cache")
-    fleet.on("austin", "apt-get install -y -qq --no-install-recommends mosquitto openssl curl </dev/null >/dev/null")
+    fleet.run_on("austin", "mkdir -p .cache && mv vagus-release .cache")
+    fleet.run_on(
+        "austin", "apt-get install -y -qq --no-install-recommends mosquitto openssl curl </dev/null >/dev/null"
+    )
     [step] = manual.steps("install.md", "Set up the controller from a clone", ("austin",))
     command = f"cd clone && {step.commands.strip().removesuffix(' --keep-addresses')} --platform x86_64"
-    assert "operator with the password" in fleet.on("austin", command)
-    assert '"changed": false' in fleet.on("austin", command)
+    assert "operator with the password" in fleet.run_on("austin", command)
+    assert '"changed": false' in fleet.run_on("austin", command)
     for name in ("austin", "tokyo"):
         fleet.join(name)
-    fleet.runs(austin=NOW, tokyo=NOW)
+    fleet.wait_for_versions(austin=NOW, tokyo=NOW)
 
 
 def test_node_upgrade_keeps_installed_parts_and_can_be_rolled_back(fleet, tmp_path):
@@ -56,57 +58,57 @@ def test_node_upgrade_keeps_installed_parts_and_can_be_rolled_back(fleet, tmp_pa
     fleet.hosts.run(
         ["scp", "-3q", *fleet.hosts.ssh_options, *(f"root@{h.address}:r.tar" for h in fleet.hosts.values())]
     )
-    fleet.on("tokyo", "tar -xf r.tar && cd vagus-* && ./install-release --release . --parts etcd")
+    fleet.run_on("tokyo", "tar -xf r.tar && cd vagus-* && ./install-release --release . --parts etcd")
     unit = ("agent/vagus_agent/examples/vagus-agent.service", "TasksMax=64", "TasksMax=65")
-    offer(fleet, tmp_path, GOOD, unit)
-    assert "tokyo" in fleet.on("austin", "vagusctl upgrade", fails=True)
-    fleet.runs(austin=GOOD, tokyo=NOW)
-    fleet.on("tokyo", "timeout -s KILL 3 vagus-agent upgrade", fails=True)
+    offer_release(fleet, tmp_path, GOOD, unit)
+    assert "tokyo" in fleet.run_on("austin", "vagusctl upgrade", fails=True)
+    fleet.wait_for_versions(austin=GOOD, tokyo=NOW)
+    fleet.run_on("tokyo", "timeout -s KILL 3 vagus-agent upgrade", fails=True)
     fleet.until(lambda: fleet.hosts["tokyo"].ssh("vagus-agent upgrade", check=False).returncode == 0)
     assert fleet.parts("tokyo") == ["agent", "etcd"]
-    assert "65" in fleet.on("tokyo", "systemctl show -p TasksMax vagus-agent")
-    fleet.runs(austin=GOOD, tokyo=GOOD)
-    assert "Restarting" not in fleet.on("tokyo", "vagus-agent upgrade")
-    fleet.on("tokyo", "vagus-agent rollback")
-    assert "64" in fleet.on("tokyo", "systemctl show -p TasksMax vagus-agent")
-    fleet.runs(austin=GOOD, tokyo=NOW)
+    assert "65" in fleet.run_on("tokyo", "systemctl show -p TasksMax vagus-agent")
+    fleet.wait_for_versions(austin=GOOD, tokyo=GOOD)
+    assert "Restarting" not in fleet.run_on("tokyo", "vagus-agent upgrade")
+    fleet.run_on("tokyo", "vagus-agent rollback")
+    assert "64" in fleet.run_on("tokyo", "systemctl show -p TasksMax vagus-agent")
+    fleet.wait_for_versions(austin=GOOD, tokyo=NOW)
 
 
 def rollout(fleet, *, fails=False):
     """Upgrade tokyo with --force, because this machine's own load or disk usage may have opened an incident."""
-    return fleet.on("austin", "vagusctl upgrade tokyo --steady 6s --timeout 20s --force 'a test'", fails=fails)
+    return fleet.run_on("austin", "vagusctl upgrade tokyo --steady 6s --timeout 20s --force 'a test'", fails=fails)
 
 
 def test_controller_upgrades_node_that_allows_remote_upgrades(fleet):
-    fleet.on("tokyo", "vagus-agent upgrade --allow-remote")
+    fleet.run_on("tokyo", "vagus-agent upgrade --allow-remote")
     fleet.until(lambda: fleet.hosts["austin"].ssh("vagusctl upgrade --dry-run --force x", check=False).returncode == 0)
     assert f"tokyo is healthy on {GOOD}" in rollout(fleet)
-    fleet.on("tokyo", "test ! -L /opt/vagus/trial")
-    fleet.runs(austin=GOOD, tokyo=GOOD)
+    fleet.run_on("tokyo", "test ! -L /opt/vagus/trial")
+    fleet.wait_for_versions(austin=GOOD, tokyo=GOOD)
 
 
 def test_rollout_api_rolls_node_back_and_forward(fleet):
     """The web page's buttons use this API, which runs vagusctl inside the controller's systemd sandbox."""
     api = 'curl -fsS -H "Authorization: Bearer $(cat /var/lib/vagus-controller/token)" localhost:8118/api/v1/upgrades'
 
-    def last():
+    def last_rollout():
         return json.loads(fleet.hosts["austin"].ssh(api).stdout)["rollout"]
 
-    for asked, version in (({"rollback": True}, NOW), ({"force": "a test"}, GOOD)):
-        fleet.on("austin", f"{api}/rollout --json '{json.dumps(asked)}'")
-        fleet.until(lambda: last()["state"] != "running")
-        assert f"  tokyo is healthy on {version}" in last()["lines"]
-    assert last()["state"] == "done"
+    for body, version in (({"rollback": True}, NOW), ({"force": "a test"}, GOOD)):
+        fleet.run_on("austin", f"{api}/rollout --json '{json.dumps(body)}'")
+        fleet.until(lambda: last_rollout()["state"] != "running")
+        assert f"  tokyo is healthy on {version}" in last_rollout()["lines"]
+    assert last_rollout()["state"] == "done"
 
 
 def test_release_that_fails_health_check_is_rolled_back(fleet, tmp_path):
     # Keep austin healthy as a node: its agent is not restarted, so it keeps running the previous release.
-    source = other_version.source(tmp_path / "source", BAD, DEAF)
-    fleet.send_release(source, tmp_path / "dist", fleet.on("austin", "python3 -V")[7:11])
-    fleet.on("austin", f"cd vagus-{BAD} && ./install-release --release . --parts agent --activate")
-    fleet.on("austin", f"rm -r /opt/vagus/offered && cp -r vagus-{BAD} /opt/vagus/offered")
-    fleet.on("austin", "systemctl restart vagus-controller")
-    fleet.runs(austin=GOOD, tokyo=GOOD)
+    source = other_version.copy_source(tmp_path / "source", BAD, BREAK_PROBES)
+    fleet.send_release(source, tmp_path / "dist", fleet.run_on("austin", "python3 -V")[7:11])
+    fleet.run_on("austin", f"cd vagus-{BAD} && ./install-release --release . --parts agent --activate")
+    fleet.run_on("austin", f"rm -r /opt/vagus/offered && cp -r vagus-{BAD} /opt/vagus/offered")
+    fleet.run_on("austin", "systemctl restart vagus-controller")
+    fleet.wait_for_versions(austin=GOOD, tokyo=GOOD)
     assert f"{BAD} failed on tokyo, which has {GOOD} now" in rollout(fleet, fails=True)
-    fleet.runs(austin=GOOD, tokyo=GOOD)
-    fleet.on("tokyo", "vagus-agent upgrade --deny-remote; test -z \"$(pgrep -f 'upgrade --follo[w]')\"")
+    fleet.wait_for_versions(austin=GOOD, tokyo=GOOD)
+    fleet.run_on("tokyo", "vagus-agent upgrade --deny-remote; test -z \"$(pgrep -f 'upgrade --follo[w]')\"")

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import by_hand
 from hosts import BootedHost, Hosts
-from other_version import source
+from other_version import copy_source
 from site_fleet import build_release
 from vagus_protocol import __version__
 
@@ -28,17 +28,17 @@ def activate(host: BootedHost, release: Path) -> None:
     host.ssh(f"cd /root/{release.name} && python3 install-release --release . --parts agent --activate")
 
 
-def runs(host: BootedHost) -> str:
+def restart_agent(host: BootedHost) -> str:
     """Restart the agent, wait until it reports that it is ready, and return the active release."""
     host.ssh("systemctl restart vagus-agent && systemctl is-active vagus-agent")
     return host.ssh("readlink /opt/vagus/current").stdout.strip()
 
 
 def test_rollback_restores_earlier_release_and_its_settings(booted: Callable[..., Hosts], tmp_path: Path) -> None:
-    known = ("agent/vagus_agent/config.py", '    site: str = ""\n', '    site: str = ""\n    colour: str = ""\n')
+    new_setting = ("agent/vagus_agent/config.py", '    site: str = ""\n', '    site: str = ""\n    colour: str = ""\n')
     releases = {
         OLD: build_release(tmp_path / OLD),
-        NEW: build_release(tmp_path / NEW, source(tmp_path / "tree", NEW, known)),
+        NEW: build_release(tmp_path / NEW, copy_source(tmp_path / "tree", NEW, new_setting)),
     }
     hosts = booted("tokyo")
     host = hosts["tokyo"]
@@ -48,18 +48,18 @@ def test_rollback_restores_earlier_release_and_its_settings(booted: Callable[...
     host.ssh(f"cp /root/vagus-{OLD}/systemd/vagus-agent.service {unit}")
     by_hand.configure_agent(hosts, "tokyo", "tokyo", secrets.token_bytes(32))
     before = host.ssh(f"cat {SETTINGS}").stdout
-    assert runs(host) == f"releases/{OLD}"
+    assert restart_agent(host) == f"releases/{OLD}"
 
     activate(host, releases[NEW])
     # Change the settings and the unit as the newer release's site.yml would.
     host.ssh(f"sed -i '1i colour = \"red\"' {SETTINGS}")
     host.ssh(f"sed -i 's/^Description=.*/& of {NEW}/' {unit} && systemctl daemon-reload")
-    assert runs(host) == f"releases/{NEW}"
+    assert restart_agent(host) == f"releases/{NEW}"
 
-    said = json.loads(host.ssh(f"python3 /root/vagus-{NEW}/install-release --rollback").stdout)
-    assert said["active"] == OLD
-    assert any("unknown key" in note and f"{SETTINGS}.of-{NEW}" in note for note in said["notes"])
-    assert runs(host) == f"releases/{OLD}"
+    report = json.loads(host.ssh(f"python3 /root/vagus-{NEW}/install-release --rollback").stdout)
+    assert report["active"] == OLD
+    assert any("unknown key" in note and f"{SETTINGS}.of-{NEW}" in note for note in report["notes"])
+    assert restart_agent(host) == f"releases/{OLD}"
     assert host.ssh(f"cat {SETTINGS}").stdout == before
     assert host.ssh(f"head -1 {SETTINGS}.of-{NEW}").stdout == 'colour = "red"\n'
     assert NEW not in host.ssh("systemctl show -P Description vagus-agent").stdout

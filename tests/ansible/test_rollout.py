@@ -16,14 +16,14 @@ import pytest
 
 import wording
 from hosts import Hosts
-from other_version import source
-from site_fleet import Fleet, build_release, changed, proven, words
+from other_version import copy_source
+from site_fleet import PlaybookFleet, all_proven, build_release, changed_tasks, flat_output
 from vagus_protocol import __version__
 
 OLD, NEW = __version__, "9.3.0"
 # A batch must be healthy for 4 s within a minute. The minute is needed because the incident that a crash opens closes
 # only 30 s after recovery.
-PATIENCE = {"vagus_rollout_steady_s": 4, "vagus_rollout_timeout_s": 60}
+ROLLOUT_TIMEOUTS = {"vagus_rollout_steady_s": 4, "vagus_rollout_timeout_s": 60}
 DAEMON, PROBE = "agent/vagus_agent/daemon.py", "protocol/vagus_protocol/probe.py"
 # A source change that adds a setting which only the newer release knows.
 SITE = '    site: str = ""\n'
@@ -37,170 +37,182 @@ def releases(tmp_path_factory: pytest.TempPathFactory) -> Callable[..., Path]:
         out = tmp_path_factory.mktemp("dist")
         if version == OLD:
             return build_release(out)
-        return build_release(out, source(tmp_path_factory.mktemp("source"), version, *changes))
+        return build_release(out, copy_source(tmp_path_factory.mktemp("source"), version, *changes))
 
     return build
 
 
 @pytest.fixture(scope="module")
-def fleet(booted: Callable[..., Hosts], releases: Callable[..., Path]) -> Fleet:
-    made = Fleet(booted("vps", "tokyo", "austin"), releases(OLD))
-    made.play("site.yml")
-    calm(made)
-    return made
+def fleet(booted: Callable[..., Hosts], releases: Callable[..., Path]) -> PlaybookFleet:
+    installed = PlaybookFleet(booted("vps", "tokyo", "austin"), releases(OLD))
+    installed.play("site.yml")
+    wait_until_healthy(installed)
+    return installed
 
 
-def crashing(releases: Callable[..., Path], version: str) -> Path:
+def crashing_release(releases: Callable[..., Path], version: str) -> Path:
     """Build a release whose agent crashes immediately after it starts."""
     start = "    async def run(self) -> int:\n        loop = "
     return releases(version, (DAEMON, start, start.replace("loop = ", "raise RuntimeError('broken')\n        loop = ")))
 
 
-def calm(fleet: Fleet) -> None:
+def wait_until_healthy(fleet: PlaybookFleet) -> None:
     """Wait until all paths are proven and no incident is open."""
-    fleet.until("/links", proven, 120)
+    fleet.until("/links", all_proven, 120)
     fleet.until("/fleet", lambda view: not view["incidents"] and view["observer"]["state"] == "connected", 120)
 
 
-def versions(fleet: Fleet) -> dict[str, str]:
+def versions(fleet: PlaybookFleet) -> dict[str, str]:
     """Return the version of each node and of the controller, as the controller reports them."""
-    view = fleet.ask("/fleet")
+    view = fleet.api_get("/fleet")
     return {node["name"]: node["version"] for node in view["nodes"]} | {"controller": view["version"]}
 
 
-def lives(fleet: Fleet) -> dict[str, str]:
+def agent_pids(fleet: PlaybookFleet) -> dict[str, str]:
     return {host.name: host.ssh("systemctl show -P MainPID vagus-agent").stdout.strip() for host in fleet.nodes}
 
 
-def roll_out(fleet: Fleet, release: Path, *options: str, canary: str = "austin") -> subprocess.CompletedProcess[str]:
+def roll_out(
+    fleet: PlaybookFleet, release: Path, *options: str, canary: str = "austin"
+) -> subprocess.CompletedProcess[str]:
     fleet.release = release
-    fleet.write({**PATIENCE, "vagus_rollout_canary": canary})
+    fleet.write_inventory({**ROLLOUT_TIMEOUTS, "vagus_rollout_canary": canary})
     return fleet.play("rollout.yml", *options, check=False)
 
 
-def moves(fleet: Fleet) -> list[dict[str, Any]]:
-    return [entry for entry in fleet.ask("/ledger?limit=500") if entry["action"] in ("failover", "failback", "adopt")]
+def moves(fleet: PlaybookFleet) -> list[dict[str, Any]]:
+    return [
+        entry for entry in fleet.api_get("/ledger?limit=500") if entry["action"] in ("failover", "failback", "adopt")
+    ]
 
 
-def test_rollout_of_crashing_agent_stops_at_canary_and_rolls_back(fleet: Fleet, releases: Callable[..., Path]) -> None:
-    broken = crashing(releases, "9.2.1")
-    born = lives(fleet)
-    done = roll_out(fleet, broken)
-    assert done.returncode != 0
-    assert "9.2.1 was not healthy on austin: austin is " in words(done)
-    assert "Rolled back, and the fleet is as it was before." in words(done)
+def test_rollout_of_crashing_agent_stops_at_canary_and_rolls_back(
+    fleet: PlaybookFleet, releases: Callable[..., Path]
+) -> None:
+    broken = crashing_release(releases, "9.2.1")
+    pids = agent_pids(fleet)
+    result = roll_out(fleet, broken)
+    assert result.returncode != 0
+    assert "9.2.1 was not healthy on austin: austin is " in flat_output(result)
+    assert "Rolled back, and the fleet is as it was before." in flat_output(result)
     # The controller was upgraded first and passed its check. It stays upgraded, since it supports older agents.
     assert versions(fleet) == {"tokyo": OLD, "austin": OLD, "controller": "9.2.1"}
-    assert lives(fleet)["tokyo"] == born["tokyo"], "no other node was touched"
+    assert agent_pids(fleet)["tokyo"] == pids["tokyo"], "no other node was touched"
     assert fleet.hosts["austin"].ssh("readlink /opt/vagus/current").stdout.strip() == f"releases/{OLD}"
-    calm(fleet)
+    wait_until_healthy(fleet)
     assert moves(fleet) == []
 
 
-def test_rollout_that_breaks_links_stops_at_canary_and_rolls_back(fleet: Fleet, releases: Callable[..., Path]) -> None:
-    deaf = releases("9.2.2", (PROBE, 'MAGIC: Final = b"vgs1"', 'MAGIC: Final = b"vgs0"'))
-    born = lives(fleet)
-    done = roll_out(fleet, deaf)
-    assert done.returncode != 0
-    assert "9.2.2 was not healthy on austin: " in words(done)
-    assert f"austin--tokyo {wording.STANDBY_LOST}: backup is " in words(done)
-    assert "Rolled back, and the fleet is as it was before." in words(done)
+def test_rollout_that_breaks_links_stops_at_canary_and_rolls_back(
+    fleet: PlaybookFleet, releases: Callable[..., Path]
+) -> None:
+    broken = releases("9.2.2", (PROBE, 'MAGIC: Final = b"vgs1"', 'MAGIC: Final = b"vgs0"'))
+    pids = agent_pids(fleet)
+    result = roll_out(fleet, broken)
+    assert result.returncode != 0
+    assert "9.2.2 was not healthy on austin: " in flat_output(result)
+    assert f"austin--tokyo {wording.STANDBY_LOST}: backup is " in flat_output(result)
+    assert "Rolled back, and the fleet is as it was before." in flat_output(result)
     assert versions(fleet) == {"tokyo": OLD, "austin": OLD, "controller": "9.2.2"}
-    assert lives(fleet)["tokyo"] == born["tokyo"]
-    calm(fleet)
+    assert agent_pids(fleet)["tokyo"] == pids["tokyo"]
+    wait_until_healthy(fleet)
     assert moves(fleet) == []
 
 
 @pytest.fixture(scope="module")
-def earlier(fleet: Fleet, releases: Callable[..., Path]) -> dict[str, str]:
+def previous_versions(fleet: PlaybookFleet, releases: Callable[..., Path]) -> dict[str, str]:
     """Roll a good release out to all hosts, and return the versions that ran before."""
     release, before = releases(NEW, COLOUR), versions(fleet)
-    done = roll_out(fleet, release, "--check")
-    assert done.returncode == 0, done.stdout[-4000:]
+    result = roll_out(fleet, release, "--check")
+    assert result.returncode == 0, result.stdout[-4000:]
     assert versions(fleet) == before
     assert NEW not in fleet.vps.ssh("ls /opt/vagus/releases").stdout
-    done = roll_out(fleet, release)
-    assert done.returncode == 0, done.stdout[-4000:]
+    result = roll_out(fleet, release)
+    assert result.returncode == 0, result.stdout[-4000:]
     return before
 
 
-def test_good_release_reaches_all_hosts_without_moving_traffic(fleet: Fleet, earlier: dict[str, str]) -> None:
-    assert versions(fleet) == dict.fromkeys(earlier, NEW)
+def test_good_release_reaches_all_hosts_without_moving_traffic(
+    fleet: PlaybookFleet, previous_versions: dict[str, str]
+) -> None:
+    assert versions(fleet) == dict.fromkeys(previous_versions, NEW)
     assert moves(fleet) == []
     for host in (*fleet.nodes, fleet.vps):
         assert host.ssh("readlink /opt/vagus/current").stdout.strip() == f"releases/{NEW}"
 
 
-@pytest.mark.usefixtures("earlier")
-def test_repeated_rollout_changes_and_restarts_nothing(fleet: Fleet) -> None:
-    born = lives(fleet)
-    assert set(changed(fleet.play("rollout.yml")).values()) == {0}
-    assert set(changed(fleet.play("site.yml")).values()) == {0}
-    assert lives(fleet) == born
+@pytest.mark.usefixtures("previous_versions")
+def test_repeated_rollout_changes_and_restarts_nothing(fleet: PlaybookFleet) -> None:
+    pids = agent_pids(fleet)
+    assert set(changed_tasks(fleet.play("rollout.yml")).values()) == {0}
+    assert set(changed_tasks(fleet.play("site.yml")).values()) == {0}
+    assert agent_pids(fleet) == pids
 
 
-def test_drill_playbook_reports_result_and_rejects_unknown_site(fleet: Fleet) -> None:
-    calm(fleet)
-    done = fleet.play("drill.yml", "-e", "vagus_drill_pair=austin--tokyo", "-e", "vagus_drill_reason='a test'")
-    assert "austin--tokyo: via backup and back; out " in words(done)
-    (drill, *_) = fleet.ask("/drills")
+def test_drill_playbook_reports_result_and_rejects_unknown_site(fleet: PlaybookFleet) -> None:
+    wait_until_healthy(fleet)
+    result = fleet.play("drill.yml", "-e", "vagus_drill_pair=austin--tokyo", "-e", "vagus_drill_reason='a test'")
+    assert "austin--tokyo: via backup and back; out " in flat_output(result)
+    (drill, *_) = fleet.api_get("/drills")
     assert (drill["state"], drill["reason"]) == ("done", "a test")
-    assert set(changed(done).values()) == {0}
-    done = fleet.play("drill.yml", "-e", "vagus_drill_site=nowhere", check=False)
-    assert done.returncode != 0
-    assert "no site 'nowhere'" in words(done)
+    assert set(changed_tasks(result).values()) == {0}
+    result = fleet.play("drill.yml", "-e", "vagus_drill_site=nowhere", check=False)
+    assert result.returncode != 0
+    assert "no site 'nowhere'" in flat_output(result)
 
 
-def test_rollback_playbook_restores_previous_release_on_all_hosts(fleet: Fleet, earlier: dict[str, str]) -> None:
-    calm(fleet)
+def test_rollback_playbook_restores_previous_release_on_all_hosts(
+    fleet: PlaybookFleet, previous_versions: dict[str, str]
+) -> None:
+    wait_until_healthy(fleet)
     # Add a setting that only the new release knows, as its site.yml would.
     fleet.hosts["tokyo"].ssh("sed -i '1i colour = \"red\"' /etc/vagus/agent.toml && systemctl restart vagus-agent")
-    calm(fleet)
-    done = fleet.play("rollback.yml", check=False)
-    assert done.returncode == 0, done.stdout[-4000:]
-    assert f"/etc/vagus/agent.toml.of-{NEW}" in words(done)
+    wait_until_healthy(fleet)
+    result = fleet.play("rollback.yml", check=False)
+    assert result.returncode == 0, result.stdout[-4000:]
+    assert f"/etc/vagus/agent.toml.of-{NEW}" in flat_output(result)
     deadline = time.monotonic() + 60
-    while versions(fleet) != earlier:
+    while versions(fleet) != previous_versions:
         assert time.monotonic() < deadline, versions(fleet)
         time.sleep(1)
-    calm(fleet)
+    wait_until_healthy(fleet)
     assert moves(fleet) == []
-    assert set(changed(fleet.play("rollback.yml")).values()) == {0}, "a second time changes nothing"
+    assert set(changed_tasks(fleet.play("rollback.yml")).values()) == {0}, "a second time changes nothing"
 
 
-def test_rollout_refuses_to_start_while_a_node_is_offline(fleet: Fleet, releases: Callable[..., Path]) -> None:
+def test_rollout_refuses_to_start_while_a_node_is_offline(fleet: PlaybookFleet, releases: Callable[..., Path]) -> None:
     tokyo = fleet.hosts["tokyo"]
     tokyo.ssh("systemctl stop vagus-agent")
     fleet.until("/fleet", lambda view: view["incidents"], 60)
-    done = roll_out(fleet, releases("9.4.0"))
-    assert done.returncode != 0
-    assert f"{wording.NO_ROLLOUT}: incident" in words(done)
-    assert f"tokyo is offline: {wording.AGENT_STOPPED}" in words(done)
-    assert set(changed(done).values()) == {0}
+    result = roll_out(fleet, releases("9.4.0"))
+    assert result.returncode != 0
+    assert f"{wording.NO_ROLLOUT}: incident" in flat_output(result)
+    assert f"tokyo is offline: {wording.AGENT_STOPPED}" in flat_output(result)
+    assert set(changed_tasks(result).values()) == {0}
     assert "9.4.0" not in fleet.hosts["austin"].ssh("ls /opt/vagus/releases").stdout
-    done = fleet.play("rollout.yml", "-e", "vagus_rollout_force=true", check=False)
-    assert wording.FORCE_NEEDS_REASON in words(done)
+    result = fleet.play("rollout.yml", "-e", "vagus_rollout_force=true", check=False)
+    assert wording.FORCE_NEEDS_REASON in flat_output(result)
     tokyo.ssh("systemctl start vagus-agent")
 
 
 def test_host_with_controller_and_agent_is_upgraded_and_rolled_back_as_one(
-    fleet: Fleet, releases: Callable[..., Path]
+    fleet: PlaybookFleet, releases: Callable[..., Path]
 ) -> None:
-    fleet.whole, fleet.release = True, releases("9.4.0")
-    fleet.write(PATIENCE)
+    fleet.vps_is_node, fleet.release = True, releases("9.4.0")
+    fleet.write_inventory(ROLLOUT_TIMEOUTS)
     fleet.play("site.yml", "-e", "vagus_activate=true")
     fleet.until("/nodes", lambda nodes: len(nodes) == 3 and all(node["online"] for node in nodes))
     before = dict.fromkeys(("vps", "tokyo", "austin", "controller"), "9.4.0")
     assert versions(fleet) == before
-    calm(fleet)
-    done = roll_out(fleet, crashing(releases, "9.4.1"), canary="vps")
-    assert done.returncode != 0
-    assert "9.4.1 was not healthy on vps: " in words(done)
-    assert "Rolled back, and the fleet is as it was before." in words(done)
+    wait_until_healthy(fleet)
+    result = roll_out(fleet, crashing_release(releases, "9.4.1"), canary="vps")
+    assert result.returncode != 0
+    assert "9.4.1 was not healthy on vps: " in flat_output(result)
+    assert "Rolled back, and the fleet is as it was before." in flat_output(result)
     assert versions(fleet) == before
     assert fleet.vps.ssh("readlink /opt/vagus/current").stdout.strip() == "releases/9.4.0"
-    calm(fleet)
-    done = roll_out(fleet, releases("9.5.0"), canary="")
-    assert done.returncode == 0, done.stdout[-4000:]
+    wait_until_healthy(fleet)
+    result = roll_out(fleet, releases("9.5.0"), canary="")
+    assert result.returncode == 0, result.stdout[-4000:]
     assert versions(fleet) == dict.fromkeys(before, "9.5.0")
     assert moves(fleet) == []

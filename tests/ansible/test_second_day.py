@@ -15,14 +15,14 @@ from typing import Any
 import pytest
 
 import manual
-from hosts import Hosts, Place
+from hosts import HostPlacement, Hosts
 from site_fleet import REPOSITORY
 from vagus_lab.polling import until
 
 # austin is the VPS with the controller. It is lost and replaced by dallas, and paris later becomes the standby.
 NAMES = ("austin", "tokyo", "dallas", "paris")
-PLACES = {name: Place(f"100.64.0.{n}", f"fd7a:115c:a1e0::{n}") for n, name in enumerate(NAMES, 1)}
-WHERE = ("on austin", "on dallas", "on paris", "on the node", "on the controller", "on the same machine")
+PLACEMENTS = {name: HostPlacement(f"100.64.0.{n}", f"fd7a:115c:a1e0::{n}") for n, name in enumerate(NAMES, 1)}
+LOCATIONS = ("on austin", "on dallas", "on paris", "on the node", "on the controller", "on the same machine")
 
 
 class Admin:
@@ -33,35 +33,37 @@ class Admin:
     def logs(self) -> str:
         return self.hosts.logs()
 
-    def on(self, name: str, commands: str, *, status: int = 0) -> str:
+    def run_on(self, name: str, commands: str, *, status: int = 0) -> str:
         script = f"exec 2>&1 </dev/null; export DEBIAN_FRONTEND=noninteractive; set -e\n{commands}"
-        done = self.hosts[name].ssh(script, check=False, timeout_s=300)
-        sys.stdout.write(f"--- on {name}\n{commands}\n{done.stdout[-2500:]}\n")
-        assert done.returncode == status, done.stdout
-        return done.stdout
+        result = self.hosts[name].ssh(script, check=False, timeout_s=300)
+        sys.stdout.write(f"--- on {name}\n{commands}\n{result.stdout[-2500:]}\n")
+        assert result.returncode == status, result.stdout
+        return result.stdout
 
-    def do(self, step: manual.Step) -> str:
+    def run_step(self, step: manual.DocStep) -> str:
         name = {"on the node": "tokyo"}.get(step.where, step.where.removeprefix("on "))
-        return self.on(name if name in NAMES else self.controller, step.commands.replace("apt-get update\n", ""))
+        return self.run_on(name if name in NAMES else self.controller, step.commands.replace("apt-get update\n", ""))
 
     def follow(self, title: str, page: str = "maintenance.md") -> str:
-        return "".join(map(self.do, manual.steps(page, title, WHERE)))
+        return "".join(map(self.run_step, manual.steps(page, title, LOCATIONS)))
 
-    def carry(self, file: str, source: str, target: str) -> None:
+    def copy_file(self, file: str, source: str, target: str) -> None:
         self.hosts[target].ssh(f"base64 -d > {file}", input=self.hosts[source].ssh(f"base64 {file}").stdout)
 
     def join(self, name: str) -> None:
-        self.on(name, self.hosts[self.controller].ssh(f"vagusctl nodes add {name}").stdout)
+        self.run_on(name, self.hosts[self.controller].ssh(f"vagusctl nodes add {name}").stdout)
 
-    def ask(self, what: str, on: str = "") -> Any:
-        done = self.hosts[on or self.controller].ssh(f"vagusctl {what} --json", check=False)
-        return json.loads(done.stdout) if done.returncode == 0 else []
+    def ctl_json(self, command: str, host: str = "") -> Any:
+        result = self.hosts[host or self.controller].ssh(f"vagusctl {command} --json", check=False)
+        return json.loads(result.stdout) if result.returncode == 0 else []
 
-    def until_proven(self, *pairs: str) -> None:
+    def wait_until_proven(self, *pairs: str) -> None:
         def proven() -> set[str]:
-            return {pair["name"] for pair in self.ask("links") if [p["proven"] for p in pair["paths"]] == [True, True]}
+            return {
+                pair["name"] for pair in self.ctl_json("links") if [p["proven"] for p in pair["paths"]] == [True, True]
+            }
 
-        until(lambda: proven() >= set(pairs), lambda: self.on(self.controller, "vagusctl links"), every_s=2)
+        until(lambda: proven() >= set(pairs), lambda: self.run_on(self.controller, "vagusctl links"), every_s=2)
 
 
 @pytest.fixture(scope="module")
@@ -70,7 +72,7 @@ def admin(booted: Callable[..., Hosts], tmp_path_factory: pytest.TempPathFactory
     subprocess.run([REPOSITORY / "scripts/build-release", "--platform", "x86_64", "--out", out], check=True)
     [release] = out.glob("vagus-*")
     subprocess.run(["tar", "-C", out, "-cf", out / "release.tar", release.name], check=True)
-    admin = Admin(booted(*NAMES, places=PLACES))
+    admin = Admin(booted(*NAMES, placements=PLACEMENTS))
     hosts = admin.hosts
     for name, host in hosts.items():
         host.ssh("cat >> /etc/hosts", input="".join(f"{h.address} {n}.example.org\n" for n, h in hosts.items()))
@@ -79,7 +81,7 @@ def admin(booted: Callable[..., Hosts], tmp_path_factory: pytest.TempPathFactory
             host.ssh("tar -xf release.tar && rm release.tar")
     hosts["dallas"].copy(hosts.dir / "id", "/root/.ssh/id_ed25519")
     hosts["dallas"].write("/root/.ssh/config", "StrictHostKeyChecking accept-new\n", "0600")
-    admin.on("tokyo", "apt-get install -y -q --no-install-recommends curl")
+    admin.run_on("tokyo", "apt-get install -y -q --no-install-recommends curl")
     admin.follow("Set up the controller", "install.md")
     admin.join("austin")
     admin.join("tokyo")
@@ -88,14 +90,14 @@ def admin(booted: Callable[..., Hosts], tmp_path_factory: pytest.TempPathFactory
 
 def test_report_settings_from_controller_reach_all_agents(admin: Admin) -> None:
     assert "2/2" in admin.follow("Change what agents report")
-    until(lambda: all("/data" in json.dumps(node["report"]) for node in admin.ask("nodes")), every_s=2)
-    assert "must be an absolute path" in admin.on("austin", "vagus-controller report --mounts data", status=2)
-    assert "mounts: not set" in admin.on("austin", "vagus-controller report --reset")
+    until(lambda: all("/data" in json.dumps(node["report"]) for node in admin.ctl_json("nodes")), every_s=2)
+    assert "must be an absolute path" in admin.run_on("austin", "vagus-controller report --mounts data", status=2)
+    assert "mounts: not set" in admin.run_on("austin", "vagus-controller report --reset")
 
 
 def test_bug_reports_contain_no_secrets(admin: Admin) -> None:
     admin.follow("Collect a bug report")
-    password = admin.on("austin", r"journalctl -u vagus-controller | grep -oP 'with the password \K[^ ,]+'").strip()
+    password = admin.run_on("austin", r"journalctl -u vagus-controller | grep -oP 'with the password \K[^ ,]+'").strip()
     for name, program in (("austin", "controller"), ("tokyo", "agent")):
         host = admin.hosts[name]
         report = host.ssh(f"cat vagus-{program}-report.txt").stdout
@@ -107,86 +109,86 @@ def test_bug_reports_contain_no_secrets(admin: Admin) -> None:
 
 
 def test_lost_controller_is_restored_under_another_host_name(admin: Admin) -> None:
-    before = admin.ask("events -n 1000")
+    before = admin.ctl_json("events -n 1000")
     admin.follow("Back up")
-    admin.carry("/root/vagus-backup.tar.gz", "austin", "dallas")
+    admin.copy_file("/root/vagus-backup.tar.gz", "austin", "dallas")
     admin.hosts["austin"].power_cut()
     admin.controller = "dallas"
     assert "all 2 nodes report" in admin.follow("Restore on a new machine")
-    admin.until_proven("austin--tokyo")
-    after = admin.ask("events -n 1000")
+    admin.wait_until_proven("austin--tokyo")
+    after = admin.ctl_json("events -n 1000")
     assert before
     assert [event for event in before if event not in after] == []
-    assert "all 2 nodes report" in admin.on(
+    assert "all 2 nodes report" in admin.run_on(
         "dallas", "vagus-controller restore vagus-backup.tar.gz --address dallas.example.org"
     )
-    admin.on("tokyo", "systemctl restart vagus-agent")
-    admin.until_proven("austin--tokyo")
+    admin.run_on("tokyo", "systemctl restart vagus-agent")
+    admin.wait_until_proven("austin--tokyo")
 
 
 def test_added_standby_controller_sees_all_nodes(admin: Admin) -> None:
-    here, there = manual.steps("maintenance.md", "Add a standby controller", WHERE)
-    admin.do(here)
-    admin.carry("/root/standby.tar.gz", "dallas", "paris")
-    assert "all 2 nodes report" in admin.do(there)
+    first_step, second_step = manual.steps("maintenance.md", "Add a standby controller", LOCATIONS)
+    admin.run_step(first_step)
+    admin.copy_file("/root/standby.tar.gz", "dallas", "paris")
+    assert "all 2 nodes report" in admin.run_step(second_step)
 
 
 def test_key_rotation_changes_keys_on_nodes_and_standby(admin: Admin) -> None:
     def keys() -> list[str]:
         files = {"tokyo": "agent/keys.toml agent/mqtt-password ca.pem", "paris": "controller/fleet.key broker/key.pem"}
-        found = (admin.hosts[name].ssh(f"cd /etc/vagus && sha256sum {each}").stdout for name, each in files.items())
-        return "".join(found).splitlines()
+        digests = (admin.hosts[name].ssh(f"cd /etc/vagus && sha256sum {paths}").stdout for name, paths in files.items())
+        return "".join(digests).splitlines()
 
     before = keys()
-    assert "nothing was changed" in admin.on("dallas", "vagus-controller rotate-keys --ssh-user nobody", status=1)
+    assert "nothing was changed" in admin.run_on("dallas", "vagus-controller rotate-keys --ssh-user nobody", status=1)
     assert keys() == before
     assert "2/2" in admin.follow("Change keys without Ansible")
     assert not set(keys()) & set(before)
-    admin.until_proven("austin--tokyo")
+    admin.wait_until_proven("austin--tokyo")
     assert "roster.json: " not in admin.hosts["tokyo"].ssh("journalctl -u vagus-agent").stdout
-    assert "other keys" in admin.on("dallas", "vagus-controller restore vagus-backup.tar.gz", status=1)
+    assert "other keys" in admin.run_on("dallas", "vagus-controller restore vagus-backup.tar.gz", status=1)
 
 
 def test_killed_key_rotation_resumes_and_skipped_node_rejoins_with_key_file(admin: Admin) -> None:
     key = "/etc/vagus/controller/fleet.key"
-    admin.on(
+    admin.run_on(
         "dallas",
         f"""cp {key} old.key; vagus-controller rotate-keys --skip tokyo >log &
         timeout 100 sh -c 'while cmp -s old.key {key}; do sleep 0.02; done'; kill -KILL $!; cp {key} new.key""",
     )
-    shown = admin.on("dallas", f"vagus-controller rotate-keys --skip tokyo; cmp new.key {key}")
-    assert "Continuing" in shown
-    assert "Locked out until they get their keys: tokyo" in shown
-    admin.on("dallas", "cp /etc/vagus/nodes/tokyo.tar NODE.tar")
-    admin.carry("NODE.tar", "dallas", "tokyo")
-    admin.on("tokyo", shown.splitlines()[-1])
-    admin.until_proven("austin--tokyo")
+    output = admin.run_on("dallas", f"vagus-controller rotate-keys --skip tokyo; cmp new.key {key}")
+    assert "Continuing" in output
+    assert "Locked out until they get their keys: tokyo" in output
+    admin.run_on("dallas", "cp /etc/vagus/nodes/tokyo.tar NODE.tar")
+    admin.copy_file("NODE.tar", "dallas", "tokyo")
+    admin.run_on("tokyo", output.splitlines()[-1])
+    admin.wait_until_proven("austin--tokyo")
 
 
 def test_standby_adds_and_removes_nodes_while_first_controller_is_down(admin: Admin) -> None:
     admin.hosts["dallas"].power_cut()
     admin.controller = "paris"
-    admin.on("paris", "vagusctl nodes remove austin")
+    admin.run_on("paris", "vagusctl nodes remove austin")
     # Removing a node restarts the controller, which then forgets the node.
-    until(lambda: [(node["name"], node["online"]) for node in admin.ask("nodes")] == [("tokyo", True)], every_s=2)
+    until(lambda: [(node["name"], node["online"]) for node in admin.ctl_json("nodes")] == [("tokyo", True)], every_s=2)
     admin.join("paris")
-    admin.until_proven("paris--tokyo")
+    admin.wait_until_proven("paris--tokyo")
     admin.hosts["dallas"].boot()
 
     def online() -> dict[str, bool]:
-        return {node["name"]: node["online"] for node in admin.ask("nodes", "dallas")}
+        return {node["name"]: node["online"] for node in admin.ctl_json("nodes", "dallas")}
 
     until(lambda: online() == {"paris": True, "tokyo": True}, lambda: str(online()), every_s=2)
-    admin.until_proven("paris--tokyo")
+    admin.wait_until_proven("paris--tokyo")
 
 
 def test_standby_removes_dead_controller_and_keeps_the_fleet_running(admin: Admin) -> None:
     admin.hosts["dallas"].power_cut()
-    admin.on("paris", "vagus-controller standby remove dallas.example.org")
+    admin.run_on("paris", "vagus-controller standby remove dallas.example.org")
     roster = "cat /var/lib/vagus-agent/roster.json"
 
     def former() -> list[str]:
         return list(json.loads(admin.hosts["tokyo"].ssh(roster).stdout)["body"]["former_brokers"])
 
     until(lambda: former() == ["austin.example.org", "dallas.example.org"], every_s=2)
-    admin.until_proven("paris--tokyo")
+    admin.wait_until_proven("paris--tokyo")

@@ -16,9 +16,9 @@ import pytest
 import yaml
 
 import wording
-from hosts import Hosts, Place
-from site_fleet import PATIENT, Fleet, build_release, changed, proven, words
-from snapshot import Snapshot, differences, left_behind
+from hosts import HostPlacement, Hosts
+from site_fleet import TOLERANT_PROBES, PlaybookFleet, all_proven, build_release, changed_tasks, flat_output
+from snapshot import HostSnapshot, differences, left_behind
 from vagus_lab.harness.routers import CARRIER_GRADE, RouterSpec
 
 
@@ -28,56 +28,62 @@ def release(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture(scope="module")
-def fleet(booted: Callable[..., Hosts], release: Path) -> Fleet:
+def fleet(booted: Callable[..., Hosts], release: Path) -> PlaybookFleet:
     """Boot hosts like the example inventory's: a VPS with broker and controller, and other nodes behind routers."""
     homes = {"tokyo": RouterSpec(), "austin": CARRIER_GRADE, "osaka": RouterSpec()}
-    places = {name: Place(f"10.118.0.{n}", f"fd76::{n}", home=name) for n, name in enumerate(homes, 2)}
-    hosts = booted("vps", *homes, places=places, homes=homes)
+    placements = {name: HostPlacement(f"10.118.0.{n}", f"fd76::{n}", home=name) for n, name in enumerate(homes, 2)}
+    hosts = booted("vps", *homes, placements=placements, homes=homes)
     hosts["osaka"].ssh("DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends curl")
-    return Fleet(hosts, release, whole=True, strangers={"osaka"})
+    return PlaybookFleet(hosts, release, vps_is_node=True, unmanaged={"osaka"})
 
 
 @pytest.fixture(scope="module")
-def before(fleet: Fleet) -> dict[str, Snapshot]:
+def before(fleet: PlaybookFleet) -> dict[str, HostSnapshot]:
     return {name: host.snapshot() for name, host in fleet.hosts.items()}
 
 
-def test_inventory_error_stops_site_playbook_before_any_host_changes(fleet: Fleet, before: dict[str, Snapshot]) -> None:
+def test_inventory_error_stops_site_playbook_before_any_host_changes(
+    fleet: PlaybookFleet, before: dict[str, HostSnapshot]
+) -> None:
     tokyo = fleet.hosts["tokyo"]
-    fleet.write(host_variables={"austin": {"vagus_service_addresses": [tokyo.service], "vagus_sit": "Austin"}})
-    done = fleet.play("site.yml", check=False)
-    fleet.write()
-    assert done.returncode != 0
-    assert f"{tokyo.service}/32 is in vagus_service_addresses of" in words(done)
-    assert f"{wording.UNKNOWN_VARIABLE}; {wording.SUGGESTION} vagus_site?" in words(done)
-    assert wording.NOTHING_CHANGED in words(done)
-    assert set(changed(done).values()) == {0}
+    fleet.write_inventory(
+        host_variables={"austin": {"vagus_service_addresses": [tokyo.service], "vagus_sit": "Austin"}}
+    )
+    result = fleet.play("site.yml", check=False)
+    fleet.write_inventory()
+    assert result.returncode != 0
+    assert f"{tokyo.service}/32 is in vagus_service_addresses of" in flat_output(result)
+    assert f"{wording.UNKNOWN_VARIABLE}; {wording.SUGGESTION} vagus_site?" in flat_output(result)
+    assert wording.NOTHING_CHANGED in flat_output(result)
+    assert set(changed_tasks(result).values()) == {0}
     assert not fleet.secrets_file.exists()
     for name, host in fleet.hosts.items():
         assert differences(before[name], host.snapshot()) == []
 
 
 def test_unreachable_host_stops_site_playbook_before_any_host_changes(
-    fleet: Fleet, before: dict[str, Snapshot]
+    fleet: PlaybookFleet, before: dict[str, HostSnapshot]
 ) -> None:
-    fleet.write(host_variables={"tokyo": {"ansible_host": "198.18.77.77", "ansible_ssh_timeout": 2}})
-    done = fleet.play("site.yml", check=False)
-    fleet.write()
-    assert done.returncode != 0
-    assert "tokyo: cannot be reached" in words(done)
-    assert wording.NOTHING_CHANGED in words(done)
-    assert set(changed(done).values()) == {0}
+    fleet.write_inventory(host_variables={"tokyo": {"ansible_host": "198.18.77.77", "ansible_ssh_timeout": 2}})
+    result = fleet.play("site.yml", check=False)
+    fleet.write_inventory()
+    assert result.returncode != 0
+    assert "tokyo: cannot be reached" in flat_output(result)
+    assert wording.NOTHING_CHANGED in flat_output(result)
+    assert set(changed_tasks(result).values()) == {0}
     assert differences(before["austin"], fleet.hosts["austin"].snapshot()) == []
 
 
-def test_check_mode_on_fresh_hosts_changes_nothing(fleet: Fleet, before: dict[str, Snapshot]) -> None:
+def test_check_mode_on_fresh_hosts_changes_nothing(fleet: PlaybookFleet, before: dict[str, HostSnapshot]) -> None:
     fleet.play("site.yml", "--check", "--diff")
     assert not fleet.secrets_file.exists()
     for name, host in fleet.hosts.items():
         assert differences(before[name], host.snapshot()) == []
 
 
-def test_site_playbook_installs_working_fleet_on_fresh_hosts(fleet: Fleet, before: dict[str, Snapshot]) -> None:
+def test_site_playbook_installs_working_fleet_on_fresh_hosts(
+    fleet: PlaybookFleet, before: dict[str, HostSnapshot]
+) -> None:
     fleet.play("site.yml")
     assert fleet.secrets_file.stat().st_mode & 0o777 == 0o600
     for host in fleet.nodes:
@@ -88,34 +94,34 @@ def test_site_playbook_installs_working_fleet_on_fresh_hosts(fleet: Fleet, befor
     nodes = fleet.until("/nodes", lambda nodes: len(nodes) == 3 and all(node["online"] for node in nodes))
     assert {node["name"] for node in nodes} == {"vps", "tokyo", "austin"}
     # Both the overlay and the backup must carry the service addresses, as seen from both ends.
-    fleet.until("/links", proven)
+    fleet.until("/links", all_proven)
 
 
-def test_second_run_of_site_playbook_changes_nothing(fleet: Fleet) -> None:
-    assert changed(fleet.play("site.yml")) == {"vps": 0, "tokyo": 0, "austin": 0}
-    assert set(changed(fleet.play("site.yml", "--check")).values()) == {0}
+def test_second_run_of_site_playbook_changes_nothing(fleet: PlaybookFleet) -> None:
+    assert changed_tasks(fleet.play("site.yml")) == {"vps": 0, "tokyo": 0, "austin": 0}
+    assert set(changed_tasks(fleet.play("site.yml", "--check")).values()) == {0}
 
 
-def test_node_reports_and_proves_its_paths_again_after_reboot(fleet: Fleet) -> None:
+def test_node_reports_and_proves_its_paths_again_after_reboot(fleet: PlaybookFleet) -> None:
     fleet.hosts["tokyo"].reboot()
     fleet.until("/nodes", lambda nodes: all(node["online"] and (node["report_age_s"] or 99) < 5 for node in nodes))
-    fleet.until("/links", proven)
+    fleet.until("/links", all_proven)
 
 
-def authority(fleet: Fleet) -> Path:
+def write_ca_file(fleet: PlaybookFleet) -> Path:
     """Write the broker's CA certificate to a file, and return its path."""
     file = fleet.hosts.dir / "ca.pem"
     file.write_text(fleet.secrets()["ca"]["certificate"])
     return file
 
 
-def test_broker_rejects_wrong_password_anonymous_and_plaintext_clients(fleet: Fleet) -> None:
+def test_broker_rejects_wrong_password_anonymous_and_plaintext_clients(fleet: PlaybookFleet) -> None:
     secrets, address = fleet.secrets(), fleet.vps.underlay
     base = ["mosquitto_pub", "-h", address, "-p", "8883", "-t", "vagus/1/proving/nodes/tokyo/report", "-m", "x"]
-    tls = ["--cafile", str(authority(fleet))]
+    tls = ["--cafile", str(write_ca_file(fleet))]
 
-    def publish(*more: str) -> int:
-        return fleet.hosts.run([*base, *more], check=False).returncode
+    def publish(*options: str) -> int:
+        return fleet.hosts.run([*base, *options], check=False).returncode
 
     assert publish(*tls, "-u", "tokyo", "-P", secrets["passwords"]["tokyo"]) == 0
     assert publish(*tls, "-u", "tokyo", "-P", secrets["passwords"]["austin"]) != 0
@@ -123,9 +129,9 @@ def test_broker_rejects_wrong_password_anonymous_and_plaintext_clients(fleet: Fl
     assert publish("-u", "tokyo", "-P", secrets["passwords"]["tokyo"]) != 0
 
 
-def test_node_cannot_read_another_nodes_mqtt_topics(fleet: Fleet) -> None:
+def test_node_cannot_read_another_nodes_mqtt_topics(fleet: PlaybookFleet) -> None:
     secrets = fleet.secrets()
-    listen = ["mosquitto_sub", "-h", fleet.vps.underlay, "-p", "8883", "--cafile", str(authority(fleet))]
+    listen = ["mosquitto_sub", "-h", fleet.vps.underlay, "-p", "8883", "--cafile", str(write_ca_file(fleet))]
     listen += ["-W", "3", "-v"]
     listen += ["-u", "austin", "-P", secrets["passwords"]["austin"], "-t", "vagus/1/proving/#"]
     topics = {line.split()[0] for line in fleet.hosts.run(listen, check=False).stdout.splitlines() if line}
@@ -133,86 +139,86 @@ def test_node_cannot_read_another_nodes_mqtt_topics(fleet: Fleet) -> None:
     assert not [topic for topic in topics if "/nodes/" in topic and "/austin/" not in topic]
 
 
-def test_changed_agent_setting_is_applied_by_reload_without_restart(fleet: Fleet) -> None:
-    def lives() -> list[str]:
+def test_changed_agent_setting_is_applied_by_reload_without_restart(fleet: PlaybookFleet) -> None:
+    def service_pids() -> list[str]:
         units = "vagus-agent vagus-controller vagus-broker"
         return [host.ssh(f"systemctl show -P MainPID {units}").stdout for host in fleet.nodes]
 
-    born = lives()
-    fleet.write({"vagus_agent_settings": {"probe": PATIENT | {"up_after": 6}}})
-    done = fleet.play("site.yml", "--check", "--diff")
-    assert "+up_after = 6" in done.stdout
+    pids = service_pids()
+    fleet.write_inventory({"vagus_agent_settings": {"probe": TOLERANT_PROBES | {"up_after": 6}}})
+    result = fleet.play("site.yml", "--check", "--diff")
+    assert "+up_after = 6" in result.stdout
     fleet.play("site.yml")
-    assert lives() == born
+    assert service_pids() == pids
     journal = fleet.hosts["tokyo"].ssh("journalctl -u vagus-agent --no-pager").stdout
     assert f"{wording.RELOADED}; changed: probe.up_after" in journal
-    fleet.write()
+    fleet.write_inventory()
     fleet.play("site.yml")
-    assert lives() == born
+    assert service_pids() == pids
 
 
-def test_tunnel_is_reconfigured_when_inventory_changes(fleet: Fleet) -> None:
+def test_tunnel_is_reconfigured_when_inventory_changes(fleet: PlaybookFleet) -> None:
     tokyo, austin = fleet.hosts["tokyo"], fleet.hosts["austin"]
     index = austin.ssh("cat /sys/class/net/wg-vagus/ifindex").stdout
     secrets = fleet.secrets()
     del secrets["wireguard"]["austin"]
     fleet.secrets_file.write_text(yaml.safe_dump(secrets))
     fleet.vps.ssh("ip link del wg-vagus")
-    fleet.write(
+    fleet.write_inventory(
         host_variables={
             "tokyo": {"vagus_backup_interface": "wg1"},
             "austin": {"vagus_backup_mtu": 1320, "vagus_backup_port": 4500, "vagus_backup_keepalive": 10},
         }
     )
     fleet.play("site.yml")
-    fleet.until("/links", lambda pairs: proven(pairs) and tokyo.ping(austin.backup, timeout_s=1).answered)
+    fleet.until("/links", lambda pairs: all_proven(pairs) and tokyo.ping(austin.backup, timeout_s=1).answered)
     assert tokyo.ssh("wg show interfaces").stdout.count("wg") == 1
-    shown = austin.ssh("cd /sys/class/net/wg-vagus; cat ifindex mtu; wg show wg-vagus listen-port").stdout
-    assert shown == f"{index}1320\n4500\n"
+    output = austin.ssh("cd /sys/class/net/wg-vagus; cat ifindex mtu; wg show wg-vagus listen-port").stdout
+    assert output == f"{index}1320\n4500\n"
     # A relayed peer needs no keepalive.
     assert sorted(austin.ssh("wg show wg-vagus persistent-keepalive").stdout.split()[1::2]) == ["10", "off"]
     assert len(tokyo.ssh("wg show wg1 peers").stdout.split()) == 2, "austin's old key is still accepted"
-    fleet.write()
+    fleet.write_inventory()
     fleet.play("site.yml")
-    fleet.until("/links", proven)
+    fleet.until("/links", all_proven)
 
 
-class Reports:
+class ReportPoller:
     """Polls the controller in a background thread, and records when it last received each node's report."""
 
-    def __init__(self, fleet: Fleet) -> None:
+    def __init__(self, fleet: PlaybookFleet) -> None:
         self._fleet = fleet
-        self._over = threading.Event()
-        self.heard: dict[str, list[float]] = {}
-        self.looked = 0.0
-        self._thread = threading.Thread(target=self._look)
+        self._stop = threading.Event()
+        self.received_at: dict[str, list[float]] = {}
+        self.polled_at = 0.0
+        self._thread = threading.Thread(target=self._poll)
 
-    def __enter__(self) -> Reports:
+    def __enter__(self) -> ReportPoller:
         self._thread.start()
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._over.set()
+        self._stop.set()
         self._thread.join(60)
 
-    def _look(self) -> None:
-        while not self._over.wait(0.3):
-            answer = self._fleet.ask("/nodes")
-            self.looked = time.monotonic()
-            for node in answer or ():
+    def _poll(self) -> None:
+        while not self._stop.wait(0.3):
+            response = self._fleet.api_get("/nodes")
+            self.polled_at = time.monotonic()
+            for node in response or ():
                 if node["report_age_s"] is not None:
-                    self.heard.setdefault(node["name"], []).append(self.looked - node["report_age_s"])
+                    self.received_at.setdefault(node["name"], []).append(self.polled_at - node["report_age_s"])
 
     def longest_gap(self, name: str) -> float:
         """Return the longest time between a node's reports, including a gap that was still open at the last poll."""
-        return max(b - a for a, b in pairwise([*self.heard[name], self.looked]))
+        return max(b - a for a, b in pairwise([*self.received_at[name], self.polled_at]))
 
 
 def test_key_rotation_interrupts_reports_for_under_ten_seconds(
-    fleet: Fleet, record_property: Callable[[str, object], None]
+    fleet: PlaybookFleet, record_property: Callable[[str, object], None]
 ) -> None:
     old = fleet.secrets()
-    with Reports(fleet) as reports:
+    with ReportPoller(fleet) as reports:
         time.sleep(4)
         fleet.play("rotate-keys.yml")
         time.sleep(4)
@@ -226,7 +232,7 @@ def test_key_rotation_interrupts_reports_for_under_ten_seconds(
     gaps = {host.name: reports.longest_gap(host.name) for host in fleet.nodes}
     record_property("longest_gap_s", gaps)
     assert max(gaps.values()) < 10, gaps
-    fleet.until("/links", proven)
+    fleet.until("/links", all_proven)
     for host in fleet.nodes:
         assert old["passwords"][host.name] not in host.ssh("cat /etc/vagus/agent/mqtt-password").stdout
     # The nodes must accept messages that the controller signs with the new key.
@@ -234,11 +240,11 @@ def test_key_rotation_interrupts_reports_for_under_ten_seconds(
     assert all(not node["drift"] for node in nodes)
 
 
-def test_site_playbook_changes_nothing_after_key_rotation(fleet: Fleet) -> None:
-    assert changed(fleet.play("site.yml")) == {"vps": 0, "tokyo": 0, "austin": 0}
+def test_site_playbook_changes_nothing_after_key_rotation(fleet: PlaybookFleet) -> None:
+    assert changed_tasks(fleet.play("site.yml")) == {"vps": 0, "tokyo": 0, "austin": 0}
 
 
-def test_interrupted_key_rotation_is_completed_by_running_it_again(fleet: Fleet) -> None:
+def test_interrupted_key_rotation_is_completed_by_running_it_again(fleet: PlaybookFleet) -> None:
     tokyo, file = fleet.hosts["tokyo"], "/etc/vagus/agent/keys.toml"
     # Bind-mount the key file onto itself, so that replacing it fails and interrupts the rotation.
     tokyo.ssh(f"mount --bind {file} {file}")
@@ -247,98 +253,100 @@ def test_interrupted_key_rotation_is_completed_by_running_it_again(fleet: Fleet)
     interrupted = fleet.secrets()
     assert set(interrupted["next"]) == {"fleet_key"}
     fleet.until("/nodes", lambda nodes: all(node["liveness"]["state"] == "fresh" for node in nodes))
-    assert "a key rotation was interrupted: run rotate-keys.yml again" in words(fleet.play("site.yml", check=False))
+    assert "a key rotation was interrupted: run rotate-keys.yml again" in flat_output(
+        fleet.play("site.yml", check=False)
+    )
     fleet.play("rotate-keys.yml")
     after = fleet.secrets()
     assert "next" not in after
     assert after["fleet_key"] == interrupted["next"]["fleet_key"] != interrupted["fleet_key"]
     fleet.until("/nodes", lambda nodes: all(node["epoch"] > 0 and not node["drift"] for node in nodes))
-    fleet.until("/links", proven)
-    assert changed(fleet.play("site.yml")) == {"vps": 0, "tokyo": 0, "austin": 0}
+    fleet.until("/links", all_proven)
+    assert changed_tasks(fleet.play("site.yml")) == {"vps": 0, "tokyo": 0, "austin": 0}
 
 
-def test_key_rotation_is_refused_while_failover_is_paused(fleet: Fleet) -> None:
+def test_key_rotation_is_refused_while_failover_is_paused(fleet: PlaybookFleet) -> None:
     ctl = "/opt/vagus/current/bin/vagusctl"
     fleet.vps.ssh(f"{ctl} pause --fleet --for 10m --reason 'somebody works'")
     secrets = fleet.secrets_file.read_text()
-    done = fleet.play("rotate-keys.yml", check=False)
-    assert done.returncode != 0
-    assert "a pause is active (somebody works) and would be lost" in words(done)
+    result = fleet.play("rotate-keys.yml", check=False)
+    assert result.returncode != 0
+    assert "a pause is active (somebody works) and would be lost" in flat_output(result)
     assert fleet.secrets_file.read_text() == secrets
     fleet.vps.ssh(f"{ctl} resume --all")
 
 
-def test_site_playbook_refuses_to_run_when_secrets_file_is_lost(fleet: Fleet) -> None:
-    kept = fleet.secrets_file.with_suffix(".kept")
-    fleet.secrets_file.rename(kept)
-    done = fleet.play("site.yml", check=False)
-    assert done.returncode != 0
-    assert "already run a fleet: restore the file" in words(done)
+def test_site_playbook_refuses_to_run_when_secrets_file_is_lost(fleet: PlaybookFleet) -> None:
+    moved = fleet.secrets_file.with_suffix(".kept")
+    fleet.secrets_file.rename(moved)
+    result = fleet.play("site.yml", check=False)
+    assert result.returncode != 0
+    assert "already run a fleet: restore the file" in flat_output(result)
     assert not fleet.secrets_file.exists()
-    kept.rename(fleet.secrets_file)
+    moved.rename(fleet.secrets_file)
 
 
-def test_vault_encrypted_secrets_file_stays_encrypted(fleet: Fleet) -> None:
+def test_vault_encrypted_secrets_file_stays_encrypted(fleet: PlaybookFleet) -> None:
     plain, password = fleet.secrets_file.read_bytes(), fleet.hosts.dir / "vault-password"
     password.write_text("between us\n")
     vault = [str(Path(sys.executable).with_name("ansible-vault")), "encrypt", "--vault-password-file", str(password)]
     fleet.hosts.run([*vault, str(fleet.secrets_file)])
-    done = fleet.play("site.yml", check=False)
-    assert done.returncode != 0
-    assert "cannot be decrypted: run with --ask-vault-pass or --vault-password-file" in words(done)
+    result = fleet.play("site.yml", check=False)
+    assert result.returncode != 0
+    assert "cannot be decrypted: run with --ask-vault-pass or --vault-password-file" in flat_output(result)
     unlocked = ("--vault-password-file", str(password))
-    assert changed(fleet.play("site.yml", *unlocked)) == {"vps": 0, "tokyo": 0, "austin": 0}
+    assert changed_tasks(fleet.play("site.yml", *unlocked)) == {"vps": 0, "tokyo": 0, "austin": 0}
     # Adding a broker user rewrites the secrets file, which must be encrypted with the same vault password.
-    fleet.write(host_variables={"vps": {"vagus_broker_home_assistant": True}})
+    fleet.write_inventory(host_variables={"vps": {"vagus_broker_home_assistant": True}})
     fleet.play("site.yml", *unlocked)
     assert fleet.secrets_file.read_bytes().startswith(b"$ANSIBLE_VAULT;")
     fleet.hosts.run([vault[0], "decrypt", *vault[2:], str(fleet.secrets_file)])
     assert "homeassistant" in fleet.secrets()["passwords"]
     fleet.secrets_file.write_bytes(plain)
-    fleet.write()
+    fleet.write_inventory()
     fleet.play("site.yml")
 
 
-def test_node_added_with_join_line_can_be_exported_to_the_inventory(fleet: Fleet) -> None:
+def test_node_added_with_join_line_can_be_exported_to_the_inventory(fleet: PlaybookFleet) -> None:
     join = {"address": fleet.vps.underlay, "service_networks": ["10.118.0.0/24", "fd76::/64"]}
     controller = {"vps": {"vagus_controller_settings": {"join": join, "load": {"enter_per_core": 1000.0}}}}
-    fleet.write(host_variables=controller)
+    fleet.write_inventory(host_variables=controller)
     fleet.play("site.yml")
-    assert changed(fleet.play("site.yml")) == {"vps": 0, "tokyo": 0, "austin": 0}
+    assert changed_tasks(fleet.play("site.yml")) == {"vps": 0, "tokyo": 0, "austin": 0}
 
     line = fleet.vps.ssh("vagusctl nodes add osaka --site Osaka").stdout
     assert "Proven: 6 of 6 paths" in fleet.hosts["osaka"].ssh(line, timeout_s=300).stdout
 
-    def whole(pairs: list[dict[str, object]]) -> bool:
-        return len(pairs) == 6 and proven(pairs)
+    def all_six_proven(pairs: list[dict[str, object]]) -> bool:
+        return len(pairs) == 6 and all_proven(pairs)
 
     # The playbook must leave alone a node that joined with a join line.
-    assert f"osaka: {wording.JOINED}" in words(fleet.play("site.yml"))
-    assert changed(fleet.play("site.yml")) == {"vps": 0, "tokyo": 0, "austin": 0}
-    fleet.until("/links", whole)
+    assert f"osaka: {wording.JOINED}" in flat_output(fleet.play("site.yml"))
+    assert changed_tasks(fleet.play("site.yml")) == {"vps": 0, "tokyo": 0, "austin": 0}
+    fleet.until("/links", all_six_proven)
 
     exported = yaml.safe_load(fleet.vps.ssh("vagusctl nodes export osaka").stdout)["vagus_nodes"]["hosts"]
-    fleet.strangers = ()
-    fleet.write(host_variables=controller | exported)
+    fleet.unmanaged = ()
+    fleet.write_inventory(host_variables=controller | exported)
     fleet.play("site.yml")
-    assert changed(fleet.play("site.yml")) == dict.fromkeys(fleet.hosts, 0)
-    fleet.until("/links", whole)
+    assert changed_tasks(fleet.play("site.yml")) == dict.fromkeys(fleet.hosts, 0)
+    fleet.until("/links", all_six_proven)
     fleet.hosts["osaka"].reboot()
-    fleet.until("/links", whole)
+    fleet.until("/links", all_six_proven)
 
 
-def test_no_playbook_output_ever_contains_a_secret(fleet: Fleet) -> None:
+def test_no_playbook_output_ever_contains_a_secret(fleet: PlaybookFleet) -> None:
     fleet.play("site.yml", "-vvv", "--diff")
-    assert len(fleet.private) > 10
-    for said in fleet.said:
-        assert not [secret for secret in fleet.private if secret in said]
+    assert len(fleet.known_secrets) > 10
+    for output in fleet.outputs:
+        assert not [secret for secret in fleet.known_secrets if secret in output]
 
 
 def test_uninstall_playbook_requires_fleet_name_and_leaves_nothing_behind(
-    fleet: Fleet, before: dict[str, Snapshot]
+    fleet: PlaybookFleet, before: dict[str, HostSnapshot]
 ) -> None:
-    done = fleet.play("uninstall.yml", "-e", "vagus_uninstall=another", check=False)
-    assert "another is not the fleet's name: nothing was removed" in words(done)
+    result = fleet.play("uninstall.yml", "-e", "vagus_uninstall=another", check=False)
+    assert "another is not the fleet's name: nothing was removed" in flat_output(result)
     assert fleet.hosts["tokyo"].ssh("systemctl is-active vagus-agent").stdout.strip() == "active"
     fleet.play("uninstall.yml", "-e", "vagus_uninstall=proving")
     for name, host in fleet.hosts.items():
@@ -346,4 +354,4 @@ def test_uninstall_playbook_requires_fleet_name_and_leaves_nothing_behind(
         left = left_behind(before[name], host.snapshot())
         assert [line for line in left if not line.startswith("files: /var/lib/tailscale/prefs.json ")] == []
     # A second uninstall finds nothing to remove.
-    assert set(changed(fleet.play("uninstall.yml", "-e", "vagus_uninstall=proving")).values()) == {0}
+    assert set(changed_tasks(fleet.play("uninstall.yml", "-e", "vagus_uninstall=proving")).values()) == {0}

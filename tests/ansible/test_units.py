@@ -36,7 +36,7 @@ def until(host: BootedHost, ready: Callable[[], Any]) -> Any:
     return polling.until(ready, lambda: f"{status(host)}\n{journal(host)}", every_s=0.2)
 
 
-def until_well(host: BootedHost) -> None:
+def wait_until_healthy(host: BootedHost) -> None:
     until(host, lambda: status(host).startswith("2 of 2 links up"))
 
 
@@ -44,8 +44,8 @@ def until_well(host: BootedHost) -> None:
 def fleet(booted: Callable[..., Hosts]) -> Hosts:
     """Boot two hosts with agents. The first also runs the broker and the controller."""
     hosts = booted(*NAMES)
-    by_hand.network(hosts)
-    by_hand.broker(hosts["vps"])
+    by_hand.set_up_network(hosts)
+    by_hand.start_broker(hosts["vps"])
     by_hand.install(hosts["vps"], "agent", "controller")
     by_hand.install(hosts["tokyo"], "agent")
     by_hand.configure_controller(hosts["vps"], KEY, list(NAMES))
@@ -54,40 +54,40 @@ def fleet(booted: Callable[..., Hosts]) -> Hosts:
         host.ssh("systemctl enable -q --now vagus-agent")
     hosts["vps"].ssh("systemctl enable -q --now vagus-controller")
     for host in hosts.values():
-        until_well(host)
+        wait_until_healthy(host)
     return hosts
 
 
-def configure(hosts: Hosts, name: str, **over: Any) -> None:
+def configure(hosts: Hosts, name: str, **overrides: Any) -> None:
     [other] = [host for host in hosts.values() if host.name != name]
     vias = {"backup": [other.backup, other.backup6]}
     peers = [{"name": other.name, "addresses": [other.service6, other.service], "via": vias}]
-    by_hand.configure_agent(hosts, name, "vps", KEY, **{**AGENT, "peers": peers, **over})
+    by_hand.configure_agent(hosts, name, "vps", KEY, **{**AGENT, "peers": peers, **overrides})
 
 
-def shown(host: BootedHost, key: str, unit: str = "vagus-agent") -> str:
+def unit_property(host: BootedHost, key: str, unit: str = "vagus-agent") -> str:
     return host.ssh(f"systemctl show {unit} -P {key}").stdout.strip()
 
 
 def status(host: BootedHost) -> str:
-    return shown(host, "StatusText")
+    return unit_property(host, "StatusText")
 
 
 def journal(host: BootedHost, unit: str = "vagus-agent") -> str:
     return host.ssh(f"journalctl -u {unit} -o cat --no-pager").stdout
 
 
-def report(hosts: Hosts, name: str) -> Report:
+def next_report(hosts: Hosts, name: str) -> Report:
     """Wait for a node's next report at the broker, and return it."""
     topic = topics.node(FLEET, name, "report")
-    told = hosts["vps"].ssh(f"mosquitto_sub -h 127.0.0.1 -t {topic} -C 1 -W 30").stdout
-    found = decode(told.encode(), Report)
-    assert isinstance(found, Report)
-    return found
+    payload = hosts["vps"].ssh(f"mosquitto_sub -h 127.0.0.1 -t {topic} -C 1 -W 30").stdout
+    message = decode(payload.encode(), Report)
+    assert isinstance(message, Report)
+    return message
 
 
 @contextmanager
-def onlooker(host: BootedHost) -> Iterator[Callable[[], str]]:
+def monitor_routes(host: BootedHost) -> Iterator[Callable[[], str]]:
     """Monitor the host's routes and rules, and yield a function that returns the changes seen so far."""
     out = host.directory / "seen"
     touch = "ip route add 10.1.2.3/32 dev lo; ip route del 10.1.2.3/32 dev lo"
@@ -102,51 +102,53 @@ def onlooker(host: BootedHost) -> Iterator[Callable[[], str]]:
 
 
 def test_units_limit_agent_to_two_capabilities_and_controller_to_none(fleet: Hosts) -> None:
-    pid = shown(fleet["tokyo"], "MainPID")
+    pid = unit_property(fleet["tokyo"], "MainPID")
     text = fleet["tokyo"].ssh(f"cat /proc/{pid}/status").stdout
-    found = dict(line.split(":\t", 1) for line in text.splitlines() if ":\t" in line)
-    for each in ("CapInh", "CapPrm", "CapEff", "CapBnd", "CapAmb"):
-        assert int(found[each], 16) == 1 << 12 | 1 << 13, each  # CAP_NET_ADMIN, CAP_NET_RAW
-    assert (found["NoNewPrivs"], found["Seccomp"]) == ("1", "2")
-    assert found["Uid"].split()[0] != "0"
-    pid = shown(fleet["vps"], "MainPID", "vagus-controller")
+    fields = dict(line.split(":\t", 1) for line in text.splitlines() if ":\t" in line)
+    for capability_set in ("CapInh", "CapPrm", "CapEff", "CapBnd", "CapAmb"):
+        assert int(fields[capability_set], 16) == 1 << 12 | 1 << 13, capability_set  # CAP_NET_ADMIN, CAP_NET_RAW
+    assert (fields["NoNewPrivs"], fields["Seccomp"]) == ("1", "2")
+    assert fields["Uid"].split()[0] != "0"
+    pid = unit_property(fleet["vps"], "MainPID", "vagus-controller")
     text = fleet["vps"].ssh(f"cat /proc/{pid}/status").stdout
-    found = dict(line.split(":\t", 1) for line in text.splitlines() if ":\t" in line)
-    assert {int(found[each], 16) for each in ("CapInh", "CapPrm", "CapEff", "CapBnd", "CapAmb")} == {0}
+    fields = dict(line.split(":\t", 1) for line in text.splitlines() if ":\t" in line)
+    assert {
+        int(fields[capability_set], 16) for capability_set in ("CapInh", "CapPrm", "CapEff", "CapBnd", "CapAmb")
+    } == {0}
     assert fleet["tokyo"].ssh("stat -c '%U %a' /var/lib/vagus-agent").stdout.strip() == "vagus-agent 700"
 
 
 def test_sandboxed_agent_reports_system_metrics_tailscale_and_links(fleet: Hosts) -> None:
-    def whole() -> Report | None:
+    def complete_report() -> Report | None:
         # Process figures need a second sample, and Tailscale is polled on its own interval, so wait for both.
-        found = report(fleet, "tokyo")
-        assert found.system is not None
-        told = {each.name for each in found.system.processes}
-        return found if told >= {"wireguard-go", "sshd"} and found.tailscale is not None else None
+        message = next_report(fleet, "tokyo")
+        assert message.system is not None
+        names = {process.name for process in message.system.processes}
+        return message if names >= {"wireguard-go", "sshd"} and message.tailscale is not None else None
 
-    found = until(fleet["tokyo"], whole)
-    system = found.system
+    message = until(fleet["tokyo"], complete_report)
+    system = message.system
     for key in ("cores", "load1", "uptime_s", "memory_bytes", "memory_available_bytes", "cpu_idle", "tcp_retransmits"):
         assert getattr(system, key) is not None, key
     has_pressure = fleet["tokyo"].ssh("cat /proc/pressure/cpu", check=False).returncode == 0
     assert (system.psi_cpu is not None) == has_pressure
     assert system.disks[0].mount == "/"
-    assert (found.tailscale.backend_state, found.tailscale.error) == ("Running", "")
-    assert {link.path: link.state for link in found.links} == {"overlay": "up", "backup": "up"}
+    assert (message.tailscale.backend_state, message.tailscale.error) == ("Running", "")
+    assert {link.path: link.state for link in message.links} == {"overlay": "up", "backup": "up"}
 
 
 def test_sandboxed_agent_reports_full_disks_on_all_mounts(fleet: Hosts) -> None:
     tokyo, mounts = fleet["tokyo"], ["/home", "/home/ssd", "/var/tmp", "/mnt/late"]
 
-    def mount_full(place: str) -> None:
-        tokyo.ssh(f"mkdir -p {place} && mount -t tmpfs -o size=4k tmpfs {place} && echo >{place}/full")
+    def mount_full(mount: str) -> None:
+        tokyo.ssh(f"mkdir -p {mount} && mount -t tmpfs -o size=4k tmpfs {mount} && echo >{mount}/full")
 
     def used() -> dict[str, float]:
-        system = report(fleet, "tokyo").system
+        system = next_report(fleet, "tokyo").system
         return {disk.mount: disk.used for disk in system.disks} if system else {}
 
-    for place in mounts[:-1]:
-        mount_full(place)
+    for mount in mounts[:-1]:
+        mount_full(mount)
     try:
         configure(fleet, "tokyo", report={"mounts": mounts})
         tokyo.ssh("systemctl restart vagus-agent")
@@ -156,27 +158,27 @@ def test_sandboxed_agent_reports_full_disks_on_all_mounts(fleet: Hosts) -> None:
         configure(fleet, "tokyo")
         tokyo.ssh(f"umount --lazy {' '.join(reversed(mounts))}; systemctl restart vagus-agent")
     for host in fleet.values():
-        until_well(host)
+        wait_until_healthy(host)
 
 
 def test_sandboxed_agent_fails_over_and_flushes_conntrack(fleet: Hosts) -> None:
     tokyo, vps = fleet["tokyo"], fleet["vps"]
     fleet.cut("overlay", "tokyo", "vps")
     try:
-        ways = f"ip route get {vps.service}; ip -6 route get {vps.service6}"
-        until(tokyo, lambda: tokyo.run(["sh", "-c", ways]).stdout.count("dev wg0 ") == 2)
+        lookups = f"ip route get {vps.service}; ip -6 route get {vps.service6}"
+        until(tokyo, lambda: tokyo.run(["sh", "-c", lookups]).stdout.count("dev wg0 ") == 2)
     finally:
-        fleet.mend()
+        fleet.restore_links()
     for host in fleet.values():
-        until_well(host)
+        wait_until_healthy(host)
     assert wording.CONNTRACK_FAILED not in journal(tokyo)
     assert "not permitted" not in journal(tokyo)
 
 
 def test_agent_reload_applies_valid_file_and_rejects_broken_one(fleet: Hosts) -> None:
     tokyo = fleet["tokyo"]
-    pid = shown(tokyo, "MainPID")
-    with onlooker(tokyo) as seen:
+    pid = unit_property(tokyo, "MainPID")
+    with monitor_routes(tokyo) as route_changes:
         configure(fleet, "tokyo", site="Shibuya")
         tokyo.ssh("systemctl reload vagus-agent")
         until(tokyo, lambda: f"{wording.RELOADED}; changed: site" in journal(tokyo))
@@ -186,13 +188,13 @@ def test_agent_reload_applies_valid_file_and_rejects_broken_one(fleet: Hosts) ->
         configure(fleet, "tokyo")
         tokyo.ssh("systemctl reload vagus-agent")
         until(tokyo, lambda: journal(tokyo).count(f"{wording.RELOADED}; changed: site") == 2)
-        assert seen() == ""
-    assert shown(tokyo, "ActiveState") == "active"
-    assert shown(tokyo, "MainPID") == pid
+        assert route_changes() == ""
+    assert unit_property(tokyo, "ActiveState") == "active"
+    assert unit_property(tokyo, "MainPID") == pid
     assert status(tokyo).startswith("2 of 2 links up")
 
 
-ASK_CONTROLLER = """
+FETCH_FLEET = """
 import urllib.request
 token = open("/var/lib/vagus-controller/token").read().strip()
 url = "http://127.0.0.1:8118/api/v1/fleet"
@@ -205,10 +207,10 @@ def test_controller_reload_applies_valid_file_and_rejects_broken_one(fleet: Host
     vps = fleet["vps"]
 
     def view() -> dict[str, Any]:
-        return dict(json.loads(vps.ssh(["python3", "-I", "-c", ASK_CONTROLLER]).stdout))
+        return dict(json.loads(vps.ssh(["python3", "-I", "-c", FETCH_FLEET]).stdout))
 
     assert {node["name"] for node in view()["nodes"]} == set(NAMES)
-    pid = shown(vps, "MainPID", "vagus-controller")
+    pid = unit_property(vps, "MainPID", "vagus-controller")
     for mode in ("recommend", "auto"):
         by_hand.configure_controller(vps, KEY, list(NAMES), failover={"mode": mode})
         vps.ssh("systemctl reload vagus-controller")
@@ -217,8 +219,8 @@ def test_controller_reload_applies_valid_file_and_rejects_broken_one(fleet: Host
     assert vps.ssh("systemctl reload vagus-controller", check=False).returncode != 0
     assert 'failover.mode: must be one of "auto", "recommend"' in journal(vps, "vagus-controller")
     by_hand.configure_controller(vps, KEY, list(NAMES))
-    assert shown(vps, "MainPID", "vagus-controller") == pid
-    assert shown(vps, "ActiveState", "vagus-controller") == "active"
+    assert unit_property(vps, "MainPID", "vagus-controller") == pid
+    assert unit_property(vps, "ActiveState", "vagus-controller") == "active"
 
 
 def test_watchdog_restarts_frozen_agent_without_losing_packets(fleet: Hosts) -> None:
@@ -226,55 +228,62 @@ def test_watchdog_restarts_frozen_agent_without_losing_packets(fleet: Hosts) -> 
     dropin = "/etc/systemd/system/vagus-agent.service.d/patience.conf"
     tokyo.write(dropin, "[Service]\nWatchdogSec=3s\n")
     tokyo.ssh("systemctl daemon-reload && systemctl restart vagus-agent")
-    until_well(tokyo)
+    wait_until_healthy(tokyo)
     fleet.cut("overlay", "tokyo", "vps")
     try:
         # Wait for the failover to the backup, so that the restarted agent has a route to adopt.
         until(tokyo, lambda: "on another path: vps" in status(tokyo))
         until(vps, lambda: "on another path: tokyo" in status(vps))
-        before, routes = shown(tokyo, "MainPID"), tokyo.run(["ip", "route", "show", "table", "5180"]).stdout
+        before, routes = unit_property(tokyo, "MainPID"), tokyo.run(["ip", "route", "show", "table", "5180"]).stdout
         assert "metric 10 " in routes
-        restarts = int(shown(tokyo, "NRestarts"))
-        with onlooker(tokyo) as seen:
+        restarts = int(unit_property(tokyo, "NRestarts"))
+        with monitor_routes(tokyo) as route_changes:
             tokyo.ssh("systemctl kill --kill-whom=main -s STOP vagus-agent")
             pings = tokyo.ping(vps.service, count=400, interval_s=0.05, timeout_s=3.0, source=tokyo.service)
             until(
                 tokyo,
-                lambda: shown(tokyo, "MainPID") not in (before, "0") and status(tokyo).startswith("1 of 2 links up"),
+                lambda: (
+                    unit_property(tokyo, "MainPID") not in (before, "0") and status(tokyo).startswith("1 of 2 links up")
+                ),
             )
-            assert seen() == "", "it found all as it wants it"
+            assert route_changes() == "", "it found all as it wants it"
         assert pings.answered == 400, pings.errors
-        assert int(shown(tokyo, "NRestarts")) == restarts + 1
+        assert int(unit_property(tokyo, "NRestarts")) == restarts + 1
         assert "Watchdog timeout" in tokyo.ssh("journalctl -u vagus-agent --no-pager").stdout
         # The journal must contain a traceback that shows where the agent hung.
         assert "Fatal Python error: Aborted" in journal(tokyo)
         assert tokyo.run(["ip", "route", "show", "table", "5180"]).stdout == routes
         assert "on another path: vps" in status(tokyo)
     finally:
-        fleet.mend()
+        fleet.restore_links()
         tokyo.ssh(f"rm {dropin} && systemctl daemon-reload && systemctl restart vagus-agent")
     for host in fleet.values():
-        until_well(host)
+        wait_until_healthy(host)
 
 
 def test_systemd_restarts_crashed_agent_but_not_after_config_error(fleet: Hosts) -> None:
     tokyo = fleet["tokyo"]
-    before = shown(tokyo, "MainPID")
+    before = unit_property(tokyo, "MainPID")
     tokyo.ssh("systemctl kill --kill-whom=main -s SEGV vagus-agent")
-    until(tokyo, lambda: shown(tokyo, "MainPID") not in (before, "0") and shown(tokyo, "ActiveState") == "active")
+    until(
+        tokyo,
+        lambda: (
+            unit_property(tokyo, "MainPID") not in (before, "0") and unit_property(tokyo, "ActiveState") == "active"
+        ),
+    )
     configure(fleet, "tokyo", nonsense=1)
     tokyo.ssh("systemctl restart vagus-agent", check=False)
-    until(tokyo, lambda: shown(tokyo, "ActiveState") == "failed")
-    assert shown(tokyo, "ExecMainStatus") == "2"
+    until(tokyo, lambda: unit_property(tokyo, "ActiveState") == "failed")
+    assert unit_property(tokyo, "ExecMainStatus") == "2"
     assert "Traceback" not in journal(tokyo)
     configure(fleet, "tokyo")
     tokyo.ssh("systemctl restart vagus-agent")
-    until_well(tokyo)
+    wait_until_healthy(tokyo)
 
 
 def test_agent_starts_by_itself_after_reboot(fleet: Hosts) -> None:
     tokyo = fleet["tokyo"]
     tokyo.reboot()
-    until_well(tokyo)
+    wait_until_healthy(tokyo)
     # An earlier test may have left the pair on its backup, so wait for the failback.
     until(tokyo, lambda: "dev tailscale0" in tokyo.run(["ip", "route", "get", fleet["vps"].service]).stdout)

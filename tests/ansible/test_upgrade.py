@@ -12,11 +12,11 @@ from pathlib import Path
 
 import pytest
 
-from hosts import Place, booted
-from site_fleet import Fleet, build_release, changed, proven, source_of, words
-from snapshot import Snapshot, left_behind
+from hosts import HostPlacement, booted
+from site_fleet import PlaybookFleet, all_proven, build_release, changed_tasks, extract_source, flat_output
+from snapshot import HostSnapshot, left_behind
 from vagus_lab.harness.routers import RouterSpec
-from vagus_lab.polling import PATIENCE_S, until
+from vagus_lab.polling import DEFAULT_TIMEOUT_S, until
 
 RELEASE_0_2 = "2f273b39f651"
 UNITS = ("wg-quick@wg-vagus", "wg-endpoints@wg-vagus", "vagus-tunnel")
@@ -24,65 +24,65 @@ UNITS = ("wg-quick@wg-vagus", "wg-endpoints@wg-vagus", "vagus-tunnel")
 
 @pytest.fixture(scope="module")
 def old_source(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return source_of(RELEASE_0_2, tmp_path_factory.mktemp("source"))
+    return extract_source(RELEASE_0_2, tmp_path_factory.mktemp("source"))
 
 
 @pytest.fixture(scope="module")
-def fleet(old_source: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
+def fleet(old_source: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[PlaybookFleet]:
     """Boot three hosts with only one behind a router, because release 0.2 supported no more than that."""
     release = build_release(tmp_path_factory.mktemp("old"), old_source)
-    places = {"tokyo": Place("10.118.0.2", "fd76::2", home="tokyo")}
-    with booted("vps", "tokyo", "austin", places=places, homes={"tokyo": RouterSpec()}) as hosts:
-        yield Fleet(hosts, release, whole=True)
+    placements = {"tokyo": HostPlacement("10.118.0.2", "fd76::2", home="tokyo")}
+    with booted("vps", "tokyo", "austin", placements=placements, homes={"tokyo": RouterSpec()}) as hosts:
+        yield PlaybookFleet(hosts, release, vps_is_node=True)
 
 
 @pytest.fixture(scope="module", autouse=True)
-def before(fleet: Fleet) -> dict[str, Snapshot]:
+def before(fleet: PlaybookFleet) -> dict[str, HostSnapshot]:
     return {name: host.snapshot() for name, host in fleet.hosts.items()}
 
 
-def backup_works(fleet: Fleet) -> None:
+def assert_backup_works(fleet: PlaybookFleet) -> None:
     pairs = [(a, b) for a in fleet.nodes for b in fleet.nodes if a is not b]
     until(lambda: all(a.ping(b.backup, count=1, timeout_s=1).answered for a, b in pairs), "pings over the backup")
-    fleet.until("/links", proven, PATIENCE_S)
+    fleet.until("/links", all_proven, DEFAULT_TIMEOUT_S)
 
 
-def assert_tunnel_units(fleet: Fleet, *wanted: str) -> None:
+def assert_tunnel_units(fleet: PlaybookFleet, *expected: str) -> None:
     for host in fleet.nodes:
         for verb in ("is-active", "is-enabled"):
-            found = tuple(unit for unit in UNITS if not host.ssh(["systemctl", verb, unit], check=False).returncode)
-            assert found == wanted, (host.name, verb)
+            actual = tuple(unit for unit in UNITS if not host.ssh(["systemctl", verb, unit], check=False).returncode)
+            assert actual == expected, (host.name, verb)
 
 
-def interfaces(fleet: Fleet) -> list[str]:
+def interface_indexes(fleet: PlaybookFleet) -> list[str]:
     return [host.ssh("cat /sys/class/net/wg-vagus/ifindex").stdout for host in fleet.nodes]
 
 
-def test_site_playbook_refuses_fleet_on_old_release_and_changes_nothing(fleet: Fleet, old_source: Path) -> None:
+def test_site_playbook_refuses_fleet_on_old_release_and_changes_nothing(fleet: PlaybookFleet, old_source: Path) -> None:
     fleet.play("site.yml", source=old_source)
-    backup_works(fleet)
-    done = fleet.play("site.yml", check=False)
-    assert done.returncode != 0
-    assert "Upgrade with rollout.yml first" in words(done)
-    assert set(changed(done).values()) == {0}
+    assert_backup_works(fleet)
+    result = fleet.play("site.yml", check=False)
+    assert result.returncode != 0
+    assert "Upgrade with rollout.yml first" in flat_output(result)
+    assert set(changed_tasks(result).values()) == {0}
 
 
 def test_upgraded_agent_works_with_existing_wg_quick_tunnel(
-    fleet: Fleet, tmp_path_factory: pytest.TempPathFactory
+    fleet: PlaybookFleet, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     fleet.release = build_release(tmp_path_factory.mktemp("new"))
-    fleet.write({"vagus_rollout_steady_s": 4})
-    fleet.until("/fleet", lambda view: not view["incidents"], PATIENCE_S)
+    fleet.write_inventory({"vagus_rollout_steady_s": 4})
+    fleet.until("/fleet", lambda view: not view["incidents"], DEFAULT_TIMEOUT_S)
     fleet.play("rollout.yml")
     fleet.play("site.yml", "--check")
     assert_tunnel_units(fleet, *UNITS[:2])
-    backup_works(fleet)
+    assert_backup_works(fleet)
 
 
 def test_site_playbook_takes_over_wg_quick_interface_node_by_node(
-    fleet: Fleet, record_property: Callable[[str, object], None]
+    fleet: PlaybookFleet, record_property: Callable[[str, object], None]
 ) -> None:
-    old = interfaces(fleet)
+    old = interface_indexes(fleet)
     migrated = threading.Event()
 
     def lost_pings(name: str) -> int:
@@ -96,40 +96,42 @@ def test_site_playbook_takes_over_wg_quick_interface_node_by_node(
         try:
             for limit in ("vps", "all"):
                 fleet.play("site.yml", "--limit", limit)
-                backup_works(fleet)
+                assert_backup_works(fleet)
         finally:
             migrated.set()
     record_property("lost_pings_at_10_a_second", {name: lost.result() for name, lost in losses.items()})
-    assert interfaces(fleet) == old
+    assert interface_indexes(fleet) == old
     assert_tunnel_units(fleet, "vagus-tunnel")
     for host in fleet.nodes:
         assert host.ssh("ip rule show priority 5190; ip -6 rule show priority 5190").stdout.count("prohibit") == 2
-    assert set(changed(fleet.play("site.yml")).values()) == {0}
+    assert set(changed_tasks(fleet.play("site.yml")).values()) == {0}
     fleet.hosts["austin"].reboot()
-    backup_works(fleet)
+    assert_backup_works(fleet)
 
 
-def test_rollback_to_0_2_restores_wg_quick_tunnel(fleet: Fleet) -> None:
+def test_rollback_to_0_2_restores_wg_quick_tunnel(fleet: PlaybookFleet) -> None:
     for limit in ("tokyo", "all"):
         fleet.play("rollback.yml", "--limit", limit)
-        backup_works(fleet)
+        assert_backup_works(fleet)
     fleet.hosts["austin"].reboot()
     assert_tunnel_units(fleet, *UNITS[:2])
-    backup_works(fleet)
+    assert_backup_works(fleet)
 
 
-def test_upgrade_with_site_playbook_can_also_drop_a_node(fleet: Fleet) -> None:
-    fleet.strangers = {"austin"}
-    fleet.write()
+def test_upgrade_with_site_playbook_can_also_drop_a_node(fleet: PlaybookFleet) -> None:
+    fleet.unmanaged = {"austin"}
+    fleet.write_inventory()
     fleet.play("site.yml", "-e", "vagus_activate=true")
     assert_tunnel_units(fleet, "vagus-tunnel")
     assert len(fleet.vps.ssh("wg show wg-vagus peers").stdout.split()) == 1
-    backup_works(fleet)
+    assert_backup_works(fleet)
 
 
-def test_uninstall_removes_both_wg_quick_and_vagus_tunnels(fleet: Fleet, before: dict[str, Snapshot]) -> None:
-    fleet.strangers = ()
-    fleet.write()
+def test_uninstall_removes_both_wg_quick_and_vagus_tunnels(
+    fleet: PlaybookFleet, before: dict[str, HostSnapshot]
+) -> None:
+    fleet.unmanaged = ()
+    fleet.write_inventory()
     fleet.play("uninstall.yml", "-e", "vagus_uninstall=proving")
     for name, host in fleet.hosts.items():
         assert left_behind(before[name], host.snapshot()) == [], name

@@ -11,26 +11,26 @@ from pathlib import Path
 
 import pytest
 
-from arm64.userlands import ARCHITECTURE, built, installed
+from arm64.userlands import ARCHITECTURE, build_arm_release, installed
 from install_release import PARTS
 from userland import SUITES, run_in
-from wheelhouse import Target
+from wheelhouse import BuildTarget
 
 
 @pytest.fixture(scope="module", params=ARCHITECTURE)
 def release(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return built(request.param, tmp_path_factory.mktemp("dist"))
+    return build_arm_release(request.param, tmp_path_factory.mktemp("dist"))
 
 
 @pytest.mark.parametrize("python", SUITES)
 def test_every_release_part_installs_and_starts_on_arm(release: Path, python: str, tmp_path: Path) -> None:
     targets = json.loads((release / "release.json").read_text())["targets"]
-    target = Target(next(iter(targets)).partition("-")[0], python)
+    target = BuildTarget(next(iter(targets)).partition("-")[0], python)
     assert str(target) in targets
     arch = ARCHITECTURE[target.platform]
     with installed(release, target, ",".join(PARTS), tmp_path) as root:
         machine = run_in(root, arch, ["python3", "-c", "import os; print(os.uname().machine)"], "uname")
         assert machine.strip() == target.platform
         for program in ("vagus-agent", "vagus-controller", "vagusctl"):
-            said = run_in(root, arch, [f"/opt/vagus/current/bin/{program}", "--help"], program)
-            assert "usage" in said.lower()
+            output = run_in(root, arch, [f"/opt/vagus/current/bin/{program}", "--help"], program)
+            assert "usage" in output.lower()

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from build_release import build
 from userland import SUITES, check_machine, emulated, run_in, unpack
-from wheelhouse import Target, Wheelhouse, default_cache
+from wheelhouse import BuildTarget, Wheelhouse, default_cache
 
 REPOSITORY = Path(__file__).parents[2]
 INSIDE = Path(__file__).parent / "inside"
@@ -20,18 +20,18 @@ ARCHITECTURE = {"aarch64": "arm64", "armv7l": "armhf"}
 PACKAGES = ("python3", "coreutils", "dash", "libstdc++6", "zlib1g")
 
 
-def built(platform: str, folder: Path) -> Path:
+def build_arm_release(platform: str, folder: Path) -> Path:
     """Build a release for `platform` and every supported Python.
 
     Dependencies without published wheels are compiled once, which takes minutes.
     """
     check_machine()
-    house = Wheelhouse(default_cache(), print)
-    return build(house, REPOSITORY, folder, [Target(platform, python) for python in SUITES], may_compile=True)
+    wheelhouse = Wheelhouse(default_cache(), print)
+    return build(wheelhouse, REPOSITORY, folder, [BuildTarget(platform, python) for python in SUITES], may_compile=True)
 
 
 @contextmanager
-def installed(release: Path, target: Target, parts: str, folder: Path) -> Iterator[Path]:
+def installed(release: Path, target: BuildTarget, parts: str, folder: Path) -> Iterator[Path]:
     """Install the release in an ARM root and yield its path. Its programs can run until the context exits."""
     check_machine()
     arch = ARCHITECTURE[target.platform]
@@ -49,7 +49,7 @@ def installed(release: Path, target: Target, parts: str, folder: Path) -> Iterat
             "--parts",
             parts,
         ]
-        said = json.loads(run_in(folder, arch, install, f"installing the release for {target}"))
-        assert said["changed"] is True
-        assert said["active"] == said["version"]
+        result = json.loads(run_in(folder, arch, install, f"installing the release for {target}"))
+        assert result["changed"] is True
+        assert result["active"] == result["version"]
         yield folder

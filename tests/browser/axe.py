@@ -10,17 +10,17 @@ from playwright.sync_api import Page
 _SOURCE = (Path(__file__).parent / "vendor" / "axe.min.js").read_text(encoding="utf-8")
 
 
-def serious(page: Page, *rules: str) -> list[str]:
+def serious_violations(page: Page, *rules: str) -> list[str]:
     """Return axe's serious and critical findings as text. If `rules` are given, check only those."""
     if not page.evaluate("'axe' in window"):
         page.evaluate(_SOURCE)
     options = {"resultTypes": ["violations"]} | ({"runOnly": list(rules)} if rules else {})
-    found: list[dict[str, Any]] = page.evaluate(
+    violations: list[dict[str, Any]] = page.evaluate(
         "options => axe.run(document, options).then(r => r.violations)", options
     )
     return [
-        f"{each['id']}: {node['html'][:160]}: {node['failureSummary']}"
-        for each in found
-        if each["impact"] in ("serious", "critical")
-        for node in each["nodes"][:3]
+        f"{violation['id']}: {node['html'][:160]}: {node['failureSummary']}"
+        for violation in violations
+        if violation["impact"] in ("serious", "critical")
+        for node in violation["nodes"][:3]
     ]

@@ -15,12 +15,12 @@ from vagus_controller.models.records import (
 from vagus_controller.models.views import ChannelView
 
 
-def overlay_of_osaka(incident_id: int = 12) -> IncidentView:
+def osaka_overlay_incident(incident_id: int = 12) -> IncidentView:
     """Return an incident in which the overlay of three pairs failed at once, putting etcd's quorum at risk."""
-    return overlay_of(OSAKA, (f"{BERLIN}--{OSAKA}", f"{LISBON}--{OSAKA}", f"{OSAKA}--{VPS}"), incident_id)
+    return overlay_incident(OSAKA, (f"{BERLIN}--{OSAKA}", f"{LISBON}--{OSAKA}", f"{OSAKA}--{VPS}"), incident_id)
 
 
-def overlay_of(node: str, links: tuple[str, ...], incident_id: int) -> IncidentView:
+def overlay_incident(node: str, links: tuple[str, ...], incident_id: int) -> IncidentView:
     dead = tuple(
         TroubleView(
             kind="link",
@@ -78,7 +78,7 @@ def overlay_of(node: str, links: tuple[str, ...], incident_id: int) -> IncidentV
     )
 
 
-def spike_of_last_week(incident_id: int = 7) -> IncidentView:
+def past_spike_incident(incident_id: int = 7) -> IncidentView:
     return IncidentView(
         id=incident_id,
         at=AT - 7 * 86_400,
@@ -103,8 +103,8 @@ def brief(incident: IncidentView) -> IncidentBrief:
         age_s=incident.duration_s,
         cause=incident.cause,
         did=incident.did,
-        troubles=sum(not each.over for each in incident.troubles),
-        causes=sum(not each.over and each.is_cause for each in incident.troubles),
+        troubles=sum(not trouble.over for trouble in incident.troubles),
+        causes=sum(not trouble.over and trouble.is_cause for trouble in incident.troubles),
         acknowledged_by=incident.acknowledged_by,
     )
 

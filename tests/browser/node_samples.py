@@ -6,16 +6,16 @@ from msgspec.structs import replace
 
 from browser import samples
 from browser.samples import BERLIN, OSAKA
-from vagus_controller.core.detect.machine.detector import Machines
+from vagus_controller.core.detect.machine.detector import MachineDetector
 from vagus_controller.models.views import FleetView
-from vagus_controller.views.snapshot import shown
+from vagus_controller.views.snapshot import verdict_view
 from vagus_protocol.messages import DiskIo, Etcd, EtcdMember, Process, Service, Tailscale, Throttling, Unwritten
 
 
-def talkative() -> FleetView:
-    """Return the `bad_hour` fleet with a detailed report from Osaka: CPU, disks, processes, etcd and services."""
-    fleet = samples.bad_hour()
-    node = next(each for each in fleet.nodes if each.name == OSAKA)
+def detailed_report() -> FleetView:
+    """Return the `troubled` fleet with a detailed report from Osaka: CPU, disks, processes, etcd and services."""
+    fleet = samples.troubled()
+    node = next(entry for entry in fleet.nodes if entry.name == OSAKA)
     assert node.report is not None
     assert node.report.system is not None
     system = replace(
@@ -56,14 +56,14 @@ def talkative() -> FleetView:
             Service(name="Longhorn", ok=False, peer=BERLIN, reason="connection refused at 10.70.0.1:9500"),
         ),
     )
-    nodes = tuple(replace(each, report=report) if each.name == OSAKA else each for each in fleet.nodes)
+    nodes = tuple(replace(entry, report=report) if entry.name == OSAKA else entry for entry in fleet.nodes)
     return replace(fleet, nodes=nodes)
 
 
-def worn() -> FleetView:
+def failing_hardware() -> FleetView:
     """Return the healthy fleet, except that Osaka's SD card is read-only and its power supply is too weak."""
-    fleet, machines = samples.calm(), Machines()
-    node = next(each for each in fleet.nodes if each.name == OSAKA)
+    fleet, machines = samples.healthy(), MachineDetector()
+    node = next(entry for entry in fleet.nodes if entry.name == OSAKA)
     assert node.report is not None
     assert node.report.system is not None
     report = replace(
@@ -73,5 +73,5 @@ def worn() -> FleetView:
     )
     for now in (0.0, 20.0, 40.0):
         machines.on_report(OSAKA, report, now)
-    node = replace(node, report=report, machine=shown(machines.verdicts[OSAKA], 60.0))
-    return replace(fleet, nodes=tuple(node if each.name == OSAKA else each for each in fleet.nodes))
+    node = replace(node, report=report, machine=verdict_view(machines.verdicts[OSAKA], 60.0))
+    return replace(fleet, nodes=tuple(node if entry.name == OSAKA else entry for entry in fleet.nodes))

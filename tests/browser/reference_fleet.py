@@ -18,40 +18,40 @@ from typing import Any
 from msgspec.structs import replace
 
 from sim import settings
-from sim.broker import Broker
-from sim.chief import Chief
-from sim.engine import Engine
-from sim.etcd import Cluster
+from sim.broker import SimBroker
+from sim.chief import SimController
+from sim.engine import Scheduler
+from sim.etcd import SimEtcd
 from sim.faults import Faults
 from sim.links import CoarseLinks
-from sim.member import Member
-from sim.network import Network
+from sim.member import SimAgent
+from sim.network import SimNetwork
 from vagus_agent import config as agent
-from vagus_agent.overlay.checks import Connection
+from vagus_agent.overlay.checks import TailscaleConnection
 from vagus_controller import config as controller
 from vagus_controller.core.engine import TICK_S
-from vagus_controller.history.availability import Availability, Meter, Sample
+from vagus_controller.history.availability import Availability, AvailabilityMeter, AvailabilitySample
 from vagus_controller.models.records import IncidentView, LedgerEntry
 from vagus_controller.models.views import FleetView
-from vagus_controller.views.snapshot import Snapshot
+from vagus_controller.views.snapshot import EngineSnapshot
 from vagus_protocol.codec import decode, encode
 from vagus_protocol.messages import Disk, Relay, Report, System, Tailscale, Throttling
 
 Sites = Mapping[str, tuple[str, ...]]
 
 
-def homes(**sizes: int) -> Sites:
+def home_sites(**sizes: int) -> Sites:
     return {site: tuple(f"{site}-{number + 1}" for number in range(size)) for site, size in sizes.items()}
 
 
-REFERENCE: Sites = {"cloud": ("vps",), **homes(austin=5, berlin=4, lima=4, tokyo=4)}
-THREE: Sites = homes(austin=1, berlin=1, tokyo=1)
-HUNDRED: Sites = {"cloud": ("vps",), **homes(austin=20, berlin=20, lima=19, oslo=20, tokyo=20)}
+REFERENCE: Sites = {"cloud": ("vps",), **home_sites(austin=5, berlin=4, lima=4, tokyo=4)}
+THREE: Sites = home_sites(austin=1, berlin=1, tokyo=1)
+HUNDRED: Sites = {"cloud": ("vps",), **home_sites(austin=20, berlin=20, lima=19, oslo=20, tokyo=20)}
 MEMBERS = ("austin-1", "berlin-1", "tokyo-1")
 # The site behind carrier-grade NAT, whose pairs with other homes are relayed.
 CGNAT = "lima"
 # Site coordinates, chosen so that the distance between two sites is their round-trip time in milliseconds.
-_WHERE = {
+_COORDINATES = {
     "cloud": (0, 0),
     "austin": (-52, 5),
     "berlin": (42, 10),
@@ -60,18 +60,18 @@ _WHERE = {
     "tokyo": (5, 92),
 }
 # The largest fleet that is a full mesh, because an agent supports at most 80 peers.
-_FULL_MESH_UP_TO = 81
+_MAX_FULL_MESH = 81
 _GIB = 2**30
 
 
-class _Unwatched:
+class _NullInvariants:
     """A stand-in for the simulation's invariant checker that ignores every call."""
 
     def __getattr__(self, name: str) -> Callable[..., None]:
         return lambda *arguments: None
 
 
-class _Controller(Chief):
+class _MetricsController(SimController):
     """A simulated controller that adds machine metrics to incoming reports.
 
     `tasks` overrides the number of running tasks for individual nodes.
@@ -83,16 +83,16 @@ class _Controller(Chief):
 
     def received(self, topic: str, payload: bytes, retained: bool) -> None:
         if topic.endswith("/report") and isinstance(report := decode(payload, Report), Report):
-            system = _machine(report.node, self.process.now, self.tasks.get(report.node))
+            system = _machine_metrics(report.node, self.process.now, self.tasks.get(report.node))
             payload = encode(replace(report, system=system, tailscale=Tailscale(backend_state="Running")))
         super().received(topic, payload, retained)
 
 
-def _machine(node: str, now: float, tasks: int | None) -> System:
-    own = random.Random(zlib.crc32(node.encode()))
+def _machine_metrics(node: str, now: float, tasks: int | None) -> System:
+    rng = random.Random(zlib.crc32(node.encode()))
     pi, server = node != "vps", node in MEMBERS
-    load = tasks or own.uniform(0.3, 1.3) + 0.9 * server + 0.05 * math.sin(now / 20)
-    memory, disk = (4 if pi else 2) * _GIB, own.uniform(0.2, 0.66)
+    load = tasks or rng.uniform(0.3, 1.3) + 0.9 * server + 0.05 * math.sin(now / 20)
+    memory, disk = (4 if pi else 2) * _GIB, rng.uniform(0.2, 0.66)
     return System(
         cores=4 if pi else 2,
         load1=round(load, 2),
@@ -100,11 +100,11 @@ def _machine(node: str, now: float, tasks: int | None) -> System:
         load15=round(load, 2),
         runnable=tasks or 1,
         blocked=0,
-        uptime_s=own.uniform(3, 60) * 86400 + now,
+        uptime_s=rng.uniform(3, 60) * 86400 + now,
         memory_bytes=memory,
-        memory_available_bytes=int(memory * (1 - own.uniform(0.22, 0.5) - 0.2 * server)),
+        memory_available_bytes=int(memory * (1 - rng.uniform(0.22, 0.5) - 0.2 * server)),
         disks=(Disk(mount="/", used=disk, free_bytes=int(32 * _GIB * (1 - disk))),),
-        temperature_c=round(own.uniform(44, 57) + 7 * server + 14 * bool(tasks), 1) if pi else None,
+        temperature_c=round(rng.uniform(44, 57) + 7 * server + 14 * bool(tasks), 1) if pi else None,
         throttling=Throttling() if pi else None,
     )
 
@@ -120,16 +120,25 @@ class SimulatedFleet(Faults):
         self.sites = sites
         self._site_of = {node: site for site, nodes in sites.items() for node in nodes}
         nodes = tuple(self._site_of)
-        rng, nobody = random.Random(1), _Unwatched()
-        self.trace = lambda who, text: None
-        self.engine = Engine()
-        self.network = Network(nodes, settings.PATHS, rng)
-        self.broker = Broker(self.engine, rng, self.trace)
-        links = CoarseLinks(self.engine, self.network, rng)
+        rng, invariants = random.Random(1), _NullInvariants()
+        self.trace = lambda source, text: None
+        self.scheduler = Scheduler()
+        self.network = SimNetwork(nodes, settings.PATHS, rng)
+        self.broker = SimBroker(self.scheduler, rng, self.trace)
+        links = CoarseLinks(self.scheduler, self.network, rng)
         voters = tuple(node for node in MEMBERS if node in nodes)
-        self.etcd = Cluster(self.engine, self.network, voters, lambda a, b: self.members[a].paths()[b], rng)
-        self.members = {
-            node: Member(self.engine, self.broker, links, self._agent(node), self.etcd.facts, rng, nobody, self.trace)
+        self.etcd = SimEtcd(self.scheduler, self.network, voters, lambda a, b: self.agents[a].paths()[b], rng)
+        self.agents = {
+            node: SimAgent(
+                self.scheduler,
+                self.broker,
+                links,
+                self._agent_config(node),
+                self.etcd.facts,
+                rng,
+                invariants,
+                self.trace,
+            )
             for node in nodes
         }
         for a, b in combinations(nodes, 2):
@@ -137,21 +146,23 @@ class SimulatedFleet(Faults):
         config = controller.Config(
             fleet=settings.FLEET,
             name="controller",
-            mqtt=controller.Mqtt(brokers=(controller.Broker(host="broker"),)),
+            mqtt=controller.MqttConfig(brokers=(controller.BrokerConfig(host="broker"),)),
             fleet_key_file="",
-            failover=controller.Failover(**failover),
+            failover=controller.FailoverConfig(**failover),
             # The simulation requires a drill schedule, so use one that is due only on 29 February.
-            drill=controller.Drill(schedule="0 4 29 2 *"),
+            drill=controller.DrillConfig(schedule="0 4 29 2 *"),
         )
-        self.controller = _Controller("controller", self.engine, self.broker, config, rng, nobody, self.trace)
-        self.chiefs = {"controller": self.controller}
-        self.availability, self._meter = Availability(), Meter()
+        self.controller = _MetricsController(
+            "controller", self.scheduler, self.broker, config, rng, invariants, self.trace
+        )
+        self.controllers = {"controller": self.controller}
+        self.availability, self._meter = Availability(), AvailabilityMeter()
         self.ledger: dict[int, LedgerEntry] = {}
-        self._wall_ahead = time.time() - history_s
+        self._wall_offset_s = time.time() - history_s
         self._set_clock()
         self.controller.start()
         self._record_ledger()
-        for member in self.members.values():
+        for member in self.agents.values():
             member.start()
         self.run(20)
 
@@ -167,21 +178,24 @@ class SimulatedFleet(Faults):
             for peer in site_of
             if peer != node
             and (
-                len(site_of) <= _FULL_MESH_UP_TO
+                len(site_of) <= _MAX_FULL_MESH
                 or {node, peer} <= hubs
                 or (site_of[node] == site_of[peer] and bool({node, peer} & hubs))
             )
         ]
 
-    def _agent(self, node: str) -> agent.Config:
+    def _agent_config(self, node: str) -> agent.Config:
         number = {name: index + 1 for index, name in enumerate(self._site_of)}
         return agent.Config(
             fleet=settings.FLEET,
             node=node,
             site=self._site_of[node],
             addresses=(ip_address(f"10.99.0.{number[node]}"),),
-            paths=(agent.Path(name="overlay", interface="tailscale0"), agent.Path(name="backup", interface="wg0")),
-            mqtt=agent.Mqtt(brokers=(agent.Broker(host="broker"),)),
+            paths=(
+                agent.PathConfig(name="overlay", interface="tailscale0"),
+                agent.PathConfig(name="backup", interface="wg0"),
+            ),
+            mqtt=agent.MqttConfig(brokers=(agent.BrokerConfig(host="broker"),)),
             keys_file="",
             peers=tuple(
                 agent.Peer(
@@ -191,53 +205,53 @@ class SimulatedFleet(Faults):
                 )
                 for peer in self._peers(node)
             ),
-            etcd=agent.Etcd() if node in MEMBERS else None,
+            etcd=agent.EtcdConfig() if node in MEMBERS else None,
         )
 
     def _connect(self, a: str, b: str) -> None:
         x, y = self._site_of[a], self._site_of[b]
         relayed = x != y and CGNAT in (x, y) and "cloud" not in (x, y)
-        rtt_ms = math.dist(_WHERE[x], _WHERE[y]) * (1.04 if relayed else 1) or 0.6
+        rtt_ms = math.dist(_COORDINATES[x], _COORDINATES[y]) * (1.04 if relayed else 1) or 0.6
         transport = "relayed" if relayed else "lan" if x == y else "direct"
         connections = {
-            "overlay": Connection(Relay.DERP if relayed else Relay.DIRECT, transport, "DERP sao" * relayed),
-            "backup": Connection(None, transport, "vps" * relayed),
+            "overlay": TailscaleConnection(Relay.DERP if relayed else Relay.DIRECT, transport, "DERP sao" * relayed),
+            "backup": TailscaleConnection(None, transport, "vps" * relayed),
         }
         for node, peer in ((a, b), (b, a)):
             for path, connection in connections.items():
                 self.network.wires[node, peer, path].delay = rtt_ms / 2000 * (1.03 if path == "backup" else 1)
-                self.members[node].relays[peer, path] = connection
+                self.agents[node].relays[peer, path] = connection
 
     def _record_ledger(self) -> None:
         assert self.controller.incident_service is not None
         incidents = self.controller.incident_service.incidents
-        acted = incidents.acted
+        acted = incidents.on_action
 
         def record(entry: LedgerEntry, now: float) -> None:
             self.ledger[entry.id] = replace(entry, at=self.ledger[entry.id].at if entry.id in self.ledger else self.at)
             acted(entry, now)
 
-        incidents.acted = record
+        incidents.on_action = record
 
     def _set_clock(self) -> None:
         self.controller.set_clock(self.at - self.controller.clocks[1])
 
     @property
     def at(self) -> float:
-        return self.engine.now + self._wall_ahead
+        return self.scheduler.now + self._wall_offset_s
 
     def run(self, seconds: float) -> None:
         for _ in range(round(seconds / TICK_S)):
-            self.engine.events = 0
-            self.engine.run(self.engine.now + TICK_S)
-            self._last = self._meter.sample(self.controller.brain, self.controller.process.now)
-            self.availability.add(self.at, self._last)
+            self.scheduler.events = 0
+            self.scheduler.run(self.scheduler.now + TICK_S)
+            self._last_sample = self._meter.sample(self.controller.engine, self.controller.process.now)
+            self.availability.add(self.at, self._last_sample)
 
-    def hold(self, seconds: float) -> None:
+    def skip_time(self, seconds: float) -> None:
         """Advance the wall clock without simulating anything, by repeating the last availability sample."""
-        minute = Sample(*(60 / TICK_S * each for each in self._last[:-1]))
+        minute = AvailabilitySample(*(60 / TICK_S * value for value in self._last_sample[:-1]))
         for _ in range(round(seconds / 60)):
-            self._wall_ahead += 60
+            self._wall_offset_s += 60
             self.availability.add(self.at, minute)
         self._set_clock()
 
@@ -249,18 +263,18 @@ class SimulatedFleet(Faults):
 
     def power_off(self, *nodes: str) -> None:
         for node in nodes:
-            self.members[node].crash(reboot=True)
+            self.agents[node].crash(reboot=True)
             self.etcd.stopped.add(node)
         if "vps" in nodes:
-            for node, member in self.members.items():
+            for node, member in self.agents.items():
                 for (peer, path), connection in member.relays.items():
                     if connection.relayed_by == "vps":
                         self.network.change((node, peer, path), cut=True)
 
     def incidents(self) -> list[IncidentView]:
-        return list(self.controller.incident_service.incidents.every(self.controller.process.now))
+        return list(self.controller.incident_service.incidents.reports(self.controller.process.now))
 
     def view(self) -> FleetView:
-        brain, now = self.controller.brain, self.controller.process.now
+        engine, now = self.controller.engine, self.controller.process.now
         briefs = self.controller.incident_service.incidents.briefs(now)
-        return Snapshot(brain, now, at=self.at, broker="127.0.0.1:8883", incidents=briefs).whole()
+        return EngineSnapshot(engine, now, at=self.at, broker="127.0.0.1:8883", incidents=briefs).full_view()

@@ -72,7 +72,7 @@ def verdict(
     )
 
 
-def pi(load1: float, *, temperature_c: float = 52.4, psi: bool = True, memory_used: float = 0.41) -> System:
+def pi_metrics(load1: float, *, temperature_c: float = 52.4, psi: bool = True, memory_used: float = 0.41) -> System:
     """Return the system metrics of a Raspberry Pi 4 with 4 GiB of memory."""
     total = 3_970_000_000
     return System(
@@ -164,24 +164,24 @@ def path_view(
     rtt_s: float,
     *,
     state: LinkState = LinkState.UP,
-    found: VerdictView | None = None,
+    link_verdict: VerdictView | None = None,
     loss: float = 0.0,
     relay: Relay | None = None,
 ) -> PathView:
     ends = []
-    for here, peer in ((a, b), (b, a)):
-        seen = link(peer, path, rtt_s, state=state, loss=loss)
+    for end, peer in ((a, b), (b, a)):
+        end_link = link(peer, path, rtt_s, state=state, loss=loss)
         if relay is not None:
-            seen = Link(**{field: getattr(seen, field) for field in Link.__struct_fields__} | {"relay": relay})
-        ends.append(LinkEnd(node=here, link=seen))
+            end_link = Link(**{field: getattr(end_link, field) for field in Link.__struct_fields__} | {"relay": relay})
+        ends.append(LinkEnd(node=end, link=end_link))
     down = state is LinkState.DOWN
     return PathView(
         path=path,
-        verdict=found
+        verdict=link_verdict
         or verdict("link", f"{a}--{b}/{path}", "up", Severity.OK, "both ends get their answers in time and in order"),
         ends=(ends[0], ends[1]),
         proven=not down,
-        unusable=found is not None and found.state in UNUSABLE,
+        unusable=link_verdict is not None and link_verdict.state in UNUSABLE,
         unproven=f"no answer for 41 s at {a} and {b}" if down else "",
         transport="" if down else "relayed" if relay is Relay.DERP else "direct",
         relayed_by="DERP" if relay is Relay.DERP else "",
@@ -227,7 +227,7 @@ def moved_pair(a: str, b: str, overlay_s: float, backup_s: float) -> PairView:
         reason="the overlay is down from both ends and the backup is proven; home after 60 s of proven overlay",
         since_s=40.6,
         paths=(
-            path_view(a, b, "overlay", overlay_s, state=LinkState.DOWN, found=dead),
+            path_view(a, b, "overlay", overlay_s, state=LinkState.DOWN, link_verdict=dead),
             path_view(a, b, "backup", backup_s),
         ),
     )
@@ -235,7 +235,7 @@ def moved_pair(a: str, b: str, overlay_s: float, backup_s: float) -> PairView:
 
 def relayed_pair(a: str, b: str) -> PairView:
     """Return a pair whose overlay goes through a DERP relay, but still carries its traffic."""
-    found = verdict(
+    link_verdict = verdict(
         "link",
         f"{a}--{b}/overlay",
         "relayed",
@@ -243,16 +243,16 @@ def relayed_pair(a: str, b: str) -> PairView:
         "Tailscale carries this pair by a DERP relay, eight times slower than direct",
         since_s=720.0,
     )
-    home = pair(a, b, 0.212, 0.031)
-    relayed = path_view(a, b, "overlay", 0.212, found=found, loss=0.012, relay=Relay.DERP)
-    fields = {field: getattr(home, field) for field in PairView.__struct_fields__}
+    on_primary = pair(a, b, 0.212, 0.031)
+    relayed = path_view(a, b, "overlay", 0.212, link_verdict=link_verdict, loss=0.012, relay=Relay.DERP)
+    fields = {field: getattr(on_primary, field) for field in PairView.__struct_fields__}
     return PairView(
         **fields
         | {
             "status": "waiting",
             "since_s": 720.0,
             "reason": "wants the backup, for the overlay is relayed; site lisbon is paused by ines: router swap",
-            "paths": (relayed, home.paths[1]),
+            "paths": (relayed, on_primary.paths[1]),
         }
     )
 
@@ -323,13 +323,13 @@ def aged(fleet: FleetView, by_s: float) -> FleetView:
 BERLIN, LISBON, OSAKA, VPS = "pi-berlin", "pi-lisbon", "pi-osaka", "vps-fra"
 
 
-def calm() -> FleetView:
+def healthy() -> FleetView:
     """Return a healthy fleet of four nodes and six pairs."""
     nodes = (
-        node(BERLIN, "berlin", pi(0.9)),
-        node(LISBON, "lisbon", pi(0.4, psi=False)),
-        node(OSAKA, "osaka", pi(1.2, temperature_c=58.0)),
-        node(VPS, "frankfurt", vps()),
+        node(BERLIN, "berlin", pi_metrics(0.9)),
+        node(LISBON, "lisbon", pi_metrics(0.4, psi=False)),
+        node(OSAKA, "osaka", pi_metrics(1.2, temperature_c=58.0)),
+        node(VPS, "frankfurt", vps_metrics()),
     )
     pairs = (
         pair(BERLIN, LISBON, 0.046, 0.051),
@@ -348,7 +348,7 @@ def calm() -> FleetView:
     )
 
 
-def vps() -> System:
+def vps_metrics() -> System:
     """Return the system metrics of a VPS, which has no temperature sensor or firmware flags."""
     return System(
         cores=2,
@@ -367,19 +367,19 @@ def vps() -> System:
 
 def with_sensors(name: str, **sensors: float) -> FleetView:
     """Return the healthy fleet with the given sensor readings on the node `name`."""
-    still = calm()
+    base = healthy()
     nodes = tuple(
-        replace(each, report=replace(each.report, system=replace(each.report.system, sensors=sensors)))
-        if each.name == name
-        else each
-        for each in still.nodes
+        replace(node, report=replace(node.report, system=replace(node.report.system, sensors=sensors)))
+        if node.name == name
+        else node
+        for node in base.nodes
     )
-    return replace(still, nodes=nodes)
+    return replace(base, nodes=nodes)
 
 
-def bad_hour() -> FleetView:
+def troubled() -> FleetView:
     """Return a fleet with three problems: Osaka's overlay is dead, one pair is relayed, and Osaka has a load spike."""
-    still = calm()
+    base = healthy()
     spike = verdict(
         "load",
         OSAKA,
@@ -388,19 +388,19 @@ def bad_hour() -> FleetView:
         "6.3 tasks per core for 38 s, and they wait for the disk: mmcblk0 is busy 97 %, tailscaled takes 4 %",
         since_s=38.0,
     )
-    hot = pi(25.1, temperature_c=81.3, memory_used=0.78)
+    hot = pi_metrics(25.1, temperature_c=81.3, memory_used=0.78)
     fields = {field: getattr(hot, field) for field in System.__struct_fields__}
     slowed = System(**fields | {"throttling": Throttling(undervoltage=True, throttled=True)})
     nodes = (
-        still.nodes[0],
-        still.nodes[1],
+        base.nodes[0],
+        base.nodes[1],
         node(OSAKA, "osaka", slowed, load=spike, tailscale=Tailscale(backend_state="Running")),
-        still.nodes[3],
+        base.nodes[3],
     )
     pairs = (
-        still.pairs[0],
+        base.pairs[0],
         moved_pair(BERLIN, OSAKA, 0.231, 0.244),
-        still.pairs[2],
+        base.pairs[2],
         moved_pair(LISBON, OSAKA, 0.268, 0.281),
         relayed_pair(LISBON, VPS),
         moved_pair(OSAKA, VPS, 0.222, 0.235),
@@ -428,23 +428,23 @@ def bad_hour() -> FleetView:
     )
 
 
-def blind() -> FleetView:
+def broker_lost() -> FleetView:
     """Return the healthy fleet as shown by a controller that lost its broker 40 s ago."""
-    seen = verdict(
+    observer = verdict(
         "controller", "brain-1", "blind", Severity.CRITICAL, "no broker session for 40 s: connection lost", since_s=40.0
     )
-    summary = f"This controller is in doubt about itself: {seen.reason}"
-    return replace(calm(), summary=summary, severity=Severity.CRITICAL, observer=seen, broker="")
+    summary = f"This controller is in doubt about itself: {observer.reason}"
+    return replace(healthy(), summary=summary, severity=Severity.CRITICAL, observer=observer, broker="")
 
 
 def standby() -> FleetView:
-    """Return the `bad_hour` fleet as shown by a standby controller."""
-    return replace(bad_hour(), controller="brain-2", epoch=0, leads=False, standing="brain-1 is the leader in epoch 3")
+    """Return the `troubled` fleet as shown by a standby controller."""
+    return replace(troubled(), controller="brain-2", epoch=0, leads=False, standing="brain-1 is the leader in epoch 3")
 
 
 def empty() -> FleetView:
     """Return the view of a controller to which no node has reported yet."""
-    nothing = QuorumView(
+    no_quorum = QuorumView(
         verdict=verdict("quorum", "fleet", "none", Severity.UNKNOWN, "no node runs etcd"),
         leader="",
         term=None,
@@ -454,47 +454,47 @@ def empty() -> FleetView:
         members=(),
         leader_changes_1h=0,
     )
-    return fleet_view("No node has reported yet", Severity.UNKNOWN, (), (), quorum_view=nothing)
+    return fleet_view("No node has reported yet", Severity.UNKNOWN, (), (), quorum_view=no_quorum)
 
 
-def one_from_loss() -> FleetView:
+def quorum_at_risk() -> FleetView:
     """Return a fleet whose quorum is at risk: Osaka's etcd member is down, and Lisbon's disk is busy."""
-    still = calm()
+    base = healthy()
     members = tuple(
         replace(member, etcd=Etcd(answering=False, reason="connection refused")) if member.node == OSAKA else member
-        for member in still.quorum.members
+        for member in base.quorum.members
     )
     reason = "2 of 3 members read: one more failure loses quorum"
     quorum_view = replace(
-        still.quorum,
+        base.quorum,
         verdict=verdict("quorum", "fleet", "at-risk", Severity.WARNING, reason, f"{OSAKA}: connection refused"),
         answering=2,
         margin=0,
         members=members,
     )
-    slow = replace(pi(0.4, psi=False), disk_io=(DiskIo(device="mmcblk0", busy=0.97),))
+    slow = replace(pi_metrics(0.4, psi=False), disk_io=(DiskIo(device="mmcblk0", busy=0.97),))
     lisbon = node(LISBON, "lisbon", slow)
     assert lisbon.report is not None
     lisbon = replace(lisbon, report=replace(lisbon.report, seq=lisbon.report.seq + 1))
-    nodes = tuple(lisbon if each.name == LISBON else each for each in still.nodes)
-    return replace(still, summary="etcd quorum is at risk", severity=Severity.WARNING, nodes=nodes, quorum=quorum_view)
+    nodes = tuple(lisbon if entry.name == LISBON else entry for entry in base.nodes)
+    return replace(base, summary="etcd quorum is at risk", severity=Severity.WARNING, nodes=nodes, quorum=quorum_view)
 
 
 def recommended() -> FleetView:
     """Return a fleet with one move that waits for an operator's approval."""
-    still = calm()
-    asked = replace(
+    base = healthy()
+    pending = replace(
         relayed_pair(LISBON, VPS),
         status="recommended",
         reason="overlay is relayed; backup is proven and 7 times faster",
     )
-    pairs = tuple(asked if each.name == asked.name else each for each in still.pairs)
-    return replace(still, summary="One move is recommended", severity=Severity.WARNING, mode="recommend", pairs=pairs)
+    pairs = tuple(pending if entry.name == pending.name else entry for entry in base.pairs)
+    return replace(base, summary="One move is recommended", severity=Severity.WARNING, mode="recommend", pairs=pairs)
 
 
 def stuck() -> FleetView:
     """Return a fleet in which both paths of one pair are dead."""
-    still = calm()
+    base = healthy()
     gone = moved_pair(BERLIN, OSAKA, 0.231, 0.244)
     backup = path_view(
         BERLIN,
@@ -502,7 +502,7 @@ def stuck() -> FleetView:
         "backup",
         0.244,
         state=LinkState.DOWN,
-        found=verdict("link", f"{BERLIN}--{OSAKA}/backup", "down", Severity.CRITICAL, "no answer", since_s=41.0),
+        link_verdict=verdict("link", f"{BERLIN}--{OSAKA}/backup", "down", Severity.CRITICAL, "no answer", since_s=41.0),
     )
     lost = replace(
         gone,
@@ -513,18 +513,18 @@ def stuck() -> FleetView:
         reason="the overlay is down and the backup is not proven: no answer for 41 s",
         paths=(gone.paths[0], backup),
     )
-    pairs = tuple(lost if each.name == lost.name else each for each in still.pairs)
-    return replace(still, summary="pi-berlin ↔ pi-osaka cannot move", severity=Severity.CRITICAL, pairs=pairs)
+    pairs = tuple(lost if pair.name == lost.name else pair for pair in base.pairs)
+    return replace(base, summary="pi-berlin ↔ pi-osaka cannot move", severity=Severity.CRITICAL, pairs=pairs)
 
 
-def wide(count: int = 1000, sites: int = 50) -> FleetView:
+def ring(count: int = 1000, sites: int = 50) -> FleetView:
     """Return a ring of `count` nodes in `sites` sites, each linked to two neighbours on either side."""
     names = [f"node-{number:04}" for number in range(count)]
     ends = sorted({(min(a, b), max(a, b)) for a in range(count) for b in ((a + 1) % count, (a + 2) % count)})
     return fleet_view(
         f"All is well: {count} nodes, {len(ends)} pairs",
         Severity.OK,
-        tuple(node(name, f"site-{number % sites:02}", pi(0.5)) for number, name in enumerate(names)),
+        tuple(node(name, f"site-{number % sites:02}", pi_metrics(0.5)) for number, name in enumerate(names)),
         tuple(pair(names[a], names[b], 0.031, 0.036) for a, b in ends),
         quorum_view=quorum(tuple(names[:5]), leader=names[0]),
     )
@@ -536,7 +536,7 @@ def one_site(count: int = 100) -> FleetView:
     return replace(fleet, nodes=tuple(replace(node, site="") for node in fleet.nodes))
 
 
-def as_many_sites(count: int = 100) -> FleetView:
+def site_per_node(count: int = 100) -> FleetView:
     """Return a full mesh of `count` nodes, each at its own site."""
     fleet = large(count, 1, dead=1)
     return replace(fleet, nodes=tuple(replace(node, site=f"home of {node.name}") for node in fleet.nodes))
@@ -550,7 +550,7 @@ def large(count: int = 100, sites: int = 6, *, dead: int = 3) -> FleetView:
     return fleet_view(
         f"The overlay of {dead} nodes is down; their pairs moved to the backup.",
         Severity.WARNING,
-        tuple(node(name, name.partition("-")[0], pi(0.5)) for name in names),
+        tuple(node(name, name.partition("-")[0], pi_metrics(0.5)) for name in names),
         tuple((moved_pair if lost & {a, b} else pair)(a, b, 0.031, 0.036) for a, b in combinations(sorted(names), 2)),
         quorum_view=quorum(tuple(names[:5]), leader=names[0]),
     )
@@ -558,44 +558,53 @@ def large(count: int = 100, sites: int = 6, *, dead: int = 3) -> FleetView:
 
 def backup_dead() -> FleetView:
     """Return a fleet in which Osaka's backup is dead, while its traffic stays on the primary path."""
-    still = calm()
+    base = healthy()
 
-    def without(each: PairView) -> PairView:
-        if OSAKA not in each.nodes:
-            return each
-        found = verdict("link", f"{each.name}/backup", "down", Severity.CRITICAL, "no answer", since_s=41.0)
+    def kill_backup(entry: PairView) -> PairView:
+        if OSAKA not in entry.nodes:
+            return entry
+        link_verdict = verdict("link", f"{entry.name}/backup", "down", Severity.CRITICAL, "no answer", since_s=41.0)
         return replace(
-            each, paths=(each.paths[0], path_view(*each.nodes, "backup", 0.2, state=LinkState.DOWN, found=found))
+            entry,
+            paths=(
+                entry.paths[0],
+                path_view(*entry.nodes, "backup", 0.2, state=LinkState.DOWN, link_verdict=link_verdict),
+            ),
         )
 
-    return replace(still, severity=Severity.WARNING, pairs=tuple(map(without, still.pairs)))
+    return replace(base, severity=Severity.WARNING, pairs=tuple(map(kill_backup, base.pairs)))
 
 
 def silent_node() -> FleetView:
     """Return a fleet in which the VPS is down and unreachable from all its peers."""
-    still = calm()
+    base = healthy()
     gone = verdict("liveness", VPS, "node down", Severity.CRITICAL, "silent, and no peer reaches it on any path")
-    nodes = tuple(replace(each, liveness=gone) if each.name == VPS else each for each in still.nodes)
+    nodes = tuple(replace(node, liveness=gone) if node.name == VPS else node for node in base.nodes)
 
-    def cut(each: PairView) -> PairView:
-        if VPS not in each.nodes:
-            return each
-        found = verdict("link", each.name, "down", Severity.CRITICAL, "no answer", since_s=41.0)
-        paths = [path_view(*each.nodes, name, 0.2, state=LinkState.DOWN, found=found) for name in ("overlay", "backup")]
-        return replace(each, paths=tuple(paths))
+    def cut(node: PairView) -> PairView:
+        if VPS not in node.nodes:
+            return node
+        link_verdict = verdict("link", node.name, "down", Severity.CRITICAL, "no answer", since_s=41.0)
+        paths = [
+            path_view(*node.nodes, name, 0.2, state=LinkState.DOWN, link_verdict=link_verdict)
+            for name in ("overlay", "backup")
+        ]
+        return replace(node, paths=tuple(paths))
 
-    return replace(still, severity=Severity.CRITICAL, nodes=nodes, pairs=tuple(map(cut, still.pairs)))
+    return replace(base, severity=Severity.CRITICAL, nodes=nodes, pairs=tuple(map(cut, base.pairs)))
 
 
 def degraded() -> FleetView:
     """Return a fleet in which one overlay link loses packets, but still carries traffic."""
-    still = calm()
-    found = verdict("link", "x", "degraded", Severity.WARNING, "loses 12 % of packets towards pi-lisbon", since_s=41.0)
-    ill = path_view(BERLIN, LISBON, "overlay", 0.046, found=found, loss=0.12)
-    pairs = tuple(
-        replace(each, paths=(ill, each.paths[1])) if each.nodes == (BERLIN, LISBON) else each for each in still.pairs
+    base = healthy()
+    link_verdict = verdict(
+        "link", "x", "degraded", Severity.WARNING, "loses 12 % of packets towards pi-lisbon", since_s=41.0
     )
-    return replace(still, severity=Severity.WARNING, pairs=pairs)
+    lossy = path_view(BERLIN, LISBON, "overlay", 0.046, link_verdict=link_verdict, loss=0.12)
+    pairs = tuple(
+        replace(pair, paths=(lossy, pair.paths[1])) if pair.nodes == (BERLIN, LISBON) else pair for pair in base.pairs
+    )
+    return replace(base, severity=Severity.WARNING, pairs=pairs)
 
 
 def hostile() -> FleetView:
@@ -609,7 +618,7 @@ def hostile() -> FleetView:
         | {
             "reason": HOSTILE,
             "status": "toString",
-            "paths": (path_view(a, b, "overlay", 0.01, found=bad), base.paths[1]),
+            "paths": (path_view(a, b, "overlay", 0.01, link_verdict=bad), base.paths[1]),
         }
     )
     return fleet_view(
@@ -670,7 +679,9 @@ def events() -> list[EventEntry]:
     ]
 
 
-def entry(number: int, action: str, subject: str, reason: str, outcome: str, *, who: str = "brain-1") -> LedgerEntry:
+def ledger_entry(
+    number: int, action: str, subject: str, reason: str, outcome: str, *, who: str = "brain-1"
+) -> LedgerEntry:
     return LedgerEntry(
         id=number,
         at=AT - 100.0 + number,
@@ -712,7 +723,7 @@ def plan(path: str, canary: str, other: str) -> PlanView:
 
 def drill(name: str) -> DrillView:
     """Return a sample drill of one pair that finished successfully."""
-    done = DrillPairView(
+    pair_result = DrillPairView(
         pair=name, path="backup", state="ok", reason="backup: done at both ends", gap_s=0.04, gap_back_s=0.0
     )
     return DrillView(
@@ -724,7 +735,7 @@ def drill(name: str) -> DrillView:
         outcome="",
         at=AT - 86_400,
         age_s=86_400.0,
-        pairs=(done,),
+        pairs=(pair_result,),
     )
 
 
@@ -732,17 +743,17 @@ def ledger() -> list[LedgerEntry]:
     """Return sample ledger entries, newest first."""
     down = "the overlay is down from both ends and the backup is proven"
     return [
-        entry(6, "failover", f"{OSAKA}--{VPS}", down, "both ends applied generation 12"),
-        entry(5, "failover", f"{LISBON}--{OSAKA}", down, "both ends applied generation 12"),
-        entry(4, "failover", f"{BERLIN}--{OSAKA}", down, "both ends applied generation 12"),
-        entry(3, "hold", f"{LISBON}--{VPS}", "relayed, but it still answers in time", "not moved"),
-        entry(2, "pause", "site lisbon", "router swap", "until 42 min from now", who="ines"),
+        ledger_entry(6, "failover", f"{OSAKA}--{VPS}", down, "both ends applied generation 12"),
+        ledger_entry(5, "failover", f"{LISBON}--{OSAKA}", down, "both ends applied generation 12"),
+        ledger_entry(4, "failover", f"{BERLIN}--{OSAKA}", down, "both ends applied generation 12"),
+        ledger_entry(3, "hold", f"{LISBON}--{VPS}", "relayed, but it still answers in time", "not moved"),
+        ledger_entry(2, "pause", "site lisbon", "router swap", "until 42 min from now", who="ines"),
     ]
 
 
 def agent(fleet: FleetView, name: str) -> AgentView:
     """Return sample agent settings for the node `name`. Raises KeyError if the fleet has no such node."""
-    node = {each.name: each for each in fleet.nodes}[name]
+    node = {entry.name: entry for entry in fleet.nodes}[name]
     peers = sorted(peer for pair in fleet.pairs if name in pair.nodes for peer in pair.nodes if peer != name)
     return AgentView(
         node=name,

@@ -10,60 +10,60 @@ from browser.reference_fleet import HUNDRED, REFERENCE, THREE, SimulatedFleet, S
 _HOUR_S = 3600
 
 
-def _after_a_day(sites: Sites, then_s: float) -> SimulatedFleet:
+def _after_a_day(sites: Sites, remaining_s: float) -> SimulatedFleet:
     """Return a fleet with a day of history, in which Berlin lost Tailscale for 40 minutes, nine hours ago.
 
-    `then_s` is how many seconds the caller will simulate afterwards.
+    `remaining_s` is how many seconds the caller will simulate afterwards.
     """
-    fleet = SimulatedFleet(sites, history_s=24 * _HOUR_S + 40 * 60 + then_s + 170)
-    fleet.hold(15 * _HOUR_S)
+    fleet = SimulatedFleet(sites, history_s=24 * _HOUR_S + 40 * 60 + remaining_s + 170)
+    fleet.skip_time(15 * _HOUR_S)
     fleet.set_path("overlay", sites["berlin"], cut=True)
     fleet.run(10)
-    fleet.hold(40 * 60)
+    fleet.skip_time(40 * 60)
     fleet.set_path("overlay", sites["berlin"], cut=False)
     fleet.run(140)
-    fleet.hold(9 * _HOUR_S)
+    fleet.skip_time(9 * _HOUR_S)
     return fleet
 
 
-def _quiet_day(sites: Sites, then_s: float) -> SimulatedFleet:
-    fleet = SimulatedFleet(sites, history_s=24 * _HOUR_S + then_s + 20)
-    fleet.hold(24 * _HOUR_S)
+def _quiet_day(sites: Sites, remaining_s: float) -> SimulatedFleet:
+    fleet = SimulatedFleet(sites, history_s=24 * _HOUR_S + remaining_s + 20)
+    fleet.skip_time(24 * _HOUR_S)
     return fleet
 
 
-Past = Callable[[Sites, float], SimulatedFleet]
+FleetFactory = Callable[[Sites, float], SimulatedFleet]
 
 
-def well(past: Past = _quiet_day) -> SimulatedFleet:
-    return past(REFERENCE, 0)
+def healthy(make_fleet: FleetFactory = _quiet_day) -> SimulatedFleet:
+    return make_fleet(REFERENCE, 0)
 
 
-def node_cut(past: Past = _quiet_day, sites: Sites = REFERENCE) -> SimulatedFleet:
-    fleet = past(sites, 41)
+def node_cut(make_fleet: FleetFactory = _quiet_day, sites: Sites = REFERENCE) -> SimulatedFleet:
+    fleet = make_fleet(sites, 41)
     fleet.set_path("overlay", ["tokyo-1"], cut=True)
     fleet.run(41)
     return fleet
 
 
-def home_offline(past: Past = _quiet_day, then_s: float = 0) -> SimulatedFleet:
-    fleet = past(REFERENCE, 40 + then_s)
+def site_offline(make_fleet: FleetFactory = _quiet_day, remaining_s: float = 0) -> SimulatedFleet:
+    fleet = make_fleet(REFERENCE, 40 + remaining_s)
     fleet.power_off(*REFERENCE["tokyo"])
     fleet.run(40)
     return fleet
 
 
-def quorum_lost(past: Past = _quiet_day) -> SimulatedFleet:
+def quorum_lost(make_fleet: FleetFactory = _quiet_day) -> SimulatedFleet:
     """Simulate the loss of quorum: Tokyo is offline, and then etcd stops in Berlin."""
-    fleet = home_offline(past, 20)
+    fleet = site_offline(make_fleet, 20)
     fleet.etcd_stops("berlin-1")
     fleet.run(20)
     return fleet
 
 
-def bad_day(past: Past = _quiet_day) -> SimulatedFleet:
+def bad_day(make_fleet: FleetFactory = _quiet_day) -> SimulatedFleet:
     """Simulate several unrelated faults at the same time."""
-    fleet = past(REFERENCE, 60)
+    fleet = make_fleet(REFERENCE, 60)
     fleet.power_off("vps")
     fleet.set_path("overlay", ["austin-2"], cut=True)
     fleet.cut("berlin-2", "berlin-3", "overlay")
@@ -73,9 +73,9 @@ def bad_day(past: Past = _quiet_day) -> SimulatedFleet:
 
 
 SCENES: dict[str, Callable[[], SimulatedFleet]] = {
-    "well": lambda: well(_after_a_day),
+    "well": lambda: healthy(_after_a_day),
     "node-cut": lambda: node_cut(_after_a_day),
-    "home-offline": lambda: home_offline(_after_a_day),
+    "home-offline": lambda: site_offline(_after_a_day),
     "quorum-lost": lambda: quorum_lost(_after_a_day),
     "bad-day": bad_day,
     "three": lambda: node_cut(sites=THREE),
@@ -84,6 +84,6 @@ SCENES: dict[str, Callable[[], SimulatedFleet]] = {
 
 
 @cache
-def played(scene: Callable[[], SimulatedFleet]) -> SimulatedFleet:
+def run_scene(scene: Callable[[], SimulatedFleet]) -> SimulatedFleet:
     """Run a scenario once and cache the result. Tests share it, so they must not modify it."""
     return scene()

@@ -20,13 +20,13 @@ from typing import Literal, NamedTuple
 
 from playwright.sync_api import Page, ViewportSize
 
-from browser.board import Board, Site
-from browser.scenes import SCENES, played
+from browser.board import FakeOperator, SiteHarness
+from browser.scenes import SCENES, run_scene
 from vagus_lab.chromium import chromium
 
 IMAGES = Path(__file__).resolve().parents[2] / "docs" / "images"
-LARGEST = 150_000
-DESK, PHONE = ViewportSize(width=1440, height=900), ViewportSize(width=390, height=844)
+MAX_BYTES = 150_000
+DESKTOP, PHONE = ViewportSize(width=1440, height=900), ViewportSize(width=390, height=844)
 # Make Inter the system font. The page uses the system font, and a server lacks the fonts that a desktop has.
 FONTS = """<fontconfig><include>/etc/fonts/fonts.conf</include>{}</fontconfig>""".format(
     "".join(
@@ -37,50 +37,50 @@ FONTS = """<fontconfig><include>/etc/fonts/fonts.conf</include>{}</fontconfig>""
 )
 
 
-class Shot(NamedTuple):
+class Screenshot(NamedTuple):
     name: str
     scene: str
     path: str = "/"
     scheme: Literal["light", "dark"] = "light"
-    size: ViewportSize = DESK
-    whole: bool = False
+    size: ViewportSize = DESKTOP
+    full_page: bool = False
 
 
-MANUAL = (
-    Shot("fleet-light", "node-cut"),
-    Shot("fleet-well", "well"),
-    Shot("fleet-home-offline", "home-offline"),
-    Shot("fleet-quorum-lost", "quorum-lost", scheme="dark"),
-    Shot("settings-light", "well", "/settings"),
+DOCS_SCREENSHOTS = (
+    Screenshot("fleet-light", "node-cut"),
+    Screenshot("fleet-well", "well"),
+    Screenshot("fleet-home-offline", "home-offline"),
+    Screenshot("fleet-quorum-lost", "quorum-lost", scheme="dark"),
+    Screenshot("settings-light", "well", "/settings"),
 )
 
 
-def set_up(page: Page, site: Site) -> None:
+def add_sample_settings(page: Page, site: SiteHarness) -> None:
     """Add the notification channel and maintenance window that the screenshot of the settings page shows."""
     channel = {"name": "phone", "url": "json://127.0.0.1:9", "quiet": ["* 23:00-07:00 Europe/Berlin"]}
     window = {"at": "sun 02:00-05:00 Europe/Berlin", "reason": "router firmware", "scope": "site", "target": "berlin"}
     for path, data in (("notifications", channel), ("windows", window)):
-        answer = page.request.post(f"{site.url}/api/v1/{path}", data=data, headers={"X-Vagus-Request": "page"})
-        assert answer.ok, answer.text()
+        response = page.request.post(f"{site.url}/api/v1/{path}", data=data, headers={"X-Vagus-Request": "page"})
+        assert response.ok, response.text()
 
 
-def take(site: Site, shots: Iterable[Shot], into: Path) -> list[Path]:
+def take_screenshots(site: SiteHarness, shots: Iterable[Screenshot], directory: Path) -> list[Path]:
     files = []
     with chromium() as browser, browser.new_context(reduced_motion="reduce", timezone_id="Europe/Berlin") as context:
         context.set_default_timeout(60_000)
         page = context.new_page()
         page.on("pageerror", lambda error: sys.stderr.write(f"{error.stack}\n"))
-        site.let_in(context)
+        site.authenticate(context)
         for shot in shots:
-            site.play(played(SCENES[shot.scene]))
+            site.load_fleet(run_scene(SCENES[shot.scene]))
             if shot.name == "settings-light":
-                set_up(page, site)
+                add_sample_settings(page, site)
             page.set_viewport_size(shot.size)
             page.emulate_media(color_scheme=shot.scheme)
             site.open(page, shot.path)
             page.wait_for_timeout(900)
-            files.append(into / f"{shot.name}.png")
-            page.screenshot(path=files[-1], full_page=shot.whole)
+            files.append(directory / f"{shot.name}.png")
+            page.screenshot(path=files[-1], full_page=shot.full_page)
     return files
 
 
@@ -94,9 +94,9 @@ def main() -> None:
         parser.error(f"no scene {', '.join(sorted(unknown))}; choose from {', '.join(SCENES)}")
     if not options.into and shutil.which("pngquant") is None:
         raise SystemExit("pngquant makes the pictures small: apt-get install pngquant")
-    views = (("light", "light", DESK, False), ("dark", "dark", DESK, True), ("phone", "light", PHONE, True))
-    every = [
-        Shot(f"{scene}-{name}", scene, options.path, *view)
+    views = (("light", "light", DESKTOP, False), ("dark", "dark", DESKTOP, True), ("phone", "light", PHONE, True))
+    shots = [
+        Screenshot(f"{scene}-{name}", scene, options.path, *view)
         for scene in options.scenes or SCENES
         for name, *view in views
     ]
@@ -106,18 +106,18 @@ def main() -> None:
         fonts = Path(directory, "fonts.conf")
         fonts.write_text(FONTS)
         os.environ.setdefault("FONTCONFIG_FILE", str(fonts))
-        site = Site(Board(), Path(directory))
+        site = SiteHarness(FakeOperator(), Path(directory))
         site.start()
         try:
-            files = take(site, every if options.into else MANUAL, into)
+            files = take_screenshots(site, shots if options.into else DOCS_SCREENSHOTS, into)
         finally:
             site.stop()
     if options.into:
         return
     subprocess.run(["pngquant", "--force", "--ext", ".png", "--speed", "1", "128", *map(str, files)], check=True)
-    large = [file.name for file in files if file.stat().st_size > LARGEST]
+    large = [file.name for file in files if file.stat().st_size > MAX_BYTES]
     if large:
-        raise SystemExit(f"larger than {LARGEST} bytes: {', '.join(large)}")
+        raise SystemExit(f"larger than {MAX_BYTES} bytes: {', '.join(large)}")
 
 
 if __name__ == "__main__":

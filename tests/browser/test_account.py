@@ -8,13 +8,13 @@ from pathlib import Path
 import httpx
 from playwright.sync_api import BrowserContext, Page, expect
 
-from browser.axe import serious
-from browser.board import Board, Site
-from contract.oidc_standin import Standin, settings
+from browser.axe import serious_violations
+from browser.board import FakeOperator, SiteHarness
+from contract.oidc_standin import FakeOidcProvider, oidc_settings
 from door import VIEWER, VIEWER_PASSWORD
 
 
-def test_api_token_is_shown_once_and_works_until_revoked(page: Page, site: Site) -> None:
+def test_api_token_is_shown_once_and_works_until_revoked(page: Page, site: SiteHarness) -> None:
     site.open(page, "/account")
     expect(page.get_by_role("heading", level=1)).to_have_text("Account of operator operator")
     expect(page.locator("#token-list")).to_contain_text("None yet")
@@ -33,7 +33,7 @@ def test_api_token_is_shown_once_and_works_until_revoked(page: Page, site: Site)
     assert httpx.get(f"{site.url}/metrics", headers=bearer).status_code == 401
 
 
-def test_operator_can_add_promote_and_remove_users(page: Page, site: Site, complaints: list[str]) -> None:
+def test_operator_can_add_promote_and_remove_users(page: Page, site: SiteHarness, browser_errors: list[str]) -> None:
     site.open(page, "/account")
     users = page.locator("#users")
     users.get_by_label("Name").fill("bob")
@@ -50,10 +50,10 @@ def test_operator_can_add_promote_and_remove_users(page: Page, site: Site, compl
     page.get_by_role("dialog").get_by_role("button", name="Remove").click()
     expect(page).to_have_url(re.compile("/login"))
     # Ignore the console errors from the requests that were rejected on purpose.
-    complaints.clear()
+    browser_errors.clear()
 
 
-def test_viewer_can_change_password_but_not_manage_users(context: BrowserContext, site: Site) -> None:
+def test_viewer_can_change_password_but_not_manage_users(context: BrowserContext, site: SiteHarness) -> None:
     page = context.new_page()
     page.goto(site.url + "/account")
     expect(page).to_have_url(re.compile(r"/login\?next=%2Faccount$"))
@@ -74,13 +74,13 @@ def test_viewer_can_change_password_but_not_manage_users(context: BrowserContext
 
 
 def test_session_survives_cross_site_redirect_from_identity_provider(
-    context: BrowserContext, board: Board, tmp_path: Path
+    context: BrowserContext, operator: FakeOperator, tmp_path: Path
 ) -> None:
     """This needs a real browser, because only a browser enforces a cookie's SameSite attribute."""
-    site = Site(board, tmp_path)
-    with Standin() as standin:
+    site = SiteHarness(operator, tmp_path)
+    with FakeOidcProvider() as provider:
         site.url = f"http://vagus.test:{site.port}"
-        site.http = settings(standin, tmp_path) | {"url": site.url}
+        site.http = oidc_settings(provider, tmp_path) | {"url": site.url}
         site.start()
         try:
             page = context.new_page()
@@ -92,17 +92,17 @@ def test_session_survives_cross_site_redirect_from_identity_provider(
             expect(page.get_by_role("heading", level=1)).to_have_text("Account of ines@example.org operator")
             expect(page.locator("#password")).to_be_hidden()
             # A user who follows a link from another site, such as a chat, must still be signed in.
-            page.goto(standin.issuer + "/a-chat")
+            page.goto(provider.issuer + "/a-chat")
             page.evaluate("url => location.assign(url)", site.url + "/events")
             expect(page.get_by_role("heading", level=1)).to_have_text("Events and decisions")
         finally:
             site.stop()
 
 
-def test_account_and_login_pages_have_no_serious_accessibility_violations(page: Page, site: Site) -> None:
+def test_account_and_login_pages_have_no_serious_accessibility_violations(page: Page, site: SiteHarness) -> None:
     site.open(page, "/account")
     expect(page.locator("#user-list tbody tr")).to_have_count(2)
-    assert serious(page) == []
+    assert serious_violations(page) == []
     page.goto(site.url + "/login")
     page.get_by_text("No password?").click()
-    assert serious(page) == []
+    assert serious_violations(page) == []

@@ -6,8 +6,8 @@ import pytest
 from playwright.sync_api import Page, expect
 
 from browser import samples
-from browser.axe import serious
-from browser.board import Site
+from browser.axe import serious_violations
+from browser.board import SiteHarness
 from vagus_controller.models.records import Refused
 from vagus_controller.models.views import AddedView, JoiningView, LineView
 
@@ -16,11 +16,11 @@ LINE = (
 )
 
 
-class Open:
-    """A fake `views.Gate` that records which nodes are added and removed."""
+class FakeEnrolment:
+    """A fake `views.Enrolment` that records which nodes are added and removed."""
 
     def __init__(self) -> None:
-        self.asked: list[tuple[str | bool, ...]] = []
+        self.calls: list[tuple[str | bool, ...]] = []
 
     def joining(self) -> JoiningView:
         lisbon = AddedView(name="pi-lisbon", site="", addresses=(), joined_at=1.0, line_ends_in_s=None, who="ines")
@@ -29,27 +29,27 @@ class Open:
     def add(self, name: str, site: str, endpoint: str, *, again: bool, who: str) -> LineView:
         if name == "berlin":
             raise Refused("berlin already exists")
-        self.asked.append((name, site, endpoint, again))
+        self.calls.append((name, site, endpoint, again))
         return LineView(name=name, line=LINE, ends_in_s=3600.0)
 
     def remove(self, name: str, *, who: str) -> None:
-        self.asked.append((name, "removed"))
+        self.calls.append((name, "removed"))
 
 
 @pytest.fixture
-def gate(site: Site) -> Open:
-    """Restart the site with a fake `Gate`, so that its controller can add nodes."""
+def enrolment(site: SiteHarness) -> FakeEnrolment:
+    """Restart the site with a fake `Enrolment`, so that its controller can add nodes."""
     site.stop()
-    found = site.gate = Open()
+    fake = site.enrolment = FakeEnrolment()
     site.start()
-    return found
+    return fake
 
 
 def test_add_node_dialog_creates_and_copies_join_line(
-    page: Page, gate: Open, site: Site, complaints: list[str]
+    page: Page, enrolment: FakeEnrolment, site: SiteHarness, browser_errors: list[str]
 ) -> None:
     page.context.grant_permissions(["clipboard-read", "clipboard-write"])
-    site.tell("fleet", samples.empty())
+    site.publish("fleet", samples.empty())
     site.open(page, "/")
     expect(page.locator("#headline")).to_contain_text("Add your first node")
     page.get_by_role("button", name="Add node").click()
@@ -58,7 +58,7 @@ def test_add_node_dialog_creates_and_copies_join_line(
     dialog.get_by_role("button", name="Create line").click()
     expect(dialog.get_by_role("alert")).to_have_text("berlin already exists")
     # Ignore the console error from the request that was refused on purpose.
-    complaints.clear()
+    browser_errors.clear()
     dialog.get_by_label("Name").fill("tokyo")
     dialog.get_by_label("Site").fill("Tokyo")
     dialog.get_by_text("Options").click()
@@ -67,24 +67,26 @@ def test_add_node_dialog_creates_and_copies_join_line(
     dialog.get_by_role("button", name="Create line").click()
     expect(dialog).to_contain_text("Run this on tokyo")
     expect(dialog.locator(".secret")).to_have_text(LINE)
-    assert gate.asked == [("tokyo", "Tokyo", "tokyo.example.org:51820", True)]
-    assert serious(page) == []
+    assert enrolment.calls == [("tokyo", "Tokyo", "tokyo.example.org:51820", True)]
+    assert serious_violations(page) == []
     dialog.get_by_role("button", name="Copy and close").click()
     expect(dialog).to_be_hidden()
     assert page.evaluate("navigator.clipboard.readText()") == LINE
 
 
-def test_only_nodes_added_with_join_line_can_be_removed(page: Page, gate: Open, site: Site) -> None:
+def test_only_nodes_added_with_join_line_can_be_removed(
+    page: Page, enrolment: FakeEnrolment, site: SiteHarness
+) -> None:
     site.open(page, "/nodes/vps-fra")
     expect(page.get_by_role("button", name="Remove node")).to_be_hidden()
     site.open(page, "/nodes/pi-lisbon")
     page.get_by_role("button", name="Remove node").click()
     page.get_by_role("dialog").get_by_role("button", name="Remove node").click()
     page.wait_for_url(f"{site.url}/")
-    assert gate.asked == [("pi-lisbon", "removed")]
+    assert enrolment.calls == [("pi-lisbon", "removed")]
 
 
-def test_add_node_button_is_hidden_when_joining_is_not_configured(page: Page, site: Site) -> None:
+def test_add_node_button_is_hidden_when_joining_is_not_configured(page: Page, site: SiteHarness) -> None:
     site.open(page, "/")
     expect(page.get_by_role("heading", name="Nodes", exact=True)).to_be_visible()
     expect(page.get_by_role("button", name="Add node")).to_be_hidden()

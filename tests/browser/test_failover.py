@@ -6,34 +6,36 @@ from msgspec.structs import replace
 from playwright.sync_api import Page, expect
 
 from browser import samples
-from browser.board import Board, Site
+from browser.board import FakeOperator, SiteHarness
 from browser.samples import BERLIN, LISBON, OSAKA, VPS
 from door import VIEWER, VIEWER_PASSWORD
-from vagus_controller.models.records import PlanAsk
+from vagus_controller.models.records import PlanRequest
 
 
-def test_recommended_move_is_listed_and_can_be_approved(page: Page, site: Site, board: Board) -> None:
+def test_recommended_move_is_listed_and_can_be_approved(page: Page, site: SiteHarness, operator: FakeOperator) -> None:
     site.open(page, "/")
-    site.tell("fleet", samples.recommended())
+    site.publish("fleet", samples.recommended())
     link = page.get_by_role("navigation", name="Pages").get_by_role("link", name="Failover 1")
     link.click()
     expect(page).to_have_url(site.url + "/failover")
-    waits = page.get_by_role("region", name="Waiting for approval")
-    expect(waits).to_contain_text("Overlay is relayed; backup is proven and 7 times faster.")
-    waits.get_by_role("button", name="Approve the move").click()
+    pending = page.get_by_role("region", name="Waiting for approval")
+    expect(pending).to_contain_text("Overlay is relayed; backup is proven and 7 times faster.")
+    pending.get_by_role("button", name="Approve the move").click()
     dialog = page.get_by_role("dialog", name=f"Approve the move of {LISBON} ↔ {VPS}")
     expect(dialog).to_contain_text("go back if it fails")
     dialog.get_by_role("button", name="Approve").click()
     expect(dialog).to_be_hidden()
-    assert board.asked == [("approve", f"{LISBON}--{VPS}", "requested on the page")]
-    site.tell("fleet", samples.calm())
-    expect(waits).to_be_hidden()
+    assert operator.calls == [("approve", f"{LISBON}--{VPS}", "requested on the page")]
+    site.publish("fleet", samples.healthy())
+    expect(pending).to_be_hidden()
 
 
-def test_assignments_table_hides_pairs_on_primary_until_requested(page: Page, site: Site, board: Board) -> None:
+def test_assignments_table_hides_pairs_on_primary_until_requested(
+    page: Page, site: SiteHarness, operator: FakeOperator
+) -> None:
     site.open(page, "/failover")
     expect(page.locator("#on-primary")).to_have_text("All 6 pairs on primary.")
-    site.tell("fleet", samples.bad_hour())
+    site.publish("fleet", samples.troubled())
     expect(page.locator("#on-primary")).to_have_text("2 pairs on primary, 4 not.")
     table = page.get_by_role("table", name="Assignments")
     expect(table.locator("tbody")).to_have_count(4)
@@ -46,10 +48,12 @@ def test_assignments_table_hides_pairs_on_primary_until_requested(page: Page, si
     expect(dialog).to_contain_text("overlay is not proven")
     dialog.get_by_role("button", name="Fail back").click()
     expect(dialog).to_be_hidden()
-    assert board.asked == [("failback", f"{OSAKA}--{VPS}", "requested on the page")]
+    assert operator.calls == [("failback", f"{OSAKA}--{VPS}", "requested on the page")]
 
 
-def test_moving_many_pairs_shows_dry_run_before_confirmation(page: Page, site: Site, board: Board) -> None:
+def test_moving_many_pairs_shows_dry_run_before_confirmation(
+    page: Page, site: SiteHarness, operator: FakeOperator
+) -> None:
     site.open(page, "/failover")
     form = page.get_by_role("region", name="Move many pairs")
     form.get_by_label("Scope").select_option("site")
@@ -57,50 +61,54 @@ def test_moving_many_pairs_shows_dry_run_before_confirmation(page: Page, site: S
     form.get_by_label("To").select_option("backup")
     form.get_by_label("Reason").fill("a new router")
     form.get_by_role("button", name="Dry run").click()
-    for words in ("nothing was moved", "Canary", "a third pair is assigned to it already", "an end does not verify"):
-        expect(form).to_contain_text(words, ignore_case=True)
-    ask = PlanAsk(path="backup", scope="site", target="osaka", reason="a new router", dry_run=True)
-    assert board.asked == [("plan", ask)]
+    for expected in ("nothing was moved", "Canary", "a third pair is assigned to it already", "an end does not verify"):
+        expect(form).to_contain_text(expected, ignore_case=True)
+    request = PlanRequest(path="backup", scope="site", target="osaka", reason="a new router", dry_run=True)
+    assert operator.calls == [("plan", request)]
     form.get_by_role("button", name="Move 2 pairs to backup").click()
     dialog = page.get_by_role("dialog")
     expect(dialog).to_contain_text("Traffic of 2 pairs moves in 2 stages.")
     expect(dialog).to_contain_text("These pairs stay there until an operator fails them back.")
     dialog.get_by_role("button", name="Move 2 pairs to backup").click()
     expect(dialog).to_be_hidden()
-    assert board.asked == [("plan", ask), ("plan", replace(ask, dry_run=False))]
+    assert operator.calls == [("plan", request), ("plan", replace(request, dry_run=False))]
     expect(form).not_to_contain_text("nothing was moved")
 
 
-def test_refused_plan_shows_the_reason(page: Page, site: Site, board: Board, complaints: list[str]) -> None:
-    board.refusal = "an incident is open; wait until it is over"
+def test_refused_plan_shows_the_reason(
+    page: Page, site: SiteHarness, operator: FakeOperator, browser_errors: list[str]
+) -> None:
+    operator.refusal = "an incident is open; wait until it is over"
     site.open(page, "/failover")
     form = page.get_by_role("region", name="Move many pairs")
     form.get_by_role("button", name="Dry run").click()
-    expect(form.get_by_role("alert")).to_have_text(board.refusal)
+    expect(form.get_by_role("alert")).to_have_text(operator.refusal)
     # the browser logs every 4xx response as an error
-    assert all("Failed to load resource" in line for line in complaints)
-    complaints.clear()
+    assert all("Failed to load resource" in line for line in browser_errors)
+    browser_errors.clear()
 
 
-def test_plan_progress_updates_as_stages_complete(page: Page, site: Site, board: Board) -> None:
+def test_plan_progress_updates_as_stages_complete(page: Page, site: SiteHarness, operator: FakeOperator) -> None:
     plan = samples.plan("backup", f"{BERLIN}--{LISBON}", f"{BERLIN}--{VPS}")
-    board.plan_views = (plan,)
+    operator.plan_views = (plan,)
     site.open(page, "/failover")
     progress = page.locator("#progress")
     expect(progress).to_contain_text("Canary 0 of 1 confirmed")
     expect(progress).to_contain_text(f"{BERLIN} ↔ {LISBON} overlay → backup: on trial")
     canary, rest = plan.stages
-    done = replace(canary, steps=(replace(canary.steps[0], state="confirmed"),))
+    result = replace(canary, steps=(replace(canary.steps[0], state="confirmed"),))
     tried = replace(rest, steps=(replace(rest.steps[0], state="rolled back", reason="no answer over backup"),))
-    board.plan_views = (replace(plan, stages=(done, rest)),)
+    operator.plan_views = (replace(plan, stages=(result, rest)),)
     expect(progress).to_contain_text("Canary 1 of 1 confirmed")
-    board.plan_views = (replace(plan, stages=(done, tried), state="stopped", outcome="a trial failed"),)
+    operator.plan_views = (replace(plan, stages=(result, tried), state="stopped", outcome="a trial failed"),)
     expect(progress).to_contain_text("A trial failed.")
     expect(progress).to_contain_text("rolled back No answer over backup.")
 
 
-def test_drill_results_show_traffic_gaps_and_new_drill_can_start(page: Page, site: Site, board: Board) -> None:
-    board.drill_views = (samples.drill(f"{BERLIN}--{OSAKA}"),)
+def test_drill_results_show_traffic_gaps_and_new_drill_can_start(
+    page: Page, site: SiteHarness, operator: FakeOperator
+) -> None:
+    operator.drill_views = (samples.drill(f"{BERLIN}--{OSAKA}"),)
     site.open(page, "/failover")
     page.locator("#progress summary").click()
     expect(page.locator("#progress")).to_contain_text("ok; out gap 40 ms, back no gap")
@@ -112,10 +120,12 @@ def test_drill_results_show_traffic_gaps_and_new_drill_can_start(page: Page, sit
     expect(dialog).to_contain_text("The drill stops at the first problem")
     dialog.get_by_role("button", name="Start the drill").click()
     expect(dialog).to_be_hidden()
-    assert board.asked == [("drill", "site", "lisbon", "requested on the page")]
+    assert operator.calls == [("drill", "site", "lisbon", "requested on the page")]
 
 
-def test_operator_can_pause_and_resume_automatic_failover(page: Page, site: Site, board: Board) -> None:
+def test_operator_can_pause_and_resume_automatic_failover(
+    page: Page, site: SiteHarness, operator: FakeOperator
+) -> None:
     site.open(page, "/failover")
     form = page.get_by_role("region", name="Pauses")
     form.get_by_label("Scope").select_option("node")
@@ -127,22 +137,22 @@ def test_operator_can_pause_and_resume_automatic_failover(page: Page, site: Site
     expect(dialog).to_contain_text("automatic failover is off for node pi-osaka, even for traffic on a dead path.")
     dialog.get_by_role("button", name="Pause for 4 hours").click()
     expect(dialog).to_be_hidden()
-    site.tell("fleet", samples.bad_hour())
+    site.publish("fleet", samples.troubled())
     expect(page.locator("#pauses")).to_contain_text("Site lisbon is paused. Router swap. By ines; ends in 4")
     page.get_by_role("button", name="Resume").click()
     resume = page.get_by_role("dialog", name="Resume")
     resume.get_by_role("button", name="Resume").click()
     expect(resume).to_be_hidden()
-    assert board.asked == [("pause", "node", OSAKA, "a new disk", 14_400.0), ("resume", 4)]
+    assert operator.calls == [("pause", "node", OSAKA, "a new disk", 14_400.0), ("resume", 4)]
 
 
-def test_viewer_sees_failover_state_but_no_action_buttons(page: Page, site: Site) -> None:
+def test_viewer_sees_failover_state_but_no_action_buttons(page: Page, site: SiteHarness) -> None:
     site.open(page, "/")
     page.get_by_label("Account and appearance").click()
     expect(page.locator("#me")).to_have_text("operator, operator")
     page.get_by_role("button", name="Sign out").click()
     site.sign_in(page, VIEWER, VIEWER_PASSWORD)
-    site.tell("fleet", samples.bad_hour())
+    site.publish("fleet", samples.troubled())
     site.open(page, "/failover")
     expect(page.locator("body")).to_have_attribute("data-role", "viewer")
     expect(page.get_by_role("table", name="Assignments")).to_contain_text(f"{OSAKA} ↔ {VPS}")

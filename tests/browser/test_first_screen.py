@@ -8,31 +8,31 @@ import pytest
 from playwright.sync_api import Page, expect
 
 from browser import scenes
-from browser.axe import serious
-from browser.board import Site
-from browser.scenes import played
+from browser.axe import serious_violations
+from browser.board import SiteHarness
+from browser.scenes import run_scene
 
 
-def show(page: Page, site: Site, scene) -> None:
+def show_scene(page: Page, site: SiteHarness, scene) -> None:
     page.set_viewport_size({"width": 1440, "height": 900})
-    site.play(played(scene))
+    site.load_fleet(run_scene(scene))
     site.open(page, "/")
     expect(page.locator("h1")).to_have_text(
-        f"{next((each.text for each in site.board.view.faults), site.board.view.summary)}."
+        f"{next((fault.text for fault in site.operator.view.faults), site.operator.view.summary)}."
     )
 
 
 @pytest.mark.parametrize(
     ("scene", "states", "links"),
     [
-        (scenes.well, [], {"direct": 7, "relayed": 3}),
+        (scenes.healthy, [], {"direct": 7, "relayed": 3}),
         (scenes.node_cut, ["On backup"], {"backup": 4, "direct": 4, "relayed": 2}),
-        (scenes.home_offline, ["Down"] * 4, {"dead": 4, "direct": 4, "relayed": 2}),
+        (scenes.site_offline, ["Down"] * 4, {"dead": 4, "direct": 4, "relayed": 2}),
         (scenes.quorum_lost, ["etcd down", *["Down"] * 4], {"dead": 4, "direct": 4, "relayed": 2}),
     ],
 )
-def test_headline_map_and_all_nodes_fit_on_one_screen(page: Page, site: Site, scene, states, links) -> None:
-    show(page, site, scene)
+def test_headline_map_and_all_nodes_fit_on_one_screen(page: Page, site: SiteHarness, scene, states, links) -> None:
+    show_scene(page, site, scene)
     expect(page.locator("#nodes tbody")).to_have_count(18)
     expect(page.locator("#nodes tbody").last).to_be_in_viewport(ratio=0.9)
     for part in ("#headline", "#map", "#strip .strip-axis"):
@@ -45,15 +45,15 @@ def test_headline_map_and_all_nodes_fit_on_one_screen(page: Page, site: Site, sc
     expect(page.locator("#links-pairs tbody tr")).to_have_count(0)
 
 
-def test_node_with_dead_overlay_appears_as_one_warning_on_every_page(page: Page, site: Site) -> None:
-    show(page, site, scenes.node_cut)
+def test_node_with_dead_overlay_appears_as_one_warning_on_every_page(page: Page, site: SiteHarness) -> None:
+    show_scene(page, site, scenes.node_cut)
     expect(page.locator("#headline")).to_contain_text("What to do: Not urgent. Check Tailscale on tokyo-1.")
     expect(page.locator("#links-faults p")).to_have_count(1)
     expect(page.locator("#ledger .history > li")).to_have_count(1)
     expect(page.locator("#ledger")).to_contain_text("and 16 more")
     expect(page.locator("#map").get_by_text("★ etcd leader")).to_have_count(1)
     expect(page.locator("#nodes tbody", has_text="tokyo-1").locator(".bar")).to_have_count(4)
-    assert serious(page) == []
+    assert serious_violations(page) == []
     page.get_by_role("button", name=re.compile("^austin ↔ tokyo: 5 on backup, 15 direct")).focus()
     page.keyboard.press("Enter")
     expect(page.locator("#links-card")).to_be_focused()
@@ -68,8 +68,8 @@ def test_node_with_dead_overlay_appears_as_one_warning_on_every_page(page: Page,
         expect(page.locator("main .icon.critical")).to_have_count(0)
 
 
-def test_availability_strip_shows_tailscale_and_traffic_downtime(page: Page, site: Site) -> None:
-    show(page, site, scenes.node_cut)
+def test_availability_strip_shows_tailscale_and_traffic_downtime(page: Page, site: SiteHarness) -> None:
+    show_scene(page, site, scenes.node_cut)
     strip = page.get_by_role("region", name="What vagus did")
     expect(strip.locator(".strip-total")).to_have_text([re.compile(r"^4[01] s$"), re.compile(r"^\d{3} ms$"), "0 s"])
     expect(strip).to_contain_text("17 pairs failed over")
@@ -80,8 +80,8 @@ def test_availability_strip_shows_tailscale_and_traffic_downtime(page: Page, sit
     expect(beats.locator(".is-unknown").first).to_be_attached()
 
 
-def test_several_faults_fit_a_phone_screen_in_dark_mode(page: Page, site: Site) -> None:
-    show(page, site, scenes.bad_day)
+def test_several_faults_fit_a_phone_screen_in_dark_mode(page: Page, site: SiteHarness) -> None:
+    show_scene(page, site, scenes.bad_day)
     page.set_viewport_size({"width": 360, "height": 740})
     page.emulate_media(color_scheme="dark")
     expect(page.locator("#headline .faults li:visible")).to_have_count(2)
@@ -89,4 +89,4 @@ def test_several_faults_fit_a_phone_screen_in_dark_mode(page: Page, site: Site) 
     expect(page.locator("#headline").get_by_text("Load spike on berlin-4.")).to_be_visible()
     expect(page.locator("#map .map")).to_have_attribute("viewBox", re.compile(r"^0 0 3\d\d "))
     assert page.evaluate("document.documentElement.scrollWidth") <= 360
-    assert serious(page) == []
+    assert serious_violations(page) == []

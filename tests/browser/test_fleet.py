@@ -10,8 +10,8 @@ from msgspec.structs import replace
 from playwright.sync_api import Locator, Page, expect
 
 from browser import samples
-from browser.board import HIDE, Board, Site
-from browser.incident_samples import brief, overlay_of_osaka
+from browser.board import SET_TAB_HIDDEN, FakeOperator, SiteHarness
+from browser.incident_samples import brief, osaka_overlay_incident
 from browser.samples import BERLIN, HOSTILE, LISBON, OSAKA, VPS
 from vagus_controller.models.records import Severity
 from vagus_controller.models.views import FleetView, WindowView
@@ -20,7 +20,7 @@ BERLIN_OSAKA = f"{BERLIN}--{OSAKA}"
 
 
 @pytest.fixture
-def page(page: Page, site: Site) -> Page:
+def page(page: Page, site: SiteHarness) -> Page:
     """Provide a signed-in page that shows the fleet page."""
     site.open(page, "/")
     return page
@@ -31,14 +31,14 @@ def cell(page: Page, pair: str, path: str) -> Locator:
 
 
 def test_fleet_page_shows_summary_quorum_links_nodes_and_ledger(page: Page) -> None:
-    expect(page.get_by_role("heading", level=1)).to_have_text(samples.calm().summary)
+    expect(page.get_by_role("heading", level=1)).to_have_text(samples.healthy().summary)
     vitals = page.locator("#vitals")
     expect(vitals).to_contain_text("4 of 4 nodes reporting")
     expect(vitals).to_contain_text("6 pairs connected")
     expect(vitals).to_contain_text("Survives the loss of 1 member.")
     quorum = page.get_by_role("region", name="Quorum")
-    for words in ("Healthy", "Survives the loss of 1 member.", "3 of 3", "0 in the last hour"):
-        expect(quorum).to_contain_text(words)
+    for expected in ("Healthy", "Survives the loss of 1 member.", "3 of 3", "0 in the last hour"):
+        expect(quorum).to_contain_text(expected)
     expect(page.locator("#links tbody tr")).to_have_count(6)
     for path in ("overlay", "backup"):
         expect(page.get_by_role("columnheader", name=path)).to_be_visible()
@@ -60,10 +60,10 @@ def test_missing_metric_is_shown_as_dash_not_zero(page: Page) -> None:
     expect(lisbon.locator('[data-label="Power"]')).to_have_text("Fine")
 
 
-def test_fleet_changes_appear_without_page_reload(page: Page, site: Site) -> None:
+def test_fleet_changes_appear_without_page_reload(page: Page, site: SiteHarness) -> None:
     page.evaluate("window.sameDocument = true")
-    site.tell("fleet", samples.bad_hour())
-    expect(page.get_by_role("heading", level=1)).to_have_text(samples.bad_hour().summary)
+    site.publish("fleet", samples.troubled())
+    expect(page.get_by_role("heading", level=1)).to_have_text(samples.troubled().summary)
     backup = cell(page, BERLIN_OSAKA, "backup")
     expect(backup).to_have_attribute("data-carries", "yes")
     expect(backup).to_contain_text("traffic")
@@ -75,62 +75,64 @@ def test_fleet_changes_appear_without_page_reload(page: Page, site: Site) -> Non
     page.get_by_label("All columns").check()
     expect(page.locator("#nodes")).to_contain_text("they wait for the disk")
     expect(page).to_have_title(re.compile("^Needs attention"))
-    site.tell("ledger", samples.entry(78, "failback", BERLIN_OSAKA, "proven for 60 s", "both ends applied"))
+    site.publish("ledger", samples.ledger_entry(78, "failback", BERLIN_OSAKA, "proven for 60 s", "both ends applied"))
     expect(page.locator("#ledger .history > li").first).to_contain_text("failback")
     expect(page.locator("#vitals")).to_contain_text("Last failback")
     assert page.evaluate("window.sameDocument") is True
 
 
-def test_phone_shows_fleet_status_and_advice_without_scrolling(page: Page, site: Site) -> None:
+def test_phone_shows_fleet_status_and_advice_without_scrolling(page: Page, site: SiteHarness) -> None:
     page.set_viewport_size({"width": 390, "height": 844})
     expect(page.locator("#headline")).to_contain_text("What to do: nothing.")
-    site.tell("fleet", samples.bad_hour())
+    site.publish("fleet", samples.troubled())
     advice = page.locator("#headline .advice").first
     expect(advice).to_contain_text(f"Not urgent. Check Tailscale on {OSAKA}.")
-    for words in ("4 of 4 nodes reporting", "3 on backup", "Survives the loss of 1", "Last failover"):
-        expect(page.locator("#vitals").get_by_text(words)).to_be_in_viewport()
-    site.tell("fleet", samples.blind())
+    for expected in ("4 of 4 nodes reporting", "3 on backup", "Survives the loss of 1", "Last failover"):
+        expect(page.locator("#vitals").get_by_text(expected)).to_be_in_viewport()
+    site.publish("fleet", samples.broker_lost())
     expect(page.locator("#vitals")).to_contain_text("Lost its MQTT broker")
     expect(page.locator("#vitals")).to_contain_text("Last known: 6 pairs connected.")
     expect(page.locator('#nodes [data-label="State"]')).to_have_text(["Unknown"] * 4)
 
 
-def test_quorum_card_shows_failure_margin_and_slow_disk(page: Page, site: Site) -> None:
-    site.tell("fleet", samples.one_from_loss())
+def test_quorum_card_shows_failure_margin_and_slow_disk(page: Page, site: SiteHarness) -> None:
+    site.publish("fleet", samples.quorum_at_risk())
     quorum = page.get_by_role("region", name="Quorum")
     expect(quorum).to_contain_text("One more failure loses quorum.")
     expect(quorum).to_contain_text(f"Slow disk? {LISBON}: mmcblk0 is busy 97 % of the time")
 
 
-def test_standby_controller_names_leader_instead_of_claiming_no_moves(page: Page, site: Site, board: Board) -> None:
-    board.ledger_entries = []
-    site.tell("fleet", samples.standby())
+def test_standby_controller_names_leader_instead_of_claiming_no_moves(
+    page: Page, site: SiteHarness, operator: FakeOperator
+) -> None:
+    operator.ledger_entries = []
+    site.publish("fleet", samples.standby())
     expect(page.locator("#vitals")).to_contain_text("On standby")
     expect(page.locator("#vitals")).to_contain_text("brain-1 is the leader in epoch 3.")
     expect(page.locator("#vitals")).not_to_contain_text("No recent move")
 
 
-def test_empty_fleet_page_explains_how_to_get_started(page: Page, site: Site) -> None:
-    site.tell("fleet", samples.empty())
+def test_empty_fleet_page_explains_how_to_get_started(page: Page, site: SiteHarness) -> None:
+    site.publish("fleet", samples.empty())
     expect(page.get_by_role("heading", level=1)).to_have_text("No node has reported yet.")
     expect(page.locator("#headline")).to_contain_text("Set up an agent on a node")
     expect(page.locator("#links")).to_contain_text("a pair appears when two agents name each other as peers")
     expect(page.locator("#nodes")).to_contain_text("No node has reported yet.")
     expect(page.get_by_role("region", name="Quorum")).to_contain_text("No etcd")
-    site.tell("fleet", samples.calm())
+    site.publish("fleet", samples.healthy())
     expect(page.locator("#nodes tbody")).to_have_count(4)
 
 
-def test_fleet_page_lists_open_incidents(page: Page, site: Site) -> None:
-    found = brief(overlay_of_osaka())
+def test_fleet_page_lists_open_incidents(page: Page, site: SiteHarness) -> None:
+    incident = brief(osaka_overlay_incident())
     expect(page.get_by_role("region", name="Open incidents")).to_be_hidden()
-    site.tell("fleet", replace(samples.bad_hour(), incidents=(found,)))
+    site.publish("fleet", replace(samples.troubled(), incidents=(incident,)))
     incidents = page.get_by_role("region", name="Open incidents")
-    expect(incidents.get_by_role("link", name=found.title)).to_have_attribute("href", f"/incidents/{found.id}")
-    expect(incidents).to_contain_text(found.did, ignore_case=True)
+    expect(incidents.get_by_role("link", name=incident.title)).to_have_attribute("href", f"/incidents/{incident.id}")
+    expect(incidents).to_contain_text(incident.did, ignore_case=True)
     # All active troubles of this incident are part of its cause, so there are no related problems to show.
     expect(incidents).not_to_contain_text("related")
-    site.tell("fleet", replace(samples.bad_hour(), incidents=(replace(found, troubles=found.causes + 7),)))
+    site.publish("fleet", replace(samples.troubled(), incidents=(replace(incident, troubles=incident.causes + 7),)))
     expect(incidents).to_contain_text("7 related problems.")
 
 
@@ -140,8 +142,8 @@ def test_node_table_shows_load_as_a_sparkline(page: Page) -> None:
     expect(line).to_have_attribute("d", re.compile(r"^M[\d.]+ [\d.]+(L[\d.]+ [\d.]+){10,}$"))
 
 
-def test_node_table_can_be_sorted_by_column(page: Page, site: Site) -> None:
-    site.tell("fleet", samples.bad_hour())
+def test_node_table_can_be_sorted_by_column(page: Page, site: SiteHarness) -> None:
+    site.publish("fleet", samples.troubled())
     nodes = page.get_by_role("table", name="Nodes")
     names = nodes.locator("tbody .node-name")
     load = nodes.get_by_role("button", name="Load per core")
@@ -162,21 +164,21 @@ def test_node_table_can_be_sorted_by_column(page: Page, site: Site) -> None:
         expect(names.first).to_have_text(OSAKA)
 
 
-def test_node_row_keeps_keyboard_focus_when_reordered(page: Page, site: Site) -> None:
-    calm = samples.wide(30)
-    site.tell("fleet", calm)
+def test_node_row_keeps_keyboard_focus_when_reordered(page: Page, site: SiteHarness) -> None:
+    healthy = samples.ring(30)
+    site.publish("fleet", healthy)
     names = page.locator("#nodes tbody .node-name")
     link = page.locator("#nodes").get_by_role("link", name="node-0017", exact=True)
     link.focus()
     spike = samples.verdict("load", "node-0017", "spike", Severity.WARNING, "5 tasks per core")
-    nodes = tuple(replace(each, load=spike) if each.name == "node-0017" else each for each in calm.nodes)
-    site.tell("fleet", replace(calm, nodes=nodes))
+    nodes = tuple(replace(node, load=spike) if node.name == "node-0017" else node for node in healthy.nodes)
+    site.publish("fleet", replace(healthy, nodes=nodes))
     expect(names.first).to_have_text("node-0017")
     expect(link).to_be_focused()
 
 
-def test_table_of_thousand_nodes_renders_rows_on_scroll(page: Page, site: Site) -> None:
-    site.tell("fleet", samples.wide())
+def test_table_of_thousand_nodes_renders_rows_on_scroll(page: Page, site: SiteHarness) -> None:
+    site.publish("fleet", samples.ring())
     expect(page.get_by_role("heading", level=1)).to_contain_text("1000 nodes")
     rows = page.locator("#nodes tbody")
     expect(rows).to_have_count(40)
@@ -187,67 +189,69 @@ def test_table_of_thousand_nodes_renders_rows_on_scroll(page: Page, site: Site) 
     expect(rows).to_have_count(1)
 
 
-def test_resume_button_asks_for_confirmation(page: Page, site: Site, board: Board) -> None:
-    site.tell("fleet", samples.bad_hour())
+def test_resume_button_asks_for_confirmation(page: Page, site: SiteHarness, operator: FakeOperator) -> None:
+    site.publish("fleet", samples.troubled())
     expect(page.locator("#pauses")).to_contain_text("Site lisbon is paused. Router swap. By ines; ends in 4")
     page.get_by_role("button", name="Resume").click()
     page.get_by_role("dialog").get_by_role("button", name="Resume").click()
     expect(page.get_by_role("dialog")).to_be_hidden()
-    assert board.asked == [("resume", 4)]
+    assert operator.calls == [("resume", 4)]
 
 
-def test_network_summary_says_proven_only_when_all_standbys_are(page: Page, site: Site) -> None:
+def test_network_summary_shows_proven_only_when_all_standbys_are(page: Page, site: SiteHarness) -> None:
     network = page.locator("#vitals li[data-key=network]")
     expect(network).to_contain_text("All on primary, standbys proven.")
-    site.tell("fleet", samples.stuck())
+    site.publish("fleet", samples.stuck())
     expect(network).to_contain_text("cut off")
     expect(network).to_contain_text("on a dead path")
     expect(network).not_to_contain_text("proven.")
-    calm = samples.calm()
-    site.tell("fleet", replace(calm, pairs=tuple(replace(pair, paths=pair.paths[:1]) for pair in calm.pairs)))
-    expect(network).to_contain_text(f"{len(calm.pairs)} without a backup path")
-    site.tell("fleet", samples.backup_dead())
+    healthy = samples.healthy()
+    site.publish("fleet", replace(healthy, pairs=tuple(replace(pair, paths=pair.paths[:1]) for pair in healthy.pairs)))
+    expect(network).to_contain_text(f"{len(healthy.pairs)} without a backup path")
+    site.publish("fleet", samples.backup_dead())
     expect(network).to_contain_text("3 without a proven standby")
 
 
-def test_blocked_move_is_shown_at_top_with_action_buttons(page: Page, site: Site, board: Board) -> None:
+def test_blocked_move_is_shown_at_top_with_action_buttons(
+    page: Page, site: SiteHarness, operator: FakeOperator
+) -> None:
     blocked = page.locator("#pauses li")
-    site.tell("fleet", samples.stuck())
+    site.publish("fleet", samples.stuck())
     expect(blocked).to_contain_text(f"Failover blocked: {BERLIN} ↔ {OSAKA}. Overlay and backup are dead.")
     expect(blocked.get_by_role("button", name="Switch over to backup")).to_be_visible()
-    site.tell("fleet", samples.recommended())
+    site.publish("fleet", samples.recommended())
     expect(blocked).to_contain_text(f"Needs approval: {LISBON} ↔ {VPS}.")
     blocked.get_by_role("button", name="Approve the move").click()
     page.get_by_role("dialog").get_by_role("button", name="Approve").click()
     expect(page.get_by_role("dialog")).to_be_hidden()
-    assert board.asked == [("approve", f"{LISBON}--{VPS}", "requested on the page")]
+    assert operator.calls == [("approve", f"{LISBON}--{VPS}", "requested on the page")]
 
 
-def test_open_maintenance_window_is_shown_at_top_of_page(page: Page, site: Site) -> None:
+def test_open_maintenance_window_is_shown_at_top_of_page(page: Page, site: SiteHarness) -> None:
     expect(page.locator("#pauses")).to_be_hidden()
     expect(page.get_by_role("banner")).to_contain_text("automatic")
     window = WindowView(scope="fleet", target="", at="sun 02:00-04:00", reason="router firmware")
-    site.tell("fleet", replace(samples.calm(), windows=(window,)))
+    site.publish("fleet", replace(samples.healthy(), windows=(window,)))
     expect(page.locator("#pauses")).to_contain_text("Maintenance window: the whole fleet. Router firmware.")
     expect(page.get_by_role("banner")).to_contain_text("paused")
     expect(page.locator("#vitals li[data-key=deeds]")).to_contain_text("Paused")
 
 
-def test_background_tab_shows_severity_in_icon_and_title(page: Page, site: Site) -> None:
+def test_background_tab_shows_severity_in_icon_and_title(page: Page, site: SiteHarness) -> None:
     icon = page.locator("link[rel=icon]")
     expect(icon).to_have_attribute("href", re.compile(r"/mark\.svg$"))
-    page.evaluate(HIDE, True)
-    site.tell("fleet", samples.stuck())
+    page.evaluate(SET_TAB_HIDDEN, True)
+    site.publish("fleet", samples.stuck())
     expect(icon).to_have_attribute("href", re.compile(r"/mark-critical\.svg$"))
     expect(page).to_have_title(re.compile("^Critical: "))
-    site.tell("fleet", samples.calm())
+    site.publish("fleet", samples.healthy())
     expect(icon).to_have_attribute("href", re.compile(r"/mark\.svg$"))
     expect(page).to_have_title(re.compile("^Fleet"))
 
 
-def test_html_in_node_names_and_reasons_is_escaped(page: Page, site: Site) -> None:
-    site.tell("fleet", samples.hostile())
-    site.tell("ledger", samples.entry(91, HOSTILE, HOSTILE, HOSTILE, HOSTILE, who=HOSTILE))
+def test_html_in_node_names_and_reasons_is_escaped(page: Page, site: SiteHarness) -> None:
+    site.publish("fleet", samples.hostile())
+    site.publish("ledger", samples.ledger_entry(91, HOSTILE, HOSTILE, HOSTILE, HOSTILE, who=HOSTILE))
     expect(page.get_by_role("heading", level=1)).to_contain_text("<img src=x")
     expect(page.locator("#ledger li").first).to_contain_text("<script>")
     expect(page.locator("#links")).to_contain_text("<script>")
@@ -255,12 +259,14 @@ def test_html_in_node_names_and_reasons_is_escaped(page: Page, site: Site) -> No
     assert "owned" not in page.title() or "<img" in page.title()
 
 
-@pytest.mark.parametrize("view", [samples.hostile, samples.large, samples.wide])
-def test_long_names_and_large_fleets_fit_phone_width(page: Page, site: Site, view: Callable[[], FleetView]) -> None:
-    picture = view()
+@pytest.mark.parametrize("view", [samples.hostile, samples.large, samples.ring])
+def test_long_names_and_large_fleets_fit_phone_width(
+    page: Page, site: SiteHarness, view: Callable[[], FleetView]
+) -> None:
+    fleet = view()
     page.set_viewport_size({"width": 360, "height": 740})
-    site.tell("fleet", picture)
-    expect(page.get_by_role("heading", level=1)).to_contain_text(picture.summary[:20])
+    site.publish("fleet", fleet)
+    expect(page.get_by_role("heading", level=1)).to_contain_text(fleet.summary[:20])
     assert page.evaluate("document.documentElement.scrollWidth") <= 360
 
 
@@ -269,22 +275,22 @@ def matrix(page: Page, name: str) -> Locator:
     return page.locator(f'[role="region"][aria-label="{name}"]')
 
 
-@pytest.mark.parametrize("board", [samples.one_site], indirect=True)
-def test_hundred_nodes_without_sites_are_shown_as_node_matrix(page: Page, site: Site) -> None:
+@pytest.mark.parametrize("operator", [samples.one_site], indirect=True)
+def test_hundred_nodes_without_sites_are_shown_as_node_matrix(page: Page, site: SiteHarness) -> None:
     expect(page.locator("#links .count")).to_contain_text("4950 pairs · 99 need attention")
     nodes = matrix(page, "Nodes by nodes")
     expect(nodes.locator("a.cell")).to_have_count(4950)
-    one = nodes.locator('a[href="/pairs/austin-00--austin-99"]')
-    expect(one).to_have_attribute("aria-label", "austin-00 ↔ austin-99: overlay down; backup up, direct, traffic")
+    link = nodes.locator('a[href="/pairs/austin-00--austin-99"]')
+    expect(link).to_have_attribute("aria-label", "austin-00 ↔ austin-99: overlay down; backup up, direct, traffic")
     expect(matrix(page, "Sites by sites")).to_have_count(0)
     expect(page.locator("#links")).to_contain_text("69 more pairs not shown: filter by node or site.")
     # A changed measurement must not rebuild the matrix, so this element has to stay in the document.
-    one.evaluate("link => { window.stays = link; }")
+    link.evaluate("link => { window.stays = link; }")
     slower = samples.one_site()
     [first, *others] = slower.pairs
     overlay = samples.path_view(*first.nodes, "overlay", 0.077)
     first = replace(first, paths=(overlay, first.paths[1]))
-    site.tell("fleet", replace(slower, summary="Another sentence", pairs=(first, *others)))
+    site.publish("fleet", replace(slower, summary="Another sentence", pairs=(first, *others)))
     expect(page.locator("h1")).to_have_text("Another sentence.")
     assert page.evaluate("window.stays.isConnected")
     page.get_by_label("Find a node or site").fill("austin-07")
@@ -292,8 +298,8 @@ def test_hundred_nodes_without_sites_are_shown_as_node_matrix(page: Page, site: 
     expect(page.locator("#links .count")).to_contain_text("99 shown")
 
 
-@pytest.mark.parametrize("board", [samples.as_many_sites], indirect=True)
-def test_hundred_single_node_sites_are_shown_as_site_matrix(page: Page, site: Site) -> None:
+@pytest.mark.parametrize("operator", [samples.site_per_node], indirect=True)
+def test_hundred_single_node_sites_are_shown_as_site_matrix(page: Page, site: SiteHarness) -> None:
     sites = matrix(page, "Sites by sites")
     expect(sites.locator("button.cell")).to_have_count(4950)
     sites.locator('[data-a="home of austin-00"][data-b="home of austin-99"]').click()
@@ -301,8 +307,8 @@ def test_hundred_single_node_sites_are_shown_as_site_matrix(page: Page, site: Si
     expect(page.get_by_role("table", name="Pairs and their paths").locator("tbody tr")).to_have_count(1)
 
 
-@pytest.mark.parametrize("board", [samples.large], indirect=True)
-def test_site_matrix_of_large_fleet_drills_down_to_node_matrix(page: Page, site: Site) -> None:
+@pytest.mark.parametrize("operator", [samples.large], indirect=True)
+def test_site_matrix_of_large_fleet_drills_down_to_node_matrix(page: Page, site: SiteHarness) -> None:
     expect(page.locator("#links .count")).to_contain_text("4950 pairs · 294 need attention")
     rows = page.get_by_role("table", name="Pairs and their paths").locator("tbody tr")
     expect(rows).to_have_count(30)
@@ -314,7 +320,7 @@ def test_site_matrix_of_large_fleet_drills_down_to_node_matrix(page: Page, site:
     page.get_by_role("button", name=re.compile("^austin and berlin: needs attention, 17 of 289 pairs")).click()
     inner = matrix(page, "Nodes by nodes")
     expect(inner.get_by_role("link")).to_have_count(289)
-    one = inner.get_by_role("link", name="austin-00 ↔ berlin-16: overlay down; backup up, direct, traffic")
-    expect(one).to_have_attribute("href", "/pairs/austin-00--berlin-16")
+    link = inner.get_by_role("link", name="austin-00 ↔ berlin-16: overlay down; backup up, direct, traffic")
+    expect(link).to_have_attribute("href", "/pairs/austin-00--berlin-16")
     page.get_by_role("button", name="Show all sites").click()
     expect(inner).to_have_count(0)

@@ -6,17 +6,17 @@ from msgspec.structs import replace
 from playwright.sync_api import Page, expect
 
 from browser import incident_samples, samples
-from browser.board import Site
-from browser.incident_samples import brief, overlay_of_osaka, spike_of_last_week
+from browser.board import SiteHarness
+from browser.incident_samples import brief, osaka_overlay_incident, past_spike_incident
 from browser.samples import BERLIN, HOSTILE, OSAKA, VPS
 from vagus_controller.models.records import NoteView
-from vagus_lab.chromium import place_of
+from vagus_lab.chromium import bounding_box
 
 
-def test_incident_list_separates_open_and_past_incidents(page: Page, site: Site) -> None:
+def test_incident_list_separates_open_and_past_incidents(page: Page, site: SiteHarness) -> None:
     site.open(page, "/")
-    open_now = overlay_of_osaka()
-    site.tell("fleet", replace(samples.bad_hour(), incidents=(brief(open_now),)))
+    open_now = osaka_overlay_incident()
+    site.publish("fleet", replace(samples.troubled(), incidents=(brief(open_now),)))
     page.get_by_role("navigation", name="Pages").get_by_role("link", name="Incidents 1").click()
     expect(page).to_have_url(site.url + "/incidents")
     now = page.get_by_role("region", name="Open")
@@ -29,24 +29,24 @@ def test_incident_list_separates_open_and_past_incidents(page: Page, site: Site)
     expect(past).to_contain_text("over after 5 min")
 
 
-def test_incident_list_updates_without_reload(page: Page, site: Site) -> None:
-    site.board.incident_views = []
+def test_incident_list_updates_without_reload(page: Page, site: SiteHarness) -> None:
+    site.operator.incident_views = []
     site.open(page, "/incidents")
     expect(page.locator("#open")).to_contain_text("No open incidents.")
-    begun = overlay_of_osaka()
-    site.board.incident_views = [begun]
-    site.tell("incident", begun)
+    opened = osaka_overlay_incident()
+    site.operator.incident_views = [opened]
+    site.publish("incident", opened)
     expect(page.locator("#open")).to_contain_text("Overlay of pi-osaka is dead.")
-    ended = replace(begun, state="over", ended_at=samples.AT)
-    site.board.incident_views = [ended]
-    site.tell("incident", ended)
+    ended = replace(opened, state="over", ended_at=samples.AT)
+    site.operator.incident_views = [ended]
+    site.publish("incident", ended)
     expect(page.locator("#open")).to_contain_text("No open incidents.")
     expect(page.locator("#past")).to_contain_text("Overlay of pi-osaka is dead.")
 
 
-def test_incident_list_can_be_paged_and_filtered_by_subject(page: Page, site: Site) -> None:
-    old = [replace(spike_of_last_week(number), title=f"load spike {number}") for number in range(70, 0, -1)]
-    site.board.incident_views = [overlay_of_osaka(100), *old]
+def test_incident_list_can_be_paged_and_filtered_by_subject(page: Page, site: SiteHarness) -> None:
+    old = [replace(past_spike_incident(number), title=f"load spike {number}") for number in range(70, 0, -1)]
+    site.operator.incident_views = [osaka_overlay_incident(100), *old]
     site.open(page, "/incidents")
     entries = page.locator("#past li")
     expect(entries).to_have_count(29)
@@ -62,7 +62,7 @@ def test_incident_list_can_be_paged_and_filtered_by_subject(page: Page, site: Si
     expect(page).to_have_url(f"{site.url}/incidents?subject={OSAKA}")
 
 
-def test_incident_page_shows_cause_with_collapsed_consequences(page: Page, site: Site) -> None:
+def test_incident_page_shows_cause_with_collapsed_consequences(page: Page, site: SiteHarness) -> None:
     site.open(page, "/incidents")
     page.get_by_role("link", name="Overlay of pi-osaka is dead.").click()
     expect(page.get_by_role("heading", level=1)).to_have_text("Overlay of pi-osaka is dead")
@@ -76,13 +76,13 @@ def test_incident_page_shows_cause_with_collapsed_consequences(page: Page, site:
     cause.get_by_text("1 consequence").click()
     expect(cause.get_by_text("One more failure loses it.")).to_be_visible()
     # The expanded list must stay open when the incident is updated.
-    site.tell("incident", replace(overlay_of_osaka(), did="moved 3 pairs to backup and home again"))
+    site.publish("incident", replace(osaka_overlay_incident(), did="moved 3 pairs to backup and home again"))
     expect(page.locator("#standing")).to_contain_text("home again")
     expect(cause.get_by_text("One more failure loses it.")).to_be_visible()
     expect(page.get_by_role("region", name="What happened").get_by_role("listitem").first).to_contain_text("failover")
 
 
-def test_operator_can_acknowledge_annotate_and_resolve_incident(page: Page, site: Site) -> None:
+def test_operator_can_acknowledge_annotate_and_resolve_incident(page: Page, site: SiteHarness) -> None:
     site.open(page, "/incidents/12")
     page.get_by_role("button", name="Acknowledge").click()
     expect(page.get_by_role("dialog")).to_contain_text("This shows others that you are working on the incident")
@@ -103,23 +103,25 @@ def test_operator_can_acknowledge_annotate_and_resolve_incident(page: Page, site
     dialog.get_by_role("button", name="Resolve").click()
     expect(page.locator("#standing")).to_contain_text("Resolved: Known work on the line.")
     expect(page.get_by_role("button", name="Resolve")).to_have_count(0)
-    assert site.board.asked == [
+    assert site.operator.calls == [
         ("acknowledge", 12),
         ("note", 12, "the provider fixes it at noon"),
         ("resolve", 12, "known work on the line"),
     ]
 
 
-def test_refused_acknowledgement_shows_reason_in_dialog(page: Page, site: Site, complaints: list[str]) -> None:
-    site.board.refusal = "this controller stands by; ask brain-2, which leads"
+def test_refused_acknowledgement_shows_reason_in_dialog(
+    page: Page, site: SiteHarness, browser_errors: list[str]
+) -> None:
+    site.operator.refusal = "this controller stands by; ask brain-2, which leads"
     site.open(page, "/incidents/12")
     page.get_by_role("button", name="Acknowledge").click()
     page.get_by_role("dialog").get_by_role("button", name="Acknowledge").click()
     expect(page.get_by_role("dialog").get_by_role("alert")).to_contain_text("ask brain-2")
-    complaints.clear()
+    browser_errors.clear()
 
 
-def test_viewer_can_read_incident_but_not_act_on_it(page: Page, site: Site) -> None:
+def test_viewer_can_read_incident_but_not_act_on_it(page: Page, site: SiteHarness) -> None:
     page.route("**/api/v1/me", lambda route: route.fulfill(json={"name": "vera", "role": "viewer"}))
     site.open(page, "/incidents/12")
     expect(page.locator("body")).to_have_attribute("data-role", "viewer")
@@ -129,19 +131,19 @@ def test_viewer_can_read_incident_but_not_act_on_it(page: Page, site: Site) -> N
     expect(page.get_by_role("button", name="Copy the link")).to_be_visible()
 
 
-def test_unknown_incident_shows_not_found_message(page: Page, site: Site, complaints: list[str]) -> None:
-    site.board.incident_views = []
+def test_unknown_incident_shows_not_found_message(page: Page, site: SiteHarness, browser_errors: list[str]) -> None:
+    site.operator.incident_views = []
     site.open(page, "/incidents/4711")
     expect(page.get_by_role("alert")).to_contain_text("No open or recent incident 4711")
-    complaints.clear()
+    browser_errors.clear()
 
 
-def test_html_in_incident_text_is_escaped(page: Page, site: Site) -> None:
-    bad = overlay_of_osaka()
-    troubles = tuple(replace(each, subject=HOSTILE, reason=HOSTILE, state="constructor") for each in bad.troubles)
-    steps = tuple(replace(each, subject=HOSTILE, text=HOSTILE) for each in bad.timeline)
+def test_html_in_incident_text_is_escaped(page: Page, site: SiteHarness) -> None:
+    bad = osaka_overlay_incident()
+    troubles = tuple(replace(entry, subject=HOSTILE, reason=HOSTILE, state="constructor") for entry in bad.troubles)
+    steps = tuple(replace(entry, subject=HOSTILE, text=HOSTILE) for entry in bad.timeline)
     notes = (NoteView(at=samples.AT, who=HOSTILE, text=HOSTILE),)
-    site.board.incident_views = [
+    site.operator.incident_views = [
         replace(bad, title=HOSTILE, did=HOSTILE, troubles=troubles, timeline=steps, notes=notes, subject=HOSTILE)
     ]
     for path in ("/incidents", "/incidents/12"):
@@ -150,16 +152,16 @@ def test_html_in_incident_text_is_escaped(page: Page, site: Site) -> None:
         assert page.locator("body img:not(.mark), body script").count() == 0
 
 
-def test_node_charts_mark_that_nodes_incidents(page: Page, site: Site) -> None:
+def test_node_charts_mark_that_nodes_incidents(page: Page, site: SiteHarness) -> None:
     site.open(page, f"/nodes/{OSAKA}")
     expect(page.locator("#incidents")).to_contain_text("Overlay of pi-osaka is dead.")
     plot = page.get_by_role("region", name="Load per core", exact=True).locator(".u-over")
-    box = place_of(plot)
+    box = bounding_box(plot)
     plot.hover(position={"x": box["width"] - 2, "y": box["height"] / 2})
     expect(page.get_by_role("region", name="Load per core", exact=True).locator(".chart-told")).to_contain_text(
         "overlay of pi-osaka is dead"
     )
-    site.board.incident_views = [incident_samples.spike_of_last_week()]
+    site.operator.incident_views = [incident_samples.past_spike_incident()]
     site.open(page, f"/nodes/{BERLIN}?range=24h")
     expect(page.locator("#incidents")).to_contain_text("No incidents on this node in this period.")
     page.get_by_text("30 d", exact=True).click()

@@ -7,7 +7,7 @@ import pytest
 from playwright.sync_api import Page, expect
 
 from browser import samples
-from browser.board import Site
+from browser.board import SiteHarness
 from browser.samples import BERLIN, OSAKA
 from vagus_controller.models.views import FleetView
 
@@ -16,14 +16,14 @@ PAIR = f"{ADDRESS}--{NAME}"
 
 
 @pytest.fixture
-def fleet(site: Site) -> Site:
-    told = msgspec.json.encode(samples.calm()).decode().replace(BERLIN, ADDRESS).replace(OSAKA, NAME)
-    site.tell("fleet", msgspec.json.decode(told, type=FleetView))
+def renamed_site(site: SiteHarness) -> SiteHarness:
+    encoded = msgspec.json.encode(samples.healthy()).decode().replace(BERLIN, ADDRESS).replace(OSAKA, NAME)
+    site.publish("fleet", msgspec.json.decode(encoded, type=FleetView))
     return site
 
 
-def test_page_links_work_for_nodes_named_by_address(page: Page, fleet: Site) -> None:
-    fleet.open(page, f"/nodes/{ADDRESS}")
+def test_page_links_work_for_nodes_named_by_address(page: Page, renamed_site: SiteHarness) -> None:
+    renamed_site.open(page, f"/nodes/{ADDRESS}")
     expect(page.get_by_role("heading", level=1)).to_contain_text(ADDRESS)
     # Wait for late content, which would move the link away from the mouse.
     expect(page.locator("#charts canvas").first).to_be_visible()
@@ -34,11 +34,11 @@ def test_page_links_work_for_nodes_named_by_address(page: Page, fleet: Site) -> 
         expect(page.get_by_role("table", name=f"{PAIR} over {path}, both ends")).to_be_visible()
 
 
-def test_switchover_works_for_nodes_named_by_address(page: Page, fleet: Site) -> None:
-    fleet.open(page, f"/pairs/{PAIR}")
+def test_switchover_works_for_nodes_named_by_address(page: Page, renamed_site: SiteHarness) -> None:
+    renamed_site.open(page, f"/pairs/{PAIR}")
     page.get_by_role("button", name="Switch over to backup").click()
     dialog = page.get_by_role("dialog", name=f"Switch over {ADDRESS} ↔ {NAME} to backup")
     dialog.get_by_label("Reason").fill("new router")
     dialog.get_by_role("button", name="Switch over").click()
     expect(dialog).to_be_hidden()
-    assert fleet.board.asked == [("switchover", PAIR, "backup", "new router", False)]
+    assert renamed_site.operator.calls == [("switchover", PAIR, "backup", "new router", False)]

@@ -9,15 +9,15 @@ from msgspec.structs import replace
 from playwright.sync_api import Page, expect
 
 from browser import samples
-from browser.board import Board, Site
+from browser.board import FakeOperator, SiteHarness
 from browser.samples import BERLIN, LISBON, OSAKA, VPS
 from vagus_controller.models.views import MoveWarning
 
 BERLIN_OSAKA = f"{BERLIN}--{OSAKA}"
 
 
-def test_pair_page_shows_both_ends_of_each_path(page: Page, site: Site) -> None:
-    site.tell("fleet", samples.bad_hour())
+def test_pair_page_shows_both_ends_of_each_path(page: Page, site: SiteHarness) -> None:
+    site.publish("fleet", samples.troubled())
     site.open(page, f"/pairs/{BERLIN_OSAKA}")
     expect(page.get_by_role("heading", level=1)).to_contain_text(f"{BERLIN} ↔ {OSAKA}")
     for path in ("overlay", "backup"):
@@ -30,63 +30,63 @@ def test_pair_page_shows_both_ends_of_each_path(page: Page, site: Site) -> None:
     expect(page.locator("#standing")).to_contain_text("On backup")
 
 
-def test_metered_path_warns_about_slower_failure_detection(page: Page, site: Site) -> None:
-    fleet = samples.calm()
-    [pair, *others] = sorted(fleet.pairs, key=lambda one: one.name != BERLIN_OSAKA)
+def test_metered_path_warns_about_slower_failure_detection(page: Page, site: SiteHarness) -> None:
+    fleet = samples.healthy()
+    [pair, *others] = sorted(fleet.pairs, key=lambda entry: entry.name != BERLIN_OSAKA)
     [overlay, backup] = pair.paths
     lte = replace(backup, metered=True, idle_interval_s=5.0)
-    site.tell("fleet", replace(fleet, pairs=(replace(pair, paths=(overlay, lte)), *others)))
+    site.publish("fleet", replace(fleet, pairs=(replace(pair, paths=(overlay, lte)), *others)))
     site.open(page, f"/pairs/{BERLIN_OSAKA}")
-    words = "Metered: probed every 5.0 s while idle, so detecting a cut can take that much longer."
-    expect(page.get_by_role("region", name="backup").get_by_text(words)).to_be_visible()
+    expected = "Metered: probed every 5.0 s while idle, so detecting a cut can take that much longer."
+    expect(page.get_by_role("region", name="backup").get_by_text(expected)).to_be_visible()
 
 
-def test_pair_page_updates_status_and_timeline_without_reload(page: Page, site: Site) -> None:
+def test_pair_page_updates_status_and_timeline_without_reload(page: Page, site: SiteHarness) -> None:
     site.open(page, f"/pairs/{BERLIN_OSAKA}")
     expect(page.locator("#standing")).to_contain_text("Last drill 3 d ago: ok, gap 40 ms.")
     expect(page.locator("#checks")).to_contain_text("Backup proven passes: from both ends.")
     expect(page.locator("#timeline")).to_contain_text("traffic is on the backup at both ends, 0.29 s after the cut")
     expect(page.locator("#timeline")).not_to_contain_text(VPS)
-    site.tell("fleet", samples.bad_hour())
+    site.publish("fleet", samples.troubled())
     expect(page.locator("#standing")).to_contain_text("On backup")
-    entry = samples.entry(78, "failback", BERLIN_OSAKA, "proven for 60 s", "started")
-    site.board.ledger_entries.insert(0, entry)
-    site.tell("ledger", entry)
+    entry = samples.ledger_entry(78, "failback", BERLIN_OSAKA, "proven for 60 s", "started")
+    site.operator.ledger_entries.insert(0, entry)
+    site.publish("ledger", entry)
     expect(page.locator("#timeline li").first).to_contain_text("failback")
 
 
-def test_pair_page_charts_both_ends_and_time_share_per_path(page: Page, site: Site) -> None:
+def test_pair_page_charts_both_ends_and_time_share_per_path(page: Page, site: SiteHarness) -> None:
     site.open(page, f"/pairs/{BERLIN_OSAKA}?range=1h")
     charts = page.locator("#charts")
     for title in ("Round trip, by path and end", "Loss, by path and end", "Active path, share of time"):
         expect(charts).to_contain_text(title)
-    for words in (f"overlay, from {BERLIN}", f"backup, from {OSAKA}", "on primary, directly"):
-        expect(charts).to_contain_text(words)
+    for expected in (f"overlay, from {BERLIN}", f"backup, from {OSAKA}", "on primary, directly"):
+        expect(charts).to_contain_text(expected)
     expect(charts.locator("canvas")).to_have_count(3)
     for node in (BERLIN, OSAKA):
         line = page.locator("#ways p", has_text=f"{node} sent")
-        shares = [float(each) for each in re.findall(r"([\d.]+) %", line.inner_text())]
+        shares = [float(share) for share in re.findall(r"([\d.]+) %", line.inner_text())]
         assert abs(sum(shares) - 100) < 1.5
     page.get_by_text("7 d", exact=True).click()
     expect(page).to_have_url(re.compile("range=7d"))
 
 
-def test_pair_url_accepts_node_names_in_either_order(page: Page, site: Site) -> None:
+def test_pair_url_accepts_node_names_in_either_order(page: Page, site: SiteHarness) -> None:
     site.open(page, f"/pairs/{OSAKA}--{BERLIN}")
     expect(page.locator("#standing")).to_contain_text("On primary")
 
 
-def test_unknown_pair_shows_a_not_found_message(page: Page, site: Site, complaints: list[str]) -> None:
+def test_unknown_pair_shows_a_not_found_message(page: Page, site: SiteHarness, browser_errors: list[str]) -> None:
     site.open(page, f"/pairs/{BERLIN}--nobody")
     expect(page.locator("#missing")).to_contain_text(f"There is no pair {BERLIN}--nobody.")
     expect(page.locator("#known")).to_be_hidden()
     page.get_by_role("link", name="Back to the fleet").click()
     expect(page).to_have_url(site.url + "/")
-    assert all("404" in line for line in complaints)  # The browser logs the 404 responses for the unknown pair.
-    complaints.clear()
+    assert all("404" in line for line in browser_errors)  # The browser logs the 404 responses for the unknown pair.
+    browser_errors.clear()
 
 
-def test_switchover_is_sent_only_after_confirmation(page: Page, site: Site, board: Board) -> None:
+def test_switchover_is_sent_only_after_confirmation(page: Page, site: SiteHarness, operator: FakeOperator) -> None:
     site.open(page, f"/pairs/{BERLIN_OSAKA}")
     page.get_by_role("button", name="Switch over to backup").click()
     dialog = page.get_by_role("dialog", name=f"Switch over {BERLIN} ↔ {OSAKA} to backup")
@@ -94,35 +94,35 @@ def test_switchover_is_sent_only_after_confirmation(page: Page, site: Site, boar
     expect(dialog).to_contain_text("until an operator fails it back")
     dialog.get_by_role("button", name="Cancel").click()
     expect(dialog).to_be_hidden()
-    assert board.asked == []
+    assert operator.calls == []
     page.get_by_role("button", name="Switch over to backup").click()
     dialog.get_by_label("Reason").fill("new router")
     dialog.get_by_role("button", name="Switch over").click()
     expect(dialog).to_be_hidden()
     expect(page.get_by_role("status").filter(has_text="has started")).to_be_visible()
-    assert board.asked == [("switchover", BERLIN_OSAKA, "backup", "new router", False)]
+    assert operator.calls == [("switchover", BERLIN_OSAKA, "backup", "new router", False)]
 
 
 def test_refused_switchover_shows_the_reason_in_the_dialog(
-    page: Page, site: Site, board: Board, complaints: list[str]
+    page: Page, site: SiteHarness, operator: FakeOperator, browser_errors: list[str]
 ) -> None:
-    board.refusal = "the backup of this pair is not proven; fix it, or force the move"
+    operator.refusal = "the backup of this pair is not proven; fix it, or force the move"
     site.open(page, f"/pairs/{BERLIN_OSAKA}")
     page.get_by_role("button", name="Switch over to backup").click()
     dialog = page.get_by_role("dialog")
     dialog.get_by_role("button", name="Switch over").click()
-    expect(dialog.get_by_role("alert")).to_contain_text(board.refusal)
+    expect(dialog.get_by_role("alert")).to_contain_text(operator.refusal)
     expect(dialog).to_be_visible()
-    assert all("Failed to load resource" in line for line in complaints)  # The browser logs every 4xx response.
-    complaints.clear()
+    assert all("Failed to load resource" in line for line in browser_errors)  # The browser logs every 4xx response.
+    browser_errors.clear()
 
 
-def test_forced_switchover_requires_a_reason(page: Page, site: Site, board: Board) -> None:
-    fleet = samples.calm()
-    [pair, *others] = sorted(fleet.pairs, key=lambda one: one.name != BERLIN_OSAKA)
+def test_forced_switchover_requires_a_reason(page: Page, site: SiteHarness, operator: FakeOperator) -> None:
+    fleet = samples.healthy()
+    [pair, *others] = sorted(fleet.pairs, key=lambda entry: entry.name != BERLIN_OSAKA)
     [overlay, backup] = pair.paths
     unproven = replace(backup, proven=False, unproven="no answer for 41 s")
-    site.tell("fleet", replace(fleet, pairs=(replace(pair, paths=(overlay, unproven)), *others)))
+    site.publish("fleet", replace(fleet, pairs=(replace(pair, paths=(overlay, unproven)), *others)))
     site.open(page, f"/pairs/{BERLIN_OSAKA}")
     page.get_by_role("button", name="Switch over to backup").click()
     dialog = page.get_by_role("dialog")
@@ -130,46 +130,48 @@ def test_forced_switchover_requires_a_reason(page: Page, site: Site, board: Boar
     dialog.get_by_role("button", name="Switch over").click()
     assert dialog.get_by_label("Reason").evaluate("input => input.validity.valueMissing")
     expect(dialog).to_be_visible()
-    assert board.asked == []
+    assert operator.calls == []
     dialog.get_by_label("Reason").fill("the probe port is blocked")
     dialog.get_by_role("button", name="Switch over").click()
     expect(dialog).to_be_hidden()
-    assert board.asked == [("switchover", BERLIN_OSAKA, "backup", "the probe port is blocked", True)]
+    assert operator.calls == [("switchover", BERLIN_OSAKA, "backup", "the probe port is blocked", True)]
 
 
-def test_failback_dialog_warns_when_primary_is_not_proven(page: Page, site: Site, board: Board) -> None:
-    site.tell("fleet", samples.bad_hour())
+def test_failback_dialog_warns_when_primary_is_not_proven(
+    page: Page, site: SiteHarness, operator: FakeOperator
+) -> None:
+    site.publish("fleet", samples.troubled())
     site.open(page, f"/pairs/{OSAKA}--{VPS}")
     page.get_by_role("button", name="Fail back to overlay").click()
     dialog = page.get_by_role("dialog")
     expect(dialog).to_contain_text("overlay is not proven")
     dialog.get_by_role("button", name="Fail back").click()
     expect(dialog).to_be_hidden()
-    assert board.asked == [("failback", f"{OSAKA}--{VPS}", "requested on the page")]
+    assert operator.calls == [("failback", f"{OSAKA}--{VPS}", "requested on the page")]
 
 
-def test_operator_can_approve_a_recommended_move(page: Page, site: Site, board: Board) -> None:
-    site.tell("fleet", samples.recommended())
+def test_operator_can_approve_a_recommended_move(page: Page, site: SiteHarness, operator: FakeOperator) -> None:
+    site.publish("fleet", samples.recommended())
     site.open(page, f"/pairs/{LISBON}--{VPS}")
     page.get_by_role("button", name="Approve the move").click()
     dialog = page.get_by_role("dialog")
     expect(dialog).to_contain_text("Overlay is relayed; backup is proven and 7 times faster.")
     dialog.get_by_role("button", name="Approve").click()
     expect(dialog).to_be_hidden()
-    assert board.asked == [("approve", f"{LISBON}--{VPS}", "requested on the page")]
+    assert operator.calls == [("approve", f"{LISBON}--{VPS}", "requested on the page")]
 
 
 @pytest.mark.parametrize("button", ["Drill", "Switch over to backup"])
-def test_dialogs_warn_about_traffic_that_the_move_would_cut(page, site, board, button):
+def test_dialogs_warn_about_traffic_that_the_move_would_cut(page, site, operator, button):
     warning = MoveWarning(code="tailscale-session", text="A move resets the open <b>session</b>.")
-    pairs = tuple(replace(pair, move_warnings=(warning,)) for pair in board.fleet().pairs)
-    site.tell("fleet", replace(board.fleet(), pairs=pairs))
+    pairs = tuple(replace(pair, move_warnings=(warning,)) for pair in operator.fleet().pairs)
+    site.publish("fleet", replace(operator.fleet(), pairs=pairs))
     site.open(page, f"/pairs/{BERLIN_OSAKA}")
     page.get_by_role("button", name=button).click()
     expect(page.get_by_role("dialog").locator(".warn-text")).to_have_text(warning.text)
 
 
-def test_drill_dialog_explains_the_drill_and_starts_it(page: Page, site: Site, board: Board) -> None:
+def test_drill_dialog_explains_the_drill_and_starts_it(page: Page, site: SiteHarness, operator: FakeOperator) -> None:
     site.open(page, f"/pairs/{BERLIN_OSAKA}")
     page.get_by_role("button", name="Drill").click()
     dialog = page.get_by_role("dialog")
@@ -177,4 +179,4 @@ def test_drill_dialog_explains_the_drill_and_starts_it(page: Page, site: Site, b
     dialog.get_by_label("Reason").fill("before the holidays")
     dialog.get_by_role("button", name="Start the drill").click()
     expect(dialog).to_be_hidden()
-    assert board.asked == [("drill", "pair", BERLIN_OSAKA, "before the holidays")]
+    assert operator.calls == [("drill", "pair", BERLIN_OSAKA, "before the holidays")]

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from playwright.sync_api import Page, expect
 
-from browser.board import Site
+from browser.board import SiteHarness
 from browser.samples import BERLIN, OSAKA, with_sensors
 from vagus_controller.config import Threshold
 
 
-def test_node_page_shows_only_the_sensors_the_node_has(page: Page, site: Site) -> None:
-    site.tell("fleet", with_sensors(OSAKA, nvme_temperature=41.85, fan_speed=2940.0))
+def test_node_page_shows_only_the_sensors_the_node_has(page: Page, site: SiteHarness) -> None:
+    site.publish("fleet", with_sensors(OSAKA, nvme_temperature=41.85, fan_speed=2940.0))
     site.open(page, f"/nodes/{OSAKA}")
     expect(page.locator("#machine")).to_contain_text("NVMe temperature42 °CFan speed2900 rpm")
     fan = page.locator("#charts > *", has_text="Fan speed")
@@ -21,7 +21,7 @@ def test_node_page_shows_only_the_sensors_the_node_has(page: Page, site: Site) -
     expect(page.locator("#machine")).not_to_contain_text("Fan speed")
 
 
-def test_sensor_threshold_can_be_set_on_the_settings_page(page: Page, site: Site) -> None:
+def test_sensor_threshold_can_be_set_on_the_settings_page(page: Page, site: SiteHarness) -> None:
     site.open(page, "/settings")
     field = page.locator("#threshold-form").get_by_label("NVMe temperature")
     expect(field).to_have_attribute("placeholder", "70")

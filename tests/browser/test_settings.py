@@ -11,19 +11,19 @@ from msgspec.structs import replace
 from playwright.sync_api import Browser, Page, expect
 
 import wording
-from browser.axe import serious
-from browser.board import Site
-from contract.hook import SECRET, Hook
+from browser.axe import serious_violations
+from browser.board import SiteHarness
+from contract.hook import SECRET, WebhookReceiver
 from door import VIEWER, VIEWER_PASSWORD
-from settings_under_test import FILED
-from vagus_controller.config import Failover, Threshold, Window
-from vagus_lab.chromium import place_of
+from settings_under_test import FILE_CONFIG
+from vagus_controller.config import FailoverConfig, Threshold, Window
+from vagus_lab.chromium import bounding_box
 
-OF_FILE = Window(at="sun 02:00-04:00", reason="firmware")
+FILE_WINDOW = Window(at="sun 02:00-04:00", reason="firmware")
 
 
-def test_maintenance_window_can_be_added_removed_and_restored(page: Page, site: Site) -> None:
-    site.settings.reread(replace(FILED, failover=Failover(windows=(OF_FILE,))))
+def test_maintenance_window_can_be_added_removed_and_restored(page: Page, site: SiteHarness) -> None:
+    site.settings.reload(replace(FILE_CONFIG, failover=FailoverConfig(windows=(FILE_WINDOW,))))
     site.open(page, "/settings")
     windows = page.locator("#windows tbody")
     expect(windows).to_have_count(1)
@@ -31,10 +31,12 @@ def test_maintenance_window_can_be_added_removed_and_restored(page: Page, site: 
     expect(windows.get_by_role("button")).to_have_count(0)
     expect(page.locator(".bar-of-window")).to_have_count(1)
     # Click on next week's Tuesday, a little after noon.
-    turn = "button => { const before = week.textContent; button.click(); return week.textContent !== before; }"
-    assert page.get_by_role("button", name="Next week").evaluate(turn), "a quick click would choose the old week's day"
+    next_week = "button => { const before = week.textContent; button.click(); return week.textContent !== before; }"
+    assert page.get_by_role("button", name="Next week").evaluate(next_week), (
+        "a quick click would choose the old week's day"
+    )
     line = page.locator("[data-day] > svg").nth(1)
-    box = place_of(line)
+    box = bounding_box(line)
     line.click(position={"x": box["width"] * 12.5 / 24, "y": 3})
     form = page.locator("#window-form")
     expect(form.get_by_label("Reason")).to_be_focused()
@@ -45,7 +47,7 @@ def test_maintenance_window_can_be_added_removed_and_restored(page: Page, site: 
     added = windows.filter(has_text="new disk")
     expect(added).to_contain_text(re.compile(r"\d{4}-\d\d-\d\d 12:00-14:00"))
     expect(page.locator(".bar-of-window")).to_have_count(2)
-    (window,) = (each for each in site.settings.config.failover.windows if each != OF_FILE)
+    (window,) = (entry for entry in site.settings.config.failover.windows if entry != FILE_WINDOW)
     assert (window.scope, window.target, window.at[10:]) == ("node", "pi-osaka", " 12:00-14:00")
     added.get_by_role("button", name="Remove").click()
     page.get_by_role("dialog").get_by_role("button", name="Remove").click()
@@ -56,7 +58,9 @@ def test_maintenance_window_can_be_added_removed_and_restored(page: Page, site: 
     assert window in site.settings.config.failover.windows
 
 
-def test_weekly_window_form_rejects_equal_start_and_end(page: Page, site: Site, complaints: list[str]) -> None:
+def test_weekly_window_form_rejects_equal_start_and_end(
+    page: Page, site: SiteHarness, browser_errors: list[str]
+) -> None:
     site.open(page, "/settings")
     form = page.locator("#window-form")
     form.get_by_label("Repeats").select_option("weekly")
@@ -68,16 +72,16 @@ def test_weekly_window_form_rejects_equal_start_and_end(page: Page, site: Site, 
     form.get_by_label("Reason").fill("backup")
     form.get_by_role("button", name="Add window").click()
     expect(form.get_by_role("alert")).to_contain_text("starts and ends at the same time")
-    assert complaints.pop().endswith("409 (Conflict)")
+    assert browser_errors.pop().endswith("409 (Conflict)")
     form.get_by_label("To", exact=True).fill("00:00")
     form.get_by_role("button", name="Add window").click()
     expect(page.locator("#windows tbody")).to_contain_text("Mon-wed 22:00-24:00")
 
 
-def test_window_form_defaults_to_browser_zone_and_draws_in_selected_zone(browser: Browser, site: Site) -> None:
+def test_window_form_defaults_to_browser_zone_and_draws_in_selected_zone(browser: Browser, site: SiteHarness) -> None:
     # Chromium calls this zone Asia/Calcutta.
     with browser.new_context(timezone_id="Asia/Kolkata", reduced_motion="reduce") as context:
-        site.let_in(context)
+        site.authenticate(context)
         page = context.new_page()
         site.open(page, "/settings")
         expect(page.locator("main h2").first).to_have_text("Notification channels")
@@ -95,23 +99,25 @@ def test_window_form_defaults_to_browser_zone_and_draws_in_selected_zone(browser
 
 
 @pytest.fixture
-def hook() -> Iterator[Hook]:
-    hook = Hook()
-    yield hook
-    hook.stop()
+def webhook() -> Iterator[WebhookReceiver]:
+    receiver = WebhookReceiver()
+    yield receiver
+    receiver.stop()
 
 
-def test_notification_channel_can_be_added_tested_edited_and_removed(page: Page, site: Site, hook: Hook) -> None:
+def test_notification_channel_can_be_added_tested_edited_and_removed(
+    page: Page, site: SiteHarness, webhook: WebhookReceiver
+) -> None:
     site.open(page, "/settings")
     page.get_by_role("button", name="Add channel").click()
     form = page.locator("#channel-form")
     form.get_by_label("Name").fill("night-watch")
-    form.get_by_label("URL").fill(hook.url)
+    form.get_by_label("URL").fill(webhook.url)
     form.get_by_text("osaka", exact=True).click()
     form.get_by_label("Quiet hours").check()
     form.get_by_role("button", name="Save and send a test").click()
     expect(page.get_by_text("night-watch: test sent.")).to_be_visible()
-    assert f"{wording.TEST_NOTIFICATION}, night-watch works." in hook.taken[0]["message"]
+    assert f"{wording.TEST_NOTIFICATION}, night-watch works." in webhook.received[0]["message"]
     row = page.locator("#channels tbody").filter(has_text="night-watch")
     expect(row).to_contain_text("critical, warning; at osaka")
     expect(row).to_contain_text("* 22:00-06:00")
@@ -125,14 +131,14 @@ def test_notification_channel_can_be_added_tested_edited_and_removed(page: Page,
     expect(row).to_contain_text("critical; at osaka")
     (channel,) = site.settings.config.notify.channel
     assert (channel.severities, channel.sites, channel.quiet) == (("critical",), ("osaka",), ("* 22:00-06:00",))
-    assert len(hook.taken) == 2, "its URL is the same"
+    assert len(webhook.received) == 2, "its URL is the same"
 
     row.get_by_role("button", name="Remove").click()
     page.get_by_role("dialog").get_by_role("button", name="Remove").click()
     expect(row).to_have_count(0)
 
 
-def test_thresholds_are_set_changed_and_exported(page: Page, site: Site) -> None:
+def test_thresholds_are_set_changed_and_exported(page: Page, site: SiteHarness) -> None:
     site.open(page, "/settings")
     form = page.locator("#threshold-form")
     form.get_by_label("Covers").select_option("site")
@@ -159,12 +165,12 @@ def test_thresholds_are_set_changed_and_exported(page: Page, site: Site) -> None
     expect(row).to_have_count(0)
 
 
-def test_numbers_are_saved_as_typed_or_refused(page: Page, site: Site) -> None:
+def test_numbers_are_saved_as_typed_or_refused(page: Page, site: SiteHarness) -> None:
     site.open(page, "/settings")
     form = page.locator("#threshold-form")
     form.get_by_label("Load").press_sequentially("1,5")
     form.get_by_label("Disk in use").fill("90 %")
-    for typed, complaint in (
+    for typed, error in (
         ("1,500", "1,500 is ambiguous"),
         ("1.500", "1.500 is ambiguous"),
         ("1 5", "expected a number"),
@@ -172,28 +178,28 @@ def test_numbers_are_saved_as_typed_or_refused(page: Page, site: Site) -> None:
     ):
         form.get_by_label("Round trip").fill(typed)
         page.keyboard.press("Enter")
-        expect(form.get_by_role("alert")).to_contain_text(complaint)
+        expect(form.get_by_role("alert")).to_contain_text(error)
     form.get_by_label("Round trip").fill("0,25 s")
     page.keyboard.press("Enter")
     expect(page.locator("#thresholds tbody")).to_contain_text("250 ms")
     assert site.settings.config.thresholds == (Threshold(load_per_core=1.5, disk_used=0.9, link_rtt_s=0.25),)
 
 
-def test_threshold_for_an_unknown_site_shows_a_warning(page: Page, site: Site) -> None:
+def test_threshold_for_an_unknown_site_shows_a_warning(page: Page, site: SiteHarness) -> None:
     thresholds = tuple(Threshold(scope="site", target=name, disk_used=0.9) for name in ("OSAKA", "osaca"))
-    site.settings.reread(replace(FILED, thresholds=thresholds))
+    site.settings.reload(replace(FILE_CONFIG, thresholds=thresholds))
     site.open(page, "/settings")
     expect(page.locator("#warnings p")).to_have_text(re.compile('"osaca" matches no node'))
 
 
-def test_the_heartbeat_is_set_tested_and_removed(page: Page, site: Site, hook: Hook) -> None:
+def test_the_heartbeat_is_set_tested_and_removed(page: Page, site: SiteHarness, webhook: WebhookReceiver) -> None:
     site.open(page, "/settings")
     status = page.locator("#heartbeat")
-    page.get_by_label("Heartbeat URL").fill(hook.http_url)
+    page.get_by_label("Heartbeat URL").fill(webhook.http_url)
     page.get_by_role("button", name="Save heartbeat").click()
     expect(status).to_contain_text("last delivered")
     expect(page.get_by_label("Heartbeat URL")).to_have_value("")
-    hook.manner = "fails"
+    webhook.mode = "fails"
     page.get_by_role("button", name="Send now").click()
     expect(status).to_contain_text("HTTP 500")
     assert SECRET not in page.content()
@@ -202,30 +208,30 @@ def test_the_heartbeat_is_set_tested_and_removed(page: Page, site: Site, hook: H
     expect(status).to_contain_text("Not set")
 
 
-def test_the_page_works_among_other_programs_cookies(stranger: Page, site: Site) -> None:
+def test_the_page_works_among_other_programs_cookies(anonymous_page: Page, site: SiteHarness) -> None:
     values = ['{"a": [1, 2]}', "two words", '"open', *["x" * 4000] * 160]
-    stranger.context.add_cookies(
+    anonymous_page.context.add_cookies(
         [{"name": f"c{index}", "value": value, "url": site.url} for index, value in enumerate(values)]
     )
-    site.sign_in(stranger, VIEWER, VIEWER_PASSWORD)
-    site.open(stranger, "/settings")
-    expect(stranger.locator("#heartbeat")).to_contain_text("Not set")
+    site.sign_in(anonymous_page, VIEWER, VIEWER_PASSWORD)
+    site.open(anonymous_page, "/settings")
+    expect(anonymous_page.locator("#heartbeat")).to_contain_text("Not set")
 
 
-def test_viewer_can_see_settings_but_not_edit_them(stranger: Page, site: Site) -> None:
-    site.settings.reread(replace(FILED, failover=Failover(windows=(OF_FILE,))))
-    site.sign_in(stranger, VIEWER, VIEWER_PASSWORD)
-    site.open(stranger, "/settings")
-    expect(stranger.locator("#windows tbody")).to_contain_text("firmware")
-    expect(stranger.locator("#window-form")).to_be_hidden()
-    stranger.locator("[data-day] > svg").first.click(position={"x": 40, "y": 3})
-    expect(stranger.locator("#window-form")).to_be_hidden()
+def test_viewer_can_see_settings_but_not_edit_them(anonymous_page: Page, site: SiteHarness) -> None:
+    site.settings.reload(replace(FILE_CONFIG, failover=FailoverConfig(windows=(FILE_WINDOW,))))
+    site.sign_in(anonymous_page, VIEWER, VIEWER_PASSWORD)
+    site.open(anonymous_page, "/settings")
+    expect(anonymous_page.locator("#windows tbody")).to_contain_text("firmware")
+    expect(anonymous_page.locator("#window-form")).to_be_hidden()
+    anonymous_page.locator("[data-day] > svg").first.click(position={"x": 40, "y": 3})
+    expect(anonymous_page.locator("#window-form")).to_be_hidden()
 
 
-def test_settings_page_has_no_serious_accessibility_violations(page: Page, site: Site) -> None:
-    site.settings.reread(replace(FILED, failover=Failover(windows=(OF_FILE,))))
+def test_settings_page_has_no_serious_accessibility_violations(page: Page, site: SiteHarness) -> None:
+    site.settings.reload(replace(FILE_CONFIG, failover=FailoverConfig(windows=(FILE_WINDOW,))))
     site.open(page, "/settings")
     expect(page.locator("#windows tbody")).to_have_count(1)
     page.get_by_role("button", name="Add channel").click()
     page.get_by_label("Quiet hours").check()
-    assert serious(page) == []
+    assert serious_violations(page) == []

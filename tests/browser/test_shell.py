@@ -9,19 +9,19 @@ from msgspec.structs import replace
 from playwright.sync_api import BrowserContext, Page, expect
 
 from browser import samples
-from browser.axe import serious
-from browser.board import HIDE, Board, Site
-from browser.incident_samples import overlay_of_osaka
+from browser.axe import serious_violations
+from browser.board import SET_TAB_HIDDEN, FakeOperator, SiteHarness
+from browser.incident_samples import osaka_overlay_incident
 from browser.samples import LISBON, OSAKA
 from door import PASSWORD
 from vagus_controller.api import stream
-from vagus_lab.chromium import place_of
+from vagus_lab.chromium import bounding_box
 
 # One sample URL for each page.
 PAGES = ("/", "/nodes/pi-osaka", f"/pairs/{LISBON}--{OSAKA}", "/incidents", "/incidents/12", "/failover", "/events")
 
 
-def test_page_reports_lost_connection_and_reconnects(page: Page, site: Site, complaints: list[str]) -> None:
+def test_page_reports_lost_connection_and_reconnects(page: Page, site: SiteHarness, browser_errors: list[str]) -> None:
     site.open(page, "/")
     expect(page.get_by_role("alert")).to_have_count(0)
     site.stop()
@@ -31,17 +31,17 @@ def test_page_reports_lost_connection_and_reconnects(page: Page, site: Site, com
     expect(lost).to_be_visible()
     expect(page.locator("body")).to_have_class("stale")
     expect(page).to_have_title(re.compile(r"^\(old\)"))
-    site.board.view = samples.bad_hour()
+    site.operator.view = samples.troubled()
     site.start()
     expect(lost).to_have_count(0)
-    expect(page.get_by_role("heading", level=1)).to_have_text(samples.bad_hour().summary)
+    expect(page.get_by_role("heading", level=1)).to_have_text(samples.troubled().summary)
     # Stopping the server makes the browser log refused and broken connections.
-    assert all("ERR_" in line for line in complaints)
-    complaints.clear()
+    assert all("ERR_" in line for line in browser_errors)
+    browser_errors.clear()
 
 
 def test_page_shows_why_the_controller_refuses_live_data(
-    page: Page, site: Site, complaints: list[str], monkeypatch: pytest.MonkeyPatch
+    page: Page, site: SiteHarness, browser_errors: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     site.open(page, "/")
     monkeypatch.setattr(stream, "MAX_SUBSCRIBERS", 1)
@@ -52,11 +52,11 @@ def test_page_shows_why_the_controller_refuses_live_data(
     expect(page.get_by_role("alert")).to_have_count(0)
     monkeypatch.undo()
     expect(refused).to_have_count(0)
-    expect(second.get_by_role("heading", level=1)).to_have_text(samples.calm().summary)
-    complaints.clear()
+    expect(second.get_by_role("heading", level=1)).to_have_text(samples.healthy().summary)
+    browser_errors.clear()
 
 
-def few_streams(page: Page, site: Site) -> None:
+def wait_for_few_streams(page: Page, site: SiteHarness) -> None:
     """Wait until at most four event streams are open, which leaves the browser spare connections.
 
     The controller notices a closed stream only after a short delay.
@@ -68,28 +68,30 @@ def few_streams(page: Page, site: Site) -> None:
     pytest.fail(f"{site.streams} streams of one browser")
 
 
-def test_many_open_tabs_do_not_exhaust_browser_connections(page: Page, site: Site, board: Board) -> None:
+def test_many_open_tabs_do_not_exhaust_browser_connections(
+    page: Page, site: SiteHarness, operator: FakeOperator
+) -> None:
     """A browser opens at most six connections per host, and each event stream occupies one."""
     site.open(page, "/")
     tabs = [page]
     for _ in range(6):
-        tabs[-1].evaluate(HIDE, True)
+        tabs[-1].evaluate(SET_TAB_HIDDEN, True)
         tabs.append(page.context.new_page())
         site.open(tabs[-1], "/")
-    few_streams(page, site)
-    site.tell("fleet", samples.bad_hour())
-    expect(tabs[-1].get_by_role("heading", level=1)).to_have_text(samples.bad_hour().summary)
-    tabs[-1].evaluate(HIDE, True)
-    page.evaluate(HIDE, False)
-    expect(page.get_by_role("heading", level=1)).to_have_text(samples.bad_hour().summary)
+    wait_for_few_streams(page, site)
+    site.publish("fleet", samples.troubled())
+    expect(tabs[-1].get_by_role("heading", level=1)).to_have_text(samples.troubled().summary)
+    tabs[-1].evaluate(SET_TAB_HIDDEN, True)
+    page.evaluate(SET_TAB_HIDDEN, False)
+    expect(page.get_by_role("heading", level=1)).to_have_text(samples.troubled().summary)
     page.get_by_role("button", name="Resume").click()
     page.get_by_role("dialog").get_by_role("button", name="Resume").click()
     expect(page.get_by_role("dialog")).to_be_hidden()
-    assert board.asked == [("resume", 4)]
-    few_streams(page, site)
+    assert operator.calls == [("resume", 4)]
+    wait_for_few_streams(page, site)
 
 
-NOTED = """
+RECORD_NOTIFICATIONS = """
   window.noted = [];
   window.Notification = class {
     static permission = 'default';
@@ -99,7 +101,7 @@ NOTED = """
 """
 
 
-def wait_noted(page: Page, count: int) -> None:
+def wait_for_notifications(page: Page, count: int) -> None:
     """Wait until the page has shown `count` notifications.
 
     This polls from Python, because the content security policy blocks polling inside the page.
@@ -111,50 +113,52 @@ def wait_noted(page: Page, count: int) -> None:
     pytest.fail(f"not {count} notifications: {page.evaluate('window.noted')}")
 
 
-def until_heard(page: Page, site: Site) -> None:
+def wait_for_stream(page: Page, site: SiteHarness) -> None:
     """Wait until the page has processed all messages so far, by sending two more; messages arrive in order."""
-    for told, banners in ((samples.standby(), 1), (samples.calm(), 0)):
-        site.tell("fleet", told)
+    for view, banners in ((samples.standby(), 1), (samples.healthy(), 0)):
+        site.publish("fleet", view)
         expect(page.locator("#banners > *")).to_have_count(banners)
 
 
-def test_hidden_tab_notifies_of_new_incidents_after_opt_in(page: Page, site: Site) -> None:
-    page.add_init_script(NOTED)
+def test_hidden_tab_notifies_of_new_incidents_after_opt_in(page: Page, site: SiteHarness) -> None:
+    page.add_init_script(RECORD_NOTIFICATIONS)
     site.open(page, "/")
-    unwanted, incident = (replace(overlay_of_osaka(), id=number) for number in (20, 21))
-    page.evaluate(HIDE, True)
-    site.tell("incident", unwanted)
-    page.evaluate(HIDE, False)
-    until_heard(page, site)
+    unwanted, incident = (replace(osaka_overlay_incident(), id=number) for number in (20, 21))
+    page.evaluate(SET_TAB_HIDDEN, True)
+    site.publish("incident", unwanted)
+    page.evaluate(SET_TAB_HIDDEN, False)
+    wait_for_stream(page, site)
     page.get_by_label("Account and appearance").click()
     page.get_by_label("Notify in this browser").check()
-    site.tell("incident", replace(incident, id=22))
-    until_heard(page, site)
-    page.evaluate(HIDE, True)
+    site.publish("incident", replace(incident, id=22))
+    wait_for_stream(page, site)
+    page.evaluate(SET_TAB_HIDDEN, True)
     for _ in range(2):
-        site.tell("incident", incident)
-    site.tell("incident", replace(incident, id=23, state="resolved"))
-    wait_noted(page, 1)
-    site.tell("incident", replace(incident, id=24))
-    wait_noted(page, 2)
+        site.publish("incident", incident)
+    site.publish("incident", replace(incident, id=23, state="resolved"))
+    wait_for_notifications(page, 1)
+    site.publish("incident", replace(incident, id=24))
+    wait_for_notifications(page, 2)
     title = incident.title[0].upper() + incident.title[1:]
     assert page.evaluate("window.noted") == [[f"{title}.", "21"], [f"{title}.", "24"]]
     page.close()
 
 
-def test_page_shows_alert_while_controller_has_no_broker(page: Page, site: Site) -> None:
+def test_page_shows_alert_while_controller_has_no_broker(page: Page, site: SiteHarness) -> None:
     site.open(page, "/")
-    site.tell("fleet", samples.blind())
-    told = page.get_by_role("alert")
-    expect(told).to_contain_text(re.compile(r"Controller lost its MQTT broker 4\d s ago\. Automatic failover is off\."))
-    expect(told).to_contain_text("No broker session for 40 s")
-    site.tell("fleet", samples.calm())
-    expect(told).to_have_count(0)
+    site.publish("fleet", samples.broker_lost())
+    alert = page.get_by_role("alert")
+    expect(alert).to_contain_text(
+        re.compile(r"Controller lost its MQTT broker 4\d s ago\. Automatic failover is off\.")
+    )
+    expect(alert).to_contain_text("No broker session for 40 s")
+    site.publish("fleet", samples.healthy())
+    expect(alert).to_have_count(0)
 
 
-def test_header_links_to_pages_and_shows_fleet_health(page: Page, site: Site) -> None:
+def test_header_links_to_pages_and_shows_fleet_health(page: Page, site: SiteHarness) -> None:
     site.open(page, "/")
-    site.tell("fleet", samples.bad_hour())
+    site.publish("fleet", samples.troubled())
     pages = page.get_by_role("navigation", name="Pages")
     pages.get_by_role("link", name="Events").click()
     expect(page).to_have_url(site.url + "/events")
@@ -164,7 +168,7 @@ def test_header_links_to_pages_and_shows_fleet_health(page: Page, site: Site) ->
     expect(page).to_have_url(site.url + "/")
 
 
-def test_first_tab_stop_skips_to_the_main_content(page: Page, site: Site) -> None:
+def test_first_tab_stop_skips_to_the_main_content(page: Page, site: SiteHarness) -> None:
     site.open(page, "/")
     page.keyboard.press("Tab")
     expect(page.get_by_role("link", name="Skip to the content")).to_be_focused()
@@ -172,7 +176,7 @@ def test_first_tab_stop_skips_to_the_main_content(page: Page, site: Site) -> Non
     expect(page.get_by_role("main")).to_be_focused()
 
 
-def test_selected_theme_persists_across_pages(page: Page, site: Site) -> None:
+def test_selected_theme_persists_across_pages(page: Page, site: SiteHarness) -> None:
     site.open(page, "/")
     brightness = "getComputedStyle(document.body).backgroundColor.match(/\\d+/g).map(Number)[0]"
     page.emulate_media(color_scheme="light")
@@ -189,13 +193,13 @@ def test_selected_theme_persists_across_pages(page: Page, site: Site) -> None:
     expect(page.get_by_text("System", exact=True)).to_be_hidden()
 
 
-def test_static_files_are_immutable_and_compressed(context: BrowserContext, site: Site) -> None:
+def test_static_files_are_immutable_and_compressed(context: BrowserContext, site: SiteHarness) -> None:
     page = context.new_page()
-    with page.expect_response("**/base.css") as found:
+    with page.expect_response("**/base.css") as response_info:
         page.goto(site.url + "/login")
-    assert "immutable" in found.value.headers["cache-control"]
-    assert found.value.headers["content-encoding"] == "gzip"
-    assert found.value.headers["content-type"] == "text/css; charset=utf-8"
+    assert "immutable" in response_info.value.headers["cache-control"]
+    assert response_info.value.headers["content-encoding"] == "gzip"
+    assert response_info.value.headers["content-type"] == "text/css; charset=utf-8"
     old = context.request.get(f"{site.url}/static/an-older-version/base.css")
     assert old.ok
     assert old.headers["cache-control"] == "no-cache"
@@ -203,23 +207,25 @@ def test_static_files_are_immutable_and_compressed(context: BrowserContext, site
     assert context.request.get(f"{site.url}/static/x/no-such.js").status == 404
 
 
-def test_mistyped_url_shows_not_found_page_with_link_back(page: Page, site: Site, complaints: list[str]) -> None:
+def test_mistyped_url_shows_not_found_page_with_link_back(
+    page: Page, site: SiteHarness, browser_errors: list[str]
+) -> None:
     for path in ("/nodse/pi-osaka", "/incidents/twelve", "/nodes/"):
-        answer = page.goto(site.url + path)
-        assert answer is not None
-        assert answer.status == 404
+        response = page.goto(site.url + path)
+        assert response is not None
+        assert response.status == 404
         expect(page.get_by_role("heading", level=1)).to_have_text("Page not found")
-        assert serious(page) == []
+        assert serious_violations(page) == []
     page.get_by_role("link", name="Back to the fleet").click()
     expect(page).to_have_url(site.url + "/")
-    for path, words in (("/nodes/%ff", "There is no node"), ("/pairs/%ff--a", "There is no pair")):
+    for path, expected in (("/nodes/%ff", "There is no node"), ("/pairs/%ff--a", "There is no pair")):
         site.open(page, path)
-        expect(page.locator("#missing")).to_contain_text(words)
-    assert all("40" in line for line in complaints)  # The browser logs the 4xx responses for the missing pages.
-    complaints.clear()
+        expect(page.locator("#missing")).to_contain_text(expected)
+    assert all("40" in line for line in browser_errors)  # The browser logs the 4xx responses for the missing pages.
+    browser_errors.clear()
 
 
-def test_dark_mode_follows_the_system(page: Page, site: Site) -> None:
+def test_dark_mode_follows_the_system(page: Page, site: SiteHarness) -> None:
     site.open(page, "/")
     brightness = "(() => getComputedStyle(document.body).backgroundColor.match(/\\d+/g).map(Number)[0])()"
     page.emulate_media(color_scheme="light")
@@ -228,7 +234,7 @@ def test_dark_mode_follows_the_system(page: Page, site: Site) -> None:
     assert page.evaluate(brightness) < 60
 
 
-def test_reduced_motion_stops_every_animation(page: Page, site: Site) -> None:
+def test_reduced_motion_stops_every_animation(page: Page, site: SiteHarness) -> None:
     page.emulate_media(reduced_motion="no-preference")
     site.open(page, "/")
     assert page.evaluate("document.getAnimations().length") > 0
@@ -236,9 +242,9 @@ def test_reduced_motion_stops_every_animation(page: Page, site: Site) -> None:
     assert page.evaluate("document.getAnimations().length") == 0
 
 
-def test_page_formats_numbers_and_durations_with_units(page: Page, site: Site) -> None:
+def test_page_formats_numbers_and_durations_with_units(page: Page, site: SiteHarness) -> None:
     site.open(page, "/")
-    said = page.evaluate(
+    formatted = page.evaluate(
         """async () => {
           const f = await import('/static/any/format.js');
           return [
@@ -253,7 +259,7 @@ def test_page_formats_numbers_and_durations_with_units(page: Page, site: Site) -
           ];
         }"""
     )
-    assert said == [
+    assert formatted == [
         *("—", "0 s", "4.2 ms", "46 ms", "1.0 s", "10 s"),
         *("60 s", "61 s", "1 h", "1 h 30 min", "2 h", "1 d 1 h", "now", "4 s ago", "41 s ago"),
         *("—", "0 %", "—", "1.2 %", "<0.1 %", "63 %", "100 %"),
@@ -263,7 +269,7 @@ def test_page_formats_numbers_and_durations_with_units(page: Page, site: Site) -
     ]
 
 
-def test_fleet_pages_require_signing_in(context: BrowserContext, site: Site) -> None:
+def test_fleet_pages_require_signing_in(context: BrowserContext, site: SiteHarness) -> None:
     page = context.new_page()
     page.goto(site.url + "/events?subject=a")
     expect(page).to_have_url(site.url + "/login?next=%2Fevents%3Fsubject%3Da")
@@ -281,62 +287,66 @@ def test_fleet_pages_require_signing_in(context: BrowserContext, site: Site) -> 
     expect(page).to_have_url(site.url + "/login")
 
 
-def test_signing_in_works_over_plain_http_from_another_machine(context: BrowserContext, site: Site) -> None:
+def test_signing_in_works_over_plain_http_from_another_machine(context: BrowserContext, site: SiteHarness) -> None:
     """Over plain HTTP, browsers omit `Sec-Fetch-Site`, so the form's `Origin` header must be enough."""
     page = context.new_page()
     site.url = f"http://vagus.test:{site.port}"
     site.sign_in(page)
-    expect(page.get_by_role("heading", level=1)).to_have_text(samples.calm().summary)
+    expect(page.get_by_role("heading", level=1)).to_have_text(samples.healthy().summary)
 
 
-def test_content_security_policy_forbids_inline_and_external_content(context: BrowserContext, site: Site) -> None:
+def test_content_security_policy_forbids_inline_and_external_content(
+    context: BrowserContext, site: SiteHarness
+) -> None:
     page = context.new_page()
-    answer = page.goto(site.url + "/login")
-    assert answer is not None
-    policy = answer.headers["content-security-policy"]
+    response = page.goto(site.url + "/login")
+    assert response is not None
+    policy = response.headers["content-security-policy"]
     assert policy.startswith("default-src 'self';")
     assert "unsafe" not in policy
 
 
-def test_large_fleet_pages_have_no_serious_accessibility_violations(page: Page, site: Site) -> None:
-    site.tell("fleet", samples.large(24))
+def test_large_fleet_pages_have_no_serious_accessibility_violations(page: Page, site: SiteHarness) -> None:
+    site.publish("fleet", samples.large(24))
     for path in ("/failover", "/nodes/austin-00", "/pairs/austin-00--berlin-02", "/"):
         site.open(page, path)
         expect(page.locator("#content")).to_contain_text("austin-00")
-        assert serious(page) == []
+        assert serious_violations(page) == []
     page.get_by_role("button", name=re.compile("^austin and berlin: ")).click()
     expect(page.get_by_role("region", name="Nodes by nodes")).to_be_visible()
-    assert serious(page) == []
+    assert serious_violations(page) == []
     page.emulate_media(color_scheme="dark")
-    assert serious(page, "color-contrast") == []
+    assert serious_violations(page, "color-contrast") == []
 
 
 @pytest.mark.parametrize("path", PAGES)
-def test_page_is_accessible_and_scales_from_phone_to_4k(page: Page, site: Site, path: str) -> None:
+def test_page_is_accessible_and_scales_from_phone_to_4k(page: Page, site: SiteHarness, path: str) -> None:
     page.set_viewport_size({"width": 360, "height": 740})
-    site.tell("fleet", samples.bad_hour())
+    site.publish("fleet", samples.troubled())
     site.open(page, path)
     expect(page.locator("#content")).to_contain_text(OSAKA)
     assert page.evaluate("document.documentElement.scrollWidth") <= 360, "a phone needs to scroll sideways"
     page.emulate_media(color_scheme="dark")
-    assert serious(page, "color-contrast") == []
+    assert serious_violations(page, "color-contrast") == []
 
     page.emulate_media(color_scheme="light")
     page.set_viewport_size({"width": 1280, "height": 900})
-    assert serious(page) == []
+    assert serious_violations(page) == []
 
     text = "() => parseFloat(getComputedStyle(document.body).fontSize)"
-    signs = "() => [...document.querySelectorAll('main svg.icon')].map((sign) => sign.getBoundingClientRect().width)"
-    before = page.evaluate(text), max(page.evaluate(signs))
+    icon_widths = (
+        "() => [...document.querySelectorAll('main svg.icon')].map((sign) => sign.getBoundingClientRect().width)"
+    )
+    before = page.evaluate(text), max(page.evaluate(icon_widths))
     page.set_viewport_size({"width": 3840, "height": 2160})
     assert page.evaluate(text) >= 1.5 * before[0], "4K shows the same page larger"
-    assert max(page.evaluate(signs)) >= 1.5 * before[1]
+    assert max(page.evaluate(icon_widths)) >= 1.5 * before[1]
     assert page.evaluate("document.documentElement.scrollWidth") <= 3840
-    used = place_of(page.locator("#content"))
+    used = bounding_box(page.locator("#content"))
     assert used["width"] > 0.6 * 3840
 
     banners = page.locator("#banners")
-    site.tell("fleet", samples.standby())
+    site.publish("fleet", samples.standby())
     expect(banners).to_contain_text("This controller is on standby: brain-1 is the leader in epoch 3.")
-    site.tell("fleet", samples.calm())
+    site.publish("fleet", samples.healthy())
     expect(banners).to_be_empty()

@@ -10,12 +10,12 @@ import pytest
 from playwright.sync_api import Browser, BrowserContext, Page, expect
 
 from browser import samples
-from browser.axe import serious
-from browser.board import Board, Site
+from browser.axe import serious_violations
+from browser.board import FakeOperator, SiteHarness
 from browser.samples import OSAKA, VPS
-from vagus_controller.config import PublicStatus, StatusGroup
+from vagus_controller.config import PublicStatusConfig, StatusGroup
 
-CHOSEN = PublicStatus(
+PUBLIC_STATUS = PublicStatusConfig(
     title="Harbour lights",
     group=(StatusGroup(name="Home", sites=("osaka", "berlin")), StatusGroup(name="Rented", nodes=(VPS,))),
     uptime_days=90,
@@ -23,57 +23,57 @@ CHOSEN = PublicStatus(
 
 
 @pytest.fixture
-def public(board: Board, tmp_path: Path) -> Iterator[Site]:
-    site = Site(board, tmp_path)
-    site.http = {"public_status": CHOSEN}
+def public_site(operator: FakeOperator, tmp_path: Path) -> Iterator[SiteHarness]:
+    site = SiteHarness(operator, tmp_path)
+    site.http = {"public_status": PUBLIC_STATUS}
     site.start()
     yield site
     site.stop()
 
 
-def test_public_status_page_is_off_by_default(context: BrowserContext, site: Site) -> None:
-    answer = context.request.get(site.url + "/status", max_redirects=0)
-    assert answer.status in (303, 404)
+def test_public_status_page_is_off_by_default(context: BrowserContext, site: SiteHarness) -> None:
+    response = context.request.get(site.url + "/status", max_redirects=0)
+    assert response.status in (303, 404)
 
 
-def test_status_page_works_without_sign_in_or_javascript(browser: Browser, public: Site) -> None:
+def test_status_page_works_without_sign_in_or_javascript(browser: Browser, public_site: SiteHarness) -> None:
     context = browser.new_context(java_script_enabled=False)
     page = context.new_page()
-    page.goto(public.url + "/status")
+    page.goto(public_site.url + "/status")
     expect(page.get_by_role("heading", level=1)).to_have_text("All systems operational")
     expect(page.get_by_role("listitem").filter(has_text="Home")).to_contain_text("Working")
     # Enabling the status page must not make any other route public.
     for path in ("/", "/api/v1/fleet", "/metrics"):
-        assert context.request.get(public.url + path, max_redirects=0).status in (303, 401)
+        assert context.request.get(public_site.url + path, max_redirects=0).status in (303, 401)
     context.close()
 
 
-def test_status_page_reveals_no_node_names_or_addresses(context: BrowserContext, public: Site) -> None:
-    public.tell("fleet", samples.bad_hour())
-    answer = context.request.get(public.url + "/status")
-    text = answer.text()
-    for node in samples.bad_hour().nodes:
-        for word in (node.name, *node.addresses, node.broker, node.site):
-            assert word not in text
+def test_status_page_reveals_no_node_names_or_addresses(context: BrowserContext, public_site: SiteHarness) -> None:
+    public_site.publish("fleet", samples.troubled())
+    response = context.request.get(public_site.url + "/status")
+    text = response.text()
+    for node in samples.troubled().nodes:
+        for secret in (node.name, *node.addresses, node.broker, node.site):
+            assert secret not in text
     assert "10." not in text
-    assert samples.bad_hour().fleet not in text
-    assert answer.headers["cache-control"] == "public, max-age=5"
-    assert "set-cookie" not in answer.headers
-    assert "unsafe" not in answer.headers["content-security-policy"]
+    assert samples.troubled().fleet not in text
+    assert response.headers["cache-control"] == "public, max-age=5"
+    assert "set-cookie" not in response.headers
+    assert "unsafe" not in response.headers["content-security-policy"]
 
 
 @pytest.mark.parametrize("scheme", ["light", "dark"])
 def test_status_page_is_accessible_and_fits_a_phone(
-    context: BrowserContext, public: Site, scheme: Literal["light", "dark"]
+    context: BrowserContext, public_site: SiteHarness, scheme: Literal["light", "dark"]
 ) -> None:
     page: Page = context.new_page()
-    complaints: list[str] = []
-    page.on("console", lambda message: complaints.append(message.text))
+    console_messages: list[str] = []
+    page.on("console", lambda message: console_messages.append(message.text))
     page.emulate_media(color_scheme=scheme)
     page.set_viewport_size({"width": 360, "height": 740})
-    page.goto(public.url + "/status")
+    page.goto(public_site.url + "/status")
     expect(page.get_by_role("heading", level=1)).to_be_visible()
     assert page.evaluate("document.documentElement.scrollWidth") <= 360
     assert OSAKA not in page.content()
-    assert serious(page) == []
-    assert complaints == []
+    assert serious_violations(page) == []
+    assert console_messages == []

@@ -4,30 +4,32 @@ from __future__ import annotations
 
 from playwright.sync_api import Page, expect
 
-from browser.axe import serious
-from browser.board import HIDE, Board, Site
+from browser.axe import serious_violations
+from browser.board import SET_TAB_HIDDEN, FakeOperator, SiteHarness
 from browser.samples import HOSTILE
-from unit.survival_world import Homes
+from unit.survival_world import SurvivalHarness
 from vagus_protocol.messages import KubernetesNode
 
 
-def test_survival_page_lists_failures_with_remedies_and_updates(page: Page, site: Site, board: Board) -> None:
+def test_survival_page_lists_failures_with_remedies_and_updates(
+    page: Page, site: SiteHarness, operator: FakeOperator
+) -> None:
     site.open(page, "/survival")
     expect(page.locator("#answer")).to_contain_text("Partly.")
     tailscale = page.get_by_role("region", name="Tailscale fails")
     expect(tailscale.locator("dd")).to_have_text(["9 of 10", "4 of 10", "kept, 3 of 3"])
     expect(tailscale.locator("code").first).to_have_text("vagusctl why a2--b1")
     expect(page.locator("#cluster tbody", has_text="nas")).to_contain_text("no agent")
-    assert serious(page) == []
+    assert serious_violations(page) == []
     page.set_viewport_size({"width": 360, "height": 740})
     page.emulate_media(color_scheme="dark")
     assert page.evaluate("document.documentElement.scrollWidth") <= 360
-    assert serious(page, "color-contrast") == []
+    assert serious_violations(page, "color-contrast") == []
 
-    homes = Homes()
+    homes = SurvivalHarness()
     homes.nodes["odd"] = KubernetesNode(name=HOSTILE)
-    board.homes = homes.run()
-    page.evaluate(HIDE, False)
+    operator.homes = homes.run()
+    page.evaluate(SET_TAB_HIDDEN, False)
     expect(page.locator("#answer")).to_contain_text("Yes.")
     expect(page.locator("#cluster")).to_contain_text("<script>")
     assert page.locator("body img:not(.mark), body script").count() == 0

@@ -5,17 +5,17 @@ from __future__ import annotations
 import pytest
 from playwright.sync_api import Page, expect
 
-from browser.board import Site
+from browser.board import SiteHarness
 from browser.samples import AT
-from unit.relay_world import EIGHTEEN, Homes
+from unit.relay_world import EIGHTEEN_NODES, RelayHarness
 
 
-@pytest.mark.parametrize("board", [lambda: Homes().view(AT)], indirect=True)
-def test_fleet_page_links_to_relay_node_and_its_relayed_pairs(page: Page, site: Site) -> None:
+@pytest.mark.parametrize("operator", [lambda: RelayHarness().view(AT)], indirect=True)
+def test_fleet_page_links_to_relay_node_and_its_relayed_pairs(page: Page, site: SiteHarness) -> None:
     site.open(page, "/")
     expect(page.locator("#links-count")).to_contain_text("none needs attention")
-    for pair, words in (("austin-1--austin-2", ["LAN", "LAN"]), ("lima-1--tokyo-1", ["via DERP fra", "via vps"])):
-        expect(page.locator(f'#links tr[data-key="{pair}"] td[data-path]')).to_contain_text(words)
+    for pair, expected in (("austin-1--austin-2", ["LAN", "LAN"]), ("lima-1--tokyo-1", ["via DERP fra", "via vps"])):
+        expect(page.locator(f'#links tr[data-key="{pair}"] td[data-path]')).to_contain_text(expected)
     summary = page.locator("#links-transports")
     expect(summary).to_contain_text("backup: 1 LAN, 6 direct, 3 relayed · vps relays 3 pairs at 2.0 KiB/s")
     summary.get_by_role("link", name="vps").click()
@@ -29,8 +29,8 @@ def test_fleet_page_links_to_relay_node_and_its_relayed_pairs(page: Page, site: 
     expect(relay).to_be_hidden()
 
 
-@pytest.mark.parametrize("board", [lambda: Homes(EIGHTEEN).view(AT)], indirect=True)
-def test_a_large_fleet_counts_its_transports_and_lists_them_by_site(page: Page, site: Site) -> None:
+@pytest.mark.parametrize("operator", [lambda: RelayHarness(EIGHTEEN_NODES).view(AT)], indirect=True)
+def test_a_large_fleet_counts_its_transports_and_lists_them_by_site(page: Page, site: SiteHarness) -> None:
     site.open(page, "/")
     expect(page.locator("#links-transports")).to_contain_text("overlay: 28 LAN, 73 direct, 52 relayed")
     expect(page.locator("#links-pairs")).to_have_text("No pair needs attention.")

@@ -4,7 +4,7 @@ import time
 
 from playwright.sync_api import expect
 
-from browser.axe import serious
+from browser.axe import serious_violations
 from browser.board import TOKEN
 from vagus_controller.upgrade.orders import Upgrades
 from vagus_protocol import upgrades
@@ -13,7 +13,7 @@ from vagus_protocol.signing import node_key
 KEY = b"k" * 32
 
 
-def offer(site, folder, version, *followers, started=-60.0):
+def offer_release(site, folder, version, *followers, started=-60.0):
     (folder / "release.json").write_text(f'{{"version": "{version}"}}')
     (folder / "SHA256SUMS").write_text("")
     (folder / "token").write_text(TOKEN)
@@ -22,11 +22,11 @@ def offer(site, folder, version, *followers, started=-60.0):
     site.upgrades = Upgrades(folder, KEY, lambda: followers, now=started)
     for name in followers:
         status = upgrades.Status(nonce="1", state=upgrades.State(active="0.0.1"))
-        site.upgrades.hear(name, upgrades.seal(status, node_key(KEY, name)), time.monotonic())
+        site.upgrades.receive_status(name, upgrades.seal(status, node_key(KEY, name)), time.monotonic())
     site.start()
 
 
-def start(page):
+def start_upgrade(page):
     page.get_by_role("button", name="Upgrade nodes").click()
     page.get_by_role("dialog").get_by_role("button", name="Upgrade").click()
 
@@ -38,21 +38,21 @@ def test_upgrade_card_is_hidden_without_a_release(page, site):
 
 
 def test_a_refused_rollout_shows_why(page, site, tmp_path):
-    offer(site, tmp_path, "99.0", "pi-osaka")
+    offer_release(site, tmp_path, "99.0", "pi-osaka")
     site.open(page, "/settings")
     card = page.locator("#upgrades-card")
     expect(card).to_contain_text("Not on release 99.0")
     expect(card.locator("p", has_text="--allow-remote")).not_to_contain_text("pi-osaka")
-    start(page)
+    start_upgrade(page)
     expect(card).to_contain_text("The last rollout stopped")
     expect(page.locator("#rollout")).to_contain_text("offers 99.0. Upgrade it first")
-    assert serious(page) == []
+    assert serious_violations(page) == []
 
 
 def test_operator_can_stop_a_running_rollout(page, site, tmp_path):
-    offer(site, tmp_path, "99.0", "pi-osaka", started=time.monotonic() + 600)
+    offer_release(site, tmp_path, "99.0", "pi-osaka", started=time.monotonic() + 600)
     site.open(page, "/settings")
-    start(page)
+    start_upgrade(page)
     expect(page.locator("#rollout")).to_contain_text("waiting")
     expect(page.get_by_role("button", name="Upgrade nodes")).to_be_hidden()
     page.get_by_role("button", name="Stop rollout").click()

@@ -14,7 +14,7 @@ from vagus_controller.models.chart_views import NodeHistory, PairHistory, Sparkl
 from vagus_controller.models.views import FleetView
 from vagus_protocol.metrics import METRICS, SENSORS
 
-_OF = {
+_INSTANCES = {
     "disk_used": ("/",),
     "disk_busy": ("mmcblk0",),
     "net_received": ("eth0", "tailscale0"),
@@ -22,7 +22,7 @@ _OF = {
     "process": ("tailscaled", "etcd"),
 }
 # Midpoint of the wave for each metric that is not a fraction.
-_MIDDLE = {
+_MIDPOINTS = {
     "load": 0.8,
     "runnable": 2.0,
     "temperature": 52.0,
@@ -40,7 +40,7 @@ _MIDDLE = {
 }
 
 
-class Waves:
+class FakeCharts:
     """Generates chart data for the fleet returned by `fleet`.
 
     The second sixth of every time range is empty, as if the controller had been off.
@@ -49,10 +49,10 @@ class Waves:
     def __init__(self, fleet: Callable[[], FleetView]) -> None:
         self._fleet = fleet
         # Unix time at which the controller first ran. There is no data before this time.
-        self.began = 0.0
+        self.started_at = 0.0
 
-    def knows(self, node: str) -> bool:
-        return node in {each.name for each in self._fleet().nodes}
+    def has_node(self, node: str) -> bool:
+        return node in {entry.name for entry in self._fleet().nodes}
 
     def best_step(self, start: int, end: int) -> int:
         return next((step for step in (10, 60, 3600) if (end - start) / step <= 1500), 86400)
@@ -80,15 +80,15 @@ class Waves:
         offsets = [
             offset
             for offset in range(0, end - start, step_s)
-            if not sixth <= offset < 2 * sixth and start + offset >= self.began
+            if not sixth <= offset < 2 * sixth and start + offset >= self.started_at
         ]
         chunk = Chunk(start, offsets, [step_s // 10] * len(offsets), {}, {}, {})
         for key in self._keys(node):
             name = key.partition(":")[0]
-            scale, middle = METRICS[name].unit.scale, _MIDDLE.get(name, 0.3)
+            scale, midpoint = METRICS[name].unit.scale, _MIDPOINTS.get(name, 0.3)
             # Traffic uses one path at a time, so all route metrics of a peer derive from the same wave.
             wave = f"{node} way {key.partition(':')[2]}" if name in ROUTE_METRICS else f"{node} {key}"
-            values = [_wave(wave, start + offset, middle) for offset in offsets]
+            values = [_wave(wave, start + offset, midpoint) for offset in offsets]
             if name in ROUTE_METRICS:
                 values = [float((value > 0.4) is (name == "backup") and name != "relayed") for value in values]
             chunk.mean[key] = [round(value * scale) for value in values]
@@ -98,15 +98,17 @@ class Waves:
         return chunk
 
     def _keys(self, node: str) -> list[str]:
-        keys = [name for name in METRICS if name not in _OF and name not in (*LINK_METRICS, *ROUTE_METRICS)]
-        system = next((each.report.system for each in self._fleet().nodes if each.name == node and each.report), None)
+        keys = [name for name in METRICS if name not in _INSTANCES and name not in (*LINK_METRICS, *ROUTE_METRICS)]
+        system = next(
+            (entry.report.system for entry in self._fleet().nodes if entry.name == node and entry.report), None
+        )
         if system is not None and system.temperature_c is None:
             keys = [key for key in keys if key not in ("temperature", "throttled", "undervoltage")]
-        lacking = {each.name for each in SENSORS} - set(system.sensors if system else ())
-        keys = [key for key in keys if key not in lacking]
+        absent = {entry.name for entry in SENSORS} - set(system.sensors if system else ())
+        keys = [key for key in keys if key not in absent]
         if system is not None and system.psi_cpu is None:
             keys = [key for key in keys if not key.startswith("psi_")]
-        keys += [f"{name}:{of}" for name, several in _OF.items() for of in several]
+        keys += [f"{name}:{instance}" for name, instances in _INSTANCES.items() for instance in instances]
         for pair in self._fleet().pairs:
             if node in pair.nodes:
                 peer = pair.nodes[pair.nodes[0] == node]
@@ -115,6 +117,6 @@ class Waves:
         return keys
 
 
-def _wave(what: str, at: float, middle: float) -> float:
-    phase = zlib.crc32(what.encode()) % 628 / 100
-    return middle * (1 + 0.4 * math.sin(at / 5000 + phase) + 0.2 * math.sin(at / 600 + 2 * phase))
+def _wave(seed: str, at: float, midpoint: float) -> float:
+    phase = zlib.crc32(seed.encode()) % 628 / 100
+    return midpoint * (1 + 0.4 * math.sin(at / 5000 + phase) + 0.2 * math.sin(at / 600 + 2 * phase))

@@ -14,21 +14,21 @@ from contract.fleet_samples import TOKEN
 from door import PASSWORD
 
 
-def problem(answer: httpx.Response, status: int) -> str:
+def assert_problem(response: httpx.Response, status: int) -> str:
     """Assert that the response is a well-formed error with this status, and return its `detail`."""
-    assert answer.status_code == status, answer.text
-    assert answer.headers["content-type"] == "application/problem+json"
-    body = answer.json()
+    assert response.status_code == status, response.text
+    assert response.headers["content-type"] == "application/problem+json"
+    body = response.json()
     assert set(body) == {"status", "title", "detail"}
     assert body["status"] == status
     assert body["detail"]
-    assert "Traceback" not in answer.text
+    assert "Traceback" not in response.text
     return str(body["detail"])
 
 
-def read(lines: Iterator[str], count: int) -> list[tuple[str, str, Any]]:
+def read_events(lines: Iterator[str], count: int) -> list[tuple[str, str, Any]]:
     """Read `count` server-sent events, skipping pings, and return them as (topic, id, data)."""
-    found: list[tuple[str, str, Any]] = []
+    events: list[tuple[str, str, Any]] = []
     topic = message_id = ""
     for line in lines:
         field, _, value = line.partition(": ")
@@ -37,34 +37,34 @@ def read(lines: Iterator[str], count: int) -> list[tuple[str, str, Any]]:
         elif field == "id":
             message_id = value
         elif field == "data" and topic != "ping":
-            found.append((topic, message_id, json.loads(value)))
-            if len(found) == count:
+            events.append((topic, message_id, json.loads(value)))
+            if len(events) == count:
                 break
-    return found
+    return events
 
 
-OURS = {"X-Vagus-Request": "page"}
+PAGE_HEADERS = {"X-Vagus-Request": "page"}
 
 
-def sign_in(client: httpx.Client, user: str = "operator", password: str = PASSWORD, **more: Any) -> httpx.Response:
-    return client.post("/login", data={"user": user, "password": password}, **more)
+def sign_in(client: httpx.Client, user: str = "operator", password: str = PASSWORD, **options: Any) -> httpx.Response:
+    return client.post("/login", data={"user": user, "password": password}, **options)
 
 
 def signed_in(client: httpx.Client, user: str = "operator", password: str = PASSWORD) -> httpx.Client:
-    answer = sign_in(client, user, password)
-    assert (answer.status_code, answer.headers.get("location")) == (303, "/"), answer.text
+    response = sign_in(client, user, password)
+    assert (response.status_code, response.headers.get("location")) == (303, "/"), response.text
     return client
 
 
-Command = Callable[..., subprocess.CompletedProcess[str]]
+CtlRunner = Callable[..., subprocess.CompletedProcess[str]]
 
 
-def environment(url: str, **more: str) -> dict[str, str]:
-    kept = {key: value for key, value in os.environ.items() if not key.startswith("VAGUS_") and key != "COLUMNS"}
-    return kept | {"VAGUS_URL": url, "VAGUS_TOKEN": TOKEN} | more
+def ctl_environment(url: str, **extra_env: str) -> dict[str, str]:
+    inherited = {key: value for key, value in os.environ.items() if not key.startswith("VAGUS_") and key != "COLUMNS"}
+    return inherited | {"VAGUS_URL": url, "VAGUS_TOKEN": TOKEN} | extra_env
 
 
-def failed(result: subprocess.CompletedProcess[str], code: int) -> str:
+def assert_ctl_error(result: subprocess.CompletedProcess[str], code: int) -> str:
     """Assert that `vagusctl` exited with `code` and a one-line error, and return that line."""
     assert result.returncode == code, result.stderr
     assert result.stdout == ""

@@ -13,45 +13,47 @@ from pathlib import Path
 import httpx
 import pytest
 
-from contract.clients import Command, environment
-from contract.fleet_samples import TOKEN, Running
-from contract.hook import Hook
-from contract.postgresql import PostgresPlace, PostgreSQL
+from contract.clients import CtlRunner, ctl_environment
+from contract.fleet_samples import TOKEN, ApiServer
+from contract.hook import WebhookReceiver
+from contract.postgresql import PostgresDatabase, PostgreSQL
 from contract.vagusctl import vagusctl
 from vagus_lab.mosquitto import Mosquitto
-from vagus_lab.polling import PATIENCE_S
+from vagus_lab.polling import DEFAULT_TIMEOUT_S
 
 # httpx reloads the CA bundle for each client, which costs 30 ms of CPU: more than most of these tests take.
 httpx._transports.default.create_ssl_context = cache(httpx.create_ssl_context)
 
 
 @pytest.fixture(scope="module")
-def standing() -> Iterator[dict[str, Running]]:
+def server_cache() -> Iterator[dict[str, ApiServer]]:
     """Hold the server of the most recent test function, keyed by the function's name."""
-    found: dict[str, Running] = {}
-    yield found
-    for running in found.values():
-        running.__exit__()
+    servers: dict[str, ApiServer] = {}
+    yield servers
+    for server in servers.values():
+        server.__exit__()
 
 
 @pytest.fixture
-def running(request: pytest.FixtureRequest, standing: dict[str, Running], tmp_path: Path) -> Running:
+def api_server(request: pytest.FixtureRequest, server_cache: dict[str, ApiServer], tmp_path: Path) -> ApiServer:
     """Return a running server with a freshly reset operator.
 
     All parametrized cases of a test share the server, because building the application takes longer than most cases.
     """
     test = request.node.originalname
-    if test not in standing:
-        while standing:
-            standing.popitem()[1].__exit__()
-        standing[test] = Running(tmp_path / "vagus.db").__enter__()
-    standing[test].operator.__init__()  # type: ignore[misc]
-    return standing[test]
+    if test not in server_cache:
+        while server_cache:
+            server_cache.popitem()[1].__exit__()
+        server_cache[test] = ApiServer(tmp_path / "vagus.db").__enter__()
+    server_cache[test].operator.__init__()  # type: ignore[misc]
+    return server_cache[test]
 
 
 @pytest.fixture
-def client(running: Running) -> Iterator[httpx.Client]:
-    with httpx.Client(base_url=running.url, headers={"Authorization": f"Bearer {TOKEN}"}, timeout=PATIENCE_S) as client:
+def client(api_server: ApiServer) -> Iterator[httpx.Client]:
+    with httpx.Client(
+        base_url=api_server.url, headers={"Authorization": f"Bearer {TOKEN}"}, timeout=DEFAULT_TIMEOUT_S
+    ) as client:
         yield client
 
 
@@ -68,22 +70,22 @@ def postgresql() -> Iterator[PostgreSQL]:
 
 
 @pytest.fixture
-def place(postgresql: PostgreSQL) -> PostgresPlace:
+def database(postgresql: PostgreSQL) -> PostgresDatabase:
     """Create an empty PostgreSQL database for this test."""
-    return PostgresPlace(postgresql)
+    return PostgresDatabase(postgresql)
 
 
 @pytest.fixture
-def hook() -> Iterator[Hook]:
-    hook = Hook()
-    yield hook
-    hook.stop()
+def webhook() -> Iterator[WebhookReceiver]:
+    receiver = WebhookReceiver()
+    yield receiver
+    receiver.stop()
 
 
 @pytest.fixture
-def ctl(running: Running) -> Command:
-    def run(*arguments: str, **more: str) -> subprocess.CompletedProcess[str]:
-        result = vagusctl(*arguments, env=environment(running.url, **more))
+def ctl(api_server: ApiServer) -> CtlRunner:
+    def run(*arguments: str, **extra_env: str) -> subprocess.CompletedProcess[str]:
+        result = vagusctl(*arguments, env=ctl_environment(api_server.url, **extra_env))
         assert "Traceback" not in result.stdout + result.stderr
         return result
 

@@ -16,11 +16,11 @@ import httpx
 
 from contract.vagusctl import vagusctl
 from vagus_lab.mosquitto import Mosquitto
-from vagus_lab.polling import PATIENCE_S, until
-from vagus_lab.ports import answers, free_port
+from vagus_lab.polling import DEFAULT_TIMEOUT_S, until
+from vagus_lab.ports import free_port, is_listening
 
 TOKEN = "a-token-of-some-length"
-JOIN = """
+JOIN_SETTINGS = """
 [join]
 address = "127.0.0.1"
 host = "127.0.0.1"
@@ -31,35 +31,35 @@ backup_networks = ["10.88.0.0/24"]
 """
 
 
-class Controller:
+class ControllerProcess:
     """A controller process named `brain` in the fleet `lab`.
 
-    Call `write` to create its settings before `start`. It can be restarted with different settings.
+    Call `write_settings` to create its settings before `start`. It can be restarted with different settings.
     """
 
     process: subprocess.Popen[bytes]
 
-    def __init__(self, broker: Mosquitto, folder: Path, data: Path | None = None, *, tls: bool = False) -> None:
-        """`data` is the directory for the controller's token and database. It defaults to `folder`."""
+    def __init__(self, broker: Mosquitto, folder: Path, data_dir: Path | None = None, *, tls: bool = False) -> None:
+        """`data_dir` is the directory for the controller's token and database. It defaults to `folder`."""
         self.folder, self.port = folder, free_port()
-        data = data or folder
-        self._base = (
+        data_dir = data_dir or folder
+        self._base_settings = (
             f'fleet = "lab"\nname = "brain"\nfleet_key_file = "{folder}/fleet.key"\n'
-            f'http = {{ port = {self.port}, token_file = "{data}/token", url = "https://vagus.example" }}\n'
-            f'store.url = "sqlite:///{data}/vagus.db"\n'
+            f'http = {{ port = {self.port}, token_file = "{data_dir}/token", url = "https://vagus.example" }}\n'
+            f'store.url = "sqlite:///{data_dir}/vagus.db"\n'
             f'mqtt.brokers = [{{ host = "127.0.0.1", port = {broker.port}, tls = {str(tls).lower()} }}]\n'
         )
-        for name, words in (("fleet.key", "ab" * 32), ("token", TOKEN)):
+        for name, content in (("fleet.key", "ab" * 32), ("token", TOKEN)):
             (folder / name).touch(mode=0o600)
-            (folder / name).write_text(words + "\n")
+            (folder / name).write_text(content + "\n")
 
-    def write(self, more: str) -> None:
-        (self.folder / "controller.toml").write_text(self._base + more)
+    def write_settings(self, extra: str) -> None:
+        (self.folder / "controller.toml").write_text(self._base_settings + extra)
 
-    def start(self, environ: Mapping[str, str] | None = None, enter: Sequence[str] = ()) -> None:
-        """Start the process. `enter` is a command prefix that runs it in another namespace."""
+    def start(self, environ: Mapping[str, str] | None = None, command_prefix: Sequence[str] = ()) -> None:
+        """Start the process. `command_prefix` is a command prefix that runs it in another namespace."""
         settings = str(self.folder / "controller.toml")
-        argv = [*enter, sys.executable, "-m", "vagus_controller", "run", "--config", settings]
+        argv = [*command_prefix, sys.executable, "-m", "vagus_controller", "run", "--config", settings]
         with (self.folder / "log").open("ab") as log:
             self.process = subprocess.Popen(argv, stdout=log, stderr=log, env={**os.environ, **(environ or {})})
 
@@ -73,41 +73,41 @@ class Controller:
     def health(self) -> str:
         """Return the body of /healthz, or "" if the controller is not listening yet."""
         assert self.process.poll() is None, self.log
-        if not answers(self.port):
+        if not is_listening(self.port):
             return ""
-        return httpx.get(f"http://127.0.0.1:{self.port}/healthz", timeout=PATIENCE_S).text
+        return httpx.get(f"http://127.0.0.1:{self.port}/healthz", timeout=DEFAULT_TIMEOUT_S).text
 
     @property
     def log(self) -> str:
         return (self.folder / "log").read_text()
 
 
-def events(controller: Controller) -> list[Any]:
+def fetch_events(controller: ControllerProcess) -> list[Any]:
     url = f"http://127.0.0.1:{controller.port}/api/v1/events"
     request = urllib.request.Request(url, headers={"Authorization": f"Bearer {TOKEN}"})
     try:
-        with urllib.request.urlopen(request, timeout=10) as answer:
-            return list(json.load(answer))
+        with urllib.request.urlopen(request, timeout=10) as response:
+            return list(json.load(response))
     except urllib.error.URLError:
         # The controller is not listening yet.
         assert controller.process.poll() is None, controller.log
         return []
 
 
-class Asked(Controller):
+class CtlController(ControllerProcess):
     """A controller process that tests query with `vagusctl`."""
 
-    def ask(self, *arguments: str, given: str = "") -> str:
+    def ctl(self, *arguments: str, stdin: str = "") -> str:
         """Retry a `vagusctl` command until it succeeds, and return its output."""
-        address = {"VAGUS_URL": f"http://127.0.0.1:{self.port}", "VAGUS_TOKEN": TOKEN, "PATH": "/usr/bin"}
-        tries = []
+        env = {"VAGUS_URL": f"http://127.0.0.1:{self.port}", "VAGUS_TOKEN": TOKEN, "PATH": "/usr/bin"}
+        attempts = []
 
-        def done() -> bool:
-            tries.append(vagusctl(*arguments, env=address, given=given))
-            return tries[-1].returncode == 0
+        def succeeded() -> bool:
+            attempts.append(vagusctl(*arguments, env=env, stdin=stdin))
+            return attempts[-1].returncode == 0
 
-        until(done, lambda: tries[-1].stderr + self.log, every_s=0.2)
-        return tries[-1].stdout
+        until(succeeded, lambda: attempts[-1].stderr + self.log, every_s=0.2)
+        return attempts[-1].stdout
 
     def windows(self) -> list[tuple[int | None, str]]:
-        return [(each["id"], each["reason"]) for each in json.loads(self.ask("windows", "--json"))]
+        return [(window["id"], window["reason"]) for window in json.loads(self.ctl("windows", "--json"))]

@@ -12,14 +12,14 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TypeVar
 
-from contract.netns import check, libc
+from contract.netns import check_errno, libc
 from vagus_lab.harness.hosts import HERE
 
 T = TypeVar("T")
 _CLONE_FS = 0x200
 
 
-class Disk:
+class MountNamespace:
     """A private mount namespace. `path` is where the test process can reach the mounted folder."""
 
     def __init__(self, folder: Path) -> None:
@@ -29,16 +29,16 @@ class Disk:
         assert self._holder.stdout is not None
         assert self._holder.stdout.readline() == b"ready\n", "these tests need root"
         self.path = Path(f"/proc/{self._holder.pid}/root{folder}")
-        self.enter = ("nsenter", f"--target={self._holder.pid}", "--mount")
+        self.command_prefix = ("nsenter", f"--target={self._holder.pid}", "--mount")
 
     def run(self, *command: str) -> str:
         """Run a command in the mount namespace and return its output."""
-        argv = [*self.enter, *command]
-        done = subprocess.run(argv, capture_output=True, text=True, timeout=20, check=False)
-        assert done.returncode == 0, f"{' '.join(command)}: {done.stderr or done.stdout}"
-        return done.stdout.strip()
+        argv = [*self.command_prefix, *command]
+        result = subprocess.run(argv, capture_output=True, text=True, timeout=20, check=False)
+        assert result.returncode == 0, f"{' '.join(command)}: {result.stderr or result.stdout}"
+        return result.stdout.strip()
 
-    def inside(self, call: Callable[[], T]) -> T:
+    def call_inside(self, call: Callable[[], T]) -> T:
         """Run `call` in a thread inside the mount namespace. Threads that it starts inherit the namespace.
 
         Code that resolves symlinks, such as SQLite, needs this because it cannot use `path`.
@@ -46,9 +46,9 @@ class Disk:
 
         def enter() -> T:
             # A thread cannot enter a mount namespace while it shares its root and working directory with other threads.
-            check(libc.unshare(_CLONE_FS), "unshare")
+            check_errno(libc.unshare(_CLONE_FS), "unshare")
             with open(f"/proc/{self._holder.pid}/ns/mnt") as namespace:
-                check(libc.setns(namespace.fileno(), 0), "setns")
+                check_errno(libc.setns(namespace.fileno(), 0), "setns")
             return call()
 
         with ThreadPoolExecutor(1) as thread:
@@ -59,15 +59,15 @@ class Disk:
         self._holder.communicate()
 
 
-class Memory(Disk):
+class TmpfsDisk(MountNamespace):
     """A small tmpfs that can be filled or made read-only."""
 
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)
         self.run("mount", "-t", "tmpfs", "-o", "size=256k", "tmpfs", str(folder))
 
-    def read_only(self, yes: bool) -> None:
-        self.run("mount", "-o", f"remount,{'ro' if yes else 'rw'}", str(self._folder))
+    def set_read_only(self, enabled: bool) -> None:
+        self.run("mount", "-o", f"remount,{'ro' if enabled else 'rw'}", str(self._folder))
 
     def fill(self) -> None:
         with (self.path / "ballast").open("wb", buffering=0) as ballast:
@@ -77,11 +77,11 @@ class Memory(Disk):
             except OSError:
                 return
 
-    def empty(self) -> None:
+    def free_space(self) -> None:
         (self.path / "ballast").unlink()
 
 
-class Card(Disk):
+class SdCard(MountNamespace):
     """An ext4 file system that can fail or hang like an SD card."""
 
     def __init__(self, folder: Path, image: Path) -> None:
@@ -97,23 +97,23 @@ class Card(Disk):
         """Trigger a file system error, which makes the disk read-only as an I/O error would."""
         Path(f"/sys/fs/ext4/{Path(self._device).name}/trigger_fs_error").write_text("a test")
 
-    def hang(self, yes: bool) -> None:
+    def set_frozen(self, frozen: bool) -> None:
         """Freeze or unfreeze the file system. Writes block while it is frozen."""
-        self.run("fsfreeze", "--freeze" if yes else "--unfreeze", str(self._folder))
+        self.run("fsfreeze", "--freeze" if frozen else "--unfreeze", str(self._folder))
 
 
-class Server(Disk):
+class HungNetworkDisk(MountNamespace):
     """A network file system whose server is gone, so every access blocks."""
 
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)
         program = HERE / "network_disk.py"
-        gone = folder.with_name("gone")
-        argv = [*self.enter, sys.executable, program, folder, gone]
+        gone_marker = folder.with_name("gone")
+        argv = [*self.command_prefix, sys.executable, program, folder, gone_marker]
         self._server = subprocess.Popen(argv, stdout=subprocess.PIPE)
         assert self._server.stdout is not None
         assert self._server.stdout.readline() == b"mounted\n"
-        gone.touch()
+        gone_marker.touch()
 
     def close(self) -> None:
         # Killing the server makes all blocked calls fail with an error.

@@ -10,40 +10,40 @@ from typing import Any
 SECRET = "s3cretpath-of-a-hook"
 
 
-class Hook:
-    """A webhook server whose behaviour is set by `manner`.
+class WebhookReceiver:
+    """A webhook server whose behaviour is set by `mode`.
 
     "takes" accepts and records the request, "hangs" reads it and never responds, and "fails" responds with 500.
     """
 
     def __init__(self) -> None:
-        self.manner = "takes"
-        self.taken: list[dict[str, Any]] = []
-        self.asked = 0
+        self.mode = "takes"
+        self.received: list[dict[str, Any]] = []
+        self.request_count = 0
         self.reply = b""
-        self.free = threading.Event()
-        hook = self
+        self.unblock = threading.Event()
+        receiver = self
 
-        class Handler(http.server.BaseHTTPRequestHandler):
+        class WebhookHandler(http.server.BaseHTTPRequestHandler):
             def do_POST(self) -> None:
                 body = self.rfile.read(int(self.headers.get("content-length", 0)))
-                hook.asked += 1
-                if hook.manner == "hangs":
-                    hook.free.wait(30)
+                receiver.request_count += 1
+                if receiver.mode == "hangs":
+                    receiver.unblock.wait(30)
                     return
-                if hook.manner == "takes":
-                    hook.taken.append(json.loads(body or "{}"))
-                self.send_response(200 if hook.manner == "takes" else 500)
-                self.send_header("content-length", str(len(hook.reply)))
+                if receiver.mode == "takes":
+                    receiver.received.append(json.loads(body or "{}"))
+                self.send_response(200 if receiver.mode == "takes" else 500)
+                self.send_header("content-length", str(len(receiver.reply)))
                 self.end_headers()
-                self.wfile.write(hook.reply)
+                self.wfile.write(receiver.reply)
 
             def do_GET(self) -> None:
                 self.do_POST()
 
             def log_message(self, *_: object) -> None: ...
 
-        self.server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler)
+        self.server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), WebhookHandler)
         self.server.daemon_threads = True
         self.url = f"json://127.0.0.1:{self.server.server_port}/{SECRET}"
         self.http_url = self.url.replace("json", "http", 1)
@@ -51,6 +51,6 @@ class Hook:
         self.thread.start()
 
     def stop(self) -> None:
-        self.free.set()
+        self.unblock.set()
         self.server.shutdown()
         self.server.server_close()

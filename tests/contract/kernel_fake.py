@@ -10,15 +10,15 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass, replace
 from ipaddress import ip_address, ip_network
 
-from vagus_agent.config import Steering
-from vagus_agent.kernel.routes import Interface, Lookup, SteeringError, Table
-from vagus_agent.routing.layout import Route, Rule, Stray
+from vagus_agent.config import SteeringConfig
+from vagus_agent.kernel.routes import InterfaceState, Lookup, RouteTable, SteeringError
+from vagus_agent.routing.layout import Route, Rule, StrayRoute
 
 _LOCAL, _MAIN = 255, 254
 
 
 @dataclass(frozen=True)
-class Entry:
+class KernelRoute:
     table: int
     protocol: int
     route: Route
@@ -27,19 +27,19 @@ class Entry:
 class FakeKernel:
     """Implements the `Kernel` interface, plus methods that let a test change the simulated host."""
 
-    def __init__(self, settings: Steering) -> None:
+    def __init__(self, settings: SteeringConfig) -> None:
         self._settings = settings
         self.families: tuple[int, ...] = (4, 6)
-        self._links: dict[str, Interface] = {"lo": Interface(1, True)}
+        self._links: dict[str, InterfaceState] = {"lo": InterfaceState(1, True)}
         self._addresses: set[str] = set()
-        self._entries: list[Entry] = []
-        self._strict: set[str] = set()
+        self._entries: list[KernelRoute] = []
+        self._strict_devices: set[str] = set()
         self._rules = {
             Rule(family, priority, table, protocol=2)
             for family in (4, 6)
             for priority, table in ((0, _LOCAL), (32766, _MAIN))
         }
-        self._news: asyncio.Queue[str] = asyncio.Queue()
+        self._event_queue: asyncio.Queue[str] = asyncio.Queue()
 
     # --- The Kernel interface ----------------------------------------------------------------------------------------
 
@@ -47,20 +47,20 @@ class FakeKernel:
 
     async def close(self) -> None: ...
 
-    async def interface(self, name: str) -> Interface | None:
+    async def interface(self, name: str) -> InterfaceState | None:
         return self._links.get(name)
 
-    async def routes(self) -> Table:
-        ours: set[Route] = set()
+    async def routes(self) -> RouteTable:
+        own_routes: set[Route] = set()
         foreign: set[Route] = set()
         for entry in self._entries:
             if entry.table == self._settings.table:
-                (ours if entry.protocol == self._settings.protocol else foreign).add(entry.route)
-        return Table(frozenset(ours), frozenset(foreign))
+                (own_routes if entry.protocol == self._settings.protocol else foreign).add(entry.route)
+        return RouteTable(frozenset(own_routes), frozenset(foreign))
 
-    async def strays(self) -> frozenset[Stray]:
+    async def strays(self) -> frozenset[StrayRoute]:
         return frozenset(
-            Stray(entry.table, entry.route)
+            StrayRoute(entry.table, entry.route)
             for entry in self._entries
             if entry.protocol == self._settings.protocol and entry.table != self._settings.table
         )
@@ -69,14 +69,14 @@ class FakeKernel:
         return frozenset(self._rules)
 
     async def replace(self, route: Route) -> None:
-        self._check(route)
-        self._put(Entry(self._settings.table, self._settings.protocol, route))
+        self._check_route(route)
+        self._put(KernelRoute(self._settings.table, self._settings.protocol, route))
 
     async def remove(self, route: Route) -> None:
-        await self.remove_stray(Stray(self._settings.table, route))
+        await self.remove_stray(StrayRoute(self._settings.table, route))
 
-    async def remove_stray(self, stray: Stray) -> None:
-        entry = Entry(stray.table, self._settings.protocol, stray.route)
+    async def remove_stray(self, stray: StrayRoute) -> None:
+        entry = KernelRoute(stray.table, self._settings.protocol, stray.route)
         if entry in self._entries:
             self._entries.remove(entry)
 
@@ -95,34 +95,38 @@ class FakeKernel:
                 continue
             if rule.table == _LOCAL and address in self._addresses:
                 return Lookup("lo", None, _LOCAL)
-            found = self._best(rule.table, address)
-            if found is None:
+            route = self._best_route(rule.table, address)
+            if route is None:
                 continue
-            if found.kind == "unreachable":
+            if route.kind == "unreachable":
                 return Lookup(error=f"no route to {address}")
-            return Lookup(found.device, found.gateway, rule.table)
+            return Lookup(route.device, route.gateway, rule.table)
         return Lookup(error=f"{address}: network is unreachable")
 
-    async def drops_from(self, peer: str, own: str, device: str) -> str:
+    async def drop_reason(self, peer: str, own: str, device: str) -> str:
         if device not in self._links:
             return f"interface {device} is missing"
-        if ip_address(own).version == 6 or device not in self._strict:
+        if ip_address(own).version == 6 or device not in self._strict_devices:
             return ""
-        back = await self.lookup(peer)
-        return "" if back.device == device else f"strict rp_filter drops {peer} → {own} when it comes in on {device}"
+        reverse_route = await self.lookup(peer)
+        return (
+            ""
+            if reverse_route.device == device
+            else f"strict rp_filter drops {peer} → {own} when it comes in on {device}"
+        )
 
     async def events(self) -> AsyncIterator[str]:
         while True:
-            yield await self._news.get()
+            yield await self._event_queue.get()
 
     # --- Methods for tests to change the host ------------------------------------------------------------------------
 
     def add_link(self, name: str, addresses: tuple[str, ...] = ()) -> None:
-        self._links[name] = Interface(
-            max(link.index for link in self._links.values()) + 1, True, any("." in each for each in addresses)
+        self._links[name] = InterfaceState(
+            max(link.index for link in self._links.values()) + 1, True, any("." in address for address in addresses)
         )
         self._addresses.update(addresses)
-        self._news.put_nowait("an interface changed")
+        self._event_queue.put_nowait("an interface changed")
 
     def remove_link(self, name: str) -> None:
         del self._links[name]
@@ -132,17 +136,17 @@ class FakeKernel:
         self._links[name] = replace(self._links[name], up=up)
         if not up:
             self._flush_device(name)
-        self._news.put_nowait("an interface changed")
+        self._event_queue.put_nowait("an interface changed")
 
-    def take_addresses(self, name: str) -> None:
+    def flush_addresses(self, name: str) -> None:
         """Remove an interface's IPv4 addresses. As on Linux, this also removes all of its IPv4 routes."""
         self._links[name] = replace(self._links[name], addressed=False)
-        self._entries = [each for each in self._entries if each.route.device != name or each.route.family == 6]
-        self._news.put_nowait("an address was removed")
+        self._entries = [entry for entry in self._entries if entry.route.device != name or entry.route.family == 6]
+        self._event_queue.put_nowait("an address was removed")
 
     def add_address(self, address: str) -> None:
         self._addresses.add(address)
-        self._news.put_nowait("an address was added")
+        self._event_queue.put_nowait("an address was added")
 
     def remove_address(self, address: str) -> None:
         """Remove a local address but keep the routes that use it as their source.
@@ -156,35 +160,35 @@ class FakeKernel:
             else entry
             for entry in self._entries
         ]
-        self._news.put_nowait("an address was removed")
+        self._event_queue.put_nowait("an address was removed")
 
     def set_strict(self, device: str) -> None:
-        self._strict.add(device)
+        self._strict_devices.add(device)
 
     def put_route(self, route: Route, protocol: int, table: int = 5180) -> None:
         """Simulate another program running `ip route replace`."""
-        self._put(Entry(table, protocol, route))
+        self._put(KernelRoute(table, protocol, route))
         if protocol == self._settings.protocol or table == self._settings.table:
-            self._news.put_nowait("a route was changed")
+            self._event_queue.put_nowait("a route was changed")
 
     def has_route(self, route: Route, table: int) -> bool:
         return any((entry.table, entry.route) == (table, route) for entry in self._entries)
 
     def flush_table(self) -> None:
         self._entries = [entry for entry in self._entries if entry.table != self._settings.table]
-        self._news.put_nowait("a route was changed")
+        self._event_queue.put_nowait("a route was changed")
 
     def put_rule(self, rule: Rule) -> None:
         self._rules.add(rule)
-        self._news.put_nowait("a rule was added")
+        self._event_queue.put_nowait("a rule was added")
 
     def delete_rules_at(self, priority: int) -> None:
         self._rules = {rule for rule in self._rules if rule.priority != priority}
-        self._news.put_nowait("a rule was removed")
+        self._event_queue.put_nowait("a rule was removed")
 
     # --- Model of Linux behaviour ------------------------------------------------------------------------------------
 
-    def _check(self, route: Route) -> None:
+    def _check_route(self, route: Route) -> None:
         if route.family not in self.families:
             raise SteeringError(f"cannot set route {route}: this host has no such address family")
         if route.kind == "unreachable":
@@ -198,17 +202,21 @@ class FakeKernel:
         if route.source is not None and route.source not in self._addresses:
             raise SteeringError(f"cannot set route {route}: Invalid prefsrc address: is the service address on lo?")
 
-    def _put(self, entry: Entry) -> None:
+    def _put(self, entry: KernelRoute) -> None:
         """Add or replace a route. As on Linux, the key is table, destination and metric, and excludes the protocol."""
-        same = [e for e in self._entries if (e.table, e.route.key) == (entry.table, entry.route.key)]
-        for old in same[:1]:
+        duplicates = [
+            existing
+            for existing in self._entries
+            if (existing.table, existing.route.key) == (entry.table, entry.route.key)
+        ]
+        for old in duplicates[:1]:
             self._entries.remove(old)
         self._entries.append(entry)
 
     def _flush_device(self, name: str) -> None:
         """Remove a device's routes. Like Linux, send no route events for them."""
         self._entries = [entry for entry in self._entries if entry.route.device != name]
-        self._news.put_nowait("an interface changed")
+        self._event_queue.put_nowait("an interface changed")
 
     def _matches(self, rule: Rule, mark: int) -> bool:
         """Return whether a packet with `mark` matches the rule."""
@@ -216,7 +224,7 @@ class FakeKernel:
             raise NotImplementedError(str(rule))
         return (mark & rule.mask == rule.mark) != rule.inverted
 
-    def _best(self, table: int, address: str) -> Route | None:
+    def _best_route(self, table: int, address: str) -> Route | None:
         """Return the table's best route to `address`: longest prefix first, then lowest metric."""
         target = ip_address(address)
         candidates = [

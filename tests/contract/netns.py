@@ -13,24 +13,24 @@ _CLONE_NEWNET = 0x40000000
 libc = ctypes.CDLL(None, use_errno=True)
 
 
-def check(result: int, what: str) -> None:
+def check_errno(result: int, call_name: str) -> None:
     if result != 0:
-        raise OSError(ctypes.get_errno(), f"{what}: {os.strerror(ctypes.get_errno())} (these tests need root)")
+        raise OSError(ctypes.get_errno(), f"{call_name}: {os.strerror(ctypes.get_errno())} (these tests need root)")
 
 
 class Netns:
     """A new network namespace with loopback up. Sockets opened under `inside()` stay in the namespace."""
 
     def __init__(self) -> None:
-        own = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
+        original = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
         try:
-            check(libc.unshare(_CLONE_NEWNET), "unshare")
+            check_errno(libc.unshare(_CLONE_NEWNET), "unshare")
             try:
                 self._fd = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
             finally:
-                check(libc.setns(own, 0), "setns")
+                check_errno(libc.setns(original, 0), "setns")
         finally:
-            os.close(own)
+            os.close(original)
         self.ip("link set lo up")
 
     @property
@@ -41,22 +41,22 @@ class Netns:
     @contextmanager
     def inside(self) -> Iterator[None]:
         """Move the current thread into the namespace for the duration of the block. Other threads are unaffected."""
-        own = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
+        original = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
         try:
-            check(libc.setns(self._fd, 0), "setns")
+            check_errno(libc.setns(self._fd, 0), "setns")
             try:
                 yield
             finally:
-                check(libc.setns(own, 0), "setns")
+                check_errno(libc.setns(original, 0), "setns")
         finally:
-            os.close(own)
+            os.close(original)
 
     def run(self, *command: str) -> str:
-        done = subprocess.run(
+        result = subprocess.run(
             ["nsenter", f"--net={self.path}", *command], capture_output=True, text=True, timeout=20, check=False
         )
-        assert done.returncode == 0, f"{' '.join(command)}: {done.stderr or done.stdout}"
-        return done.stdout
+        assert result.returncode == 0, f"{' '.join(command)}: {result.stderr or result.stdout}"
+        return result.stdout
 
     def ip(self, *lines: str) -> str:
         """Run `ip` in the namespace once per line, and return the combined output."""

@@ -21,10 +21,10 @@ from urllib.parse import parse_qs, urlencode, urlsplit
 from joserfc import jwt
 from joserfc.jwk import KeySet, RSAKey
 
-from vagus_controller.config import Oidc
+from vagus_controller.config import OidcConfig
 
-NAME = "http://vagus.test"
-CLIENT, SECRET = "vagus", "a-secret-of-the-client"
+PUBLIC_URL = "http://vagus.test"
+CLIENT_ID, CLIENT_SECRET = "vagus", "a-secret-of-the-client"
 
 
 def new_key() -> RSAKey:
@@ -35,7 +35,7 @@ def new_key() -> RSAKey:
 _first_key = cache(new_key)
 
 
-class Standin:
+class FakeOidcProvider:
     """A fake OpenID provider. Use it as a context manager.
 
     `claims` describe the user who signs in, and `userinfo` holds claims that only the userinfo endpoint returns. If
@@ -46,24 +46,24 @@ class Standin:
         self.claims: dict[str, Any] = {"sub": "1", "email": "ines@example.org", "email_verified": True}
         self.userinfo: dict[str, Any] = {}
         self.key = _first_key()
-        self.public = [self.key]
+        self.public_keys = [self.key]
         self.forge: Callable[[dict[str, Any]], str] | None = None
         self.refusal = ""
-        self.asked: list[str] = []
+        self.requested_paths: list[str] = []
         self._codes: dict[str, dict[str, str]] = {}
-        standin = self
+        provider = self
 
-        class Handler(BaseHTTPRequestHandler):
+        class OidcHandler(BaseHTTPRequestHandler):
             def log_message(self, *_: Any) -> None:
                 pass
 
             def do_GET(self) -> None:
-                standin._answer(self, "")
+                provider._respond(self, "")
 
             def do_POST(self) -> None:
-                standin._answer(self, self.rfile.read(int(self.headers["content-length"])).decode())
+                provider._respond(self, self.rfile.read(int(self.headers["content-length"])).decode())
 
-        self._server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
+        self._server = ThreadingHTTPServer(("127.0.0.1", 0), OidcHandler)
         self.issuer = f"http://127.0.0.1:{self._server.server_address[1]}"
 
     def __enter__(self) -> Self:
@@ -80,80 +80,80 @@ class Standin:
         key = key or self.key
         return jwt.encode({"alg": "RS256", "kid": key.kid}, claims, key)
 
-    def _answer(self, request: BaseHTTPRequestHandler, body: str) -> None:
+    def _respond(self, request: BaseHTTPRequestHandler, body: str) -> None:
         parts = urlsplit(request.path)
         query = {key: values[0] for key, values in parse_qs(parts.query).items()}
         form = {key: values[0] for key, values in parse_qs(body).items()}
-        self.asked.append(parts.path)
+        self.requested_paths.append(parts.path)
         if parts.path == "/authorize":
             request.send_response(302)
             request.send_header("Location", self._authorize(query))
             request.end_headers()
             return
-        answer: Any = {"error": "not here"}
+        payload: Any = {"error": "not here"}
         if parts.path == "/.well-known/openid-configuration":
-            places = {"authorization_endpoint": "authorize", "token_endpoint": "token", "jwks_uri": "keys"}
-            answer = {name: f"{self.issuer}/{place}" for name, place in places.items()}
-            answer |= {"issuer": self.issuer, "userinfo_endpoint": f"{self.issuer}/userinfo"}
+            endpoints = {"authorization_endpoint": "authorize", "token_endpoint": "token", "jwks_uri": "keys"}
+            payload = {name: f"{self.issuer}/{endpoint}" for name, endpoint in endpoints.items()}
+            payload |= {"issuer": self.issuer, "userinfo_endpoint": f"{self.issuer}/userinfo"}
         elif parts.path == "/keys":
-            answer = KeySet(list(self.public)).as_dict(private=False)
+            payload = KeySet(list(self.public_keys)).as_dict(private=False)
         elif parts.path == "/token":
-            answer = self._token(form, request.headers.get("authorization", ""))
+            payload = self._token(form, request.headers.get("authorization", ""))
         elif parts.path == "/userinfo" and request.headers.get("authorization") == "Bearer an-access-token":
-            answer = {"sub": self.claims["sub"], **self.userinfo}
-        request.send_response(400 if "error" in answer else 200)
+            payload = {"sub": self.claims["sub"], **self.userinfo}
+        request.send_response(400 if "error" in payload else 200)
         request.send_header("Content-Type", "application/json")
         request.end_headers()
-        request.wfile.write(json.dumps(answer).encode())
+        request.wfile.write(json.dumps(payload).encode())
 
     def _authorize(self, query: dict[str, str]) -> str:
-        assert query["client_id"] == CLIENT
+        assert query["client_id"] == CLIENT_ID
         assert query["response_type"] == "code"
         assert query["code_challenge_method"] == "S256"
         assert "openid" in query["scope"].split()
-        back = {"state": query["state"]}
+        params = {"state": query["state"]}
         if self.refusal:
-            back |= {"error": "access_denied", "error_description": self.refusal}
+            params |= {"error": "access_denied", "error_description": self.refusal}
         else:
-            back["code"] = secrets.token_urlsafe(8)
-            self._codes[back["code"]] = query
-        return f"{query['redirect_uri']}?{urlencode(back)}"
+            params["code"] = secrets.token_urlsafe(8)
+            self._codes[params["code"]] = query
+        return f"{query['redirect_uri']}?{urlencode(params)}"
 
     def _token(self, form: dict[str, str], authorization: str) -> dict[str, Any]:
-        if authorization != "Basic " + base64.b64encode(f"{CLIENT}:{SECRET}".encode()).decode():
+        if authorization != "Basic " + base64.b64encode(f"{CLIENT_ID}:{CLIENT_SECRET}".encode()).decode():
             return {"error": "invalid_client"}
-        asked = self._codes.pop(form["code"], None)
+        auth_request = self._codes.pop(form["code"], None)
         challenge = base64.urlsafe_b64encode(hashlib.sha256(form.get("code_verifier", "").encode()).digest())
         if (
-            asked is None
-            or asked["code_challenge"] != challenge.decode().rstrip("=")
-            or asked["redirect_uri"] != form["redirect_uri"]
+            auth_request is None
+            or auth_request["code_challenge"] != challenge.decode().rstrip("=")
+            or auth_request["redirect_uri"] != form["redirect_uri"]
             or form["grant_type"] != "authorization_code"
         ):
             return {"error": "invalid_grant"}
         now = int(time.time())
         claims = {
             "iss": self.issuer,
-            "aud": CLIENT,
+            "aud": CLIENT_ID,
             "iat": now,
             "exp": now + 300,
-            "nonce": asked["nonce"],
+            "nonce": auth_request["nonce"],
             **self.claims,
         }
         signed = self.forge(claims) if self.forge else self.sign(claims)
         return {"access_token": "an-access-token", "token_type": "Bearer", "expires_in": 300, "id_token": signed}
 
 
-def settings(standin: Standin, directory: Path, **more: Any) -> dict[str, Any]:
+def oidc_settings(provider: FakeOidcProvider, directory: Path, **overrides: Any) -> dict[str, Any]:
     secret = directory / "oidc-secret"
     if not secret.exists():
         secret.touch(0o600)
-        secret.write_text(SECRET + "\n")
+        secret.write_text(CLIENT_SECRET + "\n")
     oidc: dict[str, Any] = {
-        "issuer": standin.issuer,
-        "client_id": CLIENT,
+        "issuer": provider.issuer,
+        "client_id": CLIENT_ID,
         "client_secret_file": str(secret),
         "operators": ("ines@example.org",),
         "viewers": ("vera@example.org",),
     }
-    return {"url": NAME, "oidc": Oidc(**(oidc | more))}
+    return {"url": PUBLIC_URL, "oidc": OidcConfig(**(oidc | overrides))}

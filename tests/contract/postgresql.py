@@ -33,10 +33,10 @@ class PostgreSQL(ServerProcess):
         self._programs = versions[-1].parent
         self.folder = Path(tempfile.mkdtemp(prefix="vagus-postgresql-"))
         super().__init__(self.folder / "log")
-        self._as: dict[str, Any] = {}
+        self._run_as: dict[str, Any] = {}
         if os.geteuid() == 0:
             shutil.chown(self.folder, _USER, _USER)
-            self._as = {"user": _USER, "group": _USER, "extra_groups": []}
+            self._run_as = {"user": _USER, "group": _USER, "extra_groups": []}
 
     def __enter__(self) -> PostgreSQL:
         try:
@@ -56,56 +56,56 @@ class PostgreSQL(ServerProcess):
             *(self._programs / "postgres", "-D", self.folder / "data", "-k", self.folder, "-h", ""),
             *("-F", "-c", "autovacuum=off"),
         ]
-        self._launch(argv, self._answers, _READY_S, cwd=self.folder, **self._as)
+        self._launch(argv, self._is_ready, _READY_S, cwd=self.folder, **self._run_as)
 
-    def _answers(self) -> bool:
+    def _is_ready(self) -> bool:
         try:
-            self.ask("postgres", "select 1")
+            self.query("postgres", "select 1")
         except psycopg.OperationalError:
             return False
         return True
 
     def stop(self) -> None:
         """Stop the server immediately, without a clean shutdown of client connections."""
-        self._end(signal.SIGQUIT)
+        self._terminate(signal.SIGQUIT)
 
     def url(self, database: str, user: str = "vagus") -> str:
         return f"postgresql://{user}@/{database}?host={self.folder}"
 
-    def ask(self, database: str, text: str) -> list[tuple[Any, ...]]:
+    def query(self, database: str, sql: str) -> list[tuple[Any, ...]]:
         """Run SQL directly through psycopg, bypassing SQLAlchemy, and return the rows."""
-        where = {"host": str(self.folder), "user": "vagus", "dbname": database}
-        with psycopg.connect(**where, autocommit=True, connect_timeout=5) as connection:
-            cursor = connection.execute(text.encode())
+        params = {"host": str(self.folder), "user": "vagus", "dbname": database}
+        with psycopg.connect(**params, autocommit=True, connect_timeout=5) as connection:
+            cursor = connection.execute(sql.encode())
             return cursor.fetchall() if cursor.description else []
 
-    def make_database(self, more: str = "") -> str:
+    def create_database(self, options: str = "") -> str:
         """Create a database and return its name."""
         name = f"vagus_{secrets.token_hex(4)}"
-        self.ask("postgres", f"create database {name} {more}")
+        self.query("postgres", f"create database {name} {options}")
         return name
 
     def _run(self, program: str, *arguments: str) -> None:
         argv: Sequence[str | Path] = (self._programs / program, "-D", self.folder / "data", *arguments)
-        subprocess.run(argv, check=True, capture_output=True, timeout=60, cwd=self.folder, **self._as)
+        subprocess.run(argv, check=True, capture_output=True, timeout=60, cwd=self.folder, **self._run_as)
 
 
-class PostgresPlace:
+class PostgresDatabase:
     """A test's own PostgreSQL database, the counterpart of the file-based `unit.store_world.Place`."""
 
-    def __init__(self, server: PostgreSQL, more: str = "") -> None:
+    def __init__(self, server: PostgreSQL, options: str = "") -> None:
         self.server = server
-        self.name = server.make_database(more)
+        self.name = server.create_database(options)
         self.url = server.url(self.name)
 
-    def ask(self, text: str) -> list[tuple[Any, ...]]:
-        return self.server.ask(self.name, text)
+    def query(self, sql: str) -> list[tuple[Any, ...]]:
+        return self.server.query(self.name, sql)
 
     def content(self) -> object:
         """Return the rows of every table in the `public` schema."""
-        names = [name for (name,) in self.ask("select tablename from pg_tables where schemaname = 'public'")]
-        return {name: self.ask(f"select * from public.{name} order by 1") for name in sorted(names)}
+        names = [name for (name,) in self.query("select tablename from pg_tables where schemaname = 'public'")]
+        return {name: self.query(f"select * from public.{name} order by 1") for name in sorted(names)}
 
     def relation_size(self, table: str) -> int:
         """Return the table's size on disk in bytes, including its indexes."""
-        return int(self.ask(f"select pg_total_relation_size('{table}')")[0][0])
+        return int(self.query(f"select pg_total_relation_size('{table}')")[0][0])

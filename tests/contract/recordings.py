@@ -6,19 +6,19 @@ from collections.abc import Iterator
 from typing import Any
 
 
-def differences(known: Any, other: Any, where: str = "") -> Iterator[str]:
-    """Describe each value of `known` that is missing or different in `other`. Extra fields are allowed."""
-    if isinstance(known, dict) and isinstance(other, dict):
-        if "rejected" in other and "rejected" not in known:
-            yield f"{where or 'all of it'}: rejected: {other['rejected']}"
+def differences(expected: Any, actual: Any, path: str = "") -> Iterator[str]:
+    """Describe each value of `expected` that is missing or different in `actual`. Extra fields are allowed."""
+    if isinstance(expected, dict) and isinstance(actual, dict):
+        if "rejected" in actual and "rejected" not in expected:
+            yield f"{path or 'all of it'}: rejected: {actual['rejected']}"
             return
-        for name, value in known.items():
-            if name in other:
-                yield from differences(value, other[name], f"{where}.{name}")
+        for name, value in expected.items():
+            if name in actual:
+                yield from differences(value, actual[name], f"{path}.{name}")
             else:
-                yield f"{where}.{name}: is not there any more"
-    elif isinstance(known, list) and isinstance(other, list) and len(known) == len(other):
-        for index, (one, two) in enumerate(zip(known, other, strict=True)):
-            yield from differences(one, two, f"{where}[{index}]")
-    elif known != other or type(known) is not type(other):
-        yield f"{where}: {str(known)[:40]!r} is read as {str(other)[:40]!r}"
+                yield f"{path}.{name}: is not there any more"
+    elif isinstance(expected, list) and isinstance(actual, list) and len(expected) == len(actual):
+        for index, (expected_item, actual_item) in enumerate(zip(expected, actual, strict=True)):
+            yield from differences(expected_item, actual_item, f"{path}[{index}]")
+    elif expected != actual or type(expected) is not type(actual):
+        yield f"{path}: {str(expected)[:40]!r} is read as {str(actual)[:40]!r}"

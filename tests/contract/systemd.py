@@ -9,40 +9,40 @@ import subprocess
 from pathlib import Path
 
 
-class Systemd:
+class NotifySocket:
     """Receives a service's `sd_notify` messages.
 
-    Start the service with the variables in `environ`. Waiting longer than `patience_s` for a message raises
+    Start the service with the variables in `environ`. Waiting longer than `timeout_s` for a message raises
     `TimeoutError`.
     """
 
-    def __init__(self, folder: Path, patience_s: float) -> None:
+    def __init__(self, folder: Path, timeout_s: float) -> None:
         address = str(folder / "notify")
         self.environ = {"NOTIFY_SOCKET": address}
-        self._patience_s = patience_s
+        self._timeout_s = timeout_s
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         self._socket.bind(address)
-        self._socket.settimeout(patience_s)
+        self._socket.settimeout(timeout_s)
 
     def close(self) -> None:
         self._socket.close()
 
-    def hears(self, words: str) -> None:
-        """Read notifications until one contains `words`."""
-        while words not in self._socket.recv(4096).decode():
+    def wait_for(self, text: str) -> None:
+        """Read notifications until one contains `text`."""
+        while text not in self._socket.recv(4096).decode():
             pass
 
-    def forget(self) -> None:
+    def drain(self) -> None:
         """Discard unread notifications. The socket's queue is short, and new messages are lost once it is full."""
         self._socket.setblocking(False)
         with contextlib.suppress(BlockingIOError):
             while self._socket.recv(4096):
                 pass
-        self._socket.settimeout(self._patience_s)
+        self._socket.settimeout(self._timeout_s)
 
     def reload(self, service: subprocess.Popen[bytes]) -> None:
         """Send SIGHUP and wait until the service reports that the reload is complete."""
-        self.forget()
+        self.drain()
         service.send_signal(signal.SIGHUP)
-        self.hears("RELOADING=1")
-        self.hears("READY=1")
+        self.wait_for("RELOADING=1")
+        self.wait_for("READY=1")

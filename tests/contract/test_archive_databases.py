@@ -5,15 +5,15 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 
-from contract.postgresql import PostgresPlace, PostgreSQL
+from contract.postgresql import PostgresDatabase, PostgreSQL
 from unit import test_archive as suite
 from unit import test_archive_clock
-from unit.archive_world import START, _breathless, site
-from vagus_controller.config import History
-from vagus_controller.history.archive import Archive, _id
+from unit.archive_world import START, _no_write_pauses, make_harness
+from vagus_controller.config import HistoryConfig
+from vagus_controller.history.archive import Archive, _row_id
 from vagus_controller.history.rollup import LEVELS, MINUTE, RAW
 
-__all__ = ["_breathless", "site"]
+__all__ = ["_no_write_pauses", "make_harness"]
 
 # Tests that concern files and disks run only in tests/unit.
 SUITE: tuple[Callable[..., None], ...] = (
@@ -37,28 +37,28 @@ globals().update({test.__name__: test for test in SUITE})
 
 def test_archive_size_stays_bounded_in_postgresql(postgresql: PostgreSQL) -> None:
     """The test server has autovacuum off, so the archive must reclaim space by itself."""
-    place = PostgresPlace(postgresql)
-    here = Archive(place.url, History(raw_hours=200.0, minute_days=9.0))
-    here._most_bytes = most = 3_000_000
-    here._open()
-    assert here._engine is not None
+    database = PostgresDatabase(postgresql)
+    archive = Archive(database.url, HistoryConfig(raw_hours=200.0, minute_days=9.0))
+    archive._max_bytes = max_bytes = 3_000_000
+    archive._open()
+    assert archive._engine is not None
     try:
-        taken, at = [], START
+        sizes, at = [], START
         for _ in range(12):
-            with here._engine.begin() as connection:
-                number = here._number(connection, "a")
+            with archive._engine.begin() as connection:
+                number = archive._node_id(connection, "a")
                 # Include rows large enough for PostgreSQL to store them out of line (TOAST).
                 for level, step, size in ((RAW, RAW.row_s, 700), (MINUTE, MINUTE.row_s, 2600)):
                     times = range(at, at + 60_000, step)
-                    rows = [{"id": _id(number, time), "data": os.urandom(size)} for time in times]
-                    here._insert(connection, level, rows)
+                    rows = [{"id": _row_id(number, time), "data": os.urandom(size)} for time in times]
+                    archive._insert(connection, level, rows)
             at += 60_000
-            here._prune(at)
-            taken.append(sum(place.relation_size(f"history_{level.name}") for level in LEVELS))
+            archive._prune(at)
+            sizes.append(sum(database.relation_size(f"history_{level.name}") for level in LEVELS))
         # Two thirds of the data had to be pruned. A twelfth of it arrives between two prunings.
-        assert max(taken) <= 1.4 * most
-        assert here._used_bytes() <= most
-        [(oldest, newest)] = place.ask("select min(id), max(id) from history_raw")
-        assert (oldest > _id(number, START), newest) == (True, _id(number, at - RAW.row_s))
+        assert max(sizes) <= 1.4 * max_bytes
+        assert archive._used_bytes() <= max_bytes
+        [(oldest, newest)] = database.query("select min(id), max(id) from history_raw")
+        assert (oldest > _row_id(number, START), newest) == (True, _row_id(number, at - RAW.row_s))
     finally:
-        here.stop()
+        archive.stop()

@@ -18,7 +18,7 @@ from pathlib import Path
 
 import pytest
 
-from contract.controller import TOKEN, Asked, events
+from contract.controller import TOKEN, CtlController, fetch_events
 from vagus_agent.__main__ import main as agent
 from vagus_controller.__main__ import main
 from vagus_controller.maintenance import backup_file, restore
@@ -40,130 +40,135 @@ url = "json://127.0.0.1:9/{SECRETS["file"]}"
 """
 
 
-def quiet(_text: str) -> None:
+def discard(_text: str) -> None:
     pass
 
 
 @pytest.fixture(scope="module")
-def controller(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Asked]:
+def controller(tmp_path_factory: pytest.TempPathFactory) -> Iterator[CtlController]:
     folder = tmp_path_factory.mktemp("etc")
     (folder / "state").mkdir(0o700)
     with Mosquitto() as broker:
-        controller = Asked(broker, folder, folder / "state")
+        controller = CtlController(broker, folder, folder / "state")
         (folder / "token").rename(folder / "state/token")
-        controller.write(SETTINGS)
+        controller.write_settings(SETTINGS)
         controller.start()
         try:
-            controller.ask("notify", "add", "phone", given=f"json://127.0.0.1:9/{SECRETS['page']}\n")
+            controller.ctl("notify", "add", "phone", stdin=f"json://127.0.0.1:9/{SECRETS['page']}\n")
             yield controller
         finally:
             controller.stop()
 
 
 @pytest.fixture(scope="module")
-def backup(controller: Asked, tmp_path_factory: pytest.TempPathFactory) -> Path:
+def backup(controller: CtlController, tmp_path_factory: pytest.TempPathFactory) -> Path:
     file = tmp_path_factory.mktemp("backups") / "vagus.tar.gz"
-    back_up(controller.folder / "controller.toml", file, quiet)
+    back_up(controller.folder / "controller.toml", file, discard)
     return file
 
 
-def test_backup_of_running_controller_restores_all_state(controller: Asked, tmp_path: Path) -> None:
+def test_backup_of_running_controller_restores_all_state(controller: CtlController, tmp_path: Path) -> None:
     folder, file = controller.folder, tmp_path / "vagus.tar.gz"
-    before, channels = until(lambda: events(controller)), controller.ask("notify", "channels")
+    before, channels = until(lambda: fetch_events(controller)), controller.ctl("notify", "channels")
     with closing(sqlite3.connect(folder / "state/vagus.db")) as writer:
         writer.execute("create table unfinished (x)")
         writer.execute("insert into unfinished values (1)")
-        back_up(folder / "controller.toml", file, quiet)
+        back_up(folder / "controller.toml", file, discard)
     assert [path.name for path in tmp_path.iterdir()] == [file.name]
     assert file.stat().st_mode & 0o777 == 0o600
     controller.stop(crash=True)
-    kept = {path: (path.read_bytes(), path.stat().st_mode) for path in (folder / "fleet.key", folder / "state/token")}
+    originals = {
+        path: (path.read_bytes(), path.stat().st_mode) for path in (folder / "fleet.key", folder / "state/token")
+    }
     (folder / "fleet.key").unlink()
     shutil.rmtree(folder / "state")
     for _ in range(2):
         with file.open("rb") as stream:
-            restore.unpack(stream, restore.read(stream, file, ""))
-    assert {path: (path.read_bytes(), path.stat().st_mode) for path in kept} == kept
+            restore.unpack(stream, restore.plan_restore(stream, file, ""))
+    assert {path: (path.read_bytes(), path.stat().st_mode) for path in originals} == originals
     assert (folder / "state").stat().st_mode & 0o777 == 0o700
     with closing(sqlite3.connect(folder / "state/vagus.db")) as restored:
         assert restored.execute("pragma integrity_check").fetchall() == [("ok",)]
         assert restored.execute("select * from unfinished").fetchall() == []
     controller.start()
     assert "phone" in channels
-    assert controller.ask("notify", "channels") == channels
-    after = events(controller)
+    assert controller.ctl("notify", "channels") == channels
+    after = fetch_events(controller)
     assert [event for event in before if event not in after] == []
     # The accounts were restored, so the controller did not create a new initial operator.
     assert controller.log.count("first start") == 1
 
 
-def inside(change: Callable[[bytes], bytes]) -> Callable[[bytes], bytes]:
+def change_tar(change: Callable[[bytes], bytes]) -> Callable[[bytes], bytes]:
     return lambda data: gzip.compress(change(gzip.decompress(data)), 1)
 
 
-def other_archive(_data: bytes) -> bytes:
-    made = io.BytesIO()
-    with tarfile.open(fileobj=made, mode="w:gz") as tar:
+def foreign_archive(_data: bytes) -> bytes:
+    buffer = io.BytesIO()
+    with tarfile.open(fileobj=buffer, mode="w:gz") as tar:
         tar.addfile(tarfile.TarInfo("etc/passwd"))
-    return made.getvalue()
+    return buffer.getvalue()
 
 
 @pytest.mark.parametrize(
-    ("change", "why"),
+    ("change", "expected"),
     [
         (lambda data: b"", "not a vagus backup"),
         (lambda data: b"fleet = 'home'\n", "not a vagus backup"),
-        (other_archive, "not a vagus backup"),
+        (foreign_archive, "not a vagus backup"),
         (lambda data: data[:40], "damaged or incomplete"),
         (lambda data: data[: len(data) // 2], "damaged or incomplete"),
         (lambda data: data[:-1], "damaged or incomplete"),
         (lambda data: data[:-2000] + bytes(200) + data[-1800:], "damaged or incomplete"),
-        (inside(lambda tar: tar.replace(b"abababab", b"abababac", 1)), "fleet.key has the wrong checksum"),
-        (inside(lambda tar: tar.replace(b"/state/token", b"/../../token")), "damaged or incomplete"),
-        (inside(lambda tar: tar.replace(b'"v": 1', b'"v": 2', 1)), "install that release first"),
-        (inside(lambda tar: tar.replace(f'"{__version__}'.encode(), f'"9{__version__[1:]}'.encode(), 1)), "vagus 9."),
+        (change_tar(lambda tar: tar.replace(b"abababab", b"abababac", 1)), "fleet.key has the wrong checksum"),
+        (change_tar(lambda tar: tar.replace(b"/state/token", b"/../../token")), "damaged or incomplete"),
+        (change_tar(lambda tar: tar.replace(b'"v": 1', b'"v": 2', 1)), "install that release first"),
+        (
+            change_tar(lambda tar: tar.replace(f'"{__version__}'.encode(), f'"9{__version__[1:]}'.encode(), 1)),
+            "vagus 9.",
+        ),
     ],
 )
 def test_restore_refuses_corrupt_foreign_or_newer_backups(
-    backup: Path, tmp_path: Path, change: Callable[[bytes], bytes], why: str
+    backup: Path, tmp_path: Path, change: Callable[[bytes], bytes], expected: str
 ) -> None:
     file = tmp_path / "bad.tar.gz"
     file.write_bytes(change(backup.read_bytes()))
-    with pytest.raises(Refused, match=f"nothing was changed: .*{why}"):
-        restore.restore(file, "", tmp_path, quiet, force=True)
+    with pytest.raises(Refused, match=f"nothing was changed: .*{expected}"):
+        restore.restore(file, "", tmp_path, discard, force=True)
 
 
 @pytest.mark.parametrize(
-    ("name", "old", "new", "why"),
+    ("name", "old", "new", "expected"),
     [("controller.toml", '"lab"', '"shop"', "controller of fleet shop"), ("fleet.key", "ab", "cd", "other keys")],
 )
 def test_restoring_over_a_different_controller_requires_force(
-    controller: Asked, backup: Path, name: str, old: str, new: str, why: str
+    controller: CtlController, backup: Path, name: str, old: str, new: str, expected: str
 ) -> None:
     with backup.open("rb") as stream:
-        plan = restore.read(stream, backup, "")
-    assert not restore.check_occupant(plan, force=False)
+        plan = restore.plan_restore(stream, backup, "")
+    assert not restore.check_existing_controller(plan, force=False)
     file = controller.folder / name
     text = file.read_text()
     file.write_text(text.replace(old, new))
     try:
-        with pytest.raises(Refused, match=f"{why}.*--force"):
-            restore.check_occupant(plan, force=False)
-        assert restore.check_occupant(plan, force=True)
+        with pytest.raises(Refused, match=f"{expected}.*--force"):
+            restore.check_existing_controller(plan, force=False)
+        assert restore.check_existing_controller(plan, force=True)
     finally:
         file.write_text(text)
 
 
-def test_failed_backup_preserves_the_previous_backup(controller: Asked, backup: Path) -> None:
+def test_failed_backup_preserves_the_previous_backup(controller: CtlController, backup: Path) -> None:
     settings, key, before = controller.folder / "controller.toml", controller.folder / "fleet.key", backup.read_bytes()
     with pytest.raises(Refused, match="exists and is not a backup"):
-        back_up(settings, key, quiet)
+        back_up(settings, key, discard)
     with pytest.raises(Refused, match="cannot be written: No such file"):
-        back_up(settings, backup.parent / "missing/vagus.tar.gz", quiet)
+        back_up(settings, backup.parent / "missing/vagus.tar.gz", discard)
     key.write_text("")
     try:
         with pytest.raises(ConfigError, match="64 hex digits"):
-            back_up(settings, backup, quiet)
+            back_up(settings, backup, discard)
     finally:
         key.write_text("ab" * 32 + "\n")
     assert backup.read_bytes() == before
@@ -171,7 +176,7 @@ def test_failed_backup_preserves_the_previous_backup(controller: Asked, backup: 
         assert backup_file.verify(stream, backup)[0].release == __version__
 
 
-def journal(folder: Path, monkeypatch: pytest.MonkeyPatch, *files: Path) -> None:
+def fake_journalctl(folder: Path, monkeypatch: pytest.MonkeyPatch, *files: Path) -> None:
     """Install a fake `journalctl` that prints `files`, to simulate secrets in the log."""
     (folder / "journalctl").write_text(f"#!/bin/sh\ncat {' '.join(map(str, files))}\n")
     (folder / "journalctl").chmod(0o755)
@@ -179,11 +184,11 @@ def journal(folder: Path, monkeypatch: pytest.MonkeyPatch, *files: Path) -> None
 
 
 def test_controller_bug_report_includes_state_but_no_secrets(
-    controller: Asked, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    controller: CtlController, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     folder, report = controller.folder, tmp_path / "report.txt"
     urls = (folder / "state/channels").iterdir()
-    journal(tmp_path, monkeypatch, folder / "log", folder / "fleet.key", folder / "state/token", *urls)
+    fake_journalctl(tmp_path, monkeypatch, folder / "log", folder / "fleet.key", folder / "state/token", *urls)
     assert main(["bug-report", str(report), "--config", str(folder / "controller.toml")]) == 0
     text = report.read_text()
     [password] = re.findall(r"first start.* password (\S+?),? ", controller.log)
@@ -201,7 +206,7 @@ def test_agent_bug_report_works_with_broken_settings(
     (tmp_path / "agent").mkdir()
     (tmp_path / "agent/mqtt-password").write_text("correct-horse\n")
     (tmp_path / "agent.toml").write_text(f'node = "tokyo"\n[mqtt]\npassword = "battery-staple"\n{rest}\n')
-    journal(tmp_path, monkeypatch, tmp_path / "agent/mqtt-password")
+    fake_journalctl(tmp_path, monkeypatch, tmp_path / "agent/mqtt-password")
     assert agent(["bug-report", str(tmp_path / "report.txt"), "--config", str(tmp_path / "agent.toml")]) == 0
     text = (tmp_path / "report.txt").read_text()
     assert ("not valid TOML" if rest else "mqtt.password: unknown key") in text
@@ -226,11 +231,13 @@ def test_controller_bug_report_hides_misplaced_secrets(tmp_path: Path, monkeypat
         f"{settings}: mqtt.ca_file: /etc/vagus/ca.pem: does not exist\n"
         "somebody logged battery staple\n"
     )
-    journal(tmp_path, monkeypatch, tmp_path / "log")
-    monkeypatch.setattr(bug_report, "_output", only(bug_report._output, "journalctl", "vagus-controller"))
+    fake_journalctl(tmp_path, monkeypatch, tmp_path / "log")
+    monkeypatch.setattr(
+        bug_report, "_run_command", only_programs(bug_report._run_command, "journalctl", "vagus-controller")
+    )
     assert main(["bug-report", str(report), "--config", str(settings)]) == 0
     text = report.read_text()
-    assert [word for word in ("secret-of-the-bot", "battery", "staple", "horse") if word in text] == []
+    assert [secret for secret in ("secret-of-the-bot", "battery", "staple", "horse") if secret in text] == []
     for expected in (
         '"pasword": "[removed]"',
         "did you mean password_file?",
@@ -240,7 +247,7 @@ def test_controller_bug_report_hides_misplaced_secrets(tmp_path: Path, monkeypat
         assert expected in text
 
 
-def only(run: Callable[[Sequence[str]], str], *programs: str) -> Callable[[Sequence[str]], str]:
+def only_programs(run: Callable[[Sequence[str]], str], *programs: str) -> Callable[[Sequence[str]], str]:
     """Wrap `run` so that it runs only `programs`.
 
     With broken settings, `vagusctl` would contact whatever listens on the default port.

@@ -25,7 +25,7 @@ from vagus_agent.cluster import changes, firewall, flannel, plan
 from vagus_agent.cluster.ping import Pinger
 from vagus_agent.diagnostics import facts, obstacles
 from vagus_agent.kernel.routes import Netlink
-from vagus_lab.polling import PATIENCE_S
+from vagus_lab.polling import DEFAULT_TIMEOUT_S
 
 OWN, PEER = ("100.64.0.1", "fd7a:115c:a1e0::1"), ("100.64.0.2", "fd7a:115c:a1e0::2")
 SERVICE = ("10.43.0.1", "fd43::1")
@@ -51,7 +51,7 @@ COMMIT
 """
 
 
-class World(NamedTuple):
+class ClusterHarness(NamedTuple):
     node: Netns
     peer: Netns
     pod: Netns
@@ -60,40 +60,43 @@ class World(NamedTuple):
     def shell(self, script: str) -> str:
         return self.node.run("sh", "-ec", script)
 
-    def apply(self, on: settings.Cluster = plan.EVERYTHING) -> None:
+    def apply(self, cluster: settings.ClusterConfig = plan.ALL_ENABLED) -> None:
         with self.node.inside():
-            networks = flannel.networks(self.config.cluster.flannel_dir)
-            changes.admit(self.config, on, bool(networks))
-            assert changes.protect_pods(self.config, on, networks, adopt=False) == {}
+            networks = flannel.read_networks(self.config.cluster.flannel_dir)
+            changes.reconcile_admissions(self.config, cluster, bool(networks))
+            assert changes.protect_pods(self.config, cluster, networks, adopt=False) == {}
 
-    def route(self, device: str) -> None:
+    def route_via(self, device: str) -> None:
         for host, own, other, end in ((self.node, OWN, PEER, 2), (self.peer, PEER, OWN, 1)):
             host.ip(f"route replace {other[0]} dev {device} src {own[0]}")
             host.ip(f"route replace {other[1]} via fe80::{end} dev {device}")
 
-    def listed(self) -> dict[str, str]:
+    def change_states(self) -> dict[str, str]:
         with self.node.inside():
-            return {line.change: line.state for line in changes.listed(self.config)}
+            return {line.change: line.state for line in changes.list_changes(self.config)}
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> Iterator[World]:
+def harness(tmp_path: Path) -> Iterator[ClusterHarness]:
     (tmp_path / "subnet.env").write_text(SUBNET_ENV)
     config = settings.Config(
         fleet="home",
         node="a",
         addresses=tuple(map(ip_address, OWN)),
-        paths=(settings.Path(name="overlay", interface="tailscale0"), settings.Path(name="backup", interface="wg0")),
+        paths=(
+            settings.PathConfig(name="overlay", interface="tailscale0"),
+            settings.PathConfig(name="backup", interface="wg0"),
+        ),
         peers=(settings.Peer(name="b", addresses=tuple(map(ip_address, PEER))),),
-        mqtt=settings.Mqtt(brokers=()),
+        mqtt=settings.MqttConfig(brokers=()),
         keys_file="",
-        cluster=replace(plan.EVERYTHING, flannel_dir=str(tmp_path)),
+        cluster=replace(plan.ALL_ENABLED, flannel_dir=str(tmp_path)),
     )
     with ExitStack() as stack:
         node, peer, pod = namespaces = Netns(), Netns(), Netns()
-        for each in namespaces:
-            stack.callback(each.close)
-            each.sysctl("net.ipv6.conf.default.accept_dad", 0)
+        for namespace in namespaces:
+            stack.callback(namespace.close)
+            namespace.sysctl("net.ipv6.conf.default.accept_dad", 0)
         node.run("sysctl", "-qw", "net.ipv4.ip_forward=1", "net.ipv6.conf.all.forwarding=1")
         for device in ("tailscale0", "wg0"):
             node.ip(f"link add {device} mtu 1400 type veth peer name {device} mtu 1400 netns {peer.path}")
@@ -111,120 +114,120 @@ def world(tmp_path: Path) -> Iterator[World]:
         ):
             node.run(tool, *f"-t nat -A POSTROUTING -s {pods} ! -d {pods} -j MASQUERADE --random-fully".split())
             node.run(tool, *f"-t nat -A PREROUTING -d {service} -j DNAT --to {server}".split())
-        made = World(node, peer, pod, config)
-        made.route("tailscale0")
-        yield made
+        cluster = ClusterHarness(node, peer, pod, config)
+        cluster.route_via("tailscale0")
+        yield cluster
 
 
-def echoes(client: socket.socket, server: socket.socket) -> bool:
+def can_echo(client: socket.socket, server: socket.socket) -> bool:
     for sender, receiver in ((server, client), (client, server)):
         sender.sendall(bytes(5000))
         assert len(receiver.makefile("rb").read(5000)) == 5000
     return True
 
 
-@pytest.mark.parametrize("six", [False, True], ids=["IPv4", "IPv6"])
-def test_pod_connections_survive_installation_path_changes_and_removal(world: World, six: bool) -> None:
-    family = socket.AF_INET6 if six else socket.AF_INET
+@pytest.mark.parametrize("ipv6", [False, True], ids=["IPv4", "IPv6"])
+def test_pod_connections_survive_installation_path_changes_and_removal(harness: ClusterHarness, ipv6: bool) -> None:
+    family = socket.AF_INET6 if ipv6 else socket.AF_INET
     with ExitStack() as stack:
-        listener = stack.enter_context(world.peer.socket(family))
-        listener.bind((PEER[six], 6443))
+        listener = stack.enter_context(harness.peer.socket(family))
+        listener.bind((PEER[ipv6], 6443))
         listener.listen()
 
-        def connect(to: str) -> tuple[socket.socket, socket.socket]:
-            client = stack.enter_context(world.pod.socket(family))
-            client.settimeout(PATIENCE_S)
-            client.connect((to, 6443))
+        def connect(destination: str) -> tuple[socket.socket, socket.socket]:
+            client = stack.enter_context(harness.pod.socket(family))
+            client.settimeout(DEFAULT_TIMEOUT_S)
+            client.connect((destination, 6443))
             server, (seen_as, *_) = listener.accept()
-            stack.enter_context(server).settimeout(PATIENCE_S)
-            assert seen_as == OWN[six]
+            stack.enter_context(server).settimeout(DEFAULT_TIMEOUT_S)
+            assert seen_as == OWN[ipv6]
             return client, server
 
-        older = [connect(SERVICE[six]), connect(PEER[six])]
-        busy, done, rounds = connect(SERVICE[six]), threading.Event(), []
+        older = [connect(SERVICE[ipv6]), connect(PEER[ipv6])]
+        busy, result, rounds = connect(SERVICE[ipv6]), threading.Event(), []
 
         def keep_busy() -> None:
-            while not done.is_set() and echoes(*busy):
+            while not result.is_set() and can_echo(*busy):
                 pass
             rounds.append("ended well")
 
         thread = threading.Thread(target=keep_busy)
         thread.start()
         try:
-            world.apply()
+            harness.apply()
         finally:
-            done.set()
+            result.set()
             thread.join()
         assert rounds == ["ended well"]
 
-        world.route("wg0")
-        connections = [*older, busy, connect(SERVICE[six])]
-        assert all(echoes(*each) for each in connections)
-        world.route("tailscale0")
-        with world.node.inside():
-            changes.clear(world.config)
-        assert all(echoes(*each) for each in connections)
-        assert "vagus" not in world.shell("nft list ruleset")
+        harness.route_via("wg0")
+        connections = [*older, busy, connect(SERVICE[ipv6])]
+        assert all(can_echo(*connection) for connection in connections)
+        harness.route_via("tailscale0")
+        with harness.node.inside():
+            changes.clear(harness.config)
+        assert all(can_echo(*connection) for connection in connections)
+        assert "vagus" not in harness.shell("nft list ruleset")
 
 
-def test_backup_traffic_bypasses_tailscale_drop_but_not_host_firewall(world: World) -> None:
+def test_backup_traffic_bypasses_tailscale_drop_but_not_host_firewall(harness: ClusterHarness) -> None:
     def arrives() -> bool:
         """Return whether a datagram over wg0 arrives. A second one over tailscale0 ends the wait if it does not."""
-        with world.node.socket(socket.AF_INET, socket.SOCK_DGRAM) as receiver:
+        with harness.node.socket(socket.AF_INET, socket.SOCK_DGRAM) as receiver:
             receiver.bind((OWN[0], 7))
-            receiver.settimeout(PATIENCE_S)
+            receiver.settimeout(DEFAULT_TIMEOUT_S)
             for device in ("wg0", "tailscale0"):
-                with world.peer.socket(socket.AF_INET, socket.SOCK_DGRAM) as sender:
+                with harness.peer.socket(socket.AF_INET, socket.SOCK_DGRAM) as sender:
                     sender.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, device.encode())
                     sender.bind((PEER[0], 0))
                     sender.sendto(device.encode(), (OWN[0], 7))
             return receiver.recv(20) == b"wg0"
 
     def dropped() -> bool:
-        with world.node.inside():
-            found = obstacles.Facts(firewall=facts._firewall())
-        return any(obstacles.cgnat(world.config, world.config.peers[0], world.config.paths[1], found))
+        with harness.node.inside():
+            host_facts = obstacles.HostFacts(firewall=facts._read_cgnat_rules())
+        return any(obstacles.check_cgnat(harness.config, harness.config.peers[0], harness.config.paths[1], host_facts))
 
-    world.node.run("sysctl", "-qw", "net.ipv4.conf.all.rp_filter=2")
-    world.shell(f"iptables-restore --noflush <<END\n{TAILSCALE}END")
-    before = world.shell("iptables -S")
+    harness.node.run("sysctl", "-qw", "net.ipv4.conf.all.rp_filter=2")
+    harness.shell(f"iptables-restore --noflush <<END\n{TAILSCALE}END")
+    before = harness.shell("iptables -S")
     assert (arrives(), dropped()) == (False, True)
 
-    world.apply()
+    harness.apply()
     assert (arrives(), dropped()) == (True, False)
     rule = '-s 100.64.0.0/10 -i wg0 -m comment --comment "vagus: backup" -j RETURN'
-    added = [line for line in world.shell("iptables -S").splitlines() if line not in before]
+    added = [line for line in harness.shell("iptables -S").splitlines() if line not in before]
     assert sorted(added) == [f"-A ts-forward {rule}", f"-A ts-input {rule}"]
 
     # Rewrite the whole table, as the Kubernetes network policy controller does.
-    world.shell("iptables-save -t filter | iptables-restore")
-    world.apply()
-    assert world.shell("iptables -S").count("vagus") == 2
+    harness.shell("iptables-save -t filter | iptables-restore")
+    harness.apply()
+    assert harness.shell("iptables -S").count("vagus") == 2
 
-    world.shell("iptables -P INPUT DROP")
+    harness.shell("iptables -P INPUT DROP")
     assert not arrives()
-    world.shell("iptables -P INPUT ACCEPT")
+    harness.shell("iptables -P INPUT ACCEPT")
 
-    world.apply(settings.Cluster())
-    assert world.shell("iptables -S") == before
+    harness.apply(settings.ClusterConfig())
+    assert harness.shell("iptables -S") == before
 
 
-def test_no_rule_is_added_to_a_chain_that_tailscale_flushed(world: World) -> None:
+def test_no_rule_is_added_to_a_chain_that_tailscale_flushed(harness: ClusterHarness) -> None:
     """A rule in the flushed chain would prevent Tailscale from deleting that chain."""
-    world.shell(f"iptables-restore --noflush <<END\n{TAILSCALE}END")
-    with world.node.inside():
+    harness.shell(f"iptables-restore --noflush <<END\n{TAILSCALE}END")
+    with harness.node.inside():
         chains = firewall.read()
-        world.shell("iptables -F")
+        harness.shell("iptables -F")
         firewall.reconcile(chains, [plan.Admission("ts-input", "wg0")])
-    assert "vagus" not in world.shell("iptables -S")
+    assert "vagus" not in harness.shell("iptables -S")
 
 
-def test_flannel_devices_survive_tailscale0_removal_and_can_be_restored(world: World) -> None:
+def test_flannel_devices_survive_tailscale0_removal_and_can_be_restored(harness: ClusterHarness) -> None:
     for name, own, peer, subnet, other in (
         ("flannel.1", OWN[0], PEER[0], "10.42.1.0/32", "10.42.2.0"),
         ("flannel-v6.1", OWN[1], PEER[1], "fd42:0:0:1::/128", "fd42:0:0:2::"),
     ):
-        world.shell(
+        harness.shell(
             f"""ip link add {name} up type vxlan id 1 local {own} dev tailscale0 dstport 8472 nolearning
             ip address add {subnet} dev {name}
             ip neighbour add {other} lladdr 02:00:00:00:00:02 dev {name}
@@ -232,72 +235,72 @@ def test_flannel_devices_survive_tailscale0_removal_and_can_be_restored(world: W
         )
 
     def devices() -> list[tuple[str, int, str | None]]:
-        shown = json.loads(world.shell("ip -d -json link show type vxlan"))
-        return [(each["linkinfo"]["info_data"]["link"], each["mtu"], each.get("ifalias")) for each in shown]
+        links = json.loads(harness.shell("ip -d -json link show type vxlan"))
+        return [(link["linkinfo"]["info_data"]["link"], link["mtu"], link.get("ifalias")) for link in links]
 
     before = devices()
-    with world.node.inside():
-        four, six = flannel.networks(world.config.cluster.flannel_dir)
-    assert four.device.remotes == {ip_address(PEER[0]): ip_network("10.42.2.0/24")}
-    assert six.device.remotes == {ip_address(PEER[1]): ip_network("fd42:0:0:2::/64")}
-    assert world.listed()["flannel.1 bound to lo"] == "missing"
+    with harness.node.inside():
+        ipv4, ipv6 = flannel.read_networks(harness.config.cluster.flannel_dir)
+    assert ipv4.device.remotes == {ip_address(PEER[0]): ip_network("10.42.2.0/24")}
+    assert ipv6.device.remotes == {ip_address(PEER[1]): ip_network("fd42:0:0:2::/64")}
+    assert harness.change_states()["flannel.1 bound to lo"] == "missing"
 
-    world.apply()
-    assert set(world.listed().values()) == {"ok"}
-    with world.node.inside():
-        removed = changes.clear(world.config)
+    harness.apply()
+    assert set(harness.change_states().values()) == {"ok"}
+    with harness.node.inside():
+        removed = changes.clear(harness.config)
     assert len(removed) == 5, removed
     assert devices() == before
-    assert "5190" not in world.shell("ip rule; ip -6 rule")
+    assert "5190" not in harness.shell("ip rule; ip -6 rule")
 
-    world.apply()
-    world.node.ip("link delete tailscale0")
+    harness.apply()
+    harness.node.ip("link delete tailscale0")
     assert [(lower, mtu) for lower, mtu, _ in devices()] == [("lo", mtu) for _, mtu, _ in before]
 
 
-def test_tailscale_may_reach_a_pod_by_tcp_but_not_by_udp(world: World) -> None:
-    world.apply()
+def test_tailscale_may_reach_a_pod_by_tcp_but_not_by_udp(harness: ClusterHarness) -> None:
+    harness.apply()
     lookup = "ip route get 10.42.1.2 mark 0x80000 ipproto {} 2>&1 || true"
-    assert "dev cni0" in world.shell(lookup.format("tcp"))
-    assert "Permission denied" in world.shell(lookup.format("udp"))
+    assert "dev cni0" in harness.shell(lookup.format("tcp"))
+    assert "Permission denied" in harness.shell(lookup.format("udp"))
 
 
-def test_pod_routing_rule_can_be_copied_ahead_of_vpn_rules(world: World) -> None:
+def test_pod_routing_rule_can_be_copied_ahead_of_vpn_rules(harness: ClusterHarness) -> None:
     async def copy() -> bool:
-        kernel = Netlink(world.config.steering)
+        kernel = Netlink(harness.config.steering)
         await kernel.open()
         try:
-            [rule] = (each for each in await kernel.rules() if each.destination == "10.42.0.0/16")
+            [rule] = (candidate for candidate in await kernel.rules() if candidate.destination == "10.42.0.0/16")
             await kernel.add_rule(ahead := dataclasses.replace(rule, priority=100))
             return ahead in await kernel.rules()
         finally:
             await kernel.close()
 
-    world.apply()
-    with world.node.inside():
+    harness.apply()
+    with harness.node.inside():
         assert asyncio.run(copy())
 
 
-def test_host_is_unchanged_when_all_cluster_settings_are_off(world: World) -> None:
-    world.shell(f"iptables-restore --noflush <<END\n{TAILSCALE}END")
+def test_host_is_unchanged_when_all_cluster_settings_are_off(harness: ClusterHarness) -> None:
+    harness.shell(f"iptables-restore --noflush <<END\n{TAILSCALE}END")
     # An administrator's own workarounds, which vagus must leave alone.
-    world.node.ip("rule add priority 5190 fwmark 0x80000/0xff0000 to 10.42.0.0/16 prohibit")
-    world.node.ip(f"link add flannel.1 type vxlan id 1 local {OWN[0]} dev lo dstport 8472")
+    harness.node.ip("rule add priority 5190 fwmark 0x80000/0xff0000 to 10.42.0.0/16 prohibit")
+    harness.node.ip(f"link add flannel.1 type vxlan id 1 local {OWN[0]} dev lo dstport 8472")
     everything = "nft -s list ruleset; ip rule; ip -d link show flannel.1"
-    before = world.shell(everything)
-    world.apply(settings.Cluster())
-    assert world.shell(everything) == before
+    before = harness.shell(everything)
+    harness.apply(settings.ClusterConfig())
+    assert harness.shell(everything) == before
 
 
 @pytest.mark.parametrize(("own", "pod"), [("10.42.1.1", "10.42.1.2"), ("fd42:0:0:1::1", "fd42:0:0:1::2")])
-def test_pinger_receives_a_reply_from_a_pod(world: World, own: str, pod: str) -> None:
+def test_pinger_receives_a_reply_from_a_pod(harness: ClusterHarness, own: str, pod: str) -> None:
     async def ping() -> object:
         replies = asyncio.Queue()
-        with world.node.inside():
+        with harness.node.inside():
             pinger = Pinger(ip_address(own), replies.put_nowait)
         try:
             pinger.send(ip_address(pod))
-            return await asyncio.wait_for(replies.get(), PATIENCE_S)
+            return await asyncio.wait_for(replies.get(), DEFAULT_TIMEOUT_S)
         finally:
             pinger.close()
 

@@ -7,8 +7,8 @@ from contextlib import ExitStack
 import httpx
 import pytest
 
-from contract.fleet_samples import TOKEN, Running
-from contract.idlers import closed, idlers
+from contract.fleet_samples import TOKEN, ApiServer
+from contract.idlers import idle_clients, is_closed
 from vagus_controller.api import connections
 from vagus_lab.polling import until
 
@@ -23,40 +23,42 @@ UNFINISHED = {
 
 @pytest.mark.parametrize("sent", UNFINISHED)
 def test_idle_connections_do_not_lock_out_other_clients(
-    running: Running, client: httpx.Client, sent: str, caplog: pytest.LogCaptureFixture
+    api_server: ApiServer, client: httpx.Client, sent: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     with (
         client.stream("GET", "/api/v1/stream") as stream,
-        idlers(running.port, 1, source="127.0.0.2") as (slow,),
-        idlers(running.port, 350, UNFINISHED[sent]) as idle,
+        idle_clients(api_server.port, 1, source="127.0.0.2") as (slow,),
+        idle_clients(api_server.port, 350, UNFINISHED[sent]) as idle,
     ):
         assert client.get("/api/v1/fleet").status_code == 200
-        until(lambda: sum(map(closed, idle)) >= 50, "the server holds no more than its limit")
+        until(lambda: sum(map(is_closed, idle)) >= 50, "the server holds no more than its limit")
         slow.sendall(b"GET /healthz HTTP/1.1\r\nHost: x\r\n\r\n")
         assert slow.recv(12) == b"HTTP/1.1 200"
-        running.publish("event", running.event("pi-osaka", "still streaming"))
+        api_server.publish("event", api_server.record_event("pi-osaka", "still streaming"))
         assert any("still streaming" in line for line in stream.iter_lines())
     assert not [record.message for record in caplog.records if record.levelname == "ERROR"]
 
 
-def test_idle_authenticated_connections_do_not_block_new_requests(running: Running, client: httpx.Client) -> None:
+def test_idle_authenticated_connections_do_not_block_new_requests(api_server: ApiServer, client: httpx.Client) -> None:
     request = f"GET /api/v1/me HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {TOKEN}\r\n\r\n".encode()
-    with idlers(running.port, 350, request):
+    with idle_clients(api_server.port, 350, request):
         assert client.get("/api/v1/fleet").status_code == 200
 
 
-def test_number_of_oversized_pending_requests_is_limited(running: Running) -> None:
-    with idlers(running.port, connections.MAX_LARGE + 5, UNFINISHED["headers"] + b"Cookie: " + b"x" * 70_000) as idle:
-        until(lambda: sum(map(closed, idle)) >= 5, "the oldest are dropped")
-        assert not all(map(closed, idle))
+def test_number_of_oversized_pending_requests_is_limited(api_server: ApiServer) -> None:
+    with idle_clients(
+        api_server.port, connections.MAX_LARGE_REQUESTS + 5, UNFINISHED["headers"] + b"Cookie: " + b"x" * 70_000
+    ) as idle:
+        until(lambda: sum(map(is_closed, idle)) >= 5, "the oldest are dropped")
+        assert not all(map(is_closed, idle))
 
 
 def test_unfinished_requests_expire_and_streams_do_not(
-    running: Running, client: httpx.Client, monkeypatch: pytest.MonkeyPatch
+    api_server: ApiServer, client: httpx.Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with client.stream("GET", "/api/v1/stream") as stream, ExitStack() as stack:
-        idle = [stack.enter_context(idlers(running.port, 1, sent))[0] for sent in UNFINISHED.values()]
-        monkeypatch.setattr(connections, "REQUEST_S", 0.5)
-        until(lambda: all(map(closed, idle)), "all have expired")
-        running.publish("event", running.event("pi-osaka", "still streaming"))
+        idle = [stack.enter_context(idle_clients(api_server.port, 1, sent))[0] for sent in UNFINISHED.values()]
+        monkeypatch.setattr(connections, "REQUEST_TIMEOUT_S", 0.5)
+        until(lambda: all(map(is_closed, idle)), "all have expired")
+        api_server.publish("event", api_server.record_event("pi-osaka", "still streaming"))
         assert any("still streaming" in line for line in stream.iter_lines())

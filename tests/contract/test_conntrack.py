@@ -27,8 +27,8 @@ import pytest
 
 import wording
 from contract.netns import Netns
-from vagus_agent.config import Config, Mqtt, Path, Peer
-from vagus_agent.config import Steering as Settings
+from vagus_agent.config import Config, MqttConfig, PathConfig, Peer
+from vagus_agent.config import SteeringConfig as Settings
 from vagus_agent.diagnostics import doctor
 from vagus_agent.kernel import conntrack
 from vagus_agent.kernel.routes import Netlink
@@ -50,8 +50,8 @@ CONFIG = Config(
     fleet="f",
     node="router",
     addresses=(ip_address("10.99.0.1"), ip_address("fd99::1")),
-    paths=(Path(name="overlay", interface="overlay0"), Path(name="backup", interface="backup0")),
-    mqtt=Mqtt(brokers=()),
+    paths=(PathConfig(name="overlay", interface="overlay0"), PathConfig(name="backup", interface="backup0")),
+    mqtt=MqttConfig(brokers=()),
     keys_file="/nowhere",
     peers=(FAR,),
     steering=Settings(flush_conntrack=True),
@@ -72,7 +72,7 @@ table inet t {
 }
 """
 # Each case is (client address, router's overlay address, router's backup address, destination).
-WAYS = [
+FLOW_CASES = [
     pytest.param("192.168.1.9", "10.7.0.1", "10.8.0.1", "10.99.0.2", id="service address"),
     pytest.param("192.168.1.9", "10.7.0.1", "10.8.0.1", "192.168.30.7", id="prefix"),
     pytest.param("fd01::9", "fd07::1", "fd08::1", "fd99::2", id="service address, IPv6"),
@@ -81,22 +81,22 @@ WAYS = [
 
 
 @dataclass
-class Net:
+class NatNetwork:
     client: Netns
     router: Netns
     far: Netns
 
-    def new_flows(self) -> int:
+    def count_new_flows(self) -> int:
         """Return how many times conntrack classified the router's own flow as new."""
-        found = re.search(
+        match = re.search(
             r"sport 7777 counter packets (\d+)", self.router.run("nft", "list", "chain", "inet", "t", "out")
         )
-        assert found
-        return int(found.group(1))
+        assert match
+        return int(match.group(1))
 
 
 @pytest.fixture
-def net() -> Iterator[Net]:
+def net() -> Iterator[NatNetwork]:
     with contextlib.ExitStack() as stack:
         client, router, far = hosts = [stack.enter_context(contextlib.closing(Netns())) for _ in range(3)]
         for host in hosts:
@@ -131,10 +131,10 @@ def net() -> Iterator[Net]:
             "-6 route add fd99::1 via fd07::1",
         )
         subprocess.run(["nsenter", f"--net={router.path}", "nft", "-f", "-"], input=NAT, text=True, check=True)
-        yield Net(client, router, far)
+        yield NatNetwork(client, router, far)
 
 
-class Flow:
+class UdpFlow:
     """A UDP flow whose packets all use the same addresses and ports."""
 
     def __init__(self, sender: Netns, source: tuple[str, int], receiver: Netns, target: str) -> None:
@@ -147,26 +147,26 @@ class Flow:
         self._sender.settimeout(5)
         self._target = self._receiver.getsockname()
 
-    def __enter__(self) -> Flow:
+    def __enter__(self) -> UdpFlow:
         return self
 
     def __exit__(self, *_: object) -> None:
         self._sender.close()
         self._receiver.close()
 
-    def comes_from(self) -> str:
+    def observed_source(self) -> str:
         """Send a packet and return the source address that the receiver sees."""
         self._sender.sendto(b"x", self._target)
-        self._from = self._receiver.recvfrom(100)[1]
-        return str(self._from[0])
+        self._last_sender = self._receiver.recvfrom(100)[1]
+        return str(self._last_sender[0])
 
-    def is_answered(self) -> None:
+    def send_reply(self) -> None:
         """Send a reply, so that conntrack marks the flow as established."""
-        self._receiver.sendto(b"y", self._from)
+        self._receiver.sendto(b"y", self._last_sender)
         assert self._sender.recv(100) == b"y"
 
 
-def run(net: Net, work: Callable[[Steering], Awaitable[None]]) -> None:
+def run_with_steering(net: NatNetwork, work: Callable[[Steering], Awaitable[None]]) -> None:
     """Run `work` in the router's namespace, with the routes installed."""
 
     async def inner() -> None:
@@ -183,43 +183,43 @@ def run(net: Net, work: Callable[[Steering], Awaitable[None]]) -> None:
         asyncio.run(inner())
 
 
-@pytest.mark.parametrize(("client", "overlay", "backup", "target"), WAYS)
+@pytest.mark.parametrize(("client", "overlay", "backup", "target"), FLOW_CASES)
 def test_nat_flow_gets_new_source_address_after_peer_moves(
-    net: Net, client: str, overlay: str, backup: str, target: str
+    net: NatNetwork, client: str, overlay: str, backup: str, target: str
 ) -> None:
     own, peer = ("fd99::1", "fd99::2") if ":" in target else ("10.99.0.1", "10.99.0.2")
 
     async def work(steering: Steering) -> None:
-        told: list[str] = []
-        complaints: list[str] = []
-        flush = ConntrackFlush(CONFIG, told.append, complaints.append)
+        flushed: list[str] = []
+        errors: list[str] = []
+        flush = ConntrackFlush(CONFIG, flushed.append, errors.append)
         task = asyncio.create_task(flush.run())
         flush.on_paths((await steering.reconcile({}, "look")).paths, ())
         with (
-            Flow(net.client, (client, 5555), net.far, target) as translated,
-            Flow(net.router, (own, 7777), net.far, peer) as plain,
+            UdpFlow(net.client, (client, 5555), net.far, target) as translated,
+            UdpFlow(net.router, (own, 7777), net.far, peer) as plain,
         ):
-            assert (translated.comes_from(), plain.comes_from()) == (overlay, own)
-            plain.is_answered()
-            assert net.new_flows() == 1
+            assert (translated.observed_source(), plain.observed_source()) == (overlay, own)
+            plain.send_reply()
+            assert net.count_new_flows() == 1
             for path, before, after in (("backup", overlay, backup), ("overlay", backup, overlay)):
                 outcome = await steering.override("far", path)
-                assert translated.comes_from() == before, "the kernel lets go by itself: all this is needless"
-                told.clear()
+                assert translated.observed_source() == before, "the kernel lets go by itself: all this is needless"
+                flushed.clear()
                 flush.on_paths(outcome.paths, ())
-                await eventually(lambda: told or complaints)
-                assert told == [f"far goes via {path}: a NAT entry was flushed"]
-                assert translated.comes_from() == after
-                assert plain.comes_from() == own
-            assert net.new_flows() == 1, "what nobody translates is left alone"
-        assert complaints == []
+                await eventually(lambda: flushed or errors)
+                assert flushed == [f"far goes via {path}: a NAT entry was flushed"]
+                assert translated.observed_source() == after
+                assert plain.observed_source() == own
+            assert net.count_new_flows() == 1, "what nobody translates is left alone"
+        assert errors == []
         assert not task.done()
         task.cancel()
 
-    run(net, work)
+    run_with_steering(net, work)
 
 
-def test_nat_entries_valid_on_every_path_are_not_flushed(net: Net) -> None:
+def test_nat_entries_valid_on_every_path_are_not_flushed(net: NatNetwork) -> None:
     """Keep entries that translate to our service address, or that lead from the peer into our LAN.
 
     Recreating such an entry would break its connection.
@@ -232,41 +232,41 @@ def test_nat_entries_valid_on_every_path_are_not_flushed(net: Net) -> None:
 
     async def work(steering: Steering) -> None:
         with (
-            Flow(net.client, ("192.168.1.9", 5555), net.far, "10.99.0.2") as outward,
-            Flow(net.far, ("10.99.0.2", 6666), net.client, "192.168.1.9") as inward,
+            UdpFlow(net.client, ("192.168.1.9", 5555), net.far, "10.99.0.2") as outward,
+            UdpFlow(net.far, ("10.99.0.2", 6666), net.client, "192.168.1.9") as inward,
         ):
-            assert outward.comes_from() == "10.99.0.1"
-            assert inward.comes_from() == "192.168.1.1"
-            entries = tracked(net)
+            assert outward.observed_source() == "10.99.0.1"
+            assert inward.observed_source() == "192.168.1.1"
+            entries = nat_entries(net)
             assert len(entries) == 2
             outcome = await steering.override("far", "backup")
             flush = ConntrackFlush(CONFIG, print, print)
-            assert await threads.run("conntrack", partial(flush._forget, outcome.paths)) == {}
-            assert tracked(net) == entries
+            assert await threads.run("conntrack", partial(flush._flush, outcome.paths)) == {}
+            assert nat_entries(net) == entries
 
-    run(net, work)
+    run_with_steering(net, work)
 
 
-def tracked(net: Net) -> set[tuple[str, ...]]:
+def nat_entries(net: NatNetwork) -> set[tuple[str, ...]]:
     """Return (source, translated source, target) for each SNAT entry, without flushing any."""
-    found: set[tuple[str, ...]] = set()
+    entries: set[tuple[str, ...]] = set()
 
-    def note(connection: conntrack.Translation) -> str:
-        found.add(tuple(map(str, connection)))
+    def collect(connection: conntrack.NatEntry) -> str:
+        entries.add(tuple(map(str, connection)))
         return ""
 
     with net.router.inside():
-        thread = threading.Thread(target=conntrack.forget, args=(note,))
+        thread = threading.Thread(target=conntrack.flush, args=(collect,))
         thread.start()
         thread.join(10)
-    return found
+    return entries
 
 
-def test_doctor_reports_whether_nat_entries_can_be_flushed(net: Net) -> None:
+def test_doctor_reports_whether_nat_entries_can_be_flushed(net: NatNetwork) -> None:
     def findings(config: Config) -> list[tuple[str, str]]:
         with net.router.inside():
-            found = asyncio.run(doctor.examine(config))
-        return [(one.state, one.text) for one in found if one.subject == "conntrack"]
+            results = asyncio.run(doctor.run_checks(config))
+        return [(finding.state, finding.text) for finding in results if finding.subject == "conntrack"]
 
     assert findings(CONFIG) == [("ok", "NAT entries can be flushed after a move")]
     assert findings(msgspec.structs.replace(CONFIG, steering=Settings())) == [], "nobody asked for it"
@@ -278,7 +278,7 @@ from vagus_agent.diagnostics import doctor
 from vagus_agent.conntrack_flush import ConntrackFlush
 
 config = pickle.loads(bytes.fromhex(sys.argv[1]))
-print(doctor._conntrack())
+print(doctor._check_conntrack())
 
 async def main():
     said = asyncio.Event()
@@ -296,23 +296,23 @@ asyncio.run(main())
 """
 
 
-def test_flush_without_net_admin_warns_and_keeps_running(net: Net) -> None:
+def test_flush_without_net_admin_warns_and_keeps_running(net: NatNetwork) -> None:
     drop = ["setpriv", "--bounding-set", "-net_admin", "--inh-caps", "-net_admin"]
-    done = net.router.run(*drop, sys.executable, "-c", _UNPRIVILEGED, pickle.dumps(CONFIG).hex())
-    why = "not permitted: needs CAP_NET_ADMIN"
-    assert f"flush_conntrack is on, but NAT entries {wording.CONNTRACK_FAILED} here: {why}" in done
-    assert f"stale NAT entries {wording.CONNTRACK_FAILED}: {why}\nstill runs\n" in done
+    output = net.router.run(*drop, sys.executable, "-c", _UNPRIVILEGED, pickle.dumps(CONFIG).hex())
+    reason = "not permitted: needs CAP_NET_ADMIN"
+    assert f"flush_conntrack is on, but NAT entries {wording.CONNTRACK_FAILED} here: {reason}" in output
+    assert f"stale NAT entries {wording.CONNTRACK_FAILED}: {reason}\nstill runs\n" in output
 
 
 def test_error_names_the_missing_conntrack_kernel_module(monkeypatch: pytest.MonkeyPatch) -> None:
     """The test machine's kernel has the module, so the socket error is simulated."""
-    real = socket.socket
+    real_socket = socket.socket
 
-    def without(family: int = -1, kind: int = -1, proto: int = -1, *rest: object) -> socket.socket:
+    def without_conntrack(family: int = -1, kind: int = -1, proto: int = -1, *rest: object) -> socket.socket:
         if (family, proto) == (socket.AF_NETLINK, 12):
             raise OSError(93, "Protocol not supported")
-        return real(family, kind, proto, *rest)  # type: ignore[arg-type]
+        return real_socket(family, kind, proto, *rest)  # type: ignore[arg-type]
 
-    monkeypatch.setattr(socket, "socket", without)
+    monkeypatch.setattr(socket, "socket", without_conntrack)
     with pytest.raises(conntrack.ConntrackError, match="this kernel has no nf_conntrack_netlink"):
         conntrack.check()

@@ -17,20 +17,20 @@ from pathlib import Path
 import pytest
 
 from browser import samples
-from contract.clients import environment
-from contract.fleet_samples import Running
+from contract.clients import ctl_environment
+from contract.fleet_samples import ApiServer
 from contract.vagusctl import PROGRAM, vagusctl
 from vagus_protocol import __version__
 
-PAIR = samples.calm().pairs[0].name
-ONE, OTHER = PAIR.split("--")
+PAIR = samples.healthy().pairs[0].name
+NODE_A, NODE_B = PAIR.split("--")
 
 
-def run(url: str, *arguments: str, **more: str) -> subprocess.CompletedProcess[str]:
-    return vagusctl(*arguments, env=environment(url, **more))
+def run_ctl(url: str, *arguments: str, **extra_env: str) -> subprocess.CompletedProcess[str]:
+    return vagusctl(*arguments, env=ctl_environment(url, **extra_env))
 
 
-def sentence(result: subprocess.CompletedProcess[str], code: int) -> str:
+def assert_one_line_error(result: subprocess.CompletedProcess[str], code: int) -> str:
     assert (result.returncode, result.stdout) == (code, ""), result.stderr
     assert result.stderr.startswith("vagusctl: ")
     assert result.stderr.count("\n") == 1
@@ -38,14 +38,14 @@ def sentence(result: subprocess.CompletedProcess[str], code: int) -> str:
 
 
 @contextmanager
-def answering(answer: bytes, *, hold: bool = False) -> Iterator[str]:
-    """Yield the URL of a server that sends `answer` to one client and hangs up, unless `hold` is set."""
+def canned_server(response: bytes, *, hold: bool = False) -> Iterator[str]:
+    """Yield the URL of a server that sends `response` to one client and hangs up, unless `hold` is set."""
     with socket.create_server(("127.0.0.1", 0)) as server:
 
         def serve() -> None:
             with server.accept()[0] as client:
                 client.recv(65536)
-                client.sendall(answer)
+                client.sendall(response)
                 if hold:
                     client.recv(1)
 
@@ -59,7 +59,7 @@ HTML = b"Content-Type: text/html\r\nContent-Length: 14\r\n\r\n<html>Hi</html"
 
 
 @pytest.mark.parametrize(
-    ("answer", "code", "words"),
+    ("response", "code", "expected"),
     [
         (b"HTTP/1.1 200 OK\r\n" + HTML, 1, "returned text/html instead of JSON: is this a vagus controller"),
         (
@@ -86,33 +86,38 @@ HTML = b"Content-Type: text/html\r\nContent-Length: 14\r\n\r\n<html>Hi</html"
 )
 @pytest.mark.parametrize("arguments", [("status",), ("status", "--json")], ids=["words", "json"])
 def test_unexpected_http_response_prints_a_one_line_error(
-    arguments: tuple[str, ...], answer: bytes, code: int, words: str
+    arguments: tuple[str, ...], response: bytes, code: int, expected: str
 ) -> None:
-    with answering(answer) as url:
-        assert words in sentence(run(url, *arguments), code)
+    with canned_server(response) as url:
+        assert expected in assert_one_line_error(run_ctl(url, *arguments), code)
 
 
 def test_watch_rejects_a_response_that_is_not_an_event_stream() -> None:
-    with answering(b"HTTP/1.1 200 OK\r\n" + HTML) as url:
-        assert " instead of an event stream" in sentence(run(url, "watch"), 1)
+    with canned_server(b"HTTP/1.1 200 OK\r\n" + HTML) as url:
+        assert " instead of an event stream" in assert_one_line_error(run_ctl(url, "watch"), 1)
 
 
 def test_ctrl_c_exits_quietly_while_the_server_hangs() -> None:
-    with answering(b"", hold=True) as url:
-        asking = subprocess.Popen(
-            [PROGRAM, "status"], env=environment(url), stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
+    with canned_server(b"", hold=True) as url:
+        process = subprocess.Popen(
+            [PROGRAM, "status"], env=ctl_environment(url), stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
         )
         with pytest.raises(subprocess.TimeoutExpired):
-            asking.wait(4)
-        asking.send_signal(signal.SIGINT)
-        said = asking.communicate(timeout=20)
-    assert (asking.returncode, said[0].strip(), said[1].strip()) == (130, "", "")
+            process.wait(4)
+        process.send_signal(signal.SIGINT)
+        output = process.communicate(timeout=20)
+    assert (process.returncode, output[0].strip(), output[1].strip()) == (130, "", "")
 
 
-def test_full_or_closed_output_causes_no_traceback(running: Running) -> None:
+def test_full_or_closed_output_causes_no_traceback(api_server: ApiServer) -> None:
     def shell(line: str) -> tuple[int, str]:
         result = subprocess.run(
-            ["bash", "-c", line], env=environment(running.url), capture_output=True, text=True, timeout=60, check=False
+            ["bash", "-c", line],
+            env=ctl_environment(api_server.url),
+            capture_output=True,
+            text=True,
+            timeout=60,
+            check=False,
         )
         return result.returncode, result.stderr
 
@@ -125,37 +130,39 @@ def test_full_or_closed_output_causes_no_traceback(running: Running) -> None:
 
 
 def test_version_flag_and_short_help_flag_work() -> None:
-    asked = run("", "--version")
-    assert (asked.returncode, asked.stdout) == (0, f"vagusctl {__version__}\n")
-    whole = run("", "-h", COLUMNS="80")
-    assert whole.returncode == 0
-    assert "Exit status: 0 success" in whole.stdout
+    version = run_ctl("", "--version")
+    assert (version.returncode, version.stdout) == (0, f"vagusctl {__version__}\n")
+    full_help = run_ctl("", "-h", COLUMNS="80")
+    assert full_help.returncode == 0
+    assert "Exit status: 0 success" in full_help.stdout
     for command in (["status"], ["pause"], ["notify"], ["notify", "test"]):
-        short = run("", *command, "-h")
+        short = run_ctl("", *command, "-h")
         assert short.returncode == 0
-        assert short.stdout == run("", *command, "--help").stdout
+        assert short.stdout == run_ctl("", *command, "--help").stdout
 
 
 # --- Mistyped arguments ----------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("written", [f"{OTHER}--{ONE}", f"{ONE} ↔ {OTHER}", f"{OTHER} {ONE}", f"{ONE}<->{OTHER}"])
-def test_pair_name_is_accepted_in_any_order_and_notation(running: Running, written: str) -> None:
-    running.event(f"{PAIR}/overlay", "the overlay is down")
-    assert run(running.url, "failback", written).returncode == 0
-    assert run(running.url, "switchover", written, "--to", "backup").returncode == 0
-    assert [asked[:2] for asked in running.operator.asked] == [("failback", PAIR), ("switchover", PAIR)]
-    assert json.loads(run(running.url, "why", written, "--json").stdout)["subject"] == PAIR
-    assert "the overlay is down" in run(running.url, "events", f"{written}/overlay").stdout
+@pytest.mark.parametrize(
+    "spelling", [f"{NODE_B}--{NODE_A}", f"{NODE_A} ↔ {NODE_B}", f"{NODE_B} {NODE_A}", f"{NODE_A}<->{NODE_B}"]
+)
+def test_pair_name_is_accepted_in_any_order_and_notation(api_server: ApiServer, spelling: str) -> None:
+    api_server.record_event(f"{PAIR}/overlay", "the overlay is down")
+    assert run_ctl(api_server.url, "failback", spelling).returncode == 0
+    assert run_ctl(api_server.url, "switchover", spelling, "--to", "backup").returncode == 0
+    assert [call[:2] for call in api_server.operator.calls] == [("failback", PAIR), ("switchover", PAIR)]
+    assert json.loads(run_ctl(api_server.url, "why", spelling, "--json").stdout)["subject"] == PAIR
+    assert "the overlay is down" in run_ctl(api_server.url, "events", f"{spelling}/overlay").stdout
 
 
-def test_two_node_arguments_are_treated_as_one_pair(running: Running) -> None:
-    assert run(running.url, "switchover", OTHER, ONE, "--to", "backup").returncode == 0
-    assert running.operator.asked[0][:2] == ("switchover", PAIR)
+def test_two_node_arguments_are_treated_as_one_pair(api_server: ApiServer) -> None:
+    assert run_ctl(api_server.url, "switchover", NODE_B, NODE_A, "--to", "backup").returncode == 0
+    assert api_server.operator.calls[0][:2] == ("switchover", PAIR)
 
 
 @pytest.mark.parametrize(
-    ("arguments", "code", "words"),
+    ("arguments", "code", "expected"),
     [
         (("pause", "--fleet", "--for", "1000d"), 2, "a duration of 1 s to 30 days, not '1000d'"),
         (("pause", "--fleet", "--for", "0s"), 2, "a duration of 1 s to 30 days, not '0s'"),
@@ -172,16 +179,16 @@ def test_two_node_arguments_are_treated_as_one_pair(running: Running) -> None:
         (("events", ""), 2, "'SUBJECT': must not be empty"),
         (("switchover", "", "--to", "backup"), 1, "pair: must not be empty"),
         (("switchover", PAIR, "--to", "ü b"), 1, 'path: "ü b" is not a valid name: use 1 to 63 characters from a-z'),
-        (("failback", ONE), 1, f"{ONE} is a node, not a pair; write a pair as "),
-        (("failback", f"{ONE}--{ONE}"), 1, "no pair"),
+        (("failback", NODE_A), 1, f"{NODE_A} is a node, not a pair; write a pair as "),
+        (("failback", f"{NODE_A}--{NODE_A}"), 1, "no pair"),
         (("notify", "test", ""), 1, "channel: must not be empty"),
     ],
 )
 def test_invalid_values_print_an_error_and_change_nothing(
-    running: Running, arguments: tuple[str, ...], code: int, words: str
+    api_server: ApiServer, arguments: tuple[str, ...], code: int, expected: str
 ) -> None:
-    assert words in sentence(run(running.url, *arguments), code)
-    assert running.operator.asked == []
+    assert expected in assert_one_line_error(run_ctl(api_server.url, *arguments), code)
+    assert api_server.operator.calls == []
 
 
 @pytest.mark.parametrize("program", ["vagus-agent", "vagus-controller"])

@@ -17,27 +17,27 @@ import pytest
 
 import wording
 from browser import samples
-from contract.clients import environment
-from contract.fleet_samples import PAIR, Running
+from contract.clients import ctl_environment
+from contract.fleet_samples import PAIR, ApiServer
 from contract.vagusctl import PROGRAM
 from vagus_lab.polling import until
 
-ENTER, LEAVE = "\x1b[?1049h", "\x1b[?1049l"
-_HOME = "\x1b[H"
-_CODES = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
+ENTER_FULL_SCREEN, LEAVE_FULL_SCREEN = "\x1b[?1049h", "\x1b[?1049l"
+_CURSOR_HOME = "\x1b[H"
+_ESCAPE_CODES = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
 
 
 class Terminal:
     """Runs `vagusctl` on its own pseudo-terminal and records the output."""
 
-    def __init__(self, running: Running, *arguments: str, **more: str) -> None:
+    def __init__(self, api_server: ApiServer, *arguments: str, **extra_env: str) -> None:
         self._output = b""
         self._master, slave = pty.openpty()
         self.resize(80, 24)
-        kept = {key: value for key, value in environment(running.url).items() if key not in ("LINES", "NO_COLOR")}
+        env = {key: value for key, value in ctl_environment(api_server.url).items() if key not in ("LINES", "NO_COLOR")}
         self.process = subprocess.Popen(
             [PROGRAM, *arguments],
-            env=kept | {"TERM": "xterm-256color", "LC_ALL": "C.UTF-8"} | more,
+            env=env | {"TERM": "xterm-256color", "LC_ALL": "C.UTF-8"} | extra_env,
             stdin=slave,
             stdout=slave,
             stderr=slave,
@@ -62,17 +62,17 @@ class Terminal:
     @property
     def screen(self) -> str:
         """Return the last complete frame as plain text. A frame is complete once the next one has begun."""
-        drawings = self.raw.split(_HOME)
-        return _CODES.sub("", drawings[-2] if len(drawings) > 1 else "")
+        frames = self.raw.split(_CURSOR_HOME)
+        return _ESCAPE_CODES.sub("", frames[-2] if len(frames) > 1 else "")
 
     def resize(self, columns: int, lines: int) -> None:
         fcntl.ioctl(self._master, termios.TIOCSWINSZ, struct.pack("HHHH", lines, columns, 0, 0))
 
-    def until(self, words: str) -> None:
-        until(lambda: words in self.screen, f"{words!r} on the screen")
+    def wait_for(self, text: str) -> None:
+        until(lambda: text in self.screen, f"{text!r} on the screen")
 
-    def end(self, number: signal.Signals) -> int:
-        self.process.send_signal(number)
+    def terminate(self, signum: signal.Signals) -> int:
+        self.process.send_signal(signum)
         code = self.process.wait(20)
         self._reader.join(20)
         return code
@@ -85,89 +85,89 @@ class Terminal:
 
 
 @pytest.fixture
-def terminal(running: Running) -> Iterator[Callable[..., Terminal]]:
+def terminal(api_server: ApiServer) -> Iterator[Callable[..., Terminal]]:
     started: list[Terminal] = []
 
-    def start(*arguments: str, **more: str) -> Terminal:
-        started.append(Terminal(running, *arguments, **more))
+    def start(*arguments: str, **extra_env: str) -> Terminal:
+        started.append(Terminal(api_server, *arguments, **extra_env))
         return started[-1]
 
     yield start
-    for each in started:
-        each.close()
+    for process in started:
+        process.close()
 
 
 def test_watch_screen_follows_fleet_changes_resizes_and_restarts(
-    running: Running, terminal: Callable[..., Terminal]
+    api_server: ApiServer, terminal: Callable[..., Terminal]
 ) -> None:
-    running.event("pi-1", "before anybody looked")
-    watching = terminal("watch")
-    watching.until(samples.calm().summary)
-    assert ENTER in watching.raw
-    assert "before anybody looked" in watching.screen
-    assert "✓ live" in watching.screen
+    api_server.record_event("pi-1", "before anybody looked")
+    watcher = terminal("watch")
+    watcher.wait_for(samples.healthy().summary)
+    assert ENTER_FULL_SCREEN in watcher.raw
+    assert "before anybody looked" in watcher.screen
+    assert "✓ live" in watcher.screen
 
-    running.publish("fleet", samples.bad_hour())
-    watching.until("PAUSED  site lisbon")
-    moved = next(pair for pair in samples.bad_hour().pairs if pair.assigned == "backup")
-    [line] = [line for line in watching.screen.splitlines() if line.startswith(moved.name)]
+    api_server.publish("fleet", samples.troubled())
+    watcher.wait_for("PAUSED  site lisbon")
+    moved = next(pair for pair in samples.troubled().pairs if pair.assigned == "backup")
+    [line] = [line for line in watcher.screen.splitlines() if line.startswith(moved.name)]
     assert "! down" in line
     assert "▶ ✓ direct" in line
-    running.publish("event", running.event("pi-1", "the overlay is down"))
-    watching.until("pi-1: the overlay is down")
-    running.publish("ledger", running.decision(PAIR))
-    watching.until(f"= vagus: failover {PAIR} (done)")
+    api_server.publish("event", api_server.record_event("pi-1", "the overlay is down"))
+    watcher.wait_for("pi-1: the overlay is down")
+    api_server.publish("ledger", api_server.record_decision(PAIR))
+    watcher.wait_for(f"= vagus: failover {PAIR} (done)")
 
-    assert max(map(len, watching.screen.splitlines())) == 80
-    watching.resize(120, 40)
-    until(lambda: max(map(len, watching.screen.splitlines())) == 120, "it is drawn 120 columns wide")
-    assert len(watching.screen.splitlines()) <= 40
+    assert max(map(len, watcher.screen.splitlines())) == 80
+    watcher.resize(120, 40)
+    until(lambda: max(map(len, watcher.screen.splitlines())) == 120, "it is drawn 120 columns wide")
+    assert len(watcher.screen.splitlines()) <= 40
 
-    running.stop()
-    watching.until("not connected, trying again; data is")
-    running.event("pi-1", "while nobody was there")
-    running.operator.view = samples.calm()
-    running.start()
-    watching.until("while nobody was there")
-    watching.until("✓ live")
-    watching.until(samples.calm().summary)
+    api_server.stop()
+    watcher.wait_for("not connected, trying again; data is")
+    api_server.record_event("pi-1", "while nobody was there")
+    api_server.operator.view = samples.healthy()
+    api_server.start()
+    watcher.wait_for("while nobody was there")
+    watcher.wait_for("✓ live")
+    watcher.wait_for(samples.healthy().summary)
 
-    assert watching.end(signal.SIGINT) == 130
-    assert watching.raw.rstrip().rpartition(ENTER)[2].count(LEAVE) == 1
-    assert "Traceback" not in watching.raw
+    assert watcher.terminate(signal.SIGINT) == 130
+    assert watcher.raw.rstrip().rpartition(ENTER_FULL_SCREEN)[2].count(LEAVE_FULL_SCREEN) == 1
+    assert "Traceback" not in watcher.raw
 
 
-def test_watch_restores_the_terminal_on_sigterm(running: Running, terminal: Callable[..., Terminal]) -> None:
-    watching = terminal("watch")
-    watching.until(samples.calm().summary)
-    assert watching.end(signal.SIGTERM) == 128 + signal.SIGTERM
-    assert LEAVE in watching.raw
-    assert "\x1b[?25h" in watching.raw.rpartition("\x1b[?25l")[2]
-    assert "Traceback" not in watching.raw
+def test_watch_restores_the_terminal_on_sigterm(api_server: ApiServer, terminal: Callable[..., Terminal]) -> None:
+    watcher = terminal("watch")
+    watcher.wait_for(samples.healthy().summary)
+    assert watcher.terminate(signal.SIGTERM) == 128 + signal.SIGTERM
+    assert LEAVE_FULL_SCREEN in watcher.raw
+    assert "\x1b[?25h" in watcher.raw.rpartition("\x1b[?25l")[2]
+    assert "Traceback" not in watcher.raw
 
 
 def test_watch_with_unknown_token_fails_before_entering_full_screen(
-    running: Running, terminal: Callable[..., Terminal]
+    api_server: ApiServer, terminal: Callable[..., Terminal]
 ) -> None:
-    watching = terminal("watch", VAGUS_TOKEN="another-token-altogether")
-    assert watching.process.wait(20) == 4
-    until(lambda: wording.UNKNOWN_TOKEN in watching.raw, "the sentence")
-    assert ENTER not in watching.raw
+    watcher = terminal("watch", VAGUS_TOKEN="another-token-altogether")
+    assert watcher.process.wait(20) == 4
+    until(lambda: wording.UNKNOWN_TOKEN in watcher.raw, "the sentence")
+    assert ENTER_FULL_SCREEN not in watcher.raw
 
 
-def test_watch_respects_the_no_color_variable(running: Running, terminal: Callable[..., Terminal]) -> None:
-    watching = terminal("watch", NO_COLOR="1")
-    running.publish("fleet", samples.bad_hour())
-    watching.until("PAUSED  site lisbon")
-    assert not re.search(r"\x1b\[[0-9;]*\b(3[0-7]|9[0-7]|38)\b[0-9;]*m", watching.raw)
+def test_watch_respects_the_no_color_variable(api_server: ApiServer, terminal: Callable[..., Terminal]) -> None:
+    watcher = terminal("watch", NO_COLOR="1")
+    api_server.publish("fleet", samples.troubled())
+    watcher.wait_for("PAUSED  site lisbon")
+    assert not re.search(r"\x1b\[[0-9;]*\b(3[0-7]|9[0-7]|38)\b[0-9;]*m", watcher.raw)
 
 
 @pytest.mark.parametrize(("arguments", "environ"), [(("--lines",), {}), ((), {"TERM": "dumb"})])
 def test_watch_prints_plain_lines_on_request_or_dumb_terminal(
-    running: Running, terminal: Callable[..., Terminal], arguments: tuple[str, ...], environ: dict[str, str]
+    api_server: ApiServer, terminal: Callable[..., Terminal], arguments: tuple[str, ...], environ: dict[str, str]
 ) -> None:
-    watching = terminal("watch", *arguments, **environ)
-    until(lambda: samples.calm().summary[:40] in watching.raw, "the summary in a line")
-    running.publish("event", running.event("pi-1", "the overlay is down"))
-    until(lambda: "pi-1 link: the overlay is down" in watching.raw, "the event in a line")
-    assert ENTER not in watching.raw
+    watcher = terminal("watch", *arguments, **environ)
+    until(lambda: samples.healthy().summary[:40] in watcher.raw, "the summary in a line")
+    api_server.publish("event", api_server.record_event("pi-1", "the overlay is down"))
+    until(lambda: "pi-1 link: the overlay is down" in watcher.raw, "the event in a line")
+    assert ENTER_FULL_SCREEN not in watcher.raw

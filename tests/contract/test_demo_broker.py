@@ -6,9 +6,9 @@ import subprocess
 import sys
 from contextlib import ExitStack
 
-from vagus_lab.mosquitto import Watcher
+from vagus_lab.mosquitto import MqttRecorder
 from vagus_lab.polling import until
-from vagus_lab.ports import answers, free_port
+from vagus_lab.ports import free_port, is_listening
 
 
 def test_demo_broker_delivers_messages_while_many_clients_subscribe() -> None:
@@ -18,11 +18,11 @@ def test_demo_broker_delivers_messages_while_many_clients_subscribe() -> None:
             subprocess.Popen([sys.executable, "-m", "vagus_demo.broker", "127.0.0.1", str(port)])
         )
         stack.callback(broker.kill)
-        until(lambda: answers(port), "the broker listens")
-        controller = stack.enter_context(Watcher(port))
+        until(lambda: is_listening(port), "the broker listens")
+        controller = stack.enter_context(MqttRecorder(port))
         nodes = [f"nodes/{number}" for number in range(20)]
         for node in nodes:
             controller.publish(node, b"desired", retain=True)
-        for node, agent in [(node, Watcher(port, node)) for node in nodes]:
+        for node, agent in [(node, MqttRecorder(port, node)) for node in nodes]:
             stack.enter_context(agent).publish("reports", node.encode())
-            controller.wait_for(lambda seen, node=node: seen.payload == node.encode(), f"report of {node}")
+            controller.wait_for(lambda message, node=node: message.payload == node.encode(), f"report of {node}")

@@ -15,9 +15,9 @@ import pytest
 import wording
 from contract.netns import Netns
 from vagus_agent.collectors.etcd import EtcdProbe
-from vagus_agent.config import Config, Etcd, Mqtt, Path, Peer
+from vagus_agent.config import Config, EtcdConfig, MqttConfig, PathConfig, Peer
 from vagus_agent.diagnostics import discovery_problem, doctor, routes_command, status
-from vagus_agent.diagnostics.obstacles import Status
+from vagus_agent.diagnostics.obstacles import AgentStatus
 from vagus_agent.kernel.routes import Netlink
 from vagus_agent.routing.steering import Steering
 from vagus_protocol import messages
@@ -27,8 +27,8 @@ CONFIG = Config(
     fleet="f",
     node="austin",
     addresses=(ip_address("10.99.0.1"),),
-    paths=(Path(name="overlay", interface="overlay0"), Path(name="backup", interface="backup0")),
-    mqtt=Mqtt(brokers=()),
+    paths=(PathConfig(name="overlay", interface="overlay0"), PathConfig(name="backup", interface="backup0")),
+    mqtt=MqttConfig(brokers=()),
     keys_file="/nowhere",
     peers=(
         Peer(
@@ -39,7 +39,7 @@ CONFIG = Config(
         ),
     ),
 )
-Found = set[tuple[str, str, str]]
+FindingSet = set[tuple[str, str, str]]
 
 
 @pytest.fixture
@@ -71,26 +71,26 @@ def host() -> Iterator[Netns]:
         netns.close()
 
 
-def findings(host: Netns) -> Found:
+def run_doctor(host: Netns) -> FindingSet:
     """Return the doctor's notes and problems, except for subjects that do not depend on the test."""
     with host.inside():
-        found = asyncio.run(doctor.examine(CONFIG))
+        results = asyncio.run(doctor.run_checks(CONFIG))
     return {
-        (one.state, one.subject, one.text)
-        for one in found
-        if one.state != "ok"
-        and one.subject not in ("agent", "keys", "pressure", "path backup", "systemd-networkd", "rp_filter")
+        (finding.state, finding.subject, finding.text)
+        for finding in results
+        if finding.state != "ok"
+        and finding.subject not in ("agent", "keys", "pressure", "path backup", "systemd-networkd", "rp_filter")
     }
 
 
 def test_doctor_finds_nothing_on_a_healthy_node(host: Netns) -> None:
-    assert findings(host) == set()
+    assert run_doctor(host) == set()
 
 
 def test_missing_k3s_files_are_reported(host: Netns, tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(discovery_problem, "FILE", tmp_path / "k3s-problem.json")
     discovery_problem.FILE.write_text('{"code": "k3s-data-missing", "text": "no data", "remedy": "mount it"}')
-    assert findings(host) == {("note", "k3s", "no data")}
+    assert run_doctor(host) == {("note", "k3s", "no data")}
 
 
 def test_doctor_reports_leftover_routes_and_rules(host: Netns) -> None:
@@ -99,7 +99,7 @@ def test_doctor_reports_leftover_routes_and_rules(host: Netns) -> None:
         "route add 10.99.0.9/32 dev backup0 metric 10 proto 118",
         "route add 10.99.0.9/32 dev backup0 metric 10 table 6000 proto 118",
     )
-    assert findings(host) == {
+    assert run_doctor(host) == {
         ("problem", "rule", "is left over: IPv4 rule 4900: from all lookup 6000"),
         ("problem", "ladder", "is left over: 10.99.0.9/32 dev backup0 metric 10 table 254"),
         ("problem", "ladder", "is left over: 10.99.0.9/32 dev backup0 metric 10 table 6000"),
@@ -109,24 +109,24 @@ def test_doctor_reports_leftover_routes_and_rules(host: Netns) -> None:
 def test_doctor_reports_foreign_rule_that_captures_a_peer_prefix(host: Netns) -> None:
     host.ip("route add default dev lan0 table 77", "rule add pref 4000 to 192.168.30.0/25 lookup 77 protocol static")
     rule = "IPv4 rule 4000: from all to 192.168.30.0/25 lookup 77"
-    assert findings(host) == {
+    assert run_doctor(host) == {
         ("problem", "peer tokyo", f"192.168.30.0/24 {wording.RULE_BEFORE_OURS}, and goes via dev lan0, table 77"),
         ("note", "rule", f"{rule} (protocol 4, static) comes before our rule: traffic that matches it bypasses vagus"),
     }
 
 
 @pytest.mark.parametrize(
-    ("condition", "shown"),
+    ("condition", "expected"),
     [("ipproto tcp", " ipproto 6"), ("fwmark 0x100/0x3f00", " fwmark 0x100/0x3f00")],
     ids=["protocol", "mark"],
 )
-def test_doctor_notes_earlier_rule_with_protocol_or_mark_condition(host: Netns, condition: str, shown: str) -> None:
+def test_doctor_notes_earlier_rule_with_protocol_or_mark_condition(host: Netns, condition: str, expected: str) -> None:
     host.ip("route add default dev lan0 table 77", f"rule add pref 4000 {condition} lookup 77 protocol static")
     text = (
-        f"IPv4 rule 4000: from all{shown} lookup 77 (protocol 4, static) comes before our rule: traffic that matches "
+        f"IPv4 rule 4000: from all{expected} lookup 77 (protocol 4, static) comes before our rule: traffic that matches "
         "it bypasses vagus"
     )
-    assert findings(host) == {("note", "rule", text)}
+    assert run_doctor(host) == {("note", "rule", text)}
 
 
 def test_doctor_reports_peer_prefix_overlapping_a_local_network(host: Netns) -> None:
@@ -134,7 +134,7 @@ def test_doctor_reports_peer_prefix_overlapping_a_local_network(host: Netns) -> 
     text = (
         "its prefix 192.168.30.0/24 overlaps 192.168.30.0/25 on lan0: traffic for that local network goes to the peer"
     )
-    assert findings(host) == {("problem", "peer tokyo", text)}
+    assert run_doctor(host) == {("problem", "peer tokyo", text)}
 
 
 def test_doctor_and_routes_commands_support_json_output(host: Netns, capsys: pytest.CaptureFixture[str]) -> None:
@@ -144,21 +144,21 @@ def test_doctor_and_routes_commands_support_json_output(host: Netns, capsys: pyt
     )
     with host.inside():
         assert doctor.run(CONFIG, json=True) == 1
-        found = json.loads(capsys.readouterr().out)
+        report = json.loads(capsys.readouterr().out)
         assert routes_command.show(CONFIG, json=True) == 0
-        shown = json.loads(capsys.readouterr().out)
+        listing = json.loads(capsys.readouterr().out)
         assert routes_command.clear(CONFIG, False, json=True) == 0
         removed = json.loads(capsys.readouterr().out)["removed"]
-    assert not found["fit"]
+    assert not report["fit"]
     assert {
         "state": "ok",
         "subject": "service address",
         "text": "10.99.0.1 is on lo",
         "remedy": "",
         "code": "",
-    } in found["findings"]
-    assert {rule["state"] for rule in shown["rules"]} == {"ok"}
-    states = {(route["peer"], route["destination"], route["metric"]): route["state"] for route in shown["routes"]}
+    } in report["findings"]
+    assert {rule["state"] for rule in listing["rules"]} == {"ok"}
+    states = {(route["peer"], route["destination"], route["metric"]): route["state"] for route in listing["routes"]}
     assert states["tokyo", "10.99.0.2/32", 100] == "missing"
     assert states["", "10.99.0.9/32", 10] == "left-over"
     assert states["tokyo", "10.99.0.2/32", 9999] == "ok"
@@ -175,29 +175,29 @@ def test_doctor_flags_etcd_member_whose_address_cannot_fail_over(
         EtcdMember(id=str(number), name="", peer_urls=(f"https://10.88.0.{number}:2380",), path=path)
         for number, path in enumerate(paths)
     )
-    told = messages.Etcd(answering=True, member_id="0", members=members, read_s=0.001)
-    monkeypatch.setattr(EtcdProbe, "look", lambda _: told)
-    [found] = doctor.etcd(CONFIG, Etcd())
-    assert found.state == state
-    assert ("cannot fail over" in found.text) is (state == "problem")
+    etcd = messages.Etcd(answering=True, member_id="0", members=members, read_s=0.001)
+    monkeypatch.setattr(EtcdProbe, "probe_once", lambda _: etcd)
+    [finding] = doctor.check_etcd(CONFIG, EtcdConfig())
+    assert finding.state == state
+    assert ("cannot fail over" in finding.text) is (state == "problem")
 
 
 def test_agent_status_socket_is_root_only_and_closes_on_exit(host: Netns) -> None:
     link = messages.Link(peer="tokyo", path="backup", state=messages.LinkState.UP, reason="x" * 1000)
     # Make the status larger than a socket buffer.
-    told = Status(links=(link,) * 500, faults={"backup": {"relay": "no"}}, silent=frozenset({"key"}))
+    agent_status = AgentStatus(links=(link,) * 500, faults={"backup": {"relay": "no"}}, silent=frozenset({"key"}))
     as_nobody = (
         "import os, socket; os.setuid(65534); s = socket.socket(socket.AF_UNIX);"
         f"s.connect({status._address(CONFIG)!r}); print(len(s.recv(9)))"
     )
 
-    async def ask() -> None:
-        serving = asyncio.ensure_future(status.serve(CONFIG, lambda: told))
+    async def query() -> None:
+        serving = asyncio.ensure_future(status.serve(CONFIG, lambda: agent_status))
         await asyncio.sleep(0)
         assert await asyncio.to_thread(host.run, sys.executable, "-c", as_nobody) == "0\n"
-        assert await asyncio.to_thread(status.ask, CONFIG) == told
+        assert await asyncio.to_thread(status.query, CONFIG) == agent_status
         serving.cancel()
 
     with host.inside():
-        asyncio.run(ask())
-        assert status.ask(CONFIG) is None
+        asyncio.run(query())
+        assert status.query(CONFIG) is None

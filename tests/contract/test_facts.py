@@ -11,23 +11,23 @@ import pytest
 
 import wording
 from contract.netns import Netns
-from vagus_agent.config import Config, Mqtt, Path, Peer, Tailscale
+from vagus_agent.config import Config, MqttConfig, PathConfig, Peer, TailscaleConfig
 from vagus_agent.diagnostics import facts, obstacles
-from vagus_agent.diagnostics.obstacles import Device, Facts
+from vagus_agent.diagnostics.obstacles import DeviceState, HostFacts
 from vagus_agent.kernel.routes import Netlink
 from vagus_agent.routing.steering import Steering
 
-OVERLAY, BACKUP = Path(name="overlay", interface="overlay0"), Path(name="backup", interface="backup0")
-FAR = "100.64.0.2"
-PEER = Peer(name="tokyo", addresses=(ip_address(FAR),), via={"backup": (ip_address("10.8.0.2"),)})
+OVERLAY, BACKUP = PathConfig(name="overlay", interface="overlay0"), PathConfig(name="backup", interface="backup0")
+PEER_ADDRESS = "100.64.0.2"
+PEER = Peer(name="tokyo", addresses=(ip_address(PEER_ADDRESS),), via={"backup": (ip_address("10.8.0.2"),)})
 CONFIG = Config(
     fleet="f",
     node="austin",
     addresses=(ip_address("100.64.0.1"),),
     paths=(OVERLAY, BACKUP),
-    mqtt=Mqtt(brokers=()),
+    mqtt=MqttConfig(brokers=()),
     keys_file="/nowhere",
-    tailscale=Tailscale(socket="/nowhere/tailscaled.sock"),
+    tailscale=TailscaleConfig(socket="/nowhere/tailscaled.sock"),
     peers=(PEER,),
 )
 
@@ -52,10 +52,10 @@ def host() -> Iterator[Netns]:
         netns.close()
 
 
-def read(host: Netns, *, steer: bool = True) -> Facts:
+def read_facts(host: Netns, *, steer: bool = True) -> HostFacts:
     """Install the routes if `steer` is set, then read the facts, as the agent does."""
 
-    async def inside() -> Facts:
+    async def inside() -> HostFacts:
         if steer:
             steering = Steering(Netlink(CONFIG.steering), CONFIG, logging.getLogger("test"))
             await steering.open()
@@ -74,78 +74,81 @@ def read(host: Netns, *, steer: bool = True) -> Facts:
         return asyncio.run(asyncio.wait_for(inside(), 20))
 
 
-def codes(found: Facts, path: Path = BACKUP) -> list[str]:
-    return [each.code for each in obstacles.of_link(CONFIG, PEER, path, found)]
+def obstacle_codes(host_facts: HostFacts, path: PathConfig = BACKUP) -> list[str]:
+    return [obstacle.code for obstacle in obstacles.find_for_link(CONFIG, PEER, path, host_facts)]
 
 
 def test_healthy_host_has_no_obstacles(host: Netns) -> None:
-    found = read(host)
-    assert (codes(found, OVERLAY), codes(found, BACKUP)) == ([], [])
-    assert found.devices == {"overlay": Device(True, 1500), "backup": Device(True, 1500)}
-    assert found.places == {"100.64.0.1": frozenset({"lo"})}
-    assert found.ways[FAR].path == "overlay"
-    assert found.rungs == {FAR: frozenset({"overlay", "backup"})}
-    assert found.drops == {(FAR, "overlay0"): "", (FAR, "backup0"): ""}
-    assert found.tunnels == {}
-    assert found.firewall == ()
+    host_facts = read_facts(host)
+    assert (obstacle_codes(host_facts, OVERLAY), obstacle_codes(host_facts, BACKUP)) == ([], [])
+    assert host_facts.devices == {"overlay": DeviceState(True, 1500), "backup": DeviceState(True, 1500)}
+    assert host_facts.address_devices == {"100.64.0.1": frozenset({"lo"})}
+    assert host_facts.lookups[PEER_ADDRESS].path == "overlay"
+    assert host_facts.routed_paths == {PEER_ADDRESS: frozenset({"overlay", "backup"})}
+    assert host_facts.drops == {(PEER_ADDRESS, "overlay0"): "", (PEER_ADDRESS, "backup0"): ""}
+    assert host_facts.tunnels == {}
+    assert host_facts.firewall == ()
 
 
 def test_strict_rp_filter_is_detected_on_the_standby_path(host: Netns) -> None:
     host.sysctl("net.ipv4.conf.overlay0.rp_filter", 1)
     host.sysctl("net.ipv4.conf.backup0.rp_filter", 1)
-    found = read(host)
-    assert codes(found, OVERLAY) == []
-    assert f"strict rp_filter drops {FAR} → 100.64.0.1 {wording.INBOUND_ON} backup0" in found.drops[FAR, "backup0"]
-    assert codes(found) == ["rp-filter"]
+    host_facts = read_facts(host)
+    assert obstacle_codes(host_facts, OVERLAY) == []
+    assert (
+        f"strict rp_filter drops {PEER_ADDRESS} → 100.64.0.1 {wording.INBOUND_ON} backup0"
+        in host_facts.drops[PEER_ADDRESS, "backup0"]
+    )
+    assert obstacle_codes(host_facts) == ["rp-filter"]
     host.sysctl("net.ipv4.conf.all.rp_filter", 2)
-    assert codes(read(host)) == [], "the larger of both counts, and 2 is loose"
+    assert obstacle_codes(read_facts(host)) == [], "the larger of both counts, and 2 is loose"
 
 
 def test_small_mtu_and_down_or_missing_interface_are_detected(host: Netns) -> None:
     host.ip("link set backup0 mtu 1000")
-    found = read(host)
-    assert (codes(found), found.devices["backup"]) == (["small-mtu"], Device(True, 1000))
+    host_facts = read_facts(host)
+    assert (obstacle_codes(host_facts), host_facts.devices["backup"]) == (["small-mtu"], DeviceState(True, 1000))
     host.ip("link set backup0 down")
-    assert "interface-down" in codes(read(host))
+    assert "interface-down" in obstacle_codes(read_facts(host))
     host.ip("link del backup0")
-    found = read(host)
-    assert "interface-missing" in codes(found)
-    assert codes(found, OVERLAY) == []
+    host_facts = read_facts(host)
+    assert "interface-missing" in obstacle_codes(host_facts)
+    assert obstacle_codes(host_facts, OVERLAY) == []
 
 
 def test_tunnel_that_tailscale_could_route_through_is_detected(host: Netns) -> None:
-    assert read(host).tailscale_exits == {}, "a LAN is no tunnel"
+    assert read_facts(host).tailscale_exits == {}, "a LAN is no tunnel"
     host.ip("link del backup0", "tuntap add dev backup0 mode tun", "addr add 10.8.0.1/24 dev backup0")
     host.ip("link set backup0 up")
-    found = read(host)
-    assert found.tailscale_exits == {"10.8.0.2": "backup0"}
-    [obstacle] = obstacles.shared(CONFIG, PEER, OVERLAY, found)
+    host_facts = read_facts(host)
+    assert host_facts.tailscale_exits == {"10.8.0.2": "backup0"}
+    [obstacle] = obstacles.check_shared_path(CONFIG, PEER, OVERLAY, host_facts)
     # The suggested remedy is a valid command that removes the obstacle.
     host.ip(obstacle.remedy.removeprefix("ip ").partition(" (")[0])
-    found = read(host)
-    assert found.tailscale_exits == {"10.8.0.2": ""}
-    assert (codes(found, OVERLAY), codes(found, BACKUP)) == ([], [])
+    host_facts = read_facts(host)
+    assert host_facts.tailscale_exits == {"10.8.0.2": ""}
+    assert (obstacle_codes(host_facts, OVERLAY), obstacle_codes(host_facts, BACKUP)) == ([], [])
 
 
 def test_foreign_rule_with_higher_priority_is_detected(host: Netns) -> None:
     host.ip("route add 100.64.0.2/32 dev overlay0 table 77", "rule add pref 100 lookup 77")
-    found = read(host)
-    assert codes(found) == ["rule-before-ours"]
-    assert [(rule.priority, rule.table) for rule in found.shadowing[4]] == [(100, 77)]
-    assert codes(read(host), OVERLAY) == [], "it goes the same way"
+    host_facts = read_facts(host)
+    assert obstacle_codes(host_facts) == ["rule-before-ours"]
+    assert [(rule.priority, rule.table) for rule in host_facts.shadowing[4]] == [(100, 77)]
+    assert obstacle_codes(read_facts(host), OVERLAY) == [], "it goes the same way"
 
 
 def test_missing_routes_are_reported_as_refused(host: Netns) -> None:
-    read(host)
+    read_facts(host)
     host.ip("route flush table 5180", "route add unreachable 100.64.0.2 table 5180 metric 9999 proto 118")
-    assert "route-refused" in codes(read(host, steer=False))
+    assert "route-refused" in obstacle_codes(read_facts(host, steer=False))
 
 
 def test_misplaced_or_missing_service_address_is_detected(host: Netns) -> None:
     host.ip("addr add 100.64.0.1/32 dev overlay0", "addr del 100.64.0.1/32 dev lo")
-    assert "address-misplaced" in codes(read(host))
+    assert "address-misplaced" in obstacle_codes(read_facts(host))
     host.ip("addr del 100.64.0.1/32 dev overlay0")
-    assert "address-missing" in codes(read(host))
+    assert "address-missing" in obstacle_codes(read_facts(host))
 
 
 def test_tailscale_cgnat_drop_rule_is_detected_when_active(host: Netns) -> None:
@@ -155,12 +158,12 @@ def test_tailscale_cgnat_drop_rule_is_detected_when_active(host: Netns) -> None:
         "nft add rule ip filter ts-input ip saddr 100.64.0.0/10 iifname != overlay0 counter drop",
     ):
         host.run(*command.split())
-    assert codes(read(host)) == [], "nothing jumps to it"
+    assert obstacle_codes(read_facts(host)) == [], "nothing jumps to it"
     host.run("nft", "add", "chain", "ip", "filter", "INPUT")
     host.run("nft", "add", "rule", "ip", "filter", "INPUT", "jump", "ts-input")
-    found = read(host)
-    assert "cgnat-dropped" in codes(found)
-    assert codes(found, OVERLAY) == []
+    host_facts = read_facts(host)
+    assert "cgnat-dropped" in obstacle_codes(host_facts)
+    assert obstacle_codes(host_facts, OVERLAY) == []
 
 
 @pytest.mark.parametrize(
@@ -192,6 +195,6 @@ def test_missing_firewall_tools_leave_firewall_unknown_without_error(
     host: Netns, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PATH", "/nowhere")
-    found = read(host)
-    assert found.firewall is None
-    assert codes(found) == []
+    host_facts = read_facts(host)
+    assert host_facts.firewall is None
+    assert obstacle_codes(host_facts) == []

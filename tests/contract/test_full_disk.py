@@ -11,19 +11,19 @@ from pathlib import Path
 import pytest
 
 import wording
-from contract.controller import JOIN, Controller
-from unit.archive_world import START, Charts, Site, _breathless
-from unit.store_world import Opener, Place, event, fill, opened, saved
+from contract.controller import JOIN_SETTINGS, ControllerProcess
+from unit.archive_world import START, ArchiveHarness, ChartDatabaseFile, _no_write_pauses
+from unit.store_world import DatabaseFile, StoreOpener, event, fill_disk, opened, save_state
 from vagus_controller.api.auth import load_token
 from vagus_controller.history import journals
 from vagus_controller.joining import registry_file
-from vagus_controller.joining.registry import Entry, Line, Registry
-from vagus_controller.models.views import Wanted
+from vagus_controller.joining.registry import JoinLine, Registry, RegistryEntry
+from vagus_controller.models.views import HistoryQuery
 from vagus_lab.mosquitto import Mosquitto
 from vagus_lab.polling import until
 from vagus_lab.ports import free_port
 
-__all__ = ["_breathless", "opened"]
+__all__ = ["_no_write_pauses", "opened"]
 
 
 @pytest.fixture
@@ -37,104 +37,106 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
 
 
 def test_store_reports_full_disk_keeps_working_and_recovers(
-    opened: Opener, small_disk: Path, caplog: pytest.LogCaptureFixture
+    opened: StoreOpener, small_disk: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    store = opened(Place(small_disk / "vagus.db"))
-    assert saved(store, b"before")
+    store = opened(DatabaseFile(small_disk / "vagus.db"))
+    assert save_state(store, b"before")
     ballast = small_disk / "ballast"
-    fill(ballast)
+    fill_disk(ballast)
     with caplog.at_level(logging.WARNING, "vagus.store"):
         ids = [event(store, text="x" * 500).id for _ in range(3000)]
         until(lambda: store.problem != "", "the problem is told")
         assert "full" in store.problem
         assert wording.MAKE_ROOM in store.problem
         started = time.monotonic()
-        assert not saved(store, b"while full")
+        assert not save_state(store, b"while full")
         assert time.monotonic() - started < 0.5
         assert store.load_state("controller") == b"while full"
-        assert [entry.id for entry in store.events(Wanted(5))] == ids[:-6:-1]
-        tries = [saved(store, b"still full") for _ in range(50)]
-        assert not any(tries)
+        assert [entry.id for entry in store.events(HistoryQuery(5))] == ids[:-6:-1]
+        attempts = [save_state(store, b"still full") for _ in range(50)]
+        assert not any(attempts)
         assert len([line for line in caplog.messages if "memory only" in line]) <= 2
         ballast.unlink()
         subprocess.run(["mount", "-o", "remount,size=16m", small_disk], check=True, timeout=10)
         until(lambda: store.problem == "", "the store recovers")
         assert "works again" in caplog.text
     store.stop()
-    again = opened(Place(small_disk / "vagus.db"))
-    assert again.load_state("controller") == b"still full"
-    assert [entry.id for entry in again.events(Wanted(1000))] == ids[:-1001:-1]
+    reopened = opened(DatabaseFile(small_disk / "vagus.db"))
+    assert reopened.load_state("controller") == b"still full"
+    assert [entry.id for entry in reopened.events(HistoryQuery(1000))] == ids[:-1001:-1]
 
 
 def test_write_queue_is_bounded_while_disk_is_read_only(
-    opened: Opener, small_disk: Path, monkeypatch: pytest.MonkeyPatch
+    opened: StoreOpener, small_disk: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(journals, "WAITING", 100)
+    monkeypatch.setattr(journals, "MAX_WAITING", 100)
     subprocess.run(["mount", "-o", "remount,ro", small_disk], check=True, timeout=10)
-    store = opened(Place(small_disk / "vagus.db"))
+    store = opened(DatabaseFile(small_disk / "vagus.db"))
     assert store.problem
     entries = [event(store) for _ in range(250)]
-    assert store.events(Wanted(1000)) == entries[:-101:-1]
+    assert store.events(HistoryQuery(1000)) == entries[:-101:-1]
     subprocess.run(["mount", "-o", "remount,rw", small_disk], check=True, timeout=10)
     until(lambda: store.problem == "" and not store._events.waiting, "the store recovers")
-    assert store.events(Wanted(1000)) == entries[:-101:-1]
+    assert store.events(HistoryQuery(1000)) == entries[:-101:-1]
     assert event(store).id > entries[-1].id
 
 
-def test_store_reports_read_only_disk_and_recovers(opened: Opener, small_disk: Path) -> None:
-    store = opened(Place(small_disk / "vagus.db"))
+def test_store_reports_read_only_disk_and_recovers(opened: StoreOpener, small_disk: Path) -> None:
+    store = opened(DatabaseFile(small_disk / "vagus.db"))
     first = event(store)
-    assert saved(store, b"1")
+    assert save_state(store, b"1")
     store.stop()
     subprocess.run(["mount", "-o", "remount,ro", small_disk], check=True, timeout=10)
-    again = opened(Place(small_disk / "vagus.db"))
-    second = event(again)
-    until(lambda: again.problem != "", "the problem is told")
-    assert "give this user write access" in again.problem
-    assert second in again.events(Wanted(10))
-    assert not saved(again, b"2")
+    reopened = opened(DatabaseFile(small_disk / "vagus.db"))
+    second = event(reopened)
+    until(lambda: reopened.problem != "", "the problem is told")
+    assert "give this user write access" in reopened.problem
+    assert second in reopened.events(HistoryQuery(10))
+    assert not save_state(reopened, b"2")
     subprocess.run(["mount", "-o", "remount,rw", small_disk], check=True, timeout=10)
-    until(lambda: again.problem == "", "the store recovers")
-    assert again.events(Wanted(10)) == [second, first]
-    assert again.load_state("controller") == b"2"
+    until(lambda: reopened.problem == "", "the store recovers")
+    assert reopened.events(HistoryQuery(10)) == [second, first]
+    assert reopened.load_state("controller") == b"2"
 
 
 def test_charts_survive_a_full_disk(small_disk: Path, caplog: pytest.LogCaptureFixture) -> None:
-    here = Site(Charts(small_disk / "vagus.db"))
-    here.run(130)
-    assert here.archive.problem == ""
-    fill(small_disk / "ballast")
+    site = ArchiveHarness(ChartDatabaseFile(small_disk / "vagus.db"))
+    site.run(130)
+    assert site.archive.problem == ""
+    fill_disk(small_disk / "ballast")
     with caplog.at_level(logging.ERROR, "vagus.history"):
-        here.run(300)
-    assert wording.MAKE_ROOM in here.archive.problem
+        site.run(300)
+    assert wording.MAKE_ROOM in site.archive.problem
     assert len(caplog.records) == 1, "told once"
-    assert here.loads(START + 60, START + 420, 60) == [1.0] * 6
+    assert site.loads(START + 60, START + 420, 60) == [1.0] * 6
     (small_disk / "ballast").unlink()
-    here.run(61)
-    assert here.archive.problem == ""
-    here.restart(crash=True)
-    assert here.loads(START + 60, START + 420, 60) == [1.0] * 6
-    here.archive.stop()
+    site.run(61)
+    assert site.archive.problem == ""
+    site.restart(crash=True)
+    assert site.loads(START + 60, START + 420, 60) == [1.0] * 6
+    site.archive.stop()
 
 
 def test_a_join_line_expires_on_a_full_disk(small_disk: Path, tmp_path: Path) -> None:
-    registry_file.save(small_disk, Registry(nodes=(Entry(name="tokyo", line=Line(secret="0" * 64, ends_at=1.0)),)))
+    registry_file.save(
+        small_disk, Registry(nodes=(RegistryEntry(name="tokyo", line=JoinLine(secret="0" * 64, ends_at=1.0)),))
+    )
     load_token(str(small_disk / "token"))
-    fill(small_disk / "ballast")
+    fill_disk(small_disk / "ballast")
     with Mosquitto() as broker:
-        controller = Controller(broker, tmp_path, small_disk)
-        controller.write(JOIN.format(folder=tmp_path, port=free_port()))
+        controller = ControllerProcess(broker, tmp_path, small_disk)
+        controller.write_settings(JOIN_SETTINGS.format(folder=tmp_path, port=free_port()))
         controller.start()
         try:
-            until(lambda: registry_file.NAME in controller.health(), lambda: controller.log, every_s=0.1)
+            until(lambda: registry_file.FILE_NAME in controller.health(), lambda: controller.log, every_s=0.1)
             (small_disk / "ballast").unlink()
-            until(lambda: registry_file.NAME not in controller.health(), lambda: controller.log, every_s=0.1)
+            until(lambda: registry_file.FILE_NAME not in controller.health(), lambda: controller.log, every_s=0.1)
         finally:
             controller.stop()
     assert registry_file.read(small_disk).nodes == ()
 
 
 def test_a_first_start_on_a_full_disk_leaves_no_empty_token(small_disk: Path) -> None:
-    fill(small_disk / "ballast")
+    fill_disk(small_disk / "ballast")
     assert load_token(str(small_disk / "token"))
     assert [file.name for file in small_disk.iterdir()] == ["ballast"]

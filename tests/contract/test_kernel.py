@@ -17,12 +17,12 @@ from msgspec import structs
 import wording
 from contract.kernel_fake import FakeKernel
 from contract.netns import Netns
-from vagus_agent.config import Config, Mqtt, Path, Peer, Tailscale
-from vagus_agent.config import Steering as Settings
+from vagus_agent.config import Config, MqttConfig, PathConfig, Peer, TailscaleConfig
+from vagus_agent.config import SteeringConfig as Settings
 from vagus_agent.kernel.routes import Kernel, Netlink, SteeringError
-from vagus_agent.routing.layout import Route, Rule, Stray, our_rule, wanted
-from vagus_agent.routing.steering import Outcome, Steering, clear
-from vagus_lab.polling import PATIENCE_S, eventually
+from vagus_agent.routing.layout import Route, Rule, StrayRoute, own_rule, wanted_routes
+from vagus_agent.routing.steering import Steering, SteeringOutcome, clear
+from vagus_lab.polling import DEFAULT_TIMEOUT_S, eventually
 
 # The periodic recheck never runs during a test, so every repair must come from a kernel event.
 SETTINGS = Settings(recheck_s=3600.0)
@@ -30,7 +30,7 @@ LOG = logging.getLogger("test")
 STATIC = 4  # RTPROT_STATIC, which these tests use for other daemons' routes
 
 
-class Host(Protocol):
+class KernelHost(Protocol):
     kernel: Kernel
 
     async def open(self) -> None: ...
@@ -41,7 +41,7 @@ class Host(Protocol):
 
     def set_link(self, name: str, up: bool) -> None: ...
 
-    def take_addresses(self, name: str) -> None: ...
+    def flush_addresses(self, name: str) -> None: ...
 
     def add_address(self, address: str) -> None: ...
 
@@ -62,7 +62,7 @@ class Host(Protocol):
     def destroy(self) -> None: ...
 
 
-class FakeHost(FakeKernel):
+class FakeKernelHost(FakeKernel):
     def __init__(self) -> None:
         super().__init__(SETTINGS)
         self.kernel: Kernel = self
@@ -70,7 +70,7 @@ class FakeHost(FakeKernel):
     def destroy(self) -> None: ...
 
 
-class RealHost:
+class RealKernelHost:
     def __init__(self) -> None:
         self._netns = Netns()
         self.kernel = Netlink(SETTINGS)
@@ -92,7 +92,7 @@ class RealHost:
     def set_link(self, name: str, up: bool) -> None:
         self._netns.ip(f"link set {name} {'up' if up else 'down'}")
 
-    def take_addresses(self, name: str) -> None:
+    def flush_addresses(self, name: str) -> None:
         self._netns.ip(f"-4 addr flush dev {name}")
 
     def add_address(self, address: str) -> None:
@@ -105,15 +105,15 @@ class RealHost:
         self._netns.sysctl(f"net.ipv4.conf.{device}.rp_filter", 1)
 
     def put_route(self, route: Route, protocol: int, table: int = 5180) -> None:
-        what = f"{route.destination} dev {route.device}" if route.device else f"unreachable {route.destination}"
+        target = f"{route.destination} dev {route.device}" if route.device else f"unreachable {route.destination}"
         via = f" via {route.gateway} onlink" if route.gateway else ""
         self._netns.ip(
-            f"-{route.family} route replace {what}{via} metric {route.metric} table {table} proto {protocol}"
+            f"-{route.family} route replace {target}{via} metric {route.metric} table {table} proto {protocol}"
         )
 
     def has_route(self, route: Route, table: int) -> bool:
-        shown = self._netns.ip(f"-{route.family} route show table {table}")
-        return f"{route.destination.removesuffix('/32')} dev {route.device} " in shown
+        output = self._netns.ip(f"-{route.family} route show table {table}")
+        return f"{route.destination.removesuffix('/32')} dev {route.device} " in output
 
     def flush_table(self) -> None:
         for family in (4, 6):
@@ -130,9 +130,9 @@ class RealHost:
         self._netns.close()
 
 
-@pytest.fixture(params=[FakeHost, RealHost], ids=["fake", "real"])
-def host(request: pytest.FixtureRequest) -> Iterator[Host]:
-    host: Host = request.param()
+@pytest.fixture(params=[FakeKernelHost, RealKernelHost], ids=["fake", "real"])
+def host(request: pytest.FixtureRequest) -> Iterator[KernelHost]:
+    host: KernelHost = request.param()
     host.add_address("10.99.0.1")
     host.add_address("fd99::1")
     host.add_link("overlay0")
@@ -141,7 +141,7 @@ def host(request: pytest.FixtureRequest) -> Iterator[Host]:
     host.destroy()
 
 
-async def at_rest(steering: Steering) -> None:
+async def wait_until_idle(steering: Steering) -> None:
     """Wait until the watch task is between two checks.
 
     A change made during a check would be reported partly by that check and fully by the next.
@@ -151,11 +151,11 @@ async def at_rest(steering: Steering) -> None:
         pass
 
 
-def run(host: Host, work: Callable[[], Awaitable[None]]) -> None:
+def run_on_host(host: KernelHost, work: Callable[[], Awaitable[None]]) -> None:
     async def inner() -> None:
         await host.open()
         try:
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(DEFAULT_TIMEOUT_S):
                 await work()
         finally:
             await host.kernel.close()
@@ -165,76 +165,76 @@ def run(host: Host, work: Callable[[], Awaitable[None]]) -> None:
 
 DIRECT = Route(4, "10.99.0.2/32", 100, device="overlay0", source="10.99.0.1")
 VIA = Route(4, "10.99.0.2/32", 500, device="backup0", gateway="10.8.0.2", source="10.99.0.1")
-NONE = Route(4, "10.99.0.2/32", 9999, "unreachable")
+UNREACHABLE = Route(4, "10.99.0.2/32", 9999, "unreachable")
 DIRECT6 = Route(6, "fd99::2/128", 100, device="overlay0", source="fd99::1")
 VIA6 = Route(6, "fd99::2/128", 500, device="backup0", gateway="fd08::2", source="fd99::1")
-NONE6 = Route(6, "fd99::2/128", 9999, "unreachable")
+UNREACHABLE6 = Route(6, "fd99::2/128", 9999, "unreachable")
 PREFIX = Route(4, "192.168.20.0/24", 100, device="overlay0", source="10.99.0.1")
-LADDER = (DIRECT, VIA, NONE, DIRECT6, VIA6, NONE6, PREFIX)
+ROUTES = (DIRECT, VIA, UNREACHABLE, DIRECT6, VIA6, UNREACHABLE6, PREFIX)
 
 
 # --- The Kernel interface --------------------------------------------------------------------------------------------
 
 
-def test_routes_can_be_added_read_back_and_removed_idempotently(host: Host) -> None:
+def test_routes_can_be_added_read_back_and_removed_idempotently(host: KernelHost) -> None:
     async def work() -> None:
         kernel = host.kernel
-        assert (await kernel.routes()).ours == frozenset()
-        for route in LADDER:
+        assert (await kernel.routes()).own == frozenset()
+        for route in ROUTES:
             await kernel.replace(route)
             await kernel.replace(route)
-        assert (await kernel.routes()).ours == frozenset(LADDER)
-        for route in LADDER:
+        assert (await kernel.routes()).own == frozenset(ROUTES)
+        for route in ROUTES:
             await kernel.remove(route)
             await kernel.remove(route)
-        assert (await kernel.routes()).ours == frozenset()
+        assert (await kernel.routes()).own == frozenset()
 
-    run(host, work)
+    run_on_host(host, work)
 
 
-@pytest.mark.parametrize("host", [RealHost], indirect=True)
-def test_route_mss_is_set_as_advmss(host: RealHost) -> None:
+@pytest.mark.parametrize("host", [RealKernelHost], indirect=True)
+def test_route_mss_is_set_as_advmss(host: RealKernelHost) -> None:
     async def work() -> None:
         for route in (VIA, VIA6):
             await host.kernel.replace(route)
             await host.kernel.replace(dataclasses.replace(route, mss=1300))
             assert "advmss 1300" in host._netns.ip(f"-{route.family} route show table {SETTINGS.table}")
             await host.kernel.remove(route)
-        assert not (await host.kernel.routes()).ours
+        assert not (await host.kernel.routes()).own
 
-    run(host, work)
+    run_on_host(host, work)
 
 
-def test_route_replaces_one_with_same_destination_and_metric(host: Host) -> None:
+def test_route_replaces_one_with_same_destination_and_metric(host: KernelHost) -> None:
     async def work() -> None:
         for direct, via in ((DIRECT, VIA), (DIRECT6, VIA6)):
             moved = Route(via.family, via.destination, direct.metric, "unicast", via.device, via.gateway, via.source)
             await host.kernel.replace(direct)
             await host.kernel.replace(moved)
             await host.kernel.replace(via)
-            assert (await host.kernel.routes()).ours == {moved, via}
+            assert (await host.kernel.routes()).own == {moved, via}
             await host.kernel.remove(direct)  # no effect: `moved` has replaced this route
-            assert (await host.kernel.routes()).ours == {moved, via}
+            assert (await host.kernel.routes()).own == {moved, via}
             await host.kernel.remove(moved)
             await host.kernel.remove(via)
 
-    run(host, work)
+    run_on_host(host, work)
 
 
-def test_foreign_route_is_listed_separately_and_never_removed(host: Host) -> None:
+def test_foreign_route_is_listed_separately_and_never_removed(host: KernelHost) -> None:
     async def work() -> None:
-        theirs = Route(4, "10.99.0.2/32", 100, device="overlay0")
-        host.put_route(theirs, protocol=STATIC)
+        foreign = Route(4, "10.99.0.2/32", 100, device="overlay0")
+        host.put_route(foreign, protocol=STATIC)
         table = await host.kernel.routes()
-        assert (table.ours, table.foreign) == (frozenset(), {theirs})
-        await host.kernel.remove(theirs)
-        assert (await host.kernel.routes()).foreign == {theirs}
+        assert (table.own, table.foreign) == (frozenset(), {foreign})
+        await host.kernel.remove(foreign)
+        assert (await host.kernel.routes()).foreign == {foreign}
 
-    run(host, work)
+    run_on_host(host, work)
 
 
 @pytest.mark.parametrize(
-    ("route", "words"),
+    ("route", "expected"),
     [
         (Route(4, "10.99.0.2/32", 100, device="nowhere0"), "no interface nowhere0"),
         (Route(4, "10.99.0.2/32", 100, device="down0"), "not up"),
@@ -242,151 +242,151 @@ def test_foreign_route_is_listed_separately_and_never_removed(host: Host) -> Non
         (Route(4, "10.99.0.2/32", 100, device="overlay0", source="10.99.0.9"), "service address on lo"),
     ],
 )
-def test_invalid_route_raises_a_descriptive_steering_error(host: Host, route: Route, words: str) -> None:
+def test_invalid_route_raises_a_descriptive_steering_error(host: KernelHost, route: Route, expected: str) -> None:
     host.add_link("down0")
     host.set_link("down0", False)
 
     async def work() -> None:
-        with pytest.raises(SteeringError, match=words):
+        with pytest.raises(SteeringError, match=expected):
             await host.kernel.replace(route)
 
-    run(host, work)
+    run_on_host(host, work)
 
 
-def test_link_down_removes_the_routes_on_that_interface(host: Host) -> None:
+def test_link_down_removes_the_routes_on_that_interface(host: KernelHost) -> None:
     async def work() -> None:
-        for route in LADDER:
+        for route in ROUTES:
             await host.kernel.replace(route)
         up = await host.kernel.interface("overlay0")
         assert up is not None
         assert up.up
         host.set_link("overlay0", False)
-        assert (await host.kernel.routes()).ours == {VIA, NONE, VIA6, NONE6}
+        assert (await host.kernel.routes()).own == {VIA, UNREACHABLE, VIA6, UNREACHABLE6}
         down = await host.kernel.interface("overlay0")
         assert down is not None
         assert (down.index, down.up) == (up.index, False)
         host.remove_link("overlay0")
         assert await host.kernel.interface("overlay0") is None
 
-    run(host, work)
+    run_on_host(host, work)
 
 
-def test_rules_read_back_and_are_idempotent(host: Host) -> None:
+def test_rules_read_back_and_are_idempotent(host: KernelHost) -> None:
     async def work() -> None:
         kernel = host.kernel
         before = await kernel.rules()
-        ours = {our_rule(SETTINGS, 4), our_rule(SETTINGS, 6)}
-        for rule in (*ours, *ours):
+        own_rules = {own_rule(SETTINGS, 4), own_rule(SETTINGS, 6)}
+        for rule in (*own_rules, *own_rules):
             await kernel.add_rule(rule)
-        assert await kernel.rules() == before | ours
-        for rule in (*ours, *ours):
+        assert await kernel.rules() == before | own_rules
+        for rule in (*own_rules, *own_rules):
             await kernel.remove_rule(rule)
         assert await kernel.rules() == before
 
-    run(host, work)
+    run_on_host(host, work)
 
 
-def test_lookup_returns_the_installed_route_with_lowest_metric(host: Host) -> None:
+def test_lookup_returns_the_installed_route_with_lowest_metric(host: KernelHost) -> None:
     async def work() -> None:
         kernel = host.kernel
         assert (await kernel.lookup("10.99.0.2", "10.99.0.1")).error
         for family in (4, 6):
-            await kernel.add_rule(our_rule(SETTINGS, family))
-        for route in LADDER:
+            await kernel.add_rule(own_rule(SETTINGS, family))
+        for route in ROUTES:
             await kernel.replace(route)
         for peer, own, direct, via in (
             ("10.99.0.2", "10.99.0.1", DIRECT, VIA),
             ("fd99::2", "fd99::1", DIRECT6, VIA6),
         ):
-            found = await kernel.lookup(peer, own)
-            assert (found.device, found.gateway, found.table) == ("overlay0", None, 5180)
+            result = await kernel.lookup(peer, own)
+            assert (result.device, result.gateway, result.table) == ("overlay0", None, 5180)
             await kernel.remove(direct)
-            found = await kernel.lookup(peer, own)
-            assert (found.device, found.gateway, found.table) == ("backup0", via.gateway, 5180)
+            result = await kernel.lookup(peer, own)
+            assert (result.device, result.gateway, result.table) == ("backup0", via.gateway, 5180)
             await kernel.remove(via)
-            found = await kernel.lookup(peer, own)
-            assert found.device is None
-            assert found.error
+            result = await kernel.lookup(peer, own)
+            assert result.device is None
+            assert result.error
         assert (await kernel.lookup("10.99.0.2", "10.99.0.77")).error
 
-    run(host, work)
+    run_on_host(host, work)
 
 
-def test_drops_by_strict_reverse_path_filtering_are_predicted(host: Host) -> None:
+def test_drops_by_strict_reverse_path_filtering_are_predicted(host: KernelHost) -> None:
     async def work() -> None:
         kernel = host.kernel
-        await kernel.add_rule(our_rule(SETTINGS, 4))
+        await kernel.add_rule(own_rule(SETTINGS, 4))
         await kernel.replace(DIRECT)
-        assert await kernel.drops_from("10.99.0.2", "10.99.0.1", "backup0") == ""
+        assert await kernel.drop_reason("10.99.0.2", "10.99.0.1", "backup0") == ""
         host.set_strict("backup0")
-        assert "strict rp_filter" in await kernel.drops_from("10.99.0.2", "10.99.0.1", "backup0")
-        assert await kernel.drops_from("10.99.0.2", "10.99.0.1", "overlay0") == ""
-        assert "missing" in await kernel.drops_from("10.99.0.2", "10.99.0.1", "nowhere0")
+        assert "strict rp_filter" in await kernel.drop_reason("10.99.0.2", "10.99.0.1", "backup0")
+        assert await kernel.drop_reason("10.99.0.2", "10.99.0.1", "overlay0") == ""
+        assert "missing" in await kernel.drop_reason("10.99.0.2", "10.99.0.1", "nowhere0")
 
-    run(host, work)
+    run_on_host(host, work)
 
 
-def test_kernel_events_report_external_changes_but_not_our_own(host: Host) -> None:
+def test_kernel_events_report_external_changes_but_not_our_own(host: KernelHost) -> None:
     async def work() -> None:
-        heard: list[str] = []
+        events: list[str] = []
 
         async def listen() -> None:
             async for event in host.kernel.events():
-                heard.append(event)
+                events.append(event)
 
         listener = asyncio.create_task(listen())
         try:
             await asyncio.sleep(0.2)
-            heard.clear()  # discard the events for the fixture's links
-            for rule in (our_rule(SETTINGS, 4), our_rule(SETTINGS, 6)):
+            events.clear()  # discard the events for the fixture's links
+            for rule in (own_rule(SETTINGS, 4), own_rule(SETTINGS, 6)):
                 await host.kernel.add_rule(rule)
-            for route in LADDER:
+            for route in ROUTES:
                 await host.kernel.replace(route)
                 await host.kernel.remove(route)
                 await host.kernel.replace(route)
-            await host.kernel.remove_rule(our_rule(SETTINGS, 6))
-            await host.kernel.add_rule(our_rule(SETTINGS, 6))
+            await host.kernel.remove_rule(own_rule(SETTINGS, 6))
+            await host.kernel.add_rule(own_rule(SETTINGS, 6))
             await asyncio.sleep(0.2)
-            assert heard == []
+            assert events == []
             host.delete_rules_at(5180)
-            await eventually(lambda: "a rule was removed" in heard, "a removed rule is told")
+            await eventually(lambda: "a rule was removed" in events, "a removed rule is told")
             host.flush_table()
-            await eventually(lambda: "a route was changed" in heard, "a flushed table is told")
+            await eventually(lambda: "a route was changed" in events, "a flushed table is told")
             await asyncio.sleep(0.1)
-            heard.clear()
+            events.clear()
             host.put_route(Route(4, "10.99.0.2/32", 100, device="backup0"), protocol=SETTINGS.protocol)
-            await eventually(lambda: "a route was changed" in heard, "a route in our name is told")
+            await eventually(lambda: "a route was changed" in events, "a route in our name is told")
             host.set_link("overlay0", False)
-            await eventually(lambda: "an interface changed" in heard, "a link that goes down is told")
+            await eventually(lambda: "an interface changed" in events, "a link that goes down is told")
         finally:
             listener.cancel()
 
-    run(host, work)
+    run_on_host(host, work)
 
 
 def test_netlink_acknowledgements_do_not_accumulate_in_pyroute2() -> None:
     """pyroute2 keeps unread acknowledgements forever, and an agent makes about 40,000 requests a day."""
-    host = RealHost()
+    host = RealKernelHost()
 
     async def work() -> None:
         host.add_address("10.99.0.1")
         host.add_link("overlay0")
         for _ in range(3):
-            await host.kernel.add_rule(our_rule(SETTINGS, 4))
+            await host.kernel.add_rule(own_rule(SETTINGS, 4))
             await host.kernel.replace(DIRECT)
             await host.kernel.routes()
             await host.kernel.rules()
             await host.kernel.lookup("10.99.0.2", "10.99.0.1")
-            await host.kernel.drops_from("10.99.0.2", "10.99.0.1", "overlay0")
+            await host.kernel.drop_reason("10.99.0.2", "10.99.0.1", "overlay0")
             await host.kernel.remove(DIRECT)
             await host.kernel.remove(DIRECT)
             await host.kernel.lookup("10.99.0.2", "10.99.0.1")
-            await host.kernel.remove_rule(our_rule(SETTINGS, 4))
+            await host.kernel.remove_rule(own_rule(SETTINGS, 4))
         await asyncio.sleep(0.05)
         assert host.kernel._requests.msg_queue.root.qsize() == 0
 
     try:
-        run(host, work)
+        run_on_host(host, work)
     finally:
         host.destroy()
 
@@ -402,19 +402,19 @@ def test_permission_error_names_cap_net_admin() -> None:
         "-c",
         _UNPRIVILEGED,
     ]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=20, check=True)
-    assert "cannot set route" in done.stdout
-    assert "not permitted: needs CAP_NET_ADMIN" in done.stdout
+    result = subprocess.run(command, capture_output=True, text=True, timeout=20, check=True)
+    assert "cannot set route" in result.stdout
+    assert "not permitted: needs CAP_NET_ADMIN" in result.stdout
 
 
 _UNPRIVILEGED = """
 import asyncio
-from vagus_agent.config import Steering
+from vagus_agent.config import SteeringConfig
 from vagus_agent.routing.layout import Route
 from vagus_agent.kernel.routes import Netlink, SteeringError
 
 async def main():
-    kernel = Netlink(Steering())
+    kernel = Netlink(SteeringConfig())
     try:
         await kernel.replace(Route(4, "192.0.2.1/32", 9999, "unreachable"))
     except SteeringError as error:
@@ -438,85 +438,85 @@ CONFIG = Config(
     fleet="f",
     node="austin",
     addresses=(ip_address("10.99.0.1"), ip_address("fd99::1")),
-    paths=(Path(name="overlay", interface="overlay0"), Path(name="backup", interface="backup0")),
-    mqtt=Mqtt(brokers=()),
+    paths=(PathConfig(name="overlay", interface="overlay0"), PathConfig(name="backup", interface="backup0")),
+    mqtt=MqttConfig(brokers=()),
     keys_file="/etc/vagus/keys.toml",
     peers=(BERLIN, OSLO),
     steering=SETTINGS,
 )
 UP = {"overlay": 1, "backup": 2}
-OURS = {our_rule(SETTINGS, 4), our_rule(SETTINGS, 6)}
+OWN_RULES = {own_rule(SETTINGS, 4), own_rule(SETTINGS, 6)}
 
 
-async def assert_in_place(host: Host, overrides: dict[str, str]) -> None:
-    assert (await host.kernel.routes()).ours == wanted(CONFIG, UP, overrides).routes
-    assert await host.kernel.rules() >= OURS
+async def assert_routes_installed(host: KernelHost, overrides: dict[str, str]) -> None:
+    assert (await host.kernel.routes()).own == wanted_routes(CONFIG, UP, overrides).routes
+    assert await host.kernel.rules() >= OWN_RULES
 
 
-def test_reconcile_installs_all_routes_and_is_idempotent(host: Host) -> None:
+def test_reconcile_installs_all_routes_and_is_idempotent(host: KernelHost) -> None:
     async def work() -> None:
         steering = Steering(host.kernel, CONFIG, LOG)
         first = await steering.reconcile({}, "start")
-        assert first == Outcome(True, {"berlin": "overlay", "oslo": "overlay"})
-        await assert_in_place(host, {})
-        assert await steering.reconcile({}, "again") == Outcome(False, {"berlin": "overlay", "oslo": "overlay"})
+        assert first == SteeringOutcome(True, {"berlin": "overlay", "oslo": "overlay"})
+        await assert_routes_installed(host, {})
+        assert await steering.reconcile({}, "again") == SteeringOutcome(False, {"berlin": "overlay", "oslo": "overlay"})
 
-    run(host, work)
+    run_on_host(host, work)
 
 
-def test_routes_of_an_earlier_release_get_their_mtu_without_drift(host: Host) -> None:
+def test_routes_of_an_earlier_release_get_their_mtu_without_drift(host: KernelHost) -> None:
     async def work() -> None:
         await Steering(host.kernel, CONFIG, LOG).reconcile({"berlin": "backup"}, "start")
-        steering = Steering(host.kernel, structs.replace(CONFIG, tailscale=Tailscale()), LOG)
+        steering = Steering(host.kernel, structs.replace(CONFIG, tailscale=TailscaleConfig()), LOG)
         paths = {"berlin": "backup", "oslo": "overlay"}
-        assert await steering.reconcile({"berlin": "backup"}, "upgrade") == Outcome(True, paths)
-        routes = (await host.kernel.routes()).ours
+        assert await steering.reconcile({"berlin": "backup"}, "upgrade") == SteeringOutcome(True, paths)
+        routes = (await host.kernel.routes()).own
         assert {(route.family, route.mtu) for route in routes if route.device == "backup0"} == {(4, 1280), (6, 1280)}
-        assert await steering.reconcile({"berlin": "backup"}, "again") == Outcome(False, paths)
+        assert await steering.reconcile({"berlin": "backup"}, "again") == SteeringOutcome(False, paths)
 
-    run(host, work)
+    run_on_host(host, work)
 
 
-def test_override_moves_only_one_peer_to_backup_and_back(host: Host) -> None:
+def test_override_moves_only_one_peer_to_backup_and_back(host: KernelHost) -> None:
     async def work() -> None:
         steering = Steering(host.kernel, CONFIG, LOG)
         await steering.reconcile({}, "start")
         for _ in range(2):
-            there = await steering.override("berlin", "backup", "overlay down")
-            assert there == Outcome(True, {"berlin": "backup", "oslo": "overlay"})
-            await assert_in_place(host, {"berlin": "backup"})
+            moved = await steering.override("berlin", "backup", "overlay down")
+            assert moved == SteeringOutcome(True, {"berlin": "backup", "oslo": "overlay"})
+            await assert_routes_installed(host, {"berlin": "backup"})
             assert not (await steering.override("berlin", "backup")).changed
-            back = await steering.override("berlin", "overlay", "healed")
-            assert back == Outcome(True, {"berlin": "overlay", "oslo": "overlay"})
-            await assert_in_place(host, {})
+            restored = await steering.override("berlin", "overlay", "healed")
+            assert restored == SteeringOutcome(True, {"berlin": "overlay", "oslo": "overlay"})
+            await assert_routes_installed(host, {})
         assert not (await steering.reconcile({}, "nothing left to do")).changed
 
-    run(host, work)
+    run_on_host(host, work)
 
 
-def test_moves_do_not_wait_for_a_busy_event_loop(host: Host) -> None:
+def test_moves_do_not_wait_for_a_busy_event_loop(host: KernelHost) -> None:
     async def work() -> None:
-        steering, turns = Steering(host.kernel, CONFIG, LOG), []
+        steering, other_tasks = Steering(host.kernel, CONFIG, LOG), []
         await steering.reconcile({}, "start")
-        asyncio.get_running_loop().call_soon(turns.append, "another task ran")
+        asyncio.get_running_loop().call_soon(other_tasks.append, "another task ran")
         for path in ("backup", "overlay"):
             for peer in ("berlin", "oslo"):
                 assert (await steering.override(peer, path)).paths[peer] == path
-        assert not turns
+        assert not other_tasks
 
-    run(host, work)
+    run_on_host(host, work)
 
 
-def test_override_before_first_reconcile_installs_all_routes(host: Host) -> None:
+def test_override_before_first_reconcile_installs_all_routes(host: KernelHost) -> None:
     async def work() -> None:
         outcome = await Steering(host.kernel, CONFIG, LOG).override("berlin", "backup")
-        assert outcome == Outcome(True, {"berlin": "backup", "oslo": "overlay"})
-        await assert_in_place(host, {"berlin": "backup"})
+        assert outcome == SteeringOutcome(True, {"berlin": "backup", "oslo": "overlay"})
+        await assert_routes_installed(host, {"berlin": "backup"})
 
-    run(host, work)
+    run_on_host(host, work)
 
 
-def test_override_via_missing_interface_fails_and_keeps_primary_route(host: Host) -> None:
+def test_override_via_missing_interface_fails_and_keeps_primary_route(host: KernelHost) -> None:
     async def work() -> None:
         steering = Steering(host.kernel, CONFIG, LOG)
         await steering.reconcile({}, "start")
@@ -526,10 +526,10 @@ def test_override_via_missing_interface_fails_and_keeps_primary_route(host: Host
         assert f"berlin is assigned to backup, {wording.ROUTE_IMPOSSIBLE}; it goes via overlay" in outcome.failed
         assert f"no override backup to berlin: interface backup0 {wording.INTERFACE_GONE}" in outcome.missing
 
-    run(host, work)
+    run_on_host(host, work)
 
 
-def test_failback_reinstalls_the_missing_primary_route(host: Host) -> None:
+def test_failback_reinstalls_the_missing_primary_route(host: KernelHost) -> None:
     async def work() -> None:
         steering = Steering(host.kernel, CONFIG, LOG)
         await steering.reconcile({"berlin": "backup"}, "start")
@@ -538,41 +538,41 @@ def test_failback_reinstalls_the_missing_primary_route(host: Host) -> None:
         outcome = await steering.override("berlin", "overlay")
         assert outcome.paths["berlin"] == "overlay"
 
-    run(host, work)
+    run_on_host(host, work)
 
 
-def test_restart_keeps_valid_routes_and_removes_stale_ones(host: Host) -> None:
+def test_restart_keeps_valid_routes_and_removes_stale_ones(host: KernelHost) -> None:
     async def work() -> None:
         await Steering(host.kernel, CONFIG, LOG).reconcile({"berlin": "backup"}, "first life")
-        ghost = Route(4, "10.99.0.9/32", 100, device="overlay0")
-        host.put_route(ghost, protocol=SETTINGS.protocol)
-        theirs = Route(4, "10.99.0.9/32", 50, device="overlay0")
-        host.put_route(theirs, protocol=STATIC)
+        leftover = Route(4, "10.99.0.9/32", 100, device="overlay0")
+        host.put_route(leftover, protocol=SETTINGS.protocol)
+        foreign = Route(4, "10.99.0.9/32", 50, device="overlay0")
+        host.put_route(foreign, protocol=STATIC)
         host.put_rule(Rule(4, 900, 901, protocol=SETTINGS.protocol))
         outcome = await Steering(host.kernel, CONFIG, LOG).reconcile({"berlin": "backup"}, "second life")
         assert outcome.changed
         assert outcome.paths == {"berlin": "backup", "oslo": "overlay"}
         assert outcome.drift == (
-            f"{wording.LEFT_BEHIND}: {ghost}",
+            f"{wording.LEFT_BEHIND}: {leftover}",
             f"{wording.LEFT_BEHIND}: IPv4 rule 900: from all lookup 901",
         )
-        await assert_in_place(host, {"berlin": "backup"})
-        assert (await host.kernel.routes()).foreign == {theirs}
-        assert {rule for rule in await host.kernel.rules() if rule.protocol == SETTINGS.protocol} == OURS
+        await assert_routes_installed(host, {"berlin": "backup"})
+        assert (await host.kernel.routes()).foreign == {foreign}
+        assert {rule for rule in await host.kernel.rules() if rule.protocol == SETTINGS.protocol} == OWN_RULES
 
-    run(host, work)
+    run_on_host(host, work)
 
 
-def test_our_leftover_routes_in_other_tables_are_removed_and_reported(host: Host) -> None:
+def test_our_leftover_routes_in_other_tables_are_removed_and_reported(host: KernelHost) -> None:
     strays = (
-        Stray(77, Route(4, "10.99.0.2/32", 10, device="overlay0")),
-        Stray(77, Route(4, "10.99.0.2/32", 9999, "unreachable")),
-        Stray(78, Route(6, "fd99::2/128", 100, device="overlay0")),
+        StrayRoute(77, Route(4, "10.99.0.2/32", 10, device="overlay0")),
+        StrayRoute(77, Route(4, "10.99.0.2/32", 9999, "unreachable")),
+        StrayRoute(78, Route(6, "fd99::2/128", 100, device="overlay0")),
     )
 
     async def work() -> None:
-        theirs = Route(4, "10.99.0.9/32", 50, device="overlay0")
-        host.put_route(theirs, protocol=STATIC, table=77)
+        foreign = Route(4, "10.99.0.9/32", 50, device="overlay0")
+        host.put_route(foreign, protocol=STATIC, table=77)
         for stray in strays:
             host.put_route(stray.route, protocol=SETTINGS.protocol, table=stray.table)
         assert await host.kernel.strays() == set(strays)
@@ -580,18 +580,18 @@ def test_our_leftover_routes_in_other_tables_are_removed_and_reported(host: Host
         assert (outcome.changed, outcome.failed) == (True, "")
         assert set(outcome.drift) == {f"{wording.LEFT_BEHIND}: {stray}" for stray in strays}
         assert await host.kernel.strays() == frozenset()
-        await assert_in_place(host, {})
+        await assert_routes_installed(host, {})
         again = await Steering(host.kernel, CONFIG, LOG).reconcile({}, "again")
-        assert again == Outcome(False, outcome.paths)
+        assert again == SteeringOutcome(False, outcome.paths)
 
         for stray in strays:
             host.put_route(stray.route, protocol=SETTINGS.protocol, table=stray.table)
         removed = await clear(host.kernel, CONFIG, overrides_only=False)
         assert {str(stray) for stray in strays} <= set(removed)
         assert await host.kernel.strays() == frozenset()
-        assert host.has_route(theirs, table=77), "another protocol's stays"
+        assert host.has_route(foreign, table=77), "another protocol's stays"
 
-    run(host, work)
+    run_on_host(host, work)
 
 
 @pytest.mark.parametrize(
@@ -604,161 +604,161 @@ def test_our_leftover_routes_in_other_tables_are_removed_and_reported(host: Host
     ],
     ids=["path", "gateway", "metric", "path6"],
 )
-def test_unconfigured_override_or_metric_is_removed_and_reported(host: Host, stale: Route) -> None:
+def test_unconfigured_override_or_metric_is_removed_and_reported(host: KernelHost, stale: Route) -> None:
     host.add_link("nobody0")
 
     async def work() -> None:
         await Steering(host.kernel, CONFIG, LOG).reconcile({}, "first life")
         host.put_route(stale, protocol=SETTINGS.protocol)
         steering = Steering(host.kernel, CONFIG, LOG)
-        assert await steering.standing_overrides() == {}
+        assert await steering.installed_overrides() == {}
         outcome = await steering.reconcile({}, "second life")
         assert outcome.drift == (f"{wording.LEFT_BEHIND}: {stale}",)
-        await assert_in_place(host, {})
+        await assert_routes_installed(host, {})
 
-        told: list[Outcome] = []
-        watch = asyncio.create_task(steering.watch(told.append))
+        outcomes: list[SteeringOutcome] = []
+        watch = asyncio.create_task(steering.watch(outcomes.append))
         try:
-            await at_rest(steering)
-            assert told == []
+            await wait_until_idle(steering)
+            assert outcomes == []
             host.put_route(stale, protocol=SETTINGS.protocol)
-            await eventually(lambda: told, "it is drift while we run, too")
-            assert told[-1].drift == (f"unexpected route with our protocol number: {stale}",)
-            assert told[-1].paths == {"berlin": "overlay", "oslo": "overlay"}
-            await assert_in_place(host, {})
+            await eventually(lambda: outcomes, "it is drift while we run, too")
+            assert outcomes[-1].drift == (f"unexpected route with our protocol number: {stale}",)
+            assert outcomes[-1].paths == {"berlin": "overlay", "oslo": "overlay"}
+            await assert_routes_installed(host, {})
         finally:
             watch.cancel()
 
-    run(host, work)
+    run_on_host(host, work)
 
 
-def test_restarted_agent_reads_existing_overrides_from_the_kernel(host: Host) -> None:
+def test_restarted_agent_reads_existing_overrides_from_the_kernel(host: KernelHost) -> None:
     async def work() -> None:
-        assert await Steering(host.kernel, CONFIG, LOG).standing_overrides() is None
+        assert await Steering(host.kernel, CONFIG, LOG).installed_overrides() is None
         await Steering(host.kernel, CONFIG, LOG).reconcile({"berlin": "backup"}, "first life")
-        standing = await Steering(host.kernel, CONFIG, LOG).standing_overrides()
-        assert standing == {"berlin": "backup"}
-        assert not (await Steering(host.kernel, CONFIG, LOG).reconcile(standing, "second life")).changed
+        overrides = await Steering(host.kernel, CONFIG, LOG).installed_overrides()
+        assert overrides == {"berlin": "backup"}
+        assert not (await Steering(host.kernel, CONFIG, LOG).reconcile(overrides, "second life")).changed
 
-    run(host, work)
+    run_on_host(host, work)
 
 
-def test_conflicting_foreign_route_is_reported_but_not_replaced(host: Host) -> None:
+def test_conflicting_foreign_route_is_reported_but_not_replaced(host: KernelHost) -> None:
     async def work() -> None:
-        theirs = Route(4, "10.99.0.2/32", 10, device="backup0")
-        host.put_route(theirs, protocol=STATIC)
+        foreign = Route(4, "10.99.0.2/32", 10, device="backup0")
+        host.put_route(foreign, protocol=STATIC)
         outcome = await Steering(host.kernel, CONFIG, LOG).reconcile({"berlin": "backup"}, "start")
         assert "another protocol's route conflicts with ours in table 5180" in outcome.failed
         assert outcome.paths == {"berlin": "", "oslo": "overlay"}
-        assert (await host.kernel.routes()).foreign == {theirs}
+        assert (await host.kernel.routes()).foreign == {foreign}
 
-    run(host, work)
+    run_on_host(host, work)
 
 
-def test_foreign_rule_that_captures_peer_traffic_is_named(host: Host) -> None:
+def test_foreign_rule_that_captures_peer_traffic_is_named(host: KernelHost) -> None:
     async def work() -> None:
         host.put_route(Route(4, "10.99.0.0/24", 1, device="backup0"), protocol=STATIC, table=77)
-        thief = Rule(4, 100, 77, protocol=STATIC)
-        host.put_rule(thief)
+        capturing_rule = Rule(4, 100, 77, protocol=STATIC)
+        host.put_rule(capturing_rule)
         outcome = await Steering(host.kernel, CONFIG, LOG).reconcile({}, "start")
         assert outcome.paths["oslo"] == ""
         assert "oslo (10.99.0.3) should go via overlay, but the kernel reports: dev backup0, table 77" in outcome.failed
-        assert f"perhaps because of {thief} (protocol 4, static)" in outcome.failed
+        assert f"perhaps because of {capturing_rule} (protocol 4, static)" in outcome.failed
 
-    run(host, work)
+    run_on_host(host, work)
 
 
 @pytest.mark.parametrize("destination", ["10.99.0.2/32", "192.168.20.0/25"], ids=["better metric", "more specific"])
-def test_foreign_route_that_outranks_ours_is_reported_but_kept(host: Host, destination: str) -> None:
-    theirs = Route(4, destination, 5, device="backup0")
-    which = "10.99.0.2" if destination.endswith("/32") else "192.168.20.0/24"
+def test_foreign_route_that_outranks_ours_is_reported_but_kept(host: KernelHost, destination: str) -> None:
+    foreign = Route(4, destination, 5, device="backup0")
+    address = "10.99.0.2" if destination.endswith("/32") else "192.168.20.0/24"
 
     async def work() -> None:
         steering = Steering(host.kernel, CONFIG, LOG)
         await steering.reconcile({}, "start")
-        host.put_route(theirs, protocol=STATIC)
+        host.put_route(foreign, protocol=STATIC)
         outcome = await steering.reconcile({}, "look")
         assert outcome.failed == (
-            f"berlin ({which}) should go via overlay, but the kernel reports: dev backup0, table 5180; perhaps "
-            f"because of another protocol's route in our table: {theirs}"
+            f"berlin ({address}) should go via overlay, but the kernel reports: dev backup0, table 5180; perhaps "
+            f"because of another protocol's route in our table: {foreign}"
         )
-        assert (await host.kernel.routes()).foreign == {theirs}
+        assert (await host.kernel.routes()).foreign == {foreign}
 
-    run(host, work)
+    run_on_host(host, work)
 
 
-def test_rule_capturing_a_prefix_is_reported_but_does_not_block_moves(host: Host) -> None:
+def test_rule_capturing_a_prefix_is_reported_but_does_not_block_moves(host: KernelHost) -> None:
     async def work() -> None:
         host.put_route(Route(4, "192.168.20.0/24", 1, device="backup0"), protocol=STATIC, table=77)
         steering = Steering(host.kernel, CONFIG, LOG)
         assert not (await steering.reconcile({}, "start")).failed
         host.put_rule(Rule(4, 100, 77, protocol=STATIC))
         outcome = await steering.reconcile({}, "look")
-        words = (
+        template = (
             "berlin (192.168.20.0/24) should go via {}, but the kernel reports: dev backup0, table 77; perhaps because"
         )
-        assert outcome.failed.startswith(f"{words.format('overlay')} of IPv4 rule 100")
+        assert outcome.failed.startswith(f"{template.format('overlay')} of IPv4 rule 100")
         assert outcome.paths == {"berlin": "overlay", "oslo": "overlay"}
         outcome = await steering.override("berlin", "backup")
-        assert outcome.failed.startswith(words.format("backup"))
+        assert outcome.failed.startswith(template.format("backup"))
         assert outcome.paths == {"berlin": "backup", "oslo": "overlay"}
 
-    run(host, work)
+    run_on_host(host, work)
 
 
-def test_watch_removes_our_route_when_it_appears_in_another_table(host: Host) -> None:
+def test_watch_removes_our_route_when_it_appears_in_another_table(host: KernelHost) -> None:
     """Restoring all routing tables can cause this. Routes of other protocols in that table must stay."""
-    ours, theirs = Route(4, "10.99.0.9/32", 7, device="backup0"), Route(4, "10.99.0.8/32", 7, device="backup0")
+    own_route, foreign = Route(4, "10.99.0.9/32", 7, device="backup0"), Route(4, "10.99.0.8/32", 7, device="backup0")
 
     async def work() -> None:
         steering = Steering(host.kernel, CONFIG, LOG)
-        told: list[Outcome] = []
+        outcomes: list[SteeringOutcome] = []
         await steering.reconcile({}, "start")
-        watch = asyncio.create_task(steering.watch(told.append))
+        watch = asyncio.create_task(steering.watch(outcomes.append))
         try:
-            await at_rest(steering)
-            host.put_route(theirs, protocol=STATIC, table=300)
+            await wait_until_idle(steering)
+            host.put_route(foreign, protocol=STATIC, table=300)
             for table in (300, 200):
-                await at_rest(steering)
-                told.clear()
-                host.put_route(ours, protocol=SETTINGS.protocol, table=table)
-                await eventually(lambda: told, "it is told")
-                assert told[-1].drift == (f"unexpected route with our protocol number: {ours} table {table}",)
-                assert not told[-1].failed
-                assert not host.has_route(ours, table)
-            assert host.has_route(theirs, 300)
+                await wait_until_idle(steering)
+                outcomes.clear()
+                host.put_route(own_route, protocol=SETTINGS.protocol, table=table)
+                await eventually(lambda: outcomes, "it is told")
+                assert outcomes[-1].drift == (f"unexpected route with our protocol number: {own_route} table {table}",)
+                assert not outcomes[-1].failed
+                assert not host.has_route(own_route, table)
+            assert host.has_route(foreign, 300)
         finally:
             watch.cancel()
 
-    run(host, work)
+    run_on_host(host, work)
 
 
-def test_watch_reports_when_a_capturing_rule_appears_and_disappears(host: Host) -> None:
+def test_watch_reports_when_a_capturing_rule_appears_and_disappears(host: KernelHost) -> None:
     async def work() -> None:
         host.put_route(Route(4, "10.99.0.0/24", 1, device="backup0"), protocol=STATIC, table=77)
         steering = Steering(host.kernel, CONFIG, LOG)
-        told: list[Outcome] = []
+        outcomes: list[SteeringOutcome] = []
         assert not (await steering.reconcile({}, "start")).failed
-        watch = asyncio.create_task(steering.watch(told.append))
+        watch = asyncio.create_task(steering.watch(outcomes.append))
         try:
-            await at_rest(steering)
-            assert told == []
+            await wait_until_idle(steering)
+            assert outcomes == []
             for family in (4, 6):
                 host.put_rule(Rule(family, 100, 77, protocol=STATIC))
-            await eventually(lambda: told, "a rule before ours is news")
-            assert "perhaps because of IPv4 rule 100: from all lookup 77 (protocol 4, static)" in told[-1].failed
+            await eventually(lambda: outcomes, "a rule before ours is news")
+            assert "perhaps because of IPv4 rule 100: from all lookup 77 (protocol 4, static)" in outcomes[-1].failed
             assert Rule(4, 100, 77, protocol=STATIC) in await host.kernel.rules(), "it is not ours to remove"
-            await at_rest(steering)
+            await wait_until_idle(steering)
             host.delete_rules_at(100)
-            await eventually(lambda: not told[-1].failed, "its end is news too")
-            assert told[-1].paths == {"berlin": "overlay", "oslo": "overlay"}
+            await eventually(lambda: not outcomes[-1].failed, "its end is news too")
+            assert outcomes[-1].paths == {"berlin": "overlay", "oslo": "overlay"}
         finally:
             watch.cancel()
 
-    run(host, work)
+    run_on_host(host, work)
 
 
-def test_ipv6_route_failure_does_not_block_ipv4_moves(host: Host) -> None:
+def test_ipv6_route_failure_does_not_block_ipv4_moves(host: KernelHost) -> None:
     config = Config(
         fleet="f",
         node="austin",
@@ -779,56 +779,58 @@ def test_ipv6_route_failure_does_not_block_ipv4_moves(host: Host) -> None:
             lookup = await host.kernel.lookup("10.99.0.2", "10.99.0.1")
             assert lookup.device == f"{path}0"
 
-    run(host, work)
+    run_on_host(host, work)
 
 
-def test_watch_repairs_external_changes_and_reports_them_once(host: Host) -> None:
+def test_watch_repairs_external_changes_and_reports_them_once(host: KernelHost) -> None:
     async def work() -> None:
         steering = Steering(host.kernel, CONFIG, LOG)
-        told: list[Outcome] = []
+        outcomes: list[SteeringOutcome] = []
         indexes: list[dict[str, int | None]] = []
         await steering.reconcile({"berlin": "backup"}, "start")
-        watch = asyncio.create_task(steering.watch(told.append, lambda seen: indexes.append(dict(seen))))
+        watch = asyncio.create_task(steering.watch(outcomes.append, lambda current: indexes.append(dict(current))))
         try:
             await eventually(lambda: indexes, "interfaces are told at the start")
-            await at_rest(steering)
-            assert told == []
+            await wait_until_idle(steering)
+            assert outcomes == []
 
             host.delete_rules_at(5180)
-            await eventually(lambda: told, "a removed rule is drift")
-            assert "rule 5180" in " ".join(told[-1].drift)
-            await assert_in_place(host, {"berlin": "backup"})
+            await eventually(lambda: outcomes, "a removed rule is drift")
+            assert "rule 5180" in " ".join(outcomes[-1].drift)
+            await assert_routes_installed(host, {"berlin": "backup"})
 
-            await at_rest(steering)
-            told.clear()
+            await wait_until_idle(steering)
+            outcomes.clear()
             host.flush_table()
-            await eventually(lambda: told, "a flushed table is drift")
-            assert "routes to 10.99.0.2/32 were missing or changed: metric 10, 100, 500, 9999" in told[-1].drift
-            await assert_in_place(host, {"berlin": "backup"})
+            await eventually(lambda: outcomes, "a flushed table is drift")
+            assert "routes to 10.99.0.2/32 were missing or changed: metric 10, 100, 500, 9999" in outcomes[-1].drift
+            await assert_routes_installed(host, {"berlin": "backup"})
 
-            await at_rest(steering)
-            told.clear()
+            await wait_until_idle(steering)
+            outcomes.clear()
             before = indexes[-1]
             host.remove_link("overlay0")
-            await eventually(lambda: told, "a path that changed is told")
-            assert told[-1].paths == {"berlin": "backup", "oslo": "backup"}
-            assert told[-1].drift == ()
+            await eventually(lambda: outcomes, "a path that changed is told")
+            assert outcomes[-1].paths == {"berlin": "backup", "oslo": "backup"}
+            assert outcomes[-1].drift == ()
             assert indexes[-1] == {**before, "overlay": None}
 
-            await at_rest(steering)
-            told.clear()
+            await wait_until_idle(steering)
+            outcomes.clear()
             host.add_link("overlay0")
-            await eventually(lambda: told and told[-1].paths["oslo"] == "overlay", "the first rung comes back at once")
-            assert told[-1].drift == ()
+            await eventually(
+                lambda: outcomes and outcomes[-1].paths["oslo"] == "overlay", "the first rung comes back at once"
+            )
+            assert outcomes[-1].drift == ()
             assert indexes[-1]["overlay"] not in (None, before["overlay"])
-            await assert_in_place(host, {"berlin": "backup"})
+            await assert_routes_installed(host, {"berlin": "backup"})
         finally:
             watch.cancel()
 
-    run(host, work)
+    run_on_host(host, work)
 
 
-def test_routes_lost_with_a_stopped_tunnels_address_are_not_drift(host: Host) -> None:
+def test_routes_lost_with_a_stopped_tunnels_address_are_not_drift(host: KernelHost) -> None:
     """`tailscale down` keeps the interface but removes its addresses."""
 
     async def work() -> None:
@@ -836,57 +838,57 @@ def test_routes_lost_with_a_stopped_tunnels_address_are_not_drift(host: Host) ->
         host.add_link("overlay0", ("100.64.0.1",))
         steering = Steering(host.kernel, CONFIG, LOG)
         await steering.reconcile({}, "start")
-        host.take_addresses("overlay0")
+        host.flush_addresses("overlay0")
         outcome = await steering.reconcile({}, "recheck")
         assert (outcome.changed, outcome.drift) == (True, ())
-        await assert_in_place(host, {})
+        await assert_routes_installed(host, {})
         host.flush_table()
         assert (await steering.reconcile({}, "recheck")).drift
 
-    run(host, work)
+    run_on_host(host, work)
 
 
 @pytest.mark.parametrize("address", ["10.99.0.1", "fd99::1"])
-def test_lost_service_address_is_reported_and_routes_return_with_it(host: Host, address: str) -> None:
+def test_lost_service_address_is_reported_and_routes_return_with_it(host: KernelHost, address: str) -> None:
     async def work() -> None:
         steering = Steering(host.kernel, CONFIG, LOG)
-        told: list[Outcome] = []
+        outcomes: list[SteeringOutcome] = []
         await steering.reconcile({"berlin": "backup"}, "start")
-        watch = asyncio.create_task(steering.watch(told.append))
+        watch = asyncio.create_task(steering.watch(outcomes.append))
         try:
-            await at_rest(steering)
-            assert told == []
+            await wait_until_idle(steering)
+            assert outcomes == []
             host.remove_address(address)
-            await eventually(lambda: told and told[-1].failed, "its end is told")
+            await eventually(lambda: outcomes and outcomes[-1].failed, "its end is told")
             host.add_address(address)
-            await eventually(lambda: not told[-1].failed, "its return is news: nobody waits for the next look")
-            await assert_in_place(host, {"berlin": "backup"})
+            await eventually(lambda: not outcomes[-1].failed, "its return is news: nobody waits for the next look")
+            await assert_routes_installed(host, {"berlin": "backup"})
         finally:
             watch.cancel()
 
-    run(host, work)
+    run_on_host(host, work)
 
 
-def test_clear_removes_overrides_or_all_routes_but_never_foreign_ones(host: Host) -> None:
+def test_clear_removes_overrides_or_all_routes_but_never_foreign_ones(host: KernelHost) -> None:
     async def work() -> None:
-        theirs = Route(4, "10.99.0.9/32", 50, device="overlay0")
-        host.put_route(theirs, protocol=STATIC)
+        foreign = Route(4, "10.99.0.9/32", 50, device="overlay0")
+        host.put_route(foreign, protocol=STATIC)
         before = await host.kernel.rules()
         steering = Steering(host.kernel, CONFIG, LOG)
         await steering.reconcile({"oslo": "backup"}, "start")
         assert await steering.clear(overrides_only=True) == ["10.99.0.3/32 via 10.8.0.3 dev backup0 metric 10"]
-        await assert_in_place(host, {})
+        await assert_routes_installed(host, {})
         removed = await steering.clear(overrides_only=False)
-        assert len(removed) == len(OURS) + len(wanted(CONFIG, UP, {}).routes)
+        assert len(removed) == len(OWN_RULES) + len(wanted_routes(CONFIG, UP, {}).routes)
         table = await host.kernel.routes()
-        assert (table.ours, table.foreign) == (frozenset(), {theirs})
+        assert (table.own, table.foreign) == (frozenset(), {foreign})
         assert await host.kernel.rules() == before
         assert await steering.clear(overrides_only=False) == []
 
-    run(host, work)
+    run_on_host(host, work)
 
 
-def test_disabled_steering_removes_its_routes_and_adds_none(host: Host) -> None:
+def test_disabled_steering_removes_its_routes_and_adds_none(host: KernelHost) -> None:
     async def work() -> None:
         await Steering(host.kernel, CONFIG, LOG).reconcile({}, "on")
         off = Config(
@@ -901,10 +903,10 @@ def test_disabled_steering_removes_its_routes_and_adds_none(host: Host) -> None:
         )
         steering = Steering(host.kernel, off, LOG)
         assert (await steering.reconcile({}, "off")).changed
-        assert (await host.kernel.routes()).ours == frozenset()
+        assert (await host.kernel.routes()).own == frozenset()
         assert not {rule for rule in await host.kernel.rules() if rule.protocol == SETTINGS.protocol}
         outcome = await steering.override("berlin", "backup")
         assert not outcome.changed
-        assert (await host.kernel.routes()).ours == frozenset()
+        assert (await host.kernel.routes()).own == frozenset()
 
-    run(host, work)
+    run_on_host(host, work)

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from contract.tls_server import issue
+from contract.tls_server import issue_certificate
 from vagus_agent import config
 from vagus_agent.collectors import kubernetes
 from vagus_agent.uplink import report
@@ -39,9 +39,9 @@ users:
 @pytest.fixture(scope="module")
 def credentials(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("credentials")
-    issue(folder, "server-ca", 1, ca=True)
+    issue_certificate(folder, "server-ca", 1, ca=True)
     for name in ("client-kube-proxy", "server"):
-        issue(folder, name, 1, "server-ca")
+        issue_certificate(folder, name, 1, "server-ca")
     return folder
 
 
@@ -49,15 +49,15 @@ def credentials(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def probe(credentials: Path, monkeypatch: pytest.MonkeyPatch) -> kubernetes.KubernetesProbe:
     (credentials / "kubeconfig").touch()
     monkeypatch.setenv("CREDENTIALS_DIRECTORY", str(credentials))
-    return kubernetes.KubernetesProbe(config.Kubernetes())
+    return kubernetes.KubernetesProbe(config.KubernetesConfig())
 
 
-def first_report(probe: kubernetes.KubernetesProbe, folder: Path, kubeconfig: str, answer: bytes) -> Kubernetes:
+def first_report(probe: kubernetes.KubernetesProbe, folder: Path, kubeconfig: str, response: bytes) -> Kubernetes:
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
             await reader.readuntil(b"\r\n\r\n")
-            writer.write(answer)
-            await (writer.drain() if answer else reader.read())
+            writer.write(response)
+            await (writer.drain() if response else reader.read())
         finally:
             writer.close()
 
@@ -66,25 +66,25 @@ def first_report(probe: kubernetes.KubernetesProbe, folder: Path, kubeconfig: st
         context.load_cert_chain(folder / "server.crt", folder / "server.key")
         async with await asyncio.start_server(serve, "127.0.0.1", 0, ssl=context) as server, asyncio.timeout(60):
             (folder / "kubeconfig").write_text(kubeconfig.replace("PORT", str(server.sockets[0].getsockname()[1])))
-            running = asyncio.ensure_future(probe.run())
-            while (found := probe.take(0.0)) is None:
-                assert not running.done(), running.exception()
+            task = asyncio.ensure_future(probe.run())
+            while (result := probe.pop_update(0.0)) is None:
+                assert not task.done(), task.exception()
                 await asyncio.sleep(0.01)
-            running.cancel()
+            task.cancel()
             await asyncio.sleep(0.02)
-            return found
+            return result
 
     return asyncio.run(run())
 
 
 def test_probe_uses_systemd_credentials_and_rarely_repeats_unchanged_nodes(probe, credentials) -> None:
-    found = first_report(probe, credentials, K3S, ONE_NODE)
-    assert found == Kubernetes(nodes=(KubernetesNode(name="pi", ready=False),))
-    assert [probe.take(KUBERNETES_REPEAT_S - 1), probe.take(KUBERNETES_REPEAT_S)] == [None, found]
+    result = first_report(probe, credentials, K3S, ONE_NODE)
+    assert result == Kubernetes(nodes=(KubernetesNode(name="pi", ready=False),))
+    assert [probe.pop_update(KUBERNETES_REPEAT_S - 1), probe.pop_update(KUBERNETES_REPEAT_S)] == [None, result]
 
 
 @pytest.mark.parametrize(
-    ("kubeconfig", "words"),
+    ("kubeconfig", "expected"),
     [
         ("missing", "did not exist when the agent started"),
         ("", "names no server"),
@@ -102,12 +102,12 @@ def test_probe_uses_systemd_credentials_and_rarely_repeats_unchanged_nodes(probe
     ],
     ids=lambda each: each[-20:].strip().replace("\0", ""),
 )
-def test_invalid_kubeconfig_is_reported_as_an_error(probe, credentials, kubeconfig: str, words: str) -> None:
-    assert words in first_report(probe, credentials, kubeconfig, ONE_NODE).error
+def test_invalid_kubeconfig_is_reported_as_an_error(probe, credentials, kubeconfig: str, expected: str) -> None:
+    assert expected in first_report(probe, credentials, kubeconfig, ONE_NODE).error
 
 
 @pytest.mark.parametrize(
-    ("answer", "words"),
+    ("response", "expected"),
     [
         (OK + b"<html>", "does not answer with a list of Nodes"),
         (OK + b'{"metadata": {}, "items": [7]}', "does not answer with a list of Nodes"),
@@ -117,14 +117,14 @@ def test_invalid_kubeconfig_is_reported_as_an_error(probe, credentials, kubeconf
     ],
 )
 def test_invalid_api_server_response_is_reported_as_an_error(
-    probe, credentials, monkeypatch, answer: bytes, words: str
+    probe, credentials, monkeypatch, response: bytes, expected: str
 ) -> None:
-    monkeypatch.setattr(kubernetes, "_TIMEOUT_S", 60.0 if answer else 0.2)
-    assert words in first_report(probe, credentials, K3S, answer).error
+    monkeypatch.setattr(kubernetes, "_TIMEOUT_S", 60.0 if response else 0.2)
+    assert expected in first_report(probe, credentials, K3S, response).error
 
 
 def test_kubernetes_nodes_are_omitted_if_report_would_be_too_large() -> None:
-    payload, nodes = report.payload(build.report("a")), Kubernetes(nodes=(KubernetesNode(name="a"),))
+    payload, nodes = report.encode_report(build.report("a")), Kubernetes(nodes=(KubernetesNode(name="a"),))
     assert decode(report.with_nodes(payload, nodes), Report) == build.report("a", kubernetes=nodes)
     full = payload.ljust(MAX_PAYLOAD - 10)
     assert report.with_nodes(full, nodes) == full

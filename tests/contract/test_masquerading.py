@@ -59,6 +59,6 @@ def test_ipv6_masquerading_follows_the_kernels_rules(
     with closing(Netns()) as node:
         node.run("sh", "-ec", rules)
         with node.inside():
-            *ipv4, ipv6 = flannel.networks(str(tmp_path))
+            *ipv4, ipv6 = flannel.read_networks(str(tmp_path))
     assert ipv6.masquerades is masqueraded
     assert all(network.masquerades is ("IPMASQ=true" in subnet_env) for network in ipv4)

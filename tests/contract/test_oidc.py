@@ -14,50 +14,52 @@ import pytest
 from joserfc import jwt
 from joserfc.jwk import OctKey
 
-from contract.clients import OURS, problem, signed_in
-from contract.fleet_samples import Running
-from contract.oidc_standin import CLIENT, NAME, SECRET, Standin, new_key, settings
-from vagus_controller.api.auth import COOKIE
+from contract.clients import PAGE_HEADERS, assert_problem, signed_in
+from contract.fleet_samples import ApiServer
+from contract.oidc_standin import CLIENT_ID, CLIENT_SECRET, PUBLIC_URL, FakeOidcProvider, new_key, oidc_settings
+from vagus_controller.api.auth import SESSION_COOKIE
 from vagus_controller.api.oidc import COOKIE as LEAVING
-from vagus_controller.api.oidc import name_of, role_of
-from vagus_controller.config import Oidc
-from vagus_lab.polling import PATIENCE_S
+from vagus_controller.api.oidc import name_from_claims, role_from_claims
+from vagus_controller.config import OidcConfig
+from vagus_lab.polling import DEFAULT_TIMEOUT_S
 from vagus_runtime.settings import ConfigError
 
 
 @pytest.fixture
-def standin() -> Iterator[Standin]:
-    with Standin() as standin:
-        yield standin
+def provider() -> Iterator[FakeOidcProvider]:
+    with FakeOidcProvider() as provider:
+        yield provider
 
 
 @pytest.fixture
-def running(standin: Standin, tmp_path: Path) -> Iterator[Running]:
-    with Running(tmp_path / "vagus.db", **settings(standin, tmp_path)) as running:
-        yield running
+def api_server(provider: FakeOidcProvider, tmp_path: Path) -> Iterator[ApiServer]:
+    with ApiServer(tmp_path / "vagus.db", **oidc_settings(provider, tmp_path)) as api_server:
+        yield api_server
 
 
-def there_and_back(running: Running, client: httpx.Client, wanted: str = "") -> httpx.Response:
+def follow_sign_in(api_server: ApiServer, client: httpx.Client, next_url: str = "") -> httpx.Response:
     """Follow the sign-in redirects to the provider and back like a browser, and return the last response."""
-    left = client.get("/login/oidc", params={"next": wanted} if wanted else None)
-    if left.status_code != 303:
-        return left
-    sent = httpx.get(left.headers["location"])
-    back = sent.headers["location"]
-    assert back.startswith(f"{NAME}/login/oidc/callback?")
-    return client.get(back.removeprefix(NAME))
+    redirect = client.get("/login/oidc", params={"next": next_url} if next_url else None)
+    if redirect.status_code != 303:
+        return redirect
+    authorized = httpx.get(redirect.headers["location"])
+    callback = authorized.headers["location"]
+    assert callback.startswith(f"{PUBLIC_URL}/login/oidc/callback?")
+    return client.get(callback.removeprefix(PUBLIC_URL))
 
 
 @pytest.fixture
-def client(running: Running) -> Iterator[httpx.Client]:
-    with httpx.Client(base_url=running.url, timeout=PATIENCE_S) as client:
+def client(api_server: ApiServer) -> Iterator[httpx.Client]:
+    with httpx.Client(base_url=api_server.url, timeout=DEFAULT_TIMEOUT_S) as client:
         yield client
 
 
-def test_oidc_operator_can_sign_in_and_send_commands(running: Running, client: httpx.Client, standin: Standin) -> None:
+def test_oidc_operator_can_sign_in_and_send_commands(
+    api_server: ApiServer, client: httpx.Client, provider: FakeOidcProvider
+) -> None:
     assert "Sign in with 127.0.0.1" in client.get("/login").text
-    answer = there_and_back(running, client, "/events?subject=a")
-    assert (answer.status_code, answer.headers["location"]) == (303, "/events?subject=a")
+    response = follow_sign_in(api_server, client, "/events?subject=a")
+    assert (response.status_code, response.headers["location"]) == (303, "/events?subject=a")
     assert LEAVING not in client.cookies
     me = client.get("/api/v1/me").json()
     assert (me["name"], me["role"], me["origin"], me["has_password"]) == (
@@ -66,10 +68,10 @@ def test_oidc_operator_can_sign_in_and_send_commands(running: Running, client: h
         "oidc",
         False,
     )
-    body = {"pair": running.operator.view.pairs[0].name}
-    assert client.post("/api/v1/failback", json=body, headers=OURS).status_code == 202
-    assert running.operator.asked[0][2] == "ines@example.org"
-    assert running.audited[0][:4] == (
+    body = {"pair": api_server.operator.view.pairs[0].name}
+    assert client.post("/api/v1/failback", json=body, headers=PAGE_HEADERS).status_code == 202
+    assert api_server.operator.calls[0][2] == "ines@example.org"
+    assert api_server.audit_log[0][:4] == (
         "ines@example.org",
         "sign-in",
         "user ines@example.org",
@@ -77,66 +79,70 @@ def test_oidc_operator_can_sign_in_and_send_commands(running: Running, client: h
     )
 
 
-def test_oidc_viewer_cannot_send_commands(running: Running, client: httpx.Client, standin: Standin) -> None:
-    standin.claims["email"] = "vera@example.org"
-    assert there_and_back(running, client).headers["location"] == "/"
-    body = {"pair": running.operator.view.pairs[0].name}
-    problem(client.post("/api/v1/failback", json=body, headers=OURS), 403)
-    assert running.operator.asked == []
+def test_oidc_viewer_cannot_send_commands(
+    api_server: ApiServer, client: httpx.Client, provider: FakeOidcProvider
+) -> None:
+    provider.claims["email"] = "vera@example.org"
+    assert follow_sign_in(api_server, client).headers["location"] == "/"
+    body = {"pair": api_server.operator.view.pairs[0].name}
+    assert_problem(client.post("/api/v1/failback", json=body, headers=PAGE_HEADERS), 403)
+    assert api_server.operator.calls == []
 
 
 @pytest.mark.parametrize(
     "claims", [{"email": "mallory@example.org"}, {"email_verified": False}, {"email": {"ines@example.org": 1}}]
 )
 def test_oidc_user_without_a_role_is_rejected(
-    running: Running, client: httpx.Client, standin: Standin, claims: dict[str, Any]
+    api_server: ApiServer, client: httpx.Client, provider: FakeOidcProvider, claims: dict[str, Any]
 ) -> None:
-    standin.claims |= claims
-    answer = there_and_back(running, client)
-    assert answer.status_code == 403
-    assert "have no viewer or operator" in answer.text
-    assert COOKIE not in client.cookies
+    provider.claims |= claims
+    response = follow_sign_in(api_server, client)
+    assert response.status_code == 403
+    assert "have no viewer or operator" in response.text
+    assert SESSION_COOKIE not in client.cookies
 
 
-def test_providers_refusal_reason_is_shown_escaped(running: Running, client: httpx.Client, standin: Standin) -> None:
-    standin.refusal = "not at <b>night</b>"
-    answer = there_and_back(running, client)
-    assert answer.status_code == 403
-    assert "not at &lt;b&gt;night&lt;/b&gt;" in answer.text
+def test_providers_refusal_reason_is_shown_escaped(
+    api_server: ApiServer, client: httpx.Client, provider: FakeOidcProvider
+) -> None:
+    provider.refusal = "not at <b>night</b>"
+    response = follow_sign_in(api_server, client)
+    assert response.status_code == 403
+    assert "not at &lt;b&gt;night&lt;/b&gt;" in response.text
 
 
 def test_deeply_nested_cookie_is_refused(client: httpx.Client) -> None:
     cookie = (b'{"x":' + b"[" * 20_000).hex()
-    answer = client.get("/login/oidc/callback", headers={"Cookie": f"{LEAVING}={cookie}"})
-    assert answer.status_code == 403
-    assert "did not start in this browser" in answer.text
+    response = client.get("/login/oidc/callback", headers={"Cookie": f"{LEAVING}={cookie}"})
+    assert response.status_code == 403
+    assert "did not start in this browser" in response.text
 
 
-def other_key(standin: Standin, claims: dict[str, Any]) -> str:
-    return standin.sign(claims, new_key())
+def signed_with_other_key(provider: FakeOidcProvider, claims: dict[str, Any]) -> str:
+    return provider.sign(claims, new_key())
 
 
-def unsigned(_standin: Standin, claims: dict[str, Any]) -> str:
+def unsigned(_provider: FakeOidcProvider, claims: dict[str, Any]) -> str:
     parts = [
         base64.urlsafe_b64encode(json.dumps(part).encode()).decode().rstrip("=") for part in ({"alg": "none"}, claims)
     ]
     return ".".join([*parts, ""])
 
 
-def by_our_secret(_standin: Standin, claims: dict[str, Any]) -> str:
-    return jwt.encode({"alg": "HS256"}, claims, OctKey.import_key(SECRET))
+def signed_with_client_secret(_provider: FakeOidcProvider, claims: dict[str, Any]) -> str:
+    return jwt.encode({"alg": "HS256"}, claims, OctKey.import_key(CLIENT_SECRET))
 
 
-def by_its_public_key(standin: Standin, claims: dict[str, Any]) -> str:
+def signed_with_public_key(provider: FakeOidcProvider, claims: dict[str, Any]) -> str:
     """Forge a token by algorithm confusion: use the provider's public key as an HMAC secret."""
     return jwt.encode(
-        {"alg": "HS256", "kid": standin.key.kid}, claims, OctKey.import_key(standin.key.as_bytes(private=False))
+        {"alg": "HS256", "kid": provider.key.kid}, claims, OctKey.import_key(provider.key.as_bytes(private=False))
     )
 
 
-def changed(**how: Any) -> Callable[[Standin, dict[str, Any]], str]:
-    def change(standin: Standin, claims: dict[str, Any]) -> str:
-        return standin.sign({key: value for key, value in (claims | how).items() if value is not None})
+def with_claims(**overrides: Any) -> Callable[[FakeOidcProvider, dict[str, Any]], str]:
+    def change(provider: FakeOidcProvider, claims: dict[str, Any]) -> str:
+        return provider.sign({key: value for key, value in (claims | overrides).items() if value is not None})
 
     return change
 
@@ -144,19 +150,19 @@ def changed(**how: Any) -> Callable[[Standin, dict[str, Any]], str]:
 @pytest.mark.parametrize(
     "forge",
     [
-        other_key,
+        signed_with_other_key,
         unsigned,
-        by_our_secret,
-        by_its_public_key,
-        changed(nonce="another"),
-        changed(nonce=None),
-        changed(aud="another client"),
-        changed(aud=[CLIENT, "another client"], azp="another client"),
-        changed(iss="http://another.example"),
-        changed(exp=int(time.time()) - 3600),
-        changed(exp=None),
-        changed(sub=None),
-        changed(iat=int(time.time()) + 3600),
+        signed_with_client_secret,
+        signed_with_public_key,
+        with_claims(nonce="another"),
+        with_claims(nonce=None),
+        with_claims(aud="another client"),
+        with_claims(aud=[CLIENT_ID, "another client"], azp="another client"),
+        with_claims(iss="http://another.example"),
+        with_claims(exp=int(time.time()) - 3600),
+        with_claims(exp=None),
+        with_claims(sub=None),
+        with_claims(iat=int(time.time()) + 3600),
         lambda _standin, _claims: "garbage",
     ],
     ids=[
@@ -174,98 +180,105 @@ def changed(**how: Any) -> Callable[[Standin, dict[str, Any]], str]:
 )
 @pytest.mark.filterwarnings("ignore::joserfc.errors.SecurityWarning")
 def test_forged_or_invalid_id_tokens_are_rejected(
-    running: Running, client: httpx.Client, standin: Standin, forge: Callable[[Standin, dict[str, Any]], str]
+    api_server: ApiServer,
+    client: httpx.Client,
+    provider: FakeOidcProvider,
+    forge: Callable[[FakeOidcProvider, dict[str, Any]], str],
 ) -> None:
-    standin.forge = lambda claims: forge(standin, claims)
-    answer = there_and_back(running, client)
-    assert answer.status_code == 502
-    assert "did not respond as expected" in answer.text
-    assert COOKIE not in client.cookies
-    problem(client.get("/api/v1/me"), 401)
+    provider.forge = lambda claims: forge(provider, claims)
+    response = follow_sign_in(api_server, client)
+    assert response.status_code == 502
+    assert "did not respond as expected" in response.text
+    assert SESSION_COOKIE not in client.cookies
+    assert_problem(client.get("/api/v1/me"), 401)
 
 
 def test_callback_without_matching_sign_in_attempt_is_rejected(
-    running: Running, client: httpx.Client, standin: Standin
+    api_server: ApiServer, client: httpx.Client, provider: FakeOidcProvider
 ) -> None:
     """Covers a callback from another browser, a replayed callback and an expired one."""
-    left = client.get("/login/oidc")
-    back = httpx.get(left.headers["location"]).headers["location"].removeprefix(NAME)
-    with httpx.Client(base_url=running.url) as victim:
-        assert "did not start in this browser" in victim.get(back).text
+    redirect = client.get("/login/oidc")
+    callback = httpx.get(redirect.headers["location"]).headers["location"].removeprefix(PUBLIC_URL)
+    with httpx.Client(base_url=api_server.url) as victim:
+        assert "did not start in this browser" in victim.get(callback).text
         victim.get("/login/oidc")
-        assert "another sign-in attempt" in victim.get(back).text
-        assert COOKIE not in victim.cookies
-    kept = client.cookies[LEAVING]
-    assert client.get(back).status_code == 303
+        assert "another sign-in attempt" in victim.get(callback).text
+        assert SESSION_COOKIE not in victim.cookies
+    state_cookie = client.cookies[LEAVING]
+    assert client.get(callback).status_code == 303
     client.cookies.clear()
-    again = client.get(back, headers={"Cookie": f"{LEAVING}={kept}"})
-    assert again.status_code == 502
-    late = json.loads(bytes.fromhex(kept))
-    late["at"] -= 601
-    cookie = {"Cookie": f"{LEAVING}={json.dumps(late).encode().hex()}"}
-    assert "timed out" in client.get(back, headers=cookie).text
-    assert "did not start in this browser" in client.get(back, headers={"Cookie": f"{LEAVING}=zz"}).text
+    replayed = client.get(callback, headers={"Cookie": f"{LEAVING}={state_cookie}"})
+    assert replayed.status_code == 502
+    expired = json.loads(bytes.fromhex(state_cookie))
+    expired["at"] -= 601
+    cookie = {"Cookie": f"{LEAVING}={json.dumps(expired).encode().hex()}"}
+    assert "timed out" in client.get(callback, headers=cookie).text
+    assert "did not start in this browser" in client.get(callback, headers={"Cookie": f"{LEAVING}=zz"}).text
 
 
-def test_provider_keys_are_refetched_after_rotation(running: Running, client: httpx.Client, standin: Standin) -> None:
-    assert there_and_back(running, client).status_code == 303
-    standin.key = new_key()
-    standin.public = [standin.key]
-    assert there_and_back(running, client).status_code == 303
-    assert standin.asked.count("/keys") == 2
-    assert standin.asked.count("/.well-known/openid-configuration") == 1
+def test_provider_keys_are_refetched_after_rotation(
+    api_server: ApiServer, client: httpx.Client, provider: FakeOidcProvider
+) -> None:
+    assert follow_sign_in(api_server, client).status_code == 303
+    provider.key = new_key()
+    provider.public_keys = [provider.key]
+    assert follow_sign_in(api_server, client).status_code == 303
+    assert provider.requested_paths.count("/keys") == 2
+    assert provider.requested_paths.count("/.well-known/openid-configuration") == 1
 
 
-def test_role_can_come_from_groups_in_userinfo(standin: Standin, tmp_path: Path) -> None:
-    http = settings(standin, tmp_path, claim="groups", operators=("admins",), viewers=("*",))
-    standin.userinfo = {"groups": ["users", "admins"]}
-    with Running(tmp_path / "vagus.db", **http) as running, httpx.Client(base_url=running.url) as client:
-        assert there_and_back(running, client).status_code == 303
+def test_role_can_come_from_groups_in_userinfo(provider: FakeOidcProvider, tmp_path: Path) -> None:
+    http = oidc_settings(provider, tmp_path, claim="groups", operators=("admins",), viewers=("*",))
+    provider.userinfo = {"groups": ["users", "admins"]}
+    with ApiServer(tmp_path / "vagus.db", **http) as api_server, httpx.Client(base_url=api_server.url) as client:
+        assert follow_sign_in(api_server, client).status_code == 303
         assert client.get("/api/v1/me").json()["role"] == "operator"
-        standin.userinfo = {"groups": "users"}
-        assert there_and_back(running, client).status_code == 303
+        provider.userinfo = {"groups": "users"}
+        assert follow_sign_in(api_server, client).status_code == 303
         assert client.get("/api/v1/me").json()["role"] == "viewer"
 
 
-def test_changing_oidc_settings_revokes_its_sessions_and_tokens(standin: Standin, tmp_path: Path) -> None:
-    http = settings(standin, tmp_path)
-    with Running(tmp_path / "vagus.db", **http) as running, httpx.Client(base_url=running.url) as client:
-        there_and_back(running, client)
-        session = {"Cookie": f"{COOKIE}={client.cookies[COOKIE]}"}
-        secret = client.post("/api/v1/tokens", json={"name": "ci"}, headers=OURS).json()["secret"]
+def test_changing_oidc_settings_revokes_its_sessions_and_tokens(provider: FakeOidcProvider, tmp_path: Path) -> None:
+    http = oidc_settings(provider, tmp_path)
+    with ApiServer(tmp_path / "vagus.db", **http) as api_server, httpx.Client(base_url=api_server.url) as client:
+        follow_sign_in(api_server, client)
+        session = {"Cookie": f"{SESSION_COOKIE}={client.cookies[SESSION_COOKIE]}"}
+        secret = client.post("/api/v1/tokens", json={"name": "ci"}, headers=PAGE_HEADERS).json()["secret"]
         token = {"Authorization": f"Bearer {secret}"}
     for http, status in (
-        (settings(standin, tmp_path), 200),
-        (settings(standin, tmp_path, operators=("bob@example.org",)), 401),
+        (oidc_settings(provider, tmp_path), 200),
+        (oidc_settings(provider, tmp_path, operators=("bob@example.org",)), 401),
         ({}, 401),
     ):
-        with Running(tmp_path / "vagus.db", **http) as running, httpx.Client(base_url=running.url) as client:
+        with ApiServer(tmp_path / "vagus.db", **http) as api_server, httpx.Client(base_url=api_server.url) as client:
             assert client.get("/api/v1/me", headers=session).status_code == status
             assert client.get("/api/v1/me", headers=token).status_code == status
 
 
 def test_unreachable_provider_or_issuer_mismatch_returns_502(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    with Standin() as standin:
-        http = settings(standin, tmp_path)
-    with Running(tmp_path / "vagus.db", **http) as running, httpx.Client(base_url=running.url) as client:
-        answer = client.get("/login/oidc")
-        assert answer.status_code == 502
-        assert "You can still sign in with a password" in answer.text
+    with FakeOidcProvider() as provider:
+        http = oidc_settings(provider, tmp_path)
+    with ApiServer(tmp_path / "vagus.db", **http) as api_server, httpx.Client(base_url=api_server.url) as client:
+        response = client.get("/login/oidc")
+        assert response.status_code == 502
+        assert "You can still sign in with a password" in response.text
         signed_in(client)
-    with Standin() as standin:
-        http = settings(standin, tmp_path, issuer=standin.issuer + "/")
-        with Running(tmp_path / "vagus.db", **http) as running, httpx.Client(base_url=running.url) as client:
+    with FakeOidcProvider() as provider:
+        http = oidc_settings(provider, tmp_path, issuer=provider.issuer + "/")
+        with ApiServer(tmp_path / "vagus.db", **http) as api_server, httpx.Client(base_url=api_server.url) as client:
             assert client.get("/login/oidc").status_code == 502
     assert "set http.oidc.issuer to that" in caplog.text
 
 
-def test_world_readable_client_secret_file_is_rejected(standin: Standin, running: Running, tmp_path: Path) -> None:
+def test_world_readable_client_secret_file_is_rejected(
+    provider: FakeOidcProvider, api_server: ApiServer, tmp_path: Path
+) -> None:
     (tmp_path / "oidc-secret").chmod(0o644)
     with pytest.raises(ConfigError, match="chmod 0640"):
-        Running(tmp_path / "another.db", **settings(standin, tmp_path))
+        ApiServer(tmp_path / "another.db", **oidc_settings(provider, tmp_path))
 
 
-OIDC = Oidc(issuer="https://id.example.org", client_id="vagus", operators=("a@b", "admins"), viewers=("v",))
+OIDC = OidcConfig(issuer="https://id.example.org", client_id="vagus", operators=("a@b", "admins"), viewers=("v",))
 
 
 @pytest.mark.parametrize(
@@ -280,7 +293,7 @@ OIDC = Oidc(issuer="https://id.example.org", client_id="vagus", operators=("a@b"
     ],
 )
 def test_audit_name_is_verified_email_or_qualified_by_issuer(claims: dict[str, Any], name: str) -> None:
-    assert name_of(OIDC, claims) == name
+    assert name_from_claims(OIDC, claims) == name
 
 
 @pytest.mark.parametrize(
@@ -298,5 +311,5 @@ def test_audit_name_is_verified_email_or_qualified_by_issuer(claims: dict[str, A
     ],
 )
 def test_role_is_derived_from_the_configured_claim(claim: str, claims: dict[str, Any], role: str | None) -> None:
-    oidc = Oidc(**{each: getattr(OIDC, each) for each in OIDC.__struct_fields__} | {"claim": claim})
-    assert role_of(oidc, claims) == role
+    oidc = OidcConfig(**{field: getattr(OIDC, field) for field in OIDC.__struct_fields__} | {"claim": claim})
+    assert role_from_claims(oidc, claims) == role

@@ -20,7 +20,7 @@ def test_root_does_not_follow_symlinks_in_a_service_folder(tmp_path, monkeypatch
         link.symlink_to(other)
         os.lchown(link, 4242, 4242)
     os.chown(folder, 4242, 4242)
-    with pytest.raises(text.Unusable, match="root does not follow"):
+    with pytest.raises(text.UnusableFile, match="root does not follow"):
         text.read(folder / "token")
     durable.write(folder / "token", b"new")
     assert (other.read_text(), other.stat().st_uid) == ("root's", 0)

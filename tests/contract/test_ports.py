@@ -15,20 +15,20 @@ import pytest
 from msgspec.structs import replace
 
 from contract.netns import Netns
-from vagus_agent.config import Check, Config, Mqtt
+from vagus_agent.config import CheckConfig, Config, MqttConfig
 from vagus_agent.ports import findings, syn, usage
-from vagus_agent.ports.proof import Outcome, Target
+from vagus_agent.ports.proof import PortTarget, SynOutcome
 from vagus_agent.ports.service import read_firewall
-from vagus_lab.polling import PATIENCE_S
+from vagus_lab.polling import DEFAULT_TIMEOUT_S
 from vagus_protocol.messages import Etcd, EtcdMember
 
-FOUR, SIX = Target("10.99.0.1", "10.99.0.2", 2380), Target("fd76::1", "fd76::2", 2380)
-Hosts = tuple[Netns, Netns, socket.socket]
-families = pytest.mark.parametrize("target", [FOUR, SIX], ids=["IPv4", "IPv6"])
+IPV4_TARGET, IPV6_TARGET = PortTarget("10.99.0.1", "10.99.0.2", 2380), PortTarget("fd76::1", "fd76::2", 2380)
+HostPair = tuple[Netns, Netns, socket.socket]
+both_families = pytest.mark.parametrize("target", [IPV4_TARGET, IPV6_TARGET], ids=["IPv4", "IPv6"])
 
 
 @pytest.fixture
-def hosts() -> Iterator[Hosts]:
+def hosts() -> Iterator[HostPair]:
     """Yield the client host, the server host and its listening socket. Both hosts route over ts0."""
     with closing(Netns()) as client, closing(Netns()) as server:
         for device in ("ts0", "wg0"):
@@ -50,23 +50,24 @@ def hosts() -> Iterator[Hosts]:
             yield client, server, listener
 
 
-def expect(client: Netns, target: Target, interface: str, outcome: Outcome) -> None:
+def assert_probe_outcome(client: Netns, target: PortTarget, interface: str, outcome: SynOutcome) -> None:
     with client.inside():
         assert (
-            asyncio.run(syn.probe(target, interface, 0.1 if outcome is Outcome.UNANSWERED else PATIENCE_S)) is outcome
+            asyncio.run(syn.probe(target, interface, 0.1 if outcome is SynOutcome.UNANSWERED else DEFAULT_TIMEOUT_S))
+            is outcome
         )
 
 
-@families
-def test_syn_probe_never_reaches_the_listening_service(hosts: Hosts, target: Target) -> None:
+@both_families
+def test_syn_probe_never_reaches_the_listening_service(hosts: HostPair, target: PortTarget) -> None:
     client, _, listener = hosts
-    expect(client, target, "wg0", Outcome.OPEN)
-    expect(client, target._replace(port=2381), "wg0", Outcome.RESET)
+    assert_probe_outcome(client, target, "wg0", SynOutcome.OPEN)
+    assert_probe_outcome(client, target._replace(port=2381), "wg0", SynOutcome.RESET)
     assert not select.select([listener], [], [], 0.05)[0]
 
 
-def nft(rules: str, hook: str = "input", table: str = "mine") -> str:
-    return f"nft 'table inet {table} {{ chain c {{ type filter hook {hook} priority 0; {rules}; }}; }}'"
+def nft(rules: str, webhook: str = "input", table: str = "mine") -> str:
+    return f"nft 'table inet {table} {{ chain c {{ type filter hook {webhook} priority 0; {rules}; }}; }}'"
 
 
 def iptables(*rules: str) -> str:
@@ -74,12 +75,12 @@ def iptables(*rules: str) -> str:
 
 
 UFW = "ufw logging off; ufw allow in on ts0; ufw --force enable"
-DROP, RESET = Outcome.UNANSWERED, Outcome.RESET
+DROP, RESET = SynOutcome.UNANSWERED, SynOutcome.RESET
 FIREWALLS = [
     ("nftables", DROP, nft("policy drop; ct state established accept; iifname { lo, ts0 } accept")),
     ("nftables", DROP, nft("iifname != ts0 tcp dport 2379-2380 counter reject")),
     ("nftables", RESET, nft("iifname ts0 accept; meta l4proto tcp reject with tcp reset")),
-    ("nftables", Outcome.DENIED, nft("oifname wg0 tcp flags syn drop", "output")),
+    ("nftables", SynOutcome.DENIED, nft("oifname wg0 tcp flags syn drop", "output")),
     ("nftables", DROP, iptables("-P INPUT DROP", "-A INPUT -p tcp -j ACCEPT") + ";" + nft("iifname wg0 drop")),
     ("iptables", DROP, iptables("-A INPUT -i ts+ -j ACCEPT", "-P INPUT DROP")),
     ("iptables", RESET, iptables("-N x", "-A INPUT -j x", "-A x -i wg0 -p tcp -j REJECT --reject-with tcp-reset")),
@@ -89,28 +90,30 @@ FIREWALLS = [
 
 
 @pytest.mark.parametrize(("kind", "outcome", "setup"), FIREWALLS, ids=range(len(FIREWALLS)))
-@pytest.mark.parametrize(("target", "tunnel"), [(FOUR, True), (SIX, False)], ids=["IPv4 tunnel", "IPv6 LAN"])
+@pytest.mark.parametrize(
+    ("target", "tunnel"), [(IPV4_TARGET, True), (IPV6_TARGET, False)], ids=["IPv4 tunnel", "IPv6 LAN"]
+)
 def test_blocking_firewall_is_identified_and_suggested_command_opens_it(
-    hosts: Hosts, tmp_path: Path, target: Target, tunnel: bool, kind: str, outcome: Outcome, setup: str
+    hosts: HostPair, tmp_path: Path, target: PortTarget, tunnel: bool, kind: str, outcome: SynOutcome, setup: str
 ) -> None:
     client, server, _ = hosts
-    outgoing = outcome is Outcome.DENIED
+    outgoing = outcome is SynOutcome.DENIED
     host, other = (client, target.address) if outgoing else (server, target.source)
-    own = shutil.copytree("/etc/ufw", tmp_path / "ufw")
+    ufw_copy = shutil.copytree("/etc/ufw", tmp_path / "ufw")
 
     def shell(script: str) -> None:
-        host.run("unshare", "--mount", "sh", "-ec", f"mount --bind {own} /etc/ufw; {script}")
+        host.run("unshare", "--mount", "sh", "-ec", f"mount --bind {ufw_copy} /etc/ufw; {script}")
 
     shell(setup)
-    expect(client, target, "ts0", Outcome.OPEN)
-    expect(client, target, "wg0", outcome)
+    assert_probe_outcome(client, target, "ts0", SynOutcome.OPEN)
+    assert_probe_outcome(client, target, "wg0", outcome)
     with host.inside():
-        found = read_firewall("wg0", target is SIX, [2380], "output" if outgoing else "input")
-    assert (found.kind, found.tunnel) == (kind, False)
-    block = findings.Block("a", "b", "backup", [2380], [other], replace(found, tunnel=tunnel), outgoing)
-    assert findings.blocked(block).remedy.startswith(f"on {'a' if outgoing else 'b'}: {findings.command(block)}")
-    shell(findings.command(block))
-    expect(client, target, "wg0", Outcome.OPEN)
+        firewall = read_firewall("wg0", target is IPV6_TARGET, [2380], "output" if outgoing else "input")
+    assert (firewall.kind, firewall.tunnel) == (kind, False)
+    block = findings.PortBlock("a", "b", "backup", [2380], [other], replace(firewall, tunnel=tunnel), outgoing)
+    assert findings.blocked(block).remedy.startswith(f"on {'a' if outgoing else 'b'}: {findings.open_command(block)}")
+    shell(findings.open_command(block))
+    assert_probe_outcome(client, target, "wg0", SynOutcome.OPEN)
 
 
 @pytest.mark.parametrize(("table", "kind"), [("firewalld", "firewalld"), ("mine", "")])
@@ -120,23 +123,29 @@ def test_firewalld_is_known_by_its_table_and_harmless_rules_are_not_blamed(table
         assert read_firewall("wg0", False, [2380], "input").kind == kind
 
 
-@families
-def test_ports_in_use_are_learned_only_on_the_client_side(hosts: Hosts, target: Target) -> None:
+@both_families
+def test_ports_in_use_are_learned_only_on_the_client_side(hosts: HostPair, target: PortTarget) -> None:
     client, server, listener = hosts
-    with client.inside(), socket.create_connection(target[1:], PATIENCE_S, (target.source, 0)), listener.accept()[0]:
+    with (
+        client.inside(),
+        socket.create_connection(target[1:], DEFAULT_TIMEOUT_S, (target.source, 0)),
+        listener.accept()[0],
+    ):
         assert usage.connections() == ({target}, set(), {target})
         with server.inside():
-            assert [one.overloaded for one in usage.listeners(*target[1:])] == [False]
+            assert [entry.overloaded for entry in usage.listeners(*target[1:])] == [False]
             listener.close()
             assert usage.connections() == (set(), set(), set())
             with socket.create_server(("::", 2381), family=socket.AF_INET6):
-                assert bool(usage.listeners(target.address, 2381)) == (target is SIX)
+                assert bool(usage.listeners(target.address, 2381)) == (target is IPV6_TARGET)
 
 
 def test_ports_to_probe_come_from_etcd_members_and_service_checks() -> None:
-    checks = (Check(name="db", tcp="[fd76::2]:2380"), Check(name="web", http="https://10.99.0.2/"))
-    own = (ip_address(FOUR.source), ip_address(SIX.source))
-    config = Config(fleet="f", node="a", addresses=own, paths=(), mqtt=Mqtt(brokers=()), keys_file="", checks=checks)
+    checks = (CheckConfig(name="db", tcp="[fd76::2]:2380"), CheckConfig(name="web", http="https://10.99.0.2/"))
+    own = (ip_address(IPV4_TARGET.source), ip_address(IPV6_TARGET.source))
+    config = Config(
+        fleet="f", node="a", addresses=own, paths=(), mqtt=MqttConfig(brokers=()), keys_file="", checks=checks
+    )
     member = EtcdMember(id="1", name="b", peer_urls=("https://10.99.0.2:2380", "http://[broken"))
-    found = asyncio.run(usage.configured(config, Etcd(answering=True, members=(member,))))
-    assert found == [FOUR, SIX, FOUR._replace(port=443)]
+    targets = asyncio.run(usage.configured_targets(config, Etcd(answering=True, members=(member,))))
+    assert targets == [IPV4_TARGET, IPV6_TARGET, IPV4_TARGET._replace(port=443)]

@@ -11,11 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from contract.controller import JOIN, Controller
+from contract.controller import JOIN_SETTINGS, ControllerProcess
 from vagus_install import mosquitto
 from vagus_lab.mosquitto import Mosquitto
-from vagus_lab.polling import PATIENCE_S, until
-from vagus_lab.ports import answers, free_port
+from vagus_lab.polling import DEFAULT_TIMEOUT_S, until
+from vagus_lab.ports import free_port, is_listening
 
 DAMAGE: dict[str, Callable[[bytes], bytes]] = {
     "zeros": lambda data: bytes(len(data)),
@@ -27,7 +27,7 @@ DAMAGE: dict[str, Callable[[bytes], bytes]] = {
 
 
 @contextmanager
-def broker(folder: Path) -> Iterator[list[str]]:
+def run_broker(folder: Path) -> Iterator[list[str]]:
     """Start Mosquitto with the commands of the shipped systemd unit, and yield arguments for its clients."""
     port = free_port()
     (folder / "mosquitto.conf").write_text(
@@ -36,31 +36,31 @@ def broker(folder: Path) -> Iterator[list[str]]:
     )
     unit = mosquitto.unit(memory="256M", connections=2000).replace("$$", "$")
     unit = re.sub("/var/lib/vagus-broker|/etc/vagus/broker", str(folder), unit)
-    before, start = map(shlex.split, re.findall(r"^ExecStart(?:Pre)?=-?(.*)", unit, re.MULTILINE))
-    subprocess.run(before, check=True, timeout=PATIENCE_S)
+    pre_start, start = map(shlex.split, re.findall(r"^ExecStart(?:Pre)?=-?(.*)", unit, re.MULTILINE))
+    subprocess.run(pre_start, check=True, timeout=DEFAULT_TIMEOUT_S)
     with subprocess.Popen(start) as process:
         try:
-            until(lambda: process.poll() is not None or answers(port))
+            until(lambda: process.poll() is not None or is_listening(port))
             assert process.poll() is None
             yield ["-h", "127.0.0.1", "-p", str(port), "-q", "1", "-t", "state"]
         finally:
             process.terminate()
 
 
-def retain(folder: Path, text: str) -> None:
-    with broker(folder) as client:
-        subprocess.run(["mosquitto_pub", *client, "-r", "-m", text], check=True, timeout=PATIENCE_S)
+def publish_retained(folder: Path, text: str) -> None:
+    with run_broker(folder) as client:
+        subprocess.run(["mosquitto_pub", *client, "-r", "-m", text], check=True, timeout=DEFAULT_TIMEOUT_S)
 
 
 @pytest.mark.parametrize("damage", DAMAGE)
 def test_broker_starts_and_persists_messages_after_database_damage(tmp_path: Path, damage: str) -> None:
     database = tmp_path / "mosquitto.db"
-    retain(tmp_path, "before" * 100)
+    publish_retained(tmp_path, "before" * 100)
     damaged = DAMAGE[damage](database.read_bytes())
     database.write_bytes(damaged)
-    retain(tmp_path, "after")
-    with broker(tmp_path) as client:
-        assert subprocess.check_output(["mosquitto_sub", *client, "-C", "1"], timeout=PATIENCE_S) == b"after\n"
+    publish_retained(tmp_path, "after")
+    with run_broker(tmp_path) as client:
+        assert subprocess.check_output(["mosquitto_sub", *client, "-C", "1"], timeout=DEFAULT_TIMEOUT_S) == b"after\n"
     # Mosquitto starts by itself on an empty or half-zeroed database, so those are not moved aside.
     if damage not in ("empty", "half zeros"):
         assert (tmp_path / "mosquitto.db.damaged").read_bytes() == damaged
@@ -69,8 +69,8 @@ def test_broker_starts_and_persists_messages_after_database_damage(tmp_path: Pat
 @pytest.mark.parametrize("content", [b"", bytes(4096)], ids=["empty", "zeros"])
 def test_the_controller_starts_with_all_its_state_damaged(tmp_path: Path, content: bytes) -> None:
     with Mosquitto() as server:
-        controller = Controller(server, tmp_path)
-        controller.write(JOIN.format(folder=tmp_path, port=free_port()))
+        controller = ControllerProcess(server, tmp_path)
+        controller.write_settings(JOIN_SETTINGS.format(folder=tmp_path, port=free_port()))
         documents = ("nodes.json", "accounts.json", "sessions.json", "settings.json")
         for name in (*documents, "token", "vagus.db", "vagus-history.db"):
             (tmp_path / name).touch(0o600)

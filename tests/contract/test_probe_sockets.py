@@ -13,7 +13,7 @@ import pytest
 
 import wording
 from contract.netns import Netns
-from vagus_agent.config import Config, Mqtt, Path, Peer, Tailscale
+from vagus_agent.config import Config, MqttConfig, PathConfig, Peer, TailscaleConfig
 from vagus_agent.links import udp
 from vagus_agent.links.prober import Prober
 
@@ -25,7 +25,7 @@ def test_socket_without_timestamp_support_logs_it_and_still_receives(
     # Use an option number that no kernel supports.
     monkeypatch.setattr(udp, "_SO_TIMESTAMPNS", 9999)
     own = ip_address(address)
-    with udp._socket(own, 0) as sock:
+    with udp._open_socket(own, 0) as sock:
         assert wording.NO_TIMESTAMPS in caplog.text
         with socket.socket(sock.family, socket.SOCK_DGRAM) as other:
             other.sendto(b"probe", sock.getsockname()[:2])
@@ -33,17 +33,17 @@ def test_socket_without_timestamp_support_logs_it_and_still_receives(
         sock.settimeout(5)
         data, ancillary, _, _ = sock.recvmsg(100, udp._ANCILLARY)
     assert data == b"probe"
-    assert udp._ancillary(own.version, ancillary) == (socket.if_nametoindex("lo"), 0.0)
+    assert udp._parse_ancillary(own.version, ancillary) == (socket.if_nametoindex("lo"), 0.0)
 
 
 def test_receive_timestamp_gives_the_datagrams_queueing_time() -> None:
-    with udp._socket(ip_address("127.0.0.1"), 0) as sock:
+    with udp._open_socket(ip_address("127.0.0.1"), 0) as sock:
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as other:
             other.sendto(b"probe", sock.getsockname())
         sock.setblocking(True)
         sock.settimeout(5)
         _, ancillary, _, _ = sock.recvmsg(100, udp._ANCILLARY)
-    index, hold = udp._ancillary(4, ancillary)
+    index, hold = udp._parse_ancillary(4, ancillary)
     assert index == socket.if_nametoindex("lo")
     assert 0 < hold < 5
 
@@ -51,7 +51,7 @@ def test_receive_timestamp_gives_the_datagrams_queueing_time() -> None:
 def test_32_bit_receive_timestamp_is_parsed() -> None:
     """32-bit systems such as armv7l use two 4-byte fields for the timestamp."""
     data = struct.pack("@ii", int(time.time()) - 1, 0)
-    index, hold = udp._ancillary(4, [(socket.SOL_SOCKET, udp._SO_TIMESTAMPNS, data)])
+    index, hold = udp._parse_ancillary(4, [(socket.SOL_SOCKET, udp._SO_TIMESTAMPNS, data)])
     assert index == 0
     assert 1 <= hold < 3
 
@@ -61,40 +61,40 @@ def test_wake_callback_runs_before_probes_are_sent() -> None:
         fleet="f",
         node="a",
         addresses=(ip_address("127.0.0.1"),),
-        paths=(Path(name="overlay", interface="lo"),),
+        paths=(PathConfig(name="overlay", interface="lo"),),
         peers=(Peer(name="b", addresses=(ip_address("127.0.0.2"),)),),
-        mqtt=Mqtt(brokers=()),
+        mqtt=MqttConfig(brokers=()),
         keys_file="/k",
     )
     prober = Prober(config, b"k" * 32, 1, 0.0, 0.0)
-    told: list[tuple[float, int]] = []
+    wakeups: list[tuple[float, int]] = []
     sockets = udp.ProbeSockets(
         config,
         prober,
         on_changes=lambda _: None,
         on_proof=lambda _: None,
         now=lambda: 5.0,
-        on_wake=lambda now: told.append((now, prober.links[0].sent)),
+        on_wake=lambda now: wakeups.append((now, prober.links[0].sent)),
     )
-    sockets._fired()
-    assert told == [(5.0, 0)]
+    sockets._on_timer()
+    assert wakeups == [(5.0, 0)]
     assert prober.links[0].sent > 0
 
 
 @pytest.mark.parametrize(("own", "peer", "headers"), [("10.99.0.1", "10.99.0.2", 28), ("fd99::1", "fd99::2", 48)])
 @pytest.mark.parametrize(
-    ("tailscale", "mtu", "size"), [(Tailscale(), 1420, 1280), (None, 1420, 1420), (None, 1500, 1500)]
+    ("tailscale", "mtu", "size"), [(TailscaleConfig(), 1420, 1280), (None, 1420, 1420), (None, 1500, 1500)]
 )
 def test_a_full_size_probe_is_as_large_as_the_largest_packet(
-    own: str, peer: str, headers: int, tailscale: Tailscale | None, mtu: int, size: int
+    own: str, peer: str, headers: int, tailscale: TailscaleConfig | None, mtu: int, size: int
 ) -> None:
     config = Config(
         fleet="f",
         node="a",
         addresses=(ip_address(own),),
-        paths=(Path(name="overlay", interface="overlay0"), Path(name="backup", interface="lo")),
+        paths=(PathConfig(name="overlay", interface="overlay0"), PathConfig(name="backup", interface="lo")),
         peers=(Peer(name="b", addresses=(ip_address(peer),)),),
-        mqtt=Mqtt(brokers=()),
+        mqtt=MqttConfig(brokers=()),
         keys_file="/k",
         tailscale=tailscale,
     )

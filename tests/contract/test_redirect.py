@@ -9,7 +9,7 @@ from time import monotonic
 
 from msgspec.structs import replace
 
-from vagus_agent.config import Config, Mqtt, Path, Peer, Probe, Roster
+from vagus_agent.config import Config, MqttConfig, PathConfig, Peer, ProbeConfig, RosterConfig
 from vagus_agent.links.prober import Prober
 from vagus_agent.links.udp import ProbeSockets
 from vagus_lab.polling import eventually
@@ -22,24 +22,24 @@ def test_node_without_peers_receives_a_redirect() -> None:
         fleet="home",
         node="tokyo",
         addresses=(ip_address("127.0.0.1"),),
-        paths=(Path(name="overlay", interface="lo"),),
-        mqtt=Mqtt(brokers=()),
+        paths=(PathConfig(name="overlay", interface="lo"),),
+        mqtt=MqttConfig(brokers=()),
         keys_file="/keys",
-        probe=Probe(port=port),
-        roster=Roster(networks=(ip_network("127.0.0.0/8"),)),
+        probe=ProbeConfig(port=port),
+        roster=RosterConfig(networks=(ip_network("127.0.0.0/8"),)),
     )
-    heard: list[bytes] = []
+    redirects: list[bytes] = []
 
     async def run(other: socket.socket) -> bytes:
         prober = Prober(config, b"k" * 32, 1, monotonic(), 0.5)
         sockets = ProbeSockets(config, prober, lambda _: None, lambda _: None, monotonic)
-        sockets.on_redirect = lambda datagram: not heard.append(datagram)
+        sockets.on_redirect = lambda datagram: not redirects.append(datagram)
         sockets.open()
         try:
             sockets.set_pace((), {}, ())
             sockets.check_routes({})
             other.sendto(b'{"v":1}', ("127.0.0.1", port))
-            await eventually(lambda: heard)
+            await eventually(lambda: redirects)
             assert prober.rejected == 0
             joined = replace(config, peers=(Peer(name="berlin", addresses=(ip_address("127.0.0.2"),)),))
             prober.reconfigure(joined, monotonic(), 0.5)
@@ -52,4 +52,4 @@ def test_node_without_peers_receives_a_redirect() -> None:
         other.bind(("127.0.0.2", port))
         other.setblocking(False)
         assert asyncio.run(run(other)).startswith(b"vgs1")
-    assert heard == [b'{"v":1}']
+    assert redirects == [b'{"v":1}']

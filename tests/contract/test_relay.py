@@ -23,7 +23,7 @@ from contract.netns import Netns
 from vagus_agent.config import Peer, PeerTunnel
 from vagus_agent.settings.loader import load
 from vagus_agent.wireguard import device, endpoints
-from vagus_agent.wireguard.service import WireGuard
+from vagus_agent.wireguard.service import WireGuardService
 from vagus_lab.polling import until
 from vagus_runtime import names
 
@@ -55,7 +55,7 @@ FIREWALL = """table inet host {{
 }}"""
 
 
-class Node:
+class MeshNode:
     def __init__(self, name, number, internet, directory, stack):
         self.name, self.number, self.inner = name, number, f"10.88.0.{number}"
         self.interface, self.directory = f"vt-{secrets.token_hex(4)}", directory / name
@@ -87,12 +87,12 @@ class Node:
 
     def start(self, *peers):
         async def serve():
-            running = asyncio.create_task(self.wireguard.run())
+            task = asyncio.create_task(self.wireguard.run())
             await asyncio.to_thread(self._stop.wait)
-            assert running.cancel(), running.exception()
+            assert task.cancel(), task.exception()
 
         self.stop()
-        self.wireguard = WireGuard(replace(load(self.directory / "agent.toml"), peers=peers), bytes(32))
+        self.wireguard = WireGuardService(replace(load(self.directory / "agent.toml"), peers=peers), bytes(32))
         self._thread, self._stop = threading.Thread(target=asyncio.run, args=(serve(),)), threading.Event()
         with self.netns.inside():
             self._thread.start()
@@ -102,15 +102,15 @@ class Node:
         if self._thread is not None:
             self._thread.join()
 
-    def reaches(self, other, size=100, to=None):
+    def reaches(self, other, size=100, destination=None):
         """Send a datagram to `other` and return the source address that it arrives with, or None if it is lost."""
         udp, data = (socket.AF_INET, socket.SOCK_DGRAM), secrets.token_bytes(size)
-        with self.netns.socket(*udp) as near, other.netns.socket(*udp) as far:
-            far.bind((other.inner, 9))
-            far.settimeout(2.0)
+        with self.netns.socket(*udp) as sender, other.netns.socket(*udp) as receiver:
+            receiver.bind((other.inner, 9))
+            receiver.settimeout(2.0)
             try:
-                near.sendto(data, (to or other.inner, 9))
-                while (arrived := far.recvfrom(65536))[0] != data:
+                sender.sendto(data, (destination or other.inner, 9))
+                while (arrived := receiver.recvfrom(65536))[0] != data:
                     pass
             except OSError:
                 return None
@@ -130,11 +130,13 @@ def internet():
 @pytest.fixture
 def nodes(internet, tmp_path):
     with ExitStack() as stack:
-        found = [Node(name, number, internet, tmp_path, stack) for number, name in enumerate(("vps", "a", "b"), 1)]
-        for node in found:
-            node.start(*(other.peer() for other in found if other is not node))
-        until(lambda: found[1].reaches(found[2]), "a reaches b")
-        yield found
+        members = [
+            MeshNode(name, number, internet, tmp_path, stack) for number, name in enumerate(("vps", "a", "b"), 1)
+        ]
+        for node in members:
+            node.start(*(other.peer() for other in members if other is not node))
+        until(lambda: members[1].reaches(members[2]), "a reaches b")
+        yield members
 
 
 def test_relay_carries_all_sizes_self_heals_and_works_without_agents(nodes):
@@ -142,7 +144,7 @@ def test_relay_carries_all_sizes_self_heals_and_works_without_agents(nodes):
     assert a.wireguard.transport("b", "backup") == ("relayed", "vps")
     for size in (1332, 1392, 20_000):
         until(lambda size=size: a.reaches(b, size) and b.reaches(a, size), f"{size} bytes pass")
-    until(lambda: [each.peer for each in vps.wireguard.relayed if each.bytes > 20_000] == ["a", "b"])
+    until(lambda: [counter.peer for counter in vps.wireguard.relayed if counter.bytes > 20_000] == ["a", "b"])
     vps.netns.run("nft", "flush ruleset")
     a.netns.ip(f"route del {ALIASES.network}")
     until(lambda: a.reaches(b), "table and route are back")
@@ -160,8 +162,8 @@ def test_reachable_peer_without_wireguard_session_is_recreated(nodes):
     for node in (a, b):
         node.stop()
     b.netns.run("wg", "set", b.interface, "peer", a.key, "remove")
-    for words in (["remove"], ["preshared-key", str(a.directory / "key")]):
-        a.netns.run("wg", "set", a.interface, "peer", b.key, *words)
+    for arguments in (["remove"], ["preshared-key", str(a.directory / "key")]):
+        a.netns.run("wg", "set", a.interface, "peer", b.key, *arguments)
     a.start(vps.peer(), b.peer())
     b.start(vps.peer(), a.peer())
     until(lambda: a.reaches(b))
@@ -169,24 +171,24 @@ def test_reachable_peer_without_wireguard_session_is_recreated(nodes):
 
 def test_relay_forwards_only_for_fleet_members(nodes):
     vps, a, b = nodes
-    alias = {node: str(ALIASES.of(ip_address(node.inner))) for node in nodes}
-    assert until(lambda: a.reaches(b, to=alias[b])) == alias[a]
+    alias = {node: str(ALIASES.alias_for(ip_address(node.inner))) for node in nodes}
+    assert until(lambda: a.reaches(b, destination=alias[b])) == alias[a]
     # Remove `a` from the fleet, but leave it on the interface as if it had been added by hand.
     vps.stop()
     (vps.directory / "tunnel-peers.json").write_text(f'{{"{vps.interface}": ["{b.key}"]}}')
     other = a.peer(key=device.public_key(bytes(range(32))))
     vps.start(b.peer(), replace(other, name="c", via={"backup": (ip_address("10.88.0.9"),)}))
     until(lambda: "10.88.0.9" in vps.netns.run("nft", "list ruleset") and a.reaches(vps))
-    assert not a.reaches(b, to=alias[b])
-    assert not b.reaches(a, to=alias[a])
+    assert not a.reaches(b, destination=alias[b])
+    assert not b.reaches(a, destination=alias[a])
 
 
 def test_pair_switches_from_relay_to_direct_and_then_to_ipv6(internet, nodes):
     vps, a, b = nodes
 
-    def endpoints_are(*wanted):
-        found = (device.read(near.interface).peers[far.key].endpoint for near, far in ((b, a), (a, b)))
-        return tuple(str(each.address) for each in found) == wanted and a.reaches(b)
+    def endpoints_are(*expected):
+        actual = (device.read(near.interface).peers[far.key].endpoint for near, far in ((b, a), (a, b)))
+        return tuple(str(endpoint.address) for endpoint in actual) == expected and a.reaches(b)
 
     internet.run("nft", "flush ruleset")
     until(lambda: endpoints_are("198.18.2.2", "198.18.3.2"))
@@ -200,7 +202,7 @@ def test_pair_switches_from_relay_to_direct_and_then_to_ipv6(internet, nodes):
 
 def test_invalid_endpoint_is_logged_and_its_peer_is_relayed(nodes, caplog, monkeypatch):
     vps, a, b = nodes
-    monkeypatch.setattr(names, "_ask", {"vps.test": ["198.18.1.2"], "magic.test": ["100.64.0.3"]}.get)
+    monkeypatch.setattr(names, "_getaddrinfo", {"vps.test": ["198.18.1.2"], "magic.test": ["100.64.0.3"]}.get)
     a.netns.ip("link add cni0 up type veth peer pod", "link set pod up", "addr add 10.42.0.1/16 dev cni0")
     malformed = ("192.0.2.10:", ":1", "192.0.2.10:70000", "192.0.2.10:²", "[::1", "a\0b:1", "x" * 900 + ":1")
     inside = ("100.64.0.3", "magic.test", "10.99.0.3", "10.88.0.1", "10.42.1.1", "127.0.0.1", "[::ffff:10.88.0.1]")

@@ -17,33 +17,33 @@ import pytest
 
 import install_release
 from build_release import build
-from vagus_controller.core.detect.quorum.detector import Quorum
+from vagus_controller.core.detect.quorum.detector import QuorumDetector
 from vagus_controller.models.records import Severity
-from vagus_lab.offline.messages import World
+from vagus_lab.offline.messages import FleetHarness
 from vagus_protocol.messages import Etcd
-from wheelhouse import PYTHONS, Target, Wheelhouse, default_cache, sha256_of, targets
+from wheelhouse import PYTHONS, BuildTarget, Wheelhouse, default_cache, sha256_of, targets
 
 REPOSITORY = Path(__file__).parents[2]
 NODE = install_release.this_node()
-TARGET = Target(NODE.platform, NODE.python)
+TARGET = BuildTarget(NODE.platform, NODE.python)
 AGENT = ("--parts", "agent")
-FIRST = {"changed": True, "version": "1.0", "active": "1.0", "previous": None}
+FIRST_INSTALL = {"changed": True, "version": "1.0", "active": "1.0", "previous": None}
 
 
-def house() -> Wheelhouse:
+def make_wheelhouse() -> Wheelhouse:
     return Wheelhouse(default_cache(), lambda text: None)
 
 
-def copy_of_the_tree(folder: Path, version: str, *, broken: bool = False) -> Path:
+def copy_source_tree(folder: Path, version: str, *, broken: bool = False) -> Path:
     """Copy the source tree and set its version. If `broken` is set, the agent fails on import."""
     ignore = shutil.ignore_patterns("__pycache__", "*.pyc")
     for name in ("protocol", "runtime", "agent", "controller", "install", "demo", "packaging"):
         shutil.copytree(REPOSITORY / name, folder / name, ignore=ignore)
     for name in ("pyproject.toml", "LICENSE"):
         shutil.copy(REPOSITORY / name, folder / name)
-    own = folder / "protocol/vagus_protocol/__init__.py"
-    lines = own.read_text().splitlines()
-    own.write_text(
+    version_file = folder / "protocol/vagus_protocol/__init__.py"
+    lines = version_file.read_text().splitlines()
+    version_file.write_text(
         "\n".join([line for line in lines if "__version__" not in line] + [f'__version__ = "{version}"', ""])
     )
     if broken:
@@ -55,36 +55,36 @@ def copy_of_the_tree(folder: Path, version: str, *, broken: bool = False) -> Pat
 def releases(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
     """Build the releases 1.0, 2.0 and 3.0, keyed by version. The agent of 3.0 fails on import."""
     folder = tmp_path_factory.mktemp("releases")
-    made = {}
+    built = {}
     for version in ("1.0", "2.0", "3.0"):
-        source = copy_of_the_tree(folder / f"source-{version}", version, broken=version == "3.0")
-        made[version] = build(house(), source, folder, [TARGET], may_compile=False)
-    return made
+        source = copy_source_tree(folder / f"source-{version}", version, broken=version == "3.0")
+        built[version] = build(make_wheelhouse(), source, folder, [TARGET], may_compile=False)
+    return built
 
 
 @pytest.fixture(scope="module")
-def place(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def install_path(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Return the installation path that all tests share, because a virtual environment cannot be relocated."""
     return tmp_path_factory.mktemp("place") / "opt"
 
 
 @pytest.fixture
-def root(place: Path) -> Iterator[Path]:
-    yield place
-    shutil.rmtree(place, ignore_errors=True)
+def root(install_path: Path) -> Iterator[Path]:
+    yield install_path
+    shutil.rmtree(install_path, ignore_errors=True)
 
 
 @pytest.fixture(scope="module")
-def first(releases: dict[str, Path], place: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
+def template_install(releases: dict[str, Path], install_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Install and activate the agent of release 1.0 once, as a template for tests to copy."""
-    assert install(place, releases["1.0"], *AGENT, "--activate") == FIRST
-    return place.rename(tmp_path_factory.mktemp("first") / "opt")
+    assert install(install_path, releases["1.0"], *AGENT, "--activate") == FIRST_INSTALL
+    return install_path.rename(tmp_path_factory.mktemp("first") / "opt")
 
 
 @pytest.fixture
-def installed(first: Path, root: Path) -> None:
+def installed(template_install: Path, root: Path) -> None:
     """Make the agent of release 1.0 the active installation in `root`."""
-    subprocess.run(["cp", "--archive", first, root], check=True, timeout=60)
+    subprocess.run(["cp", "--archive", template_install, root], check=True, timeout=60)
 
 
 def run(root: Path, release: Path | None, *arguments: str) -> subprocess.CompletedProcess[str]:
@@ -115,50 +115,50 @@ def run(root: Path, release: Path | None, *arguments: str) -> subprocess.Complet
 
 def install(root: Path, release: Path | None, *arguments: str) -> dict[str, Any]:
     """Run `install-release`, assert that it succeeds, and return its one line of JSON."""
-    done = run(root, release, *arguments)
-    assert done.returncode == 0, done.stderr
-    (line,) = done.stdout.splitlines()
-    said: dict[str, Any] = json.loads(line)
-    return said
+    result = run(root, release, *arguments)
+    assert result.returncode == 0, result.stderr
+    (line,) = result.stdout.splitlines()
+    report: dict[str, Any] = json.loads(line)
+    return report
 
 
-def refusal(root: Path, release: Path | None, *arguments: str) -> str:
-    done = run(root, release, *arguments)
-    assert done.returncode == 1
-    assert done.stdout == ""
-    assert done.stderr.startswith("install-release: ")
-    assert "Traceback" not in done.stderr
-    return done.stderr
+def expect_refusal(root: Path, release: Path | None, *arguments: str) -> str:
+    result = run(root, release, *arguments)
+    assert result.returncode == 1
+    assert result.stdout == ""
+    assert result.stderr.startswith("install-release: ")
+    assert "Traceback" not in result.stderr
+    return result.stderr
 
 
-def version_of(root: Path) -> str:
+def active_version(root: Path) -> str:
     command = [str(root / "current/bin/vagus-agent"), "--version"]
     return subprocess.run(command, capture_output=True, text=True, timeout=60, check=True).stdout.split()[-1]
 
 
 @pytest.mark.usefixtures("installed")
 def test_two_versions_can_be_installed_activated_and_rolled_back(releases: dict[str, Path], root: Path) -> None:
-    assert install(root, releases["1.0"], *AGENT, "--activate") == {**FIRST, "changed": False}
+    assert install(root, releases["1.0"], *AGENT, "--activate") == {**FIRST_INSTALL, "changed": False}
     # Installing without --activate leaves the old version active.
     assert install(root, releases["2.0"], *AGENT)["active"] == "1.0"
-    assert version_of(root) == "1.0"
+    assert active_version(root) == "1.0"
     assert install(root, releases["2.0"], *AGENT, "--activate")["previous"] == "1.0"
-    assert version_of(root) == "2.0"
+    assert active_version(root) == "2.0"
     assert install(root, None, "--rollback")["active"] == "1.0"
-    assert version_of(root) == "1.0"
+    assert active_version(root) == "1.0"
     assert install(root, None, "--keep", "1")["changed"] is True
-    assert [each["version"] for each in install(root, None, "--list")["releases"]] == ["1.0"]
-    assert version_of(root) == "1.0"
+    assert [release["version"] for release in install(root, None, "--list")["releases"]] == ["1.0"]
+    assert active_version(root) == "1.0"
 
 
 @pytest.mark.usefixtures("installed")
 def test_installed_files_are_world_readable_and_byte_compiled(root: Path) -> None:
     """The agent's user cannot write bytecode itself. The test installs with the strict umask 077."""
     venv = root / "releases/1.0"
-    closed = [
+    unreadable = [
         path for path in (root, *root.rglob("*")) if not path.is_symlink() and path.stat().st_mode & 0o044 != 0o044
     ]
-    assert not closed
+    assert not unreadable
     package = venv / f"lib/python{NODE.python}/site-packages/vagus_agent"
     sources = {path.stem for path in package.rglob("*.py")}
     assert sources == {path.name.split(".")[0] for path in package.rglob("*.pyc")}
@@ -168,36 +168,38 @@ def test_installed_files_are_world_readable_and_byte_compiled(root: Path) -> Non
 def test_agent_without_etcd_part_reports_unknown_and_a_working_remedy(
     releases: dict[str, Path], root: Path, tmp_path: Path
 ) -> None:
-    def ask(*command: str) -> subprocess.CompletedProcess[str]:
-        done = subprocess.run(
+    def run_program(*command: str) -> subprocess.CompletedProcess[str]:
+        result = subprocess.run(
             [str(root / "current/bin" / command[0]), *command[1:]],
             capture_output=True,
             text=True,
             timeout=60,
             check=False,
         )
-        assert "Traceback" not in done.stderr
-        return done
+        assert "Traceback" not in result.stderr
+        return result
 
     settings = tmp_path / "agent.toml"
-    example = ask("vagus-agent", "example", "agent.toml").stdout
+    example = run_program("vagus-agent", "example", "agent.toml").stdout
     settings.write_text(example.replace("# [etcd]\n# endpoint", "[etcd]\nendpoint"))
-    found = ask("vagus-agent", "check-config", "--no-files", "--config", str(settings))
-    assert found.returncode == 0, found.stderr
-    assert "note: etcd: this node's member cannot be monitored: etcd3 cannot be imported" in found.stderr
+    checked = run_program("vagus-agent", "check-config", "--no-files", "--config", str(settings))
+    assert checked.returncode == 0, checked.stderr
+    assert "note: etcd: this node's member cannot be monitored: etcd3 cannot be imported" in checked.stderr
     # Reports from agents without the etcd part must not count as a lost quorum.
-    look = "import msgspec; from vagus_agent.config import Etcd; from vagus_agent.collectors.etcd import EtcdProbe\n"
-    told = ask("python", "-c", look + "print(msgspec.json.encode(EtcdProbe(Etcd()).look()).decode())")
-    world = World("a", "b", "c")
-    for name in world.names:
-        world.report(name, etcd=msgspec.json.decode(told.stdout, type=Etcd))
-    verdict = Quorum(world.config).evaluate(world.fleet, world.now)
+    imports = (
+        "import msgspec; from vagus_agent.config import EtcdConfig; from vagus_agent.collectors.etcd import EtcdProbe\n"
+    )
+    probed = run_program("python", "-c", imports + "print(msgspec.json.encode(EtcdProbe(Etcd()).look()).decode())")
+    harness = FleetHarness("a", "b", "c")
+    for name in harness.names:
+        harness.report(name, etcd=msgspec.json.decode(probed.stdout, type=Etcd))
+    verdict = QuorumDetector(harness.config).evaluate(harness.fleet, harness.now)
     assert (verdict.state, verdict.severity) == ("unknown", Severity.UNKNOWN)
-    remedy = found.stderr.strip().partition("./install-release --release . ")[2]
+    remedy = checked.stderr.strip().partition("./install-release --release . ")[2]
     assert remedy
     assert remedy in verdict.reason
     assert install(root, releases["1.0"], *remedy.split())["changed"] is True
-    assert ask("vagus-agent", "check-config", "--no-files", "--config", str(settings)).stderr == ""
+    assert run_program("vagus-agent", "check-config", "--no-files", "--config", str(settings)).stderr == ""
 
 
 @pytest.mark.usefixtures("installed")
@@ -209,8 +211,8 @@ def test_agent_only_install_omits_controller_which_can_be_added_later(releases: 
     before = (packages / "msgspec/__init__.py").stat().st_ino
     assert install(root, releases["1.0"])["changed"] is True
     assert (packages / "msgspec/__init__.py").stat().st_ino == before, "what the running agent uses was not touched"
-    (whole,) = install(root, None, "--list")["releases"]
-    assert whole == {"version": "1.0", "whole": True, "parts": ["agent", "etcd", "controller", "oidc"]}
+    (listed,) = install(root, None, "--list")["releases"]
+    assert listed == {"version": "1.0", "whole": True, "parts": ["agent", "etcd", "controller", "oidc"]}
     for program in ("vagus-controller", "vagusctl"):
         subprocess.run([root / "current/bin" / program, "--help"], capture_output=True, timeout=60, check=True)
     # Requesting fewer parts does not remove the installed ones.
@@ -225,7 +227,7 @@ def test_a_tampered_wheel_is_refused_and_nothing_is_changed(
     with wheel.open("r+b") as file:
         file.seek(1000)
         file.write(b"x")
-    assert wheel.name in refusal(root, tmp_path / "copy", *AGENT)
+    assert wheel.name in expect_refusal(root, tmp_path / "copy", *AGENT)
     assert not (root / "releases").exists()
 
 
@@ -240,19 +242,19 @@ def test_tampered_wheel_is_refused_even_with_updated_checksum_file(
         file.write(b"x")
     sums = copy / "SHA256SUMS"
     sums.write_text(sums.read_text().replace(before, sha256_of(wheel)))
-    assert "paho-mqtt" in refusal(root, copy, *AGENT)
+    assert "paho-mqtt" in expect_refusal(root, copy, *AGENT)
     assert not (root / "releases").exists()
 
 
 @pytest.mark.usefixtures("installed")
 def test_a_release_whose_agent_does_not_load_is_never_active(releases: dict[str, Path], root: Path) -> None:
-    said = refusal(root, releases["3.0"], *AGENT, "--activate")
-    assert said == "install-release: release 3.0 does not start on this node: ImportError: a part is missing\n"
-    assert version_of(root) == "1.0"
-    assert "is incomplete" in refusal(root, None, "--activate", "3.0")
+    error = expect_refusal(root, releases["3.0"], *AGENT, "--activate")
+    assert error == "install-release: release 3.0 does not start on this node: ImportError: a part is missing\n"
+    assert active_version(root) == "1.0"
+    assert "is incomplete" in expect_refusal(root, None, "--activate", "3.0")
 
 
-# Points at which the test kills `install-release`, during or after `make()`.
+# Points at which the test kills `install-release`, during or after `create_venv()`.
 STAGES = {
     "after the environment": "module.fill = die",
     "after pip": "module.trouble_of = die",
@@ -277,25 +279,25 @@ sys.exit(module.main(sys.argv[1:]))
         command = [sys.executable, "-c", program, *arguments]
         killed = subprocess.run(command, capture_output=True, timeout=300, check=False)
         assert killed.returncode == -signal.SIGKILL
-        assert version_of(root) == "1.0"
-        assert "is incomplete" in refusal(root, None, "--activate", "2.0")
+        assert active_version(root) == "1.0"
+        assert "is incomplete" in expect_refusal(root, None, "--activate", "2.0")
     assert install(root, releases["2.0"], *AGENT, "--activate") == {
         "changed": True,
         "version": "2.0",
         "active": "2.0",
         "previous": "1.0",
     }
-    assert version_of(root) == "2.0"
+    assert active_version(root) == "2.0"
 
 
 @pytest.mark.usefixtures("installed")
 def test_different_build_of_the_active_version_is_refused(
     releases: dict[str, Path], root: Path, tmp_path: Path
 ) -> None:
-    source = copy_of_the_tree(tmp_path / "source", "1.0")
+    source = copy_source_tree(tmp_path / "source", "1.0")
     (source / "agent/vagus_agent/extra.py").write_text("CHANGED = True\n")
-    other = build(house(), source, tmp_path, [TARGET], may_compile=False)
-    assert "installed from different files (vagus)" in refusal(root, other, *AGENT)
+    other = build(make_wheelhouse(), source, tmp_path, [TARGET], may_compile=False)
+    assert "installed from different files (vagus)" in expect_refusal(root, other, *AGENT)
     # Once that version is inactive, it can be reinstalled from the other build.
     install(root, releases["2.0"], *AGENT, "--activate")
     assert install(root, other, *AGENT)["changed"] is True
@@ -308,15 +310,17 @@ def test_environment_is_rebuilt_when_its_python_is_gone(releases: dict[str, Path
     python = root / "releases/1.0/bin/python"
     python.unlink()
     python.symlink_to("/nowhere/python3")
-    assert "does not start" in refusal(root, None, "--activate", "1.0")
+    assert "does not start" in expect_refusal(root, None, "--activate", "1.0")
     assert install(root, releases["1.0"], *AGENT, "--activate")["changed"] is True
-    assert version_of(root) == "1.0"
+    assert active_version(root) == "1.0"
 
 
 def test_installation_includes_packages_for_newer_python_versions(root: Path, tmp_path: Path) -> None:
     """tests/ansible/test_system_upgrade.py runs such an installation on a newer Python."""
     wanted = targets([NODE.platform], PYTHONS[PYTHONS.index(NODE.python) :])
-    release = build(house(), copy_of_the_tree(tmp_path / "source", "1.0"), tmp_path, wanted, may_compile=False)
+    release = build(
+        make_wheelhouse(), copy_source_tree(tmp_path / "source", "1.0"), tmp_path, wanted, may_compile=False
+    )
     # Like a node, fetch only the files that the installer asks for.
     fetched, missing = tmp_path / "fetched", ["SHA256SUMS", "install-release", "release.json"]
     while missing:
@@ -325,7 +329,7 @@ def test_installation_includes_packages_for_newer_python_versions(root: Path, tm
             shutil.copy(release / name, fetched / name)
         missing = install(root, fetched, *AGENT, "--missing")["missing"]
     assert not list(fetched.glob("wheels/*/grpcio*"))
-    assert install(root, fetched, *AGENT, "--activate") == FIRST
+    assert install(root, fetched, *AGENT, "--activate") == FIRST_INSTALL
     assert install(root, fetched, *AGENT)["changed"] is False
     for target in wanted[1:]:
         packages = root / f"releases/1.0/lib/python{target.python}/site-packages"
@@ -338,18 +342,18 @@ def test_release_build_is_byte_for_byte_reproducible(releases: dict[str, Path], 
     """The directory, the time and the umask must not affect the result."""
     old = os.umask(0o077)
     try:
-        source = copy_of_the_tree(tmp_path / "elsewhere", "1.0")
-        again = build(house(), source, tmp_path, [TARGET], may_compile=False)
+        source = copy_source_tree(tmp_path / "elsewhere", "1.0")
+        rebuilt = build(make_wheelhouse(), source, tmp_path, [TARGET], may_compile=False)
     finally:
         os.umask(old)
-    assert (again / "SHA256SUMS").read_bytes() == (releases["1.0"] / "SHA256SUMS").read_bytes()
-    modes = {path.name: oct(path.stat().st_mode) for path in again.iterdir()}
+    assert (rebuilt / "SHA256SUMS").read_bytes() == (releases["1.0"] / "SHA256SUMS").read_bytes()
+    modes = {path.name: oct(path.stat().st_mode) for path in rebuilt.iterdir()}
     assert modes == {path.name: oct(path.stat().st_mode) for path in releases["1.0"].iterdir()}
 
 
 def test_release_contains_systemd_units_and_example_settings(releases: dict[str, Path]) -> None:
-    found = {name: {file.name for file in (releases["1.0"] / name).iterdir()} for name in ("systemd", "examples")}
-    assert found == {
+    files = {name: {file.name for file in (releases["1.0"] / name).iterdir()} for name in ("systemd", "examples")}
+    assert files == {
         "systemd": {
             *("vagus-agent.service", "vagus-controller.service", "vagus-broker.service", "vagus-address@.service"),
             *("backoff.conf", "k3s.conf", "kubeadm.conf", "wg-endpoints@.service", "vagus-tunnel.service"),
@@ -368,5 +372,7 @@ def test_lock_file_works_with_plain_pip(releases: dict[str, Path], tmp_path: Pat
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", venv], check=True, timeout=60)
     # A dry run is enough, because `install-release` already installs from the same lock file.
     pip = [sys.executable, "-m", "pip", f"--python={venv}", *command, "--dry-run", "--report=-", "--quiet"]
-    done = subprocess.run(pip, cwd=lock.parent, check=True, capture_output=True, timeout=300)
-    assert {"vagus", "litestar", "etcd3"} <= {each["metadata"]["name"] for each in json.loads(done.stdout)["install"]}
+    result = subprocess.run(pip, cwd=lock.parent, check=True, capture_output=True, timeout=300)
+    assert {"vagus", "litestar", "etcd3"} <= {
+        package["metadata"]["name"] for package in json.loads(result.stdout)["install"]
+    }

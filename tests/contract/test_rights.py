@@ -10,10 +10,10 @@ from contextlib import ExitStack
 import httpx
 import pytest
 
-from contract.fleet_samples import TOKEN, Running
-from contract.hook import Hook
+from contract.fleet_samples import TOKEN, ApiServer
+from contract.hook import WebhookReceiver
 from door import PASSWORD, VIEWER, VIEWER_PASSWORD
-from vagus_lab.polling import PATIENCE_S
+from vagus_lab.polling import DEFAULT_TIMEOUT_S
 
 Callers = dict[str, httpx.Client]
 PEOPLE = {"viewer", "operator", "file"}
@@ -28,7 +28,7 @@ COMMANDS = (
 )
 # The allowed callers of each route, and a body valid enough to reach the permission check. Every route that changes
 # state must be listed.
-RIGHTS = {
+PERMISSIONS = {
     **{f"post {path}": (OPERATORS, {}) for path in COMMANDS},
     **{f"delete {path}/1": (OPERATORS, None) for path in ("pauses", "windows", "joining")},
     "delete upgrades/rollout": (OPERATORS, None),
@@ -49,37 +49,41 @@ RIGHTS = {
 
 
 @pytest.fixture
-def callers(running: Running) -> Iterator[Callers]:
+def callers(api_server: ApiServer) -> Iterator[Callers]:
     with ExitStack() as stack:
-        options = {"base_url": f"{running.url}/api/v1", "headers": {"X-Vagus-Request": "page"}, "timeout": PATIENCE_S}
-        found = {name: stack.enter_context(httpx.Client(**options)) for name in (*sorted(EVERYBODY), "nobody")}
-        found["file"].headers["Authorization"] = f"Bearer {TOKEN}"
+        options = {
+            "base_url": f"{api_server.url}/api/v1",
+            "headers": {"X-Vagus-Request": "page"},
+            "timeout": DEFAULT_TIMEOUT_S,
+        }
+        clients = {name: stack.enter_context(httpx.Client(**options)) for name in (*sorted(EVERYBODY), "nobody")}
+        clients["file"].headers["Authorization"] = f"Bearer {TOKEN}"
         for role, user, password in (("operator", "operator", PASSWORD), ("viewer", VIEWER, VIEWER_PASSWORD)):
-            found[role].post(f"{running.url}/login", data={"user": user, "password": password})
-            secret = found[role].post("tokens", json={"name": role, "role": role}).json()["secret"]
-            found[f"{role} token"].headers["Authorization"] = f"Bearer {secret}"
-        yield found
+            clients[role].post(f"{api_server.url}/login", data={"user": user, "password": password})
+            secret = clients[role].post("tokens", json={"name": role, "role": role}).json()["secret"]
+            clients[f"{role} token"].headers["Authorization"] = f"Bearer {secret}"
+        yield clients
 
 
 def test_every_route_admits_only_its_callers(callers: Callers) -> None:
     for path, methods in callers["file"].get("openapi.json").json()["paths"].items():
-        place = re.sub(r"\{.*?\}", "1", path.removeprefix("/api/v1/"))
+        url = re.sub(r"\{.*?\}", "1", path.removeprefix("/api/v1/"))
         for method in methods:
-            route = f"{method} {place}"
-            allowed, body = RIGHTS.get(route, (EVERYBODY, None)) if method == "get" else RIGHTS[route]
+            route = f"{method} {url}"
+            allowed, body = PERMISSIONS.get(route, (EVERYBODY, None)) if method == "get" else PERMISSIONS[route]
             for name, caller in callers.items():
-                with caller.stream(method, place, json=body) as reply:
+                with caller.stream(method, url, json=body) as reply:
                     assert (reply.status_code not in (401, 403)) == (name in allowed), (route, name)
 
 
-def test_api_token_can_restore_only_settings_it_may_change(callers: Callers, hook: Hook) -> None:
+def test_api_token_can_restore_only_settings_it_may_change(callers: Callers, webhook: WebhookReceiver) -> None:
     operator, token = callers["operator"], callers["operator token"]
     for method, path, body, status in (
-        ("POST", "notifications", {"name": "ops", "url": hook.url}, 403),
+        ("POST", "notifications", {"name": "ops", "url": webhook.url}, 403),
         ("PUT", "notifications/ops", {"severities": ["critical"]}, 403),
         ("PUT", "thresholds", {"disk_used": 0.9}, 200),
         ("DELETE", "notifications/ops", None, 403),
-        ("PUT", "heartbeat", {"url": hook.http_url}, 403),
+        ("PUT", "heartbeat", {"url": webhook.http_url}, 403),
         ("DELETE", "heartbeat", None, 403),
     ):
         undo = {"version": len(operator.get("settings/versions").json())}
@@ -88,11 +92,11 @@ def test_api_token_can_restore_only_settings_it_may_change(callers: Callers, hoo
     assert operator.post("settings/restore", json={"version": 1}).status_code == 200
 
 
-def test_account_entries_in_ledger_and_stream_are_hidden_from_viewers(running: Running, callers: Callers) -> None:
-    running.store.record_ledger(
+def test_account_entries_in_ledger_and_stream_are_hidden_from_viewers(api_server: ApiServer, callers: Callers) -> None:
+    api_server.store.record_ledger(
         at=time.time(), who="ann", action="accounts", subject="user ines", reason="made", evidence=(), outcome="done"
     )
-    running.decision("a--b")
+    api_server.record_decision("a--b")
     for name in EVERYBODY:
         assert ("user ines" in callers[name].get("ledger").text) == (name in OPERATORS)
         with callers[name].stream("GET", "stream", headers={"Last-Event-ID": "0-0"}) as stream:
@@ -100,13 +104,17 @@ def test_account_entries_in_ledger_and_stream_are_hidden_from_viewers(running: R
         assert ("user ines" in first) == (name in OPERATORS)
 
 
-def test_session_works_alongside_malformed_foreign_cookies(callers: Callers, running: Running) -> None:
-    ours = b"vagus_session=" + callers["viewer"].cookies["vagus_session"].encode()
+def test_session_works_alongside_malformed_foreign_cookies(callers: Callers, api_server: ApiServer) -> None:
+    session_cookie = b"vagus_session=" + callers["viewer"].cookies["vagus_session"].encode()
     for foreign in (
         *(b'prefs={"a": [1, 2]}', b"nameless", b"a b=c d", b'quote="open', b"a[b]=c", b"path=/", b"$x=1", b"="),
         *("city=東京".encode(), b"raw=\xff", b"vagus_session=of-a-parent-domain"),
     ):
-        for lines in ([foreign + b"; " + ours], [ours + b"; " + foreign], [foreign, ours]):
+        for lines in (
+            [foreign + b"; " + session_cookie],
+            [session_cookie + b"; " + foreign],
+            [foreign, session_cookie],
+        ):
             assert callers["nobody"].get("me", headers=[(b"cookie", line) for line in lines]).status_code == 200, lines
-    callers["nobody"].post(f"{running.url}/logout", headers={b"cookie": b"vagus_session=other; " + ours})
+    callers["nobody"].post(f"{api_server.url}/logout", headers={b"cookie": b"vagus_session=other; " + session_cookie})
     assert callers["viewer"].get("me").status_code == 401

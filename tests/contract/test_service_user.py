@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from toml_text import change, to_toml
+from toml_text import set_key, to_toml
 from vagus_agent import __main__ as agent
 from vagus_runtime.service_user import acting_as
 from vagus_runtime.settings import ConfigError, read_toml
@@ -47,23 +47,23 @@ def test_check_config_names_each_file_unreadable_by_the_service(
     monkeypatch.setattr(agent, "SERVICE_USER", SERVICE)
     (folder / "closed").mkdir(mode=0o700)
     raw = tomllib.loads(EXAMPLE.read_text())
-    for where, name in (
+    for key, name in (
         ("keys_file", "closed/keys"),
         ("mqtt.password_file", "password"),
         ("mqtt.ca_file", "ca"),
     ):
         (folder / name).write_text("")
         (folder / name).chmod(0o644 if name == "ca" else 0o600)
-        change(raw, where, str(folder / name))
+        set_key(raw, key, str(folder / name))
     settings = folder / "agent.toml"
     settings.write_text(to_toml(raw))
     # The settings file is still checked if only root can read it, because it may be a draft.
     settings.chmod(0o600)
     code = agent.main(["check-config", "--config", str(settings)])
-    told = re.sub(r"chgrp \S+ ", "chgrp GROUP ", capsys.readouterr().err).splitlines()
+    errors = re.sub(r"chgrp \S+ ", "chgrp GROUP ", capsys.readouterr().err).splitlines()
     assert code == 2
     closed, password = folder / "closed", folder / "password"
-    assert [line.partition("nobody: ")[2] for line in told] == [
+    assert [line.partition("nobody: ")[2] for line in errors] == [
         f"chgrp GROUP {password} && chmod 0640 {password}",
         f"chmod o+x {closed}",
     ]

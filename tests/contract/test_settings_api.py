@@ -15,13 +15,13 @@ import pytest
 from msgspec.structs import replace
 
 import wording
-from contract.controller import Asked
-from contract.fleet_samples import TOKEN, Running
-from contract.hook import SECRET, Hook
+from contract.controller import CtlController
+from contract.fleet_samples import TOKEN, ApiServer
+from contract.hook import SECRET, WebhookReceiver
 from contract.vagusctl import vagusctl
 from door import VIEWER, VIEWER_PASSWORD
-from settings_under_test import FILED
-from vagus_controller.config import Channel, Notify, Threshold
+from settings_under_test import FILE_CONFIG
+from vagus_controller.config import Channel, NotifyConfig, Threshold
 from vagus_lab.mosquitto import Mosquitto
 from vagus_lab.polling import until
 
@@ -29,41 +29,41 @@ WINDOW = {"at": "Sun 02:00-04:00", "reason": "router firmware", "scope": "site",
 
 
 @pytest.fixture
-def api(running: Running) -> Iterator[httpx.Client]:
+def api(api_server: ApiServer) -> Iterator[httpx.Client]:
     headers = {"Authorization": f"Bearer {TOKEN}", "X-Vagus-Who": "ines"}
-    with httpx.Client(base_url=f"{running.url}/api/v1", headers=headers) as client:
+    with httpx.Client(base_url=f"{api_server.url}/api/v1", headers=headers) as client:
         yield client
 
 
 @pytest.fixture
-def ctl(running: Running) -> Callable[..., subprocess.CompletedProcess[str]]:
-    environment = {"VAGUS_URL": running.url, "VAGUS_TOKEN": TOKEN, "PATH": "/usr/bin"}
+def ctl(api_server: ApiServer) -> Callable[..., subprocess.CompletedProcess[str]]:
+    environment = {"VAGUS_URL": api_server.url, "VAGUS_TOKEN": TOKEN, "PATH": "/usr/bin"}
     return lambda *arguments: vagusctl(*arguments, env=environment)
 
 
-def test_maintenance_window_can_be_added_and_removed(running: Running, api: httpx.Client) -> None:
-    made = api.post("/windows", json=WINDOW)
-    assert made.status_code == 201
+def test_maintenance_window_can_be_added_and_removed(api_server: ApiServer, api: httpx.Client) -> None:
+    created = api.post("/windows", json=WINDOW)
+    assert created.status_code == 201
     minutes = {"weekly": True, "spans": [[8760, 8880]]}
-    assert made.json() == {
+    assert created.json() == {
         **WINDOW,
         "at": "sun 02:00-04:00",
-        "open": made.json()["open"],
+        "open": created.json()["open"],
         "id": 1,
         "zone": "",
         **minutes,
     }
-    assert api.get("/windows").json() == [made.json()]
+    assert api.get("/windows").json() == [created.json()]
     assert api.post("/windows", json=WINDOW).status_code == 409
     assert api.delete("/windows/1").status_code == 204
     assert api.get("/windows").json() == []
     gone = api.delete("/windows/1")
     assert (gone.status_code, gone.json()["detail"][:21]) == (404, "no removable window 1")
-    assert [line[:3] for line in running.audited] == [("ines", "settings", "osaka")] * 2
+    assert [line[:3] for line in api_server.audit_log] == [("ines", "settings", "osaka")] * 2
 
 
 @pytest.mark.parametrize(
-    ("change", "status", "words"),
+    ("change", "status", "expected"),
     [
         ({"at": "sun 9-11pm"}, 409, 'at: "sun 9-11pm": 9-11pm is ambiguous'),
         ({"reason": " "}, 409, "reason: must not be empty: it is shown while the window blocks moves"),
@@ -78,16 +78,16 @@ def test_maintenance_window_can_be_added_and_removed(running: Running, api: http
     ],
 )
 def test_invalid_window_is_rejected_with_a_specific_error(
-    api: httpx.Client, change: dict[str, str], status: int, words: str
+    api: httpx.Client, change: dict[str, str], status: int, expected: str
 ) -> None:
     refused = api.post("/windows", json=WINDOW | change)
     assert refused.status_code == status
-    assert words in refused.json()["detail"]
+    assert expected in refused.json()["detail"]
     assert api.get("/settings/versions").json() == []
 
 
-def test_viewer_can_read_settings_but_not_change_them(running: Running) -> None:
-    with httpx.Client(base_url=running.url) as client:
+def test_viewer_can_read_settings_but_not_change_them(api_server: ApiServer) -> None:
+    with httpx.Client(base_url=api_server.url) as client:
         assert client.post("/login", data={"user": VIEWER, "password": VIEWER_PASSWORD}).status_code == 303
         page = {"X-Vagus-Request": "page", "Sec-Fetch-Site": "same-origin"}
         assert client.get("/api/v1/windows").json() == []
@@ -100,15 +100,15 @@ def test_vagusctl_adds_removes_and_restores_maintenance_windows(
 ) -> None:
     assert "no windows; add one with `vagusctl windows add`" in ctl("windows").stdout
     day = str(date.today() + timedelta(days=7))
-    made = ctl("windows", "add", f"{day} 22:00-02:00", "--node", "pi-osaka", "--reason", "new disk")
-    assert made.returncode == 0, made.stderr
+    created = ctl("windows", "add", f"{day} 22:00-02:00", "--node", "pi-osaka", "--reason", "new disk")
+    assert created.returncode == 0, created.stderr
     row = ["1", day, "22:00-02:00", "node", "pi-osaka", "closed", "new", "disk"]
-    assert made.stdout.splitlines()[1].split() == ctl("windows").stdout.splitlines()[1].split() == row
+    assert created.stdout.splitlines()[1].split() == ctl("windows").stdout.splitlines()[1].split() == row
     assert ctl("windows", "remove", "1").stdout == "window 1 removed\n"
     assert json.loads(ctl("windows", "--json").stdout) == []
     assert f"window {day} 22:00-02:00 UTC for node pi-osaka removed" in ctl("settings", "versions").stdout
     assert "settings of version 1 restored" in ctl("settings", "restore", "1").stdout
-    assert [each["id"] for each in json.loads(ctl("windows", "--json").stdout)] == [1]
+    assert [entry["id"] for entry in json.loads(ctl("windows", "--json").stdout)] == [1]
     wrong = ctl("windows", "add", "tomorrow", "--reason", "new disk")
     assert (wrong.returncode, wrong.stdout) == (1, "")
     assert 'at: "tomorrow": must be days and hours such as' in wrong.stderr
@@ -119,27 +119,27 @@ CHANNEL = {"name": "ops", "severities": ["critical"], "quiet": ["* 22:00-06:00"]
 
 
 def test_channel_url_is_stored_privately_and_never_returned(
-    running: Running, api: httpx.Client, tmp_path: Path
+    api_server: ApiServer, api: httpx.Client, tmp_path: Path
 ) -> None:
     url = f"json://127.0.0.1:9/{SECRET}"
     assert api.post("/notifications", json=CHANNEL | {"url": url}).status_code == 204
-    (kept,) = running.settings.config.notify.channel
-    file = Path(kept.url_file)
-    assert (kept.severities, kept.quiet, kept.url) == (("critical",), ("* 22:00-06:00",), "")
+    (channel,) = api_server.settings.config.notify.channel
+    file = Path(channel.url_file)
+    assert (channel.severities, channel.quiet, channel.url) == (("critical",), ("* 22:00-06:00",), "")
     assert (file.read_text(), stat.S_IMODE(file.stat().st_mode)) == (url + "\n", 0o600)
     assert api.put("/notifications/ops", json={"repeat_s": 0, "url": url + "2"}).status_code == 204
     assert api.put("/notifications/ops", json={"repeat_s": 0}).status_code == 204, "it is so already"
-    assert len(running.settings.versions) == 2
-    told = api.get("/notifications").text + api.get("/settings/versions").text + str(running.audited)
-    assert "notification channel ops changed: url, repeat_s" in told
-    others = [each.read_text() for each in tmp_path.iterdir() if each.is_file() and not each.name.startswith("vagus")]
-    assert SECRET not in told + "".join(others)
+    assert len(api_server.settings.versions) == 2
+    visible = api.get("/notifications").text + api.get("/settings/versions").text + str(api_server.audit_log)
+    assert "notification channel ops changed: url, repeat_s" in visible
+    others = [item.read_text() for item in tmp_path.iterdir() if item.is_file() and not item.name.startswith("vagus")]
+    assert SECRET not in visible + "".join(others)
     assert api.delete("/notifications/ops").status_code == 204
-    assert running.settings.config.notify.channel == ()
+    assert api_server.settings.config.notify.channel == ()
 
 
 @pytest.mark.parametrize(
-    ("change", "words"),
+    ("change", "expected"),
     [
         ({"url": "nonsense"}, "url: is not a URL: expected an Apprise URL such as tgram://"),
         ({"url": f"tgram://{SECRET}"}, "url: is not a complete tgram"),
@@ -150,54 +150,56 @@ def test_channel_url_is_stored_privately_and_never_returned(
     ],
 )
 def test_invalid_channel_is_rejected_with_a_specific_error(
-    running: Running, api: httpx.Client, change: dict[str, Any], words: str
+    api_server: ApiServer, api: httpx.Client, change: dict[str, Any], expected: str
 ) -> None:
     refused = api.post("/notifications", json=CHANNEL | {"url": "json://127.0.0.1:9/x"} | change)
     assert refused.status_code == 409
-    assert words in refused.json()["detail"]
+    assert expected in refused.json()["detail"]
     assert SECRET not in refused.text
-    assert running.settings.versions == ()
+    assert api_server.settings.versions == ()
 
 
-def test_channels_from_settings_file_cannot_be_changed_by_api(running: Running, api: httpx.Client) -> None:
-    filed = Channel(name="ops", url="json://127.0.0.1:9/x")
-    running.settings.reread(replace(FILED, notify=Notify(channel=(filed,))))
-    assert [(each["name"], each["in_file"]) for each in api.get("/notifications").json()] == [
+def test_channels_from_settings_file_cannot_be_changed_by_api(api_server: ApiServer, api: httpx.Client) -> None:
+    from_file = Channel(name="ops", url="json://127.0.0.1:9/x")
+    api_server.settings.reload(replace(FILE_CONFIG, notify=NotifyConfig(channel=(from_file,))))
+    assert [(notification["name"], notification["in_file"]) for notification in api.get("/notifications").json()] == [
         ("ops", True),
         ("team", False),
     ]
-    for answer in (
+    for response in (
         api.post("/notifications", json=CHANNEL | {"url": "json://127.0.0.1:9/x"}),
         api.put("/notifications/ops", json={"repeat_s": 0}),
         api.delete("/notifications/ops"),
     ):
-        assert answer.status_code == 409
-        assert "in the settings file" in answer.json()["detail"]
+        assert response.status_code == 409
+        assert "in the settings file" in response.json()["detail"]
 
 
-def test_api_token_cannot_add_a_notification_channel(running: Running, api: httpx.Client) -> None:
+def test_api_token_cannot_add_a_notification_channel(api_server: ApiServer, api: httpx.Client) -> None:
     """Otherwise, anyone with a leaked token could keep receiving notifications after it is revoked."""
     secret = api.post("/tokens", json={"name": "ci", "role": "operator"}).json()["secret"]
-    answer = httpx.post(
-        f"{running.url}/api/v1/notifications",
+    response = httpx.post(
+        f"{api_server.url}/api/v1/notifications",
         json=CHANNEL | {"url": "json://127.0.0.1:9/x"},
         headers={"Authorization": f"Bearer {secret}"},
     )
-    assert answer.status_code == 403
+    assert response.status_code == 403
 
 
 def test_thresholds_can_be_set_exported_and_removed(
-    running: Running, api: httpx.Client, ctl: Callable[..., subprocess.CompletedProcess[str]]
+    api_server: ApiServer, api: httpx.Client, ctl: Callable[..., subprocess.CompletedProcess[str]]
 ) -> None:
     assert "no thresholds" in ctl("thresholds").stdout
-    made = ctl("thresholds", "set", "--node", "pi-osaka", "--disk", "90", "--temperature", "75", "--round-trip", "250")
-    assert made.returncode == 0, made.stderr
-    row = " ".join(made.stdout.splitlines()[1].split())
+    created = ctl(
+        "thresholds", "set", "--node", "pi-osaka", "--disk", "90", "--temperature", "75", "--round-trip", "250"
+    )
+    assert created.returncode == 0, created.stderr
+    row = " ".join(created.stdout.splitlines()[1].split())
     assert row == "node pi-osaka 90 % 75 °C 250 ms page or vagusctl"
-    (threshold,) = running.settings.config.thresholds
+    (threshold,) = api_server.settings.config.thresholds
     assert threshold == Threshold(scope="node", target="pi-osaka", disk_used=0.9, temperature_c=75.0, link_rtt_s=0.25)
     assert api.put("/thresholds", json={"disk_used": 0.8}).status_code == 204
-    assert [(each["scope"], each["disk_used"], each["in_file"]) for each in api.get("/thresholds").json()] == [
+    assert [(item["scope"], item["disk_used"], item["in_file"]) for item in api.get("/thresholds").json()] == [
         ("node", 0.9, False),
         ("fleet", 0.8, False),
     ]
@@ -208,12 +210,15 @@ def test_thresholds_can_be_set_exported_and_removed(
     assert ctl("thresholds", "set", "--node", "pi-osaka").returncode == 0
     assert ctl("thresholds", "set", "--node", "pi-osaka").returncode == 1, "there is nothing left to remove"
     assert "[[thresholds]]\ndisk_used = 0.8\n" in ctl("settings", "export").stdout
-    running.settings.reread(replace(FILED, thresholds=(Threshold(disk_used=0.95),)))
+    api_server.settings.reload(replace(FILE_CONFIG, thresholds=(Threshold(disk_used=0.95),)))
     assert "the thresholds for the fleet" in api.put("/thresholds", json={"disk_used": 0.8}).text
 
 
 def test_names_hours_and_numbers_are_normalized_from_user_input(
-    running: Running, api: httpx.Client, ctl: Callable[..., subprocess.CompletedProcess[str]], hook: Hook
+    api_server: ApiServer,
+    api: httpx.Client,
+    ctl: Callable[..., subprocess.CompletedProcess[str]],
+    webhook: WebhookReceiver,
 ) -> None:
     window = api.post("/windows", json=WINDOW | {"at": "Sunday 10pm – 2am UTC", "target": " OSAKA"}).json()
     assert (window["at"], window["target"]) == ("sun 22:00-02:00", "osaka")
@@ -224,55 +229,57 @@ def test_names_hours_and_numbers_are_normalized_from_user_input(
     assert api.post("/drills", json={"scope": "site", "target": "Osaka"}).status_code == 202
     ctl("thresholds", "set", "--site", "Osaka", "--load", "1,5", "--disk", "90 %", "--round-trip", "1.5 s")
     assert "1,500 is ambiguous" in ctl("thresholds", "set", "--round-trip", "1,500").stderr
-    assert running.settings.config.thresholds == (
+    assert api_server.settings.config.thresholds == (
         Threshold(scope="site", target="osaka", load_per_core=1.5, disk_used=0.9, link_rtt_s=1.5),
     )
     assert ctl("thresholds", "set", "--site", "OSAKA").returncode == 0
     api.post(
-        "/notifications", json={"name": "ops", "url": hook.url, "sites": ["Osaka", "osaca"], "quiet": ["10pm-6am"]}
+        "/notifications", json={"name": "ops", "url": webhook.url, "sites": ["Osaka", "osaca"], "quiet": ["10pm-6am"]}
     )
-    assert running.settings.channel("ops").quiet == ("* 22:00-06:00",)
+    assert api_server.settings.channel("ops").quiet == ("* 22:00-06:00",)
     assert (
         ctl("notify").stderr == 'warning: notification channel ops: site "osaca" matches no node; check the spelling\n'
     )
 
 
-def test_added_windows_and_channels_survive_a_controller_restart(broker: Mosquitto, hook: Hook, tmp_path: Path) -> None:
-    controller = Asked(broker, tmp_path)
-    controller.write('failover.windows = [{ at = "mon 01:00-02:00", reason = "of the file" }]\n')
+def test_added_windows_and_channels_survive_a_controller_restart(
+    broker: Mosquitto, webhook: WebhookReceiver, tmp_path: Path
+) -> None:
+    controller = CtlController(broker, tmp_path)
+    controller.write_settings('failover.windows = [{ at = "mon 01:00-02:00", reason = "of the file" }]\n')
     try:
         controller.start()
-        controller.ask("windows", "add", "* 00:00-24:00", "--reason", "of the page")
-        controller.ask("notify", "add", "ops", "--severity", "critical", given=hook.url)
-        controller.ask("notify", "test", "ops")
+        controller.ctl("windows", "add", "* 00:00-24:00", "--reason", "of the page")
+        controller.ctl("notify", "add", "ops", "--severity", "critical", stdin=webhook.url)
+        controller.ctl("notify", "test", "ops")
         controller.stop()
         controller.start()
-        controller.ask("notify", "test", "ops")
+        controller.ctl("notify", "test", "ops")
         assert controller.windows() == [(None, "of the file"), (1, "of the page")]
-        fleet = json.loads(controller.ask("status", "--json"))
-        assert [each["reason"] for each in fleet["windows"]] == ["of the page"]
-        assert len(hook.taken) == 2
+        fleet = json.loads(controller.ctl("status", "--json"))
+        assert [window["reason"] for window in fleet["windows"]] == ["of the page"]
+        assert len(webhook.received) == 2
         assert "Traceback" not in controller.log
     finally:
         controller.stop(crash=True)
 
 
 def test_maintenance_windows_are_replicated_between_controllers(broker: Mosquitto, tmp_path: Path) -> None:
-    first, second = (Asked(broker, tmp_path / name) for name in ("a", "b") if not (tmp_path / name).mkdir())
-    first.write("")
-    second.write("")
+    first, second = (CtlController(broker, tmp_path / name) for name in ("a", "b") if not (tmp_path / name).mkdir())
+    first.write_settings("")
+    second.write_settings("")
     settings = second.folder / "controller.toml"
     settings.write_text(settings.read_text().replace('name = "brain"', 'name = "second"'))
     try:
         first.start()
-        first.ask("windows", "add", "* 00:00-24:00", "--reason", "new router")
+        first.ctl("windows", "add", "* 00:00-24:00", "--reason", "new router")
         second.start()
         until(lambda: second.windows() == [(1, "new router")], lambda: second.log, every_s=0.2)
         first.stop(crash=True)
-        second.ask("windows", "remove", "1")
+        second.ctl("windows", "remove", "1")
         first.start()
         until(lambda: not first.windows(), lambda: first.log, every_s=0.2)
-        assert f"{wording.WINDOWS_OF} second" in first.ask("settings", "versions")
+        assert f"{wording.WINDOWS_OF} second" in first.ctl("settings", "versions")
         assert "Traceback" not in first.log + second.log
     finally:
         first.stop(crash=True)

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from contract.netns import Netns
-from contract.systemd import Systemd
-from vagus_lab.polling import PATIENCE_S
+from contract.systemd import NotifySocket
+from vagus_lab.polling import DEFAULT_TIMEOUT_S
 
 CONFIG = """
 fleet = "f"
@@ -44,7 +44,7 @@ sys.exit(main())
 """
 
 
-class Waiting:
+class AgentProcess:
     """An agent process with a fake systemd that receives its status messages."""
 
     def __init__(self, host: Netns, directory: Path, *program: str) -> None:
@@ -54,8 +54,8 @@ class Waiting:
         keys.write_text(f'node = "{"1" * 64}"\nprobe = "{"2" * 64}"\n')
         keys.chmod(0o600)
         self._log = directory / "log"
-        self._systemd = Systemd(directory, PATIENCE_S)
-        self.hears = self._systemd.hears
+        self._systemd = NotifySocket(directory, DEFAULT_TIMEOUT_S)
+        self.wait_for_status = self._systemd.wait_for
         program = program or (str(Path(sys.executable).with_name("vagus-agent")),)
         agent = [*program, "run", "--config", str(directory / "agent.toml")]
         watchdog = {**self._systemd.environ, "WATCHDOG_USEC": "200000"}
@@ -69,18 +69,18 @@ class Waiting:
         self.process.wait(10)
         self._systemd.close()
 
-    def logs(self, words: str) -> None:
-        self.until(lambda: words in self._log.read_text(), words)
+    def wait_for_log(self, text: str) -> None:
+        self.until(lambda: text in self._log.read_text(), text)
 
-    def steers(self) -> bool:
+    def is_steering(self) -> bool:
         """Return whether the agent has installed its routing rule."""
         return "5180" in self._host.ip("rule show")
 
-    def until(self, done: Callable[[], bool], what: str) -> None:
-        end = time.monotonic() + PATIENCE_S
-        while not done():
+    def until(self, condition: Callable[[], bool], description: str) -> None:
+        deadline = time.monotonic() + DEFAULT_TIMEOUT_S
+        while not condition():
             assert self.process.poll() is None, f"it ended:\n{self._log.read_text()}"
-            assert time.monotonic() < end, f"not: {what}\n{self._log.read_text()}"
+            assert time.monotonic() < deadline, f"not: {description}\n{self._log.read_text()}"
             time.sleep(0.02)
 
 
@@ -93,49 +93,51 @@ def host() -> Iterator[Netns]:
 
 
 @pytest.fixture
-def agent(host: Netns, tmp_path: Path) -> Iterator[Waiting]:
-    agent = Waiting(host, tmp_path)
+def agent(host: Netns, tmp_path: Path) -> Iterator[AgentProcess]:
+    agent = AgentProcess(host, tmp_path)
     yield agent
     agent.close()
 
 
-def test_agent_waits_for_service_addresses_and_then_starts(host: Netns, agent: Waiting) -> None:
-    agent.hears("STATUS=waiting for service address 10.99.0.1 and fd99::1, which this machine does not have yet")
-    agent.hears("READY=1")
+def test_agent_waits_for_service_addresses_and_then_starts(host: Netns, agent: AgentProcess) -> None:
+    agent.wait_for_status(
+        "STATUS=waiting for service address 10.99.0.1 and fd99::1, which this machine does not have yet"
+    )
+    agent.wait_for_status("READY=1")
     for _ in range(3):
-        agent.hears("WATCHDOG=1")
-    agent.logs("to add it manually: ip addr add 10.99.0.1/32 dev lo; ip addr add fd99::1/128 dev lo")
-    assert not agent.steers()
+        agent.wait_for_status("WATCHDOG=1")
+    agent.wait_for_log("to add it manually: ip addr add 10.99.0.1/32 dev lo; ip addr add fd99::1/128 dev lo")
+    assert not agent.is_steering()
     host.ip("addr add 10.99.0.1/32 dev lo")
-    agent.hears("STATUS=waiting for service address fd99::1, which")
-    assert not agent.steers()
+    agent.wait_for_status("STATUS=waiting for service address fd99::1, which")
+    assert not agent.is_steering()
     host.ip("addr add fd99::1/128 dev lo nodad")
-    agent.hears("STATUS=0 of 1 links up")
-    assert agent.steers()
+    agent.wait_for_status("STATUS=0 of 1 links up")
+    assert agent.is_steering()
     agent.process.send_signal(signal.SIGTERM)
-    assert agent.process.wait(PATIENCE_S) == 0
+    assert agent.process.wait(DEFAULT_TIMEOUT_S) == 0
 
 
-def test_agent_accepts_service_address_on_any_interface(host: Netns, agent: Waiting) -> None:
+def test_agent_accepts_service_address_on_any_interface(host: Netns, agent: AgentProcess) -> None:
     """The address may also have a shorter prefix, or become usable only after duplicate address detection."""
-    agent.hears("STATUS=waiting")
+    agent.wait_for_status("STATUS=waiting")
     host.ip("addr add 10.99.0.1/24 dev overlay0", "addr add fd99::1/64 dev overlay0")
-    agent.hears("STATUS=0 of 1 links up")
+    agent.wait_for_status("STATUS=0 of 1 links up")
 
 
-def test_agent_stops_cleanly_while_waiting_for_addresses(agent: Waiting) -> None:
-    agent.hears("STATUS=waiting")
+def test_agent_stops_cleanly_while_waiting_for_addresses(agent: AgentProcess) -> None:
+    agent.wait_for_status("STATUS=waiting")
     agent.process.send_signal(signal.SIGTERM)
-    assert agent.process.wait(PATIENCE_S) == 0
-    assert not agent.steers()
+    assert agent.process.wait(DEFAULT_TIMEOUT_S) == 0
+    assert not agent.is_steering()
 
 
 def test_agent_on_host_without_ipv6_starts_with_ipv4_only(host: Netns, tmp_path: Path) -> None:
     host.ip("addr add 10.99.0.1/32 dev lo")
-    agent = Waiting(host, tmp_path, sys.executable, "-c", WITHOUT_IPV6)
+    agent = AgentProcess(host, tmp_path, sys.executable, "-c", WITHOUT_IPV6)
     try:
-        agent.hears("STATUS=0 of 1 links up")
-        agent.logs("this host has no IPv6: only IPv4 is steered")
-        assert agent.steers()
+        agent.wait_for_status("STATUS=0 of 1 links up")
+        agent.wait_for_log("this host has no IPv6: only IPv4 is steered")
+        assert agent.is_steering()
     finally:
         agent.close()

@@ -5,21 +5,21 @@ from __future__ import annotations
 from pathlib import Path
 
 import wording
-from vagus_agent.failover.state_file import State, StateFile
-from vagus_agent.failover.trial import Kept
+from vagus_agent.failover.state_file import SelectorState, StateFile
+from vagus_agent.failover.trial import SavedTrial
 
 
 def test_saved_agent_state_is_loaded_unchanged(tmp_path: Path) -> None:
     file = StateFile(str(tmp_path / "new"))
-    assert file.load() == (State(), "")
-    state = State(
+    assert file.load() == (SelectorState(), "")
+    state = SelectorState(
         epoch=3,
         generation=7,
         assignments={"b": "backup", "c": "overlay"},
         reflex={"d": "backup"},
         trials={
-            "c": Kept("backup", 3, 7, 10.0),
-            "e": Kept("backup", 3, 6, 2.5, running=False, state="reverted", reason="not confirmed within 2.5 s"),
+            "c": SavedTrial("backup", 3, 7, 10.0),
+            "e": SavedTrial("backup", 3, 6, 2.5, running=False, state="reverted", reason="not confirmed within 2.5 s"),
         },
     )
     file.save(state)
@@ -28,25 +28,25 @@ def test_saved_agent_state_is_loaded_unchanged(tmp_path: Path) -> None:
 
 def test_state_file_without_trials_field_is_loaded(tmp_path: Path) -> None:
     (tmp_path / "state.json").write_text('{"epoch":3,"generation":4,"assignments":{"b":"backup"},"reflex":{"c":"lte"}}')
-    state, trouble = StateFile(str(tmp_path)).load()
-    assert trouble == ""
-    assert state == State(epoch=3, generation=4, assignments={"b": "backup"}, reflex={"c": "lte"})
+    state, error = StateFile(str(tmp_path)).load()
+    assert error == ""
+    assert state == SelectorState(epoch=3, generation=4, assignments={"b": "backup"}, reflex={"c": "lte"})
 
 
 def test_damaged_state_file_is_moved_aside_and_reported(tmp_path: Path) -> None:
     (tmp_path / "state.json").write_bytes(b'{"epoch":3,"trials":{"b":{"path"')
-    state, trouble = StateFile(str(tmp_path)).load()
-    assert state == State()
-    assert "was damaged" in trouble
+    state, error = StateFile(str(tmp_path)).load()
+    assert state == SelectorState()
+    assert "was damaged" in error
     assert (tmp_path / "state.damaged").exists()
-    assert StateFile(str(tmp_path)).load() == (State(), "")
+    assert StateFile(str(tmp_path)).load() == (SelectorState(), "")
 
 
 def test_epoch_and_generation_are_kept_from_newer_state_format(tmp_path: Path) -> None:
     """After a rollback, the agent still rejects older decisions but accepts the latest one again."""
     newer = b'{"epoch":3,"generation":7,"author":"brain 1f","assignments":{"b":{"path":"backup"}},"moves":[]}'
     (tmp_path / "state.json").write_bytes(newer)
-    state, trouble = StateFile(str(tmp_path)).load()
-    assert state == State(epoch=3, generation=6, author="brain 1f")
-    assert wording.NEWER_FORMAT in trouble
+    state, error = StateFile(str(tmp_path)).load()
+    assert state == SelectorState(epoch=3, generation=6, author="brain 1f")
+    assert wording.NEWER_FORMAT in error
     assert (tmp_path / "state.damaged").read_bytes() == newer

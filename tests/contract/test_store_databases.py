@@ -9,11 +9,11 @@ from collections.abc import Callable
 import pytest
 
 import wording
-from contract.postgresql import PostgresPlace, PostgreSQL
+from contract.postgresql import PostgresDatabase, PostgreSQL
 from unit import test_store as suite
-from unit.store_world import Opener, event, opened, saved
-from vagus_controller.history.store import Store
-from vagus_controller.models.views import Wanted
+from unit.store_world import StoreOpener, event, opened, save_state
+from vagus_controller.history.store import HistoryStore
+from vagus_controller.models.views import HistoryQuery
 from vagus_lab.polling import until
 
 __all__ = ["opened"]
@@ -42,104 +42,106 @@ globals().update({test.__name__: test for test in SUITE})
 
 
 @pytest.fixture
-def base(postgresql: PostgreSQL) -> PostgresPlace:
-    return PostgresPlace(postgresql)
+def own_database(postgresql: PostgreSQL) -> PostgresDatabase:
+    return PostgresDatabase(postgresql)
 
 
 def test_store_reports_database_outage_buffers_rows_and_recovers(
-    opened: Opener, base: PostgresPlace, caplog: pytest.LogCaptureFixture
+    opened: StoreOpener, own_database: PostgresDatabase, caplog: pytest.LogCaptureFixture
 ) -> None:
-    store = opened(base)
+    store = opened(own_database)
     first = event(store)
-    assert saved(store, b"before")
-    base.server.stop()
+    assert save_state(store, b"before")
+    own_database.server.stop()
     try:
         with caplog.at_level(logging.WARNING, "vagus.store"):
             rest = [event(store) for _ in range(50)]
             until(lambda: store.problem != "", "the problem is told")
             assert wording.MEMORY_ONLY in store.problem
             assert "\n" not in store.problem
-            assert not saved(store, b"while away")
+            assert not save_state(store, b"while away")
             assert store.load_state("controller") == b"while away"
-            assert store.events(Wanted(50)) == rest[::-1]
+            assert store.events(HistoryQuery(50)) == rest[::-1]
     finally:
-        base.server.start()
+        own_database.server.start()
     until(lambda: store.problem == "" and not store._events.waiting, "the store recovers")
-    assert store.events(Wanted(100)) == [*rest[::-1], first]
-    assert bytes(base.ask("select value from state")[0][0]) == b"while away"
+    assert store.events(HistoryQuery(100)) == [*rest[::-1], first]
+    assert bytes(own_database.query("select value from state")[0][0]) == b"while away"
 
 
-def test_database_restart_between_writes_loses_no_rows(opened: Opener, base: PostgresPlace) -> None:
-    store = opened(base)
+def test_database_restart_between_writes_loses_no_rows(opened: StoreOpener, own_database: PostgresDatabase) -> None:
+    store = opened(own_database)
     first = event(store)
     until(lambda: not store._events.waiting, "the row is written")
-    base.server.stop()
-    base.server.start()
+    own_database.server.stop()
+    own_database.server.start()
     second = event(store)
     until(lambda: not store._events.waiting and store.problem == "", "the row is written")
-    assert store.events(Wanted(10)) == [second, first]
-    assert base.ask("select count(*) from events") == [(2,)]
+    assert store.events(HistoryQuery(10)) == [second, first]
+    assert own_database.query("select count(*) from events") == [(2,)]
 
 
-def test_frozen_database_server_does_not_block_startup(opened: Opener, base: PostgresPlace) -> None:
-    base.server.freeze()
+def test_frozen_database_server_does_not_block_startup(opened: StoreOpener, own_database: PostgresDatabase) -> None:
+    own_database.server.freeze()
     try:
-        starting = threading.Thread(target=lambda: opened(base), daemon=True)
+        starting = threading.Thread(target=lambda: opened(own_database), daemon=True)
         starting.start()
         starting.join(60)
         assert not starting.is_alive()
     finally:
-        base.server.thaw()
+        own_database.server.thaw()
 
 
-def test_store_recovers_once_missing_database_is_created(opened: Opener, base: PostgresPlace) -> None:
-    base.ask("select 1")
-    base.server.ask("postgres", f"drop database {base.name}")
-    store = opened(base)
+def test_store_recovers_once_missing_database_is_created(opened: StoreOpener, own_database: PostgresDatabase) -> None:
+    own_database.query("select 1")
+    own_database.server.query("postgres", f"drop database {own_database.name}")
+    store = opened(own_database)
     entry = event(store)
-    assert f'database "{base.name}" does not exist' in store.problem
-    assert store.events(Wanted(10)) == [entry]
-    base.server.ask("postgres", f"create database {base.name}")
+    assert f'database "{own_database.name}" does not exist' in store.problem
+    assert store.events(HistoryQuery(10)) == [entry]
+    own_database.server.query("postgres", f"create database {own_database.name}")
     until(lambda: store.problem == "" and not store._events.waiting, "the store recovers")
-    assert base.ask("select count(*) from events") == [(1,)]
+    assert own_database.query("select count(*) from events") == [(1,)]
 
 
-def test_missing_create_permission_is_reported_with_a_remedy(opened: Opener, base: PostgresPlace) -> None:
-    base.server.ask("postgres", "drop role if exists guest")
-    base.server.ask("postgres", "create role guest login")
-    base.url = base.server.url(base.name, "guest")
-    store = opened(base)
+def test_missing_create_permission_is_reported_with_a_remedy(
+    opened: StoreOpener, own_database: PostgresDatabase
+) -> None:
+    own_database.server.query("postgres", "drop role if exists guest")
+    own_database.server.query("postgres", "create role guest login")
+    own_database.url = own_database.server.url(own_database.name, "guest")
+    store = opened(own_database)
     assert "permission denied" in store.problem
     assert "make this user the owner of the database" in store.problem
-    base.server.ask("postgres", f"alter database {base.name} owner to guest")
+    own_database.server.query("postgres", f"alter database {own_database.name} owner to guest")
     until(lambda: store.problem == "", "the store recovers")
 
 
-def test_database_without_utf8_encoding_is_refused(opened: Opener, postgresql: PostgreSQL) -> None:
-    place = PostgresPlace(postgresql, "encoding 'LATIN1' template template0")
-    assert "its encoding is LATIN1: create the database with ENCODING 'UTF8'" in opened(place).problem
-    assert place.ask("select count(*) from pg_tables where schemaname = 'public'") == [(0,)]
+def test_database_without_utf8_encoding_is_refused(opened: StoreOpener, postgresql: PostgreSQL) -> None:
+    database = PostgresDatabase(postgresql, "encoding 'LATIN1' template template0")
+    assert "its encoding is LATIN1: create the database with ENCODING 'UTF8'" in opened(database).problem
+    assert database.query("select count(*) from pg_tables where schemaname = 'public'") == [(0,)]
 
 
-def test_two_controllers_do_not_share_a_database(opened: Opener, base: PostgresPlace) -> None:
-    ours = opened(base)
-    theirs = opened(base)
+def test_two_controllers_do_not_share_a_database(opened: StoreOpener, own_database: PostgresDatabase) -> None:
+    first = opened(own_database)
+    second = opened(own_database)
     assert (
         "in use by another vagus-controller, from this machine: each controller needs its own database"
-        in theirs.problem
+        in second.problem
     )
-    entry, other = event(ours), event(theirs)
-    assert saved(ours, b"ours")
-    assert not saved(theirs, b"theirs")
-    assert ours.events(Wanted(10)) == [entry]
-    assert theirs.events(Wanted(10)) == [other]
-    ours.stop()
-    until(lambda: theirs.problem == "" and not theirs._events.waiting, "the other one takes over")
-    assert {each.id for each in theirs.events(Wanted(10))} == {entry.id, other.id}
+    entry, other = event(first), event(second)
+    assert save_state(first, b"ours")
+    assert not save_state(second, b"theirs")
+    assert first.events(HistoryQuery(10)) == [entry]
+    assert second.events(HistoryQuery(10)) == [other]
+    first.stop()
+    until(lambda: second.problem == "" and not second._events.waiting, "the other one takes over")
+    assert {row.id for row in second.events(HistoryQuery(10))} == {entry.id, other.id}
 
 
-def test_connection_options_in_the_url_take_effect(base: PostgresPlace) -> None:
-    store = Store(f"{base.url}&options=-c%20statement_timeout%3D4321&connect_timeout=7", 90.0, 1000)
+def test_connection_options_in_the_url_take_effect(own_database: PostgresDatabase) -> None:
+    store = HistoryStore(f"{own_database.url}&options=-c%20statement_timeout%3D4321&connect_timeout=7", 90.0, 1000)
     store.start()
     try:
         assert store._engine is not None

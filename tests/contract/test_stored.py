@@ -25,7 +25,7 @@ import pytest
 
 import wording
 from contract.netns import Netns
-from contract.postgresql import PostgresPlace, PostgreSQL
+from contract.postgresql import PostgresDatabase, PostgreSQL
 from contract.recordings import differences
 from contract.stored import joined, record
 from door import no_audit
@@ -35,15 +35,15 @@ from vagus_agent.failover.state_file import StateFile
 from vagus_agent.settings.loader import load
 from vagus_agent.uplink.membership import with_roster
 from vagus_controller.accounts import files
-from vagus_controller.accounts.access import Access
-from vagus_controller.accounts.model import Book
-from vagus_controller.accounts.sessions import Notes
-from vagus_controller.config import Http
+from vagus_controller.accounts.access import AccessManager
+from vagus_controller.accounts.model import Accounts
+from vagus_controller.accounts.sessions import SessionState
+from vagus_controller.config import HttpConfig
 from vagus_controller.joining import registry_file
 from vagus_controller.maintenance import backup_file
 from vagus_install import record as installed
-from vagus_install.apply import Run
-from vagus_install.system import System
+from vagus_install.apply import InstallRun
+from vagus_install.system import LocalSystem
 from vagus_lab.polling import until
 from vagus_lab.ports import free_port
 
@@ -57,9 +57,9 @@ def release(request: pytest.FixtureRequest) -> Path:
 
 
 @pytest.fixture
-def about(release: Path) -> dict[str, Any]:
-    found: dict[str, Any] = json.loads((release / "shown.json").read_text())
-    return found
+def metadata(release: Path) -> dict[str, Any]:
+    content: dict[str, Any] = json.loads((release / "shown.json").read_text())
+    return content
 
 
 @pytest.fixture
@@ -79,58 +79,64 @@ def test_stored_files_of_an_earlier_release_exist() -> None:
 
 @pytest.mark.parametrize("kind", ["sqlite", "postgresql"])
 def test_api_shows_all_data_stored_by_earlier_release(
-    request: pytest.FixtureRequest, release: Path, folder: Path, about: dict[str, Any], kind: str
+    request: pytest.FixtureRequest, release: Path, folder: Path, metadata: dict[str, Any], kind: str
 ) -> None:
-    store = restored(request.getfixturevalue("postgresql"), release) if kind == "postgresql" else ""
-    with record.controller(folder, about["fleet_key"], store) as controller:
-        shown = record.answers(controller, about["questions"])
+    store = restore_dump(request.getfixturevalue("postgresql"), release) if kind == "postgresql" else ""
+    with record.run_controller(folder, metadata["fleet_key"], store) as controller:
+        responses = record.fetch_responses(controller, metadata["questions"])
         assert [
-            f"{question}{each}" for question in shown for each in lost(about["shown"][question], shown[question])
+            f"{api_path}{difference}"
+            for api_path in responses
+            for difference in lost_data(metadata["shown"][api_path], responses[api_path])
         ] == []
         url = f"http://127.0.0.1:{controller.port}"
-        assert record.ask(url, about["token"], "/api/v1/me")["role"] == "viewer"
-        assert record.sign_in(url, *about["user"])
+        assert record.api_get(url, metadata["token"], "/api/v1/me")["role"] == "viewer"
+        assert record.sign_in(url, *metadata["user"])
         assert "damaged" not in controller.log
 
 
-def restored(server: PostgreSQL, release: Path) -> str:
+def restore_dump(server: PostgreSQL, release: Path) -> str:
     """Load the release's dump into a new database and return its URL."""
-    place = PostgresPlace(server)
-    psql = ["psql", "-q", "-v", "ON_ERROR_STOP=1", "-h", str(server.folder), "-U", "vagus", place.name]
+    database = PostgresDatabase(server)
+    psql = ["psql", "-q", "-v", "ON_ERROR_STOP=1", "-h", str(server.folder), "-U", "vagus", database.name]
     dump = lzma.decompress((release / "postgresql.sql.xz").read_bytes())
     subprocess.run(psql, input=dump, check=True, capture_output=True, timeout=60)
-    return place.url
+    return database.url
 
 
-def lost(was: Any, now: Any) -> list[str]:
-    """Describe the data in `was` that `now` lacks. List items with an id are matched by id; extras are allowed."""
-    if isinstance(was, list) and was and isinstance(was[0], dict) and "id" in was[0]:
-        known = {each["id"]: each for each in now}
-        return [found for each in was for found in differences(each, known.get(each["id"]), f": {each['id']}")]
-    return list(differences(was, now))
+def lost_data(old: Any, new: Any) -> list[str]:
+    """Describe the data in `old` that `new` lacks. List items with an id are matched by id; extras are allowed."""
+    if isinstance(old, list) and old and isinstance(old[0], dict) and "id" in old[0]:
+        by_id = {item["id"]: item for item in new}
+        return [
+            difference for item in old for difference in differences(item, by_id.get(item["id"]), f": {item['id']}")
+        ]
+    return list(differences(old, new))
 
 
-def test_session_from_earlier_release_stays_valid(folder: Path, about: dict[str, Any]) -> None:
-    access = Access(Http(token_file=str(folder / "token")), "a-token", no_audit, lambda: about["at"])
+def test_session_from_earlier_release_stays_valid(folder: Path, metadata: dict[str, Any]) -> None:
+    access = AccessManager(HttpConfig(token_file=str(folder / "token")), "a-token", no_audit, lambda: metadata["at"])
     access.start()
-    session = access.session(about["session"])
+    session = access.authenticate_session(metadata["session"])
     assert session is not None
-    assert (session.name, session.role, access.problems) == (about["user"][0], "viewer", [])
+    assert (session.name, session.role, access.problems) == (metadata["user"][0], "viewer", [])
 
 
 def test_account_file_fields_change_only_with_a_version_bump(folder: Path) -> None:
     """Earlier releases drop unknown fields on rewrite. A higher version makes them leave the file alone."""
-    for name, kind in ((files.ACCOUNTS, Book), (files.SESSIONS, Notes)):
-        kept = json.loads((folder / name).read_text())
-        anew = json.loads(msgspec.json.encode(msgspec.convert(kept, kind)))
-        assert anew == kept or kept["v"] < files.VERSION, f"raise VERSION in accounts/files.py: {name} has other fields"
+    for name, kind in ((files.ACCOUNTS_FILE, Accounts), (files.SESSIONS_FILE, SessionState)):
+        stored = json.loads((folder / name).read_text())
+        rewritten = json.loads(msgspec.json.encode(msgspec.convert(stored, kind)))
+        assert rewritten == stored or stored["v"] < files.VERSION, (
+            f"raise VERSION in accounts/files.py: {name} has other fields"
+        )
 
 
 def test_agent_loads_state_file_of_earlier_release(release: Path, tmp_path: Path) -> None:
     shutil.copy(release / "agent/state.json", tmp_path)
-    state, trouble = StateFile(str(tmp_path)).load()
+    state, error = StateFile(str(tmp_path)).load()
     written = json.loads((release / "agent/state.json").read_text())
-    assert trouble == ""
+    assert error == ""
     assert "backup" in state.assignments.values()
     assert {name: getattr(state, name) for name in written} == written
 
@@ -139,32 +145,32 @@ def test_the_secrets_file_is_read_plain_and_encrypted(release: Path, tmp_path: P
     from ansible.parsing.vault import VaultLib, VaultSecret
 
     from vagus_inventory import secret_file
-    from vagus_inventory.secrets import mistakes
+    from vagus_inventory.secrets import validate
 
     vault = VaultLib([("default", VaultSecret(record.VAULT_PASSWORD.encode()))])
     file = tmp_path / "secrets.yml"
     file.touch(0o600)
     file.write_bytes((release / "secrets.yml").read_bytes())
-    found = secret_file.parsed(file, secret_file.text(file))
-    assert {"fleet_key", "passwords", "operator_password", "wireguard", "ca", "broker"} <= found.keys()
-    assert mistakes(found) == []
-    opened = vault.decrypt((release / "secrets-vaulted.yml").read_bytes()).decode()
-    assert secret_file.parsed(file, opened) == found
+    parsed = secret_file.parse(file, secret_file.read_text(file))
+    assert {"fleet_key", "passwords", "operator_password", "wireguard", "ca", "broker"} <= parsed.keys()
+    assert validate(parsed) == []
+    decrypted = vault.decrypt((release / "secrets-vaulted.yml").read_bytes()).decode()
+    assert secret_file.parse(file, decrypted) == parsed
 
 
 def test_manifest_and_install_record_of_earlier_release_are_readable(release: Path, tmp_path: Path) -> None:
-    made = Release(release / "release")
-    assert made.version.startswith(f"{release.name}.")
-    for target in made.targets:
+    manifest = Release(release / "release")
+    assert manifest.version.startswith(f"{release.name}.")
+    for target in manifest.targets:
         lock = (release / f"release/locks/{target}.txt").read_text()
-        assert {"vagus", "msgspec", "pip"} <= {each.name for each in read_lock(lock, target)}
+        assert {"vagus", "msgspec", "pip"} <= {requirement.name for requirement in read_lock(lock, target)}
     tree = Tree(tmp_path)
-    tree.path(made.version).mkdir(parents=True)
-    shutil.copy(release / "release" / RECORD, tree.path(made.version))
-    noted = tree.record(made.version)
-    assert noted is not None
-    assert (noted["version"], noted["parts"]) == (made.version, ["agent"])
-    tree.write_record(made.version, this_node(), noted["parts"], noted["wheels"])
+    tree.path(manifest.version).mkdir(parents=True)
+    shutil.copy(release / "release" / RECORD, tree.path(manifest.version))
+    install_record = tree.record(manifest.version)
+    assert install_record is not None
+    assert (install_record["version"], install_record["parts"]) == (manifest.version, ["agent"])
+    tree.write_record(manifest.version, this_node(), install_record["parts"], install_record["wheels"])
 
 
 # --- A fleet whose nodes were added with the join line ------------------------------------------------------------
@@ -175,26 +181,26 @@ def joined_fleet(request: pytest.FixtureRequest, tmp_path: Path) -> dict[str, An
     """Write a recorded fleet's files into `tmp_path`, with their paths rewritten to match."""
     # Use a unique interface name, because all namespaces share wireguard-go's socket directory.
     text = request.param.read_text().replace("wg-vagus", f"vt-{secrets.token_hex(4)}")
-    for place in (joined.STATE, "/var/lib/vagus-agent", "/etc/vagus"):
-        text = text.replace(place, str(tmp_path))
-    found: dict[str, Any] = json.loads(text)
-    for name, content in (found["controller"] | found["node"]).items():
+    for directory in (joined.STATE, "/var/lib/vagus-agent", "/etc/vagus"):
+        text = text.replace(directory, str(tmp_path))
+    recording: dict[str, Any] = json.loads(text)
+    for name, content in (recording["controller"] | recording["node"]).items():
         Path(name).parent.mkdir(exist_ok=True)
         Path(name).touch(0o600)
         Path(name).write_text(content)
-    return found
+    return recording
 
 
 def test_joined_nodes_and_web_settings_of_earlier_release_are_shown(
     joined_fleet: dict[str, Any], tmp_path: Path
 ) -> None:
-    read = json.loads(msgspec.json.encode(registry_file.read(tmp_path)))
-    assert lost(json.loads((tmp_path / "nodes.json").read_text()), read) == []
+    loaded = json.loads(msgspec.json.encode(registry_file.read(tmp_path)))
+    assert lost_data(json.loads((tmp_path / "nodes.json").read_text()), loaded) == []
     join = joined.JOIN.format(address="vps.example") + f'host = "127.0.0.1"\nport = {free_port()}\n'
-    with record.controller(tmp_path, "ab" * 32, more=join) as controller:
+    with record.run_controller(tmp_path, "ab" * 32, extra_settings=join) as controller:
 
         def missing() -> list[str]:
-            return lost(joined_fleet["shown"], record.answers(controller, list(joined_fleet["shown"])))
+            return lost_data(joined_fleet["shown"], record.fetch_responses(controller, list(joined_fleet["shown"])))
 
         # Notification channels load in the background.
         until(lambda: not missing(), missing)
@@ -208,18 +214,18 @@ def test_a_joined_node_keeps_its_peers_without_a_broker(joined_fleet: dict[str, 
     [(interface, keys)] = json.loads((tmp_path / "tunnel-peers.json").read_text()).items()
     agent, options = (sys.executable, "-m", "vagus_agent"), ("--config", str(file))
 
-    def allowed(shown: str) -> set[tuple[str, str]]:
-        return {(key, each) for key, *networks in map(str.split, shown.splitlines()) for each in networks}
+    def allowed(output: str) -> set[tuple[str, str]]:
+        return {(key, network) for key, *networks in map(str.split, output.splitlines()) for network in networks}
 
-    with contextlib.closing(Netns()) as netns, contextlib.ExitStack() as end:
+    with contextlib.closing(Netns()) as netns, contextlib.ExitStack() as stack:
         netns.ip(*(f"address add {address} dev lo" for address in config.addresses))
         netns.run(*agent, "tunnel", "up", *options)
-        end.callback(netns.run, *agent, "tunnel", "down", *options)
+        stack.callback(netns.run, *agent, "tunnel", "down", *options)
         # The agent corrects only peers that tunnel-peers.json lists as its own.
         for number, key in enumerate(keys):
             netns.run("wg", "set", interface, "peer", key, "allowed-ips", f"192.0.2.{number}/32")
-        end.callback(
-            end.enter_context(subprocess.Popen(["nsenter", f"--net={netns.path}", *agent, "run", *options])).kill
+        stack.callback(
+            stack.enter_context(subprocess.Popen(["nsenter", f"--net={netns.path}", *agent, "run", *options])).kill
         )
         before = allowed(joined_fleet["allowed_ips"])
         until(lambda: before <= allowed(netns.run("wg", "show", interface, "allowed-ips")), "its peers are as before")
@@ -250,21 +256,27 @@ def test_backup_is_restored_and_the_controller_shows_its_content(release: Path, 
         manifest, contents = backup_file.verify(stream, file)
     assert manifest.release.startswith(f"{release.name}.")
     token = contents[f"{joined.STATE}/token"].decode().strip()
-    with contextlib.closing(Netns()) as netns, contextlib.ExitStack() as end:
+    with contextlib.closing(Netns()) as netns, contextlib.ExitStack() as stack:
         private = ["nsenter", f"--net={netns.path}", "unshare", "--mount", "--propagation", "private"]
         command = [*private, "sh", "-ec", RESTORE, *joined.UNBOOTED, str(file)]
-        output = end.enter_context(log.open("wb"))
-        process = end.enter_context(subprocess.Popen(command, stdout=output, stderr=output))
-        end.callback(process.kill)
+        output = stack.enter_context(log.open("wb"))
+        process = stack.enter_context(subprocess.Popen(command, stdout=output, stderr=output))
+        stack.callback(process.kill)
 
         def missing() -> list[str]:
             assert process.poll() is None, log.read_text()
             try:
                 with netns.inside():
-                    shown = {question: record.ask("http://127.0.0.1:8118", token, question) for question in expected}
+                    responses = {
+                        api_path: record.api_get("http://127.0.0.1:8118", token, api_path) for api_path in expected
+                    }
             except OSError as error:
                 return [str(error)]
-            return [f"{question}{each}" for question in shown for each in lost(expected[question], shown[question])]
+            return [
+                f"{api_path}{difference}"
+                for api_path in responses
+                for difference in lost_data(expected[api_path], responses[api_path])
+            ]
 
         until(lambda: not missing(), missing)
         root = Path(f"/proc/{process.pid}/root")
@@ -275,15 +287,15 @@ def test_backup_is_restored_and_the_controller_shows_its_content(release: Path, 
 
 @since_0_3
 def test_installer_recognizes_the_files_that_it_recorded(release: Path, tmp_path: Path) -> None:
-    recorded, system = json.loads((release / "joined.json").read_text()), System(tmp_path)
+    recorded, system = json.loads((release / "joined.json").read_text()), LocalSystem(tmp_path)
     for name, content in (recorded["node"] | recorded["installed_files"]).items():
         system.path(name).parent.mkdir(parents=True, exist_ok=True)
         system.path(name).write_text(content)
     written = json.loads(recorded["node"]["/etc/vagus/installed.json"])
     assert all(written[key] for key in ("written", "addresses", "undo"))
-    read = installed.read(system.path("/etc/vagus"))
-    assert {key: getattr(read, key) for key in written} == written
-    assert [name for name in recorded["installed_files"] if Run(system).is_edited(name, read)] == []
+    loaded = installed.read(system.path("/etc/vagus"))
+    assert {key: getattr(loaded, key) for key in written} == written
+    assert [name for name in recorded["installed_files"] if InstallRun(system).is_edited(name, loaded)] == []
 
 
 @since_0_3
@@ -303,30 +315,30 @@ def test_agent_knows_the_pod_subnets_before_flannel_starts(release: Path, tmp_pa
 # --- Files written by a newer release --------------------------------------------------------------------------------
 
 
-def test_rolled_back_controller_leads_and_leaves_newer_files_untouched(folder: Path, about: dict[str, Any]) -> None:
+def test_rolled_back_controller_leads_and_leaves_newer_files_untouched(folder: Path, metadata: dict[str, Any]) -> None:
     for name, table in (("vagus.db", "schema"), ("vagus-history.db", "history_schema")):
         with contextlib.closing(sqlite3.connect(folder / name)) as database, database:
             database.execute(f"update {table} set version = version + 1")
     for name in ("accounts.json", "sessions.json"):
         (folder / name).write_text(json.dumps(json.loads((folder / name).read_text()) | {"v": 2}))
-    with record.controller(folder, about["fleet_key"]) as controller:
-        own = controller.folder
-        before = {name: (own / name).read_bytes() for name in record.KEPT if (own / name).exists()}
+    with record.run_controller(folder, metadata["fleet_key"]) as controller:
+        state_dir = controller.folder
+        before = {name: (state_dir / name).read_bytes() for name in record.STATE_FILES if (state_dir / name).exists()}
 
-        def told() -> list[str]:
+        def warning_severities() -> list[str]:
             """Return the severities of the events that report a newer file format."""
-            events = record.answers(controller, ["/api/v1/events"])["/api/v1/events"]
-            return [each["severity"] for each in events if wording.NEWER_FORMAT in each["text"]]
+            events = record.fetch_responses(controller, ["/api/v1/events"])["/api/v1/events"]
+            return [item["severity"] for item in events if wording.NEWER_FORMAT in item["text"]]
 
-        until(lambda: told() == ["warning"] * 3, "it is told")
-        with urllib.request.urlopen(f"http://127.0.0.1:{controller.port}/healthz", timeout=10) as answer:
-            notes = json.load(answer)["notes"]
+        until(lambda: warning_severities() == ["warning"] * 3, "it is told")
+        with urllib.request.urlopen(f"http://127.0.0.1:{controller.port}/healthz", timeout=10) as response:
+            notes = json.load(response)["notes"]
         for name, note in zip(("vagus.db", "vagus-history.db", "accounts.json"), notes, strict=True):
-            assert f"{own / name}: {wording.NEWER_FORMAT}" in note
+            assert f"{state_dir / name}: {wording.NEWER_FORMAT}" in note
             assert note in controller.log
-        until(lambda: record.answers(controller, ["/api/v1/fleet"])["/api/v1/fleet"]["leads"], "it leads")
+        until(lambda: record.fetch_responses(controller, ["/api/v1/fleet"])["/api/v1/fleet"]["leads"], "it leads")
         controller.stop()
-        assert {name: (own / name).read_bytes() for name in before} == before
+        assert {name: (state_dir / name).read_bytes() for name in before} == before
         assert {"vagus.schema-1.db", "vagus-history.schema-1.db", "accounts.version-1.json"} <= {
-            each.name for each in own.iterdir()
+            item.name for item in state_dir.iterdir()
         }

@@ -15,12 +15,12 @@ from typing import Any
 
 import pytest
 
-from contract.surface.record import REPOSITORY, SURFACE, judge, surface
+from contract.surface.record import REPOSITORY, SURFACE, check_setting, describe_surface
 
 RELEASES = sorted(SURFACE.glob("*.json"))
 # Accepted incompatibilities, mapped to why the earlier release was wrong. List only bug fixes here; behaviour that
 # worked must not change.
-CORRECTED: dict[str, str] = {
+ACCEPTED_CHANGES: dict[str, str] = {
     "variable vagus_secrets_file was 'vagus-secrets.yml' by default, not ''": (
         "Ansible read it as an inventory there; where a file of that name is, it is still the one that counts"
     ),
@@ -29,18 +29,18 @@ CORRECTED: dict[str, str] = {
 
 @pytest.fixture(params=RELEASES, ids=lambda path: path.stem)
 def release(request: pytest.FixtureRequest) -> dict[str, Any]:
-    return read(request.param)
+    return read_recording(request.param)
 
 
 @cache
-def read(file: Path) -> dict[str, Any]:
-    found: dict[str, Any] = json.loads(file.read_text())
-    return found
+def read_recording(file: Path) -> dict[str, Any]:
+    recording: dict[str, Any] = json.loads(file.read_text())
+    return recording
 
 
 @cache
-def today() -> dict[str, Any]:
-    return surface(REPOSITORY)
+def current_surface() -> dict[str, Any]:
+    return describe_surface(REPOSITORY)
 
 
 def test_recorded_interface_of_an_earlier_release_exists() -> None:
@@ -48,153 +48,159 @@ def test_recorded_interface_of_an_earlier_release_exists() -> None:
 
 
 def test_public_interface_of_earlier_release_is_still_supported(release: dict[str, Any]) -> None:
-    assert [each for each in broken(release, today()) if each not in CORRECTED] == []
+    assert [
+        problem for problem in incompatibilities(release, current_surface()) if problem not in ACCEPTED_CHANGES
+    ] == []
 
 
 def test_every_listed_incompatibility_still_occurs() -> None:
-    found = {sentence for file in RELEASES for sentence in broken(read(file), today())}
-    assert set(CORRECTED) <= found
+    problems = {message for file in RELEASES for message in incompatibilities(read_recording(file), current_surface())}
+    assert set(ACCEPTED_CHANGES) <= problems
 
 
 @pytest.mark.parametrize("program", ["agent", "controller"])
 def test_setting_values_of_earlier_release_are_still_accepted(release: dict[str, Any], program: str) -> None:
     """Check the release's example file, and each value that the release accepted in it."""
     example = release["examples"][program]
-    assert judge(program, example, "", None) == ""
+    assert check_setting(program, example, "", None) == ""
     refused = [
-        f"{program}: {key} = {value!r} was accepted: {said.strip()}"
+        f"{program}: {key} = {value!r} was accepted: {error.strip()}"
         for key, values in release["accepted"][program].items()
         for value in values
-        if (said := judge(program, example, key, value))
+        if (error := check_setting(program, example, key, value))
     ]
-    assert [each for each in refused if each not in CORRECTED] == []
+    assert [problem for problem in refused if problem not in ACCEPTED_CHANGES] == []
 
 
 # --- Finding incompatibilities ---------------------------------------------------------------------------------------
 
 
-def broken(was: dict[str, Any], now: dict[str, Any]) -> Iterator[str]:
-    """Yield a sentence for each feature that `was` offers and `now` does not."""
-    for command, options in was["commands"].items():
-        yield from _command(command, options, now["commands"].get(command))
-    for program, settings in was["settings"].items():
+def incompatibilities(old: dict[str, Any], new: dict[str, Any]) -> Iterator[str]:
+    """Yield a sentence for each feature that `old` offers and `new` does not."""
+    for command, options in old["commands"].items():
+        yield from _compare_command(command, options, new["commands"].get(command))
+    for program, settings in old["settings"].items():
         for key, default in settings.items():
-            yield from _value(f"setting {key} of the {program}", default, now["settings"][program], key)
-        for key in now["settings"][program].keys() - settings.keys():
+            yield from _compare_default(f"setting {key} of the {program}", default, new["settings"][program], key)
+        for key in new["settings"][program].keys() - settings.keys():
             # A new setting may be required if its whole table is new.
             table = key.rpartition(".")[0]
-            if now["settings"][program][key] == "required" and any(each.startswith(f"{table}.") for each in settings):
+            if new["settings"][program][key] == "required" and any(
+                old_key.startswith(f"{table}.") for old_key in settings
+            ):
                 yield f"setting {key} of the {program} is required, and an earlier file does not have it"
-    for page in was["pages"]:
-        if page not in now["pages"]:
+    for page in old["pages"]:
+        if page not in new["pages"]:
             yield f"{page} was served"
-    schemas = Schemas(was["schemas"], now["schemas"])
-    for route, promised in was["routes"].items():
-        if route not in now["routes"]:
+    schemas = SchemaComparison(old["schemas"], new["schemas"])
+    for route, promised in old["routes"].items():
+        if route not in new["routes"]:
             yield f"{route} was served"
         else:
-            yield from schemas.route(route, promised, now["routes"][route])
-    for metric, labels in was["metrics"].items():
-        if metric not in now["metrics"]:
+            yield from schemas.compare_route(route, promised, new["routes"][route])
+    for metric, labels in old["metrics"].items():
+        if metric not in new["metrics"]:
             yield f"metric {metric} was there"
-        elif missing := set(labels) - set(now["metrics"][metric]):
+        elif missing := set(labels) - set(new["metrics"][metric]):
             yield f"metric {metric} had the label {', '.join(sorted(missing))}"
-    for playbook in was["ansible"]["playbooks"]:
-        if playbook not in now["ansible"]["playbooks"]:
+    for playbook in old["ansible"]["playbooks"]:
+        if playbook not in new["ansible"]["playbooks"]:
             yield f"playbook {playbook} was there"
-    for variable, about in was["ansible"]["variables"].items():
-        yield from _variable(f"variable {variable}", about, now["ansible"]["variables"].get(variable))
-    for variable in now["ansible"]["variables"].keys() - was["ansible"]["variables"].keys():
-        if now["ansible"]["variables"][variable].get("required"):
+    for variable, spec in old["ansible"]["variables"].items():
+        yield from _compare_variable(f"variable {variable}", spec, new["ansible"]["variables"].get(variable))
+    for variable in new["ansible"]["variables"].keys() - old["ansible"]["variables"].keys():
+        if new["ansible"]["variables"][variable].get("required"):
             yield f"variable {variable} is required, and an earlier inventory does not have it"
 
 
-def _command(command: str, options: dict[str, Any], now: dict[str, Any] | None) -> Iterator[str]:
-    if now is None:
+def _compare_command(command: str, options: dict[str, Any], new: dict[str, Any] | None) -> Iterator[str]:
+    if new is None:
         yield f"{command} was a command"
         return
-    for name, about in options.items():
-        what = f"{command}: {name}"
-        if name not in now:
-            yield f"{what} was there"
+    for name, spec in options.items():
+        label = f"{command}: {name}"
+        if name not in new:
+            yield f"{label} was there"
             continue
-        optional_now = name.startswith("argument") and (about["takes"], now[name]["takes"]) == ("one", "one or none")
-        if about["takes"] != now[name]["takes"] and not optional_now:
-            yield f"{what} took {about['takes']}, not {now[name]['takes']}"
-        if now[name].get("required") and not about.get("required"):
-            yield f"{what} could be left out"
-        if "choices" in now[name] and (gone := set(about.get("choices", ["any text"])) - set(now[name]["choices"])):
-            yield f"{what} took {', '.join(sorted(gone))}"
+        became_optional = name.startswith("argument") and (spec["takes"], new[name]["takes"]) == ("one", "one or none")
+        if spec["takes"] != new[name]["takes"] and not became_optional:
+            yield f"{label} took {spec['takes']}, not {new[name]['takes']}"
+        if new[name].get("required") and not spec.get("required"):
+            yield f"{label} could be left out"
+        if "choices" in new[name] and (gone := set(spec.get("choices", ["any text"])) - set(new[name]["choices"])):
+            yield f"{label} took {', '.join(sorted(gone))}"
         for key in ("default", "environment"):
-            if about.get(key, now[name].get(key)) != now[name].get(key):
-                yield f"{what} had the {key} {about[key]}, not {now[name].get(key)}"
-    for name, about in now.items():
-        if name not in options and about.get("required"):
+            if spec.get(key, new[name].get(key)) != new[name].get(key):
+                yield f"{label} had the {key} {spec[key]}, not {new[name].get(key)}"
+    for name, spec in new.items():
+        if name not in options and spec.get("required"):
             yield f"{command}: {name} is required, and was not there"
 
 
-def _value(what: str, default: Any, now: dict[str, Any], key: str) -> Iterator[str]:
-    if key not in now:
-        yield f"{what} was there"
-    elif now[key] != default and default != "required":
-        yield f"{what} was {default!r} by default, not {now[key]!r}"
+def _compare_default(label: str, default: Any, new: dict[str, Any], key: str) -> Iterator[str]:
+    if key not in new:
+        yield f"{label} was there"
+    elif new[key] != default and default != "required":
+        yield f"{label} was {default!r} by default, not {new[key]!r}"
 
 
-def _variable(what: str, about: dict[str, Any], now: dict[str, Any] | None) -> Iterator[str]:
-    if now is None:
-        yield f"{what} was there"
+def _compare_variable(label: str, spec: dict[str, Any], new: dict[str, Any] | None) -> Iterator[str]:
+    if new is None:
+        yield f"{label} was there"
         return
-    if about["type"] != now["type"] and now["type"] != "raw":
-        yield f"{what} was of type {about['type']}, not {now['type']}"
-    if now.get("required") and not about.get("required"):
-        yield f"{what} could be left out"
-    elif about.get("default", now.get("default")) != now.get("default"):
-        yield f"{what} was {about['default']!r} by default, not {now.get('default')!r}"
-    if "choices" in now and not set(about.get("choices", ["any"])) <= set(now["choices"]):
-        yield f"{what} took more than {now['choices']}"
+    if spec["type"] != new["type"] and new["type"] != "raw":
+        yield f"{label} was of type {spec['type']}, not {new['type']}"
+    if new.get("required") and not spec.get("required"):
+        yield f"{label} could be left out"
+    elif spec.get("default", new.get("default")) != new.get("default"):
+        yield f"{label} was {spec['default']!r} by default, not {new.get('default')!r}"
+    if "choices" in new and not set(spec.get("choices", ["any"])) <= set(new["choices"]):
+        yield f"{label} took more than {new['choices']}"
 
 
-class Schemas:
+class SchemaComparison:
     """Compares the request and response schemas of two OpenAPI documents."""
 
-    def __init__(self, was: dict[str, Any], now: dict[str, Any]) -> None:
-        self._was, self._now = was, now
+    def __init__(self, old: dict[str, Any], new: dict[str, Any]) -> None:
+        self._old, self._new = old, new
         self._seen: set[tuple[bool, str, str]] = set()
 
-    def route(self, route: str, was: dict[str, Any], now: dict[str, Any]) -> Iterator[str]:
-        known = now.get("parameters", {})
-        for name, parameter in was.get("parameters", {}).items():
-            if name not in known:
+    def compare_route(self, route: str, old: dict[str, Any], new: dict[str, Any]) -> Iterator[str]:
+        parameters = new.get("parameters", {})
+        for name, parameter in old.get("parameters", {}).items():
+            if name not in parameters:
                 yield f"{route} took the parameter {name}"
             else:
-                yield from self.less(f"{route}: {name}", parameter["takes"], known[name]["takes"], sent=True)
-        for name, parameter in known.items():
-            if parameter["required"] and not was.get("parameters", {}).get(name, {}).get("required"):
+                yield from self.compare(
+                    f"{route}: {name}", parameter["takes"], parameters[name]["takes"], is_request=True
+                )
+        for name, parameter in parameters.items():
+            if parameter["required"] and not old.get("parameters", {}).get(name, {}).get("required"):
                 yield f"{route} went without the parameter {name}"
-        for part, sent in (("body", True), ("answer", False)):
-            if part in was:
-                yield from self.less(f"{route}: {part}", was[part], now.get(part, "null"), sent=sent)
-            elif part == "body" and part in now:
+        for part, is_request in (("body", True), ("answer", False)):
+            if part in old:
+                yield from self.compare(f"{route}: {part}", old[part], new.get(part, "null"), is_request=is_request)
+            elif part == "body" and part in new:
                 yield f"{route} went without a body"
 
-    def less(self, what: str, was: Any, now: Any, *, sent: bool) -> Iterator[str]:
+    def compare(self, label: str, old_schema: Any, new_schema: Any, *, is_request: bool) -> Iterator[str]:
         """Yield the incompatibilities between two schemas.
 
-        For requests (`sent`), every value accepted before must still be accepted. Responses may contain only types that
-        old clients know.
+        For requests (`is_request`), every value accepted before must still be accepted. Responses may contain only
+        types that old clients know.
         """
-        if isinstance(was, str) and isinstance(now, str) and was[0] == now[0] == "@":
-            if (sent, was, now) in self._seen:
+        if isinstance(old_schema, str) and isinstance(new_schema, str) and old_schema[0] == new_schema[0] == "@":
+            if (is_request, old_schema, new_schema) in self._seen:
                 return
-            self._seen.add((sent, was, now))
-        old, new = self._kinds(was, self._was), self._kinds(now, self._now)
-        given, known = (old, new) if sent else (new, old)
-        if "anything" not in known:
-            for kind in given.keys() - known.keys():
-                if not (kind == "integer" and "number" in known):
-                    yield f"{what} {'took' if sent else 'was never'} {kind}"
+            self._seen.add((is_request, old_schema, new_schema))
+        old, new = self._kinds(old_schema, self._old), self._kinds(new_schema, self._new)
+        offered, accepted = (old, new) if is_request else (new, old)
+        if "anything" not in accepted:
+            for kind in offered.keys() - accepted.keys():
+                if not (kind == "integer" and "number" in accepted):
+                    yield f"{label} {'took' if is_request else 'was never'} {kind}"
         for kind in old.keys() & new.keys():
-            yield from self._inside(what, old[kind], new[kind], sent=sent)
+            yield from self._compare_details(label, old[kind], new[kind], is_request=is_request)
 
     def _kinds(self, schema: Any, schemas: dict[str, Any]) -> dict[str, Any]:
         while isinstance(schema, str) and schema.startswith("@"):
@@ -202,70 +208,75 @@ class Schemas:
         if isinstance(schema, str):
             return {schema: {}}
         if "any" in schema:
-            return {kind: each for part in schema["any"] for kind, each in self._kinds(part, schemas).items()}
+            return {kind: detail for part in schema["any"] for kind, detail in self._kinds(part, schemas).items()}
         if "words" in schema:
             kinds = {
-                "null" if word is None else "string" if isinstance(word, str) else "integer" for word in schema["words"]
+                "null" if value is None else "string" if isinstance(value, str) else "integer"
+                for value in schema["words"]
             }
             return dict.fromkeys(kinds, schema)
         return {schema.get("is") or next(iter(schema)): schema}
 
-    def _inside(self, what: str, was: dict[str, Any], now: dict[str, Any], *, sent: bool) -> Iterator[str]:
-        if "fields" in was:
-            yield from self._fields(what, was["fields"], now["fields"], sent=sent)
+    def _compare_details(
+        self, label: str, old: dict[str, Any], new: dict[str, Any], *, is_request: bool
+    ) -> Iterator[str]:
+        if "fields" in old:
+            yield from self._compare_fields(label, old["fields"], new["fields"], is_request=is_request)
         for kind in ("list", "map"):
-            if kind in was:
-                yield from self.less(f"{what}[]", was[kind], now[kind], sent=sent)
-        if not sent:
+            if kind in old:
+                yield from self.compare(f"{label}[]", old[kind], new[kind], is_request=is_request)
+        if not is_request:
             return
-        if "words" in now and not set(was.get("words", ["any"])) <= set(now["words"]):
-            yield f"{what} took {was.get('words', 'any text')}, not only {now['words']}"
+        if "words" in new and not set(old.get("words", ["any"])) <= set(new["words"]):
+            yield f"{label} took {old.get('words', 'any text')}, not only {new['words']}"
         for key in ("minimum", "minLength"):
-            if key in now and now[key] > was.get(key, float("-inf")):
-                yield f"{what} had the {key} {was.get(key)}, not {now[key]}"
+            if key in new and new[key] > old.get(key, float("-inf")):
+                yield f"{label} had the {key} {old.get(key)}, not {new[key]}"
         for key in ("maximum", "maxLength"):
-            if key in now and now[key] < was.get(key, float("inf")):
-                yield f"{what} had the {key} {was.get(key)}, not {now[key]}"
-        if now.get("pattern") not in (None, was.get("pattern")):
-            yield f"{what} had the pattern {was.get('pattern')}, not {now['pattern']}"
+            if key in new and new[key] < old.get(key, float("inf")):
+                yield f"{label} had the {key} {old.get(key)}, not {new[key]}"
+        if new.get("pattern") not in (None, old.get("pattern")):
+            yield f"{label} had the pattern {old.get('pattern')}, not {new['pattern']}"
 
-    def _fields(self, what: str, was: dict[str, Any], now: dict[str, Any], *, sent: bool) -> Iterator[str]:
+    def _compare_fields(
+        self, label: str, old: dict[str, Any], new: dict[str, Any], *, is_request: bool
+    ) -> Iterator[str]:
         """Yield the incompatibilities between two sets of fields. Names of optional fields end in `?`."""
-        known = {name.rstrip("?"): (name, schema) for name, schema in now.items()}
-        for name, schema in was.items():
+        by_name = {name.rstrip("?"): (name, schema) for name, schema in new.items()}
+        for name, schema in old.items():
             field = name.rstrip("?")
-            if field not in known:
-                yield f"{what} {'took' if sent else 'had'} {field}"
+            if field not in by_name:
+                yield f"{label} {'took' if is_request else 'had'} {field}"
                 continue
-            if not sent and name == field and known[field][0] != field:
-                yield f"{what} always had {field}"
-            yield from self.less(f"{what}.{field}", schema, known[field][1], sent=sent)
-        if sent:
-            yield from (f"{what} went without {name}" for name in now if name[-1] != "?" and name not in was)
+            if not is_request and name == field and by_name[field][0] != field:
+                yield f"{label} always had {field}"
+            yield from self.compare(f"{label}.{field}", schema, by_name[field][1], is_request=is_request)
+        if is_request:
+            yield from (f"{label} went without {name}" for name in new if name[-1] != "?" and name not in old)
 
 
 # --- Tests of the compatibility check itself -------------------------------------------------------------------------
 
 
-def changed(where: str, value: Any) -> dict[str, Any]:
+def changed_surface(key_path: str, value: Any) -> dict[str, Any]:
     """Return the current interface with one value replaced, or deleted if `value` is None.
 
-    `where` is a path of keys separated by ` > `.
+    `key_path` is a path of keys separated by ` > `.
     """
-    found = copy.deepcopy(today())
-    *parents, last = where.split(" > ")
-    table = found
+    interface = copy.deepcopy(current_surface())
+    *parents, last = key_path.split(" > ")
+    table = interface
     for step in parents:
         table = table[step]
     if value is None:
         del table[last]
     else:
         table[last] = value
-    return found
+    return interface
 
 
 @pytest.mark.parametrize(
-    ("where", "value", "sentence"),
+    ("key_path", "value", "message"),
     [
         ("commands > vagus-agent doctor", None, "vagus-agent doctor was a command"),
         ("commands > vagusctl events > --limit", None, "vagusctl events: --limit was there"),
@@ -285,13 +296,17 @@ def changed(where: str, value: Any) -> dict[str, Any]:
         ("ansible > variables > vagus_town", {"type": "str", "required": True}, "variable vagus_town is required"),
     ],
 )
-def test_compatibility_check_detects_breaking_changes(where: str, value: Any, sentence: str) -> None:
-    found = [each for file in RELEASES for each in broken(read(file), changed(where, value))]
-    assert any(sentence in each for each in found), found
+def test_compatibility_check_detects_breaking_changes(key_path: str, value: Any, message: str) -> None:
+    problems = [
+        problem
+        for file in RELEASES
+        for problem in incompatibilities(read_recording(file), changed_surface(key_path, value))
+    ]
+    assert any(message in problem for problem in problems), problems
 
 
 @pytest.mark.parametrize(
-    ("where", "value"),
+    ("key_path", "value"),
     [
         ("commands > vagus-agent dance", {"--with": {"takes": "one", "required": True}}),
         ("commands > vagusctl events > --since", {"takes": "one"}),
@@ -302,5 +317,5 @@ def test_compatibility_check_detects_breaking_changes(where: str, value: Any, se
         ("ansible > variables > vagus_town", {"type": "str", "default": ""}),
     ],
 )
-def test_compatibility_check_allows_additions(where: str, value: Any) -> None:
-    assert set(broken(today(), changed(where, value))) == set()
+def test_compatibility_check_allows_additions(key_path: str, value: Any) -> None:
+    assert set(incompatibilities(current_surface(), changed_surface(key_path, value))) == set()

@@ -9,45 +9,45 @@ from pathlib import Path
 import certifi
 import pytest
 
-from contract.tls_server import server
-from vagus_controller.ctl.client import Client, CtlError
+from contract.tls_server import tls_server
+from vagus_controller.ctl.client import ApiClient, CtlError
 from vagus_runtime import tls
 
 
-def refusal(port: int, ca: Path) -> ssl.SSLError:
+def handshake_error(port: int, ca: Path) -> ssl.SSLError:
     with (
-        pytest.raises(ssl.SSLError) as found,
+        pytest.raises(ssl.SSLError) as caught,
         socket.create_connection(("127.0.0.1", port), 5) as plain,
         tls.context(str(ca)).wrap_socket(plain, server_hostname="127.0.0.1"),
     ):
         pass
-    return found.value
+    return caught.value
 
 
 def test_expired_certificate_error_shows_the_local_time(tmp_path: Path) -> None:
-    with server(tmp_path, -1, "IP:127.0.0.1") as port:
-        error = refusal(port, tmp_path / "c.pem")
-    assert tls.clock_trouble(error).startswith("the certificate has expired according to this machine's clock (20")
+    with tls_server(tmp_path, -1, "IP:127.0.0.1") as port:
+        error = handshake_error(port, tmp_path / "c.pem")
+    assert tls.clock_hint(error).startswith("the certificate has expired according to this machine's clock (20")
 
 
 def test_not_yet_valid_certificate_blames_the_local_clock() -> None:
     error = ssl.SSLCertVerificationError(1, "certificate verify failed")
     error.verify_code = 9
-    assert tls.clock_trouble(error).startswith("this machine's clock is behind: it shows ")
+    assert tls.clock_hint(error).startswith("this machine's clock is behind: it shows ")
 
 
 def test_untrusted_certificate_is_not_blamed_on_the_clock(tmp_path: Path) -> None:
     (tmp_path / "other").mkdir()
-    with server(tmp_path, 2, "IP:127.0.0.1") as port, server(tmp_path / "other", 2, "IP:127.0.0.1"):
-        error = refusal(port, tmp_path / "other" / "c.pem")
-    assert tls.clock_trouble(error) == ""
+    with tls_server(tmp_path, 2, "IP:127.0.0.1") as port, tls_server(tmp_path / "other", 2, "IP:127.0.0.1"):
+        error = handshake_error(port, tmp_path / "other" / "c.pem")
+    assert tls.clock_hint(error) == ""
     assert tls.reason(error)
 
 
 def test_vagusctl_mentions_the_clock_for_an_expired_certificate(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with server(tmp_path, -1, "IP:127.0.0.1") as port:
+    with tls_server(tmp_path, -1, "IP:127.0.0.1") as port:
         monkeypatch.setattr(certifi, "where", lambda: str(tmp_path / "c.pem"))
         with pytest.raises(CtlError, match=r"has expired according to this machine's clock \(20"):
-            Client(f"https://127.0.0.1:{port}", "a-token").ask("GET", "/fleet")
+            ApiClient(f"https://127.0.0.1:{port}", "a-token").request("GET", "/fleet")

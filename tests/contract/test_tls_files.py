@@ -8,7 +8,7 @@ import pytest
 
 from contract.tls_server import openssl
 from vagus_runtime import tls
-from vagus_runtime.text import Unusable
+from vagus_runtime.text import UnusableFile
 
 
 @pytest.fixture(scope="module")
@@ -23,7 +23,7 @@ def files(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder
 
 
-SAVED = {
+ENCODINGS = {
     "as it is": lambda data: data,
     "with a mark": lambda data: b"\xef\xbb\xbf" + data,
     "UTF-16": lambda data: data.decode().encode("utf-16"),
@@ -34,14 +34,14 @@ SAVED = {
 }
 
 
-@pytest.mark.parametrize("saved", SAVED)
-def test_all_cas_in_a_bundle_are_loaded_in_any_encoding(saved: str, files: Path, tmp_path: Path) -> None:
+@pytest.mark.parametrize("encoding", ENCODINGS)
+def test_all_cas_in_a_bundle_are_loaded_in_any_encoding(encoding: str, files: Path, tmp_path: Path) -> None:
     bundle, own, key = tmp_path / "bundle", tmp_path / "own", tmp_path / "key"
-    bundle.write_bytes(SAVED[saved]((files / "a.crt").read_bytes() + (files / "b.crt").read_bytes()))
-    own.write_bytes(SAVED[saved]((files / "a.crt").read_bytes()))
-    key.write_bytes(SAVED[saved]((files / "a.key").read_bytes()))
+    bundle.write_bytes(ENCODINGS[encoding]((files / "a.crt").read_bytes() + (files / "b.crt").read_bytes()))
+    own.write_bytes(ENCODINGS[encoding]((files / "a.crt").read_bytes()))
+    key.write_bytes(ENCODINGS[encoding]((files / "a.key").read_bytes()))
     context = tls.context(str(bundle), str(own), str(key))
-    names = {value for each in context.get_ca_certs() for ((_, value),) in each["subject"]}
+    names = {value for cert in context.get_ca_certs() for ((_, value),) in cert["subject"]}
     assert names == {"a", "b"}
 
 
@@ -51,13 +51,13 @@ def test_unusable_tls_file_error_names_file_and_cause(files: Path, tmp_path: Pat
     openssl("x509", "-in", a, "-outform", "der", "-out", binary)
     openssl("pkey", "-in", key, "-aes128", "-passout", "pass:secret", "-out", locked)
     Path(broken).write_text("-----BEGIN CERTIFICATE-----\nMIIB\n-----END CERTIFICATE-----\n")
-    for given, words in {
+    for arguments, expected in {
         (binary,): f"{binary} is not a PEM file",
         (broken,): f"{broken} contains no readable certificate",
         (a, b, key): f"{b} and {key} do not match",
         (a, a, locked): f"{locked} is protected by a passphrase",
         (a, a, str(tmp_path)): f"{tmp_path} is a directory, not a file",
     }.items():
-        with pytest.raises(Unusable) as error:
-            tls.context(*given)
-        assert str(error.value).startswith(words)
+        with pytest.raises(UnusableFile) as error:
+            tls.context(*arguments)
+        assert str(error.value).startswith(expected)

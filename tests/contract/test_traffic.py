@@ -14,7 +14,7 @@ from pyroute2.netlink.generic.wireguard import wgmsg
 
 from contract.netns import Netns
 from vagus_agent.kernel import connections
-from vagus_agent.kernel.connections import connected
+from vagus_agent.kernel.connections import remote_addresses
 from vagus_agent.ports import usage
 from vagus_agent.wireguard.device import parse_kernel, parse_uapi
 from vagus_agent.wireguard.peers import PeerState
@@ -22,10 +22,10 @@ from vagus_lab.polling import until
 from vagus_protocol.discovery import Endpoint
 
 # Unusual loopback addresses, so that the test machine's own connections do not interfere.
-SERVER, CLIENT, FAR = "127.77.0.1", "127.77.0.2", "127.77.0.3"
+SERVER, CLIENT, REMOTE = "127.77.0.1", "127.77.0.2", "127.77.0.3"
 
 
-def far(address: str) -> bytes:
+def packed(address: str) -> bytes:
     return ip_address(address).packed
 
 
@@ -37,13 +37,13 @@ def either_source(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatc
 
 @pytest.mark.usefixtures("either_source")
 def test_both_ends_of_a_tcp_connection_are_listed() -> None:
-    assert not {far(SERVER), far(CLIENT)} & connected().keys()
+    assert not {packed(SERVER), packed(CLIENT)} & remote_addresses().keys()
     with (
         socket.create_server((SERVER, 0)) as server,
         socket.create_connection(server.getsockname(), source_address=(CLIENT, 0)),
         server.accept()[0],
     ):
-        assert {far(SERVER), far(CLIENT)} <= connected().keys()
+        assert {packed(SERVER), packed(CLIENT)} <= remote_addresses().keys()
 
 
 @pytest.mark.usefixtures("either_source")
@@ -55,17 +55,17 @@ def test_retransmitting_connection_is_distinguished_from_idle_one() -> None:
         socket.create_connection(server.getsockname(), source_address=(CLIENT, 0)) as client,
         server.accept()[0],
     ):
-        assert connected() == {far(SERVER): False, far(CLIENT): False}
+        assert remote_addresses() == {packed(SERVER): False, packed(CLIENT): False}
         host.run("nft", "table inet cut { chain input { type filter hook input priority 0; policy drop; }; }")
         client.send(b"lost")
-        until(lambda: connected() == {far(SERVER): True, far(CLIENT): False}, "the client retransmits")
+        until(lambda: remote_addresses() == {packed(SERVER): True, packed(CLIENT): False}, "the client retransmits")
 
 
 @pytest.mark.usefixtures("either_source")
 def test_a_connected_udp_socket_and_an_ipv4_client_of_an_ipv6_server_are_seen() -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as datagrams:
-        datagrams.connect((FAR, 9))
-        assert far(FAR) in connected()
+        datagrams.connect((REMOTE, 9))
+        assert packed(REMOTE) in remote_addresses()
     if not socket.has_dualstack_ipv6():
         return
     with (
@@ -73,7 +73,7 @@ def test_a_connected_udp_socket_and_an_ipv4_client_of_an_ipv6_server_are_seen() 
         socket.create_connection((SERVER, server.getsockname()[1]), source_address=(CLIENT, 0)),
         server.accept()[0],
     ):
-        assert {far(SERVER), far(CLIENT)} <= connected().keys()
+        assert {packed(SERVER), packed(CLIENT)} <= remote_addresses().keys()
 
 
 @pytest.mark.usefixtures("either_source")
@@ -85,8 +85,10 @@ def test_listeners_and_used_ports_are_listed(family: socket.AddressFamily, addre
         socket.create_server((address, 2380), family=family),
         socket.create_connection((address, 2380), source_address=(address, 0)),
     ):
-        assert [(one.address, one.overloaded) for one in usage.listeners(address, 2380)] == [(address, False)]
-        assert usage.connections().made == {usage.Target(address, address, 2380)}
+        assert [(listener.address, listener.overloaded) for listener in usage.listeners(address, 2380)] == [
+            (address, False)
+        ]
+        assert usage.connections().established == {usage.PortTarget(address, address, 2380)}
 
 
 def test_a_missing_diag_module_is_queried_only_once(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -101,8 +103,8 @@ def test_a_missing_diag_module_is_queried_only_once(monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr(connections, "_REQUEST", Request(connections._REQUEST.format))
     monkeypatch.setattr(connections, "_unsupported_protocols", set())
     with closing(Netns()) as host, host.inside(), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as datagrams:
-        datagrams.connect((FAR, 9))
-        assert [connected() for _ in range(3)] == [{far(FAR): False}] * 3
+        datagrams.connect((REMOTE, 9))
+        assert [remote_addresses() for _ in range(3)] == [{packed(REMOTE): False}] * 3
     assert (protocols.count(socket.IPPROTO_UDP), protocols.count(socket.IPPROTO_TCP)) == (1, 6)
 
 
@@ -113,19 +115,19 @@ def test_a_temporary_error_does_not_disable_sock_diag(monkeypatch: pytest.Monkey
     monkeypatch.setattr(connections, "_query", out_of_memory)
     monkeypatch.setattr(connections, "_unsupported_protocols", set())
     with pytest.raises(OSError, match="No buffer space"):
-        connected()
+        remote_addresses()
     assert not connections._unsupported_protocols
 
 
 def test_wireguard_go_traffic_counters_are_parsed() -> None:
-    answer = (
+    reply = (
         "listen_port=51820\n"
         "public_key=aa\nendpoint=198.18.0.2:51820\nlast_handshake_time_sec=0\ntx_bytes=1000\nrx_bytes=20\n"
         "allowed_ip=10.118.0.2/32\nallowed_ip=fd76::2/128\nprotocol_version=1\n"
         "public_key=bb\ntx_bytes=0\nrx_bytes=0\nerrno=0\n\n"
     )
     networks = frozenset(map(ip_network, ("10.118.0.2", "fd76::2")))
-    assert [*parse_uapi(answer).peers.values()] == [
+    assert [*parse_uapi(reply).peers.values()] == [
         PeerState(networks, 0, Endpoint(ip_address("198.18.0.2"), 51820), 1000, 20),
         PeerState(),
     ]
@@ -136,28 +138,28 @@ def test_kernel_wireguard_peer_split_across_messages_is_merged() -> None:
 
     def message(*allowed: str, **counts: int) -> bytes:
         networks = []
-        for each in allowed:
-            address, length = each.split("/")
+        for cidr in allowed:
+            address, length = cidr.split("/")
             family = socket.AF_INET6 if ":" in address else socket.AF_INET
             networks.append(
                 {
                     "attrs": [
                         ("WGALLOWEDIP_A_FAMILY", family),
-                        ("WGALLOWEDIP_A_IPADDR", far(address)),
+                        ("WGALLOWEDIP_A_IPADDR", packed(address)),
                         ("WGALLOWEDIP_A_CIDR_MASK", int(length)),
                     ]
                 }
             )
         peer = [("WGPEER_A_PUBLIC_KEY", {"value": b64encode(b"k" * 32)})]
         peer += [(f"WGPEER_A_{name}", count) for name, count in counts.items()]
-        made = wgmsg()
-        made["cmd"], made["version"] = 0, 1
-        made["attrs"] = [
+        encoded = wgmsg()
+        encoded["cmd"], encoded["version"] = 0, 1
+        encoded["attrs"] = [
             ("WGDEVICE_A_IFNAME", "wg0"),
             ("WGDEVICE_A_PEERS", [{"attrs": [*peer, ("WGPEER_A_ALLOWEDIPS", networks)]}]),
         ]
-        made.encode()
-        return bytes(made.data[20:])
+        encoded.encode()
+        return bytes(encoded.data[20:])
 
     messages = iter([message("10.118.0.2/32", TX_BYTES=1000, RX_BYTES=20), message("fd76::/64")])
     networks = frozenset(map(ip_network, ("10.118.0.2", "fd76::/64")))

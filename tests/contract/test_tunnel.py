@@ -21,8 +21,8 @@ from vagus_agent import config
 from vagus_agent.routing.restorer import Restorer
 from vagus_agent.settings.loader import load
 from vagus_agent.wireguard import device, service
-from vagus_agent.wireguard.peers import Change
-from vagus_agent.wireguard.service import WireGuard
+from vagus_agent.wireguard.peers import PeerChange
+from vagus_agent.wireguard.service import WireGuardService
 from vagus_lab.polling import eventually
 
 AGENT = str(Path(sys.executable).with_name("vagus-agent"))
@@ -42,7 +42,7 @@ host = "127.0.0.1"
 """
 
 
-class Tunnel:
+class TunnelHarness:
     def __init__(self, netns: Netns, directory: Path) -> None:
         # The name must be unique, because all namespaces share wireguard-go's socket directory.
         self.interface = f"vt-{secrets.token_hex(4)}"
@@ -60,24 +60,24 @@ class Tunnel:
 
 @pytest.fixture
 def netns() -> Iterator[Netns]:
-    found = Netns()
-    yield found
-    found.close()
+    namespace = Netns()
+    yield namespace
+    namespace.close()
 
 
 @pytest.fixture
-def tunnel(netns: Netns, tmp_path: Path) -> Iterator[Tunnel]:
-    found = Tunnel(netns, tmp_path)
-    yield found
-    found.command("down")
+def tunnel(netns: Netns, tmp_path: Path) -> Iterator[TunnelHarness]:
+    harness = TunnelHarness(netns, tmp_path)
+    yield harness
+    harness.command("down")
 
 
-def test_tunnel_up_and_down_are_idempotent_and_manage_rules(netns: Netns, tunnel: Tunnel) -> None:
+def test_tunnel_up_and_down_are_idempotent_and_manage_rules(netns: Netns, tunnel: TunnelHarness) -> None:
     for _ in range(2):
         assert "up, with 10.88.0.4 and fd88::4, UDP port 51999" in tunnel.command("up")
-    shown = netns.ip(f"-br address show dev {tunnel.interface}")
-    assert "10.88.0.4/24" in shown
-    assert "fd88::4/64" in shown
+    output = netns.ip(f"-br address show dev {tunnel.interface}")
+    assert "10.88.0.4/24" in output
+    assert "fd88::4/64" in output
     assert netns.ip("rule").count("to 10.88.0.0/24 fwmark 0x80000/0xff0000 prohibit") == 1
     for _ in range(2):
         tunnel.command("down")
@@ -85,34 +85,39 @@ def test_tunnel_up_and_down_are_idempotent_and_manage_rules(netns: Netns, tunnel
     assert "prohibit" not in netns.ip("rule", "-6 rule")
 
 
-def test_wireguard_peers_can_be_added_changed_and_removed(tunnel: Tunnel) -> None:
+def test_wireguard_peers_can_be_added_changed_and_removed(tunnel: TunnelHarness) -> None:
     tunnel.command("up")
-    four, six = ip_network("10.88.0.2/32"), ip_network("fd88::2/128")
+    ipv4, ipv6 = ip_network("10.88.0.2/32"), ip_network("fd88::2/128")
     near, far = map(device.parse_endpoint, ("198.18.0.2:51820", "[2001:db8::2]:51820"))
 
-    def after(*changes):
+    def apply_changes(*changes):
         for change in changes:
             device.apply(tunnel.interface, change)
         return {key: state[:3] for key, state in device.read(tunnel.interface).peers.items()}
 
-    both = after(Change(PEER, {four, six}, 25, near), Change(OTHER, set(), 0, far))
-    assert both == {PEER: ({four, six}, 25, near), OTHER: (set(), 0, far)}
+    both = apply_changes(PeerChange(PEER, {ipv4, ipv6}, 25, near), PeerChange(OTHER, set(), 0, far))
+    assert both == {PEER: ({ipv4, ipv6}, 25, near), OTHER: (set(), 0, far)}
     assert device.read(tunnel.interface)[:3] == (device.public_key(tunnel.private), 51999, 0x80000)
-    after(Change(PEER, {six}), Change(OTHER, remove=True), Change(OTHER, remove=True), Change(OTHER, endpoint=near))
+    apply_changes(
+        PeerChange(PEER, {ipv6}),
+        PeerChange(OTHER, remove=True),
+        PeerChange(OTHER, remove=True),
+        PeerChange(OTHER, endpoint=near),
+    )
     # Applying the tunnel's settings again keeps the peers.
     tunnel.command("up")
-    assert after() == {PEER: ({six}, 25, near)}
+    assert apply_changes() == {PEER: ({ipv6}, 25, near)}
 
 
 def test_new_peer_is_added_even_if_disk_is_unwritable(
-    netns: Netns, tunnel: Tunnel, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    netns: Netns, tunnel: TunnelHarness, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The list of peers is saved later, once the disk accepts writes."""
-    monkeypatch.setattr("vagus_agent.wireguard.service._SAVE_EVERY_S", 0.1)
+    monkeypatch.setattr("vagus_agent.wireguard.service._SAVE_INTERVAL_S", 0.1)
     tunnel.command("up")
     disk = tmp_path / "disk"
     disk.touch()
-    path = config.Path(name="backup", interface=tunnel.interface)
+    path = config.PathConfig(name="backup", interface=tunnel.interface)
     peer = config.Peer(
         name="austin", addresses=(ip_address("10.99.0.2"),), tunnels={"backup": config.PeerTunnel(key=PEER)}
     )
@@ -122,24 +127,24 @@ def test_new_peer_is_added_even_if_disk_is_unwritable(
         addresses=(ip_address("10.99.0.4"),),
         paths=(path,),
         peers=(peer,),
-        mqtt=config.Mqtt(brokers=()),
+        mqtt=config.MqttConfig(brokers=()),
         keys_file="/nowhere",
         state_dir=str(disk),
     )
 
     def peers() -> list[str]:
-        found = device.read(tunnel.interface)
-        return list(found.peers) if found is not None else []
+        state = device.read(tunnel.interface)
+        return list(state.peers) if state is not None else []
 
-    async def keep() -> None:
-        running = asyncio.ensure_future(WireGuard(settings, bytes(32)).run())
+    async def run_service() -> None:
+        task = asyncio.ensure_future(WireGuardService(settings, bytes(32)).run())
         await eventually(lambda: peers() == [PEER])
         disk.unlink()
         await eventually((disk / "tunnel-peers.json").exists)
-        running.cancel()
+        task.cancel()
 
     with netns.inside():
-        asyncio.run(keep())
+        asyncio.run(run_service())
 
 
 def test_reading_a_non_wireguard_interface_returns_none() -> None:
@@ -149,35 +154,39 @@ def test_reading_a_non_wireguard_interface_returns_none() -> None:
 def test_derived_public_key_matches_wg_pubkey(netns: Netns) -> None:
     for _ in range(5):
         private = secrets.token_bytes(32)
-        done = netns.run("sh", "-c", f"echo {b64encode(private).decode()} | wg pubkey")
-        assert device.public_key(private) == done.strip()
+        output = netns.run("sh", "-c", f"echo {b64encode(private).decode()} | wg pubkey")
+        assert device.public_key(private) == output.strip()
 
 
 # --- Restoring the tunnel and service addresses ----------------------------------------------------------------------
 
 
 @pytest.fixture
-def restore(netns: Netns, tunnel: Tunnel, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[], list[str]]:
+def restore(
+    netns: Netns, tunnel: TunnelHarness, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> Callable[[], list[str]]:
     """Return a function that runs one restore pass, after a first pass on an intact host.
 
     A systemd unit counts as running while a file with its name exists in `tmp_path`.
     """
-    monkeypatch.setattr("vagus_agent.diagnostics.facts._RUNNING", f"{tmp_path}/")
+    monkeypatch.setattr("vagus_agent.diagnostics.facts._RUNNING_UNIT_PREFIX", f"{tmp_path}/")
     netns.ip("address add 10.99.0.4 dev lo")
     tunnel.command("up")
     settings = partial(load, tmp_path / "agent.toml", files=False)
-    once = netns.inside()(Restorer(settings(), settings).restore)
-    assert once() == []
-    return once
+    restore_once = netns.inside()(Restorer(settings(), settings).restore)
+    assert restore_once() == []
+    return restore_once
 
 
-def test_the_tunnel_is_restored_without_its_key_file(netns: Netns, tunnel: Tunnel, restore, tmp_path: Path) -> None:
+def test_the_tunnel_is_restored_without_its_key_file(
+    netns: Netns, tunnel: TunnelHarness, restore, tmp_path: Path
+) -> None:
     name = tunnel.interface
 
-    def made():
+    def tunnel_state():
         return netns.ip("rule", "-6 rule", f"-br address show {name} scope global"), device.read(name)
 
-    before = made()
+    before = tunnel_state()
     (tmp_path / "key").unlink()
     for damage in (
         "ip rule del pref 5190; ip -6 rule del pref 5190",
@@ -188,12 +197,12 @@ def test_the_tunnel_is_restored_without_its_key_file(netns: Netns, tunnel: Tunne
     ):
         netns.run("sh", "-ec", damage)
         assert restore(), damage
-        assert (made(), restore()) == (before, []), damage
+        assert (tunnel_state(), restore()) == (before, []), damage
     tunnel.command("down")
     assert restore() == []
 
 
-def test_restorer_does_not_undo_changed_settings(netns: Netns, tunnel: Tunnel, restore, tmp_path: Path) -> None:
+def test_restorer_does_not_undo_changed_settings(netns: Netns, tunnel: TunnelHarness, restore, tmp_path: Path) -> None:
     file = tmp_path / "agent.toml"
     file.write_text(file.read_text().replace("port = 51999", "mtu = 1300").replace("10.99.0.4", "10.99.0.5"))
     tunnel.command("up")
@@ -221,7 +230,7 @@ def test_a_relay_that_cannot_be_installed_backs_off(monkeypatch: pytest.MonkeyPa
         raise OSError(2, "no module")
 
     monkeypatch.setattr(service.relay, "install", refuse)
-    relay = service._Relay(config.Path(name="backup", interface="lo"))
+    relay = service._RelayTable(config.PathConfig(name="backup", interface="lo"))
     for now in range(0, 200, 5):
         monkeypatch.setattr(service, "monotonic", partial(float, now))
         with pytest.raises(OSError, match="no module"):

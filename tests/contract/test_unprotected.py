@@ -13,10 +13,10 @@ from msgspec.structs import replace
 from contract.netns import Netns
 from vagus_agent import config as settings
 from vagus_agent.cluster import changes
-from vagus_agent.overlay.checks import Services
+from vagus_agent.overlay.checks import TailscaleServices
 from vagus_agent.unprotected import findings, tailscale_ports
-from vagus_agent.unprotected.firewall import Context, FirewallCheck
-from vagus_lab.polling import PATIENCE_S
+from vagus_agent.unprotected.firewall import FirewallCheck, FirewallInputs
+from vagus_lab.polling import DEFAULT_TIMEOUT_S
 
 OWN, PEER = ("100.64.0.1", "fd7a:115c:a1e0::1"), ("100.64.0.2", "fd7a:115c:a1e0::2")
 OTHER_PEER = "100.64.0.3"
@@ -27,14 +27,17 @@ CONFIG = settings.Config(
     fleet="home",
     node="a",
     addresses=tuple(map(ip_address, OWN)),
-    paths=(settings.Path(name="overlay", interface="tailscale0"), settings.Path(name="backup", interface="wg0")),
+    paths=(
+        settings.PathConfig(name="overlay", interface="tailscale0"),
+        settings.PathConfig(name="backup", interface="wg0"),
+    ),
     peers=(
         settings.Peer(name="b", addresses=tuple(map(ip_address, PEER))),
         settings.Peer(name="c", addresses=(ip_address(OTHER_PEER),)),
     ),
-    mqtt=settings.Mqtt(brokers=()),
+    mqtt=settings.MqttConfig(brokers=()),
     keys_file="",
-    cluster=settings.Cluster(flannel_dir=""),
+    cluster=settings.ClusterConfig(flannel_dir=""),
 )
 PROTECTED = replace(CONFIG, cluster=replace(CONFIG.cluster, snat_containers=True))
 
@@ -141,7 +144,7 @@ ADMITTING = {
 }
 
 
-class Network(NamedTuple):
+class ForwardingNetwork(NamedTuple):
     """A node with two paths to its peer, and an `inner` machine behind its bridge: a container, or a host in a LAN."""
 
     node: Netns
@@ -152,23 +155,23 @@ class Network(NamedTuple):
     def shell(self, script):
         return self.node.run("sh", "-ec", script)
 
-    def route(self, device):
+    def route_via(self, device):
         for host, own, others, end in ((self.node, OWN, [PEER], 2), (self.peer, PEER, [OWN, INNER], 1)):
             for other in others:
                 host.ip(f"route replace {other[0]} via inet6 fe80::{end} dev {device} src {own[0]}")
                 host.ip(f"route replace {other[1]} via fe80::{end} dev {device} src {own[1]}")
 
     def check(self, config=CONFIG, check=None, **context):
-        check, context = check or FirewallCheck(), Context(config, **context)
+        check, context = check or FirewallCheck(), FirewallInputs(config, **context)
         with self.node.inside():
-            found = [*check.run(context), *check.unexplained_translations(context)]
+            results = [*check.run(context), *check.unexplained_nat(context)]
         assert check.error == ""
-        return found
+        return results
 
     def check_prefix(self, **context):
         return self.check(prefixes={"b": (ip_network(INNER_NETWORK[0]),)}, **context)
 
-    def connect(self, client_host, server_host, address, timeout_s=PATIENCE_S):
+    def connect(self, client_host, server_host, address, timeout_s=DEFAULT_TIMEOUT_S):
         """Return both ends of a new connection, and the client's address as the server sees it."""
         family = socket.AF_INET6 if ":" in address else socket.AF_INET
         with server_host.socket(family) as listener:
@@ -180,10 +183,10 @@ class Network(NamedTuple):
             client.settimeout(timeout_s)
             client.connect((address, PORT))
             server, (seen_as, *_) = listener.accept()
-        self.stack.enter_context(server).settimeout(PATIENCE_S)
+        self.stack.enter_context(server).settimeout(DEFAULT_TIMEOUT_S)
         return client, server, seen_as
 
-    def forwards_both_ways(self, timeout_s=PATIENCE_S):
+    def forwards_both_ways(self, timeout_s=DEFAULT_TIMEOUT_S):
         try:
             self.connect(self.peer, self.inner, INNER[0], timeout_s)
             self.connect(self.inner, self.peer, PEER[0], timeout_s)
@@ -196,9 +199,9 @@ class Network(NamedTuple):
 def network():
     with ExitStack() as stack:
         node, peer, inner = namespaces = Netns(), Netns(), Netns()
-        for each in namespaces:
-            stack.callback(each.close)
-            each.sysctl("net.ipv6.conf.default.accept_dad", 0)
+        for namespace in namespaces:
+            stack.callback(namespace.close)
+            namespace.sysctl("net.ipv6.conf.default.accept_dad", 0)
         node.run("sysctl", "-qw", "net.ipv4.ip_forward=1", "net.ipv6.conf.all.forwarding=1")
         for device in ("tailscale0", "wg0"):
             node.ip(f"link add {device} type veth peer name {device} netns {peer.path}")
@@ -211,9 +214,9 @@ def network():
         node.ip("address add 172.17.0.1/16 dev br0", "address add fd17::1/64 dev br0")
         inner.ip("link set eth0 up", "address add 172.17.0.2/16 dev eth0", "address add fd17::2/64 dev eth0")
         inner.ip("route add default via 172.17.0.1", "route add default via fd17::1")
-        made = Network(node, peer, inner, stack)
-        made.route("tailscale0")
-        yield made
+        harness = ForwardingNetwork(node, peer, inner, stack)
+        harness.route_via("tailscale0")
+        yield harness
 
 
 def assert_echoes(client, server):
@@ -222,26 +225,26 @@ def assert_echoes(client, server):
         assert len(receiver.makefile("rb").read(5000)) == 5000
 
 
-def summary(found):
-    return [(each.code, *each.networks) for each in found]
+def summarize(results):
+    return [(finding.code, *finding.networks) for finding in results]
 
 
 @pytest.mark.parametrize(("rules", "sources"), MASQUERADING.values(), ids=MASQUERADING)
 def test_masqueraded_connections_are_reported_and_survive_moves_once_protected(network, rules, sources):
-    six = ":" in sources
+    ipv6 = ":" in sources
     network.shell(rules)
     before = network.shell("nft -s list ruleset")
-    older = network.connect(network.inner, network.peer, PEER[six])
-    assert summary(network.check()) == [("masqueraded", sources)]
+    older = network.connect(network.inner, network.peer, PEER[ipv6])
+    assert summarize(network.check()) == [("masqueraded", sources)]
     assert network.shell("nft -s list ruleset") == before
 
     assert network.check(PROTECTED) == []
-    network.route("wg0")
-    newer = network.connect(network.inner, network.peer, PEER[six])
+    network.route_via("wg0")
+    newer = network.connect(network.inner, network.peer, PEER[ipv6])
     for device in ("wg0", "tailscale0"):
-        network.route(device)
+        network.route_via(device)
         for client, server, seen_as in (older, newer):
-            assert seen_as == OWN[six]
+            assert seen_as == OWN[ipv6]
             assert_echoes(client, server)
 
     network.check(CONFIG)
@@ -287,14 +290,14 @@ def test_connections_of_a_rule_that_cannot_be_evaluated_are_reported(network):
     network.shell(f"iptables -t nat -A POSTROUTING -p tcp --dport {PORT} -j MASQUERADE")
     assert network.check(PROTECTED) == []
     network.connect(network.inner, network.peer, PEER[0])
-    assert summary(network.check(PROTECTED)) == [("translated", "172.17.0.2/32")]
+    assert summarize(network.check(PROTECTED)) == [("translated", "172.17.0.2/32")]
 
 
 def test_large_nftables_address_set_is_skipped(network):
     network.shell(nat_table("ip saddr 172.17.0.0/16 masquerade"))
     addresses = ", ".join(f"10.{number // 250}.{number % 250}.1" for number in range(5000))
     network.shell(f"nft -f - <<END\ninsert rule inet host post ip saddr {{ {addresses} }} masquerade\nEND")
-    assert summary(network.check()) == [("masqueraded", "172.17.0.0/16")]
+    assert summarize(network.check()) == [("masqueraded", "172.17.0.0/16")]
 
 
 def test_container_snat_table_follows_new_networks_and_survives_flush(network):
@@ -309,7 +312,7 @@ def test_container_snat_table_follows_new_networks_and_survives_flush(network):
 def test_routes_show_lists_the_table_and_routes_clear_removes_it(network):
     def states(config):
         with network.node.inside():
-            return [line.state for line in changes.listed(config) if line.setting == "cluster.snat_containers"]
+            return [line.state for line in changes.list_changes(config) if line.setting == "cluster.snat_containers"]
 
     network.shell(DOCKER)
     assert (states(CONFIG), states(PROTECTED)) == ([], ["missing"])
@@ -324,13 +327,13 @@ def test_routes_show_lists_the_table_and_routes_clear_removes_it(network):
 def test_the_rule_that_drops_a_prefix_is_named_and_the_remedy_works(network, rules, blamed):
     network.shell(rules)
     assert network.forwards_both_ways()
-    [found] = network.check_prefix()
-    assert (found.code, found.networks, found.path) == ("forwarding-blocked", INNER_NETWORK[:1], "backup")
-    assert str(found.rule) == blamed
+    [finding] = network.check_prefix()
+    assert (finding.code, finding.networks, finding.path) == ("forwarding-blocked", INNER_NETWORK[:1], "backup")
+    assert str(finding.rule) == blamed
 
-    network.route("wg0")
+    network.route_via("wg0")
     assert not network.forwards_both_ways(timeout_s=0.2)
-    network.shell(findings.describe(CONFIG, found).remedy.partition(" (")[0])
+    network.shell(findings.describe(CONFIG, finding).remedy.partition(" (")[0])
     assert network.check_prefix() == []
     assert network.forwards_both_ways()
 
@@ -339,30 +342,30 @@ def test_the_rule_that_drops_a_prefix_is_named_and_the_remedy_works(network, rul
 def test_a_firewall_that_forwards_on_both_paths_needs_no_warning(network, rules):
     network.shell(rules)
     assert network.check_prefix() == []
-    network.route("wg0")
+    network.route_via("wg0")
     assert network.forwards_both_ways()
 
 
 def test_forwarding_warning_stays_after_tailscale_removes_its_rules(network):
     network.shell("iptables -P FORWARD DROP; ip link delete tailscale0")
-    assert summary(network.check_prefix()) == [("forwarding-blocked", INNER_NETWORK[0])]
+    assert summarize(network.check_prefix()) == [("forwarding-blocked", INNER_NETWORK[0])]
 
 
 def test_containers_that_only_tailscale_lets_out_are_reported(network):
     network.shell(f"{DOCKER}; {TAILSCALE}{REPLIES}iptables -P FORWARD DROP")
-    assert summary(network.check(PROTECTED)) == [("forwarding-blocked", INNER_NETWORK[0])]
+    assert summarize(network.check(PROTECTED)) == [("forwarding-blocked", INNER_NETWORK[0])]
     network.shell("iptables -A FORWARD -i br0 -j ACCEPT")
     assert network.check(PROTECTED) == []
 
 
 def test_node_with_ip_forwarding_off_is_reported(network):
     network.node.sysctl("net.ipv4.ip_forward", 0)
-    assert summary(network.check_prefix()) == [("forwarding-off", INNER_NETWORK[0])]
+    assert summarize(network.check_prefix()) == [("forwarding-off", INNER_NETWORK[0])]
     assert network.check(prefixes={"b": (ip_network("172.17.0.1/32"),)}) == [], "the node's own address"
 
 
 def test_tailscales_subnet_nat_is_reported_unless_the_backup_has_one_too(network):
-    assert summary(network.check_prefix(tailscale_snat=True)) == [("forwarding-return-route", INNER_NETWORK[0])]
+    assert summarize(network.check_prefix(tailscale_snat=True)) == [("forwarding-return-route", INNER_NETWORK[0])]
     network.shell(nat_table("iifname wg0 oifname br0 masquerade"))
     assert network.check_prefix(tailscale_snat=True) == []
 
@@ -385,4 +388,4 @@ def test_a_node_without_another_ssh_server_is_reported(network, tmp_path, sshd_c
         if listens:
             server.bind(listens)
             server.listen()
-        assert [each.code for each in tailscale_ports.findings(Services(ssh=True), tmp_path)] == [code]
+        assert [finding.code for finding in tailscale_ports.findings(TailscaleServices(ssh=True), tmp_path)] == [code]

@@ -12,12 +12,12 @@ import pytest
 
 from vagus_agent.upgrade import UpgradeError
 from vagus_agent.upgrade.installation import Installation
-from vagus_agent.upgrade.source import Source, address_of
+from vagus_agent.upgrade.source import ReleaseSource, parse_address
 from vagus_controller.api.join_site import serve_joining
-from vagus_controller.config import Join
+from vagus_controller.config import JoinConfig
 from vagus_controller.upgrade.orders import Upgrades
-from vagus_lab.polling import PATIENCE_S, until
-from vagus_lab.ports import answers, free_port
+from vagus_lab.polling import DEFAULT_TIMEOUT_S, until
+from vagus_lab.ports import free_port, is_listening
 from vagus_protocol.signing import node_key, probe_key
 from vagus_protocol.upgrades import Answer, Order, State
 
@@ -40,20 +40,20 @@ tls = true
 """
 
 
-def certificate(file):
+def create_certificate(file):
     key = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-keyout", "-")
-    made = subprocess.run(["openssl", "req", "-x509", *key, "-subj", "/CN=austin"], capture_output=True, check=True)
-    file.write_bytes(made.stdout)
+    result = subprocess.run(["openssl", "req", "-x509", *key, "-subj", "/CN=austin"], capture_output=True, check=True)
+    file.write_bytes(result.stdout)
     return file
 
 
-class Site:
+class UpgradeServer:
     def __init__(self, folder):
         self.folder, self.port = folder, free_port()
         (folder / "release").mkdir()
         (folder / "release/release.json").write_text('{"version": "9.9"}')
         (folder / "release/SHA256SUMS").write_text("00  release.json\n")
-        self.authority = certificate(folder / "join.pem")
+        self.authority = create_certificate(folder / "join.pem")
         self.upgrades = Upgrades(folder / "release", KEY, lambda: {"tokyo", "berlin"})
 
     def source(self, node="tokyo", key_of="", authority=None):
@@ -62,14 +62,14 @@ class Site:
         keys.chmod(0o600)
         text = SETTINGS.format(node=node, folder=self.folder, authority=authority or self.authority)
         (self.folder / "agent.toml").write_text(text)
-        return Source(self.folder / "agent.toml", f"127.0.0.1:{self.port}")
+        return ReleaseSource(self.folder / "agent.toml", f"127.0.0.1:{self.port}")
 
 
 @pytest.fixture
-def site(tmp_path):
-    site = Site(tmp_path)
-    where = {"host": "127.0.0.1", "port": site.port, "certificate_file": str(site.authority)}
-    join = Join(address="austin", service_networks=(), backup_networks=(), **where)
+def upgrade_server(tmp_path):
+    site = UpgradeServer(tmp_path)
+    listener = {"host": "127.0.0.1", "port": site.port, "certificate_file": str(site.authority)}
+    join = JoinConfig(address="austin", service_networks=(), backup_networks=(), **listener)
     stop = threading.Event()
 
     async def serve():
@@ -80,63 +80,67 @@ def site(tmp_path):
 
     thread = threading.Thread(target=lambda: asyncio.run(serve()), daemon=True)
     thread.start()
-    until(lambda: answers(site.port), "the site answers")
+    until(lambda: is_listening(site.port), "the site answers")
     yield site
     stop.set()
-    thread.join(PATIENCE_S)
+    thread.join(DEFAULT_TIMEOUT_S)
 
 
-def test_node_can_fetch_only_verified_files_of_the_offered_release(site):
-    source = site.source()
-    offer = source.ask()
+def test_node_can_fetch_only_verified_files_of_the_offered_release(upgrade_server):
+    source = upgrade_server.source()
+    offer = source.query()
     assert (offer.version, source.fetch("SHA256SUMS", offer.digest)) == ("9.9", b"00  release.json\n")
     with pytest.raises(UpgradeError, match="damaged"):
         source.fetch("release.json", "00")
     with pytest.raises(UpgradeError, match="has no file"):
-        source.fetch("../join.pem", hashlib.sha256(site.authority.read_bytes()).hexdigest())
+        source.fetch("../join.pem", hashlib.sha256(upgrade_server.authority.read_bytes()).hexdigest())
 
 
-def test_upgrade_order_goes_only_to_its_node_on_request(site):
-    tokyo, berlin = site.source(), site.source("berlin")
-    assert tokyo.ask(State()).order is None
-    site.upgrades.order("tokyo", ORDER, "ann", time.monotonic())
-    assert [tokyo.ask(State()).order, tokyo.ask().order, berlin.ask(State()).order] == [ORDER, None, None]
+def test_upgrade_order_goes_only_to_its_node_on_request(upgrade_server):
+    tokyo, berlin = upgrade_server.source(), upgrade_server.source("berlin")
+    assert tokyo.query(State()).order is None
+    upgrade_server.upgrades.order("tokyo", ORDER, "ann", time.monotonic())
+    assert [tokyo.query(State()).order, tokyo.query().order, berlin.query(State()).order] == [ORDER, None, None]
 
 
 @pytest.mark.parametrize(("node", "key_of"), [("tokyo", "berlin"), ("removed", "removed")])
-def test_wrong_key_or_unknown_node_is_refused(site, node, key_of):
-    source = site.source(node, key_of)
-    for ask in (source.ask, lambda: source.fetch("SHA256SUMS", "")):
+def test_wrong_key_or_unknown_node_is_refused(upgrade_server, node, key_of):
+    source = upgrade_server.source(node, key_of)
+    for request in (source.query, lambda: source.fetch("SHA256SUMS", "")):
         with pytest.raises(UpgradeError, match="not one of this fleet"):
-            ask()
+            request()
 
 
-def test_replayed_or_tampered_upgrade_order_is_refused(site, monkeypatch):
-    source, real, recorded = site.source(), site.upgrades.answer, []
-    source.ask(State())
-    site.upgrades.order("tokyo", ORDER, "ann", time.monotonic())
-    monkeypatch.setattr(site.upgrades, "answer", lambda *given: recorded.append(real(*given)) or recorded[0])
-    assert source.ask(State()).order == ORDER
+def test_replayed_or_tampered_upgrade_order_is_refused(upgrade_server, monkeypatch):
+    source, real_answer, recorded = upgrade_server.source(), upgrade_server.upgrades.answer, []
+    source.query(State())
+    upgrade_server.upgrades.order("tokyo", ORDER, "ann", time.monotonic())
+    monkeypatch.setattr(
+        upgrade_server.upgrades, "answer", lambda *args: recorded.append(real_answer(*args)) or recorded[0]
+    )
+    assert source.query(State()).order == ORDER
     with pytest.raises(UpgradeError, match="belongs to another request"):
-        source.ask(State())
-    monkeypatch.setattr(site.upgrades, "answer", lambda *given: real(*given).replace(b"9.9", b"9.8"))
+        source.query(State())
+    monkeypatch.setattr(upgrade_server.upgrades, "answer", lambda *args: real_answer(*args).replace(b"9.9", b"9.8"))
     with pytest.raises(UpgradeError, match="signature"):
-        source.ask(State())
+        source.query(State())
 
 
-def test_upgrade_server_signed_by_another_ca_is_refused(site):
+def test_upgrade_server_signed_by_another_ca_is_refused(upgrade_server):
     with pytest.raises(UpgradeError, match="certificate"):
-        site.source(authority=certificate(site.folder / "other.pem")).ask()
+        upgrade_server.source(authority=create_certificate(upgrade_server.folder / "other.pem")).query()
 
 
-def test_an_older_release_is_not_installed(site):
-    (site.folder / "releases/10.0").mkdir(parents=True)
-    (site.folder / "current").symlink_to("releases/10.0")
+def test_an_older_release_is_not_installed(upgrade_server):
+    (upgrade_server.folder / "releases/10.0").mkdir(parents=True)
+    (upgrade_server.folder / "current").symlink_to("releases/10.0")
     with pytest.raises(UpgradeError, match="upgrade the controller first"):
-        Installation(print, site.folder).upgrade(site.source(), Answer(nonce="", version="9.9", digest="00"))
+        Installation(print, upgrade_server.folder).upgrade(
+            upgrade_server.source(), Answer(nonce="", version="9.9", digest="00")
+        )
 
 
 @pytest.mark.parametrize("text", ["a b", "a:b", "a:99999", "https://a", "a\nExecStart=x", ":1", "fd88::1"])
 def test_malformed_controller_address_is_refused(text):
     with pytest.raises(UpgradeError, match="HOST:PORT"):
-        address_of(text)
+        parse_address(text)

@@ -15,16 +15,16 @@ from contract.netns import Netns
 from vagus_agent import config
 from vagus_agent.diagnostics import facts, obstacles
 from vagus_agent.kernel.routes import Netlink
-from vagus_agent.routing.steering import Outcome, Steering
+from vagus_agent.routing.steering import Steering, SteeringOutcome
 
 # The rule commands that wg-quick runs.
 UP = ("rule add not fwmark 51820 table 51820", "rule add table main suppress_prefixlength 0")
 DOWN = ("rule del table 51820", "rule del table main suppress_prefixlength 0")
 PEER = config.Peer(name="tokyo", addresses=(ip_address("10.99.0.2"),))
-PATH = config.Path(name="backup", interface="backup0")
+PATH = config.PathConfig(name="backup", interface="backup0")
 
 
-class Node:
+class SteeredNode:
     def __init__(self, netns: Netns, runner: asyncio.Runner, **settings: Any) -> None:
         self.ip, self.sysctl, self.run = netns.ip, netns.sysctl, runner.run
         self.config = config.Config(
@@ -33,77 +33,79 @@ class Node:
             addresses=(ip_address("10.99.0.1"),),
             paths=(PATH,),
             peers=(PEER,),
-            mqtt=config.Mqtt(brokers=()),
+            mqtt=config.MqttConfig(brokers=()),
             keys_file="/nowhere",
-            steering=config.Steering(**settings),
+            steering=config.SteeringConfig(**settings),
         )
         self.kernel = Netlink(self.config.steering)
         self.steering = Steering(self.kernel, self.config, logging.getLogger("test"))
         self.run(self.steering.open())
-        self.first = self.after()
+        self.first_outcome = self.reconcile_after()
 
-    def after(self, *commands: str) -> Outcome:
+    def reconcile_after(self, *commands: str) -> SteeringOutcome:
         self.ip(*commands)
         return self.run(self.steering.reconcile({}, "test"))
 
 
 @pytest.fixture
-def start() -> Iterator[Callable[..., Node]]:
+def start_node() -> Iterator[Callable[..., SteeredNode]]:
     netns, nodes = Netns(), []
     netns.ip("link add backup0 up type veth peer name vpn0", "link set vpn0 up")
     netns.ip("addr add 10.99.0.1 dev lo", "addr add 10.88.0.1/24 dev backup0", "route add default dev vpn0 table 51820")
     netns.ip("rule add pref 5190 fwmark 0x80000/0xff0000 to 10.88.0.0/24 prohibit")
     with netns.inside(), asyncio.Runner() as runner:
 
-        def started(*before: str, **settings: Any) -> Node:
+        def create(*before: str, **settings: Any) -> SteeredNode:
             netns.ip(*before)
-            nodes.append(Node(netns, runner, **settings))
+            nodes.append(SteeredNode(netns, runner, **settings))
             return nodes[-1]
 
-        yield started
+        yield create
         for node in nodes:
             runner.run(node.steering.close())
     netns.close()
 
 
-def keeps_tailscale_out(node: Node) -> bool:
+def blocks_tailscale(node: SteeredNode) -> bool:
     return bool(node.run(node.kernel.lookup("10.88.0.2", mark=0x80000)).error)
 
 
 @pytest.mark.parametrize("priority", [5180, 900])
-def test_agent_stays_ahead_of_reconnecting_vpn_without_leftover_rules(start, priority: int) -> None:
-    node = start(priority=priority)
+def test_agent_stays_ahead_of_reconnecting_vpn_without_leftover_rules(start_node, priority: int) -> None:
+    node = start_node(priority=priority)
     before = node.ip("rule")
     for _ in range(12):
         for command in UP:
-            outcome = node.after(command)
+            outcome = node.reconcile_after(command)
             assert (outcome.paths, outcome.failed, len(outcome.drift)) == ({"tokyo": "backup"}, "", 1)
-        assert keeps_tailscale_out(node)
+        assert blocks_tailscale(node)
         assert "vpn0" in node.ip("route get 198.18.0.1")
-        assert not node.after().changed
-        assert not node.after(*DOWN).drift
+        assert not node.reconcile_after().changed
+        assert not node.reconcile_after(*DOWN).drift
         assert node.ip("rule") == before
-    node.after(*UP)
-    restarted = start(priority=priority).first
+    node.reconcile_after(*UP)
+    restarted = start_node(priority=priority).first_outcome
     assert (restarted.changed, restarted.drift) == (False, ())
     node.run(node.steering.clear(overrides_only=False))
     assert "proto 118" not in node.ip("rule")
 
 
-def test_backup_stays_closed_to_tailscale_if_vpn_started_first(start) -> None:
-    assert keeps_tailscale_out(start(*UP))
+def test_backup_stays_closed_to_tailscale_if_vpn_started_first(start_node) -> None:
+    assert blocks_tailscale(start_node(*UP))
 
 
-def test_loose_rp_filter_is_not_blamed_for_a_blackhole_rule(start) -> None:
-    node = start("rule add pref 100 to 10.99.0.2 blackhole")
+def test_loose_rp_filter_is_not_blamed_for_a_blackhole_rule(start_node) -> None:
+    node = start_node("rule add pref 100 to 10.99.0.2 blackhole")
     node.sysctl("net.ipv4.conf.all.rp_filter", 2)
-    [found] = obstacles.of_link(node.config, PEER, PATH, node.run(facts.read(node.config, node.kernel, [(PEER, PATH)])))
-    assert (found.code, "rule 100" in found.text) == ("misrouted", True)
+    [obstacle] = obstacles.find_for_link(
+        node.config, PEER, PATH, node.run(facts.read(node.config, node.kernel, [(PEER, PATH)]))
+    )
+    assert (obstacle.code, "rule 100" in obstacle.text) == ("misrouted", True)
 
 
-def test_agent_gives_up_competing_for_rule_priority_after_nine_rounds(start) -> None:
-    node = start()
-    failed = [bool(node.after(UP[0]).failed) for _ in range(12)]
+def test_agent_gives_up_competing_for_rule_priority_after_nine_rounds(start_node) -> None:
+    node = start_node()
+    failed = [bool(node.reconcile_after(UP[0]).failed) for _ in range(12)]
     assert failed == [False] * 9 + [True] * 3
 
 
@@ -119,13 +121,13 @@ def test_agent_gives_up_competing_for_rule_priority_after_nine_rounds(start) -> 
         ({}, "100 prohibit", "unreachable"),
     ],
 )
-def test_rule_that_stays_ahead_is_named_when_traffic_is_lost(start, settings, rule: str, device: str) -> None:
-    node = start(**settings)
-    assert not node.after(f"rule add pref {rule}").changed
-    found = node.run(facts.read(node.config, node.kernel, [(PEER, PATH)]))
-    assert not any(each.diverted_to for each in obstacles.of_link(node.config, PEER, PATH, found))
-    [lost] = obstacles.of_link(
-        node.config, PEER, PATH, replace(found, agent=obstacles.Status(lost={"tokyo": "backup"}))
+def test_rule_that_stays_ahead_is_named_when_traffic_is_lost(start_node, settings, rule: str, device: str) -> None:
+    node = start_node(**settings)
+    assert not node.reconcile_after(f"rule add pref {rule}").changed
+    host_facts = node.run(facts.read(node.config, node.kernel, [(PEER, PATH)]))
+    assert not any(obstacle.diverted_to for obstacle in obstacles.find_for_link(node.config, PEER, PATH, host_facts))
+    [lost] = obstacles.find_for_link(
+        node.config, PEER, PATH, replace(host_facts, agent=obstacles.AgentStatus(lost={"tokyo": "backup"}))
     )
     assert lost.diverted_to == device
     assert f"rule {rule.split(maxsplit=1)[0]}:" in lost.text

@@ -15,11 +15,11 @@ import pytest
 
 from contract.recordings import differences
 from contract.wire import datagrams
-from contract.wire.reader import Reader
-from contract.wire.record import PROTOCOL, WIRE, ask, frames, member, record, written
-from unit.agent_world import World as AgentWorld
-from unit.brain_world import KEY, Floor, Outbox
-from vagus_controller.views.snapshot import Snapshot
+from contract.wire.reader import SchemaDecoder
+from contract.wire.record import PROTOCOL, WIRE, decode_requests, encode_samples, member, record, run_codec
+from unit.agent_world import SelectorHarness as AgentWorld
+from unit.brain_world import KEY, ControllerHarness, MemoryOutbox
+from vagus_controller.views.snapshot import EngineSnapshot
 from vagus_protocol import topics
 from vagus_protocol.messages import Desired, Roster
 from vagus_protocol.signing import node_key, open_roster, open_sealed
@@ -40,100 +40,107 @@ def test_recorded_messages_of_an_earlier_release_exist() -> None:
 # --- Message encoding ------------------------------------------------------------------------------------------------
 
 
-def recorded(release: Path, what: str) -> Any:
-    return json.loads((release / f"{what}.json").read_text())
+def load_recording(release: Path, name: str) -> Any:
+    return json.loads((release / f"{name}.json").read_text())
 
 
-def misread(release: Path, protocol: Path, samples: list[list[str]]) -> Iterator[str]:
+def decoding_differences(release: Path, protocol: Path, samples: list[list[str]]) -> Iterator[str]:
     """Yield the differences in how `protocol` and the recorded release decode `samples`.
 
     Only the message types and fields that the release knows have to agree.
     """
-    schemas = recorded(release, "schemas")
-    reader = Reader(schemas)
-    asked = [["read", kind, payload] for kind, payload in samples if kind in schemas]
-    for (_, kind, payload), other in zip(asked, ask(protocol, asked), strict=True):
-        known = reader.read(kind, payload)
-        why = [f"the older one does not read it: {known}"] if "rejected" in known else differences(known, other)
-        yield from (f"{kind} {payload[:200]}: {each}" for each in why)
+    schemas = load_recording(release, "schemas")
+    reader = SchemaDecoder(schemas)
+    requests = [["read", kind, payload] for kind, payload in samples if kind in schemas]
+    for (_, kind, payload), actual in zip(requests, run_codec(protocol, requests), strict=True):
+        expected = reader.decode(kind, payload)
+        problems = (
+            [f"the older one does not read it: {expected}"] if "rejected" in expected else differences(expected, actual)
+        )
+        yield from (f"{kind} {payload[:200]}: {problem}" for problem in problems)
 
 
-def backward(release: Path, protocol: Path) -> list[str]:
+def backward_differences(release: Path, protocol: Path) -> list[str]:
     """List the release's recorded messages that `protocol` misreads."""
-    said = recorded(release, "messages")
+    old = load_recording(release, "messages")
     return [
-        *misread(release, protocol, said["samples"]),
-        *differences(recorded(release, "meanings"), ask(protocol, frames(said)), "meanings"),
+        *decoding_differences(release, protocol, old["samples"]),
+        *differences(load_recording(release, "meanings"), run_codec(protocol, decode_requests(old)), "meanings"),
     ]
 
 
-def forward(release: Path, protocol: Path) -> list[str]:
+def forward_differences(release: Path, protocol: Path) -> list[str]:
     """List the messages of `protocol` that the release would misread.
 
     Signed messages, probe packets and topics must be identical to the release's own.
     """
-    said, says = recorded(release, "messages"), written(protocol)
-    resealed = ask(protocol, [["reseal", *each] for each in said["sealed"]])
+    old, new = load_recording(release, "messages"), encode_samples(protocol)
+    resealed = run_codec(protocol, [["reseal", *sample] for sample in old["sealed"]])
     return [
-        *misread(release, protocol, says["samples"]),
-        *differences([payload for _, payload in said["sealed"]], resealed, "sealed"),
-        *differences(said["packets"], says["packets"], "packets"),
-        *differences(said["topics"], says["topics"], "topics"),
+        *decoding_differences(release, protocol, new["samples"]),
+        *differences([payload for _, payload in old["sealed"]], resealed, "sealed"),
+        *differences(old["packets"], new["packets"], "packets"),
+        *differences(old["topics"], new["topics"], "topics"),
     ]
 
 
 def test_messages_of_earlier_release_keep_their_meaning(release: Path) -> None:
-    assert backward(release, PROTOCOL) == []
+    assert backward_differences(release, PROTOCOL) == []
 
 
 def test_earlier_release_understands_current_messages(release: Path) -> None:
-    assert forward(release, PROTOCOL) == []
+    assert forward_differences(release, PROTOCOL) == []
 
 
 def test_fresh_recording_is_compatible_with_current_protocol(tmp_path: Path) -> None:
     record(tmp_path / "today")
-    assert backward(tmp_path / "today", PROTOCOL) == []
+    assert backward_differences(tmp_path / "today", PROTOCOL) == []
 
 
 @pytest.mark.parametrize("file", sorted(WIRE.glob("*/datagrams.json")), ids=lambda path: path.parent.name)
 def test_pings_beats_compressed_reports_and_upgrade_orders_keep_their_format(file: Path) -> None:
-    today = datagrams.written()
+    current = datagrams.encode_samples()
     for name, sample in json.loads(file.read_text()).items():
-        assert list(differences(sample["meaning"], datagrams.meaning(name, bytes.fromhex(sample["bytes"])), name)) == []
+        assert (
+            list(differences(sample["meaning"], datagrams.decode_sample(name, bytes.fromhex(sample["bytes"])), name))
+            == []
+        )
         # JSON may gain fields and zlib versions pack differently, but the binary layouts are fixed.
         if name.startswith(("ping", "probe", "topic", "token")):
-            assert today[name].hex() == sample["bytes"], name
+            assert current[name].hex() == sample["bytes"], name
 
 
 # --- Tests of the compatibility check itself -------------------------------------------------------------------------
 
 
-def changed(directory: Path, was: str, becomes: str, file: str = "messages.py") -> Path:
-    """Copy the current protocol package to `directory`, replacing the text `was` with `becomes` in `file`."""
+def changed_protocol(directory: Path, old_text: str, new_text: str, file: str = "messages.py") -> Path:
+    """Copy the current protocol package to `directory`, replacing the text `old_text` with `new_text` in `file`."""
     shutil.copytree(PROTOCOL / "vagus_protocol", directory / "vagus_protocol")
     source = directory / "vagus_protocol" / file
     text = source.read_text()
-    assert was in text, f"{file} has no {was!r} any more: change this test"
-    source.write_text(text.replace(was, becomes))
+    assert old_text in text, f"{file} has no {old_text!r} any more: change this test"
+    source.write_text(text.replace(old_text, new_text))
     return directory
 
 
 @pytest.mark.parametrize(
-    ("was", "becomes"),
+    ("old_text", "new_text"),
     [
         ("    event_seq: Count = 0\n", "    event_seq: Count = 0\n    fans: Count = 7\n"),
         ("    drift: tuple[Text, ...] = ()\n", "    drift: tuple[Text, ...] = ()\n    wishes: dict[Name, Text] = {}\n"),
     ],
     ids=["a field", "a map"],
 )
-def test_adding_optional_message_fields_is_compatible(tmp_path: Path, release: Path, was: str, becomes: str) -> None:
-    new = changed(tmp_path, was, becomes)
-    assert backward(release, new) == []
-    assert forward(release, new) == []
+def test_adding_optional_message_fields_is_compatible(
+    tmp_path: Path, release: Path, old_text: str, new_text: str
+) -> None:
+    new = changed_protocol(tmp_path, old_text, new_text)
+    assert backward_differences(release, new) == []
+    assert forward_differences(release, new) == []
 
 
 @pytest.mark.parametrize(
-    ("was", "becomes", "file"),
+    ("old_text", "new_text", "file"),
     [
         ("    interval_s: Seconds\n", "    interval_s: Seconds\n    fans: Count\n", "messages.py"),
         ("proven_s: Seconds | None = None", "age_s: Seconds | None = None", "messages.py"),
@@ -153,45 +160,47 @@ def test_adding_optional_message_fields_is_compatible(tmp_path: Path, release: P
     ],
 )
 def test_breaking_protocol_changes_are_detected(
-    tmp_path: Path, release: Path, was: str, becomes: str, file: str
+    tmp_path: Path, release: Path, old_text: str, new_text: str, file: str
 ) -> None:
-    new = changed(tmp_path, was, becomes, file)
-    assert backward(release, new) or forward(release, new)
+    new = changed_protocol(tmp_path, old_text, new_text, file)
+    assert backward_differences(release, new) or forward_differences(release, new)
 
 
 # --- Behaviour with mixed versions -----------------------------------------------------------------------------------
 
 
-def conversation(release: Path) -> dict[str, bytes]:
+def last_payloads(release: Path) -> dict[str, bytes]:
     """Return the last recorded payload of each topic."""
-    return {topic: payload.encode() for topic, payload in recorded(release, "conversation")}
+    return {topic: payload.encode() for topic, payload in load_recording(release, "conversation")}
 
 
-class Heir(Floor):
+class SuccessorController(ControllerHarness):
     """A current controller without a database that takes over an earlier release's fleet from the broker."""
 
-    def __init__(self, said: dict[str, bytes]) -> None:
-        self.said = said
-        super().__init__(Outbox(), name="heir")
+    def __init__(self, retained: dict[str, bytes]) -> None:
+        self.retained = retained
+        super().__init__(MemoryOutbox(), name="heir")
 
     def connect(self) -> None:
         self.seq = 1000
-        self.brain.on_session(True, "", self.now)
-        for topic, payload in self.said.items():
-            self.brain.on_message(topic, payload, self.now)
-        gone = self.said["vagus/1/test/controllers/brain"].replace(b'"online":true,"leader":true', b'"online":false')
-        self.brain.on_message("vagus/1/test/controllers/brain", gone, self.now)
-        self.brain.settled(self.now)
+        self.engine.on_session(True, "", self.now)
+        for topic, payload in self.retained.items():
+            self.engine.on_message(topic, payload, self.now)
+        gone = self.retained["vagus/1/test/controllers/brain"].replace(
+            b'"online":true,"leader":true', b'"online":false'
+        )
+        self.engine.on_message("vagus/1/test/controllers/brain", gone, self.now)
+        self.engine.on_settled(self.now)
 
 
 def test_current_controller_takes_over_fleet_of_earlier_release(release: Path) -> None:
-    floor = Heir(conversation(release))
-    view = Snapshot(floor.brain, floor.now).whole()
+    harness = SuccessorController(last_payloads(release))
+    view = EngineSnapshot(harness.engine, harness.now).full_view()
     assert [(node.name, node.version, node.liveness.state) for node in view.nodes] == [
         (name, f"{release.name}.0", "fresh") for name in ("a", "b", "c")
     ]
     assert [node.addresses for node in view.nodes] == [(f"10.99.0.{ord(name)}",) for name in "abc"]
-    held = floor.pair("a--b")
+    held = harness.pair("a--b")
     assert (held.assigned, held.observed, held.origin, held.status) == (
         "backup",
         ("backup", "backup"),
@@ -199,63 +208,65 @@ def test_current_controller_takes_over_fleet_of_earlier_release(release: Path) -
         "held",
     )
     assert all(path.proven for path in held.paths)
-    assert floor.pair("b--c").assigned == "backup", "the trial that was under way is tried anew, and confirmed"
+    assert harness.pair("b--c").assigned == "backup", "the trial that was under way is tried anew, and confirmed"
     assert [(pause.scope, pause.target, pause.who, pause.reason) for pause in view.pauses] == [
         ("node", "c", "ben", "a new disk")
     ]
     assert view.epoch > 1, "its decisions count for agents that knew the leader before"
-    word = floor.desired("a")
-    assert word.epoch == view.epoch
+    desired = harness.desired("a")
+    assert desired.epoch == view.epoch
 
 
 @pytest.mark.parametrize("release", RELEASES[1:], ids=lambda path: path.name)
 @pytest.mark.parametrize("source", ["cards", "orders"])
 def test_roster_of_earlier_release_survives_controller_upgrade(release: Path, source: str) -> None:
     """Release 0.1 is skipped, because it had no roster."""
-    said = conversation(release)
-    earlier = open_roster(said.pop(topics.roster("test", "a")), node_key(KEY, "a"), "test", "a")
+    retained = last_payloads(release)
+    earlier = open_roster(retained.pop(topics.roster("test", "a")), node_key(KEY, "a"), "test", "a")
     assert isinstance(earlier, Roster)
     assert earlier.members == tuple(map(member, "abc"))
     if source == "cards":
-        del said[topics.orders("test", "brain")]
+        del retained[topics.orders("test", "brain")]
     else:
         presence = topics.node("test", "c", "presence")
-        said[presence] = json.dumps(json.loads(said[presence]) | {"card": ""}).encode()
-    body = json.loads(Heir(said).outbox.retained[topics.roster("test", "a")])["body"]
-    assert body["members"] == json.loads(conversation(release)[topics.roster("test", "a")])["body"]["members"]
+        retained[presence] = json.dumps(json.loads(retained[presence]) | {"card": ""}).encode()
+    body = json.loads(SuccessorController(retained).outbox.retained[topics.roster("test", "a")])["body"]
+    assert body["members"] == json.loads(last_payloads(release)[topics.roster("test", "a")])["body"]["members"]
 
 
 def test_current_agent_follows_assignments_of_earlier_controller(release: Path) -> None:
-    said = conversation(release)
-    payload = said[topics.node("test", "a", "desired")]
+    retained = last_payloads(release)
+    payload = retained[topics.node("test", "a", "desired")]
     desired = open_sealed(payload, node_key(KEY, "a"), "test", "a")
     assert isinstance(desired, Desired)
-    world = AgentWorld()
-    assert world.paths["b"] == "overlay"
-    world.conduct.on_desired(desired, world.now)
-    world.follow()
-    assert world.paths == {"b": "backup", "c": "overlay"}
-    assert (world.observed.epoch, world.observed.generation) == (desired.epoch, desired.generation)
-    trial = open_sealed(said[topics.node("test", "b", "desired")], node_key(KEY, "b"), "test", "b")
+    harness = AgentWorld()
+    assert harness.paths["b"] == "overlay"
+    harness.selector.on_desired(desired, harness.now)
+    harness.apply_actions()
+    assert harness.paths == {"b": "backup", "c": "overlay"}
+    assert (harness.observed.epoch, harness.observed.generation) == (desired.epoch, desired.generation)
+    trial = open_sealed(retained[topics.node("test", "b", "desired")], node_key(KEY, "b"), "test", "b")
     assert isinstance(trial, Desired)
     assert (trial.assignments["c"].trial, trial.assignments["a"].trial) == (True, False)
 
 
 def test_earlier_agent_understands_assignments_of_current_controller(release: Path) -> None:
     """Check both the message that starts a trial and the message that confirms it."""
-    floor = Floor()
-    floor.kill("overlay", "a--b")
-    floor.event("a", "b")
-    floor.event("b", "a")
+    harness = ControllerHarness()
+    harness.cut("overlay", "a--b")
+    harness.event("a", "b")
+    harness.event("b", "a")
     topic, key = topics.node("test", "a", "desired"), node_key(KEY, "a")
-    told = [floor.outbox.retained[topic]]
-    floor.run(2)
-    told.append(floor.outbox.retained[topic])
-    bodies = [json.dumps(json.loads(payload)["body"], separators=(",", ":"), ensure_ascii=False) for payload in told]
-    trial, confirmed = (Reader(recorded(release, "schemas")).read("Desired", body) for body in bodies)
+    payloads = [harness.outbox.retained[topic]]
+    harness.run(2)
+    payloads.append(harness.outbox.retained[topic])
+    bodies = [
+        json.dumps(json.loads(payload)["body"], separators=(",", ":"), ensure_ascii=False) for payload in payloads
+    ]
+    trial, confirmed = (SchemaDecoder(load_recording(release, "schemas")).decode("Desired", body) for body in bodies)
     assert (trial["assignments"]["b"]["path"], trial["assignments"]["b"]["trial"]) == ("backup", True)
     assert (confirmed["assignments"]["b"]["path"], confirmed["assignments"]["b"]["trial"]) == ("backup", False)
-    for read, payload in zip((trial, confirmed), told, strict=True):
-        today = open_sealed(payload, key, "test", "a")
-        assert isinstance(today, Desired)
-        assert (read["epoch"], read["generation"]) == (today.epoch, today.generation)
+    for read, payload in zip((trial, confirmed), payloads, strict=True):
+        current = open_sealed(payload, key, "test", "a")
+        assert isinstance(current, Desired)
+        assert (read["epoch"], read["generation"]) == (current.epoch, current.generation)

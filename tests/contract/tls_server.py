@@ -12,12 +12,12 @@ from pathlib import Path
 
 
 def openssl(*arguments: object) -> None:
-    done = subprocess.run(["openssl", *map(str, arguments)], capture_output=True, text=True, timeout=60, check=False)
-    assert done.returncode == 0, done.stderr
+    result = subprocess.run(["openssl", *map(str, arguments)], capture_output=True, text=True, timeout=60, check=False)
+    assert result.returncode == 0, result.stderr
 
 
-def issue(root: Path, name: str, days: int, by: str = "", *, ca: bool = False) -> str:
-    """Write NAME.crt for 127.0.0.1, signed by the CA `by` or self-signed, and return its path.
+def issue_certificate(root: Path, name: str, days: int, issuer: str = "", *, ca: bool = False) -> str:
+    """Write NAME.crt for 127.0.0.1, signed by the CA `issuer` or self-signed, and return its path.
 
     An existing NAME.key is reused, as in a renewal.
     """
@@ -27,13 +27,13 @@ def issue(root: Path, name: str, days: int, by: str = "", *, ca: bool = False) -
     openssl("req", "-new", "-key", key, "-subj", f"/CN={name}", "-out", request)
     authority = "basicConstraints=critical,CA:true\nkeyUsage=keyCertSign\n"
     extensions.write_text(authority if ca else "subjectAltName=IP:127.0.0.1\nextendedKeyUsage=serverAuth,clientAuth\n")
-    signer = ("-CA", root / f"{by}.crt", "-CAkey", root / f"{by}.key") if by else ("-signkey", key)
+    signer = ("-CA", root / f"{issuer}.crt", "-CAkey", root / f"{issuer}.key") if issuer else ("-signkey", key)
     openssl("x509", "-req", "-in", request, *signer, "-days", days, "-extfile", extensions, "-out", out)
     return str(out)
 
 
 @contextlib.contextmanager
-def server(root: Path, days: int, names: str, *, client: bool = False) -> Iterator[int]:
+def tls_server(root: Path, days: int, names: str, *, client: bool = False) -> Iterator[int]:
     """Run a TLS server on 127.0.0.1 with a certificate valid for `days`, and yield its port.
 
     If `client` is set, the server requires a client certificate.

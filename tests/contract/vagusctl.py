@@ -20,44 +20,44 @@ PROGRAM = str(Path(sys.executable).with_name("vagusctl"))
 _TIMEOUT_S = 60
 
 
-def vagusctl(*arguments: str, env: dict[str, str], given: str = "") -> subprocess.CompletedProcess[str]:
-    """Run `vagusctl` in its own process, with `given` as its standard input."""
+def vagusctl(*arguments: str, env: dict[str, str], stdin: str = "") -> subprocess.CompletedProcess[str]:
+    """Run `vagusctl` in its own process, with `stdin` as its standard input."""
     command = [PROGRAM, *arguments]
     if any(name.startswith("PYTHON") and os.environ.get(name) != value for name, value in env.items()):
         # Python reads PYTHON* variables only at startup, so this needs a new interpreter.
         return subprocess.run(
-            command, env=env, input=given, capture_output=True, text=True, timeout=_TIMEOUT_S, check=False
+            command, env=env, input=stdin, capture_output=True, text=True, timeout=_TIMEOUT_S, check=False
         )
-    origin = _origin()
-    assert origin.stdin is not None
-    assert origin.stdout is not None
+    server = _fork_server()
+    assert server.stdin is not None
+    assert server.stdout is not None
     with tempfile.TemporaryFile() as source, tempfile.TemporaryFile() as out, tempfile.TemporaryFile() as err:
-        source.write(given.encode())
+        source.write(stdin.encode())
         source.flush()
         files = [f"/proc/{os.getpid()}/fd/{file.fileno()}" for file in (source, out, err)]
-        origin.stdin.write(json.dumps([command, env, files]).encode() + b"\n")
-        origin.stdin.flush()
-        code = int(origin.stdout.readline())
+        server.stdin.write(json.dumps([command, env, files]).encode() + b"\n")
+        server.stdin.flush()
+        code = int(server.stdout.readline())
         assert code != -signal.SIGALRM, f"{command} did not end within {_TIMEOUT_S} s"
-        said = []
+        outputs = []
         for file in (out, err):
             file.seek(0)
-            said.append(file.read().decode())
-    return subprocess.CompletedProcess(command, code, *said)
+            outputs.append(file.read().decode())
+    return subprocess.CompletedProcess(command, code, *outputs)
 
 
 @cache
-def _origin() -> subprocess.Popen[bytes]:
-    origin = subprocess.Popen([sys.executable, __file__], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+def _fork_server() -> subprocess.Popen[bytes]:
+    server = subprocess.Popen([sys.executable, __file__], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
 
-    def end() -> None:
-        origin.communicate()
+    def stop() -> None:
+        server.communicate()
 
-    atexit.register(end)
-    return origin
+    atexit.register(stop)
+    return server
 
 
-def _become(command: list[str], env: dict[str, str], files: list[str]) -> NoReturn:
+def _run_child(command: list[str], env: dict[str, str], files: list[str]) -> NoReturn:
     from vagus_controller.ctl import main
 
     signal.alarm(_TIMEOUT_S)
@@ -68,9 +68,9 @@ def _become(command: list[str], env: dict[str, str], files: list[str]) -> NoRetu
     sys.argv = command
     try:
         main()
-    except SystemExit as end:
+    except SystemExit as exit_request:
         sys.stdout.flush()
-        os._exit(end.code if isinstance(end.code, int) else 0)
+        os._exit(exit_request.code if isinstance(exit_request.code, int) else 0)
     raise AssertionError("vagusctl ends by itself")
 
 
@@ -92,7 +92,7 @@ def _serve() -> None:
     while line := requests.readline():
         child = os.fork()
         if child == 0:
-            _become(*json.loads(line))
+            _run_child(*json.loads(line))
         _, status = os.waitpid(child, 0)
         os.write(1, b"%d\n" % os.waitstatus_to_exitcode(status))
 

@@ -15,52 +15,52 @@ import msgspec
 
 from vagus_controller.models import chart_views, records, views
 
-_PLAIN = {"string": "string", "integer": "number", "number": "number", "boolean": "boolean", "null": "null"}
+_PRIMITIVES = {"string": "string", "integer": "number", "number": "number", "boolean": "boolean", "null": "null"}
 # Views to which store.js adds `heard`, the time at which the page received them.
-_HEARD = ("FleetView", "NodeView", "PairView", "QuorumView")
+_TIMESTAMPED_VIEWS = ("FleetView", "NodeView", "PairView", "QuorumView")
 
 
-def typescript(schema: dict[str, Any]) -> str:
+def to_typescript(schema: dict[str, Any]) -> str:
     if "$ref" in schema:
         return schema["$ref"].replace(".", "_")
     if "anyOf" in schema:
-        return " | ".join(map(typescript, schema["anyOf"]))
+        return " | ".join(map(to_typescript, schema["anyOf"]))
     if "enum" in schema:
         return " | ".join(map(json.dumps, schema["enum"]))
     if "prefixItems" in schema:
-        return f"[{', '.join(map(typescript, schema['prefixItems']))}]"
+        return f"[{', '.join(map(to_typescript, schema['prefixItems']))}]"
     if "items" in schema:
-        return f"Array<{typescript(schema['items'])}>"
+        return f"Array<{to_typescript(schema['items'])}>"
     if "properties" in schema:
         fields = (
-            f"{name}{'?' * (name in schema.get('omitted', ()))}: {typescript(field)}"
+            f"{name}{'?' * (name in schema.get('omitted', ()))}: {to_typescript(field)}"
             for name, field in schema["properties"].items()
         )
         return f"{{ {'; '.join(fields)} }}"
     if "additionalProperties" in schema:
-        return f"Record<string, {typescript(schema['additionalProperties'])}>"
-    return _PLAIN.get(schema.get("type", ""), "unknown")
+        return f"Record<string, {to_typescript(schema['additionalProperties'])}>"
+    return _PRIMITIVES.get(schema.get("type", ""), "unknown")
 
 
 def subclasses(base: type) -> list[type]:
-    return [found for each in base.__subclasses__() for found in (each, *subclasses(each))]
+    return [descendant for cls in base.__subclasses__() for descendant in (cls, *subclasses(cls))]
 
 
 def main() -> None:
     for module in pkgutil.iter_modules(views.__path__, f"{views.__name__}."):
         importlib.import_module(module.name)
     modules = (records.__name__, views.__name__, chart_views.__name__)
-    roots = [each for each in subclasses(records.View) if each.__module__.startswith(modules)]
+    roots = [cls for cls in subclasses(records.View) if cls.__module__.startswith(modules)]
     _, schemas = msgspec.json.schema_components(roots, ref_template="{name}")
     # The agents' messages leave out fields that have their default.
-    sparse = {each.__name__ for each in subclasses(msgspec.Struct) if each.__struct_config__.omit_defaults}
+    sparse = {cls.__name__ for cls in subclasses(msgspec.Struct) if cls.__struct_config__.omit_defaults}
     lines = []
     for name, schema in schemas.items():
-        if name in sparse and "properties" in schema and name not in {each.__name__ for each in roots}:
+        if name in sparse and "properties" in schema and name not in {cls.__name__ for cls in roots}:
             schema["omitted"] = schema["properties"].keys() - schema["required"]
-        if name in _HEARD:
+        if name in _TIMESTAMPED_VIEWS:
             schema["properties"]["heard"] = {"type": "number"}
-        lines.append(f"  type {name.replace('.', '_')} = {typescript(schema)};\n")
+        lines.append(f"  type {name.replace('.', '_')} = {to_typescript(schema)};\n")
     sys.stdout.write(f"declare namespace Api {{\n{''.join(lines)}}}\n")
 
 

@@ -15,10 +15,10 @@ from __future__ import annotations
 import json
 from typing import Any, Final
 
-from kernel.machine import AGENT, Machine
+from kernel.machine import AGENT, VirtualMachine
 from sources import REPOSITORY
 from toml_text import to_toml
-from vagus_controller.joining.settings import TUNNEL_PORT, own_port
+from vagus_controller.joining.settings import TUNNEL_PORT, nat_port
 
 NODES: Final = {"vps": 1, "a1": 2, "a2": 3, "b": 4, "c": 5}
 PUBLIC: Final = {"vps": "198.18.0.1", "router-a": "198.18.1.1", "router-b": "198.18.2.1", "router-c": "198.18.3.1"}
@@ -81,8 +81,8 @@ WatchdogSec=0
 """
 
 
-class Homes:
-    def __init__(self, machine: Machine) -> None:
+class KernelFleet:
+    def __init__(self, machine: VirtualMachine) -> None:
         self.machine = machine
         self.keys: dict[str, str] = {}
 
@@ -118,15 +118,15 @@ class Homes:
 
     def wg(self, name: str, field: str) -> dict[str, str]:
         """Return one field of `wg show` on a node, keyed by peer name."""
-        shown = dict(line.split("\t", 1) for line in self.run(name, f"wg show wg-vagus {field}").splitlines())
-        return {peer: shown[key] for peer, key in self.keys.items() if key in shown}
+        values = dict(line.split("\t", 1) for line in self.run(name, f"wg show wg-vagus {field}").splitlines())
+        return {peer: values[key] for peer, key in self.keys.items() if key in values}
 
     def transports(self, name: str) -> dict[str, str]:
         """Return each peer's transport, derived from the kernel's endpoints instead of the agent's report."""
         kinds = {"192": "lan", "198": "direct", "(no": ""}
         return {peer: kinds.get(endpoint[:3], "relayed") for peer, endpoint in self.wg(name, "endpoints").items()}
 
-    def pings(self, name: str, peer: str, options: str = "", network: str = "10.60.0.") -> bool:
+    def can_ping(self, name: str, peer: str, options: str = "", network: str = "10.60.0.") -> bool:
         return " 1 received" in self.run(name, f"ping -c1 -W5 {options} {network}{NODES[peer]}", check=False)
 
     def logs(self) -> str:
@@ -154,7 +154,7 @@ class Homes:
 
     def _peer(self, name: str) -> dict[str, Any]:
         number = NODES[name]
-        end = {"key": self.keys[name], "endpoint": "", "port": own_port(f"10.60.0.{number}")}
+        end = {"key": self.keys[name], "endpoint": "", "port": nat_port(f"10.60.0.{number}")}
         if name in PUBLIC:
             end |= {"endpoint": f"{PUBLIC[name]}:{TUNNEL_PORT}", "port": TUNNEL_PORT, "relay": True}
         return {

@@ -21,13 +21,13 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, TextIO
 
-from base_root import _ALONE, make, own_suite
+from base_root import _UNSHARE, local_suite, run_checked
 from vagus_lab.harness.namespaces import LabError
-from vagus_lab.harness.services import need
+from vagus_lab.harness.services import require_program
 
 AGENT: Final = "/opt/vagus/current/bin/vagus-agent"
 # Timeout in seconds. The emulated machine is about twenty times slower than the host.
-PATIENCE_S: Final = 600.0
+VM_TIMEOUT_S: Final = 600.0
 
 _PACKAGES: Final = (
     *("linux-image-cloud-amd64", "systemd-sysv", "udev", "python3"),
@@ -43,7 +43,7 @@ _KERNEL: Final = "root=/dev/vda rw console=ttyS0 quiet panic=-1 mitigations=off 
 _MODULES: Final = ("vagus_agent", "vagus_protocol", "vagus_runtime", "msgspec", "psutil", "paho", "pyroute2")
 
 
-class Machine:
+class VirtualMachine:
     def __init__(self, port: TextIO, console: Path) -> None:
         self._port = port
         self._console = console
@@ -52,7 +52,7 @@ class Machine:
         """Run a shell script as root and return its combined output."""
         self._port.write(json.dumps(script) + "\n")
         self._port.flush()
-        status, output = self.answer()
+        status, output = self.read_response()
         if check and status:
             raise LabError(f"{script}\nended with {status}:\n{output}")
         return output
@@ -60,7 +60,7 @@ class Machine:
     def write(self, file: str, text: str) -> None:
         self.run(f"mkdir -p {Path(file).parent}; cat >{file} <<'END-OF-FILE'\n{text}\nEND-OF-FILE")
 
-    def answer(self) -> tuple[int, str]:
+    def read_response(self) -> tuple[int, str]:
         try:
             status, output = json.loads(self._port.readline())
         except (OSError, ValueError) as error:
@@ -69,49 +69,51 @@ class Machine:
 
 
 @contextmanager
-def booted(folder: Path) -> Iterator[Machine]:
+def booted(folder: Path) -> Iterator[VirtualMachine]:
     if platform.machine() != "x86_64":
         raise LabError("this tier runs the libraries of .venv in an amd64 machine: run it on amd64")
-    system, console = _system(), folder / "console.log"
-    ours, theirs = socket.socketpair()
-    ours.settimeout(PATIENCE_S)
-    argv = ["setpriv", "--pdeathsig", "KILL", need("qemu-system-x86_64", "qemu-system-x86")]
+    system, console = _system_image(), folder / "console.log"
+    host_end, guest_end = socket.socketpair()
+    host_end.settimeout(VM_TIMEOUT_S)
+    argv = ["setpriv", "--pdeathsig", "KILL", require_program("qemu-system-x86_64", "qemu-system-x86")]
     # One CPU: a second may run a stale translation of code that the kernel has just patched ("Oops: int3").
     argv += ["-accel", "tcg", "-smp", "1", "-m", "1024", "-nodefaults", "-display", "none", "-no-reboot"]
     argv += ["-kernel", f"{system}/vmlinuz", "-initrd", f"{system}/initrd.img", "-serial", "stdio"]
-    argv += ["-append", f"{_KERNEL} systemd.default_timeout_start_sec={PATIENCE_S:.0f}", "-device", "virtio-rng"]
+    argv += ["-append", f"{_KERNEL} systemd.default_timeout_start_sec={VM_TIMEOUT_S:.0f}", "-device", "virtio-rng"]
     for disk in (system / "root.img", _agent_disk(folder)):
         argv += ["-drive", f"file={disk},format=raw,if=virtio,snapshot=on"]
-    argv += ["-chardev", f"socket,id=port,fd={theirs.fileno()}", "-device", "virtio-serial"]
+    argv += ["-chardev", f"socket,id=port,fd={guest_end.fileno()}", "-device", "virtio-serial"]
     argv += ["-device", "virtserialport,chardev=port,name=commands"]
-    with theirs, console.open("w") as log:
-        qemu = subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log, pass_fds=[theirs.fileno()])
-    with qemu, ours, ours.makefile("rw") as port:
+    with guest_end, console.open("w") as log:
+        qemu = subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log, pass_fds=[guest_end.fileno()])
+    with qemu, host_end, host_end.makefile("rw") as port:
         try:
-            machine = Machine(port, console)
-            machine.answer()
+            machine = VirtualMachine(port, console)
+            machine.read_response()
             yield machine
         finally:
             qemu.kill()
 
 
-def _system() -> Path:
+def _system_image() -> Path:
     """Return the folder with the kernel, initrd and root disk, building and caching it on first use."""
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "vagus-tests"
     cache.mkdir(parents=True, exist_ok=True)
-    target = cache / f"kernel-{own_suite()}-{hashlib.sha256(repr((_PACKAGES, _SET_UP)).encode()).hexdigest()[:12]}"
+    target = cache / f"kernel-{local_suite()}-{hashlib.sha256(repr((_PACKAGES, _SET_UP)).encode()).hexdigest()[:12]}"
     with target.with_suffix(".lock").open("w") as lock, tempfile.TemporaryDirectory(dir=cache) as name:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not target.exists():
-            root, made = Path(name, "root"), Path(name, "made")
+            root, staging = Path(name, "root"), Path(name, "made")
             options = ("--mode=root", "--variant=minbase", f"--include={','.join(_PACKAGES)}")
-            make([*_ALONE, need("mmdebstrap", "mmdebstrap"), *options, own_suite(), root], "mmdebstrap")
-            make(["chroot", root, "sh", "-ec", _SET_UP], "setting up the root")
-            made.mkdir()
+            run_checked(
+                [*_UNSHARE, require_program("mmdebstrap", "mmdebstrap"), *options, local_suite(), root], "mmdebstrap"
+            )
+            run_checked(["chroot", root, "sh", "-ec", _SET_UP], "setting up the root")
+            staging.mkdir()
             for file in ("vmlinuz", "initrd.img"):
-                shutil.copy(root / file, made)
-            _pack(root, made / "root.img")
-            made.rename(target)
+                shutil.copy(root / file, staging)
+            _pack(root, staging / "root.img")
+            staging.rename(target)
     return target
 
 
@@ -123,11 +125,11 @@ def _agent_disk(folder: Path) -> Path:
     program.write_text("#!/usr/bin/python3\nfrom vagus_agent.__main__ import main\nraise SystemExit(main())\n")
     program.chmod(0o755)
     shutil.copy(Path(__file__).with_name("guest.py"), tree)
-    make([sys.executable, "-m", "compileall", "-q", tree], "compiling the agent")
-    make(["chmod", "-R", "a+rX", tree], "chmod")
+    run_checked([sys.executable, "-m", "compileall", "-q", tree], "compiling the agent")
+    run_checked(["chmod", "-R", "a+rX", tree], "chmod")
     return _pack(tree, folder / "agent.img")
 
 
 def _pack(tree: Path, disk: Path) -> Path:
-    make([need("mkfs.ext4", "e2fsprogs"), "-q", "-d", tree, disk, "1G"], f"making {disk.name}")
+    run_checked([require_program("mkfs.ext4", "e2fsprogs"), "-q", "-d", tree, disk, "1G"], f"making {disk.name}")
     return disk

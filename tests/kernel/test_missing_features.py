@@ -7,13 +7,13 @@ from collections.abc import Iterator
 
 import pytest
 
-from kernel.machine import Machine, booted
+from kernel.machine import VirtualMachine, booted
 
 POLLS = 10
 SOCKETS = """
 import socket
 from vagus_agent.ports import usage
-from vagus_agent.kernel import connections as traffic
+from vagus_agent.kernel import connections
 
 server = socket.create_server(("127.0.0.2", 2380))
 client = socket.create_connection(("127.0.0.2", 2380))
@@ -21,17 +21,17 @@ datagrams = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
 datagrams.connect(("127.0.0.3", 9))
 
 def poll():
-    assert {bytes([127, 0, 0, 2]), bytes([127, 0, 0, 3])} <= traffic.connected().keys()
+    assert {bytes([127, 0, 0, 2]), bytes([127, 0, 0, 3])} <= connections.remote_addresses().keys()
     assert usage.listeners("127.0.0.2", 2380)
 """
 INTERFACES = """
 import asyncio
-from vagus_agent.config import Steering
+from vagus_agent.config import SteeringConfig
 from vagus_agent.kernel.routes import Netlink
 from vagus_agent.wireguard import device
 
 async def check():
-    kernel = Netlink(Steering())
+    kernel = Netlink(SteeringConfig())
     await kernel.open()
     assert await kernel.interface("tailscale0") is None
     assert (await kernel.interface("lo")).index == 1
@@ -44,7 +44,7 @@ def poll():
 
 
 @pytest.fixture(scope="module")
-def machine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machine]:
+def machine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[VirtualMachine]:
     with booted(tmp_path_factory.mktemp("machine")) as machine:
         machine.run("mountpoint -q /opt/vagus/current || mount /opt/vagus/current; ip link set lo up")
         # This modprobe wrapper logs each request and fails those listed in /run/missing, as for an unknown module.
@@ -54,7 +54,7 @@ def machine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machine]:
         yield machine
 
 
-def module_requests(machine: Machine, program: str, *missing: str) -> Counter[str]:
+def module_requests(machine: VirtualMachine, program: str, *missing: str) -> Counter[str]:
     """Call the program's `poll()` repeatedly, and count the kernel's requests for each module."""
     machine.write("/run/missing", "\n".join(missing))
     machine.write("/run/poll.py", f"{program}\nfor _ in range({POLLS}): poll()")
@@ -67,10 +67,10 @@ def module_requests(machine: Machine, program: str, *missing: str) -> Counter[st
     [("net-pf-16-proto-4-type-2-17", 1), ("net-pf-16-proto-4-type-2-6", 1), ("net-pf-16-proto-4-type-2", 2)],
     ids=["udp_diag, as on a Raspberry Pi", "tcp_diag", "inet_diag"],
 )
-def test_sockets_are_listed_without_a_diag_module(machine: Machine, missing: str, times: int) -> None:
+def test_sockets_are_listed_without_a_diag_module(machine: VirtualMachine, missing: str, times: int) -> None:
     machine.run("modprobe --remove --all udp_diag tcp_diag inet_diag")
     assert module_requests(machine, SOCKETS, missing)[missing] == times
 
 
-def test_missing_interface_and_missing_wireguard_request_no_module(machine: Machine) -> None:
+def test_missing_interface_and_missing_wireguard_request_no_module(machine: VirtualMachine) -> None:
     assert not module_requests(machine, INTERFACES, "net-pf-16-proto-16-family-wireguard")

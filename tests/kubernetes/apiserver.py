@@ -17,9 +17,9 @@ from typing import Any, Final
 from kubernetes.programs import programs
 from vagus_lab.fleet import until
 from vagus_lab.harness import Lab
-from vagus_lab.harness.hosts import Host
-from vagus_lab.harness.services import need
-from vagus_lab.polling import PATIENCE_S
+from vagus_lab.harness.hosts import LabHost
+from vagus_lab.harness.services import require_program
+from vagus_lab.polling import DEFAULT_TIMEOUT_S
 
 PORT: Final = 6443
 _NEW_KEY: Final = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "30")
@@ -31,7 +31,7 @@ class ApiServer:
     `etcd` is the URL of an existing etcd. If it is empty, the server gets its own.
     """
 
-    def __init__(self, lab: Lab, host: Host, etcd: str = "") -> None:
+    def __init__(self, lab: Lab, host: LabHost, etcd: str = "") -> None:
         self.host = host
         self.url = f"https://{host.service}:{PORT}"
         self.folder = host.directory / "kubernetes"
@@ -58,14 +58,15 @@ class ApiServer:
             name="kube-apiserver",
         )
         self._published = lab.publish(host, PORT).replace("http:", "https:")
-        until(self._is_ready, self.process.tail, every_s=1.0, despite=(OSError,))
+        until(self._is_ready, self.process.tail, every_s=1.0, ignoring=(OSError,))
 
     def _start_etcd(self) -> str:
         clients = "http://127.0.0.1:12379"
         urls = [f"--{flag}-client-urls={clients}" for flag in ("listen", "advertise")]
         data = f"--data-dir={self.folder}/etcd"
         self.host.spawn(
-            [need("etcd", "etcd-server"), data, *urls, "--listen-peer-urls=http://127.0.0.1:12380"], name="kube-etcd"
+            [require_program("etcd", "etcd-server"), data, *urls, "--listen-peer-urls=http://127.0.0.1:12380"],
+            name="kube-etcd",
         )
         return clients
 
@@ -74,7 +75,7 @@ class ApiServer:
         return self._send("GET", "/readyz") == b"ok"
 
     def _openssl(self, *arguments: str, name: str) -> None:
-        command = [need("openssl", "openssl"), "req", "-x509", *_NEW_KEY, *arguments]
+        command = [require_program("openssl", "openssl"), "req", "-x509", *_NEW_KEY, *arguments]
         files = ["-keyout", f"{name}.key", "-out", f"{name}.crt"]
         subprocess.run([*command, *files], cwd=self.folder, check=True, capture_output=True)
 
@@ -127,8 +128,8 @@ users:
         data = None if body is None else json.dumps(body).encode()
         request = urllib.request.Request(self._published + path, data, {"Content-Type": kind}, method=method)
         try:
-            with urllib.request.urlopen(request, timeout=PATIENCE_S, context=self._context) as answer:
-                return bytes(answer.read())
+            with urllib.request.urlopen(request, timeout=DEFAULT_TIMEOUT_S, context=self._context) as response:
+                return bytes(response.read())
         except urllib.error.HTTPError as error:
             with error:
                 raise OSError(f"{method} {path}: {error.code} {error.read()[:500]!r}") from None

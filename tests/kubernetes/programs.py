@@ -21,8 +21,8 @@ def programs() -> Path:
     caches = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "vagus-tests"
     caches.mkdir(parents=True, exist_ok=True)
     prefix = caches / f"kubernetes-{VERSION}"
-    with (caches / f"{prefix.name}.lock").open("w") as turn:
-        fcntl.flock(turn, fcntl.LOCK_EX)
+    with (caches / f"{prefix.name}.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
         if not (prefix / "complete").exists():
             asyncio.run(_install(prefix, caches / "conda"))
             (prefix / "complete").touch()

@@ -11,21 +11,21 @@ from typing import Any
 import pytest
 
 from kubernetes.apiserver import ApiServer
-from vagus_lab.fleet import THREE, Since, restart_agents, running, until, until_well
+from vagus_lab.fleet import THREE_HOSTS, HistorySince, restart_agents, running_fleet, until, until_healthy
 from vagus_lab.harness import Lab
 
 KUBE_PROXY = "/CN=system:kube-proxy"
-READ = """
+READ_SCRIPT = """
 import asyncio, pathlib, sys, msgspec
-from vagus_agent.config import Kubernetes
+from vagus_agent.config import KubernetesConfig
 from vagus_agent.collectors.kubernetes import KubernetesProbe
-print(msgspec.json.encode(asyncio.run(KubernetesProbe(Kubernetes()).read(pathlib.Path(sys.argv[1])))).decode())
+print(msgspec.json.encode(asyncio.run(KubernetesProbe(KubernetesConfig()).read(pathlib.Path(sys.argv[1])))).decode())
 """
 
 
 @pytest.fixture(scope="module")
 def lab() -> Iterator[Lab]:
-    with running(THREE) as lab:
+    with running_fleet(THREE_HOSTS) as lab:
         yield lab
 
 
@@ -38,14 +38,14 @@ def server(lab: Lab) -> ApiServer:
     return server
 
 
-def read(server: ApiServer, kubeconfig: Path) -> Any:
-    return json.loads(server.host.run([sys.executable, "-c", READ, str(kubeconfig)]).stdout)
+def read_nodes(server: ApiServer, kubeconfig: Path) -> Any:
+    return json.loads(server.host.run([sys.executable, "-c", READ_SCRIPT, str(kubeconfig)]).stdout)
 
 
 @pytest.mark.parametrize(("subject", "embedded"), [(KUBE_PROXY, False), ("/CN=system:kube-scheduler", True)])
 def test_k3s_and_kubeadm_credentials_can_list_nodes(server: ApiServer, subject: str, embedded: bool) -> None:
-    nodes = read(server, server.kubeconfig("user", subject, embedded=embedded))["nodes"]
-    assert [each["name"] for each in nodes] == ["k-pi1", "k-pi2", "k-vps"]
+    nodes = read_nodes(server, server.kubeconfig("user", subject, embedded=embedded))["nodes"]
+    assert [node["name"] for node in nodes] == ["k-pi1", "k-pi2", "k-vps"]
     own = {"addresses": [server.host.service], "pod_networks": [f"10.42.{server.host.number}.0/24"]}
     assert nodes[2] == {"name": "k-vps", "ready": True, "control_plane": True, **own}
 
@@ -61,14 +61,14 @@ def test_service_account_token_lists_nodes_and_wrong_token_is_reported(server: A
     file = server.folder / "token.kubeconfig"
     start = f"server: {server.url}\ncertificate-authority: {server.ca}\ntoken: "
     file.write_text(start + server.api(f"{accounts}/vagus/token", {"spec": {}})["status"]["token"])
-    until(lambda: len(read(server, file).get("nodes", ())) == 3, lambda: read(server, file))
+    until(lambda: len(read_nodes(server, file).get("nodes", ())) == 3, lambda: read_nodes(server, file))
     file.write_text(start + "wrong")
-    assert "rejects the credentials" in read(server, file)["error"]
+    assert "rejects the credentials" in read_nodes(server, file)["error"]
 
 
 def test_a_kubelets_identity_is_refused_with_a_remedy(server: ApiServer) -> None:
-    found = read(server, server.kubeconfig("kubelet", "/O=system:nodes/CN=system:node:k-vps"))
-    assert "use kube-proxy's" in found["error"]
+    result = read_nodes(server, server.kubeconfig("kubelet", "/O=system:nodes/CN=system:node:k-vps"))
+    assert "use kube-proxy's" in result["error"]
 
 
 def test_node_list_is_paginated_and_limited_to_100_nodes(server: ApiServer) -> None:
@@ -76,9 +76,9 @@ def test_node_list_is_paginated_and_limited_to_100_nodes(server: ApiServer) -> N
     for name in names:
         server.add_node(name, "192.0.2.1")
     try:
-        assert "more than 100 Nodes" in read(server, file)["error"]
+        assert "more than 100 Nodes" in read_nodes(server, file)["error"]
         server.api(f"/api/v1/nodes/{names.pop()}", method="DELETE")
-        assert len({each["name"] for each in read(server, file)["nodes"]}) == 100
+        assert len({node["name"] for node in read_nodes(server, file)["nodes"]}) == 100
     finally:
         for name in names:
             server.api(f"/api/v1/nodes/{name}", method="DELETE")
@@ -89,21 +89,23 @@ def test_differences_between_kubernetes_nodes_and_fleet_are_reported(lab: Lab, s
         return lab.api("/api/v1/kubernetes")
 
     def until_differs(expected: dict[str, list[str]]) -> None:
-        def found() -> dict[str, list[str]]:
-            codes = {one["name"]: [each["code"] for each in one["differences"]] for one in view()["nodes"]}
-            return {name: each for name, each in codes.items() if each}
+        def differences() -> dict[str, list[str]]:
+            codes = {entry["name"]: [item["code"] for item in entry["differences"]] for entry in view()["nodes"]}
+            return {name: item for name, item in codes.items() if item}
 
-        until(lambda: view()["current"] and found() == expected, view, every_s=0.5)
+        until(lambda: view()["current"] and differences() == expected, view, every_s=0.5)
 
     assert (view()["current"], view()["nodes"]) == (False, [])
     restart_agents(lab, "vps", settings={"kubernetes": {"kubeconfig": str(server.kubeconfig("proxy", KUBE_PROXY))}})
     until_differs({})
-    until_well(lab)
-    assert [(one["status"], one["node"]) for one in view()["nodes"]] == [("Ready", name) for name in sorted(lab.hosts)]
-    answers = {one["name"]: one["answer"] for one in lab.api("/api/v1/survival")["scenarios"]}
+    until_healthy(lab)
+    assert [(entry["status"], entry["node"]) for entry in view()["nodes"]] == [
+        ("Ready", name) for name in sorted(lab.hosts)
+    ]
+    answers = {entry["name"]: entry["answer"] for entry in lab.api("/api/v1/survival")["scenarios"]}
     assert answers["vps"] == "no", "it has the only API server"
 
-    since = Since(lab)
+    since = HistorySince(lab)
     server.process.freeze()
     until(lambda: "does not answer" in "".join(view()["errors"]), view, every_s=0.5)
     assert (view()["current"], len(view()["nodes"])) == (False, 3)
@@ -112,6 +114,6 @@ def test_differences_between_kubernetes_nodes_and_fleet_are_reported(lab: Lab, s
     server.add_node("nas", "192.0.2.9")
     lab.kill_host("pi2")
     until_differs({"nas": ["no-agent"], "k-pi2": ["ready-but-unreachable"]})
-    assert {one["subject"] for one in since.events("kubernetes")} == {"nas", "pi2"}
+    assert {entry["subject"] for entry in since.events("kubernetes")} == {"nas", "pi2"}
     server.set_ready("k-pi2", "Unknown")
     until_differs({"nas": ["no-agent"]})

@@ -13,9 +13,9 @@ from kubernetes.apiserver import PORT as API_PORT
 from kubernetes.apiserver import ApiServer
 from kubernetes.programs import programs
 from lab.survival import predicted
-from vagus_lab.fleet import CONTROLLER, pairs, restart_agents, until, until_settled, until_well
-from vagus_lab.harness.hosts import Host
-from vagus_lab.tailscale.cluster import KINDS, ClusterLab, Flows, node_port, pod_address, service
+from vagus_lab.fleet import CONTROLLER, pairs, restart_agents, until, until_healthy, until_settled
+from vagus_lab.harness.hosts import LabHost
+from vagus_lab.tailscale.cluster import KINDS, ClusterLab, TcpFlows, cluster_ip, node_port, pod_address
 from vagus_lab.tailscale.fleet import build
 from vagus_lab.tailscale.flows import PORT
 
@@ -23,21 +23,21 @@ CLIENT, SERVER, OUTSIDER = "a1", "b1", "a2"
 
 
 class KubernetesLab(ClusterLab):
-    def _start_services(self, host: Host) -> None:
+    def _start_services(self, host: LabHost) -> None:
         """Do nothing, because the real kube-proxy sets up the services once the API server runs."""
 
     def start_kubernetes(self, proxy_mode: str) -> ApiServer:
-        [kind], there = self.kinds, self[SERVER]
-        api = ApiServer(self, there, "http://127.0.0.1:2379")
+        [kind], server = self.kinds, self[SERVER]
+        api = ApiServer(self, server, "http://127.0.0.1:2379")
         for name, pod in (("pod", kind), ("host", "")):
-            port = {"port": PORT, "nodePort": node_port(pod, there)}
-            spec = {"type": "NodePort", "clusterIP": service(pod, there), "ports": [port]}
+            port = {"port": PORT, "nodePort": node_port(pod, server)}
+            spec = {"type": "NodePort", "clusterIP": cluster_ip(pod, server), "ports": [port]}
             api.api("/api/v1/namespaces/default/services", {"metadata": {"name": name}, "spec": spec})
             endpoints = {
                 "metadata": {"name": name, "labels": {"kubernetes.io/service-name": name}},
                 "addressType": "IPv4",
                 "ports": [{"name": "", "port": PORT}],
-                "endpoints": [{"addresses": [pod_address(pod, there) if pod else there.service]}],
+                "endpoints": [{"addresses": [pod_address(pod, server) if pod else server.service]}],
             }
             api.api("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices", endpoints)
         client = self[CLIENT]
@@ -55,8 +55,8 @@ class KubernetesLab(ClusterLab):
             ],
             name="kube-proxy",
         )
-        wanted = "10.43.0.1", service(kind, there), service("", there), f"{there.service}"
-        until(lambda: all(each in client.run(["nft", "list", "ruleset"]).stdout for each in wanted), proxy.tail)
+        expected = "10.43.0.1", cluster_ip(kind, server), cluster_ip("", server), f"{server.service}"
+        until(lambda: all(address in client.run(["nft", "list", "ruleset"]).stdout for address in expected), proxy.tail)
         return api
 
 
@@ -83,42 +83,42 @@ def test_cluster_connections_survive_installation_failover_and_failback(
     cluster: tuple[KubernetesLab, ApiServer, str],
 ) -> None:
     lab, api, version = cluster
-    flows, events, names = Flows(lab), watch_from_a_pod(lab, api), (f"change-{number}" for number in range(99))
+    flows, events, names = TcpFlows(lab), watch_from_a_pod(lab, api), (f"change-{number}" for number in range(99))
     flows.open(list(lab.flows(CLIENT, SERVER, OUTSIDER)))
 
-    def all_pass() -> None:
-        flows.all_pass()
+    def assert_all_pass() -> None:
+        flows.assert_all_pass()
         name = next(names)
         api.api("/api/v1/namespaces/default/configmaps", {"metadata": {"name": name}})
         until(lambda: name in events.read_text(), events.read_text)
 
-    all_pass()
+    assert_all_pass()
     lab.install()
-    until_well(lab)
+    until_healthy(lab)
     lab.until_pods_are_proven()
     until(lambda: lab.api("/api/v1/quorum")["verdict"]["severity"] == "ok", lambda: lab.api("/api/v1/quorum"))
     members = [report.etcd for report in lab.reports().values() if report.etcd is not None]
-    assert [(each.version[:3], each.read_s is not None) for each in members] == [(version, True)] * 3
+    assert [(member.version[:3], member.read_s is not None) for member in members] == [(version, True)] * 3
 
-    lab.tailscale_dies()
+    lab.cut_tailscale()
     until_settled(lab, "backup")
-    all_pass()
-    lab.tailscale_returns()
-    until_well(lab)
+    assert_all_pass()
+    lab.restore_tailscale()
+    until_healthy(lab)
 
     lab[CLIENT].processes["tailscaled"].stop()
     until_settled(lab, "backup", [pair for pair in pairs(lab) if CLIENT in pair])
-    all_pass()
+    assert_all_pass()
     lab.start_tailscaled(lab[CLIENT])
-    until_well(lab)
-    all_pass()
+    until_healthy(lab)
+    assert_all_pass()
 
 
 def test_node_booted_without_tailscale_is_reachable_but_has_no_pod_network() -> None:
     with ClusterLab(["vxlan"], controller=CONTROLLER) as lab:
         lab.start_cluster()
         lab.install()
-        until_well(lab)
+        until_healthy(lab)
         lab.kill_host("a2")
         lab.without_tailscale.add("a2")
         lab.boot_host("a2")
@@ -129,7 +129,7 @@ def test_node_booted_without_tailscale_is_reachable_but_has_no_pod_network() -> 
             lab.start_flannel(lab["a2"], "vxlan")
 
         lab.start_tailscaled(lab["a2"])
-        until_well(lab)
+        until_healthy(lab)
         lab.start_flannel(lab["a2"], "vxlan")
         lab.until_pods_are_proven()
 
@@ -137,7 +137,7 @@ def test_node_booted_without_tailscale_is_reachable_but_has_no_pod_network() -> 
 def test_predicted_pod_connectivity_matches_a_real_tailscale_outage() -> None:
     with ClusterLab(["tailscale"], controller=CONTROLLER) as lab:
 
-        def answers(a: str, b: str) -> bool:
+        def pod_answers(a: str, b: str) -> bool:
             connect = f"import socket; socket.create_connection(({pod_address('tailscale', lab[b])!r}, {PORT}), 2)"
             argv = ["ip", "netns", "exec", "tailscale", sys.executable, "-S", "-c", connect]
             return lab[a].run(argv, check=False).returncode == 0
@@ -145,14 +145,14 @@ def test_predicted_pod_connectivity_matches_a_real_tailscale_outage() -> None:
         lab.start_cluster()
         lab.install()
         restart_agents(lab, "a2", settings={"cluster": {"route_pods": False}})
-        until_well(lab)
+        until_healthy(lab)
         lost = sorted(pair for pair in pairs(lab) if "a2" in pair)
-        until(lambda: all(answers(*pair) for pair in lost), "a2's pods answer")
+        until(lambda: all(pod_answers(*pair) for pair in lost), "a2's pods answer")
         until(
             lambda: predicted(lab, "overlay")["lost_pod_pairs"] == ["--".join(pair) for pair in lost],
             lambda: predicted(lab, "overlay"),
         )
-        lab.tailscale_dies()
+        lab.cut_tailscale()
         until_settled(lab, "backup")
-        until(lambda: all(answers(*pair) for pair in pairs(lab) if pair not in lost), "the other pods answer")
-        assert not any(answers(*pair) for pair in lost)
+        until(lambda: all(pod_answers(*pair) for pair in pairs(lab) if pair not in lost), "the other pods answer")
+        assert not any(pod_answers(*pair) for pair in lost)

@@ -13,7 +13,7 @@ from typing import Protocol, runtime_checkable
 
 import pytest
 
-from vagus_lab.fleet import THREE, healed, running
+from vagus_lab.fleet import THREE_HOSTS, healthy_fleet, running_fleet
 from vagus_lab.harness import Lab
 
 # Give fleets CPU priority over other test tiers. With an equal share, round trips take hundreds of milliseconds, so
@@ -21,7 +21,7 @@ from vagus_lab.harness import Lab
 os.environ.setdefault("VAGUS_LAB_WEIGHT", "12")
 
 # Test files run in parallel and start in this order, longest first, so that no worker finishes long after the rest.
-LONGEST = (
+LONGEST_FIRST = (
     # This file may have to build Tailscale first.
     "homes",
     "cgnat",
@@ -45,12 +45,12 @@ LONGEST = (
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    turns = {Path(__file__).with_name(f"test_{name}.py"): turn for turn, name in enumerate(LONGEST)}
-    items.sort(key=lambda item: turns.get(item.path, len(turns) if item.path.parent == Path(__file__).parent else -1))
+    ranks = {Path(__file__).with_name(f"test_{name}.py"): rank for rank, name in enumerate(LONGEST_FIRST)}
+    items.sort(key=lambda item: ranks.get(item.path, len(ranks) if item.path.parent == Path(__file__).parent else -1))
 
 
 @runtime_checkable
-class Logged(Protocol):
+class HasLogs(Protocol):
     """A lab or a set of booted hosts. Its logs are available as long as its directory exists."""
 
     @property
@@ -62,14 +62,14 @@ class Logged(Protocol):
 @pytest.fixture(scope="module")
 def shared() -> Iterator[Lab]:
     """Run a VPS with broker and controller, and two Pis. Modules that need another fleet override this."""
-    with running(THREE) as lab:
+    with running_fleet(THREE_HOSTS) as lab:
         yield lab
 
 
 @pytest.fixture
 def lab(shared: Lab) -> Iterator[Lab]:
     """Provide the module's shared fleet, and make sure that it is healthy before and after the test."""
-    with healed(shared) as lab:
+    with healthy_fleet(shared) as lab:
         yield lab
 
 
@@ -93,9 +93,9 @@ def pytest_runtest_makereport(
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     report = yield
     if report.failed:
-        again = f"scripts/test {item.nodeid.split('/')[1]} -- {shlex.quote(item.nodeid)}"
-        report.sections.append(("to run this one again", again))
+        rerun_command = f"scripts/test {item.nodeid.split('/')[1]} -- {shlex.quote(item.nodeid)}"
+        report.sections.append(("to run this one again", rerun_command))
         for fixture in getattr(item, "funcargs", {}).values():
-            if isinstance(fixture, Logged) and fixture.dir.exists():
+            if isinstance(fixture, HasLogs) and fixture.dir.exists():
                 report.sections.append((f"logs of {fixture.dir.name}", fixture.logs()))
     return report

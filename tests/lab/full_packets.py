@@ -37,7 +37,7 @@ def serve() -> None:
         threading.Thread(target=_echo, args=(listener.accept()[0],)).start()
 
 
-def carries(address: str) -> bool:
+def carries_full_packets(address: str) -> bool:
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     level, option, headers = _MTU[family]
     try:
@@ -57,4 +57,4 @@ def carries(address: str) -> bool:
 if __name__ == "__main__":
     if sys.argv[1] == "serve":
         serve()
-    print(*(address for address in sys.argv[2:] if not carries(address)))
+    print(*(address for address in sys.argv[2:] if not carries_full_packets(address)))

@@ -15,32 +15,35 @@ def predicted(lab: Lab, name: str, *lost: str) -> Any:
 
     Waiting is needed because paths are occasionally unproven on a busy machine.
     """
-    found: list[Any] = []
+    scenarios: list[Any] = []
 
     def settled() -> bool:
-        found[:] = [one for one in lab.api("/api/v1/survival")["scenarios"] if one["name"] == name]
-        return bool(found) and found[0]["lost_pairs"] == list(lost) and found[0]["quorum_kept"] is not None
+        scenarios[:] = [scenario for scenario in lab.api("/api/v1/survival")["scenarios"] if scenario["name"] == name]
+        return bool(scenarios) and scenarios[0]["lost_pairs"] == list(lost) and scenarios[0]["quorum_kept"] is not None
 
-    until(settled, lambda: f"without {name}, {lost} are lost: {found}")
-    return found[0]
+    until(settled, lambda: f"without {name}, {lost} are lost: {scenarios}")
+    return scenarios[0]
 
 
-def comes_true(lab: Lab, scenario: Any, etcd: EtcdWatch) -> None:
+def assert_forecast_holds(lab: Lab, scenario: Any, etcd: EtcdWatch) -> None:
     """Assert that exactly the predicted pairs respond and the predicted number of etcd members serve reads."""
     since = time.monotonic()
-    left = [pair for pair in pairs(lab) if not set(pair) & set(scenario["nodes"])]
-    kept = [pair for pair in left if "--".join(pair) not in scenario["lost_pairs"]]
-    assert (len(kept), len(left)) == (scenario["pairs"]["left"], scenario["pairs"]["total"])
+    remaining = [pair for pair in pairs(lab) if not set(pair) & set(scenario["nodes"])]
+    surviving = [pair for pair in remaining if "--".join(pair) not in scenario["lost_pairs"]]
+    assert (len(surviving), len(remaining)) == (scenario["pairs"]["left"], scenario["pairs"]["total"])
 
     def answers(pair: tuple[str, str]) -> bool:
         return lab[pair[0]].ping(lab[pair[1]].service, timeout_s=1.0).answered > 0
 
-    def reading() -> set[str]:
-        return {one.member for one in etcd.readings(since) if one.read_s is not None} - set(scenario["nodes"])
+    def serving_members() -> set[str]:
+        return {result.member for result in etcd.readings(since) if result.read_s is not None} - set(scenario["nodes"])
 
     with ThreadPoolExecutor(3) as pool:
-        list(pool.map(lambda pair: until(lambda: answers(pair), f"{pair} answers"), kept))
-        lost = [pair for pair in left if pair not in kept]
+        list(pool.map(lambda pair: until(lambda: answers(pair), f"{pair} answers"), surviving))
+        lost = [pair for pair in remaining if pair not in surviving]
         assert not any(pool.map(answers, lost)), f"one of {lost} answers"
     assert scenario["quorum_kept"]
-    until(lambda: len(reading()) == scenario["quorum"]["left"], lambda: f"{scenario['quorum']} read: {reading()}")
+    until(
+        lambda: len(serving_members()) == scenario["quorum"]["left"],
+        lambda: f"{scenario['quorum']} read: {serving_members()}",
+    )

@@ -29,7 +29,7 @@ with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket
 """
 
 
-class Node(Namespace):
+class WgQuickNode(Namespace):
     """A host with the tunnel wg-vagus that resolves names only through /etc/hosts."""
 
     def __init__(self, directory: Path, number: int) -> None:
@@ -48,8 +48,8 @@ class Node(Namespace):
         self.start()
         self.ready()
         mounts = {"wireguard": "/etc/wireguard", "hosts": "/etc/hosts", "resolv.conf": "/etc/resolv.conf"}
-        for name, place in mounts.items():
-            self.run(["mount", "--bind", str(self.directory / name), place])
+        for name, target in mounts.items():
+            self.run(["mount", "--bind", str(self.directory / name), target])
 
     def configure(self, **endpoints: str) -> None:
         peers = [
@@ -79,7 +79,7 @@ class Node(Namespace):
         file.touch(0o600)
         file.write_text(template.render(_vagus_common_plan=plan))
 
-    def follow_names(self) -> None:
+    def start_resolver(self) -> None:
         path = f"{self.directory}/bin:/usr/sbin:/usr/bin:/sbin:/bin"
         self.spawn(["sh", str(EXAMPLES / "wg-endpoints"), "wg-vagus"], name="wg-endpoints", env={"PATH": path})
 
@@ -88,19 +88,19 @@ class Node(Namespace):
         return dict(line.split("\t") for line in lines)
 
     def reaches(self, address: str) -> bool:
-        done = self.run([sys.executable, "-I", "-S", str(HERE / "ping.py"), address, "1", "0.05", "1"])
-        return json.loads(done.stdout)["rtts"] != [None]
+        result = self.run([sys.executable, "-I", "-S", str(HERE / "ping.py"), address, "1", "0.05", "1"])
+        return json.loads(result.stdout)["rtts"] != [None]
 
-    def sends(self, address: str, mark: int) -> str:
+    def send_marked(self, address: str, mark: int) -> str:
         """Send a packet with `mark`, and return the error message, or "" if the kernel accepts the packet."""
-        done = self.run(["/usr/bin/python3", "-c", SEND, address, str(mark)], check=False)
-        return done.stderr.strip().rpartition("\n")[2]
+        result = self.run(["/usr/bin/python3", "-c", SEND, address, str(mark)], check=False)
+        return result.stderr.strip().rpartition("\n")[2]
 
 
 @pytest.fixture
-def nodes(tmp_path: Path) -> Iterator[tuple[Node, Node]]:
+def nodes(tmp_path: Path) -> Iterator[tuple[WgQuickNode, WgQuickNode]]:
     """Start two nodes on one network, at 198.51.100.1 and 198.51.100.2."""
-    one, two = Node(tmp_path, 1), Node(tmp_path, 2)
+    one, two = WgQuickNode(tmp_path, 1), WgQuickNode(tmp_path, 2)
     try:
         for node in (one, two):
             node.boot()
@@ -116,13 +116,13 @@ def nodes(tmp_path: Path) -> Iterator[tuple[Node, Node]]:
         two.close()
 
 
-def test_unresolved_endpoint_affects_only_its_peer_and_is_retried(nodes: tuple[Node, Node]) -> None:
+def test_unresolved_endpoint_affects_only_its_peer_and_is_retried(nodes: tuple[WgQuickNode, WgQuickNode]) -> None:
     one, two = nodes
     two.configure(one="", two="")  # no endpoints, like a node behind a router
     two.run(["wg-quick", "up", "wg-vagus"])
     one.configure(one="", two="two.example.org:51820", ghost="ghost.example.org:51820")
     one.run(["wg-quick", "up", "wg-vagus"])
-    one.follow_names()
+    one.start_resolver()
     assert one.endpoints() == {KEYS[2].public: "(none)", KEYS[3].public: "(none)"}
 
     (one.directory / "hosts").write_text("198.51.100.2 two.example.org\n")
@@ -136,16 +136,16 @@ def test_unresolved_endpoint_affects_only_its_peer_and_is_retried(nodes: tuple[N
     assert one.endpoints()[KEYS[2].public] == "198.51.100.77:51820"
 
 
-def test_tailscales_packets_stay_out_of_the_tunnel(nodes: tuple[Node, Node]) -> None:
+def test_tailscales_packets_stay_out_of_the_tunnel(nodes: tuple[WgQuickNode, WgQuickNode]) -> None:
     one, _ = nodes
     one.configure(one="", two="198.51.100.2:51820")
     one.run(["wg-quick", "up", "wg-vagus"])
     # wg-quick sets an endpoint that is an IP address by itself, without wg-endpoints.
     assert one.endpoints() == {KEYS[2].public: "198.51.100.2:51820"}
     for address in ("10.88.0.2", "fd88::2"):
-        assert "Permission denied" in one.sends(address, 0x80000)
-        assert one.sends(address, 0) == ""
-    assert one.sends("198.51.100.2", 0x80000) == ""
+        assert "Permission denied" in one.send_marked(address, 0x80000)
+        assert one.send_marked(address, 0) == ""
+    assert one.send_marked("198.51.100.2", 0x80000) == ""
     # The tunnel must start again even if its interface vanished and left its rules behind.
     one.run(["ip", "link", "del", "wg-vagus"])
     until(lambda: one.run(["test", "-e", "/run/wireguard/wg-vagus.sock"], check=False).returncode, lambda: "it ends")

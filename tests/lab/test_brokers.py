@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from vagus_controller.maintenance.backup import back_up
-from vagus_controller.maintenance.restore import read, unpack
+from vagus_controller.maintenance.restore import plan_restore, unpack
 from vagus_lab.fleet import SHARED_KERNEL, until
 from vagus_lab.harness import HostSpec, Lab, services
 from vagus_lab.harness.services import HTTP_PORT, MQTT_TLS_PORT, Settings
@@ -29,7 +29,7 @@ NODES = ("pi1", "pi2")
 NETWORKS = {"service_networks": ["10.118.0.0/24", "fd76::/64"], "backup_networks": ["10.88.0.0/24"]}
 
 
-class Site:
+class ControllerSite:
     """A host with a broker and a controller."""
 
     def __init__(self, lab: Lab, name: str) -> None:
@@ -38,9 +38,11 @@ class Site:
         self.folder = self.host.directory / "controller"
         self.file = self.folder / "controller.toml"
 
-    def write(self, *, name: str = "brain", more: Settings | None = None, **join: object) -> None:
+    def write(self, *, name: str = "brain", overrides: Settings | None = None, **join: object) -> None:
         vps = self.lab["vps"].directory
-        settings = services.controller_settings(self.host, (), self.host, tls=True) | SHARED_KERNEL | dict(more or {})
+        settings = (
+            services.controller_settings(self.host, (), self.host, tls=True) | SHARED_KERNEL | dict(overrides or {})
+        )
         settings["mqtt"]["ca_file"] = str(vps / "broker/ca.pem")
         files = {"certificate_file": str(vps / "join.pem"), "release": str(vps)}
         settings |= {"name": name, "join": {"address": self.address, **NETWORKS, **files, **join}}
@@ -63,10 +65,10 @@ class Site:
         self.lab.urls["controller"] = self.url
         return self.lab.api(f"/api/v1/{path}", method=method, body=body)
 
-    def hears_all_at(self, broker: Site) -> bool:
+    def all_nodes_online_at(self, broker: ControllerSite) -> bool:
         nodes = {node["name"]: node for node in self.api("nodes")}
-        at = f"{broker.address}:{MQTT_TLS_PORT}"
-        return all(name in nodes and nodes[name]["online"] and nodes[name]["broker"] == at for name in NODES)
+        endpoint = f"{broker.address}:{MQTT_TLS_PORT}"
+        return all(name in nodes and nodes[name]["online"] and nodes[name]["broker"] == endpoint for name in NODES)
 
     def invited(self) -> set[str]:
         return {node["name"] for node in self.api("joining")["nodes"]}
@@ -76,9 +78,9 @@ def roster(lab: Lab, node: str) -> Any:
     return json.loads((lab[node].directory / "agent-state/roster.json").read_text())["body"]
 
 
-def until_rosters_name(lab: Lab, *sites: Site) -> None:
+def until_rosters_name(lab: Lab, *sites: ControllerSite) -> None:
     def named(node: str) -> list[str]:
-        return [each["host"] for each in roster(lab, node).get("brokers", ())]
+        return [entry["host"] for entry in roster(lab, node).get("brokers", ())]
 
     until(lambda: all(named(node) == [site.address for site in sites] for node in NODES), "rosters name the brokers")
 
@@ -90,8 +92,8 @@ def lab() -> Iterator[Lab]:
 
 
 @pytest.fixture(scope="module")
-def sites(lab: Lab) -> tuple[Site, Site]:
-    vps, new = Site(lab, "vps"), Site(lab, "new")
+def sites(lab: Lab) -> tuple[ControllerSite, ControllerSite]:
+    vps, new = ControllerSite(lab, "vps"), ControllerSite(lab, "new")
     broker = vps.host.directory / "broker"
     broker.mkdir()
     services.write_broker(broker, lab.passwords, ["127.0.0.1", vps.address, new.address], tls=True)
@@ -109,42 +111,49 @@ def sites(lab: Lab) -> tuple[Site, Site]:
     lab.start_agents("pi2", settings={"mqtt": mqtt, "report": {"mounts": ["/"]}})
     # Add routes, because on a real tailnet every machine can reach the nodes' addresses.
     lab.static_routes("overlay", "vps", "new")
-    until(lambda: vps.hears_all_at(vps) and vps.api("links"), "the nodes are a pair")
+    until(lambda: vps.all_nodes_online_at(vps) and vps.api("links"), "the nodes are a pair")
     return vps, new
 
 
-def test_controller_report_settings_apply_unless_node_overrides_them(sites: tuple[Site, Site]) -> None:
+def test_controller_report_settings_apply_unless_node_overrides_them(
+    sites: tuple[ControllerSite, ControllerSite],
+) -> None:
     vps, _ = sites
 
     def reported() -> list[tuple[list[str], list[str]]]:
         systems = [vps.api(f"nodes/{name}")["report"]["system"] for name in NODES]
         return [
-            ([disk["mount"] for disk in each.get("disks", ())], [one["name"] for one in each.get("processes", ())])
-            for each in systems
+            (
+                [disk["mount"] for disk in entry.get("disks", ())],
+                [process["name"] for process in entry.get("processes", ())],
+            )
+            for entry in systems
         ]
 
-    vps.write(more={"report": {"mounts": ["/run"], "processes": ["vagus-agent"], "interval_s": 1.0}})
+    vps.write(overrides={"report": {"mounts": ["/run"], "processes": ["vagus-agent"], "interval_s": 1.0}})
     vps.host.processes["controller"].signal(signal.SIGHUP)
-    wanted = [(["/run"], ["vagus-agent"]), (["/"], ["vagus-agent"])]
-    until(lambda: reported() == wanted, lambda: f"the fleet's settings count: {reported()}")
+    expected = [(["/run"], ["vagus-agent"]), (["/"], ["vagus-agent"])]
+    until(lambda: reported() == expected, lambda: f"the fleet's settings count: {reported()}")
     vps.write()
     vps.host.processes["controller"].signal(signal.SIGHUP)
     until(lambda: [mounts for mounts, _ in reported()] == [["/"], ["/"]], lambda: f"defaults count: {reported()}")
 
 
-def test_nodes_find_a_controller_that_was_restored_at_another_address(lab: Lab, sites: tuple[Site, Site]) -> None:
+def test_nodes_find_a_controller_that_was_restored_at_another_address(
+    lab: Lab, sites: tuple[ControllerSite, ControllerSite]
+) -> None:
     vps, new = sites
     file = lab.dir / "backup.tar.gz"
     back_up(vps.file, file, lambda _: None)
     vps.crash()
     shutil.rmtree(vps.folder)
     with file.open("rb") as stream:
-        unpack(stream, read(stream, file, new.address))
+        unpack(stream, plan_restore(stream, file, new.address))
     # The hosts share one file system, so the restore wrote the files to the old host's paths.
     own, new.file = new.file, vps.file
     new.start()
     new.file = own
-    until(lambda: new.hears_all_at(new), "the nodes report at the new address")
+    until(lambda: new.all_nodes_online_at(new), "the nodes report at the new address")
     until_rosters_name(lab, new)
     assert all(len(roster(lab, node)["members"]) == 2 for node in NODES)
     assert roster(lab, "pi1")["former_brokers"] == [vps.address]
@@ -156,7 +165,9 @@ def test_nodes_find_a_controller_that_was_restored_at_another_address(lab: Lab, 
     new.crash()
 
 
-def test_standby_takes_over_and_its_node_list_changes_sync_back(lab: Lab, sites: tuple[Site, Site]) -> None:
+def test_standby_takes_over_and_its_node_list_changes_sync_back(
+    lab: Lab, sites: tuple[ControllerSite, ControllerSite]
+) -> None:
     # The nodes know only the new address by now, and the old machine becomes the standby.
     standby, first = sites
     for site, name in ((first, "brain"), (standby, "standby")):
@@ -165,17 +176,22 @@ def test_standby_takes_over_and_its_node_list_changes_sync_back(lab: Lab, sites:
     until(lambda: first.api("fleet")["leads"], "the first controller leads")
     standby.start()
     until_rosters_name(lab, first, standby)
-    until(lambda: standby.hears_all_at(first), "the standby hears the nodes")
+    until(lambda: standby.all_nodes_online_at(first), "the standby hears the nodes")
     first.api("joining", "POST", {"name": "oslo"})
     until(lambda: standby.invited() == {"oslo"}, "the standby knows the new node")
 
     first.crash()
-    until(lambda: standby.api("fleet")["leads"] and standby.hears_all_at(standby), "all meet at the second broker")
+    until(
+        lambda: standby.api("fleet")["leads"] and standby.all_nodes_online_at(standby), "all meet at the second broker"
+    )
     assert standby.address in standby.api("joining", "POST", {"name": "lima"})["line"]
     standby.api("joining/oslo", "DELETE")
 
     first.start()
     until(lambda: first.invited() == {"lima"}, "the first controller has the standby's changes")
-    until(lambda: first.hears_all_at(first) and standby.hears_all_at(first), "all are back at the first broker")
+    until(
+        lambda: first.all_nodes_online_at(first) and standby.all_nodes_online_at(first),
+        "all are back at the first broker",
+    )
     until(lambda: [site.api("fleet")["leads"] for site in sites].count(True) == 1, "one leads")
     assert standby.invited() == {"lima"}

@@ -13,21 +13,21 @@ import pytest
 
 import wording
 from vagus_lab.fleet import (
-    Since,
-    holds,
-    kernel_goes,
+    HistorySince,
+    assert_holds,
+    kernel_uses,
     pair,
     pair_name,
     restart_agents,
-    running,
+    running_fleet,
     until,
+    until_healthy,
     until_settled,
-    until_well,
     verdict,
 )
 from vagus_lab.harness import HostSpec, Lab, TcpStream, tailscale_rules
 from vagus_lab.harness.services import command
-from vagus_lab.harness.tailscale_rules import End
+from vagus_lab.harness.tailscale_rules import EndMode
 
 SPECS = [
     HostSpec("vps", roles={"broker", "controller"}),
@@ -36,25 +36,25 @@ SPECS = [
 ]
 PAIR = ("pi1", "pi2")
 # Patterns that match the remedies for the CGNAT drop rule and for missing allowed IPs.
-LIFT, ALLOW = "disable-linux-cgnat-drop-rule", r"wg set wg0 peer \S+ allowed-ips \S+"
-OF_PI1 = [("pi1", "pi2"), ("pi1", "vps")]
+LIFT_REMEDY, ALLOW_REMEDY = "disable-linux-cgnat-drop-rule", r"wg set wg0 peer \S+ allowed-ips \S+"
+PI1_PAIRS = [("pi1", "pi2"), ("pi1", "vps")]
 
 
 @pytest.fixture(scope="module")
 def shared() -> Iterator[Lab]:
     """Run hosts on 100.x addresses, with Tailscale's CGNAT drop rule disabled on all of them."""
-    with running(SPECS, cgnat=True) as lab:
+    with running_fleet(SPECS, cgnat=True) as lab:
         yield lab
 
 
 def unproven(lab: Lab, a: str, b: str) -> str:
     """Return why the pair's backup is not proven, or "" if it is proven."""
-    return str(next(one["unproven"] for one in pair(lab, a, b)["paths"] if one["path"] == "backup"))
+    return str(next(entry["unproven"] for entry in pair(lab, a, b)["paths"] if entry["path"] == "backup"))
 
 
 def obstacles(lab: Lab) -> dict[str, list[str]]:
     """Return the obstacle codes on the pair's backup, for each end that reports any."""
-    ends = next(one["ends"] for one in pair(lab, *PAIR)["paths"] if one["path"] == "backup")
+    ends = next(entry["ends"] for entry in pair(lab, *PAIR)["paths"] if entry["path"] == "backup")
     return {end["node"]: codes for end in ends if (codes := (end["link"] or {}).get("obstacles"))}
 
 
@@ -65,17 +65,19 @@ def until_not_proven(lab: Lab, code: str, remedy: str) -> str:
 
 
 def test_tcp_survives_failover_and_failback_without_cgnat_drop_rule(lab: Lab) -> None:
-    since = Since(lab)
-    with TcpStream(lab, *PAIR) as four, TcpStream(lab, *PAIR, ipv6=True) as six:
+    since = HistorySince(lab)
+    with TcpStream(lab, *PAIR) as tcp4, TcpStream(lab, *PAIR, ipv6=True) as tcp6:
         lab.cut("overlay")
         until_settled(lab, "backup")
-        moved = max(one.receipts()[-1].sent for one in (four, six))
-        until(lambda: all(one.receipts()[-1].sent > moved for one in (four, six)), "both streams go on over the backup")
-        lab.mend("overlay")
+        moved = max(tcp.receipts()[-1].sent for tcp in (tcp4, tcp6))
+        until(
+            lambda: all(tcp.receipts()[-1].sent > moved for tcp in (tcp4, tcp6)), "both streams go on over the backup"
+        )
+        lab.restore("overlay")
         until_settled(lab, "overlay")
-        home = max(one.receipts()[-1].sent for one in (four, six))
-        until(lambda: all(one.receipts()[-1].sent > home for one in (four, six)), "both streams go on at home")
-        for stream in (four, six):
+        failed_back = max(tcp.receipts()[-1].sent for tcp in (tcp4, tcp6))
+        until(lambda: all(tcp.receipts()[-1].sent > failed_back for tcp in (tcp4, tcp6)), "both streams go on at home")
+        for stream in (tcp4, tcp6):
             assert stream.alive, stream.ended()
             assert stream.connections() == 1
     assert ("failover", pair_name(*PAIR)) in since.moves(PAIR)
@@ -83,62 +85,65 @@ def test_tcp_survives_failover_and_failback_without_cgnat_drop_rule(lab: Lab) ->
 
 
 def test_cgnat_drop_rule_keeps_backup_unproven_and_prevents_failover(lab: Lab) -> None:
-    lab.cgnat_drop(True, "pi1")
+    lab.set_cgnat_drop(True, "pi1")
     try:
-        since = Since(lab)
-        until_not_proven(lab, "cgnat-dropped", LIFT)
-        until(lambda: LIFT in verdict(lab, *PAIR, "backup")["reason"], "the verdict says so too")
+        since = HistorySince(lab)
+        until_not_proven(lab, "cgnat-dropped", LIFT_REMEDY)
+        until(lambda: LIFT_REMEDY in verdict(lab, *PAIR, "backup")["reason"], "the verdict says so too")
         assert verdict(lab, *PAIR, "backup")["severity"] in ("warning", "critical")
         assert since.events("link", "", f"{pair_name(*PAIR)}/backup"), "nobody was told before the day"
 
         lab.cut("overlay", *PAIR)
-        until(lambda: any(LIFT in one["reason"] for one in since.ledger("hold", pair_name(*PAIR))), since.ledger)
-        holds(lambda: kernel_goes(lab, *PAIR, "overlay"), 3.0, "it moved onto a path that carries nothing")
+        until(
+            lambda: any(LIFT_REMEDY in entry["reason"] for entry in since.ledger("hold", pair_name(*PAIR))),
+            since.ledger,
+        )
+        assert_holds(lambda: kernel_uses(lab, *PAIR, "overlay"), 3.0, "it moved onto a path that carries nothing")
         assert not since.moves(PAIR)
     finally:
-        lab.cgnat_drop(False, "pi1")
+        lab.set_cgnat_drop(False, "pi1")
     until(lambda: not unproven(lab, *PAIR), lambda: unproven(lab, *PAIR))
     until_settled(lab, "backup", [PAIR])
 
 
 @pytest.mark.parametrize(
-    ("how", "interface", "rules", "chain"),
+    ("mode", "interface", "rules", "chain"),
     [("stopped", False, False, False), ("killed", False, True, True), ("logged out", True, True, False)],
 )
 def test_connections_survive_tailscale_stop_kill_or_logout(
-    lab: Lab, how: End, interface: bool, rules: bool, chain: bool
+    lab: Lab, mode: EndMode, interface: bool, rules: bool, chain: bool
 ) -> None:
-    with TcpStream(lab, *PAIR) as four, TcpStream(lab, *PAIR, ipv6=True) as six:
-        lab.tailscale_ends("pi1", how)
+    with TcpStream(lab, *PAIR) as tcp4, TcpStream(lab, *PAIR, ipv6=True) as tcp6:
+        lab.end_tailscale("pi1", mode)
         try:
-            assert tailscale_rules.what_stands(lab["pi1"]) == (interface, rules, chain)
-            until_settled(lab, "backup", OF_PI1)
-            moved = max(one.receipts()[-1].sent for one in (four, six))
-            until(lambda: all(one.receipts()[-1].sent > moved for one in (four, six)), "both streams go on")
+            assert tailscale_rules.remaining_state(lab["pi1"]) == (interface, rules, chain)
+            until_settled(lab, "backup", PI1_PAIRS)
+            moved = max(tcp.receipts()[-1].sent for tcp in (tcp4, tcp6))
+            until(lambda: all(tcp.receipts()[-1].sent > moved for tcp in (tcp4, tcp6)), "both streams go on")
         finally:
-            lab.overlay_back("pi1")
-        assert tailscale_rules.what_stands(lab["pi1"]) == (True, True, True)
-        until_settled(lab, "overlay", OF_PI1)
-        home = max(one.receipts()[-1].sent for one in (four, six))
-        until(lambda: all(one.receipts()[-1].sent > home for one in (four, six)), "both streams go on at home")
-        for stream in (four, six):
+            lab.restart_overlay("pi1")
+        assert tailscale_rules.remaining_state(lab["pi1"]) == (True, True, True)
+        until_settled(lab, "overlay", PI1_PAIRS)
+        failed_back = max(tcp.receipts()[-1].sent for tcp in (tcp4, tcp6))
+        until(lambda: all(tcp.receipts()[-1].sent > failed_back for tcp in (tcp4, tcp6)), "both streams go on at home")
+        for stream in (tcp4, tcp6):
             assert stream.alive, stream.ended()
             assert stream.connections() == 1
 
 
 def test_cgnat_drop_rule_outlives_killed_but_not_stopped_tailscaled(lab: Lab) -> None:
     """Only pi1 has the drop rule. It blocks pi1's backup after a kill, and a clean stop removes it."""
-    lab.cgnat_drop(True, "pi1")
+    lab.set_cgnat_drop(True, "pi1")
     try:
-        lab.tailscale_ends("pi1", "killed")
-        until_not_proven(lab, "cgnat-dropped", LIFT)
-        lab.tailscale_ends("pi1", "stopped")
+        lab.end_tailscale("pi1", "killed")
+        until_not_proven(lab, "cgnat-dropped", LIFT_REMEDY)
+        lab.end_tailscale("pi1", "stopped")
         until(lambda: not unproven(lab, *PAIR), lambda: unproven(lab, *PAIR))
-        until_settled(lab, "backup", OF_PI1)
+        until_settled(lab, "backup", PI1_PAIRS)
     finally:
-        lab.cgnat_drop(False, "pi1")
-        lab.overlay_back("pi1")
-    until_settled(lab, "overlay", OF_PI1)
+        lab.set_cgnat_drop(False, "pi1")
+        lab.restart_overlay("pi1")
+    until_settled(lab, "overlay", PI1_PAIRS)
 
 
 def test_strict_rp_filter_is_reported_and_its_remedy_works(lab: Lab) -> None:
@@ -157,7 +162,7 @@ def test_missing_allowed_ip_is_reported_and_its_remedy_works(lab: Lab) -> None:
     key = lab["pi2"].key["backup"].public
     inner = f"{lab['pi2'].backup}/32,{lab['pi2'].backup6}/128"
     lab["pi1"].run(["wg", "set", "wg0", "peer", key, "allowed-ips", f"{inner},{lab['pi2'].service6}/128"])
-    lab["pi1"].run(until_not_proven(lab, "allowed-ips", ALLOW).split())
+    lab["pi1"].run(until_not_proven(lab, "allowed-ips", ALLOW_REMEDY).split())
     until(lambda: not unproven(lab, *PAIR), lambda: unproven(lab, *PAIR))
 
 
@@ -169,13 +174,13 @@ def test_obstacle_that_probes_miss_is_a_warning_on_proven_path(lab: Lab) -> None
     restart_agents(lab, "pi1")
     until(lambda: obstacles(lab) == {"pi1": ["allowed-ips"]}, lambda: obstacles(lab))
     until(lambda: not unproven(lab, *PAIR), "packets decide")
-    remedy = until(lambda: re.search(ALLOW, verdict(lab, *PAIR, "backup")["reason"]), "the verdict has a remedy")
+    remedy = until(lambda: re.search(ALLOW_REMEDY, verdict(lab, *PAIR, "backup")["reason"]), "the verdict has a remedy")
     assert verdict(lab, *PAIR, "backup")["severity"] == "warning"
     assert unproven(lab, *PAIR) == "", "packets decide"
     lab["pi1"].run(remedy.group().split())
     restart_agents(lab, "pi1")
-    until_well(lab)
-    until(lambda: not re.search(ALLOW, verdict(lab, *PAIR, "backup")["reason"]), "the warning ends")
+    until_healthy(lab)
+    until(lambda: not re.search(ALLOW_REMEDY, verdict(lab, *PAIR, "backup")["reason"]), "the warning ends")
 
 
 def _sysctl(lab: Lab, interface: str, value: str = "") -> str:
@@ -184,22 +189,22 @@ def _sysctl(lab: Lab, interface: str, value: str = "") -> str:
 
 
 def test_doctor_reports_cgnat_drop_rule_with_the_same_remedy(lab: Lab) -> None:
-    lab.cgnat_drop(True, "pi1")
+    lab.set_cgnat_drop(True, "pi1")
     try:
-        status, found = _doctor(lab)
+        status, output = _doctor(lab)
         assert status == 1
-        assert LIFT in found
-        assert found.count("problem  ") - found.count("no proven standby") == 1
+        assert LIFT_REMEDY in output
+        assert output.count("problem  ") - output.count("no proven standby") == 1
     finally:
-        lab.cgnat_drop(False, "pi1")
+        lab.set_cgnat_drop(False, "pi1")
     until(lambda: _doctor(lab)[0] == 0, lambda: _doctor(lab))
-    status, found = _doctor(lab)
-    assert f"{wording.CGNAT_PASSES} 100.64.0.0/10 on other interfaces" in found
-    assert "WireGuard's AllowedIPs include every peer's addresses" in found
-    assert status == 0, found
+    status, output = _doctor(lab)
+    assert f"{wording.CGNAT_PASSES} 100.64.0.0/10 on other interfaces" in output
+    assert "WireGuard's AllowedIPs include every peer's addresses" in output
+    assert status == 0, output
 
 
 def _doctor(lab: Lab) -> tuple[int, str]:
     config = str(lab["pi1"].directory / "agent.toml")
-    done = lab["pi1"].run([*command("vagus-agent"), "doctor", "--config", config], check=False)
-    return done.returncode, done.stdout
+    result = lab["pi1"].run([*command("vagus-agent"), "doctor", "--config", config], check=False)
+    return result.returncode, result.stdout

@@ -12,12 +12,12 @@ from concurrent.futures import ThreadPoolExecutor
 import wording
 from lab.survival import predicted
 from vagus_agent.cluster.snat import TABLE
-from vagus_lab.fleet import CONTROLLER, pairs, until, until_settled, until_well
+from vagus_lab.fleet import CONTROLLER, pairs, until, until_healthy, until_settled
 from vagus_lab.harness import EtcdWatch
-from vagus_lab.tailscale.cluster import ClusterLab, Flows
+from vagus_lab.tailscale.cluster import ClusterLab, TcpFlows
 
 # Each entry is (client, server, user of the client's NodePorts). They cover a LAN, a direct and a relayed pair.
-WAYS = (("a2", "a1", "vps"), ("a1", "b1", "a2"), ("b1", "c1", "a1"))
+FLOW_ENDS = (("a2", "a1", "vps"), ("a1", "b1", "a2"), ("b1", "c1", "a1"))
 # The nodes on which Tailscale fails, one for each of its firewall modes.
 FAILING = ("a1", "c1")
 
@@ -25,54 +25,57 @@ FAILING = ("a1", "c1")
 def test_no_connection_breaks_from_installation_to_removal() -> None:
     with ClusterLab(controller=CONTROLLER) as lab:
         lab.start_cluster()
-        flows = Flows(lab)
-        flows.open([flow for way in WAYS for flow in lab.flows(*way)])
-        flows.all_pass()
+        flows = TcpFlows(lab)
+        flows.open([flow for ends in FLOW_ENDS for flow in lab.flows(*ends)])
+        flows.assert_all_pass()
         before = {name: host_state(lab, name) for name in FAILING}
 
         lab.install()
-        until_well(lab)
-        pods_are_proven(lab)
-        flows.all_pass()
+        until_healthy(lab)
+        assert_pods_proven(lab)
+        flows.assert_all_pass()
 
         with EtcdWatch(lab, interval_s=1.0, timeout_s=10.0) as etcd:
-            survives_four_failures(lab, flows)
+            assert_survives_four_failures(lab, flows)
             now = time.monotonic()
-            until(lambda: len({one.member for one in etcd.readings(now) if one.read_s is not None}) == 3, "etcd reads")
+            until(
+                lambda: len({reading.member for reading in etcd.readings(now) if reading.read_s is not None}) == 3,
+                "etcd reads",
+            )
 
         # Uninstall from one node first, while its peers still run vagus.
         lab.uninstall(lab["a1"])
-        flows.all_pass()
+        flows.assert_all_pass()
         with ThreadPoolExecutor() as pool:
             list(pool.map(lab.uninstall, lab.others(lab["a1"])))
-        flows.all_pass()
+        flows.assert_all_pass()
         assert {name: host_state(lab, name) for name in FAILING} == before
 
 
-def survives_four_failures(lab: ClusterLab, flows: Flows) -> None:
+def assert_survives_four_failures(lab: ClusterLab, flows: TcpFlows) -> None:
     failing = [lab[name] for name in FAILING]
     affected = [pair for pair in pairs(lab) if set(pair) & set(FAILING)]
 
-    def fails_back() -> None:
-        until_well(lab)
-        flows.all_pass()
+    def wait_for_failback() -> None:
+        until_healthy(lab)
+        flows.assert_all_pass()
 
     pods = predicted(lab, "overlay")["pods"]
     assert pods["left"] == pods["total"] == len(pairs(lab))
-    lab.tailscale_dies()
+    lab.cut_tailscale()
     until_settled(lab, "backup")
-    flows.open(list(lab.flows(*WAYS[1])), "opened on backup: ")
-    flows.all_pass()
-    lab.tailscale_returns()
-    fails_back()
+    flows.open(list(lab.flows(*FLOW_ENDS[1])), "opened on backup: ")
+    flows.assert_all_pass()
+    lab.restore_tailscale()
+    wait_for_failback()
 
     for host in failing:
         lab.tailscale(host, "down")
     until_settled(lab, "backup", affected)
-    flows.all_pass()
+    flows.assert_all_pass()
     for host in failing:
         lab.tailscale(host, "up")
-    fails_back()
+    wait_for_failback()
 
     # Restarting flannel creates a new device bound to tailscale0. That resets NodePort connections, so use c1, which
     # has none.
@@ -81,20 +84,20 @@ def survives_four_failures(lab: ClusterLab, flows: Flows) -> None:
     for host in failing:
         host.processes["tailscaled"].stop()
     until_settled(lab, "backup", affected)
-    flows.all_pass()
+    flows.assert_all_pass()
     for host in failing:
         lab.start_tailscaled(host)
-    fails_back()
+    wait_for_failback()
 
     for host in failing:
         host.processes["tailscaled"].stop()
         lab.start_tailscaled(host)
-    flows.all_pass()
-    fails_back()
-    pods_are_proven(lab)
+    flows.assert_all_pass()
+    wait_for_failback()
+    assert_pods_proven(lab)
 
 
-def pods_are_proven(lab: ClusterLab) -> None:
+def assert_pods_proven(lab: ClusterLab) -> None:
     lab.until_pods_are_proven()
     for name in FAILING:
         until(
@@ -102,18 +105,18 @@ def pods_are_proven(lab: ClusterLab) -> None:
             lambda name=name: lab.vagus_agent(lab[name], "doctor"),
         )
         changes = json.loads(lab.vagus_agent(lab[name], "routes", "show", "--json"))["host"]
-        assert {each["state"] for each in changes} == {"ok"}, changes
-        assert sum(each["setting"].startswith("cluster.") for each in changes) == 7, changes
+        assert {change["state"] for change in changes} == {"ok"}, changes
+        assert sum(change["setting"].startswith("cluster.") for change in changes) == 7, changes
 
 
 def host_state(lab: ClusterLab, name: str) -> list[object]:
-    def shown(*command: str) -> str:
+    def output_of(*command: str) -> str:
         return lab[name].run(list(command)).stdout
 
-    vxlan = json.loads(shown("ip", "-d", "-json", "link", "show", "flannel.1"))[0]
-    firewall = shown("nft", "list", "ruleset")
+    vxlan = json.loads(output_of("ip", "-d", "-json", "link", "show", "flannel.1"))[0]
+    firewall = output_of("nft", "list", "ruleset")
     return [
-        shown("sh", "-c", "ip rule; ip -6 rule; ip -brief address show lo"),
+        output_of("sh", "-c", "ip rule; ip -6 rule; ip -brief address show lo"),
         (vxlan["mtu"], vxlan.get("ifalias"), vxlan["linkinfo"]["info_data"]["link"]),
         [line for line in firewall.splitlines() if TABLE in line or "vagus:" in line],
     ]

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from vagus_lab.fleet import SHARED_KERNEL, Wire, fleet, pairs, settled_on, state, until, until_well
+from vagus_lab.fleet import SHARED_KERNEL, LabMqttClient, describe_state, fleet, pairs, settled_on, until, until_healthy
 from vagus_lab.harness import HostSpec, Lab
 from vagus_lab.harness.measure import TcpStream
 from vagus_protocol import topics
@@ -28,7 +28,7 @@ def ten() -> Iterator[Lab]:
         lab.start_broker()
         lab.start_controller()
         lab.start_agents()
-        until_well(lab)
+        until_healthy(lab)
         yield lab
 
 
@@ -42,24 +42,29 @@ def test_fast_probing_of_one_busy_pair_fails_over_its_whole_node(ten: Lab) -> No
     with TcpStream(ten, "pi01", "pi02") as stream:
         until(lambda: watched(ten) == {"pi01--pi02"}, lambda: f"the one in use is watched: {watched(ten)}")
         ten.cut("overlay", "pi01")
-        mine = [pair for pair in pairs(ten) if "pi01" in pair]
-        assert len(mine) == 9
-        until(lambda: settled_on(ten, "backup", mine), lambda: f"all on the backup: {state(ten)}")
-        ten.mend("overlay")
-        until(lambda: settled_on(ten, "overlay", mine), lambda: f"all fail back: {state(ten)}", 300, every_s=2)
+        pi01_pairs = [pair for pair in pairs(ten) if "pi01" in pair]
+        assert len(pi01_pairs) == 9
+        until(lambda: settled_on(ten, "backup", pi01_pairs), lambda: f"all on the backup: {describe_state(ten)}")
+        ten.restore("overlay")
+        until(
+            lambda: settled_on(ten, "overlay", pi01_pairs),
+            lambda: f"all fail back: {describe_state(ten)}",
+            300,
+            every_s=2,
+        )
         assert stream.alive
         assert stream.connections() == 1
 
 
 def test_compressed_reports_are_also_available_as_plain_json(ten: Lab) -> None:
     plain, compressed = topics.node("lab", "pi03", "report"), topics.compressed("lab", "pi03")
-    with Wire(ten, "controller", plain, compressed) as wire:
+    with LabMqttClient(ten, "controller", plain, compressed) as client:
 
-        def heard(topic: str) -> list[bytes]:
-            return [each.payload for each in wire.heard if each.topic == topic]
+        def payloads(topic: str) -> list[bytes]:
+            return [message.payload for message in client.received if message.topic == topic]
 
-        until(lambda: min(len(heard(compressed)), len(heard(plain))) >= 3, "three reports, in both forms")
-    reports = [json.loads(payload) for payload in heard(plain)]
+        until(lambda: min(len(payloads(compressed)), len(payloads(plain))) >= 3, "three reports, in both forms")
+    reports = [json.loads(payload) for payload in payloads(plain)]
     assert [report["seq"] - reports[0]["seq"] for report in reports] == list(range(len(reports)))
     assert {len(report["links"]) for report in reports} == {18}
-    assert max(map(len, heard(compressed))) < min(map(len, heard(plain))) / 2
+    assert max(map(len, payloads(compressed))) < min(map(len, payloads(plain))) / 2

@@ -21,23 +21,23 @@ ROOT = Path(__file__).parents[2]
 
 @pytest.mark.alone
 def test_demo_runs_to_completion_and_all_its_checks_pass(tmp_path: Path) -> None:
-    figures, port = tmp_path / "story.json", free_port()
-    done = subprocess.run(
-        [ROOT / "scripts/demo", "--once", "--port", str(port), "--json", str(figures)],
+    report_file, port = tmp_path / "story.json", free_port()
+    result = subprocess.run(
+        [ROOT / "scripts/demo", "--once", "--port", str(port), "--json", str(report_file)],
         capture_output=True,
         text=True,
         timeout=300,
         stdin=subprocess.DEVNULL,
         check=False,
     )
-    story = json.loads(figures.read_text()) if figures.exists() else {"held": None, "steps": []}
-    claims = [step for step in story["steps"] if step["held"] is not None]
-    assert claims, done.stdout + done.stderr
-    assert [step["claim"] for step in claims if not step["held"]] == [], done.stdout + done.stderr
-    assert done.returncode == 0, done.stdout + done.stderr
-    assert f"Web page: http://127.0.0.1:{port} " in done.stdout
-    assert [step["figures"]["failovers"] for step in story["steps"] if "failovers" in step["figures"]] == [10]
-    assert max(map(len, done.stdout.splitlines())) <= 80
+    report = json.loads(report_file.read_text()) if report_file.exists() else {"held": None, "steps": []}
+    claims = [step for step in report["steps"] if step["held"] is not None]
+    assert claims, result.stdout + result.stderr
+    assert [step["claim"] for step in claims if not step["held"]] == [], result.stdout + result.stderr
+    assert result.returncode == 0, result.stdout + result.stderr
+    assert f"Web page: http://127.0.0.1:{port} " in result.stdout
+    assert [step["figures"]["failovers"] for step in report["steps"] if "failovers" in step["figures"]] == [10]
+    assert max(map(len, result.stdout.splitlines())) <= 80
 
 
 def test_demo_cleans_up_processes_and_files_on_any_exit_signal(tmp_path: Path) -> None:
@@ -46,8 +46,8 @@ def test_demo_cleans_up_processes_and_files_on_any_exit_signal(tmp_path: Path) -
     background = ["sh", "-c", 'trap "" INT; exec "$0" "$@"', ROOT / ".venv/bin/python", ROOT / "lab/vagus_lab/demo.py"]
     with contextlib.ExitStack() as stack:
         demos = []
-        for ends in signals:
-            directory = tmp_path / ends.name
+        for signum in signals:
+            directory = tmp_path / signum.name
             directory.mkdir()
             demo = subprocess.Popen(
                 [*background, "--local"],
@@ -60,56 +60,56 @@ def test_demo_cleans_up_processes_and_files_on_any_exit_signal(tmp_path: Path) -
             )
             demos.append(stack.enter_context(demo))
             stack.callback(demo.kill)
-        for ends, demo in zip(signals, demos, strict=True):
+        for signum, demo in zip(signals, demos, strict=True):
             assert demo.stdout is not None
             assert any("Press Ctrl-C to stop." in line for line in demo.stdout)
-            os.killpg(demo.pid, ends)
-            assert demo.wait(30) == 128 + ends
-            assert "Traceback" not in (tmp_path / ends.name / "told").read_text()
+            os.killpg(demo.pid, signum)
+            assert demo.wait(30) == 128 + signum
+            assert "Traceback" not in (tmp_path / signum.name / "told").read_text()
             with pytest.raises(ProcessLookupError):
                 os.killpg(demo.pid, 0)
-            assert [each.name for each in (tmp_path / ends.name).iterdir()] == ["told"]
+            assert [entry.name for entry in (tmp_path / signum.name).iterdir()] == ["told"]
 
 
 def test_demo_prompt_cuts_and_restores_the_overlay() -> None:
-    ours, theirs = os.openpty()
+    master, slave = os.openpty()
     try:
         demo = subprocess.Popen(
-            [ROOT / ".venv/bin/vagus-demo"], stdin=theirs, stdout=subprocess.PIPE, text=True, start_new_session=True
+            [ROOT / ".venv/bin/vagus-demo"], stdin=slave, stdout=subprocess.PIPE, text=True, start_new_session=True
         )
-        os.write(ours, b"cut austin\nmend\nquit\n")
-        told, _ = demo.communicate(timeout=120)
+        os.write(master, b"cut austin\nmend\nquit\n")
+        output, _ = demo.communicate(timeout=120)
     finally:
-        os.close(ours)
-        os.close(theirs)
-    assert demo.returncode == 0, told
-    _, cut, mended = (part.splitlines() for part in re.split("The overlay (?:dies|works)", told))
+        os.close(master)
+        os.close(slave)
+    assert demo.returncode == 0, output
+    _, cut, restored = (part.splitlines() for part in re.split("The overlay (?:dies|works)", output))
     assert len([line for line in cut if line.endswith("traffic on backup") and "austin" in line]) == 2
-    assert len([line for line in mended if line.endswith("traffic on overlay")]) == 3
+    assert len([line for line in restored if line.endswith("traffic on overlay")]) == 3
 
 
 def test_demo_runs_without_network_namespaces_or_network() -> None:
     bare = "ip link set lo up && exec setpriv --bounding-set=-sys_admin --inh-caps=-all "
-    done = subprocess.run(
+    result = subprocess.run(
         ["unshare", "--net", "sh", "-c", f'{bare} "$0" --once', ROOT / ".venv/bin/vagus-demo"],
         capture_output=True,
         text=True,
         timeout=120,
         check=False,
     )
-    assert done.returncode == 0, done.stdout + done.stderr
-    assert "network namespaces on this system (Operation not permitted)" in done.stdout
+    assert result.returncode == 0, result.stdout + result.stderr
+    assert "network namespaces on this system (Operation not permitted)" in result.stdout
 
 
 def test_demo_falls_back_to_local_mode_without_root() -> None:
     """Run as `nobody`, with a capability to read root's virtual environment, which may be under /root."""
-    may_look = ("--inh-caps", "+dac_read_search", "--ambient-caps", "+dac_read_search")
-    nobody = ["setpriv", "--reuid", "nobody", "--regid", "nogroup", "--clear-groups", *may_look]
+    read_capability = ("--inh-caps", "+dac_read_search", "--ambient-caps", "+dac_read_search")
+    nobody = ["setpriv", "--reuid", "nobody", "--regid", "nogroup", "--clear-groups", *read_capability]
     port = free_port()
     # Avoid pytest's `tmp_path`, which only root can enter.
     with tempfile.TemporaryDirectory(prefix="vagus-nobody-") as directory:
         shutil.chown(directory, "nobody")
-        done = subprocess.run(
+        result = subprocess.run(
             [
                 *nobody,
                 ROOT / ".venv/bin/python",
@@ -126,20 +126,22 @@ def test_demo_falls_back_to_local_mode_without_root() -> None:
             env={**os.environ, "TMPDIR": directory, "HOME": directory},
             check=False,
         )
-        assert done.returncode == 0, done.stdout + done.stderr
-        assert f"http://127.0.0.1:{port}" in done.stdout
+        assert result.returncode == 0, result.stdout + result.stderr
+        assert f"http://127.0.0.1:{port}" in result.stdout
         assert json.loads(Path(directory, "story.json").read_text())["held"] is True
 
 
 @pytest.mark.parametrize("arguments", [["--json", "/no/such/place/story.json"], ["--port", "80000"]])
 def test_demo_rejects_invalid_arguments_before_starting(arguments: list[str]) -> None:
-    done = subprocess.run([ROOT / "scripts/demo", *arguments], capture_output=True, text=True, timeout=60, check=False)
-    assert done.returncode == 2
-    assert done.stderr.splitlines()[-1].startswith(f"scripts/demo: error: {' '.join(arguments)}: ")
+    result = subprocess.run(
+        [ROOT / "scripts/demo", *arguments], capture_output=True, text=True, timeout=60, check=False
+    )
+    assert result.returncode == 2
+    assert result.stderr.splitlines()[-1].startswith(f"scripts/demo: error: {' '.join(arguments)}: ")
 
 
 def test_demo_help_lists_fault_commands_within_80_columns() -> None:
-    done = subprocess.run([ROOT / "scripts/demo", "--help"], capture_output=True, text=True, timeout=60, check=True)
-    assert "overlay-cut" in done.stdout
-    assert "overlay-mend" in done.stdout
-    assert max(map(len, done.stdout.splitlines())) <= 80
+    result = subprocess.run([ROOT / "scripts/demo", "--help"], capture_output=True, text=True, timeout=60, check=True)
+    assert "overlay-cut" in result.stdout
+    assert "overlay-mend" in result.stdout
+    assert max(map(len, result.stdout.splitlines())) <= 80

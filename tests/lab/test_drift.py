@@ -8,14 +8,23 @@ from typing import Any
 import pytest
 
 import wording
-from vagus_lab.fleet import Since, ends_go, kernel_goes, retained, table, until, until_settled, until_well
+from vagus_lab.fleet import (
+    HistorySince,
+    both_ends_use,
+    kernel_uses,
+    retained,
+    routing_table,
+    until,
+    until_healthy,
+    until_settled,
+)
 from vagus_lab.harness import Lab
 from vagus_lab.harness.hosts import INTERFACE
 
 PAIR = ("pi1", "pi2")
 BACKUP = INTERFACE["backup"]
 # Seconds within which the agent must detect a change. It detects most changes immediately.
-FOUND_S = 30.0
+DETECT_S = 30.0
 
 
 def ip(lab: Lab, name: str, *commands: str) -> None:
@@ -38,59 +47,61 @@ def observed(lab: Lab, name: str) -> Any:
     ids=["table flushed", "rules deleted", "a route in our name", "a stale metric"],
 )
 def test_changes_to_our_routes_and_rules_are_repaired_and_reported(lab: Lab, damage: tuple[str, ...]) -> None:
-    before, since = table(lab, "pi1"), Since(lab)
+    before, since = routing_table(lab, "pi1"), HistorySince(lab)
     ip(lab, "pi1", *damage)
-    until(lambda: since.events("drift", subject="pi1"), "it is told", FOUND_S)
-    until(lambda: table(lab, "pi1") == before, "it is repaired", FOUND_S)
+    until(lambda: since.events("drift", subject="pi1"), "it is told", DETECT_S)
+    until(lambda: routing_table(lab, "pi1") == before, "it is repaired", DETECT_S)
     assert not since.moves()
 
 
 def test_route_with_our_protocol_in_another_table_is_removed_and_reported(lab: Lab) -> None:
-    since = Since(lab)
+    since = HistorySince(lab)
     ip(lab, "pi1", "route add 10.99.99.99/32 dev lo table 300 proto 118", "route add 10.99.99.98/32 dev lo table 300")
     try:
-        words = "unexpected route with our protocol number: 10.99.99.99/32 dev lo metric 0 table 300"
-        until(lambda: since.events("drift", words, "pi1"), "it is told", FOUND_S)
+        text = "unexpected route with our protocol number: 10.99.99.99/32 dev lo metric 0 table 300"
+        until(lambda: since.events("drift", text, "pi1"), "it is told", DETECT_S)
 
-        def left() -> str:
+        def remaining_routes() -> str:
             return lab["pi1"].run(["ip", "route", "show", "table", "300"]).stdout
 
-        until(lambda: "10.99.99.99" not in left(), "it is removed", FOUND_S)
-        assert "10.99.99.98" in left(), "that is not ours to remove"
+        until(lambda: "10.99.99.99" not in remaining_routes(), "it is removed", DETECT_S)
+        assert "10.99.99.98" in remaining_routes(), "that is not ours to remove"
     finally:
         ip(lab, "pi1", "route flush table 300")
     assert not since.moves()
 
 
 def test_foreign_rule_is_reported_with_its_owner_and_kept(lab: Lab) -> None:
-    since = Since(lab)
+    since = HistorySince(lab)
     address = lab["pi2"].service
     ip(lab, "pi1", f"route add {address} dev {BACKUP} table 77", "rule add pref 4000 lookup 77 protocol static")
-    words = "perhaps because of IPv4 rule 4000: from all lookup 77 (protocol 4, static)"
+    text = "perhaps because of IPv4 rule 4000: from all lookup 77 (protocol 4, static)"
     try:
-        [event] = until(lambda: since.events("steering", words), "it is told", FOUND_S)
+        [event] = until(lambda: since.events("steering", text), "it is told", DETECT_S)
         assert event["severity"] == "warning"
-        found = until(lambda: observed(lab, "pi1") if observed(lab, "pi1")["state"] == "failed" else None, "observed")
-        assert words in found["reason"]
-        assert any(line.startswith("4000:") for line in table(lab, "pi1")), "it is not ours to remove"
+        report = until(lambda: observed(lab, "pi1") if observed(lab, "pi1")["state"] == "failed" else None, "observed")
+        assert text in report["reason"]
+        assert any(line.startswith("4000:") for line in routing_table(lab, "pi1")), "it is not ours to remove"
     finally:
         ip(lab, "pi1", "rule del pref 4000", "route flush table 77")
-    until(lambda: since.events("steering", "correct again"), "its end is told", FOUND_S)
-    until(lambda: observed(lab, "pi1")["state"] == "applied", "nothing is left of the report", FOUND_S)
-    until_well(lab)
+    until(lambda: since.events("steering", "correct again"), "its end is told", DETECT_S)
+    until(lambda: observed(lab, "pi1")["state"] == "applied", "nothing is left of the report", DETECT_S)
+    until_healthy(lab)
     assert not since.moves(PAIR)
 
 
 def test_leftovers_of_an_earlier_configuration_are_removed_at_startup(lab: Lab) -> None:
     lab.api("/api/v1/switchover", method="POST", body={"pair": "pi1--pi2", "path": "backup", "reason": "a test"})
     until_settled(lab, "backup", [PAIR])
-    before = table(lab, "pi1")
+    before = routing_table(lab, "pi1")
     lab.process("pi1", "agent").stop()
     lab.start_agents("pi1", settings={"steering": {"table": 6000, "priority": 4900}})
     # The restarted agent removes the old table and rules, and keeps the pair on its assigned path.
-    until(lambda: not [line for line in table(lab, "pi1") if "5180" in line], "the old rules and table are gone")
+    until(
+        lambda: not [line for line in routing_table(lab, "pi1") if "5180" in line], "the old rules and table are gone"
+    )
     until_settled(lab, "backup", [PAIR])
-    assert kernel_goes(lab, "pi1", "pi2", "backup")
+    assert kernel_uses(lab, "pi1", "pi2", "backup")
     lab.process("pi1", "agent").kill()
     # Add leftover routes for a removed peer and for an override via an unconfigured path.
     ip(
@@ -99,16 +110,16 @@ def test_leftovers_of_an_earlier_configuration_are_removed_at_startup(lab: Lab) 
         f"route add 10.99.99.99/32 dev {BACKUP} table 5180 proto 118 metric 100",
         f"route add {lab['vps'].service} dev lo table 5180 proto 118 metric 10",
     )
-    since = Since(lab)
+    since = HistorySince(lab)
     lab.start_agents("pi1")
-    until(lambda: table(lab, "pi1") == before, "the kernel is as before")
+    until(lambda: routing_table(lab, "pi1") == before, "the kernel is as before")
     until_settled(lab, "backup", [PAIR])
-    for words in (f"10.99.99.99/32 dev {BACKUP} metric 100", "dev lo metric 10", "rule 4900", "table 6000"):
+    for text in (f"10.99.99.99/32 dev {BACKUP} metric 100", "dev lo metric 10", "rule 4900", "table 6000"):
 
-        def told(words: str = words) -> bool:
-            return any(wording.LEFT_BEHIND in one["text"] for one in since.events("drift", words, "pi1"))
+        def is_reported(text: str = text) -> bool:
+            return any(wording.LEFT_BEHIND in event["text"] for event in since.events("drift", text, "pi1"))
 
-        until(told, f"{words} is told")
+        until(is_reported, f"{text} is told")
     assert not lab["pi1"].run(["sh", "-c", "ip route show table 6000; ip -6 route show table 6000"], check=False).stdout
-    assert ends_go(lab, "backup", [PAIR])
+    assert both_ends_use(lab, "backup", [PAIR])
     assert not since.moves(PAIR)

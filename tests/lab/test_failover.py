@@ -8,21 +8,21 @@ import time
 import wording
 from vagus_lab.fleet import (
     FAILBACK_HOLD_S,
-    Since,
-    Wire,
+    HistorySince,
+    LabMqttClient,
+    assert_holds,
+    both_ends_use,
+    describe_state,
     desired_topic,
-    ends_go,
-    holds,
-    kernel_goes,
+    kernel_uses,
     node,
     pair,
     pair_name,
     pairs,
-    problem,
+    post_expecting_error,
     retained,
     route,
-    state,
-    table,
+    routing_table,
     until,
     until_settled,
     verdict,
@@ -33,18 +33,18 @@ PAIR = ("pi1", "pi2")
 
 
 def test_total_overlay_outage_moves_every_pair_and_keeps_connections(lab: Lab) -> None:
-    since = Since(lab)
-    names = {pair_name(*one) for one in pairs(lab)}
+    since = HistorySince(lab)
+    names = {pair_name(*item) for item in pairs(lab)}
     with (
-        TcpStream(lab, *PAIR) as four,
-        TcpStream(lab, *PAIR, ipv6=True) as six,
+        TcpStream(lab, *PAIR) as tcp4,
+        TcpStream(lab, *PAIR, ipv6=True) as tcp6,
         UdpStream(lab, "pi2", "vps", interval_s=0.02) as udp,
     ):
-        streams = (four, six)
+        streams = (tcp4, tcp6)
         lab.cut("overlay")
         until_settled(lab, "backup")
         moved = time.monotonic()
-        until(lambda: all(one.receipts()[-1].sent > moved for one in streams), "both TCP streams go on")
+        until(lambda: all(item.receipts()[-1].sent > moved for item in streams), "both TCP streams go on")
         until(lambda: udp.arrivals()[-1].sent > moved, "the UDP stream goes on")
         assert since.moves() == {("failover", name) for name in names}
         for entry in since.ledger("failover"):
@@ -58,15 +58,15 @@ def test_total_overlay_outage_moves_every_pair_and_keeps_connections(lab: Lab) -
             assert since.events("link", "down:", f"{name}/overlay"), f"no verdict of {name}"
             assert since.events("failover", "now via backup", name), f"the end of the move of {name} is not told"
 
-        _the_same_desired_twice_changes_nothing(lab)
+        _assert_repeated_desired_changes_nothing(lab)
 
-        home = Since(lab)
-        lab.mend("overlay")
+        since_restore = HistorySince(lab)
+        lab.restore("overlay")
         until_settled(lab, "overlay")
         moved = time.monotonic()
-        until(lambda: all(one.receipts()[-1].sent > moved for one in streams), "both TCP streams go on at home")
-        assert home.moves() == {("failback", name) for name in names}
-        for entry in home.ledger("failback"):
+        until(lambda: all(item.receipts()[-1].sent > moved for item in streams), "both TCP streams go on at home")
+        assert since_restore.moves() == {("failback", name) for name in names}
+        for entry in since_restore.ledger("failback"):
             held = float(entry["reason"].rpartition(" for ")[2].removesuffix(" s"))
             assert held >= FAILBACK_HOLD_S, entry["reason"]
         for stream in streams:
@@ -74,18 +74,18 @@ def test_total_overlay_outage_moves_every_pair_and_keeps_connections(lab: Lab) -
             assert stream.connections() == 1
 
 
-def _the_same_desired_twice_changes_nothing(lab: Lab) -> None:
-    since, before, told = Since(lab), table(lab, "pi1"), node(lab, "pi1")
+def _assert_repeated_desired_changes_nothing(lab: Lab) -> None:
+    since, before, node_before = HistorySince(lab), routing_table(lab, "pi1"), node(lab, "pi1")
     [payload] = [payload for name, payload in retained(lab, "desired").items() if name == "pi1"]
-    with Wire(lab) as wire:
+    with LabMqttClient(lab) as client:
         for _ in range(2):
-            wire.publish(desired_topic("pi1"), payload, retain=True)
-    holds(lambda: table(lab, "pi1") == before, 1.5, "the same desired again changed routes")
+            client.publish(desired_topic("pi1"), payload, retain=True)
+    assert_holds(lambda: routing_table(lab, "pi1") == before, 1.5, "the same desired again changed routes")
     after = node(lab, "pi1")
     assert (after["epoch"], after["generation"], after["observed"]) == (
-        told["epoch"],
-        told["generation"],
-        told["observed"],
+        node_before["epoch"],
+        node_before["generation"],
+        node_before["observed"],
     )
     assert not since.events("steering", subject=pair_name(*PAIR))
     assert not since.events("refused")
@@ -93,71 +93,71 @@ def _the_same_desired_twice_changes_nothing(lab: Lab) -> None:
 
 
 def test_only_the_pair_with_a_dead_overlay_fails_over(lab: Lab) -> None:
-    since = Since(lab)
+    since = HistorySince(lab)
     lab.cut("overlay", *PAIR)
     until_settled(lab, "backup", [PAIR])
-    others = [one for one in pairs(lab) if one != PAIR]
+    others = [entry for entry in pairs(lab) if entry != PAIR]
     until_settled(lab, "overlay", others)
     assert since.moves(PAIR) == {("failover", pair_name(*PAIR))}
-    assert not since.unfounded()
+    assert not since.unexplained_failovers()
 
 
 def test_kernel_falls_back_by_itself_when_overlay_interface_disappears(lab: Lab) -> None:
-    since = Since(lab)
-    mine = [one for one in pairs(lab) if "pi1" in one]
-    peers = [b if a == "pi1" else a for a, b in mine]
+    since = HistorySince(lab)
+    pi1_pairs = [entry for entry in pairs(lab) if "pi1" in entry]
+    peers = [b if a == "pi1" else a for a, b in pi1_pairs]
     # Freeze the agent, so that only the kernel can cause the fallback.
     lab.process("pi1", "agent").freeze()
-    lab.overlay_gone("pi1")
-    fallen = {peer: route(lab, "pi1", peer) for peer in peers}
+    lab.kill_overlay("pi1")
+    fallback_routes = {peer: route(lab, "pi1", peer) for peer in peers}
     lab.process("pi1", "agent").thaw()
-    assert fallen == dict.fromkeys(peers, ("wg0", "wg0"))
-    until_settled(lab, "backup", mine)
-    assert {subject for _, subject in since.moves()} == {pair_name(*one) for one in mine}
-    lab.overlay_back("pi1")
+    assert fallback_routes == dict.fromkeys(peers, ("wg0", "wg0"))
+    until_settled(lab, "backup", pi1_pairs)
+    assert {subject for _, subject in since.moves()} == {pair_name(*entry) for entry in pi1_pairs}
+    lab.restart_overlay("pi1")
     until_settled(lab, "overlay")
 
 
 def test_one_way_loss_moves_both_ends(lab: Lab) -> None:
-    since = Since(lab)
+    since = HistorySince(lab)
     lab.cut("overlay", *PAIR, one_way=True)
     until_settled(lab, "backup", [PAIR])
     assert since.moves(PAIR) == {("failover", pair_name(*PAIR))}
 
 
 def test_pair_does_not_fail_over_while_backup_is_down_too(lab: Lab) -> None:
-    since = Since(lab)
+    since = HistorySince(lab)
     lab.cut("backup", *PAIR)
     until(lambda: verdict(lab, *PAIR, "backup")["state"] == "down", "the backup is seen down")
     assert not since.moves(PAIR)
     lab.cut("overlay", *PAIR)
-    until(lambda: pair(lab, *PAIR)["status"] == "waiting", lambda: f"the pair waits: {state(lab)}")
-    holds(lambda: ends_go(lab, "overlay", [PAIR]), 2.0, "it moved to a dead backup")
+    until(lambda: pair(lab, *PAIR)["status"] == "waiting", lambda: f"the pair waits: {describe_state(lab)}")
+    assert_holds(lambda: both_ends_use(lab, "overlay", [PAIR]), 2.0, "it moved to a dead backup")
     assert not since.moves(PAIR)
     assert [path["proven"] for path in pair(lab, *PAIR)["paths"]] == [False, False]
     assert since.ledger("hold", pair_name(*PAIR)), "the ledger does not tell why nothing was done"
-    lab.mend("backup", *PAIR)
+    lab.restore("backup", *PAIR)
     until_settled(lab, "backup", [PAIR])
 
 
 def test_tailscale_routed_through_the_backup_is_flagged(lab: Lab) -> None:
-    since = Since(lab)
+    since = HistorySince(lab)
     file = lab["pi1"].directory / "localapi.json"
-    said = json.loads(file.read_text())
-    for peer in said["peers"]:
+    status = json.loads(file.read_text())
+    for peer in status["peers"]:
         if peer["name"] == "pi2":
             peer["endpoint"] = f"{lab['pi2'].backup}:41641"
-    fresh = file.with_suffix(".riding")
-    fresh.write_text(json.dumps(said))
-    fresh.rename(file)
-    told = "pi1 reaches pi2 over the backup network"
-    until(lambda: told in verdict(lab, *PAIR, "overlay")["reason"], lambda: f"it is told: {state(lab)}")
+    staging = file.with_suffix(".riding")
+    staging.write_text(json.dumps(status))
+    staging.rename(file)
+    expected = "pi1 reaches pi2 over the backup network"
+    until(lambda: expected in verdict(lab, *PAIR, "overlay")["reason"], lambda: f"it is told: {describe_state(lab)}")
     assert verdict(lab, *PAIR, "overlay")["state"] == "riding-backup"
     assert not since.moves(PAIR)
 
 
 def test_manual_switchover_stays_until_manual_failback(lab: Lab) -> None:
-    since = Since(lab)
+    since = HistorySince(lab)
     name = pair_name(*PAIR)
     with TcpStream(lab, *PAIR) as stream:
         body = {"pair": name, "path": "backup", "reason": "maintenance in Tokyo"}
@@ -165,36 +165,36 @@ def test_manual_switchover_stays_until_manual_failback(lab: Lab) -> None:
         assert (entry["action"], entry["subject"]) == ("switchover", name)
         until_settled(lab, "backup", [PAIR])
         # An operator's switchover stays in effect although the overlay is healthy.
-        holds(lambda: ends_go(lab, "backup", [PAIR]), FAILBACK_HOLD_S + 1.5, "it went home by itself")
+        assert_holds(lambda: both_ends_use(lab, "backup", [PAIR]), FAILBACK_HOLD_S + 1.5, "it went home by itself")
         assert pair(lab, *PAIR)["origin"] == "operator"
-        assert problem(lab, "/api/v1/switchover", body)[0] == 409
+        assert post_expecting_error(lab, "/api/v1/switchover", body)[0] == 409
         lab.api("/api/v1/failback", method="POST", body={"pair": name, "reason": "done"})
         until_settled(lab, "overlay")
         moved = time.monotonic()
         until(lambda: stream.receipts()[-1].sent > moved, "the TCP stream goes on")
         assert stream.connections() == 1
     assert since.moves(PAIR) == {("switchover", name), ("failback", name)}
-    done = [one["outcome"] for one in since.ledger() if one["subject"] == name]
-    assert [one.startswith(wording.MOVE_DONE) for one in done] == [True, True]
+    outcomes = [item["outcome"] for item in since.ledger() if item["subject"] == name]
+    assert [item.startswith(wording.MOVE_DONE) for item in outcomes] == [True, True]
     assert since.ledger("switchover")[0]["reason"] == "maintenance in Tokyo"
 
 
 def test_switchover_to_an_unproven_backup_is_refused_and_force_needs_a_reason(lab: Lab) -> None:
-    since = Since(lab)
+    since = HistorySince(lab)
     name = pair_name(*PAIR)
     lab.cut("backup", *PAIR)
     until(lambda: verdict(lab, *PAIR, "backup")["state"] == "down", "the backup is seen down")
-    asked = {"pair": name, "path": "backup"}
-    status, detail = problem(lab, "/api/v1/switchover", asked)
+    body = {"pair": name, "path": "backup"}
+    status, detail = post_expecting_error(lab, "/api/v1/switchover", body)
     assert status == 409
     assert f"backup {wording.NOT_PROVEN}" in detail
-    status, detail = problem(lab, "/api/v1/switchover", {**asked, "force": True})
+    status, detail = post_expecting_error(lab, "/api/v1/switchover", {**body, "force": True})
     assert status == 409
     assert "reason" in detail
-    assert ends_go(lab, "overlay", [PAIR])
+    assert both_ends_use(lab, "overlay", [PAIR])
     assert not since.moves(PAIR)
-    lab.api("/api/v1/switchover", method="POST", body={**asked, "force": True, "reason": "I know why"})
-    until(lambda: kernel_goes(lab, "pi1", "pi2", "backup"), "pi1 is on the backup")
+    lab.api("/api/v1/switchover", method="POST", body={**body, "force": True, "reason": "I know why"})
+    until(lambda: kernel_uses(lab, "pi1", "pi2", "backup"), "pi1 is on the backup")
     [entry] = since.ledger("switchover")
     assert "I know why" in entry["reason"]
     assert "not proven" in entry["reason"]

@@ -14,23 +14,23 @@ import time
 import pytest
 
 import wording
-from lab.second_controller import asking, second, told
+from lab.second_controller import has_event, run_second_controller, using_controller
 from vagus_lab.fleet import (
-    Since,
-    Wire,
-    desired_of,
+    HistorySince,
+    LabMqttClient,
+    assert_holds,
+    both_ends_use,
     desired_topic,
-    ends_go,
     failback,
     fleet,
-    holds,
     node,
+    open_desired,
     pair_name,
     retained,
     route,
     until,
+    until_healthy,
     until_settled,
-    until_well,
 )
 from vagus_lab.harness import Lab
 from vagus_lab.harness.hosts import INTERFACE
@@ -39,20 +39,20 @@ from vagus_lab.harness.services import CONTROLLER
 PAIR = ("pi1", "pi2")
 # Maximum seconds for which the two ends may disagree, generous for a busy machine. tests/sim checks a tight bound in
 # virtual time.
-MOMENT_S = 9.0
+MAX_DISAGREEMENT_S = 9.0
 
 
-class Watch(contextlib.AbstractContextManager["Watch"]):
+class PathWatcher(contextlib.AbstractContextManager["PathWatcher"]):
     """Polls which path the kernel at each end of the pair uses, and records how long they disagree."""
 
     def __init__(self, lab: Lab) -> None:
         self._lab = lab
         self._end = threading.Event()
         self._thread = threading.Thread(target=self._run, daemon=True)
-        self.apart_s = 0.0
+        self.disagreed_s = 0.0
         self.seen: set[tuple[str, ...]] = set()
 
-    def __enter__(self) -> Watch:
+    def __enter__(self) -> PathWatcher:
         self._thread.start()
         return self
 
@@ -61,26 +61,26 @@ class Watch(contextlib.AbstractContextManager["Watch"]):
         self._thread.join(10)
 
     def _run(self) -> None:
-        apart: float | None = None
+        disagreeing_since: float | None = None
         while not self._end.wait(0.2):
-            ways = tuple(self._way(*ends) for ends in (PAIR, PAIR[::-1]))
+            paths = tuple(self._kernel_path(*ends) for ends in (PAIR, PAIR[::-1]))
             now = time.monotonic()
-            if "" in ways:
-                apart = None  # a host is down
+            if "" in paths:
+                disagreeing_since = None  # a host is down
                 continue
-            self.seen.add(ways)
-            apart = None if ways[0] == ways[1] else apart or now
-            self.apart_s = max(self.apart_s, 0.0 if apart is None else now - apart)
+            self.seen.add(paths)
+            disagreeing_since = None if paths[0] == paths[1] else disagreeing_since or now
+            self.disagreed_s = max(self.disagreed_s, 0.0 if disagreeing_since is None else now - disagreeing_since)
 
-    def _way(self, host: str, peer: str) -> str:
+    def _kernel_path(self, host: str, peer: str) -> str:
         with contextlib.suppress(Exception):
-            found = route(self._lab, host, peer)
-            return next((path for path, device in INTERFACE.items() if found == (device, device)), "")
+            devices = route(self._lab, host, peer)
+            return next((path for path, device in INTERFACE.items() if devices == (device, device)), "")
         return ""
 
 
-def leads(lab: Lab, url: str) -> bool:
-    with asking(lab, url):
+def is_leader(lab: Lab, url: str) -> bool:
+    with using_controller(lab, url):
         return bool(lab.api("/api/v1/fleet")["leads"])
 
 
@@ -94,59 +94,59 @@ def move(lab: Lab, path: str) -> None:
 
 
 def epochs(lab: Lab) -> set[int]:
-    return {desired_of(lab, name, payload).epoch for name, payload in retained(lab, "desired").items()}
+    return {open_desired(lab, name, payload).epoch for name, payload in retained(lab, "desired").items()}
 
 
 # --- Controllers -----------------------------------------------------------------------------------------------------
 
 
 def test_two_controllers_with_same_name_elect_one_leader_and_warn(lab: Lab) -> None:
-    first, since = lab.urls["controller"], Since(lab)
-    complaint = f"another controller is also named {CONTROLLER}:"
-    with Watch(lab) as watch, second(lab, CONTROLLER) as twin:
+    first, since = lab.urls["controller"], HistorySince(lab)
+    warning = f"another controller is also named {CONTROLLER}:"
+    with PathWatcher(lab) as watch, run_second_controller(lab, CONTROLLER) as twin:
         for url in (first, twin):
-            until(lambda url=url: told(lab, url, complaint), f"{url} complains")  # type: ignore[misc]
-        until(lambda: leads(lab, first) != leads(lab, twin), "one of them leads")
-        leader = first if leads(lab, first) else twin
+            until(lambda url=url: has_event(lab, url, warning), f"{url} complains")  # type: ignore[misc]
+        until(lambda: is_leader(lab, first) != is_leader(lab, twin), "one of them leads")
+        leader = first if is_leader(lab, first) else twin
         until(lambda: len(epochs(lab)) == 1, "everybody is told under one epoch")
         epoch = epochs(lab)
-        holds(lambda: leads(lab, leader), 6.0, "the lead went to and fro")
+        assert_holds(lambda: is_leader(lab, leader), 6.0, "the lead went to and fro")
         assert epochs(lab) == epoch
-        with asking(lab, leader):
+        with using_controller(lab, leader):
             lab.cut("overlay", *PAIR)
             until_settled(lab, "backup", [PAIR])
         assert epochs(lab) == epoch
-    until(lambda: leads(lab, first), "the one that is left leads")
-    assert ends_go(lab, "backup", [PAIR])
+    until(lambda: is_leader(lab, first), "the one that is left leads")
+    assert both_ends_use(lab, "backup", [PAIR])
     until_settled(lab, "backup", [PAIR])
-    assert watch.apart_s < MOMENT_S
+    assert watch.disagreed_s < MAX_DISAGREEMENT_S
     assert not since.events("reflex", wording.ORPHANED), "an agent believed that nobody leads"
 
 
 def test_frozen_leader_that_resumes_after_takeover_changes_nothing(lab: Lab) -> None:
     first = lab.urls["controller"]
     before = max(epochs(lab))
-    sleeper = lab.process("vps", "controller")
-    with Watch(lab) as watch, second(lab, "second-brain") as other:
-        until(lambda: told(lab, other, "session"), "the second one is connected")
-        sleeper.freeze()
+    old_leader = lab.process("vps", "controller")
+    with PathWatcher(lab) as watch, run_second_controller(lab, "second-brain") as other:
+        until(lambda: has_event(lab, other, "session"), "the second one is connected")
+        old_leader.freeze()
         try:
-            until(lambda: leads(lab, other), "the second one takes over")
-            with asking(lab, other):
-                until_well(lab)
+            until(lambda: is_leader(lab, other), "the second one takes over")
+            with using_controller(lab, other):
+                until_healthy(lab)
                 move(lab, "backup")
         finally:
-            sleeper.thaw()
-        until(lambda: not leads(lab, first), "the old one stands by")
-        assert told(lab, first, f"is on standby: second-brain {wording.LEADER}")
-        with asking(lab, other):
-            holds(lambda: ends_go(lab, "backup", [PAIR]), 6.0, "an old decision was applied")
+            old_leader.thaw()
+        until(lambda: not is_leader(lab, first), "the old one stands by")
+        assert has_event(lab, first, f"is on standby: second-brain {wording.LEADER}")
+        with using_controller(lab, other):
+            assert_holds(lambda: both_ends_use(lab, "backup", [PAIR]), 6.0, "an old decision was applied")
             until_settled(lab, "backup", [PAIR])
-            assert leads(lab, other)
+            assert is_leader(lab, other)
         assert min(epochs(lab)) > before
-    until(lambda: leads(lab, first), "the first one takes over in its turn")
+    until(lambda: is_leader(lab, first), "the first one takes over in its turn")
     until_settled(lab, "backup", [PAIR])
-    assert watch.apart_s < MOMENT_S
+    assert watch.disagreed_s < MAX_DISAGREEMENT_S
 
 
 # --- Messages --------------------------------------------------------------------------------------------------------
@@ -157,16 +157,16 @@ def test_replaying_old_assignments_to_both_ends_changes_nothing(lab: Lab, while_
     move(lab, "backup")
     old = retained(lab, "desired")
     move(lab, "overlay")
-    began = time.time()
-    with Watch(lab) as watch:
+    started_at = time.time()
+    with PathWatcher(lab) as watch:
         if while_nobody_leads:
             # Delete the database, so that the new controller knows only the retained messages and agents' reports.
             lab.kill_controller()
             for file in (lab["vps"].directory / "controller").glob("vagus.db*"):
                 file.unlink()
-        with Wire(lab) as wire:
+        with LabMqttClient(lab) as client:
             for name in PAIR:
-                wire.publish(desired_topic(name), old[name], retain=True)
+                client.publish(desired_topic(name), old[name], retain=True)
         if while_nobody_leads:
             for name in PAIR:
                 lab.process(name, "agent").kill()
@@ -174,15 +174,15 @@ def test_replaying_old_assignments_to_both_ends_changes_nothing(lab: Lab, while_
             lab.start_controller()
 
         def refused() -> set[str]:
-            found = lab.api("/api/v1/events?limit=1000")
-            return {one["subject"] for one in found if one["at"] >= began and "a replay" in one["text"]}
+            events = lab.api("/api/v1/events?limit=1000")
+            return {entry["subject"] for entry in events if entry["at"] >= started_at and "a replay" in entry["text"]}
 
         until(lambda: refused() == set(PAIR), "both are told")
         until(lambda: not set(retained(lab, "desired").values()) & {old[name] for name in PAIR}, "it is overwritten")
         until_settled(lab, "overlay", [PAIR])
-        holds(lambda: ends_go(lab, "overlay", [PAIR]), 2.0, "an old decision was applied")
+        assert_holds(lambda: both_ends_use(lab, "overlay", [PAIR]), 2.0, "an old decision was applied")
     assert watch.seen == {("overlay", "overlay")}
-    assert not [one for one in lab.api("/api/v1/ledger?limit=1000") if one["at"] >= began]
+    assert not [entry for entry in lab.api("/api/v1/ledger?limit=1000") if entry["at"] >= started_at]
 
 
 def _power_off(lab: Lab, name: str) -> None:
@@ -193,40 +193,40 @@ def _power_off(lab: Lab, name: str) -> None:
 # --- Agents ----------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("alone", [True, False])
-def test_agent_restored_from_old_image_gets_current_assignment_and_is_reported(lab: Lab, alone: bool) -> None:
+@pytest.mark.parametrize("with_reflex", [True, False])
+def test_agent_restored_from_old_image_gets_current_assignment_and_is_reported(lab: Lab, with_reflex: bool) -> None:
     file = lab["pi1"].directory / "agent-state" / "state.json"
     move(lab, "backup")
     image = json.loads(file.read_bytes())
     assert image["assignments"]["pi2"] == "backup"
-    if alone:
+    if with_reflex:
         image = {**image, "assignments": {**image["assignments"], "pi2": "overlay"}, "reflex": {"pi2": "backup"}}
     move(lab, "overlay")
-    since = Since(lab)
-    with Watch(lab) as watch:
+    since = HistorySince(lab)
+    with PathWatcher(lab) as watch:
         _power_off(lab, "pi1")
         file.write_text(json.dumps(image))
         lab.boot_host("pi1")
         until(lambda: since.events("fencing", "older than its last accepted", "pi1"), "it is told by name")
         until_settled(lab, "overlay", [PAIR])
-        until_well(lab)
+        until_healthy(lab)
     assert ("overlay", "backup") not in watch.seen, "the other end followed an old decision"
     assert ("backup", "backup") not in watch.seen
-    assert watch.apart_s < MOMENT_S
+    assert watch.disagreed_s < MAX_DISAGREEMENT_S
     assert not since.moves(PAIR)
 
 
 def test_agent_with_lost_state_gets_current_assignment_and_is_reported(lab: Lab) -> None:
     move(lab, "backup")
-    since = Since(lab)
-    with Watch(lab) as watch:
+    since = HistorySince(lab)
+    with PathWatcher(lab) as watch:
         _power_off(lab, "pi1")
         shutil.rmtree(lab["pi1"].directory / "agent-state")
         lab.boot_host("pi1")
         until(lambda: since.events("fencing", "its saved state is lost", "pi1"), "it is told by name")
         until_settled(lab, "backup", [PAIR])
         until(lambda: node(lab, "pi1")["liveness"]["state"] == "fresh", "it reports again")
-    assert watch.apart_s < MOMENT_S
+    assert watch.disagreed_s < MAX_DISAGREEMENT_S
     assert ("overlay", "overlay") not in watch.seen
     assert not since.moves(PAIR)
     assert fleet(lab)["observer"]["state"] == "connected"

@@ -5,7 +5,17 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from vagus_lab.fleet import SHARED_KERNEL, VPS, fleet, pair, problem, settled_on, state, until, until_well
+from vagus_lab.fleet import (
+    SHARED_KERNEL,
+    VPS,
+    describe_state,
+    fleet,
+    pair,
+    post_expecting_error,
+    settled_on,
+    until,
+    until_healthy,
+)
 from vagus_lab.harness import HostSpec, Lab, TcpStream, services
 
 SPECS = (VPS, HostSpec("pi1", "tokyo"))
@@ -13,17 +23,17 @@ FIX = "ufw allow in on wg0"
 
 
 def test_a_backup_behind_ufw_is_not_proven() -> None:
-    services.need("ufw", "ufw")
+    services.require_program("ufw", "ufw")
     with Lab(SPECS, controller=SHARED_KERNEL) as lab:
-        own = lab["pi1"].directory / "ufw"
+        config_dir = lab["pi1"].directory / "ufw"
         rules = "ufw logging off; ufw allow in on tailscale0; ufw allow 5180,41641,51820/udp; ufw --force enable"
         # iptables cannot share its table with the lab's copy of Tailscale's rules.
-        script = f"cp -a /etc/ufw {own}; mount --bind {own} /etc/ufw; nft delete table ip filter; {rules}"
+        script = f"cp -a /etc/ufw {config_dir}; mount --bind {config_dir} /etc/ufw; nft delete table ip filter; {rules}"
         lab["pi1"].run(["sh", "-ec", script], timeout_s=120)
         lab.start_broker()
         lab.start_controller()
         lab.start_agents()
-        until_well(lab)
+        until_healthy(lab)
 
         def backup() -> Any:
             return pair(lab, "pi1", "vps")["paths"][1]
@@ -32,20 +42,28 @@ def test_a_backup_behind_ufw_is_not_proven() -> None:
             return backup()["verdict"]["state"] == "blocked" and f"on pi1: {FIX}" in backup()["verdict"]["reason"]
 
         with TcpStream(lab, "vps", "pi1", interval_s=0.25) as stream:
-            until(is_named, lambda: state(lab))
+            until(is_named, lambda: describe_state(lab))
             assert not backup()["proven"]
-            assert problem(lab, "/api/v1/drills", {"scope": "pair", "target": "pi1--vps", "reason": "test"})[0] == 409
-            until(lambda: "blocked" in [one["cause"]["state"] for one in fleet(lab)["incidents"]], lambda: state(lab))
+            assert (
+                post_expecting_error(lab, "/api/v1/drills", {"scope": "pair", "target": "pi1--vps", "reason": "test"})[
+                    0
+                ]
+                == 409
+            )
+            until(
+                lambda: "blocked" in [entry["cause"]["state"] for entry in fleet(lab)["incidents"]],
+                lambda: describe_state(lab),
+            )
             for name in lab.hosts:
-                found = remedies(lab, name)
-                assert found["ports-blocked"] == f"on pi1: {FIX}"
-                assert "standby-unproven" in found
+                by_code = remedies(lab, name)
+                assert by_code["ports-blocked"] == f"on pi1: {FIX}"
+                assert "standby-unproven" in by_code
 
             lab.cut("overlay")
             route = ["ip", "route", "get", lab["pi1"].service]
-            until(lambda: " dev wg0 " in lab["vps"].run(route).stdout and is_named(), lambda: state(lab))
+            until(lambda: " dev wg0 " in lab["vps"].run(route).stdout and is_named(), lambda: describe_state(lab))
             lab["pi1"].run(FIX.split())
-            until(lambda: backup()["proven"] and settled_on(lab, "backup"), lambda: state(lab))
+            until(lambda: backup()["proven"] and settled_on(lab, "backup"), lambda: describe_state(lab))
             assert "ports-blocked" not in remedies(lab, "pi1")
             assert stream.alive
             assert stream.connections() == 1
@@ -54,5 +72,5 @@ def test_a_backup_behind_ufw_is_not_proven() -> None:
 def remedies(lab: Lab, name: str) -> dict[str, str]:
     argv = [*services.command("vagus-agent"), "doctor", "--json", "--config", str(lab[name].directory / "agent.toml")]
     findings = json.loads(lab[name].run(argv, check=False, timeout_s=120).stdout)["findings"]
-    assert any(one["subject"] == "broker" and one["state"] == "ok" for one in findings)
-    return {one["code"]: one["remedy"] for one in findings}
+    assert any(entry["subject"] == "broker" and entry["state"] == "ok" for entry in findings)
+    return {entry["code"]: entry["remedy"] for entry in findings}

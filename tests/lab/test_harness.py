@@ -31,39 +31,39 @@ def shared() -> Iterator[Lab]:
 @pytest.fixture
 def lab(shared: Lab) -> Iterator[Lab]:
     yield shared
-    shared.mend("overlay")
+    shared.restore("overlay")
 
 
 def processes_of(directory: Path) -> list[str]:
     """Return the command lines of all processes on this machine that mention `directory`."""
-    found = []
+    lines = []
     for entry in Path("/proc").glob("[0-9]*/cmdline"):
         try:
             line = entry.read_bytes().replace(b"\0", b" ").decode()
         except OSError:
             continue
         if directory.name in line:
-            found.append(line)
-    return found
+            lines.append(line)
+    return lines
 
 
 def test_lab_counts_packets_that_leave_a_host_unencrypted(lab: Lab) -> None:
     before = lab.leaks()
     assert lab["pi1"].ping(lab["pi2"].service).answered == 3
     assert lab.leaks() == before
-    for nobody in ("10.118.0.99", "fd76::99"):
-        lab["pi1"].ping(nobody, timeout_s=0.1)
+    for unassigned in ("10.118.0.99", "fd76::99"):
+        lab["pi1"].ping(unassigned, timeout_s=0.1)
     assert lab.leaks() == before + 6
 
 
 def test_cut_drops_packets_silently_and_only_on_the_chosen_link(lab: Lab) -> None:
-    one, two, three = lab["pi1"], lab["pi2"], lab["vps"]
+    pi1, pi2, vps = lab["pi1"], lab["pi2"], lab["vps"]
     lab.cut("overlay", "pi1", "pi2")
-    for address in (two.service, two.service6):
-        pings = one.ping(address, timeout_s=0.3)
+    for address in (pi2.service, pi2.service6):
+        pings = pi1.ping(address, timeout_s=0.3)
         assert (pings.answered, pings.errors) == (0, [])
-    assert one.ping(three.service).answered == 3
-    assert one.ping(two.backup).answered == 3
+    assert pi1.ping(vps.service).answered == 3
+    assert pi1.ping(pi2.backup).answered == 3
 
 
 def packets_sent(lab: Lab, name: str) -> int:
@@ -73,29 +73,29 @@ def packets_sent(lab: Lab, name: str) -> int:
 
 
 def test_every_udp_stream_measures_a_fleet_wide_cut(lab: Lab) -> None:
-    with UdpStream(lab, "pi1", "pi2") as one, UdpStream(lab, "vps", "pi1", ipv6=True) as two:
-        at = lab.cut("overlay")
+    with UdpStream(lab, "pi1", "pi2") as udp4, UdpStream(lab, "vps", "pi1", ipv6=True) as udp6:
+        cut_at = lab.cut("overlay")
         before = {name: packets_sent(lab, name) for name in ("pi1", "vps")}
         time.sleep(0.3)
         # A sender that gets no CPU during the cut would catch up afterwards and lose nothing.
         until(lambda: all(packets_sent(lab, name) > sent + 60 for name, sent in before.items()), "both hosts send")
-        mended = lab.mend("overlay")
-        for stream in (one, two):
-            until(lambda stream=stream: stream.arrivals()[-1].sent > mended, "it goes on")
-        for stream in (one, two):
-            assert stream.gap(at).seconds > 0.25
-            assert stream.gap(at).lost > 40
-            assert stream.lost_s(at) > 0.2
+        restored_at = lab.restore("overlay")
+        for stream in (udp4, udp6):
+            until(lambda stream=stream: stream.arrivals()[-1].sent > restored_at, "it goes on")
+        for stream in (udp4, udp6):
+            assert stream.gap(cut_at).seconds > 0.25
+            assert stream.gap(cut_at).lost > 40
+            assert stream.lost_s(cut_at) > 0.2
 
 
 def test_one_way_cut_drops_one_direction(lab: Lab) -> None:
-    with UdpStream(lab, "pi1", "pi2") as there, UdpStream(lab, "pi2", "pi1") as back:
-        at = lab.cut("overlay", "pi1", "pi2", one_way=True)
+    with UdpStream(lab, "pi1", "pi2") as forward, UdpStream(lab, "pi2", "pi1") as reverse:
+        cut_at = lab.cut("overlay", "pi1", "pi2", one_way=True)
         time.sleep(0.4)
         until = time.monotonic()
         time.sleep(0.5)
-        assert there.gap(at, until).seconds > 0.3
-        assert back.gap(at, until).lost == 0
+        assert forward.gap(cut_at, until).seconds > 0.3
+        assert reverse.gap(cut_at, until).lost == 0
 
 
 def test_simulated_loss_drops_the_configured_share_of_packets(lab: Lab) -> None:
@@ -131,22 +131,26 @@ def test_etcd_watch_detects_a_frozen_member(lab: Lab) -> None:
     lab.start_etcd()
     with EtcdWatch(lab) as watch:
         until(
-            lambda: {one.member for one in watch.readings() if one.read_s is not None} == {"pi1", "pi2", "vps"},
+            lambda: (
+                {reading.member for reading in watch.readings() if reading.read_s is not None} == {"pi1", "pi2", "vps"}
+            ),
             "every member answers",
         )
 
         def latest_leaders() -> set[str]:
-            return set({one.member: one.leader for one in watch.readings()}.values())
+            return set({reading.member: reading.leader for reading in watch.readings()}.values())
 
         # With etcd's default timers, a busy machine may cause an election at any time.
-        until(lambda: len(found := latest_leaders()) == 1 and found.isdisjoint({"", "0"}), "all name the same leader")
+        until(
+            lambda: len(leaders := latest_leaders()) == 1 and leaders.isdisjoint({"", "0"}), "all name the same leader"
+        )
         frozen = time.monotonic()
         lab.fault("etcd-freeze", "pi1")
         # If pi1 was the leader, reads on the other members also fail during the election.
-        until(lambda: "pi1" in {one.member for one in watch.failed_reads(frozen)}, "the silence of pi1 is seen")
+        until(lambda: "pi1" in {reading.member for reading in watch.failed_reads(frozen)}, "the silence of pi1 is seen")
 
 
-WRONG_FAULTS = (
+INVALID_FAULTS = (
     (("overlay-kut",), "no fault"),
     (("host-kill",), "usage"),
     (("overlay-cut", "pi9"), "no host"),
@@ -154,10 +158,10 @@ WRONG_FAULTS = (
 )
 
 
-@pytest.mark.parametrize(("words", "answer"), WRONG_FAULTS)
-def test_invalid_fault_command_raises_a_helpful_error(lab: Lab, words: tuple[str, ...], answer: str) -> None:
-    with pytest.raises(LabError, match=answer):
-        lab.fault(*words)
+@pytest.mark.parametrize(("args", "message"), INVALID_FAULTS)
+def test_invalid_fault_command_raises_a_helpful_error(lab: Lab, args: tuple[str, ...], message: str) -> None:
+    with pytest.raises(LabError, match=message):
+        lab.fault(*args)
 
 
 _VICTIM = """

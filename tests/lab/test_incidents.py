@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from vagus_lab.fleet import FOUR, healed, holds, running, until
+from vagus_lab.fleet import FOUR_HOSTS, assert_holds, healthy_fleet, running_fleet, until
 from vagus_lab.harness import Lab
 from vagus_lab.harness.hosts import HERE
 
@@ -24,83 +24,87 @@ CHANNEL = {"name": "ops", "url": f"json://127.0.0.1:{PORT}/hook", "severities": 
 
 @pytest.fixture(scope="module")
 def shared() -> Iterator[Lab]:
-    with running(FOUR, controller={"http": {"url": URL}, "notify": {"channel": [CHANNEL]}}) as lab:
-        host = lab.the("controller")
+    with running_fleet(FOUR_HOSTS, controller={"http": {"url": URL}, "notify": {"channel": [CHANNEL]}}) as lab:
+        host = lab.host_with_role("controller")
         host.python(HERE / "webhook.py", PORT, host.directory / "told", name="hook")
-        until(lambda: host.listens(PORT), "the web hook listens")
+        until(lambda: host.is_listening(PORT), "the web hook listens")
         yield lab
 
 
 @pytest.fixture
 def lab(shared: Lab) -> Iterator[Lab]:
-    with healed(shared) as lab:
+    with healthy_fleet(shared) as lab:
         until(lambda: not critical(lab), lambda: f"no incident is left: {critical(lab)}")
         yield lab
 
 
 def critical(lab: Lab) -> list[Any]:
-    return [each for each in lab.api("/api/v1/incidents") if each["severity"] == "critical"]
+    return [entry for entry in lab.api("/api/v1/incidents") if entry["severity"] == "critical"]
 
 
-def told(lab: Lab) -> list[str]:
-    file = lab.the("controller").directory / "told"
+def notification_titles(lab: Lab) -> list[str]:
+    file = lab.host_with_role("controller").directory / "told"
     lines = file.read_text().splitlines() if file.exists() else []
     return [json.loads(line)["title"] for line in lines]
 
 
-def the_one(lab: Lab) -> Any:
+def first_critical(lab: Lab) -> Any:
     return until(lambda: critical(lab), "an incident")[0]
 
 
-def stays_alone(lab: Lab, number: int, seconds: float) -> None:
+def assert_only_critical(lab: Lab, number: int, seconds: float) -> None:
     """Assert that incident `number` stays open for `seconds` and that no other incident becomes critical."""
 
-    def alone() -> bool:
-        every = lab.api("/api/v1/incidents")
-        assert number in {each["id"] for each in every}, every
-        assert {each["id"] for each in every if each["severity"] == "critical"} <= {number}, every
+    def is_only_critical() -> bool:
+        incidents = lab.api("/api/v1/incidents")
+        assert number in {entry["id"] for entry in incidents}, incidents
+        assert {entry["id"] for entry in incidents if entry["severity"] == "critical"} <= {number}, incidents
         return True
 
-    holds(alone, seconds, "")
+    assert_holds(is_only_critical, seconds, "")
 
 
 def test_killed_node_stays_one_incident_across_controller_crash(lab: Lab) -> None:
-    before = len(told(lab))
+    before = len(notification_titles(lab))
     lab.kill_host("pi3")
-    found = the_one(lab)
-    assert (found["cause"]["kind"], found["cause"]["target"]) == ("liveness", "pi3")
+    incident = first_critical(lab)
+    assert (incident["cause"]["kind"], incident["cause"]["target"]) == ("liveness", "pi3")
     until(
         lambda: (
-            {"pi3", "pi1--pi3/overlay", "pi2--pi3/backup"} <= {each["subject"] for each in the_one(lab)["troubles"]}
+            {"pi3", "pi1--pi3/overlay", "pi2--pi3/backup"}
+            <= {entry["subject"] for entry in first_critical(lab)["troubles"]}
         ),
         "its links are in it",
     )
-    until(lambda: told(lab)[before:], "it is told")
+    until(lambda: notification_titles(lab)[before:], "it is told")
     lab.kill_controller()
     lab.start_controller()
     until(lambda: critical(lab), "the controller knows it still")
-    stays_alone(lab, found["id"], 15)
+    assert_only_critical(lab, incident["id"], 15)
     # If the controller was killed before it recorded the delivery on disk, it sends the notification again.
-    assert told(lab)[before:] in (["[lab] critical: pi3 is down"] * times for times in (1, 2))
-    before = len(told(lab))
+    assert notification_titles(lab)[before:] in (["[lab] critical: pi3 is down"] * times for times in (1, 2))
+    before = len(notification_titles(lab))
     lab.boot_host("pi3")
-    until(lambda: told(lab)[before:], lambda: f"its return is told: {told(lab)} {critical(lab)}")
-    assert told(lab)[-1].startswith("[lab] over after ")
-    assert told(lab)[-1].endswith(": pi3 is down")
+    until(
+        lambda: notification_titles(lab)[before:],
+        lambda: f"its return is told: {notification_titles(lab)} {critical(lab)}",
+    )
+    assert notification_titles(lab)[-1].startswith("[lab] over after ")
+    assert notification_titles(lab)[-1].endswith(": pi3 is down")
 
 
 def test_fleet_wide_overlay_cut_is_one_warning_without_notification(lab: Lab) -> None:
     """The incident is only a warning, because traffic has moved to the backup."""
-    before = len(told(lab))
+    before = len(notification_titles(lab))
     lab.cut("overlay")
 
-    def cut() -> list[Any]:
+    def overlay_incidents() -> list[Any]:
         cause = {"kind": "link", "scope": "fleet", "target": "", "path": "overlay"}
-        return [each for each in lab.api("/api/v1/incidents") if cause.items() <= each["cause"].items()]
+        return [entry for entry in lab.api("/api/v1/incidents") if cause.items() <= entry["cause"].items()]
 
-    [found] = until(cut, "an incident")
-    assert found["severity"] == "warning"
-    holds(lambda: not critical(lab), 10, "nothing is critical")
-    now = lab.api(f"/api/v1/incidents/{found['id']}")
-    assert now["did"] == "moved 6 pairs to backup", now
-    assert told(lab)[before:] == []
+    [incident] = until(overlay_incidents, "an incident")
+    assert incident["severity"] == "warning"
+    assert_holds(lambda: not critical(lab), 10, "nothing is critical")
+    latest = lab.api(f"/api/v1/incidents/{incident['id']}")
+    assert latest["did"] == "moved 6 pairs to backup", latest
+    assert notification_titles(lab)[before:] == []

@@ -6,7 +6,7 @@ import sys
 from dataclasses import replace
 from pathlib import Path
 
-from vagus_lab.fleet import SHARED_KERNEL, VPS, pair, state, until, until_settled, until_well
+from vagus_lab.fleet import SHARED_KERNEL, VPS, describe_state, pair, until, until_healthy, until_settled
 from vagus_lab.harness import HostSpec
 from vagus_lab.harness.homes import HomesLab
 from vagus_lab.harness.routers import CARRIER_GRADE, RouterSpec
@@ -23,9 +23,9 @@ def drop(lab: HomesLab, site: str, device: str, condition: str) -> None:
 
 
 def endpoint(lab: HomesLab, name: str, peer: str) -> str:
-    shown = lab[name].run(["wg", "show", lab.interfaces["backup"], "endpoints"]).stdout
-    found = dict(line.split() for line in shown.splitlines())[lab[peer].key["backup"].public]
-    return found.rpartition(":")[0].strip("[]")
+    output = lab[name].run(["wg", "show", lab.interfaces["backup"], "endpoints"]).stdout
+    address = dict(line.split() for line in output.splitlines())[lab[peer].key["backup"].public]
+    return address.rpartition(":")[0].strip("[]")
 
 
 def failing_addresses(lab: HomesLab, name: str) -> list[str]:
@@ -46,16 +46,19 @@ def test_backup_is_proven_only_if_it_carries_full_size_packets() -> None:
         lab.start_broker()
         lab.start_controller()
         lab.start_agents()
-        until_well(lab)
+        until_healthy(lab)
 
         lab.cut("overlay")
         until_settled(lab, "backup")
         until(lambda: endpoint(lab, "vps", "pi-pppoe") == lab["pi-pppoe"].underlay6, "PPPoE carries the backup's IPv6")
         for name in lab.hosts:
-            until(lambda name=name: not failing_addresses(lab, name), lambda: state(lab))
+            until(lambda name=name: not failing_addresses(lab, name), lambda: describe_state(lab))
         assert lab.transports()["pi-lte", "pi-pppoe"] == "relayed"
 
         # A full-size packet needs 1340 bytes on this line, so vagus must detect an MTU of one byte less.
         drop(lab, "lte", "wan0", "meta length > 1339")
-        until(lambda: pair(lab, "pi-lte", "vps")["paths"][1]["verdict"]["state"] == "black-hole", lambda: state(lab))
+        until(
+            lambda: pair(lab, "pi-lte", "vps")["paths"][1]["verdict"]["state"] == "black-hole",
+            lambda: describe_state(lab),
+        )
         assert not pair(lab, "pi-lte", "vps")["paths"][1]["proven"]

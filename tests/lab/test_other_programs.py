@@ -7,14 +7,24 @@ from typing import Any
 
 import pytest
 
-from vagus_lab.fleet import SHARED_KERNEL, Since, fleet, holds, pair, state, until, until_well, verdict
+from vagus_lab.fleet import (
+    SHARED_KERNEL,
+    HistorySince,
+    assert_holds,
+    describe_state,
+    fleet,
+    pair,
+    until,
+    until_healthy,
+    verdict,
+)
 from vagus_lab.harness import HostSpec, TcpStream, services
 from vagus_lab.harness.homes import HomesLab
 from vagus_lab.harness.hosts import INTERNET, tunnel_keys
 from vagus_lab.harness.routers import RouterSpec
 
 SPECS = (HostSpec("vps", "cloud", {"broker", "controller"}), HostSpec("pi1", "home"), HostSpec("pi2", "home"))
-MADE = """ip rule; ip -6 rule; ip -br address show lo; ip -br address show wg-vagus scope global
+NETWORK_STATE_SCRIPT = """ip rule; ip -6 rule; ip -br address show lo; ip -br address show wg-vagus scope global
 ip link show wg-vagus | grep -o 'mtu [0-9]*'; ip route show dev wg-vagus; ip route show table 5180
 ip -6 route show table 5180; wg show wg-vagus public-key; wg show wg-vagus peers; nft list tables netdev"""
 
@@ -25,7 +35,7 @@ def home() -> Iterator[HomesLab]:
         lab.start_broker()
         lab.start_controller()
         lab.start_agents()
-        until_well(lab)
+        until_healthy(lab)
         yield lab
 
 
@@ -33,12 +43,14 @@ def sh(lab: HomesLab, script: str, name: str = "pi1") -> str:
     return lab[name].run(["sh", "-ec", script]).stdout
 
 
-def made(lab: HomesLab, name: str = "pi1") -> list[str]:
-    return sorted(lab[name].run(["sh", "-c", MADE], check=False).stdout.splitlines())
+def network_state(lab: HomesLab, name: str = "pi1") -> list[str]:
+    return sorted(lab[name].run(["sh", "-c", NETWORK_STATE_SCRIPT], check=False).stdout.splitlines())
 
 
 def reaches(lab: HomesLab) -> bool:
-    return all(lab["pi1"].ping(to, timeout_s=1.0).answered for to in (lab["pi2"].service, lab["pi2"].service6))
+    return all(
+        lab["pi1"].ping(address, timeout_s=1.0).answered for address in (lab["pi2"].service, lab["pi2"].service6)
+    )
 
 
 def links(lab: HomesLab) -> list[Any]:
@@ -47,7 +59,7 @@ def links(lab: HomesLab) -> list[Any]:
 
 
 def until_no_finding(lab: HomesLab) -> None:
-    until(lambda: all(one["state"] == "up" and not one.get("obstacles") for one in links(lab)), lambda: links(lab))
+    until(lambda: all(link["state"] == "up" and not link.get("obstacles") for link in links(lab)), lambda: links(lab))
 
 
 def test_traffic_bypasses_full_tunnel_vpn_and_diversion_is_critical(home: HomesLab) -> None:
@@ -61,11 +73,11 @@ def test_traffic_bypasses_full_tunnel_vpn_and_diversion_is_critical(home: HomesL
     # This VPN leads nowhere, so route the VPS around it to keep the broker reachable.
     sh(home, f"ip route add {home['vps'].underlay} $(ip route show default | cut -d' ' -f2-5)")
     up, down = (f"wg-quick {action} {conf} >/dev/null 2>&1 </dev/null" for action in ("up", "down"))
-    before, since = made(home), Since(home)
+    before, since = network_state(home), HistorySince(home)
     with TcpStream(home, "pi1", "pi2", interval_s=0.25) as stream:
         for script in (up, f"{down}; {up}"):
             sh(home, script)
-            until(lambda: reaches(home), lambda: made(home))
+            until(lambda: reaches(home), lambda: network_state(home))
         until(lambda: since.events("drift", "full-tunnel VPN", "pi1"), "an event")
 
         sh(home, f"ip -6 rule add pref 100 to {peer.service6} lookup 51820")
@@ -83,16 +95,16 @@ def test_traffic_bypasses_full_tunnel_vpn_and_diversion_is_critical(home: HomesL
         sh(home, f"ip route add {peer.service} via {peer.underlay} table 77; ip rule add pref 99 lookup 77")
         sh(home, f"nft insert rule inet firewall input ip saddr {home['pi1'].service} accept", "pi2")
         until(lambda: links(home)[0].get("obstacles") == ["rule-before-ours"], lambda: links(home))
-        holds(lambda: not links(home)[0].get("diverted_to"), 12.0, "a detour is not diverted")
+        assert_holds(lambda: not links(home)[0].get("diverted_to"), 12.0, "a detour is not diverted")
         sh(home, "ip rule del pref 99")
         until_no_finding(home)
         assert stream.alive
-    assert made(home) == before
-    assert not since.moves(), state(home)
+    assert network_state(home) == before
+    assert not since.moves(), describe_state(home)
 
 
 @pytest.mark.parametrize(
-    ("name", "damage", "named"),
+    ("name", "damage", "expected"),
     [
         ("pi1", "for v in 4 6; do ip -$v rule del pref 5180; ip -$v rule del pref 5190; done", "rule 5190"),
         ("pi1", "ip route del $(ip route show root 240.0.0.0/4)", "relay route"),
@@ -104,12 +116,12 @@ def test_traffic_bypasses_full_tunnel_vpn_and_diversion_is_critical(home: HomesL
     ids=["networkd", "relay route", "peer", "firewall reload", "NetworkManager", "interface"],
 )
 def test_agent_restores_network_state_removed_by_other_programs(
-    home: HomesLab, name: str, damage: str, named: str
+    home: HomesLab, name: str, damage: str, expected: str
 ) -> None:
-    before, since = made(home, name), Since(home)
+    before, since = network_state(home, name), HistorySince(home)
     sh(home, damage, name)
-    until(lambda: made(home, name) == before, lambda: set(before) ^ set(made(home, name)))
-    until(lambda: since.events("drift", named, name), lambda: since.events("drift"))
+    until(lambda: network_state(home, name) == before, lambda: set(before) ^ set(network_state(home, name)))
+    until(lambda: since.events("drift", expected, name), lambda: since.events("drift"))
     until(lambda: reaches(home) and home["pi1"].ping(home["pi2"].backup, timeout_s=1.0).answered, "traffic")
     until_no_finding(home)
 

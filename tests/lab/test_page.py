@@ -13,16 +13,27 @@ import pytest
 from playwright.sync_api import Browser, BrowserContext, Locator, Page, ViewportSize, expect
 
 from vagus_lab.chromium import chromium
-from vagus_lab.fleet import PATIENCE_S, Since, ends_go, holds, pair, pair_name, pairs, state, until, until_settled
+from vagus_lab.fleet import (
+    DEFAULT_TIMEOUT_S,
+    HistorySince,
+    assert_holds,
+    both_ends_use,
+    describe_state,
+    pair,
+    pair_name,
+    pairs,
+    until,
+    until_settled,
+)
 from vagus_lab.harness import Lab, TcpStream, UdpStream
 from vagus_lab.harness.hosts import INTERFACE, PathName
 from vagus_lab.harness.services import HTTP_PORT
 
 PAIR = ("pi1", "pi2")
 NAME = pair_name(*PAIR)
-DESK = ViewportSize(width=1280, height=900)
-PATIENCE_MS = PATIENCE_S * 1000
-expect.set_options(timeout=PATIENCE_MS)
+DESKTOP = ViewportSize(width=1280, height=900)
+TIMEOUT_MS = DEFAULT_TIMEOUT_S * 1000
+expect.set_options(timeout=TIMEOUT_MS)
 
 
 @pytest.fixture(scope="module")
@@ -34,7 +45,7 @@ def browser() -> Iterator[Browser]:
 @pytest.fixture
 def url(lab: Lab) -> Iterator[str]:
     """Yield the URL of the web page, through a forwarded port that a test can close."""
-    url = lab.publish(lab.the("controller"), HTTP_PORT)
+    url = lab.publish(lab.host_with_role("controller"), HTTP_PORT)
     yield url
     lab.unpublish(url)
 
@@ -42,14 +53,16 @@ def url(lab: Lab) -> Iterator[str]:
 @pytest.fixture
 def context(browser: Browser, url: str) -> Iterator[BrowserContext]:
     """Yield a signed-out browser context. Fail the test on any script error or request to an external host."""
-    context = browser.new_context(viewport=DESK, reduced_motion="reduce")
-    context.set_default_timeout(PATIENCE_MS)
-    wrong: list[str] = []
-    context.on("weberror", lambda error: wrong.append(str(error.error)))
-    context.on("request", lambda one: None if one.url.startswith("http://127.0.0.1:") else wrong.append(one.url))
+    context = browser.new_context(viewport=DESKTOP, reduced_motion="reduce")
+    context.set_default_timeout(TIMEOUT_MS)
+    errors: list[str] = []
+    context.on("weberror", lambda error: errors.append(str(error.error)))
+    context.on(
+        "request", lambda request: None if request.url.startswith("http://127.0.0.1:") else errors.append(request.url)
+    )
     yield context
     context.close()
-    assert wrong == []
+    assert errors == []
 
 
 @pytest.fixture
@@ -58,7 +71,7 @@ def page(context: BrowserContext, lab: Lab, url: str) -> Page:
     page = context.new_page()
     page.goto(url + "/login")
     sign_in(page, "operator", lab.password)
-    arrived(page)
+    wait_for_content(page)
     return page
 
 
@@ -68,30 +81,30 @@ def sign_in(page: Page, user: str, password: str) -> None:
     page.get_by_role("button", name="Sign in").click()
 
 
-def arrived(page: Page) -> None:
+def wait_for_content(page: Page) -> None:
     page.wait_for_selector("#content:not([hidden])")
 
 
 def visit(page: Page, address: str) -> None:
     page.goto(address)
-    arrived(page)
+    wait_for_content(page)
 
 
-def confirm(dialog: Locator, words: str) -> None:
-    """Click the dialog's button labelled `words` until the dialog closes.
+def confirm(dialog: Locator, label: str) -> None:
+    """Click the dialog's button labelled `label` until the dialog closes.
 
     The controller may refuse a click, because on a busy machine a standby path is briefly unproven now and then.
     """
 
     def done() -> bool:
         if dialog.is_visible():
-            dialog.get_by_role("button", name=words, exact=True).click()
+            dialog.get_by_role("button", name=label, exact=True).click()
             dialog.page.wait_for_function(
                 "() => !document.querySelector('dialog[open]') || !document.querySelector('dialog .trouble').hidden"
             )
         return not dialog.is_visible()
 
-    until(done, lambda: f"{words}: {dialog.inner_text()}")
+    until(done, lambda: f"{label}: {dialog.inner_text()}")
 
 
 def cell(page: Page, path: PathName) -> Locator:
@@ -122,18 +135,21 @@ WATCH = """() => {
 
 
 def test_page_shows_dead_overlay_and_the_failover(lab: Lab, page: Page, capsys: pytest.CaptureFixture[str]) -> None:
-    since = Since(lab)
-    names = {pair_name(*one) for one in pairs(lab)}
+    since = HistorySince(lab)
+    names = {pair_name(*entry) for entry in pairs(lab)}
     expect(cell(page, "overlay")).to_have_attribute("data-carries", "yes")
     page.evaluate(WATCH)
     cut = lab.cut("overlay")
     cut_at = time.time() - (time.monotonic() - cut)
-    seen = until(lambda: found if set(found := page.evaluate("seen")) == names else None, lambda: f"seen: {state(lab)}")
+    seen = until(
+        lambda: seen_so_far if set(seen_so_far := page.evaluate("seen")) == names else None,
+        lambda: f"seen: {describe_state(lab)}",
+    )
     verdicts = {name: since.events("link", "down:", f"{name}/overlay")[0]["at"] for name in names}
-    late = max(seen[name] - verdicts[name] for name in names)
-    later = max(seen.values()) - cut_at
+    after_verdict_s = max(seen[name] - verdicts[name] for name in names)
+    after_cut_s = max(seen.values()) - cut_at
     with capsys.disabled():
-        print(f"\na dead overlay is seen {late:.2f} s after its verdict, {later:.2f} s after the cut")
+        print(f"\na dead overlay is seen {after_verdict_s:.2f} s after its verdict, {after_cut_s:.2f} s after the cut")
     expect(cell(page, "backup")).to_have_attribute("data-carries", "yes")
     expect(page.locator("#incidents")).to_contain_text("Overlay is dead everywhere")
     expect(page.locator("#ledger")).to_contain_text("failover")
@@ -143,56 +159,56 @@ def test_disconnected_page_warns_and_catches_up_without_reload(lab: Lab, page: P
     visit(page, url + "/events")
     fleet = page.context.new_page()
     visit(fleet, url + "/")
-    both = (page, fleet)
-    for each in both:
-        each.evaluate("window.stays = true")
-    since = Since(lab)
+    tabs = (page, fleet)
+    for tab in tabs:
+        tab.evaluate("window.stays = true")
+    since = HistorySince(lab)
     lab.unpublish(url)
     lab.cut("overlay", *PAIR)
     until_settled(lab, "backup", [PAIR])
     lost = re.compile(r"No connection to the controller for \d+ s: this data is old\.")
-    for each in both:
-        expect(alert(each)).to_contain_text(lost)
-        expect(each).to_have_title(re.compile(r"^\(old\) "))
+    for tab in tabs:
+        expect(alert(tab)).to_contain_text(lost)
+        expect(tab).to_have_title(re.compile(r"^\(old\) "))
     expect(cell(fleet, "overlay")).to_have_attribute("data-carries", "yes")
-    assert lab.publish(lab.the("controller"), HTTP_PORT, port=int(url.rpartition(":")[2])) == url
-    for each in both:
-        expect(alert(each)).to_have_count(0)
+    assert lab.publish(lab.host_with_role("controller"), HTTP_PORT, port=int(url.rpartition(":")[2])) == url
+    for tab in tabs:
+        expect(alert(tab)).to_have_count(0)
     expect(cell(fleet, "backup")).to_have_attribute("data-carries", "yes")
 
-    def shown(what: str) -> list[str]:
-        keys = f"[...document.querySelectorAll('#{what} > ol > li')].map(line => line.dataset.key)"
-        found: list[str] = page.evaluate(keys)
-        assert len(found) == len(set(found)), f"a line twice: {found}"
-        return found
+    def shown_keys(list_id: str) -> list[str]:
+        keys = f"[...document.querySelectorAll('#{list_id} > ol > li')].map(line => line.dataset.key)"
+        result: list[str] = page.evaluate(keys)
+        assert len(result) == len(set(result)), f"a line twice: {result}"
+        return result
 
     # Check only the newest 40 entries, because older ones do not fit on the first page.
     def missing() -> set[str]:
-        events = {str(one["id"]) for one in since.events()[-40:]} - set(shown("events"))
-        return events | {str(one["id"]) for one in since.ledger()[-40:]} - set(shown("ledger"))
+        events = {str(entry["id"]) for entry in since.events()[-40:]} - set(shown_keys("events"))
+        return events | {str(entry["id"]) for entry in since.ledger()[-40:]} - set(shown_keys("ledger"))
 
     assert ("failover", NAME) in since.moves()
     until(lambda: not missing(), lambda: f"not shown: {missing()}")
-    assert all(each.evaluate("window.stays") for each in both), "it was loaded anew"
+    assert all(tab.evaluate("window.stays") for tab in tabs), "it was loaded anew"
 
 
 def test_page_shows_how_long_ago_controller_lost_its_broker(lab: Lab, page: Page) -> None:
-    told = alert(page)
+    banner = alert(page)
     lost = re.compile(r"Controller lost its MQTT broker (\d+) s ago\. Automatic failover is off\.")
 
     def age() -> int:
-        found = lost.search(told.inner_text())
-        return int(found[1]) if found else 0
+        match = lost.search(banner.inner_text())
+        return int(match[1]) if match else 0
 
     lab.cut_controller()
     try:
-        expect(told).to_contain_text(lost)
+        expect(banner).to_contain_text(lost)
         expect(page.locator("#vitals")).to_contain_text("Lost its MQTT broker")
         first = age()
         until(lambda: age() > first, "its age grows")
     finally:
         lab.cut_controller(False)
-    expect(told).to_have_count(0)
+    expect(banner).to_have_count(0)
     expect(page.locator("#vitals")).to_contain_text("3 of 3 nodes reporting")
 
 
@@ -204,7 +220,7 @@ def packets(lab: Lab, path: PathName) -> int:
     return int(lab[PAIR[0]].run(["cat", file]).stdout)
 
 
-def goes_on(lab: Lab, path: PathName, tcp: TcpStream, udp: UdpStream) -> None:
+def until_traffic_flows(lab: Lab, path: PathName, tcp: TcpStream, udp: UdpStream) -> None:
     """Wait until both streams deliver new data and the interface of `path` carries it."""
     moved, before = time.monotonic(), packets(lab, path)
     until(lambda: tcp.receipts()[-1].sent > moved, "TCP goes on")
@@ -213,35 +229,37 @@ def goes_on(lab: Lab, path: PathName, tcp: TcpStream, udp: UdpStream) -> None:
 
 
 def test_switchover_and_failback_buttons_move_traffic_and_keep_connections(lab: Lab, page: Page, url: str) -> None:
-    since = Since(lab)
+    since = HistorySince(lab)
     visit(page, f"{url}/pairs/{NAME}")
-    ways: list[tuple[PathName, PathName, str, str, str]] = [
+    moves: list[tuple[PathName, PathName, str, str, str]] = [
         ("overlay", "backup", "Switch over to backup", "Switch over", "until an operator fails it back to overlay"),
         ("backup", "overlay", "Fail back to overlay", "Fail back", "Automatic failover then covers this pair again"),
     ]
     with TcpStream(lab, *PAIR) as tcp, UdpStream(lab, *PAIR, interval_s=0.02) as udp:
-        for left, taken, words, does, means in ways:
-            page.get_by_role("button", name=words).click()
-            dialog = page.get_by_role("dialog", name=f"{does} pi1 ↔ pi2 to {taken}")
-            expect(dialog).to_contain_text(f"Traffic between pi1 and pi2 leaves {left} and takes {taken}")
-            expect(dialog).to_contain_text(means)
-            assert ends_go(lab, left, [PAIR]), "it moved before anybody said yes"
-            dialog.get_by_label("Reason").fill(f"trying {taken}")
-            confirm(dialog, does)
-            until_settled(lab, taken, [PAIR])
-            goes_on(lab, taken, tcp, udp)
+        for old_path, new_path, label, action, explanation in moves:
+            page.get_by_role("button", name=label).click()
+            dialog = page.get_by_role("dialog", name=f"{action} pi1 ↔ pi2 to {new_path}")
+            expect(dialog).to_contain_text(f"Traffic between pi1 and pi2 leaves {old_path} and takes {new_path}")
+            expect(dialog).to_contain_text(explanation)
+            assert both_ends_use(lab, old_path, [PAIR]), "it moved before anybody said yes"
+            dialog.get_by_label("Reason").fill(f"trying {new_path}")
+            confirm(dialog, action)
+            until_settled(lab, new_path, [PAIR])
+            until_traffic_flows(lab, new_path, tcp, udp)
             expect(page.locator("#standing")).to_contain_text(
-                f"Actual path: pi1 sends by {taken}, pi2 sends by {taken}."
+                f"Actual path: pi1 sends by {new_path}, pi2 sends by {new_path}."
             )
         assert tcp.alive, tcp.ended()
         assert tcp.connections() == 1
-    asked = [(one["action"], one["reason"]) for one in since.ledger(subject=NAME) if one["who"] == "operator"]
-    assert asked == [("switchover", "trying backup"), ("failback", "trying overlay")]
+    commands = [
+        (entry["action"], entry["reason"]) for entry in since.ledger(subject=NAME) if entry["who"] == "operator"
+    ]
+    assert commands == [("switchover", "trying backup"), ("failback", "trying overlay")]
 
 
 def test_pause_button_blocks_failover_until_resume_is_clicked(lab: Lab, page: Page, url: str) -> None:
-    since = Since(lab)
-    mine = [one for one in pairs(lab) if "pi1" in one]
+    since = HistorySince(lab)
+    pi1_pairs = [entry for entry in pairs(lab) if "pi1" in entry]
     visit(page, f"{url}/nodes/pi1")
     page.get_by_role("button", name="Pause").click()
     dialog = page.get_by_role("dialog", name="Pause node pi1")
@@ -252,17 +270,20 @@ def test_pause_button_blocks_failover_until_resume_is_clicked(lab: Lab, page: Pa
     pauses = page.locator("#pauses li")
     expect(pauses).to_contain_text("Node pi1 is paused. New cabling. By operator; ends in 1")
     lab.cut("overlay", "pi1")
-    until(lambda: all(pair(lab, *one)["status"] == "waiting" for one in mine), lambda: f"they wait: {state(lab)}")
-    holds(lambda: ends_go(lab, "overlay", mine), 2.0, "a paused pair moved")
+    until(
+        lambda: all(pair(lab, *entry)["status"] == "waiting" for entry in pi1_pairs),
+        lambda: f"they wait: {describe_state(lab)}",
+    )
+    assert_holds(lambda: both_ends_use(lab, "overlay", pi1_pairs), 2.0, "a paused pair moved")
     expect(page.locator("#standing")).to_contain_text("Critical")
     expect(page.locator("#past")).to_contain_text("new cabling")
     pauses.get_by_role("button", name="Resume").click()
     confirm(page.get_by_role("dialog", name="Resume"), "Resume")
-    until_settled(lab, "backup", mine)
+    until_settled(lab, "backup", pi1_pairs)
     expect(pauses).to_have_count(0)
     expect(page.locator("#standing")).to_contain_text("traffic to 2 of 2 peers is on backup")
-    asked = [(one["action"], one["subject"]) for one in since.ledger() if one["who"] == "operator"]
-    assert asked == [("pause", "node pi1"), ("resume", "node pi1")]
+    commands = [(entry["action"], entry["subject"]) for entry in since.ledger() if entry["who"] == "operator"]
+    assert commands == [("pause", "node pi1"), ("resume", "node pi1")]
 
 
 # --- authentication and authorization --------------------------------------------------------------------------------
@@ -271,7 +292,7 @@ def test_pause_button_blocks_failover_until_resume_is_clicked(lab: Lab, page: Pa
 SWITCHOVER = {"pair": NAME, "path": "backup", "reason": "mischief"}
 
 
-class Elsewhere(http.server.BaseHTTPRequestHandler):
+class OtherOriginHandler(http.server.BaseHTTPRequestHandler):
     """Serves an empty page from another origin.
 
     Only the port differs, so browsers treat it as the same site and send the vagus cookies with its requests.
@@ -288,8 +309,8 @@ class Elsewhere(http.server.BaseHTTPRequestHandler):
 
 
 @pytest.fixture
-def elsewhere() -> Iterator[str]:
-    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Elsewhere) as server:
+def other_origin() -> Iterator[str]:
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), OtherOriginHandler) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         yield f"http://127.0.0.1:{server.server_port}/"
         server.shutdown()
@@ -313,27 +334,29 @@ FETCH = """([address, body]) => {
 }"""
 
 
-def test_cross_origin_page_cannot_act_with_the_session_cookie(lab: Lab, page: Page, url: str, elsewhere: str) -> None:
-    since = Since(lab)
+def test_cross_origin_page_cannot_act_with_the_session_cookie(
+    lab: Lab, page: Page, url: str, other_origin: str
+) -> None:
+    since = HistorySince(lab)
     order = json.dumps(SWITCHOVER | {"reason": "a=b"})
     for path, body in (("/api/v1/switchover", order), ("/logout", "a=b")):
         forger = page.context.new_page()
-        forger.goto(elsewhere)
+        forger.goto(other_origin)
         with forger.expect_response(url + path) as forged:
             forger.evaluate(FORGE, [url + path, body])
         assert "vagus_session=" in forged.value.request.all_headers()["cookie"], "no cookie went along: no test"
         assert forged.value.status == 403
     forger = page.context.new_page()
-    forger.goto(elsewhere)
+    forger.goto(other_origin)
     assert forger.evaluate(FETCH, [url + "/api/v1/switchover", order]) == "TypeError"
     assert not since.moves(PAIR)
-    assert ends_go(lab, "overlay", [PAIR])
+    assert both_ends_use(lab, "overlay", [PAIR])
     visit(page, url + "/events")  # The forged logout had no effect.
 
 
 def test_expired_session_shows_notice_and_sign_in_returns_to_same_page(lab: Lab, page: Page, url: str) -> None:
     visit(page, f"{url}/pairs/{NAME}")
-    host = lab.the("controller")
+    host = lab.host_with_role("controller")
     lab.process(host.name, "controller").stop()
     file = host.directory / "controller" / "sessions.json"
     notes = json.loads(file.read_text())

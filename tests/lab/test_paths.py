@@ -19,21 +19,21 @@ from vagus_agent.config import METERED_REPORT_FACTOR
 from vagus_lab.fleet import (
     FAILBACK_HOLD_S,
     REPORT_S,
-    THREE,
-    Since,
-    Wire,
+    THREE_HOSTS,
+    HistorySince,
+    LabMqttClient,
     agents,
+    describe_state,
     fleet,
     node,
     pair,
     pair_name,
     route,
-    running,
-    state,
+    running_fleet,
     until,
 )
 from vagus_lab.harness import HostSpec, Lab, TcpStream, UdpStream, hosts
-from vagus_lab.harness.hosts import INTERFACE, Host
+from vagus_lab.harness.hosts import INTERFACE, LabHost
 from vagus_lab.harness.services import FLEET, merge
 from vagus_protocol import topics
 
@@ -44,12 +44,12 @@ LAN, LAN6 = "192.168.30.0/24", "fd30::/64"
 FLUSH = {"steering": {"flush_conntrack": True}}
 
 
-def lte(host: Host) -> tuple[str, str]:
+def lte(host: LabHost) -> tuple[str, str]:
     """Return the host's IPv4 and IPv6 addresses in the metered LTE network."""
     return f"10.61.0.{host.number}", f"fd61::{host.number}"
 
 
-def behind(host: Host) -> list[str]:
+def prefixes_behind(host: LabHost) -> list[str]:
     return [LAN, LAN6] if host.name == "pi2" else []
 
 
@@ -58,7 +58,11 @@ def agent_settings(lab: Lab, name: str) -> dict[str, Any]:
     base = lab.agent_settings(lab[name])
     paths = [*base["paths"], {"name": "lte", "interface": "lte0", "metered": True, "networks": ["10.61.0.0/16"]}]
     peers = [
-        {**peer, "prefixes": behind(lab[peer["name"]]), "via": {**peer["via"], "lte": list(lte(lab[peer["name"]]))}}
+        {
+            **peer,
+            "prefixes": prefixes_behind(lab[peer["name"]]),
+            "via": {**peer["via"], "lte": list(lte(lab[peer["name"]]))},
+        }
         for peer in base["peers"]
     ]
     return {"paths": paths, "peers": peers}
@@ -72,30 +76,32 @@ def build_third_network(lab: Lab) -> None:
     for host in lab.hosts.values():
         conf = ["[Interface]", f"PrivateKey = {keys[host.name].private}", f"ListenPort = {PORT}", "FwMark = 0x80000"]
         for peer in lab.others(host):
-            allowed = [*lte(peer), peer.service, peer.service6, *behind(peer)]
+            allowed = [*lte(peer), peer.service, peer.service6, *prefixes_behind(peer)]
             conf += ["[Peer]", f"PublicKey = {keys[peer.name].public}", f"AllowedIPs = {', '.join(allowed)}"]
             conf += [f"Endpoint = {peer.underlay}:{PORT}"]
-        four, six = lte(host)
+        ipv4, ipv6 = lte(host)
         lines = [
             "n=0; until [ -S /run/wireguard/lte0.sock ]; do n=$((n+1)); [ $n -lt 500 ]; sleep 0.01; done",
             "wg setconf lte0 /dev/stdin <<'END'\n" + "\n".join(conf) + "\nEND",
-            f"ip addr add {four}/16 dev lte0",
-            f"ip addr add {six}/64 dev lte0 nodad",
+            f"ip addr add {ipv4}/16 dev lte0",
+            f"ip addr add {ipv6}/64 dev lte0 nodad",
             "ip link set lte0 mtu 1380 up",
         ]
         host.run(["sh", "-ec", "\n".join(lines)])
 
 
 @contextlib.contextmanager
-def machine_behind(lab: Lab, router: Host) -> Iterator[Host]:
+def machine_behind(lab: Lab, router: LabHost) -> Iterator[LabHost]:
     """Create a machine in the LAN behind `router`, and let the other hosts' tunnels carry traffic to that LAN."""
-    machine = Host(HostSpec("lan", agent=False), 99, lab.dir / "lan", None, hosts.tunnel_keys(2))
+    machine = LabHost(HostSpec("lan", agent=False), 99, lab.dir / "lan", None, hosts.tunnel_keys(2))
     machine.service, machine.service6 = "192.168.30.7", "fd30::7"
     machine.start()
     machine.ready()
     try:
-        wire = f"link add lan0 type veth peer name lan0 netns {machine.pid}"
-        subprocess.run(["nsenter", f"--net=/proc/{router.pid}/ns/net", "ip", *wire.split()], check=True, timeout=30)
+        veth_command = f"link add lan0 type veth peer name lan0 netns {machine.pid}"
+        subprocess.run(
+            ["nsenter", f"--net=/proc/{router.pid}/ns/net", "ip", *veth_command.split()], check=True, timeout=30
+        )
         for host, number in ((machine, 7), (router, 1)):
             host.run(["sysctl", "-qw", "net.ipv6.conf.lan0.accept_dad=0"])
             for command in (
@@ -117,14 +123,14 @@ def machine_behind(lab: Lab, router: Host) -> Iterator[Host]:
         machine.close()
 
 
-class Fleet:
+class FleetWithLan:
     """Adds the machine behind pi2 to the lab's hosts, so that `TcpStream` and `UdpStream` can look it up by name."""
 
-    def __init__(self, lab: Lab, machine: Host) -> None:
+    def __init__(self, lab: Lab, machine: LabHost) -> None:
         self.lab = lab
         self.machine = machine
 
-    def __getitem__(self, name: str) -> Host:
+    def __getitem__(self, name: str) -> LabHost:
         return self.machine if name == "lan" else self.lab[name]
 
     def tcp(self, a: str, b: str, *, ipv6: bool = False) -> TcpStream:
@@ -135,23 +141,23 @@ class Fleet:
 
 
 @pytest.fixture(scope="module")
-def whole() -> Iterator[Fleet]:
-    with running(THREE) as lab, machine_behind(lab, lab["pi2"]) as machine:
+def fleet_with_lan() -> Iterator[FleetWithLan]:
+    with running_fleet(THREE_HOSTS) as lab, machine_behind(lab, lab["pi2"]) as machine:
         build_third_network(lab)
         restart(lab, *agents(lab))
-        yield Fleet(lab, machine)
+        yield FleetWithLan(lab, machine)
 
 
 @pytest.fixture
-def three(whole: Fleet) -> Iterator[Fleet]:
+def three(fleet_with_lan: FleetWithLan) -> Iterator[FleetWithLan]:
     """Yield a healthy fleet. After the test, restore the links and check that no packet left a host unencrypted."""
-    until_well(whole.lab)
-    leaks = whole.lab.leaks()
-    yield whole
-    whole.lab.mend("overlay")
-    whole.lab.mend("backup")
-    until_well(whole.lab)
-    assert whole.lab.leaks() == leaks, "packets to service addresses left a host in the clear"
+    until_healthy(fleet_with_lan.lab)
+    leaks = fleet_with_lan.lab.leaks()
+    yield fleet_with_lan
+    fleet_with_lan.lab.restore("overlay")
+    fleet_with_lan.lab.restore("backup")
+    until_healthy(fleet_with_lan.lab)
+    assert fleet_with_lan.lab.leaks() == leaks, "packets to service addresses left a host in the clear"
 
 
 def restart(lab: Lab, *names: str, **settings: Any) -> None:
@@ -160,36 +166,36 @@ def restart(lab: Lab, *names: str, **settings: Any) -> None:
         lab.start_agents(name, settings=merge(merge(agent_settings(lab, name), FLUSH), settings))
 
 
-def until_well(lab: Lab) -> None:
-    def well() -> bool:
-        told = fleet(lab)
-        proven = [path["proven"] for one in told["pairs"] for path in one["paths"]]
+def until_healthy(lab: Lab) -> None:
+    def is_healthy() -> bool:
+        view = fleet(lab)
+        proven = [path["proven"] for entry in view["pairs"] for path in entry["paths"]]
         return (
-            told["observer"]["state"] == "connected"
-            and all(one["liveness"]["state"] == "fresh" for one in told["nodes"])
+            view["observer"]["state"] == "connected"
+            and all(entry["liveness"]["state"] == "fresh" for entry in view["nodes"])
             and len(proven) == 9
             and all(proven)
-            and all(one["observed"] == ["overlay", "overlay"] for one in told["pairs"])
+            and all(entry["observed"] == ["overlay", "overlay"] for entry in view["pairs"])
         )
 
     # This can be slow: a metered path that was down needs five idle probes to be up again.
-    until(well, lambda: state(lab))
+    until(is_healthy, lambda: describe_state(lab))
 
 
-def goes_by(lab: Lab, path: str) -> bool:
+def uses_path(lab: Lab, path: str) -> bool:
     """Return whether the controller and the kernels agree that the pair, and the LAN behind pi2, use `path`."""
-    one = pair(lab, *PAIR)
-    if one["observed"] != [path, path] or one["status"] not in ("settled", "held"):
+    entry = pair(lab, *PAIR)
+    if entry["observed"] != [path, path] or entry["status"] not in ("settled", "held"):
         return False
     devices = {*route(lab, "pi1", "pi2"), *route(lab, "pi2", "pi1")}
     for address in ("192.168.30.7", "fd30::7"):
-        found = json.loads(lab["pi1"].run(["ip", "-j", "route", "get", address]).stdout)
-        devices.add(found[0].get("dev", ""))
+        routes = json.loads(lab["pi1"].run(["ip", "-j", "route", "get", address]).stdout)
+        devices.add(routes[0].get("dev", ""))
     return devices == {DEVICE[path]}
 
 
-def test_lan_traffic_fails_over_three_paths_in_order_and_back_keeping_tcp(three: Fleet) -> None:
-    lab, since = three.lab, Since(three.lab)
+def test_lan_traffic_fails_over_three_paths_in_order_and_back_keeping_tcp(three: FleetWithLan) -> None:
+    lab, since = three.lab, HistorySince(three.lab)
     with (
         three.tcp("pi1", "lan") as inward,
         three.tcp("lan", "pi1") as outward,
@@ -199,34 +205,34 @@ def test_lan_traffic_fails_over_three_paths_in_order_and_back_keeping_tcp(three:
         streams = (inward, outward, inward6, plain)
 
         def until_on(path: str) -> None:
-            until(lambda: goes_by(lab, path), lambda: f"on {path}: {state(lab)}")
+            until(lambda: uses_path(lab, path), lambda: f"on {path}: {describe_state(lab)}")
             moved = time.monotonic()
-            until(lambda: all(one.receipts()[-1].sent > moved for one in streams), f"every stream goes on by {path}")
+            until(lambda: all(tcp.receipts()[-1].sent > moved for tcp in streams), f"every stream goes on by {path}")
 
         until_on("overlay")
         lab.cut("overlay", *PAIR)
         until_on("backup")
         lab.cut("backup", *PAIR)
         until_on("lte")
-        lab.mend("backup", *PAIR)
+        lab.restore("backup", *PAIR)
         until_on("backup")  # The primary path is still down.
-        lab.mend("overlay", *PAIR)
+        lab.restore("overlay", *PAIR)
         until_on("overlay")
         for stream in streams:
             assert stream.alive, stream.ended()
             assert stream.connections() == 1
     moves = [entry for entry in since.ledger(subject=pair_name(*PAIR)) if entry["action"] in ("failover", "failback")]
     assert [entry["action"] for entry in moves] == ["failover", "failover", "failover", "failback"]
-    back = moves[2]["reason"]
-    assert f"backup {wording.PROVEN_LONG_ENOUGH}" in back
-    assert back.endswith(f"{wording.PREFERRED_TO} lte")
-    assert float(back.partition(" for ")[2].partition(" s")[0]) >= FAILBACK_HOLD_S
+    reason = moves[2]["reason"]
+    assert f"backup {wording.PROVEN_LONG_ENOUGH}" in reason
+    assert reason.endswith(f"{wording.PREFERRED_TO} lte")
+    assert float(reason.partition(" for ")[2].partition(" s")[0]) >= FAILBACK_HOLD_S
 
 
-def test_forecast_names_firewall_rule_that_would_drop_lan_traffic_on_backup(three: Fleet) -> None:
+def test_forecast_names_firewall_rule_that_would_drop_lan_traffic_on_backup(three: FleetWithLan) -> None:
     def risks():
-        [scenario] = (each for each in three.lab.api("/api/v1/survival")["scenarios"] if each["name"] == "overlay")
-        return {each["code"]: each["text"] for each in scenario["risks"] if each["code"].startswith("forwarding")}
+        [scenario] = (entry for entry in three.lab.api("/api/v1/survival")["scenarios"] if entry["name"] == "overlay")
+        return {entry["code"]: entry["text"] for entry in scenario["risks"] if entry["code"].startswith("forwarding")}
 
     until(lambda: not risks(), risks)
     router, rule = three.lab["pi2"], ["FORWARD", "-i", DEVICE["backup"], "-j", "DROP"]
@@ -237,44 +243,44 @@ def test_forecast_names_firewall_rule_that_would_drop_lan_traffic_on_backup(thre
         router.run(["iptables", "-D", *rule])
 
 
-def test_api_reports_metered_path_with_its_longer_probe_interval(three: Fleet) -> None:
+def test_api_reports_metered_path_with_its_longer_probe_interval(three: FleetWithLan) -> None:
     paths = {path["path"]: path for path in pair(three.lab, *PAIR)["paths"]}
     assert (paths["lte"]["metered"], paths["lte"]["idle_interval_s"]) == (True, 5.0)
     assert not paths["backup"]["metered"]
 
 
 def test_node_reports_less_often_over_metered_path_and_stays_fresh(
-    three: Fleet,
+    three: FleetWithLan,
 ) -> None:
     lab = three.lab
     broker = {"host": lte(lab["vps"])[0], "port": 1883, "peer": "vps", "path": "lte"}
     restart(lab, "pi1", mqtt={"brokers": [broker]})
     topic = topics.node(FLEET, "pi1", "report")
     try:
-        until_well(lab)
-        with Wire(lab, "controller", topic) as wire:
-            until(lambda: len(wire.heard) >= 2, "two reports")
-            intervals = [json.loads(one.payload)["interval_s"] for one in wire.heard]
+        until_healthy(lab)
+        with LabMqttClient(lab, "controller", topic) as client:
+            until(lambda: len(client.received) >= 2, "two reports")
+            intervals = [json.loads(message.payload)["interval_s"] for message in client.received]
             assert intervals == [REPORT_S * METERED_REPORT_FACTOR] * len(intervals)
             assert node(lab, "pi1")["liveness"]["state"] == "fresh"
     finally:
         restart(lab, "pi1")
 
 
-def test_nat_entry_is_flushed_after_move_so_udp_stream_continues(three: Fleet) -> None:
+def test_nat_entry_is_flushed_after_move_so_udp_stream_continues(three: FleetWithLan) -> None:
     lab, pi2 = three.lab, three.lab["pi2"]
     rules = [f"oifname {DEVICE[path]} ip saddr {LAN} snat to {pi2.tunnel_addresses(path)[0]}" for path in INTERFACE]
     chain = "type nat hook postrouting priority srcnat;"
     nat = "\n".join(["table ip nat-by-path {", "chain post {", chain, *rules, "}", "}"])
     pi2.run(["nft", "-f", "-"], input=nat)
     try:
-        since = Since(lab)
+        since = HistorySince(lab)
         with three.udp("lan", "pi1") as stream:
             for path, cut in (("backup", True), ("overlay", False)):
-                (lab.cut if cut else lab.mend)("overlay", *PAIR)
-                until(lambda path=path: goes_by(lab, path), lambda path=path: f"on {path}: {state(lab)}")
-                told = f"pi1 goes via {path}: a NAT entry was flushed"
-                until(lambda told=told: since.events("steering", told), told)
+                (lab.cut if cut else lab.restore)("overlay", *PAIR)
+                until(lambda path=path: uses_path(lab, path), lambda path=path: f"on {path}: {describe_state(lab)}")
+                expected = f"pi1 goes via {path}: a NAT entry was flushed"
+                until(lambda expected=expected: since.events("steering", expected), expected)
                 moved = time.monotonic()
                 until(lambda moved=moved: stream.arrivals()[-1].sent > moved, f"it goes on by {path}")
     finally:

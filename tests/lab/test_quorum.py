@@ -9,14 +9,14 @@ import pytest
 import wording
 from vagus_lab.fleet import (
     FOUR_WITH_ETCD,
-    Since,
+    HistorySince,
     fleet,
     pair_name,
     restart_agents,
-    running,
+    running_fleet,
     until,
+    until_healthy,
     until_settled,
-    until_well,
     verdict,
 )
 from vagus_lab.harness import Lab
@@ -29,38 +29,40 @@ def shared() -> Iterator[Lab]:
     """Yield a VPS with broker and controller, and three Pis with etcd. Each test must repair what it breaks."""
     # By default, etcd members leave a relayed path after 10 s regardless of quorum (see the last test). Turn that off,
     # because the move could happen before the test loses quorum.
-    with running(FOUR_WITH_ETCD, etcd=True, controller={"failover": {"quality": {"members": "recommend"}}}) as lab:
+    with running_fleet(
+        FOUR_WITH_ETCD, etcd=True, controller={"failover": {"quality": {"members": "recommend"}}}
+    ) as lab:
         yield lab
 
 
 def test_quorum_verdict_follows_members_and_relayed_pair_moves_on_quorum_loss(lab: Lab) -> None:
-    def quorum(found: str, because: str = "") -> None:
+    def until_quorum(state: str, reason_part: str = "") -> None:
         until(
-            lambda: (one := fleet(lab)["quorum"]["verdict"])["state"] == found and because in one["reason"],
-            lambda: f"quorum {found}, {because}: {fleet(lab)['quorum']}",
+            lambda: (current := fleet(lab)["quorum"]["verdict"])["state"] == state and reason_part in current["reason"],
+            lambda: f"quorum {state}, {reason_part}: {fleet(lab)['quorum']}",
         )
 
-    quorum("healthy")
-    since = Since(lab)
+    until_quorum("healthy")
+    since = HistorySince(lab)
     lab.degrade(*PAIR, delay_s=0.02, jitter_s=0.005)
     until(lambda: verdict(lab, *PAIR, "overlay")["state"] == "relayed", "pi1--pi2 is relayed")
     try:
         lab.process("pi3", "etcd").kill()
-        quorum(
+        until_quorum(
             "at-risk", "pi3"
         )  # The reason may name another member first: if the leader dies, reads fail everywhere for a second.
         assert not since.moves()
         lab.process("pi2", "etcd").freeze()
-        quorum("lost", "2 must agree")
+        until_quorum("lost", "2 must agree")
         until_settled(lab, "backup", [PAIR])
         assert {subject for _, subject in since.moves()} == {pair_name(*PAIR)}
         assert "no quorum" in since.ledger("failover")[0]["reason"]
         lab.process("pi2", "etcd").thaw()
-        quorum("at-risk")
+        until_quorum("at-risk")
     finally:
         lab.process("pi2", "etcd").thaw()
         lab.restart_etcd("pi3")
-    quorum("healthy")
+    until_quorum("healthy")
 
 
 def test_etcd_members_leave_relayed_overlay_and_fail_back_once_direct(
@@ -71,14 +73,14 @@ def test_etcd_members_leave_relayed_overlay_and_fail_back_once_direct(
     restart_agents(lab, *PAIR)
     lab.kill_controller()
     lab.start_controller(settings={"failover": {"quality": {"members": "auto", "for_s": 5.0}}})
-    until_well(lab)
-    since = Since(lab)
+    until_healthy(lab)
+    since = HistorySince(lab)
     # The delay is well above the backup's, even with the jitter of a busy machine, but within etcd's timeouts.
     lab.degrade(*PAIR, delay_s=0.035, jitter_s=0.005)
     until_settled(lab, "backup", [PAIR])
     reasons = [entry["reason"] for entry in since.ledger("failover", pair_name(*PAIR))]
     assert any("is relayed" in reason and wording.BETTER_PATH in reason for reason in reasons), since.ledger()
-    lab.mend("overlay", *PAIR)
+    lab.restore("overlay", *PAIR)
     restart_agents(lab, *PAIR)
     until_settled(lab, "overlay", [PAIR])
     assert ("failback", pair_name(*PAIR)) in since.moves()

@@ -6,23 +6,23 @@ import time
 
 import pytest
 
-from vagus_lab.fleet import Since, settled_on, until
+from vagus_lab.fleet import HistorySince, settled_on, until
 from vagus_lab.harness import Lab
 from vagus_lab.harness.measure import TcpStream
 
-HELD_S = (0.15, 0.4, 0.6, 0.25, 2.0, 0.5, 0.3, 0.6)
+STALLS_S = (0.15, 0.4, 0.6, 0.25, 2.0, 0.5, 0.3, 0.6)
 
 
 @pytest.mark.alone
 def test_wifi_stalls_cause_no_failover_but_a_real_cut_does(lab: Lab) -> None:
     # Keep traffic flowing, because an idle pair is rarely probed.
     with TcpStream(lab, "pi1", "pi2"):
-        since = Since(lab)
+        since = HistorySince(lab)
         tunnels = [lab.process("pi1", f"wireguard-{path}") for path in ("overlay", "backup")]
-        for held_s in 2 * HELD_S:
+        for stall_s in 2 * STALLS_S:
             for tunnel in tunnels:
                 tunnel.freeze()
-            time.sleep(held_s)
+            time.sleep(stall_s)
             # Alternate which tunnel resumes first.
             tunnels.reverse()
             for tunnel in tunnels:
@@ -30,6 +30,8 @@ def test_wifi_stalls_cause_no_failover_but_a_real_cut_does(lab: Lab) -> None:
             time.sleep(0.4)
         assert since.moves() == set()
         assert since.downs() == []
-        assert [one["title"] for one in lab.api("/api/v1/incidents") if one["severity"] == "critical"] == []
+        assert [
+            incident["title"] for incident in lab.api("/api/v1/incidents") if incident["severity"] == "critical"
+        ] == []
         lab.cut("overlay", "pi1", "pi2")
         until(lambda: settled_on(lab, "backup", [("pi1", "pi2")]), "the pair is on its backup")

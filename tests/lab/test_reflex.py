@@ -7,41 +7,41 @@ import time
 import wording
 from vagus_lab.fleet import (
     ORPHANED_AFTER_S,
-    Since,
-    ends_go,
-    holds,
+    HistorySince,
+    assert_holds,
+    both_ends_use,
+    describe_state,
     pair,
     pair_name,
     pairs,
     restart_agents,
-    state,
     until,
+    until_healthy,
     until_settled,
-    until_well,
 )
 from vagus_lab.harness import Lab, TcpStream, UdpStream
 
 PAIR = ("pi1", "pi2")
 # Seconds of traffic that may be lost on a busy machine when the controller takes over from the agents. bench/blackout
 # measures the loss on an idle machine.
-BLIP_S = 1.5
+MAX_LOSS_S = 1.5
 
 
-def until_alone_on(lab: Lab, path: str) -> None:
+def until_kernels_use(lab: Lab, path: str) -> None:
     """Wait until every host's kernel routes use `path`, without asking the controller."""
     assert path in ("overlay", "backup")
-    until(lambda: ends_go(lab, path, pairs(lab)), f"all kernels on {path}")  # type: ignore[arg-type]
+    until(lambda: both_ends_use(lab, path, pairs(lab)), f"all kernels on {path}")  # type: ignore[arg-type]
 
 
 def test_orphaned_agents_fail_over_then_controller_adopts_and_fails_back(lab: Lab) -> None:
-    since = Since(lab)
-    names = {pair_name(*one) for one in pairs(lab)}
+    since = HistorySince(lab)
+    names = {pair_name(*item) for item in pairs(lab)}
     with TcpStream(lab, *PAIR) as tcp, UdpStream(lab, *PAIR, interval_s=0.02) as udp:
         lab.kill_controller()
         lab.cut("overlay")
-        until_alone_on(lab, "backup")
+        until_kernels_use(lab, "backup")
         until(lambda: udp.arrivals()[-1].arrived > time.monotonic() - 0.2, "the UDP stream goes on")
-        alone = time.monotonic()
+        orphaned_at = time.monotonic()
 
         lab.start_controller()
         until_settled(lab, "backup")
@@ -49,97 +49,110 @@ def test_orphaned_agents_fail_over_then_controller_adopts_and_fails_back(lab: La
         for entry in since.ledger("adopt"):
             assert wording.ADOPTED in entry["reason"]
             assert entry["outcome"].startswith(wording.MOVE_DONE)
-        for one in pairs(lab):
-            assert pair(lab, *one)["origin"] == "reflex"
+        for item in pairs(lab):
+            assert pair(lab, *item)["origin"] == "reflex"
 
-        lab.mend("overlay")
+        lab.restore("overlay")
         until_settled(lab, "overlay")
         assert since.moves() == {(action, name) for action in ("adopt", "failback") for name in names}
-        home = time.monotonic()
-        until(lambda: tcp.receipts()[-1].sent > home and udp.arrivals()[-1].sent > home, "the streams go on")
+        failed_back = time.monotonic()
+        until(
+            lambda: tcp.receipts()[-1].sent > failed_back and udp.arrivals()[-1].sent > failed_back, "the streams go on"
+        )
         assert tcp.connections() == 1
-        assert udp.lost_s(alone) < BLIP_S
+        assert udp.lost_s(orphaned_at) < MAX_LOSS_S
 
 
 def test_with_reflex_off_nothing_moves_until_the_controller_is_back(lab: Lab) -> None:
     restart_agents(lab, settings={"reflex": "off"})
     try:
-        until_well(lab)
-        since = Since(lab)
+        until_healthy(lab)
+        since = HistorySince(lab)
         lab.kill_controller()
         lab.cut("overlay")
-        holds(lambda: ends_go(lab, "overlay", pairs(lab)), 2 * ORPHANED_AFTER_S, "an agent moved with its reflex off")
+        assert_holds(
+            lambda: both_ends_use(lab, "overlay", pairs(lab)),
+            2 * ORPHANED_AFTER_S,
+            "an agent moved with its reflex off",
+        )
         lab.start_controller()
         until_settled(lab, "backup")
         assert {action for action, _ in since.moves()} == {"failover"}
     finally:
-        lab.mend("overlay")
+        lab.restore("overlay")
         until_settled(lab, "overlay")
         restart_agents(lab)
 
 
 def test_agents_fail_over_while_the_broker_is_down(lab: Lab) -> None:
-    since = Since(lab)
+    since = HistorySince(lab)
     lab.kill_broker()
     lab.cut("overlay")
-    until_alone_on(lab, "backup")
+    until_kernels_use(lab, "backup")
     lab.start_broker()
     until_settled(lab, "backup")
     # The controller kept running, so it may have learned of the dead overlay before it learned of the reflex.
     assert {action for action, _ in since.moves()} <= {"adopt", "failover"}
 
-    def told() -> set[str]:
+    def reporters() -> set[str]:
         # An idle pair may detect the cut only after its agents have become orphaned, so accept both reasons.
-        return {one["source"] for why in (wording.PERMITTED, wording.ORPHANED) for one in since.events("reflex", why)}
+        return {
+            item["source"]
+            for reason in (wording.PERMITTED, wording.ORPHANED)
+            for item in since.events("reflex", reason)
+        }
 
-    until(lambda: told() == {"vps", "pi1", "pi2"}, lambda: f"what the agents did alone is told, not only by {told()}")
-    lab.mend("overlay")
+    until(
+        lambda: reporters() == {"vps", "pi1", "pi2"},
+        lambda: f"what the agents did alone is told, not only by {reporters()}",
+    )
+    lab.restore("overlay")
     until_settled(lab, "overlay")
 
 
 def test_pair_with_permit_fails_over_while_broker_is_frozen(lab: Lab) -> None:
-    since, broker = Since(lab), lab.process("vps", "mosquitto")
+    since, broker = HistorySince(lab), lab.process("vps", "mosquitto")
     with TcpStream(lab, *PAIR) as tcp:
         broker.freeze()
         try:
             lab.cut("overlay", *PAIR)
-            until(lambda: ends_go(lab, "backup", [PAIR]), "the pair moves")
+            until(lambda: both_ends_use(lab, "backup", [PAIR]), "the pair moves")
         finally:
             broker.thaw()
         until_settled(lab, "backup", [PAIR])
         assert tcp.connections() == 1
-    until(lambda: {one["source"] for one in since.events("reflex")} >= set(PAIR), "both ends report their move")
+    until(lambda: {item["source"] for item in since.events("reflex")} >= set(PAIR), "both ends report their move")
     assert since.events("reflex", wording.PERMITTED)
-    lab.mend("overlay")
+    lab.restore("overlay")
     until_settled(lab, "overlay")
 
 
 def test_orphaned_pair_returns_to_assigned_path_when_reflex_path_dies(lab: Lab) -> None:
     lab.kill_controller()
     lab.cut("overlay", *PAIR)
-    until(lambda: ends_go(lab, "backup", [PAIR]), "the reflex moves the pair")
-    lab.mend("overlay", *PAIR)
+    until(lambda: both_ends_use(lab, "backup", [PAIR]), "the reflex moves the pair")
+    lab.restore("overlay", *PAIR)
     lab.cut("backup", *PAIR)
-    until(lambda: ends_go(lab, "overlay", [PAIR]), "it goes back to the path that lives")
-    lab.mend("backup", *PAIR)
+    until(lambda: both_ends_use(lab, "overlay", [PAIR]), "it goes back to the path that lives")
+    lab.restore("backup", *PAIR)
     lab.start_controller()
 
 
 def test_reflex_always_moves_during_pause_and_is_adopted_afterwards(lab: Lab) -> None:
     restart_agents(lab, settings={"reflex": "always"})
     try:
-        until_well(lab)
-        since = Since(lab)
+        until_healthy(lab)
+        since = HistorySince(lab)
         body = {"scope": "fleet", "reason": "hands off", "for_s": 600}
         pause = lab.api("/api/v1/pauses", method="POST", body=body)
         lab.cut("overlay", *PAIR)
-        until(lambda: ends_go(lab, "backup", [PAIR]), lambda: f"the reflex moves the pair: {state(lab)}")
+        until(lambda: both_ends_use(lab, "backup", [PAIR]), lambda: f"the reflex moves the pair: {describe_state(lab)}")
         assert not since.moves()
         until(lambda: since.events("reflex", "set to always"), "the agents tell")
         lab.api(f"/api/v1/pauses/{pause['id']}", method="DELETE")
         until_settled(lab, "backup", [PAIR])
         assert {subject for _, subject in since.moves()} == {pair_name(*PAIR)}
     finally:
-        lab.mend("overlay")
+        lab.restore("overlay")
         until_settled(lab, "overlay")
         restart_agents(lab)

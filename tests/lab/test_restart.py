@@ -11,30 +11,30 @@ from pathlib import Path
 import pytest
 
 from vagus_lab.fleet import (
+    DEFAULT_TIMEOUT_S,
     FAILBACK_HOLD_S,
-    FOUR,
-    PATIENCE_S,
-    Heard,
-    Since,
-    Wire,
-    desired_of,
-    ends_go,
+    FOUR_HOSTS,
+    HistorySince,
+    LabMqttClient,
+    ReceivedMessage,
+    assert_holds,
+    both_ends_use,
+    describe_state,
     fleet,
-    holds,
-    kernel_goes,
+    kernel_uses,
     node,
+    open_desired,
     pair,
     pair_name,
     pairs,
-    problem,
+    post_expecting_error,
     restart_agents,
     retained,
-    running,
-    state,
-    table,
+    routing_table,
+    running_fleet,
     until,
+    until_healthy,
     until_settled,
-    until_well,
 )
 from vagus_lab.harness import Lab, TcpStream, UdpStream
 from vagus_lab.harness.services import FLEET, command, to_toml, write_private
@@ -44,22 +44,22 @@ from vagus_protocol.messages import ControllerPresence
 
 PAIR = ("pi1", "pi2")
 # Seconds of traffic that may be lost during a restart on a busy machine. The restart itself causes no loss.
-BLIP_S = 1.0
+MAX_LOSS_S = 1.0
 
 
 @pytest.fixture(scope="module")
 def shared() -> Iterator[Lab]:
-    with running(FOUR) as lab:
+    with running_fleet(FOUR_HOSTS) as lab:
         yield lab
 
 
-def database(lab: Lab) -> list[Path]:
+def database_files(lab: Lab) -> list[Path]:
     return list((lab["vps"].directory / "controller").glob("vagus.db*"))
 
 
 def epochs(lab: Lab) -> set[int]:
     """Return the epochs of the `Desired` messages retained on the broker."""
-    return {desired_of(lab, name, payload).epoch for name, payload in retained(lab, "desired").items()}
+    return {open_desired(lab, name, payload).epoch for name, payload in retained(lab, "desired").items()}
 
 
 # --- the controller ------------------------------------------------------------------------------------------------
@@ -70,36 +70,36 @@ def test_controller_killed_mid_failover_finishes_it_with_higher_epoch(lab: Lab) 
     restart_agents(lab, settings={"reflex": "off"})
     try:
         for keeps_its_database in [False, True]:
-            until_well(lab)
+            until_healthy(lab)
             before = max(epochs(lab))
-            _killed_at_its_first_word(lab)
+            _kill_controller_on_first_desired(lab)
             if not keeps_its_database:
-                for file in database(lab):
+                for file in database_files(lab):
                     file.unlink()
             lab.start_controller()
             until_settled(lab, "backup")
             assert min(epochs(lab)) > before
             assert fleet(lab)["epoch"] > before
-            lab.mend("overlay")
+            lab.restore("overlay")
             until_settled(lab, "overlay")
     finally:
-        lab.mend("overlay")
+        lab.restore("overlay")
         restart_agents(lab)
 
 
-def _killed_at_its_first_word(lab: Lab) -> None:
+def _kill_controller_on_first_desired(lab: Lab) -> None:
     """Cut the overlay, and kill the controller as soon as it publishes a new `Desired` message."""
     fired = threading.Event()
 
-    def first_word(heard: Heard) -> None:
-        if not heard.retained and not fired.is_set():
+    def on_message(message: ReceivedMessage) -> None:
+        if not message.retained and not fired.is_set():
             fired.set()
             lab.kill_controller()
 
-    with Wire(lab, "controller", f"{topics.ROOT}/{FLEET}/nodes/+/desired") as wire:
+    with LabMqttClient(lab, "controller", f"{topics.ROOT}/{FLEET}/nodes/+/desired") as client:
         lab.cut("overlay")
-        wire.on_heard = first_word
-        assert fired.wait(PATIENCE_S), "the controller decided nothing"
+        client.on_received = on_message
+        assert fired.wait(DEFAULT_TIMEOUT_S), "the controller decided nothing"
 
 
 @pytest.mark.parametrize("keeps_its_database", [True, False])
@@ -107,50 +107,54 @@ def test_a_controller_restarted_after_a_failover_moves_nothing(lab: Lab, keeps_i
     lab.cut("overlay", *PAIR)
     until_settled(lab, "backup", [PAIR])
     with UdpStream(lab, *PAIR, interval_s=0.02) as udp:
-        at = time.monotonic()
-        tables = (table(lab, "pi1", "pi2"), table(lab, "pi2", "pi1"))
+        started_at = time.monotonic()
+        tables = (routing_table(lab, "pi1", "pi2"), routing_table(lab, "pi2", "pi1"))
         lab.kill_controller()
         if not keeps_its_database:
-            for file in database(lab):
+            for file in database_files(lab):
                 file.unlink()
         lab.start_controller()
         until_settled(lab, "backup", [PAIR])
-        holds(lambda: ends_go(lab, "backup", [PAIR]), FAILBACK_HOLD_S + 1, "the pair left the backup")
-        assert (table(lab, "pi1", "pi2"), table(lab, "pi2", "pi1")) == tables
-        assert udp.lost_s(at) < BLIP_S
+        assert_holds(lambda: both_ends_use(lab, "backup", [PAIR]), FAILBACK_HOLD_S + 1, "the pair left the backup")
+        assert (routing_table(lab, "pi1", "pi2"), routing_table(lab, "pi2", "pi1")) == tables
+        assert udp.lost_s(started_at) < MAX_LOSS_S
 
 
 def leaders(lab: Lab) -> list[str]:
     """Return the names of the online controllers that claim to be the leader."""
-    with Wire(lab, "controller", f"{topics.ROOT}/{FLEET}/controllers/+") as wire:
+    with LabMqttClient(lab, "controller", f"{topics.ROOT}/{FLEET}/controllers/+") as client:
         time.sleep(0.3)
         # Keep only each controller's last message, because a leader republishes its presence when a client joins.
-        words = {one.topic: decode(one.payload, ControllerPresence) for one in wire.heard}.values()
-    return [word.controller for word in words if isinstance(word, ControllerPresence) and word.online and word.leader]
+        presences = {message.topic: decode(message.payload, ControllerPresence) for message in client.received}.values()
+    return [
+        presence.controller
+        for presence in presences
+        if isinstance(presence, ControllerPresence) and presence.online and presence.leader
+    ]
 
 
 def test_standby_controller_takes_over_and_stays_leader_when_first_returns(lab: Lab) -> None:
     host = lab["vps"]
     directory = host.directory / "second"
     directory.mkdir()
-    over = {"name": "second-brain", "http": {"port": 8119}, "store": {"url": f"sqlite:///{directory}/vagus.db"}}
+    overrides = {"name": "second-brain", "http": {"port": 8119}, "store": {"url": f"sqlite:///{directory}/vagus.db"}}
     config = directory / "controller.toml"
-    write_private(config, to_toml(lab.controller_settings(over)))
+    write_private(config, to_toml(lab.controller_settings(overrides)))
     second = host.spawn([*command("vagus-controller"), "run", "--config", str(config)], name="second")
     first = lab.urls["controller"]
     try:
-        until(lambda: host.listens(8119), "the second controller listens")
+        until(lambda: host.is_listening(8119), "the second controller listens")
         lab.urls["controller"] = lab.publish(host, 8119)
-        until(lambda: all(one["report"] for one in fleet(lab)["nodes"]), "the second one hears the fleet")
+        until(lambda: all(entry["report"] for entry in fleet(lab)["nodes"]), "the second one hears the fleet")
         assert leaders(lab) == ["vps-brain"]
         # Poll, because the standby's API is up before the standby knows the leader. From then on, it rejects commands
         # with the leader's name.
         order = {"pair": pair_name(*PAIR), "path": "backup"}
         until(
-            lambda: "vps-brain is the leader" in problem(lab, "/api/v1/switchover", order)[1],
+            lambda: "vps-brain is the leader" in post_expecting_error(lab, "/api/v1/switchover", order)[1],
             "the second one names the leader",
         )
-        assert problem(lab, "/api/v1/switchover", order)[0] == 409
+        assert post_expecting_error(lab, "/api/v1/switchover", order)[0] == 409
         before = max(epochs(lab))
         lab.kill_controller()
         until(lambda: leaders(lab) == ["second-brain"], "the second one takes over")
@@ -160,7 +164,7 @@ def test_standby_controller_takes_over_and_stays_leader_when_first_returns(lab: 
         until_settled(lab, "backup", [PAIR])
         lab.urls["controller"] = first
         lab.start_controller()
-        holds(lambda: leaders(lab) == ["second-brain"], 2.0, "the first one took the lead from a living leader")
+        assert_holds(lambda: leaders(lab) == ["second-brain"], 2.0, "the first one took the lead from a living leader")
     finally:
         lab.urls["controller"] = first
         second.kill()
@@ -174,7 +178,7 @@ def test_standby_controller_takes_over_and_stays_leader_when_first_returns(lab: 
 def test_wiped_broker_is_repopulated_and_no_node_is_declared_down(lab: Lab) -> None:
     lab.cut("overlay", *PAIR)
     until_settled(lab, "backup", [PAIR])
-    since = Since(lab)
+    since = HistorySince(lab)
     desired = retained(lab, "desired")
     lab.kill_broker()
     for file in (lab["vps"].directory / "broker" / "data").iterdir():
@@ -183,17 +187,17 @@ def test_wiped_broker_is_repopulated_and_no_node_is_declared_down(lab: Lab) -> N
     until(lambda: retained(lab, "presence").keys() == {"vps", "pi1", "pi2", "pi3"}, "all agents announce themselves")
     until(lambda: retained(lab, "desired") == desired, "the same desired is retained again")
     until(lambda: set(retained(lab, "observed")) == set(desired), "the agents' observed is retained again")
-    until(lambda: all(one["liveness"]["state"] == "fresh" for one in fleet(lab)["nodes"]), "all are heard")
+    until(lambda: all(entry["liveness"]["state"] == "fresh" for entry in fleet(lab)["nodes"]), "all are heard")
     assert settled(lab, "backup", PAIR)
     # Allow informational events: whether a report is late depends on how long the broker takes to start.
-    assert not [one for one in since.events("liveness") if one["severity"] in ("warning", "critical")]
+    assert not [entry for entry in since.events("liveness") if entry["severity"] in ("warning", "critical")]
     assert not since.events("steering", subject=pair_name(*PAIR))
     assert not since.moves(PAIR)
 
 
-def settled(lab: Lab, path: str, which: tuple[str, str]) -> bool:
-    one = pair(lab, *which)
-    return bool(one["observed"] == [path, path] and one["status"] == "settled")
+def settled(lab: Lab, path: str, nodes: tuple[str, str]) -> bool:
+    entry = pair(lab, *nodes)
+    return bool(entry["observed"] == [path, path] and entry["status"] == "settled")
 
 
 # --- agents --------------------------------------------------------------------------------------------------------
@@ -203,25 +207,25 @@ def settled(lab: Lab, path: str, which: tuple[str, str]) -> bool:
 def test_agent_killed_on_backup_adopts_installed_routes_after_restart(lab: Lab, keeps_its_state: bool) -> None:
     lab.cut("overlay", *PAIR)
     until_settled(lab, "backup", [PAIR])
-    since = Since(lab)
-    before = table(lab, "pi1", "pi2")
-    told = node(lab, "pi1")
+    since = HistorySince(lab)
+    before = routing_table(lab, "pi1", "pi2")
+    node_before = node(lab, "pi1")
     with (
-        UdpStream(lab, *PAIR, interval_s=0.02) as there,
-        UdpStream(lab, *PAIR[::-1], ipv6=True, interval_s=0.02) as back,
+        UdpStream(lab, *PAIR, interval_s=0.02) as forward,
+        UdpStream(lab, *PAIR[::-1], ipv6=True, interval_s=0.02) as reverse,
     ):
-        at = time.monotonic()
+        started_at = time.monotonic()
         lab.process("pi1", "agent").kill()
-        assert table(lab, "pi1", "pi2") == before
+        assert routing_table(lab, "pi1", "pi2") == before
         if not keeps_its_state:
             shutil.rmtree(lab["pi1"].directory / "agent-state")
         lab.start_agents("pi1")
         until(lambda: since.events("restart", subject="pi1"), "the restart is noticed")
         until_settled(lab, "backup", [PAIR])
-        until(lambda: node(lab, "pi1")["epoch"] == told["epoch"], "the desired is accepted again")
-        assert table(lab, "pi1", "pi2") == before
-        assert there.lost_s(at) < BLIP_S
-        assert back.lost_s(at) < BLIP_S
+        until(lambda: node(lab, "pi1")["epoch"] == node_before["epoch"], "the desired is accepted again")
+        assert routing_table(lab, "pi1", "pi2") == before
+        assert forward.lost_s(started_at) < MAX_LOSS_S
+        assert reverse.lost_s(started_at) < MAX_LOSS_S
     assert not since.moves(PAIR)
     assert not since.events("steering", subject=pair_name(*PAIR))
     assert not since.events("drift", subject="pi1")
@@ -232,9 +236,9 @@ def test_stopping_agent_keeps_override_unless_on_stop_is_clear(lab: Lab) -> None
     body = {"pair": name, "path": "backup", "reason": "a test"}
     lab.api("/api/v1/switchover", method="POST", body=body)
     until_settled(lab, "backup", [PAIR])
-    since = Since(lab)
+    since = HistorySince(lab)
     assert lab.process("pi1", "agent").stop() == 0
-    assert kernel_goes(lab, "pi1", "pi2", "backup")
+    assert kernel_uses(lab, "pi1", "pi2", "backup")
     assert "keeping overrides" in lab["pi1"].processes["agent"].tail()
     until(lambda: node(lab, "pi1")["liveness"]["state"] == "offline", "its goodbye is heard")
 
@@ -242,8 +246,8 @@ def test_stopping_agent_keeps_override_unless_on_stop_is_clear(lab: Lab) -> None
     until_settled(lab, "backup", [PAIR])
     until(lambda: node(lab, "pi1")["liveness"]["state"] == "fresh", "it reports again")
     assert lab.process("pi1", "agent").stop() == 0
-    assert kernel_goes(lab, "pi1", "pi2", "overlay")
-    assert not [line for line in table(lab, "pi1") if "metric 10 " in f"{line} "]
+    assert kernel_uses(lab, "pi1", "pi2", "overlay")
+    assert not [line for line in routing_table(lab, "pi1") if "metric 10 " in f"{line} "]
     lab.start_agents("pi1")
     until_settled(lab, "backup", [PAIR])
     assert not since.moves(PAIR)
@@ -253,14 +257,18 @@ def test_stopping_agent_keeps_override_unless_on_stop_is_clear(lab: Lab) -> None
 
 
 def test_frozen_host_is_declared_down_without_failing_over_its_pairs(lab: Lab) -> None:
-    since = Since(lab)
-    mine = [one for one in pairs(lab) if "pi3" in one]
+    since = HistorySince(lab)
+    pi3_pairs = [entry for entry in pairs(lab) if "pi3" in entry]
     lab["pi3"].freeze()
     try:
-        until(lambda: node(lab, "pi3")["liveness"]["state"] == "node down", lambda: f"it is down: {state(lab)}")
+        until(
+            lambda: node(lab, "pi3")["liveness"]["state"] == "node down", lambda: f"it is down: {describe_state(lab)}"
+        )
         assert "no peer reaches it" in node(lab, "pi3")["liveness"]["reason"]
-        holds(lambda: all(kernel_goes(lab, a, b, "overlay") for a, b in mine if a != "pi3"), 2.0, "a pair moved")
-        assert not since.moves(*mine)
+        assert_holds(
+            lambda: all(kernel_uses(lab, a, b, "overlay") for a, b in pi3_pairs if a != "pi3"), 2.0, "a pair moved"
+        )
+        assert not since.moves(*pi3_pairs)
         assert fleet(lab)["observer"]["state"] == "connected"
     finally:
         lab["pi3"].thaw()
@@ -272,9 +280,9 @@ def test_rebooted_host_is_detected_and_resumes_its_assigned_path(lab: Lab) -> No
     name = pair_name("pi1", "pi3")
     lab.api("/api/v1/switchover", method="POST", body={"pair": name, "path": "backup", "reason": "a test"})
     until_settled(lab, "backup", [("pi1", "pi3")])
-    since = Since(lab)
+    since = HistorySince(lab)
     lab.kill_host("pi3")
-    until(lambda: node(lab, "pi3")["liveness"]["state"] == "node down", lambda: f"it is down: {state(lab)}")
+    until(lambda: node(lab, "pi3")["liveness"]["state"] == "node down", lambda: f"it is down: {describe_state(lab)}")
     assert not since.moves(("pi1", "pi3"))
     lab.boot_host("pi3")
     until(lambda: since.events("reboot", subject="pi3"), "the reboot is noticed")

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from vagus_lab.fleet import CONTROLLER, FOUR, Since, ends_go, fleet, holds, merge, until
+from vagus_lab.fleet import CONTROLLER, FOUR_HOSTS, HistorySince, assert_holds, both_ends_use, fleet, merge, until
 from vagus_lab.harness import Lab
 from vagus_lab.harness.hosts import PORT
 from vagus_lab.harness.services import Settings, command
@@ -28,7 +28,7 @@ def start(lab: Lab, *names: str) -> None:
 
 @pytest.fixture(scope="module")
 def lab() -> Iterator[Lab]:
-    with Lab(FOUR, agent=OPEN, controller=merge(CONTROLLER, {"nodes": []})) as lab:
+    with Lab(FOUR_HOSTS, agent=OPEN, controller=merge(CONTROLLER, {"nodes": []})) as lab:
         lab.start_broker()
         lab.start_controller()
         start(lab, "vps", "pi1", "pi2")
@@ -46,40 +46,40 @@ def test_nodes_discover_each_other_through_the_roster(lab: Lab) -> None:
 
 def test_new_node_pairs_with_all_others_without_changing_their_config(lab: Lab) -> None:
     files = {name: (host.directory / "agent.toml").read_text() for name, host in lab.hosts.items() if name != "pi3"}
-    since = Since(lab)
+    since = HistorySince(lab)
     start(lab, "pi3")
     until(lambda: len(pairs(lab)) == 6, lambda: f"four nodes are pairs: {fleet(lab)['pairs']}")
     assert {name: (lab[name].directory / "agent.toml").read_text() for name in files} == files
-    assert not since.unfounded()
+    assert not since.unexplained_failovers()
 
 
 def test_agent_restores_removed_wireguard_peer_and_keeps_foreign_peers(lab: Lab) -> None:
     """A peer can be removed by hand, or by a reload of wg-quick, which does not know the roster."""
-    his = lab["vps"].key["overlay"].public
-    gone = lab["pi2"].key["backup"].public
-    lab["pi1"].run(["wg", "set", "wg0", "peer", his, "allowed-ips", "10.60.9.9/32"])
-    lab["pi1"].run(["wg", "set", "wg0", "peer", gone, "remove"])
+    foreign = lab["vps"].key["overlay"].public
+    removed = lab["pi2"].key["backup"].public
+    lab["pi1"].run(["wg", "set", "wg0", "peer", foreign, "allowed-ips", "10.60.9.9/32"])
+    lab["pi1"].run(["wg", "set", "wg0", "peer", removed, "remove"])
 
     def peers() -> set[str]:
         return set(lab["pi1"].run(["wg", "show", "wg0", "peers"]).stdout.split())
 
-    assert gone not in peers()
-    until(lambda: gone in peers(), "the peer is there again")
-    assert his in peers()
+    assert removed not in peers()
+    until(lambda: removed in peers(), "the peer is there again")
+    assert foreign in peers()
 
 
 def test_agent_restarted_without_broker_remembers_peers_and_keeps_routes(lab: Lab) -> None:
     lab.cut("overlay", "pi1", "pi3")
-    until(lambda: ends_go(lab, "backup", [("pi1", "pi3")]), "traffic has left the dead overlay")
+    until(lambda: both_ends_use(lab, "backup", [("pi1", "pi3")]), "traffic has left the dead overlay")
     lab.kill_broker()
     lab.process("pi1", "agent").kill()
     lab.start_agents("pi1", settings={"paths": lab.agent_settings(lab["pi1"])["paths"]})
-    holds(lambda: ends_go(lab, "backup", [("pi1", "pi3")]), 5, "it stays there")
-    shown = lab["pi1"].run(
+    assert_holds(lambda: both_ends_use(lab, "backup", [("pi1", "pi3")]), 5, "it stays there")
+    result = lab["pi1"].run(
         [*command("vagus-agent"), "routes", "show", "--config", f"{lab['pi1'].directory}/agent.toml"]
     )
-    assert "pi3" in shown.stdout
-    assert "left over" not in shown.stdout
+    assert "pi3" in result.stdout
+    assert "left over" not in result.stdout
     lab.start_broker()
-    lab.mend("overlay")
-    until(lambda: ends_go(lab, "overlay", [("pi1", "pi3")]), "traffic is back on the overlay")
+    lab.restore("overlay")
+    until(lambda: both_ends_use(lab, "overlay", [("pi1", "pi3")]), "traffic is back on the overlay")

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from vagus_lab.harness.hosts import INTERNET, Host, HostSpec, tunnel_keys
+from vagus_lab.harness.hosts import INTERNET, HostSpec, LabHost, tunnel_keys
 from vagus_lab.harness.internet import Internet
 from vagus_lab.harness.namespaces import Namespace
 from vagus_lab.harness.routers import CARRIER_GRADE, Router, RouterSpec
@@ -36,24 +36,24 @@ print(one.recv(64).decode(), end="")
 """
 
 
-def serve(where: Namespace) -> None:
-    server = where.spawn([sys.executable, "-IS", "-c", SERVER], name="server")
+def serve(namespace: Namespace) -> None:
+    server = namespace.spawn([sys.executable, "-IS", "-c", SERVER], name="server")
     until(lambda: "ready" in server.tail(), server.tail)
 
 
-def seen_as(where: Namespace, source: int, address: str = INTERNET, port: int = 7000) -> str:
-    return where.run([sys.executable, "-IS", "-c", CLIENT, str(source), address, str(port)]).stdout
+def seen_as(namespace: Namespace, source: int, address: str = INTERNET, port: int = 7000) -> str:
+    return namespace.run([sys.executable, "-IS", "-c", CLIENT, str(source), address, str(port)]).stdout
 
 
 @contextlib.contextmanager
-def home(spec: RouterSpec, directory: Path) -> Iterator[tuple[Internet, Router, Host]]:
+def home(spec: RouterSpec, directory: Path) -> Iterator[tuple[Internet, Router, LabHost]]:
     internet = Internet(directory / "internet")
     router = Router("home", 1, spec, internet)
-    host = Host(HostSpec("pi"), 1, directory / "pi", None, tunnel_keys(2))
+    host = LabHost(HostSpec("pi"), 1, directory / "pi", None, tunnel_keys(2))
     with contextlib.closing(internet), contextlib.closing(router), contextlib.closing(host):
-        for one in (internet, host):
-            one.start()
-            one.ready()
+        for namespace in (internet, host):
+            namespace.start()
+            namespace.ready()
         internet.set_up()
         router.power_on()
         router.plug_in(host)

@@ -28,12 +28,12 @@ import pytest
 import wording
 from contract.netns import Netns
 from vagus_agent import config as settings
-from vagus_agent.config import Config, Mqtt, Peer
+from vagus_agent.config import Config, MqttConfig, Peer
 from vagus_agent.diagnostics import doctor, routes_command
 from vagus_agent.kernel.routes import Netlink
-from vagus_agent.links.prober import Prober, Proof
+from vagus_agent.links.prober import Prober, VerificationResult
 from vagus_agent.links.udp import ProbeSockets
-from vagus_agent.routing.steering import Outcome, Steering
+from vagus_agent.routing.steering import Steering, SteeringOutcome
 from vagus_protocol.messages import LinkState
 
 LOG = logging.getLogger("lab")
@@ -43,7 +43,7 @@ FAMILIES = pytest.mark.parametrize("family", [4, 6], ids=["v4", "v6"])
 
 
 @dataclass
-class Host:
+class SteeringHost:
     """One of the two hosts under test. `number` is 1 or 2."""
 
     number: int
@@ -79,10 +79,10 @@ def make_config(number: int, keys: Path) -> Config:
         node=f"n{number}",
         addresses=(ip_address(f"10.99.0.{number}"), ip_address(f"fd99::{number}")),
         paths=(
-            settings.Path(name="overlay", interface="overlay0"),
-            settings.Path(name="backup", interface="backup0"),
+            settings.PathConfig(name="overlay", interface="overlay0"),
+            settings.PathConfig(name="backup", interface="backup0"),
         ),
-        mqtt=Mqtt(brokers=()),
+        mqtt=MqttConfig(brokers=()),
         keys_file=str(keys),
         peers=(
             Peer(
@@ -99,17 +99,17 @@ def make_config(number: int, keys: Path) -> Config:
 
 
 @pytest.fixture
-def hosts(tmp_path: Path) -> Iterator[tuple[Host, Host]]:
+def hosts(tmp_path: Path) -> Iterator[tuple[SteeringHost, SteeringHost]]:
     keys = tmp_path / "keys.toml"
     keys.write_text(f'node = "{"1" * 64}"\nprobe = "{"2" * 64}"\n')
     keys.chmod(0o600)
-    one, two = Netns(), Netns()
-    hosts = (Host(1, one, make_config(1, keys)), Host(2, two, make_config(2, keys)))
+    host1, host2 = Netns(), Netns()
+    hosts = (SteeringHost(1, host1, make_config(1, keys)), SteeringHost(2, host2, make_config(2, keys)))
     try:
-        for end in (one, two):
+        for end in (host1, host2):
             end.sysctl("net.ipv6.conf.default.accept_dad", 0)  # DAD would delay IPv6 by seconds.
         for device in ("overlay0", "backup0"):
-            one.ip(f"link add {device} type veth peer name {device} netns {two.path}")
+            host1.ip(f"link add {device} type veth peer name {device} netns {host2.path}")
         for host in hosts:
             n = host.number
             host.netns.sysctl("net.ipv4.conf.all.rp_filter", 0)
@@ -134,82 +134,84 @@ def hosts(tmp_path: Path) -> Iterator[tuple[Host, Host]]:
             )
         yield hosts
     finally:
-        one.close()
-        two.close()
+        host1.close()
+        host2.close()
 
 
-def steer(hosts: tuple[Host, ...], work: Callable[..., Awaitable[None]]) -> None:
+def run_with_steering(hosts: tuple[SteeringHost, ...], work: Callable[..., Awaitable[None]]) -> None:
     """Call `work` with one `Steering` per host, each with a netlink socket in that host's namespace."""
 
     async def inner() -> None:
-        all_of_them = []
+        steerings = []
         try:
             for host in hosts:
                 steering = host.steering()
                 with host.netns.inside():
                     await steering.open()
-                all_of_them.append(steering)
+                steerings.append(steering)
             async with asyncio.timeout(30):
-                await work(*all_of_them)
+                await work(*steerings)
         finally:
-            for steering in all_of_them:
+            for steering in steerings:
                 await steering.close()
 
     asyncio.run(inner())
 
 
-def build(hosts: tuple[Host, ...]) -> None:
+def install_routes(hosts: tuple[SteeringHost, ...]) -> None:
     """Install the vagus routes and rules on every host, without starting an agent."""
 
     async def work(*steerings: Steering) -> None:
         for steering in steerings:
             assert not (await steering.reconcile({}, "start")).failed
 
-    steer(hosts, work)
+    run_with_steering(hosts, work)
 
 
-class Conversation:
+class TcpConnection:
     """A TCP connection from one service address to the other."""
 
-    def __init__(self, client: Host, server: Host, family: int) -> None:
+    def __init__(self, client: SteeringHost, server: SteeringHost, family: int) -> None:
         with server.socket(family) as listener:
             listener.listen()
-            self._near = client.socket(family)
-            self._near.connect((server.service(family), listener.getsockname()[1]))
-            self._far, _ = listener.accept()
-            self._far.settimeout(TIMEOUT_S)
-        self.names = self._near.getsockname()[:2], self._far.getpeername()[:2]
+            self._client = client.socket(family)
+            self._client.connect((server.service(family), listener.getsockname()[1]))
+            self._server, _ = listener.accept()
+            self._server.settimeout(TIMEOUT_S)
+        self.names = self._client.getsockname()[:2], self._server.getpeername()[:2]
         self._count = 0
 
-    def goes_on(self, rounds: int = 20) -> None:
+    def exchange(self, rounds: int = 20) -> None:
         for _ in range(rounds):
             self._count += 1
-            word = self._count.to_bytes(4, "big")
-            self._near.sendall(word)
-            assert self._far.recv(4, socket.MSG_WAITALL) == word
-            self._far.sendall(word)
-            assert self._near.recv(4, socket.MSG_WAITALL) == word
-        assert (self._near.getsockname()[:2], self._far.getpeername()[:2]) == self.names
+            payload = self._count.to_bytes(4, "big")
+            self._client.sendall(payload)
+            assert self._server.recv(4, socket.MSG_WAITALL) == payload
+            self._server.sendall(payload)
+            assert self._client.recv(4, socket.MSG_WAITALL) == payload
+        assert (self._client.getsockname()[:2], self._server.getpeername()[:2]) == self.names
 
     def close(self) -> None:
-        self._near.close()
-        self._far.close()
+        self._client.close()
+        self._server.close()
 
 
-def goes_by(host: Host, device: str, conversation: Conversation) -> None:
+def assert_uses_device(host: SteeringHost, device: str, connection: TcpConnection) -> None:
     before = host.sent(device)
-    conversation.goes_on(20)
+    connection.exchange(20)
     assert host.sent(device) >= before + 20, f"not by {device}"
 
 
 @FAMILIES
-def test_route_override_moves_live_connection_and_keeps_source_address(hosts: tuple[Host, Host], family: int) -> None:
-    one, two = hosts
+def test_route_override_moves_live_connection_and_keeps_source_address(
+    hosts: tuple[SteeringHost, SteeringHost], family: int
+) -> None:
+    host1, host2 = hosts
 
     async def work(first: Steering, second: Steering) -> None:
         await first.reconcile({}, "start")
         await second.reconcile({}, "start")
-        conversation = Conversation(one, two, family)
+        connection = TcpConnection(host1, host2, family)
         try:
             for path in ("overlay", "backup", "overlay", "backup"):
                 started = time.perf_counter()
@@ -218,52 +220,56 @@ def test_route_override_moves_live_connection_and_keeps_source_address(hosts: tu
                 assert [outcome.paths for outcome in outcomes] == [{"n2": path}, {"n1": path}]
                 assert not any(outcome.failed for outcome in outcomes)
                 for host in hosts:
-                    goes_by(host, f"{path}0", conversation)
+                    assert_uses_device(host, f"{path}0", connection)
         finally:
-            conversation.close()
+            connection.close()
 
-    steer(hosts, work)
+    run_with_steering(hosts, work)
 
 
 @FAMILIES
-def test_kernel_falls_back_without_agent_when_overlay_interface_vanishes(hosts: tuple[Host, Host], family: int) -> None:
-    one, two = hosts
-    build(hosts)
-    conversation = Conversation(one, two, family)
+def test_kernel_falls_back_without_agent_when_overlay_interface_vanishes(
+    hosts: tuple[SteeringHost, SteeringHost], family: int
+) -> None:
+    host1, host2 = hosts
+    install_routes(hosts)
+    connection = TcpConnection(host1, host2, family)
     try:
-        goes_by(one, "overlay0", conversation)
-        one.netns.ip("link del overlay0")  # This also deletes the veth's other end.
-        goes_by(one, "backup0", conversation)
-        goes_by(two, "backup0", conversation)
+        assert_uses_device(host1, "overlay0", connection)
+        host1.netns.ip("link del overlay0")  # This also deletes the veth's other end.
+        assert_uses_device(host1, "backup0", connection)
+        assert_uses_device(host2, "backup0", connection)
     finally:
-        conversation.close()
+        connection.close()
 
 
 @FAMILIES
-def test_with_every_path_gone_nothing_leaks_to_the_default_route(hosts: tuple[Host, Host], family: int) -> None:
-    one, two = hosts
-    destination = (two.service(family), 9)
-    with one.socket(family, socket.SOCK_DGRAM) as sock:
-        before = one.sent("isp0")
+def test_with_every_path_gone_nothing_leaks_to_the_default_route(
+    hosts: tuple[SteeringHost, SteeringHost], family: int
+) -> None:
+    host1, host2 = hosts
+    destination = (host2.service(family), 9)
+    with host1.socket(family, socket.SOCK_DGRAM) as sock:
+        before = host1.sent("isp0")
         sock.sendto(b"leak", destination)
-        assert one.sent("isp0") > before, "without the ladder it leaks: else this test proves nothing"
-        build((one,))
-        one.netns.ip("link del overlay0", "link del backup0")
-        before = one.sent("isp0")
+        assert host1.sent("isp0") > before, "without the ladder it leaks: else this test proves nothing"
+        install_routes((host1,))
+        host1.netns.ip("link del overlay0", "link del backup0")
+        before = host1.sent("isp0")
         for _ in range(_MANY):
             with pytest.raises(OSError, match=r"No route to host|unreachable"):
                 sock.sendto(b"leak", destination)
-        assert one.sent("isp0") < before + _MANY, "the kernel's own word to its neighbours may be among them"
+        assert host1.sent("isp0") < before + _MANY, "the kernel's own word to its neighbours may be among them"
 
 
-def test_watcher_restores_flushed_routes_and_deleted_rules(hosts: tuple[Host, Host]) -> None:
-    one, two = hosts
+def test_watcher_restores_flushed_routes_and_deleted_rules(hosts: tuple[SteeringHost, SteeringHost]) -> None:
+    host1, host2 = hosts
 
     async def work(first: Steering, second: Steering) -> None:
-        told: list[Outcome] = []
+        outcomes: list[SteeringOutcome] = []
         await first.reconcile({"n2": "backup"}, "start")
         await second.reconcile({"n1": "backup"}, "start")
-        watch = asyncio.create_task(first.watch(told.append))
+        watch = asyncio.create_task(first.watch(outcomes.append))
         try:
             for damage in (
                 "route flush table 5180",
@@ -272,52 +278,52 @@ def test_watcher_restores_flushed_routes_and_deleted_rules(hosts: tuple[Host, Ho
                 "-6 rule del pref 5180",
             ):
                 await asyncio.sleep(0.2)
-                told.clear()
+                outcomes.clear()
                 started = time.perf_counter()
-                one.netns.ip(damage)
-                while not told:
+                host1.netns.ip(damage)
+                while not outcomes:
                     await asyncio.sleep(0.005)
                     assert time.perf_counter() - started < 5, f"not repaired: {damage}"
                 print(f"{damage}: repaired in {(time.perf_counter() - started) * 1e3:.0f} ms")
-                assert told[0].drift
-                assert not told[0].failed
-                assert told[0].paths == {"n2": "backup"}
-                conversation = Conversation(one, two, 4)
-                goes_by(one, "backup0", conversation)
-                conversation.close()
+                assert outcomes[0].drift
+                assert not outcomes[0].failed
+                assert outcomes[0].paths == {"n2": "backup"}
+                connection = TcpConnection(host1, host2, 4)
+                assert_uses_device(host1, "backup0", connection)
+                connection.close()
         finally:
             watch.cancel()
 
-    steer(hosts, work)
+    run_with_steering(hosts, work)
 
 
-def test_other_protocols_routes_and_rules_are_never_touched(hosts: tuple[Host, Host]) -> None:
-    one, _ = hosts
-    one.netns.ip(
+def test_other_protocols_routes_and_rules_are_never_touched(hosts: tuple[SteeringHost, SteeringHost]) -> None:
+    host1, _ = hosts
+    host1.netns.ip(
         "route add 10.99.0.0/24 dev backup0 table 5180 proto bgp metric 20",
         "route add 10.99.0.2/32 dev backup0 table 5180 proto static metric 20",
         "route add 10.99.0.0/24 dev backup0 proto bgp",
         "-6 route add fd99::/64 dev backup0 table 5180 proto static metric 20",
         "rule add pref 5270 lookup 52",
     )
-    ours = ("proto 118", "5180:")
+    own_markers = ("proto 118", "5180:")
 
-    def theirs() -> list[str]:
+    def foreign_state() -> list[str]:
         commands = ("route show table all", "-6 route show table all", "rule show", "-6 rule show")
-        lines = [line for command in commands for line in one.netns.ip(command).splitlines()]
-        return [" ".join(line.split()) for line in lines if not any(mark in line for mark in ours)]
+        lines = [line for command in commands for line in host1.netns.ip(command).splitlines()]
+        return [" ".join(line.split()) for line in lines if not any(mark in line for mark in own_markers)]
 
-    before = theirs()
+    before = foreign_state()
 
     async def work(first: Steering) -> None:
         for path in ("overlay", "backup", "overlay"):
             await first.reconcile({"n2": path}, "move")
-            assert theirs() == before
+            assert foreign_state() == before
         await first.clear(overrides_only=False)
 
-    steer((one,), work)
-    assert theirs() == before
-    assert "118" not in one.netns.ip("route show table all")
+    run_with_steering((host1,), work)
+    assert foreign_state() == before
+    assert "118" not in host1.netns.ip("route show table all")
 
 
 _AGENT = """
@@ -337,39 +343,39 @@ asyncio.run(main())
 """
 
 
-def test_routes_survive_killed_agent_and_next_agent_adopts_them(hosts: tuple[Host, Host]) -> None:
-    one, two = hosts
-    build((two,))
-    command = ["nsenter", f"--net={one.netns.path}", sys.executable, "-c", _AGENT, pickle.dumps(one.config).hex()]
+def test_routes_survive_killed_agent_and_next_agent_adopts_them(hosts: tuple[SteeringHost, SteeringHost]) -> None:
+    host1, host2 = hosts
+    install_routes((host2,))
+    command = ["nsenter", f"--net={host1.netns.path}", sys.executable, "-c", _AGENT, pickle.dumps(host1.config).hex()]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as agent:
         try:
             assert agent.stdout is not None
             assert agent.stdout.readline() == b"ready\n"
-            conversation = Conversation(one, two, 4)
-            goes_by(one, "backup0", conversation)
+            connection = TcpConnection(host1, host2, 4)
+            assert_uses_device(host1, "backup0", connection)
         finally:
             os.kill(agent.pid, signal.SIGKILL)
-    goes_by(one, "backup0", conversation)
+    assert_uses_device(host1, "backup0", connection)
 
     async def work(first: Steering) -> None:
         outcome = await first.reconcile({"n2": "backup"}, "next life")
-        assert outcome == Outcome(False, {"n2": "backup"})
-        goes_by(one, "backup0", conversation)
+        assert outcome == SteeringOutcome(False, {"n2": "backup"})
+        assert_uses_device(host1, "backup0", connection)
 
-    steer((one,), work)
-    conversation.close()
+    run_with_steering((host1,), work)
+    connection.close()
 
 
 # --- verification with packets that are routed like real traffic -----------------------------------------------------
 
 
-class Prover:
+class ProberRunner:
     """Runs the agent's prober for one host over real sockets."""
 
-    def __init__(self, host: Host, boot: int) -> None:
+    def __init__(self, host: SteeringHost, boot: int) -> None:
         now = time.monotonic()
         self._host = host
-        self._proofs: asyncio.Queue[Proof] = asyncio.Queue()
+        self._proofs: asyncio.Queue[VerificationResult] = asyncio.Queue()
         self.prober = Prober(host.config, b"k" * 32, boot, now, 0.0)
         self._sockets = ProbeSockets(host.config, self.prober, lambda _: None, self._proofs.put_nowait, time.monotonic)
 
@@ -380,12 +386,12 @@ class Prover:
     def close(self) -> None:
         self._sockets.close()
 
-    async def verify(self, path: str) -> Proof:
+    async def verify(self, path: str) -> VerificationResult:
         self._sockets.verify(self._host.peer, path)
         async with asyncio.timeout(TIMEOUT_S):
             return await self._proofs.get()
 
-    async def up(self) -> None:
+    async def wait_until_up(self) -> None:
         deadline = time.monotonic() + TIMEOUT_S
         while not all(link.state is LinkState.UP for link in self.prober.links):
             await asyncio.sleep(0.02)
@@ -393,40 +399,44 @@ class Prover:
 
 
 @FAMILIES
-def test_verification_passes_only_on_the_path_that_the_kernel_routes_to(hosts: tuple[Host, Host], family: int) -> None:
+def test_verification_passes_only_on_the_path_that_the_kernel_routes_to(
+    hosts: tuple[SteeringHost, SteeringHost], family: int
+) -> None:
     for host in hosts:
-        addresses = tuple(ip_address(Host(number, host.netns, host.config).service(family)) for number in (1, 2))
-        mine, other = addresses if host.number == 1 else addresses[::-1]
+        addresses = tuple(
+            ip_address(SteeringHost(number, host.netns, host.config).service(family)) for number in (1, 2)
+        )
+        own, other = addresses if host.number == 1 else addresses[::-1]
         peer = msgspec.structs.replace(host.config.peers[0], addresses=(other,))
-        host.config = msgspec.structs.replace(host.config, addresses=(mine,), peers=(peer,))
+        host.config = msgspec.structs.replace(host.config, addresses=(own,), peers=(peer,))
 
     async def work(first: Steering, second: Steering) -> None:
         await first.reconcile({}, "start")
         await second.reconcile({}, "start")
-        provers = [Prover(host, host.number) for host in hosts]
-        one, two = provers
+        provers = [ProberRunner(host, host.number) for host in hosts]
+        host1, host2 = provers
         try:
             for prover in provers:
                 prover.open()
             for prover in provers:
-                await prover.up()
-            assert (await one.verify("overlay")).ok
+                await prover.wait_until_up()
+            assert (await host1.verify("overlay")).ok
             # Probes bound to an interface pass on both paths, but routed traffic uses only the overlay.
-            elsewhere = await one.verify("backup")
+            elsewhere = await host1.verify("backup")
             assert not elsewhere.ok
             assert "overlay" in elsewhere.reason
             await first.override("n2", "backup")
-            proof = await one.verify("backup")
+            proof = await host1.verify("backup")
             assert proof.ok, "our own end has moved: this is what it proves"
-            assert not (await two.verify("backup")).ok, "the other end has not"
+            assert not (await host2.verify("backup")).ok, "the other end has not"
             await second.override("n1", "backup")
-            assert (await two.verify("backup")).ok
+            assert (await host2.verify("backup")).ok
             hosts[0].netns.ip(f"{'-6 ' if family == 6 else ''}route add blackhole {other_end(family)} table 1")
             hosts[0].netns.ip(f"{'-6 ' if family == 6 else ''}rule add pref 1 lookup 1")
-            lost = await one.verify("backup")
+            lost = await host1.verify("backup")
             assert not lost.ok
             assert "the kernel cannot send to n2" in lost.reason
-            assert all(link.state is LinkState.UP for link in one.prober.links), "that is not the links' doing"
+            assert all(link.state is LinkState.UP for link in host1.prober.links), "that is not the links' doing"
         finally:
             for prover in provers:
                 prover.close()
@@ -434,30 +444,32 @@ def test_verification_passes_only_on_the_path_that_the_kernel_routes_to(hosts: t
     def other_end(family: int) -> str:
         return hosts[1].service(family)
 
-    steer(hosts, work)
+    run_with_steering(hosts, work)
 
 
 # --- the `routes` and `doctor` commands ------------------------------------------------------------------------------
 
 
-def in_host(host: Host, command: Callable[..., int], *arguments: Any) -> int:
+def in_host(host: SteeringHost, command: Callable[..., int], *arguments: Any) -> int:
     with host.netns.inside():
         return command(host.config, *arguments)
 
 
-def test_routes_show_and_clear_need_no_daemon(hosts: tuple[Host, Host], capsys: pytest.CaptureFixture[str]) -> None:
-    one, _ = hosts
-    build((one,))
+def test_routes_show_and_clear_need_no_daemon(
+    hosts: tuple[SteeringHost, SteeringHost], capsys: pytest.CaptureFixture[str]
+) -> None:
+    host1, _ = hosts
+    install_routes((host1,))
 
     async def override(first: Steering) -> None:
         await first.reconcile({"n2": "backup"}, "move")
 
-    steer((one,), override)
-    one.netns.ip("route del 10.99.0.2/32 table 5180 metric 100")
-    one.netns.ip("-6 rule del pref 5180")
-    assert in_host(one, routes_command.show) == 0
-    shown = {" ".join(line.split()) for line in capsys.readouterr().out.splitlines()}
-    assert shown >= {
+    run_with_steering((host1,), override)
+    host1.netns.ip("route del 10.99.0.2/32 table 5180 metric 100")
+    host1.netns.ip("-6 rule del pref 5180")
+    assert in_host(host1, routes_command.show) == 0
+    lines = {" ".join(line.split()) for line in capsys.readouterr().out.splitlines()}
+    assert lines >= {
         "IPv6 rule 5180: not from all fwmark 0x80000/0xff0000 lookup 5180 MISSING",
         "PEER DESTINATION PATH VIA METRIC NOTE",
         "n2 10.99.0.2/32 backup 10.8.0.2 dev backup0 10 override, in use",
@@ -465,82 +477,84 @@ def test_routes_show_and_clear_need_no_daemon(hosts: tuple[Host, Host], capsys: 
         "n2 fd99::2/128 - unreachable 9999",
     }
 
-    assert in_host(one, routes_command.clear, True) == 0
+    assert in_host(host1, routes_command.clear, True) == 0
     assert "removed 10.99.0.2/32 via 10.8.0.2 dev backup0 metric 10" in capsys.readouterr().out
-    assert in_host(one, routes_command.clear, False) == 0
+    assert in_host(host1, routes_command.clear, False) == 0
     assert "removed IPv4 rule 5180" in capsys.readouterr().out
-    assert in_host(one, routes_command.clear, False) == 0
+    assert in_host(host1, routes_command.clear, False) == 0
     assert capsys.readouterr().out == "nothing to remove: no vagus rule or route is installed\n"
 
 
-def problems(host: Host) -> dict[str, tuple[str, str]]:
+def problems(host: SteeringHost) -> dict[str, tuple[str, str]]:
     """Run the doctor and return its problems as a map from subject to (text, remedy)."""
     with host.netns.inside():
-        findings = asyncio.run(doctor.examine(host.config))
+        findings = asyncio.run(doctor.run_checks(host.config))
     for finding in findings:
         print(finding.state, finding.subject, finding.text, finding.remedy, sep=" | ")
-    found = {finding.subject: (finding.text, finding.remedy) for finding in findings if finding.state == "problem"}
-    del found["agent"]  # These tests run no agent, so this problem is expected.
-    return found
+    by_subject = {finding.subject: (finding.text, finding.remedy) for finding in findings if finding.state == "problem"}
+    del by_subject["agent"]  # These tests run no agent, so this problem is expected.
+    return by_subject
 
 
 def test_doctor_fails_on_healthy_node_whose_agent_is_not_running(
-    hosts: tuple[Host, Host], capsys: pytest.CaptureFixture[str]
+    hosts: tuple[SteeringHost, SteeringHost], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    one, _ = hosts
-    build((one,))
-    assert problems(one) == {}
+    host1, _ = hosts
+    install_routes((host1,))
+    assert problems(host1) == {}
     capsys.readouterr()
-    assert in_host(one, doctor.run) == 1
+    assert in_host(host1, doctor.run) == 1
     assert wording.FIT not in capsys.readouterr().out
 
 
 def test_doctor_reports_each_problem_with_its_remedy(
-    hosts: tuple[Host, Host], tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    hosts: tuple[SteeringHost, SteeringHost], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    one, _ = hosts
-    found = problems(one)
-    assert set(found) == {"rule", "ladder"}
-    assert "systemctl start vagus-agent" in found["rule"][1]
-    assert in_host(one, doctor.run) == 1
+    host1, _ = hosts
+    by_subject = problems(host1)
+    assert set(by_subject) == {"rule", "ladder"}
+    assert "systemctl start vagus-agent" in by_subject["rule"][1]
+    assert in_host(host1, doctor.run) == 1
 
-    build((one,))
-    one.netns.sysctl("net.ipv4.conf.backup0.rp_filter", 1)
-    assert problems(one) == {
+    install_routes((host1,))
+    host1.netns.sysctl("net.ipv4.conf.backup0.rp_filter", 1)
+    assert problems(host1) == {
         "rp_filter": (
             f"strict rp_filter drops 10.99.0.2 → 10.99.0.1 {wording.INBOUND_ON} backup0",
             "sysctl -w net.ipv4.conf.backup0.rp_filter=2 (and in /etc/sysctl.d)",
         )
     }
-    one.netns.sysctl("net.ipv4.conf.backup0.rp_filter", 2)
+    host1.netns.sysctl("net.ipv4.conf.backup0.rp_filter", 2)
 
-    one.netns.ip("rule add pref 100 lookup main")
-    assert "table 254" in problems(one)["peer n2"][0]
-    assert "IPv4 rule 100: from all lookup 254" in problems(one)["peer n2"][1]
-    one.netns.ip("rule del pref 100")
+    host1.netns.ip("rule add pref 100 lookup main")
+    assert "table 254" in problems(host1)["peer n2"][0]
+    assert "IPv4 rule 100: from all lookup 254" in problems(host1)["peer n2"][1]
+    host1.netns.ip("rule del pref 100")
 
-    one.netns.ip("addr del 10.99.0.1/32 dev lo")
-    found = problems(one)
-    assert found["service address"][0] == f"10.99.0.1 {wording.ADDRESS_MISSING}"
-    assert "ip addr add 10.99.0.1/32 dev lo" in found["service address"][1]
-    one.netns.ip("addr add 10.99.0.1/32 dev lo")
+    host1.netns.ip("addr del 10.99.0.1/32 dev lo")
+    by_subject = problems(host1)
+    assert by_subject["service address"][0] == f"10.99.0.1 {wording.ADDRESS_MISSING}"
+    assert "ip addr add 10.99.0.1/32 dev lo" in by_subject["service address"][1]
+    host1.netns.ip("addr add 10.99.0.1/32 dev lo")
 
-    Path(one.config.keys_file).chmod(0o644)
-    assert "0644" in problems(one)["keys"][0]
-    Path(one.config.keys_file).chmod(0o600)
+    Path(host1.config.keys_file).chmod(0o644)
+    assert "0644" in problems(host1)["keys"][0]
+    Path(host1.config.keys_file).chmod(0o600)
 
-    one.netns.ip("link set overlay0 down")
-    assert problems(one)["path overlay"] == ("interface overlay0 is down", "ip link set overlay0 up")
+    host1.netns.ip("link set overlay0 down")
+    assert problems(host1)["path overlay"] == ("interface overlay0 is down", "ip link set overlay0 up")
 
 
-def test_doctor_finds_tailscale_rule_that_drops_cgnat_service_addresses(hosts: tuple[Host, Host]) -> None:
-    one, _ = hosts
-    one.netns.ip("addr add 100.64.0.1/32 dev lo")
-    peer = msgspec.structs.replace(one.config.peers[0], addresses=(ip_address("100.64.0.2"),), via={})
-    config = msgspec.structs.replace(one.config, addresses=(ip_address("100.64.0.1"),), peers=(peer,))
-    one = replace(one, config=config)
-    build((one,))
-    assert problems(one) == {}
+def test_doctor_finds_tailscale_rule_that_drops_cgnat_service_addresses(
+    hosts: tuple[SteeringHost, SteeringHost],
+) -> None:
+    host1, _ = hosts
+    host1.netns.ip("addr add 100.64.0.1/32 dev lo")
+    peer = msgspec.structs.replace(host1.config.peers[0], addresses=(ip_address("100.64.0.2"),), via={})
+    config = msgspec.structs.replace(host1.config, addresses=(ip_address("100.64.0.1"),), peers=(peer,))
+    host1 = replace(host1, config=config)
+    install_routes((host1,))
+    assert problems(host1) == {}
     for command in (
         "add table ip filter",
         "add chain ip filter ts-input",
@@ -548,5 +562,5 @@ def test_doctor_finds_tailscale_rule_that_drops_cgnat_service_addresses(hosts: t
         "add chain ip filter INPUT",
         "add rule ip filter INPUT jump ts-input",
     ):
-        one.netns.run("nft", *command.split())
-    assert "disable-linux-cgnat-drop-rule" in problems(one)["cgnat"][1]
+        host1.netns.run("nft", *command.split())
+    assert "disable-linux-cgnat-drop-rule" in problems(host1)["cgnat"][1]

@@ -20,13 +20,13 @@ from playwright.sync_api import Page, expect
 
 import etcd_cluster
 import manual
-from contract.tls_server import issue
-from hosts import BootedHost, Hosts, Place, booted
+from contract.tls_server import issue_certificate
+from hosts import BootedHost, HostPlacement, Hosts, booted
 from site_fleet import transports
 from vagus_lab.chromium import chromium
 from vagus_lab.harness.hosts import INTERNET
 from vagus_lab.harness.routers import CARRIER_GRADE, RouterSpec
-from vagus_lab.polling import PATIENCE_S
+from vagus_lab.polling import DEFAULT_TIMEOUT_S
 
 REPOSITORY = Path(__file__).parents[2]
 NODES = ("austin", "tokyo", "berlin")
@@ -34,14 +34,14 @@ SITES = {"austin": "Austin", "tokyo": "Tokyo", "berlin": "Berlin"}
 # austin is the VPS. The backup between the two homes has to be relayed.
 HOMES = {"tokyo": RouterSpec(), "berlin": CARRIER_GRADE}
 # The nodes use their Tailscale addresses as service addresses.
-PLACES = {
-    name: Place(f"100.64.0.{number}", f"fd7a:115c:a1e0::{number}", home=name if name in HOMES else "")
+PLACEMENTS = {
+    name: HostPlacement(f"100.64.0.{number}", f"fd7a:115c:a1e0::{number}", home=name if name in HOMES else "")
     for number, name in enumerate(NODES, 1)
 }
 
 
 # This webhook server runs on the user's computer and appends each notification to a file as one line.
-HOOK = """
+WEBHOOK_SCRIPT = """
 import http.server, sys
 class Hook(http.server.BaseHTTPRequestHandler):
     def do_POST(self):
@@ -54,7 +54,7 @@ http.server.HTTPServer(("", 8080), Hook).serve_forever()
 """
 
 
-class Person:
+class JoiningUser:
     """Plays a user who has three machines, with a vagus release on one of them."""
 
     def __init__(self, hosts: Hosts) -> None:
@@ -76,63 +76,65 @@ class Person:
         steps = [
             step for step in manual.steps(page, title, ("austin", "machine")) if "pinnedpubkey" not in step.commands
         ]
-        shown = ""
+        output = ""
         for step in steps:
-            text = manual.replaced(step.commands.replace("apt-get update\n", ""), replaced)
-            shown += (
+            text = manual.replace_all(step.commands.replace("apt-get update\n", ""), replaced)
+            output += (
                 self.hosts["austin"].ssh(f"export DEBIAN_FRONTEND=noninteractive\nset -e\n{text}", timeout_s=300).stdout
             )
-        return shown
+        return output
 
-    def add(self, name: str, *options: str) -> str:
+    def add_node(self, name: str, *options: str) -> str:
         """Add a node with `vagusctl nodes add` and return its join line."""
         return self.hosts["austin"].ssh(["vagusctl", "nodes", "add", name, *options]).stdout.strip()
 
     def paste(self, name: str, line: str) -> tuple[int, str]:
-        done = self.hosts[name].ssh(line, check=False, timeout_s=300)
-        return done.returncode, done.stdout + done.stderr
+        result = self.hosts[name].ssh(line, check=False, timeout_s=300)
+        return result.returncode, result.stdout + result.stderr
 
     def pairs(self) -> dict[str, bool]:
         """Map each pair's name to whether both of its paths are proven."""
-        done = self.hosts["austin"].ssh("vagusctl links --json", check=False)
-        found = json.loads(done.stdout) if done.returncode == 0 else []
+        result = self.hosts["austin"].ssh("vagusctl links --json", check=False)
+        links = json.loads(result.stdout) if result.returncode == 0 else []
         return {
-            pair["name"]: len(pair["paths"]) == 2 and all(each["proven"] for each in pair["paths"]) for pair in found
+            pair["name"]: len(pair["paths"]) == 2 and all(path["proven"] for path in pair["paths"]) for pair in links
         }
 
     def incidents(self) -> list[str]:
         """Return the kinds of the open incidents."""
         return [
-            each["cause"]["kind"] for each in json.loads(self.hosts["austin"].ssh("vagusctl incidents --json").stdout)
+            incident["cause"]["kind"]
+            for incident in json.loads(self.hosts["austin"].ssh("vagusctl incidents --json").stdout)
         ]
 
     @property
-    def notified(self) -> str:
+    def notifications(self) -> str:
         file = self.dir / "notified"
         return file.read_text() if file.exists() else ""
 
-    def way(self, source: str, target: str) -> str:
+    def route_device(self, source: str, target: str) -> str:
         """Return the interface through which the kernel of `source` routes traffic to `target`."""
         route = self.hosts[source].run(["ip", "route", "get", self.hosts[target].service]).stdout
         return route.split(" dev ")[1].split()[0]
 
     def until(self, ready: Callable[[], bool]) -> None:
-        deadline = time.monotonic() + PATIENCE_S
+        deadline = time.monotonic() + DEFAULT_TIMEOUT_S
         while not ready():
             assert time.monotonic() < deadline, (
-                self.hosts["austin"].ssh("vagusctl status; vagusctl links; vagusctl incidents").stdout + self.notified
+                self.hosts["austin"].ssh("vagusctl status; vagusctl links; vagusctl incidents").stdout
+                + self.notifications
             )
             # Poll slowly, because ssh and vagusctl cost the hosts more CPU than everything else that they run.
             time.sleep(1)
 
 
 @pytest.fixture(scope="module")
-def person(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Person]:
+def user(tmp_path_factory: pytest.TempPathFactory) -> Iterator[JoiningUser]:
     out = tmp_path_factory.mktemp("dist")
     subprocess.run([REPOSITORY / "scripts/build-release", "--platform", "x86_64", "--out", out], check=True)
     [release] = out.glob("vagus-*")
     subprocess.run(["tar", "-C", out, "-cf", out / "release.tar", release.name], check=True)
-    with booted(*NODES, places=PLACES, homes=HOMES) as hosts:
+    with booted(*NODES, placements=PLACEMENTS, homes=HOMES) as hosts:
         names = "".join(f"{host.address} {name}.example.org\n" for name, host in hosts.items())
         for name, host in hosts.items():
             host.ssh("cat >> /etc/hosts", input=names)
@@ -140,37 +142,37 @@ def person(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Person]:
                 host.ssh("DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends curl")
         hosts["austin"].copy(out / "release.tar", "/root/release.tar")
         hosts["austin"].ssh("tar -xf release.tar && rm release.tar")
-        yield Person(hosts)
+        yield JoiningUser(hosts)
 
 
 @pytest.fixture(scope="module")
-def page(person: Person) -> Iterator[Page]:
+def page(user: JoiningUser) -> Iterator[Page]:
     """Yield the controller's web page, signed in from the user's computer through the manual's SSH tunnel."""
-    hosts = person.hosts
-    shown = hosts["austin"].ssh("journalctl -u vagus-controller | grep password").stdout
-    found = re.search(r"operator with the password (\S+),", shown)
-    assert found is not None, shown
+    hosts = user.hosts
+    output = hosts["austin"].ssh("journalctl -u vagus-controller | grep password").stdout
+    match = re.search(r"operator with the password (\S+),", output)
+    assert match is not None, output
     tunnel = ["ssh", *hosts.ssh_options, "-f", "-N", "-L", "8118:127.0.0.1:8118", f"root@{hosts['austin'].address}"]
     quiet = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
     assert hosts.internet.popen(tunnel, **quiet).wait(60) == 0
-    hosts.internet.popen([sys.executable, "-c", HOOK, str(person.dir / "notified")], **quiet)
+    hosts.internet.popen([sys.executable, "-c", WEBHOOK_SCRIPT, str(user.dir / "notified")], **quiet)
     with chromium(network_of=hosts.internet.pid) as browser:
         page = browser.new_page(reduced_motion="reduce")
-        page.set_default_timeout(PATIENCE_S * 1000)
-        expect.set_options(timeout=PATIENCE_S * 1000)
+        page.set_default_timeout(DEFAULT_TIMEOUT_S * 1000)
+        expect.set_options(timeout=DEFAULT_TIMEOUT_S * 1000)
         page.goto("http://127.0.0.1:8118")
         page.get_by_label("User").fill("operator")
-        page.get_by_label("Password").fill(found[1])
+        page.get_by_label("Password").fill(match[1])
         page.get_by_role("button", name="Sign in").click()
         yield page
 
 
-def leave_k3s_files(host: BootedHost) -> None:
+def create_k3s_files(host: BootedHost) -> None:
     """Create the root-only credential files that a k3s server keeps on disk."""
     host.write("/var/lib/rancher/k3s/server/token", "", "0600")
     folder = "/var/lib/rancher/k3s/agent"
-    issue(host.directory, "server-ca", 1, ca=True)
-    issue(host.directory, "client-kube-proxy", 1, "server-ca")
+    issue_certificate(host.directory, "server-ca", 1, ca=True)
+    issue_certificate(host.directory, "client-kube-proxy", 1, "server-ca")
     files = {"certificate-authority": "server-ca.crt", "client-certificate": "client-kube-proxy.crt"}
     files["client-key"] = "client-kube-proxy.key"
     for name in files.values():
@@ -179,18 +181,18 @@ def leave_k3s_files(host: BootedHost) -> None:
     host.write(f"{folder}/kubeproxy.kubeconfig", f"server: https://127.0.0.1:6443\n{named}", "0600")
 
 
-def test_one_command_sets_up_the_controller_and_can_be_repeated(person: Person) -> None:
-    assert "operator with the password" in person.follow("install.md", "Set up the controller")
+def test_one_command_sets_up_the_controller_and_can_be_repeated(user: JoiningUser) -> None:
+    assert "operator with the password" in user.follow("install.md", "Set up the controller")
     # Run the setup again, as a user would after an upgrade.
-    again = person.hosts["austin"].ssh("cd vagus-* && vagus-controller setup home austin.example.org").stdout
+    again = user.hosts["austin"].ssh("cd vagus-* && vagus-controller setup home austin.example.org").stdout
     assert ": new " not in again
     assert "nodes keep their Tailscale addresses" in again
 
 
-def test_three_machines_join_with_commands_from_the_web_page(person: Person, page: Page) -> None:
+def test_three_machines_join_with_commands_from_the_web_page(user: JoiningUser, page: Page) -> None:
     """Every path must be proven by the time a join line finishes."""
-    leave_k3s_files(person.hosts["austin"])
-    person.hosts["berlin"].ssh("mkdir -p /var/lib/rancher/k3s/server")
+    create_k3s_files(user.hosts["austin"])
+    user.hosts["berlin"].ssh("mkdir -p /var/lib/rancher/k3s/server")
     for number, name in enumerate(NODES):
         page.get_by_role("button", name="Add node").click()
         dialog = page.get_by_role("dialog")
@@ -199,31 +201,31 @@ def test_three_machines_join_with_commands_from_the_web_page(person: Person, pag
         dialog.get_by_role("button", name="Create line").click()
         line = dialog.locator(".secret").inner_text()
         dialog.get_by_role("button", name="Copy and close").click()
-        code, shown = person.paste(name, line)
-        assert code == 0, shown
-        assert f"is node {name} of fleet home, with its Tailscale address {person.hosts[name].service}" in shown
-        assert "To do" not in shown
-        assert json.loads(person.hosts[name].ssh("tailscale debug prefs").stdout)["RouteAll"] is False
+        code, output = user.paste(name, line)
+        assert code == 0, output
+        assert f"is node {name} of fleet home, with its Tailscale address {user.hosts[name].service}" in output
+        assert "To do" not in output
+        assert json.loads(user.hosts[name].ssh("tailscale debug prefs").stdout)["RouteAll"] is False
         if number:
-            assert f"Proven: {2 * number} of {2 * number} paths" in shown
-    assert person.pairs() == dict.fromkeys(("austin--berlin", "austin--tokyo", "berlin--tokyo"), True)
-    pairs = json.loads(person.hosts["austin"].ssh("vagusctl links --json").stdout)
+            assert f"Proven: {2 * number} of {2 * number} paths" in output
+    assert user.pairs() == dict.fromkeys(("austin--berlin", "austin--tokyo", "berlin--tokyo"), True)
+    pairs = json.loads(user.hosts["austin"].ssh("vagusctl links --json").stdout)
     assert transports(pairs)["berlin--tokyo"] == "relayed"
 
 
-def test_hardened_agent_loads_k3s_credentials_and_starts_if_they_are_missing(person: Person) -> None:
+def test_hardened_agent_loads_k3s_credentials_and_starts_if_they_are_missing(user: JoiningUser) -> None:
     """No API server runs here, so a connection error shows that the agent loaded the credentials."""
 
     def errors() -> list[str]:
-        return json.loads(person.hosts["austin"].ssh("vagusctl kubernetes --json").stdout)["errors"]
+        return json.loads(user.hosts["austin"].ssh("vagusctl kubernetes --json").stdout)["errors"]
 
-    person.until(lambda: len(errors()) == 2)
+    user.until(lambda: len(errors()) == 2)
     austin, berlin = errors()
     assert "127.0.0.1:6443 cannot be reached" in austin
     assert "did not exist when the agent started" in berlin
 
 
-def test_dead_overlay_fails_over_automatically_and_notifies_the_user(person: Person, page: Page) -> None:
+def test_dead_overlay_fails_over_automatically_and_notifies_the_user(user: JoiningUser, page: Page) -> None:
     expect(page.locator("#vitals")).to_contain_text("3 pairs connected")
     page.get_by_role("link", name="Settings").click()
     page.get_by_role("button", name="Add channel").click()
@@ -234,71 +236,69 @@ def test_dead_overlay_fails_over_automatically_and_notifies_the_user(person: Per
     expect(page.get_by_text("phone: test sent.")).to_be_visible()
     page.get_by_role("link", name="Fleet").click()
     # A fresh fleet has no incidents, except for load and disk warnings caused by the test machine itself.
-    assert set(person.incidents()) <= {"load", "machine"}, person.hosts["austin"].ssh("vagusctl incidents").stdout
-    person.until(lambda: person.way("tokyo", "berlin") == "tailscale0")
-    members = [person.hosts[name] for name in HOMES]
-    with etcd_cluster.running(*members):
-        person.hosts.cut("overlay", "tokyo", "berlin")
-        person.until(lambda: {person.way("tokyo", "berlin"), person.way("berlin", "tokyo")} == {"wg-vagus"})
-        etcd_cluster.await_quorum(*members)
-    assert (
-        person.hosts["tokyo"].ping(person.hosts["berlin"].service, source=person.hosts["tokyo"].service).answered == 3
-    )
+    assert set(user.incidents()) <= {"load", "machine"}, user.hosts["austin"].ssh("vagusctl incidents").stdout
+    user.until(lambda: user.route_device("tokyo", "berlin") == "tailscale0")
+    members = [user.hosts[name] for name in HOMES]
+    with etcd_cluster.running_cluster(*members):
+        user.hosts.cut("overlay", "tokyo", "berlin")
+        user.until(lambda: {user.route_device("tokyo", "berlin"), user.route_device("berlin", "tokyo")} == {"wg-vagus"})
+        etcd_cluster.wait_for_quorum(*members)
+    assert user.hosts["tokyo"].ping(user.hosts["berlin"].service, source=user.hosts["tokyo"].service).answered == 3
     expect(page.locator("#headline")).to_contain_text("berlin ↔ tokyo")
-    person.until(lambda: "overlay between berlin and tokyo is dead" in person.notified)
-    person.hosts.mend()
+    user.until(lambda: "overlay between berlin and tokyo is dead" in user.notifications)
+    user.hosts.restore_links()
 
 
-def test_rebooted_node_reconnects_automatically(person: Person) -> None:
-    person.hosts["tokyo"].reboot()
-    person.until(lambda: all(person.pairs().values()))
+def test_rebooted_node_reconnects_automatically(user: JoiningUser) -> None:
+    user.hosts["tokyo"].reboot()
+    user.until(lambda: all(user.pairs().values()))
 
 
-def test_broker_starts_with_a_zero_filled_database(person: Person) -> None:
-    austin, database = person.hosts["austin"], "/var/lib/vagus-broker/mosquitto.db"
+def test_broker_starts_with_a_zero_filled_database(user: JoiningUser) -> None:
+    austin, database = user.hosts["austin"], "/var/lib/vagus-broker/mosquitto.db"
     austin.ssh(f"systemctl restart vagus-broker && test -s {database} && test ! -e {database}.damaged")
     austin.ssh(f"systemctl stop vagus-broker && head -c 8192 /dev/zero >{database}")
     austin.ssh(f"systemctl start vagus-broker && test -s {database}.damaged")
-    person.until(lambda: austin.ssh(f"grep -qa nodes/tokyo/roster {database}", check=False).returncode == 0)
-    person.until(lambda: all(person.pairs().values()))
+    user.until(lambda: austin.ssh(f"grep -qa nodes/tokyo/roster {database}", check=False).returncode == 0)
+    user.until(lambda: all(user.pairs().values()))
 
 
-def test_join_rejects_already_joined_machine_and_duplicate_name(person: Person) -> None:
-    line = person.follow("install.md", "Add a node", austin="tokyo", Austin="Tokyo --again").strip()
-    code, shown = person.paste("berlin", line)
+def test_join_rejects_already_joined_machine_and_duplicate_name(user: JoiningUser) -> None:
+    line = user.follow("install.md", "Add a node", austin="tokyo", Austin="Tokyo --again").strip()
+    code, output = user.paste("berlin", line)
     assert code == 1
-    assert "nothing was changed: this machine is node berlin already" in shown
-    refused = person.hosts["austin"].ssh("vagusctl nodes add tokyo", check=False)
+    assert "nothing was changed: this machine is node berlin already" in output
+    refused = user.hosts["austin"].ssh("vagusctl nodes add tokyo", check=False)
     assert refused.returncode == 1
     assert "--again" in refused.stderr
-    person.until(lambda: all(person.pairs().values()))
+    user.until(lambda: all(user.pairs().values()))
 
 
-def test_join_command_can_be_rerun_after_controller_crash(person: Person) -> None:
+def test_join_command_can_be_rerun_after_controller_crash(user: JoiningUser) -> None:
     """The node rejoins as if it had a new disk, with no vagus files left."""
-    austin, tokyo = person.hosts["austin"], person.hosts["tokyo"]
+    austin, tokyo = user.hosts["austin"], user.hosts["tokyo"]
     tokyo.ssh("systemctl disable -q --now vagus-agent vagus-tunnel && vagus-agent routes clear")
     tokyo.ssh("rm -rf /opt/vagus /etc/vagus /var/lib/vagus-agent /etc/systemd/system/vagus-agent*")
-    line = person.add("tokyo", "--again")
+    line = user.add_node("tokyo", "--again")
     with ThreadPoolExecutor(1) as pool:
-        pasted = pool.submit(person.paste, "tokyo", line)
+        pasted = pool.submit(user.paste, "tokyo", line)
         # Wait until the node has downloaded the release but has not yet received its settings.
-        person.until(lambda: tokyo.ssh("test -d /opt/vagus/releases", check=False).returncode == 0)
+        user.until(lambda: tokyo.ssh("test -d /opt/vagus/releases", check=False).returncode == 0)
         austin.ssh("systemctl kill -s KILL vagus-controller; systemctl stop vagus-controller")
-        code, shown = pasted.result()
+        code, output = pasted.result()
     assert code == 1
-    assert "run the same line again" in shown
+    assert "run the same line again" in output
     austin.ssh("systemctl start vagus-controller")
-    person.until(lambda: person.paste("tokyo", line)[0] == 0)
-    person.until(lambda: all(person.pairs().values()))
+    user.until(lambda: user.paste("tokyo", line)[0] == 0)
+    user.until(lambda: all(user.pairs().values()))
     # The same machine may repeat the command, in case the controller's response was lost.
-    assert person.paste("tokyo", line)[0] == 0
+    assert user.paste("tokyo", line)[0] == 0
 
 
-def test_a_removed_node_is_forgotten_by_all_and_locked_out(person: Person) -> None:
-    person.follow("maintenance.md", "Remove a node that joined by a line")
-    person.until(lambda: person.pairs() == {"austin--berlin": True})
+def test_a_removed_node_is_forgotten_by_all_and_locked_out(user: JoiningUser) -> None:
+    user.follow("maintenance.md", "Remove a node that joined by a line")
+    user.until(lambda: user.pairs() == {"austin--berlin": True})
     for name in ("austin", "berlin"):
-        shown = person.hosts[name].ssh("ip route show table 5180; wg show wg-vagus allowed-ips").stdout
-        assert person.hosts["tokyo"].service not in shown
-    person.until(lambda: "Not authorized" in person.hosts["tokyo"].ssh("journalctl -u vagus-agent -o cat -n 20").stdout)
+        output = user.hosts[name].ssh("ip route show table 5180; wg show wg-vagus allowed-ips").stdout
+        assert user.hosts["tokyo"].service not in output
+    user.until(lambda: "Not authorized" in user.hosts["tokyo"].ssh("journalctl -u vagus-agent -o cat -n 20").stdout)

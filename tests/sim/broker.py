@@ -11,19 +11,19 @@ import random
 from collections.abc import Callable
 from typing import Protocol
 
-from sim.engine import Engine, Process
+from sim.engine import Scheduler, SimProcess
 from vagus_protocol.brokers import BACKOFF_CAP_S, BACKOFF_FIRST_S, KEEPALIVE_S, PING_AFTER_S, PING_WAIT_S
 
 # Seconds until the broker disconnects a silent client.
-_PATIENCE_S = 1.5 * KEEPALIVE_S
+_KEEPALIVE_TIMEOUT_S = 1.5 * KEEPALIVE_S
 _CONNECT_S = 1.2
 
 
-class Port(Protocol):
+class ClientCallbacks(Protocol):
     """The callbacks through which an MQTT client notifies its program."""
 
-    def session_began(self) -> None:
-        """Handle a new connection. The program should publish its state and call `Client.subscribe`."""
+    def session_started(self) -> None:
+        """Handle a new connection. The program should publish its state and call `SimClient.subscribe`."""
 
     def session_lost(self, reason: str) -> None: ...
 
@@ -32,12 +32,12 @@ class Port(Protocol):
 
     def received(self, topic: str, payload: bytes, retained: bool) -> None: ...
 
-    def acknowledged(self, number: int, heard: bool) -> None:
-        """Handle the acknowledgement of QoS 1 message `number`. `heard` is true if its topic has a subscriber."""
+    def acknowledged(self, number: int, has_subscriber: bool) -> None:
+        """Handle the acknowledgement of QoS 1 message `number`. `has_subscriber` is true if its topic has a subscriber."""
 
 
-class _Session:
-    def __init__(self, client: Client) -> None:
+class _SimSession:
+    def __init__(self, client: SimClient) -> None:
         self.client = client
         self.at_client = self.at_broker = True
         self.subscribed = False
@@ -47,23 +47,23 @@ class _Session:
         self.down_held: list[tuple[Callable[..., None], tuple[object, ...]]] = []
 
 
-class Client:
+class SimClient:
     """A program's connection to the broker. It reconnects with backoff."""
 
     def __init__(
         self,
-        broker: Broker,
-        process: Process,
-        port: Port,
+        broker: SimBroker,
+        process: SimProcess,
+        callbacks: ClientCallbacks,
         client_id: str,
         wants: Callable[[str], bool],
         will: tuple[str, bytes],
         rng: random.Random,
     ) -> None:
-        self.broker, self.process, self.port, self.id = broker, process, port, client_id
+        self.broker, self.process, self.callbacks, self.id = broker, process, callbacks, client_id
         self.wants, self.will = wants, will
         self._rng = rng
-        self.session: _Session | None = None
+        self.session: _SimSession | None = None
         self._failures = 0
 
     @property
@@ -85,7 +85,7 @@ class Client:
             return
         self._failures = 0
         self.session = self.broker.accept(self)
-        self.port.session_began()
+        self.callbacks.session_started()
 
     def _retry(self) -> None:
         wait = min(BACKOFF_FIRST_S * 2**self._failures, BACKOFF_CAP_S)
@@ -106,14 +106,14 @@ class Client:
         self.broker.send_up(self.session, topic, payload, retain, number)
         return True
 
-    def lose(self, reason: str) -> None:
+    def lose_session(self, reason: str) -> None:
         """End the client's side of the session, notify the program and schedule a reconnect."""
         session, self.session = self.session, None
         if session is None:
             return
         session.at_client = False
         session.down_held.clear()
-        self.port.session_lost(reason)
+        self.callbacks.session_lost(reason)
         self._retry()
 
     def leave(self) -> None:
@@ -126,9 +126,9 @@ class Client:
             session.at_client = False
 
 
-class Broker:
-    def __init__(self, engine: Engine, rng: random.Random, trace: Callable[[str, str], None]) -> None:
-        self._engine, self._rng, self._trace = engine, rng, trace
+class SimBroker:
+    def __init__(self, scheduler: Scheduler, rng: random.Random, trace: Callable[[str, str], None]) -> None:
+        self._scheduler, self._rng, self._trace = scheduler, rng, trace
         self.up = True
         self.retained: dict[str, bytes] = {}
         # An earlier snapshot of the retained messages, to simulate a restore from backup.
@@ -139,8 +139,8 @@ class Broker:
         self.delay: dict[str, float] = {}
         self.duplicate = 0.0
         # Called with (client name, topic, payload) for every message that the broker accepts.
-        self.witness: Callable[[str, str, bytes], None] = lambda who, topic, payload: None
-        self._sessions: dict[str, _Session] = {}
+        self.on_publish: Callable[[str, str, bytes], None] = lambda sender, topic, payload: None
+        self._sessions: dict[str, _SimSession] = {}
 
     # --- faults ----------------------------------------------------------------------------------------------------
 
@@ -154,7 +154,7 @@ class Broker:
             self.cut.add(name)
             for session in list(self._sessions.values()):
                 if session.client.process.name == name:
-                    self._doubt(session)
+                    self._start_timeouts(session)
         else:
             self.cut.discard(name)
             for session in list(self._sessions.values()):
@@ -179,7 +179,7 @@ class Broker:
             self.retained = dict(self.image)
         self.up = True
 
-    def take_image(self) -> None:
+    def save_image(self) -> None:
         self.image = dict(self.retained)
 
     def inject(self, topic: str, payload: bytes) -> None:
@@ -187,19 +187,19 @@ class Broker:
         if self.up:
             self._publish("somebody", topic, payload, True)
 
-    def crashed(self, client: Client, silent: bool) -> None:
+    def crashed(self, client: SimClient, silent: bool) -> None:
         """Handle a client crash. `silent` means that its machine died too, so the connection is not closed."""
         session = self._sessions.get(client.id)
         client.leave()
         if session is not None and session.client is client:
-            self._engine.after(_PATIENCE_S if silent else 0.02, self._expire, session)
+            self._scheduler.after(_KEEPALIVE_TIMEOUT_S if silent else 0.02, self._expire, session)
 
-    def frozen(self, client: Client) -> None:
+    def frozen(self, client: SimClient) -> None:
         session = self._sessions.get(client.id)
         if session is not None and session.client is client:
-            self._engine.after(_PATIENCE_S, self._expire_if_frozen, session)
+            self._scheduler.after(_KEEPALIVE_TIMEOUT_S, self._expire_if_frozen, session)
 
-    def goodbye(self, client: Client, topic: str, payload: bytes) -> None:
+    def disconnect(self, client: SimClient, topic: str, payload: bytes) -> None:
         """Disconnect cleanly: publish the goodbye message instead of the last will."""
         session = self._sessions.get(client.id)
         client.leave()
@@ -208,37 +208,37 @@ class Broker:
             session.at_broker = False
             self._publish(client.process.name, topic, payload, True)
         elif session is not None:
-            self._engine.after(_PATIENCE_S, self._expire, session)
+            self._scheduler.after(_KEEPALIVE_TIMEOUT_S, self._expire, session)
 
     # --- sessions --------------------------------------------------------------------------------------------------
 
-    def accept(self, client: Client) -> _Session:
+    def accept(self, client: SimClient) -> _SimSession:
         old = self._sessions.get(client.id)
         if old is not None:
             self._expire(old)
-        session = self._sessions[client.id] = _Session(client)
+        session = self._sessions[client.id] = _SimSession(client)
         return session
 
-    def _doubt(self, session: _Session) -> None:
+    def _start_timeouts(self, session: _SimSession) -> None:
         """Start the client's and the broker's timeouts after the connection between them was cut."""
         client = session.client
         wait = PING_AFTER_S * self._rng.random() + PING_WAIT_S
         client.process.after(wait, self._client_gives_up, session)
-        self._engine.after(_PATIENCE_S, self._broker_gives_up, session)
+        self._scheduler.after(_KEEPALIVE_TIMEOUT_S, self._broker_gives_up, session)
 
-    def _client_gives_up(self, session: _Session) -> None:
+    def _client_gives_up(self, session: _SimSession) -> None:
         if session.client.session is session and not self.reachable(session.client.process.name):
-            session.client.lose("the broker is silent")
+            session.client.lose_session("the broker is silent")
 
-    def _broker_gives_up(self, session: _Session) -> None:
+    def _broker_gives_up(self, session: _SimSession) -> None:
         if not self.reachable(session.client.process.name):
             self._expire(session)
 
-    def _expire_if_frozen(self, session: _Session) -> None:
+    def _expire_if_frozen(self, session: _SimSession) -> None:
         if session.client.process.frozen:
             self._expire(session)
 
-    def _expire(self, session: _Session) -> None:
+    def _expire(self, session: _SimSession) -> None:
         """End a session on the broker's side and publish the client's last will."""
         if not session.at_broker or not self.up:
             return
@@ -250,11 +250,11 @@ class Broker:
         if session.at_client and session.client.session is session:
             session.client.process.after(self._delay(session), self._broken, session, "the broker closed it")
 
-    def _broken(self, session: _Session, reason: str) -> None:
+    def _broken(self, session: _SimSession, reason: str) -> None:
         if session.client.session is session:
-            session.client.lose(reason)
+            session.client.lose_session(reason)
 
-    def _release(self, session: _Session) -> None:
+    def _release(self, session: _SimSession) -> None:
         """Deliver the messages that were held while the connection was cut."""
         held, session.up_held = session.up_held, []
         for message in held:
@@ -265,15 +265,15 @@ class Broker:
 
     # --- messages --------------------------------------------------------------------------------------------------
 
-    def _delay(self, session: _Session) -> float:
+    def _delay(self, session: _SimSession) -> float:
         name = session.client.process.name
         return self._rng.uniform(0.001, 0.01) + self.delay.get(name, 0.0) * self._rng.uniform(0.5, 1.0)
 
-    def send_up(self, session: _Session, topic: str, payload: bytes, retain: bool, number: int) -> None:
-        session.up_at = max(session.up_at, self._engine.now + self._delay(session))
-        self._engine.at(session.up_at, self._up, session, topic, payload, retain, number)
+    def send_up(self, session: _SimSession, topic: str, payload: bytes, retain: bool, number: int) -> None:
+        session.up_at = max(session.up_at, self._scheduler.now + self._delay(session))
+        self._scheduler.at(session.up_at, self._up, session, topic, payload, retain, number)
 
-    def _up(self, session: _Session, topic: str, payload: bytes, retain: bool, number: int) -> None:
+    def _up(self, session: _SimSession, topic: str, payload: bytes, retain: bool, number: int) -> None:
         if not session.at_broker:
             return
         if session.up_held or not self.reachable(session.client.process.name):
@@ -282,43 +282,43 @@ class Broker:
         if number == -1:
             self._subscribe(session)
             return
-        heard = self._publish(session.client.process.name, topic, payload, retain)
+        has_subscriber = self._publish(session.client.process.name, topic, payload, retain)
         if number > 0:
-            self._send_down(session, session.client.port.acknowledged, number, heard)
+            self._send_down(session, session.client.callbacks.acknowledged, number, has_subscriber)
 
-    def _subscribe(self, session: _Session) -> None:
+    def _subscribe(self, session: _SimSession) -> None:
         session.subscribed = True
         wanted = [topic for topic in self.retained if session.client.wants(topic)]
         self._rng.shuffle(wanted)
         for topic in wanted:
-            self._send_down(session, session.client.port.received, topic, self.retained[topic], True)
-        self._send_down(session, session.client.port.subscribed)
+            self._send_down(session, session.client.callbacks.received, topic, self.retained[topic], True)
+        self._send_down(session, session.client.callbacks.subscribed)
 
-    def _publish(self, who: str, topic: str, payload: bytes, retain: bool) -> bool:
-        self.witness(who, topic, payload)
+    def _publish(self, sender: str, topic: str, payload: bytes, retain: bool) -> bool:
+        self.on_publish(sender, topic, payload)
         if retain:
             self.retained[topic] = payload
-        heard = False
+        has_subscriber = False
         for session in list(self._sessions.values()):
             if session.subscribed and session.client.wants(topic):
-                heard = True
-                self._send_down(session, session.client.port.received, topic, payload, False)
+                has_subscriber = True
+                self._send_down(session, session.client.callbacks.received, topic, payload, False)
                 if self.duplicate and self._rng.random() < self.duplicate:
-                    self._send_down(session, session.client.port.received, topic, payload, False)
-        return heard
+                    self._send_down(session, session.client.callbacks.received, topic, payload, False)
+        return has_subscriber
 
-    def _send_down(self, session: _Session, call: Callable[..., None], *args: object) -> None:
-        session.down_at = max(session.down_at, self._engine.now + self._delay(session))
-        self._engine.at(session.down_at, self._down, session, call, args)
+    def _send_down(self, session: _SimSession, call: Callable[..., None], *args: object) -> None:
+        session.down_at = max(session.down_at, self._scheduler.now + self._delay(session))
+        self._scheduler.at(session.down_at, self._down, session, call, args)
 
-    def _down(self, session: _Session, call: Callable[..., None], args: tuple[object, ...]) -> None:
+    def _down(self, session: _SimSession, call: Callable[..., None], args: tuple[object, ...]) -> None:
         if not session.at_client:
             return
         if session.down_held or not self.reachable(session.client.process.name):
             session.down_held.append((call, args))
             return
-        session.client.process.at_once(self._take, session, call, args)
+        session.client.process.at_once(self._deliver, session, call, args)
 
-    def _take(self, session: _Session, call: Callable[..., None], args: tuple[object, ...]) -> None:
+    def _deliver(self, session: _SimSession, call: Callable[..., None], args: tuple[object, ...]) -> None:
         if session.client.session is session:
             call(*args)

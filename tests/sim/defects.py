@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING
 
 from vagus_controller.models.records import Severity
 from vagus_controller.models.views import PairView
-from vagus_controller.views.snapshot import Snapshot
+from vagus_controller.views.snapshot import EngineSnapshot
 from vagus_protocol.usability import ALIVE
 
 if TYPE_CHECKING:
-    from sim.chief import Chief
+    from sim.chief import SimController
     from sim.world import World
     from vagus_protocol.messages import Desired
 
@@ -24,19 +24,19 @@ _DECIDED_S, _MOVED_S = 5.0, 18.0
 def detect(world: World) -> None:
     """Let each agent detect the start or end of a path defect after a random delay. Runs twice a second."""
     for (node, peer, path), wire in world.network.wires.items():
-        member = world.members[node]
-        if wire.defect is None or not member.process.awake or world.rng.random() < 0.6:
+        agent = world.agents[node]
+        if wire.defect is None or not agent.process.awake or world.rng.random() < 0.6:
             continue
-        for link in member._links[peer]:
+        for link in agent._links[peer]:
             if link.path == path and link.state in ALIVE:
                 link.blocked_ports = (2380,) if wire.defect == "blocked" else ()
                 if not link.black_hole:
-                    link.wide_since = member.process.now
+                    link.wide_since = agent.process.now
                 link.black_hole = wire.defect == "black-hole"
                 link.wide_lost = 5 * link.black_hole
 
 
-class Shown:
+class UsabilityChecks:
     """Checks that traffic avoids paths that the web page shows as unusable.
 
     It calls `fail(invariant, text)` on a violation.
@@ -47,56 +47,67 @@ class Shown:
         # Maps (controller, pair, node or "the assignment", path) to the time since which that unusable path is in use.
         self._since: dict[tuple[str, str, str, str], float] = {}
 
-    def said(self, chief: Chief, desired: Desired) -> None:
-        for peer, word in desired.assignments.items():
+    def desired_published(self, controller: SimController, desired: Desired) -> None:
+        for peer, assignment in desired.assignments.items():
             pair = (min(desired.node, peer), max(desired.node, peer))
-            run = chief.brain.plans.executor._by_pair.get(pair) if word.trial else None
+            run = controller.engine.plans.executor._by_pair.get(pair) if assignment.trial else None
             trial = run.trials.get(pair) if run is not None else None
-            if trial is None or trial.began != chief.process.now or run.plan.force or run.plan.resumed:
+            if trial is None or trial.started_at != controller.process.now or run.plan.force or run.plan.resumed:
                 continue
             # An adoption only records an agent's move, so it sends no traffic to the unusable path.
-            if trial.step.kind != "adopt" and _is_wrong(_view(chief, pair), word.path):
-                self._fail("follows-the-page", f"{chief.name} moves {pair} to {word.path}: {word.reason}")
+            if trial.step.kind != "adopt" and _should_avoid(_view(controller, pair), assignment.path):
+                self._fail(
+                    "follows-the-page", f"{controller.name} moves {pair} to {assignment.path}: {assignment.reason}"
+                )
 
-    def look(self) -> None:
+    def check(self) -> None:
         """Fail if a pair stays too long on an unusable path. Runs twice a second."""
-        world, now = self._world, self._world.engine.now
+        world, now = self._world, self._world.scheduler.now
         before, self._since = self._since, {}
-        leading = [chief for chief in world.chiefs.values() if chief.leads and chief.speaks]
-        if len(leading) != 1 or world.schedule.mode != "auto" or leading[0].brain.observer.state != "connected":
+        leading = [
+            controller for controller in world.controllers.values() if controller.leads and controller.is_active_leader
+        ]
+        if len(leading) != 1 or world.schedule.mode != "auto" or leading[0].engine.observer.state != "connected":
             return
-        (chief,) = leading
-        bad = {pair for (pair, _), each in chief.brain.links.verdicts.items() if each.severity is Severity.CRITICAL}
+        (controller,) = leading
+        bad = {
+            pair
+            for (pair, _), verdict in controller.engine.links.verdicts.items()
+            if verdict.severity is Severity.CRITICAL
+        }
         for pair in combinations(world.schedule.nodes, 2):
             # Also count pauses inherited from another controller. They are extended by the time in which no controller
             # ran.
-            paused = any(chief.paused(node) or chief.brain.pauses.on(chief.brain.fleet, node) for node in pair)
-            if pair not in bad or paused or any(chief.in_window(n) or n == world.schedule.opted_out for n in pair):
+            paused = any(
+                controller.paused(node) or controller.engine.pauses.covering(controller.engine.fleet, node)
+                for node in pair
+            )
+            if pair not in bad or paused or any(controller.in_window(n) or n == world.schedule.opted_out for n in pair):
                 continue
-            view = _view(chief, pair)
-            on = [] if view.status == "moving" else [("the assignment", view.assigned, _DECIDED_S)]
+            view = _view(controller, pair)
+            in_use = [] if view.status == "moving" else [("the assignment", view.assigned, _DECIDED_S)]
             for node, peer in (pair, pair[::-1]):
-                member = world.members[node]
-                if member.able and member.connected and member.steering_s < 0.5:
-                    on.append((node, member.paths()[peer], _MOVED_S))
-            for who, path, most_s in on:
-                if _is_wrong(view, path):
-                    key = (chief.name, view.name, who, path)
+                agent = world.agents[node]
+                if agent.able and agent.connected and agent.steering_s < 0.5:
+                    in_use.append((node, agent.paths()[peer], _MOVED_S))
+            for user, path, max_s in in_use:
+                if _should_avoid(view, path):
+                    key = (controller.name, view.name, user, path)
                     self._since[key] = before.get(key, now)
-                    if now - self._since[key] > most_s:
-                        self._fail("follows-the-page", f"{view.name}: {who} stays on {path} ({view.reason})")
+                    if now - self._since[key] > max_s:
+                        self._fail("follows-the-page", f"{view.name}: {user} stays on {path} ({view.reason})")
 
     @property
     def pending(self) -> bool:
         return bool(self._since)
 
 
-def _view(chief: Chief, pair: tuple[str, str]) -> PairView:
-    return Snapshot(chief.brain, chief.process.now).pair(pair)
+def _view(controller: SimController, pair: tuple[str, str]) -> PairView:
+    return EngineSnapshot(controller.engine, controller.process.now).pair(pair)
 
 
-def _is_wrong(view: PairView, path: str) -> bool:
-    shown = next((each for each in view.paths if each.path == path), None)
+def _should_avoid(view: PairView, path: str) -> bool:
+    shown = next((other for other in view.paths if other.path == path), None)
     if shown is None or (view.origin == "operator" and shown.verdict.state == "blocked"):
         return False
-    return shown.unusable and any(each.proven for each in view.paths if each is not shown)
+    return shown.unusable and any(other.proven for other in view.paths if other is not shown)

@@ -10,22 +10,22 @@ from typing import Any, Final, Protocol
 Call = Callable[..., None]
 
 # The event limit that detects endless loops. A typical schedule has about a fiftieth as many events.
-_MOST_EVENTS: Final = 300_000
+_MAX_EVENTS: Final = 300_000
 
 
-class Mortal(Protocol):
+class Crashable(Protocol):
     def crash(self) -> None: ...
 
 
-class Died(BaseException):
+class SimulatedCrash(BaseException):
     """Raised to crash a simulated program in the middle of an operation."""
 
-    def __init__(self, victim: Mortal) -> None:
+    def __init__(self, victim: Crashable) -> None:
         super().__init__()
         self.victim = victim
 
 
-class Engine:
+class Scheduler:
     """Runs events in order of virtual time. Events with the same time run in the order they were scheduled."""
 
     def __init__(self) -> None:
@@ -43,20 +43,20 @@ class Engine:
     def after(self, seconds: float, call: Call, *args: Any) -> None:
         self.at(self.now + seconds, call, *args)
 
-    def run(self, until: float, over: Callable[[], bool] = lambda: False) -> None:
-        """Run events up to the time `until`, or until `over` returns true."""
+    def run(self, until: float, is_done: Callable[[], bool] = lambda: False) -> None:
+        """Run events up to the time `until`, or until `is_done` returns true."""
         queue = self._queue
         while queue and queue[0][0] <= until:
             self.now, _, call, args = heapq.heappop(queue)
             try:
                 call(*args)
-            except Died as death:
-                death.victim.crash()
+            except SimulatedCrash as crash:
+                crash.victim.crash()
             self.events += 1
-            if self.events > _MOST_EVENTS:
+            if self.events > _MAX_EVENTS:
                 raise RuntimeError(f"{self.events} events in {self.now:.0f} s: something turns in circles")
             self.after_each()
-            if over():
+            if is_done():
                 return
         self.now = until
 
@@ -64,7 +64,7 @@ class Engine:
 class Fuse:
     """Crashes a simulated program after `left` more steps. If `left` is None, the program does not crash."""
 
-    def __init__(self, victim: Mortal) -> None:
+    def __init__(self, victim: Crashable) -> None:
         self.left: int | None = None
         self._victim = victim
 
@@ -72,24 +72,24 @@ class Fuse:
         if self.left is not None:
             if self.left == 0:
                 self.left = None
-                raise Died(self._victim)
+                raise SimulatedCrash(self._victim)
             self.left -= 1
 
 
-class Process:
+class SimProcess:
     """A simulated program on one machine.
 
     Events for a frozen process wait until it thaws. Events scheduled for an earlier run of the process are dropped.
     """
 
-    def __init__(self, engine: Engine, name: str) -> None:
-        self.engine = engine
+    def __init__(self, scheduler: Scheduler, name: str) -> None:
+        self.scheduler = scheduler
         self.name = name
         self.running = False
         self.frozen = False
-        self._life = 0
+        self._run_id = 0
         # The engine time of the latest restart, or -inf if the process has never restarted.
-        self.began_again = -inf
+        self.restarted_at = -inf
         # The offset of this process's monotonic clock from engine time. It changes at every reboot and is unrelated to
         # other processes' offsets.
         self.clock_offset = 0.0
@@ -102,30 +102,30 @@ class Process:
     @property
     def now(self) -> float:
         """This process's monotonic clock."""
-        return self.engine.now + self.clock_offset
+        return self.scheduler.now + self.clock_offset
 
-    def begin(self) -> None:
+    def start(self) -> None:
         self.running, self.frozen = True, False
-        if self._life:
-            self.began_again = self.engine.now
-        self._life += 1
+        if self._run_id:
+            self.restarted_at = self.scheduler.now
+        self._run_id += 1
         self._waiting.clear()
 
-    def end(self) -> None:
+    def stop(self) -> None:
         self.running = self.frozen = False
-        self._life += 1
+        self._run_id += 1
         self._waiting.clear()
 
     def after(self, seconds: float, call: Call, *args: Any) -> None:
         """Schedule `call` in this process after `seconds`, as a timer or an incoming message."""
-        self.engine.after(seconds, self._arrive, self._life, call, args)
+        self.scheduler.after(seconds, self._arrive, self._run_id, call, args)
 
     def at_once(self, call: Call, *args: Any) -> None:
         """Run `call` now, or when the process thaws if it is frozen."""
-        self._arrive(self._life, call, args)
+        self._arrive(self._run_id, call, args)
 
-    def _arrive(self, life: int, call: Call, args: tuple[Any, ...]) -> None:
-        if life != self._life or not self.running:
+    def _arrive(self, run_id: int, call: Call, args: tuple[Any, ...]) -> None:
+        if run_id != self._run_id or not self.running:
             return
         if self.frozen:
             self._waiting.append((call, args))
@@ -140,7 +140,7 @@ class Process:
         if not self.frozen:
             return
         self.frozen = False
-        life = self._life
+        run_id = self._run_id
         waiting, self._waiting = self._waiting, []
         for call, args in waiting:
-            self._arrive(life, call, args)
+            self._arrive(run_id, call, args)

@@ -11,17 +11,17 @@ import random
 from collections.abc import Callable
 from typing import Final
 
-from sim.engine import Engine
-from sim.network import Network
+from sim.engine import Scheduler
+from sim.network import SimNetwork
 from vagus_protocol.messages import Etcd, EtcdMember
 
 _ELECTION_S: Final = 1.0
 # Limits on round-trip loss and round-trip time. Beyond them, a leader's heartbeats arrive too late.
-_LOSS: Final = 0.2
-_ROUND_TRIP_S: Final = 0.4
+_MAX_LOSS: Final = 0.2
+_MAX_RTT_S: Final = 0.4
 
 
-class Cluster:
+class SimEtcd:
     """A simulated etcd cluster. Empty `members` means that the fleet has no etcd.
 
     `route(a, b)` returns the path over which a's kernel routes to b, or "" if there is none.
@@ -29,8 +29,8 @@ class Cluster:
 
     def __init__(
         self,
-        engine: Engine,
-        network: Network,
+        scheduler: Scheduler,
+        network: SimNetwork,
         members: tuple[str, ...],
         route: Callable[[str, str], str],
         rng: random.Random,
@@ -39,75 +39,77 @@ class Cluster:
         self.stopped: set[str] = set()
         self.leader = ""
         self._term = 0
-        self._doubted_since: float | None = None
+        self._unconfirmed_since: float | None = None
         # The time since which the cluster has had no leader, or None while it has one.
         self.lost_since: float | None = None
-        self._engine, self._network, self._route, self._rng = engine, network, route, rng
-        self._list = tuple(EtcdMember(id=f"{name}-id", name=name) for name in members)
+        self._scheduler, self._network, self._route, self._rng = scheduler, network, route, rng
+        self._member_list = tuple(EtcdMember(id=f"{name}-id", name=name) for name in members)
 
     def facts(self, node: str) -> Etcd | None:
         """Return the status of the node's etcd member, or None if the node has no member."""
         if node not in self.members:
             return None
-        self._pass_time()
+        self._advance()
         if node in self.stopped:
             return Etcd(answering=False, reason="connection refused", absence="gone")
-        if self.leader and (node == self.leader or self._hear(node, self.leader)):
+        if self.leader and (node == self.leader or self._connected(node, self.leader)):
             return Etcd(
                 answering=True,
                 member_id=f"{node}-id",
                 leader_id=f"{self.leader}-id",
                 term=self._term,
-                members=self._list,
+                members=self._member_list,
                 read_s=0.002,
             )
         return Etcd(
             answering=True,
             member_id=f"{node}-id",
             term=self._term,
-            members=self._list,
+            members=self._member_list,
             read_error="context deadline exceeded",
         )
 
     @property
     def has_quorum(self) -> bool:
-        return bool(self.leader) and self._leads(self.leader)
+        return bool(self.leader) and self._has_majority(self.leader)
 
     @property
     def churned(self) -> bool:
         """Whether the leader has changed often enough to justify a warning about frequent elections."""
         return self._term > 3
 
-    def _pass_time(self) -> None:
-        now = self._engine.now
-        if self.leader and self._leads(self.leader):
-            self._doubted_since = None
+    def _advance(self) -> None:
+        now = self._scheduler.now
+        if self.leader and self._has_majority(self.leader):
+            self._unconfirmed_since = None
             return
-        if self._doubted_since is None:
-            self._doubted_since = now
-        if now - self._doubted_since < _ELECTION_S:
+        if self._unconfirmed_since is None:
+            self._unconfirmed_since = now
+        if now - self._unconfirmed_since < _ELECTION_S:
             return
-        able = [name for name in self.members if self._leads(name)]
-        self.leader = self._rng.choice(able) if able else ""
-        if able:
+        candidates = [name for name in self.members if self._has_majority(name)]
+        self.leader = self._rng.choice(candidates) if candidates else ""
+        if candidates:
             self._term += 1
-            self._doubted_since = self.lost_since = None
+            self._unconfirmed_since = self.lost_since = None
         elif self.lost_since is None:
             self.lost_since = now
 
-    def _leads(self, name: str) -> bool:
+    def _has_majority(self, name: str) -> bool:
         """Return whether the member reaches a majority, counting itself."""
         if name in self.stopped:
             return False
-        heard = sum(other == name or self._hear(name, other) for other in self.members)
-        return heard > len(self.members) // 2
+        reachable = sum(other == name or self._connected(name, other) for other in self.members)
+        return reachable > len(self.members) // 2
 
-    def _hear(self, a: str, b: str) -> bool:
+    def _connected(self, a: str, b: str) -> bool:
         if a in self.stopped or b in self.stopped:
             return False
-        there, back = self._route(a, b), self._route(b, a)
+        out_path, back_path = self._route(a, b), self._route(b, a)
         network = self._network
-        if not (there and back and network.carries(a, b, there) and network.carries(b, a, back)):
+        if not (out_path and back_path and network.carries(a, b, out_path) and network.carries(b, a, back_path)):
             return False
-        out, home = network.wires[a, b, there], network.wires[b, a, back]
-        return (1 - out.loss) * (1 - home.loss) >= 1 - _LOSS and out.delay + home.delay <= _ROUND_TRIP_S
+        out_wire, back_wire = network.wires[a, b, out_path], network.wires[b, a, back_path]
+        return (1 - out_wire.loss) * (
+            1 - back_wire.loss
+        ) >= 1 - _MAX_LOSS and out_wire.delay + back_wire.delay <= _MAX_RTT_S

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from sim import settings
-from vagus_agent.overlay.checks import Connection
+from vagus_agent.overlay.checks import TailscaleConnection
 from vagus_agent.routing.layout import Route, Rule
 from vagus_protocol import topics
 from vagus_protocol.messages import Assignment, Desired, Relay
@@ -14,21 +14,21 @@ from vagus_protocol.signing import seal
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from sim.broker import Broker
-    from sim.chief import Chief
-    from sim.engine import Engine
-    from sim.etcd import Cluster
-    from sim.member import Member
-    from sim.network import Network
+    from sim.broker import SimBroker
+    from sim.chief import SimController
+    from sim.engine import Scheduler
+    from sim.etcd import SimEtcd
+    from sim.member import SimAgent
+    from sim.network import SimNetwork
 
 
 class Faults:
-    engine: Engine
-    network: Network
-    broker: Broker
-    etcd: Cluster
-    members: dict[str, Member]
-    chiefs: dict[str, Chief]
+    scheduler: Scheduler
+    network: SimNetwork
+    broker: SimBroker
+    etcd: SimEtcd
+    agents: dict[str, SimAgent]
+    controllers: dict[str, SimController]
     trace: Callable[[str, str], None]
 
     def __init__(self) -> None:
@@ -43,25 +43,25 @@ class Faults:
 
     # --- wires -------------------------------------------------------------------------------------------
 
-    def _both(self, a: str, b: str, path: str, **what: object) -> None:
-        self.network.change((a, b, path), **what)
-        self.network.change((b, a, path), **what)
+    def _change_both_ways(self, a: str, b: str, path: str, **changes: object) -> None:
+        self.network.change((a, b, path), **changes)
+        self.network.change((b, a, path), **changes)
 
     def cut(self, a: str, b: str, path: str) -> None:
-        self._both(a, b, path, cut=True)
+        self._change_both_ways(a, b, path, cut=True)
 
     def cut_one_way(self, a: str, b: str, path: str) -> None:
         self.network.change((a, b, path), cut=True)
 
-    def mend(self, a: str, b: str, path: str) -> None:
-        self._both(a, b, path, cut=False)
+    def restore(self, a: str, b: str, path: str) -> None:
+        self._change_both_ways(a, b, path, cut=False)
 
     def cut_everywhere(self, path: str) -> None:
         for wire in self.network.wires:
             if wire[2] == path:
                 self.network.change(wire, cut=True)
 
-    def mend_everywhere(self, path: str) -> None:
+    def restore_everywhere(self, path: str) -> None:
         for wire in self.network.wires:
             if wire[2] == path:
                 self.network.change(wire, cut=False)
@@ -89,7 +89,7 @@ class Faults:
         for wire in self.network.wires:
             if (wire[0] in group) != (wire[1] in group):
                 self.network.change(wire, cut=False)
-        self.mend_broker(*group)
+        self.restore_broker(*group)
 
     def lose(self, a: str, b: str, path: str, loss: float) -> None:
         self.network.change((a, b, path), loss=loss)
@@ -98,16 +98,16 @@ class Faults:
         self.network.change((a, b, path), defect=kind)
 
     def slow(self, a: str, b: str, path: str, delay: float) -> None:
-        self._both(a, b, path, delay=delay)
+        self._change_both_ways(a, b, path, delay=delay)
 
-    def relayed(self, a: str, b: str, there_is: bool) -> None:
-        """Switch the overlay between two nodes to a relay, or back to a direct connection if `there_is` is false."""
-        self._both(a, b, "overlay", relayed=there_is, delay=0.3 if there_is else 0.005)
+    def relayed(self, a: str, b: str, via_relay: bool) -> None:
+        """Switch the overlay between two nodes to a relay, or back to a direct connection if `via_relay` is false."""
+        self._change_both_ways(a, b, "overlay", relayed=via_relay, delay=0.3 if via_relay else 0.005)
         for node, peer in ((a, b), (b, a)):
-            self.members[node].relays[peer, "overlay"] = Connection(Relay.DERP if there_is else Relay.DIRECT)
+            self.agents[node].relays[peer, "overlay"] = TailscaleConnection(Relay.DERP if via_relay else Relay.DIRECT)
 
     def disorder(self, a: str, b: str, path: str, share: float) -> None:
-        self._both(a, b, path, reorder=share, duplicate=share)
+        self._change_both_ways(a, b, path, reorder=share, duplicate=share)
 
     def interface_gone(self, node: str, path: str) -> None:
         self._interface(node, path, False)
@@ -115,26 +115,26 @@ class Faults:
     def interface_back(self, node: str, path: str) -> None:
         self._interface(node, path, True)
 
-    def _interface(self, node: str, path: str, there: bool) -> None:
-        if self.network.interfaces[node, path] == there:
+    def _interface(self, node: str, path: str, present: bool) -> None:
+        if self.network.interfaces[node, path] == present:
             return
-        member = self.members[node]
-        member.kernel.set_interface(path, there)
-        self.network.set_interface(node, path, there)
-        member.kernel_event()
+        agent = self.agents[node]
+        agent.kernel.set_interface(path, present)
+        self.network.set_interface(node, path, present)
+        agent.kernel_event()
 
     # --- the broker --------------------------------------------------------------------------------------
 
-    def cut_broker(self, *who: str) -> None:
-        for name in who:
+    def cut_broker(self, *names: str) -> None:
+        for name in names:
             self.broker.set_cut(name, True)
 
-    def mend_broker(self, *who: str) -> None:
-        for name in who:
+    def restore_broker(self, *names: str) -> None:
+        for name in names:
             self.broker.set_cut(name, False)
 
-    def slow_broker(self, who: str, delay: float) -> None:
-        self.broker.delay[who] = delay
+    def slow_broker(self, name: str, delay: float) -> None:
+        self.broker.delay[name] = delay
 
     def broker_repeats(self, share: float) -> None:
         self.broker.duplicate = share
@@ -147,14 +147,14 @@ class Faults:
         if not self.broker.up:
             self.broker.start(retained)
 
-    def replay(self, leaf: str, which: float) -> None:
-        """Republish an old message, retained, whose topic ends with `leaf`. `which` (0 to 1) selects the message."""
+    def replay(self, leaf: str, position: float) -> None:
+        """Republish an old message, retained, whose topic ends with `leaf`. `position` (0 to 1) selects the message."""
         history = [message for message in self.broker.history if message[0].endswith(leaf)]
         if history:
-            topic, payload = history[int(which * len(history))]
-            where = topics.parse(topic)
-            speaker = self.chiefs.get(where.controller) if isinstance(where, topics.ControllerTopic) else None
-            if speaker is not None and not speaker.hears:
+            topic, payload = history[int(position * len(history))]
+            parsed = topics.parse(topic)
+            sender = self.controllers.get(parsed.controller) if isinstance(parsed, topics.ControllerTopic) else None
+            if sender is not None and not sender.is_synced:
                 # A message on a controller's topic is trusted until that controller corrects it. Skip the replay,
                 # because this controller cannot do so now.
                 return
@@ -163,9 +163,9 @@ class Faults:
 
     def forge(self, node: str) -> None:
         """Publish two forged `Desired` messages with a high epoch: one for another node, one badly signed."""
-        other = next(name for name in self.members if name != node)
+        other = next(name for name in self.agents if name != node)
         for addressee, key in ((other, settings.key(other)), (node, b"?" * 32)):
-            peers = self.members[node].config.peers
+            peers = self.agents[node].config.peers
             desired = Desired(
                 v=1,
                 fleet=settings.FLEET,
@@ -181,57 +181,57 @@ class Faults:
     # --- agents ------------------------------------------------------------------------------------------
 
     def agent_crashes(self, node: str, reboot: bool) -> None:
-        self.members[node].crash(reboot)
+        self.agents[node].crash(reboot)
 
     def agent_starts(self, node: str, disk: str) -> None:
-        self.members[node].start(disk)
+        self.agents[node].start(disk)
 
     def agent_dies_writing(self, node: str, writes: int) -> None:
         """Crash the agent after `writes` more writes to its kernel."""
-        if self.members[node].process.running:
-            self.members[node].write_fuse.left = writes
+        if self.agents[node].process.running:
+            self.agents[node].write_fuse.left = writes
 
-    def agent_dies_speaking(self, node: str, words: int) -> None:
-        """Crash the agent after `words` more publishes or disk writes."""
-        if self.members[node].process.running:
-            self.members[node].word_fuse.left = words
+    def agent_dies_speaking(self, node: str, outputs: int) -> None:
+        """Crash the agent after `outputs` more publishes or disk writes."""
+        if self.agents[node].process.running:
+            self.agents[node].output_fuse.left = outputs
 
     def agent_freezes(self, node: str) -> None:
-        self.members[node].freeze()
+        self.agents[node].freeze()
 
     def agent_thaws(self, node: str) -> None:
-        self.members[node].thaw()
+        self.agents[node].thaw()
 
-    def drift(self, node: str, what: str) -> None:
+    def drift(self, node: str, kind: str) -> None:
         """Change the node's routes or rules behind the agent's back, as another program would."""
-        member = self.members[node]
-        kernel, steering = member.kernel, member.config.steering
-        if what == "table":
+        agent = self.agents[node]
+        kernel, steering = agent.kernel, agent.config.steering
+        if kind == "table":
             kernel.flush_table()
-        elif what == "rule":
+        elif kind == "rule":
             kernel.delete_rules_at(steering.priority)
         else:
             kernel.put_route(Route(4, "10.99.0.77/32", 10, device="wg0"), steering.protocol)
             kernel.put_rule(Rule(4, steering.priority + 1, steering.table, protocol=steering.protocol))
-        member.kernel_event()
+        agent.kernel_event()
 
     def kernel_refuses(self, node: str, refuses: bool) -> None:
-        member = self.members[node]
-        if member.kernel.refuses != refuses:
-            member.kernel.refuses = refuses
-            member.able_since = self.engine.now
+        agent = self.agents[node]
+        if agent.kernel.refuses != refuses:
+            agent.kernel.refuses = refuses
+            agent.able_since = self.scheduler.now
             if not refuses:
                 # Trigger the agent's periodic 30 s recheck now.
-                member.kernel_event()
+                agent.kernel_event()
 
     def kernel_slow(self, node: str, seconds: float) -> None:
-        self.members[node].steering_s = seconds
+        self.agents[node].steering_s = seconds
 
     def service_deaf(self, node: str, peer: str, path: str) -> None:
-        self.members[node].deaf_services.add((peer, path))
+        self.agents[node].deaf_services.add((peer, path))
 
     def service_well(self, node: str, peer: str, path: str) -> None:
-        self.members[node].deaf_services.discard((peer, path))
+        self.agents[node].deaf_services.discard((peer, path))
 
     def etcd_stops(self, node: str) -> None:
         self.etcd.stopped.add(node)
@@ -242,37 +242,37 @@ class Faults:
     # --- controllers and operators -----------------------------------------------------------------------------------
 
     def controller_crashes(self, name: str) -> None:
-        self.chiefs[name].crash()
+        self.controllers[name].crash()
 
     def leader_crashes(self) -> None:
-        for chief in self.chiefs.values():
-            if chief.leads:
-                chief.crash()
+        for controller in self.controllers.values():
+            if controller.leads:
+                controller.crash()
 
-    def controller_dies_speaking(self, name: str, words: int) -> None:
-        """Crash the controller after `words` more publishes or disk writes.
+    def controller_dies_speaking(self, name: str, outputs: int) -> None:
+        """Crash the controller after `outputs` more publishes or disk writes.
 
         The crash may fall between the messages to the two ends of a pair.
         """
-        if self.chiefs[name].process.running:
-            self.chiefs[name].word_fuse.left = words
+        if self.controllers[name].process.running:
+            self.controllers[name].output_fuse.left = outputs
 
     def controller_starts(self, name: str, disk: str) -> None:
-        self.chiefs[name].start(disk)
+        self.controllers[name].start(disk)
 
     def controller_freezes(self, name: str) -> None:
-        self.chiefs[name].freeze()
+        self.controllers[name].freeze()
 
     def controller_thaws(self, name: str) -> None:
-        self.chiefs[name].process.thaw()
+        self.controllers[name].process.thaw()
 
     def clock(self, moment: str | float, *names: str) -> None:
         """Set the named controllers' wall clocks to a named moment, or shift them by a number of seconds."""
         for name in names:
-            self.chiefs[name].set_clock(moment)
+            self.controllers[name].set_clock(moment)
 
-    def command(self, what: str, *args: str) -> None:
+    def command(self, action: str, *args: str) -> None:
         """Send an operator's command to every controller that believes it is the leader."""
-        for chief in self.chiefs.values():
-            if chief.leads:
-                chief.command(what, *args)
+        for controller in self.controllers.values():
+            if controller.leads:
+                controller.command(action, *args)

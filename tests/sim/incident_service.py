@@ -8,97 +8,103 @@ from typing import Protocol
 
 import msgspec
 
-from sim.engine import Process
+from sim.engine import SimProcess
 from vagus_controller.config import Config
-from vagus_controller.core.engine import Brain
+from vagus_controller.core.engine import Engine
 from vagus_controller.core.incidents.lifecycle import Incidents
-from vagus_controller.core.incidents.notifications import Notice, Notices, Saved
+from vagus_controller.core.incidents.notifications import Notification, NotificationPolicy, NotificationState
 from vagus_controller.models.records import IncidentView
 
 
-class Reader(Protocol):
+class IncidentObserver(Protocol):
     """Receives a simulated controller's incidents and notifications."""
 
     def incident(self, view: IncidentView) -> None:
         """Handle a new or changed incident."""
 
-    def notice(self, notice: Notice) -> None: ...
+    def notification(self, notification: Notification) -> None: ...
 
 
-class Disk(msgspec.Struct):
+class IncidentDisk(msgspec.Struct):
     incidents: msgspec.Raw = msgspec.Raw(b"[]")
-    notices: Saved = msgspec.field(default_factory=Saved)
-    unsent: list[Notice] = []
+    notices: NotificationState = msgspec.field(default_factory=NotificationState)
+    unsent: list[Notification] = []
     # The last incident number. It may lag behind, because the real store writes its rows later.
     number: int = 0
 
 
-class IncidentService:
-    """The incident service for one run of a controller. `keep` is called with the bytes to save to disk."""
+class SimIncidentService:
+    """The incident service for one run of a controller. `write_disk` is called with the bytes to save to disk."""
 
     def __init__(
         self,
-        process: Process,
+        process: SimProcess,
         config: Config,
-        brain: Brain,
+        engine: Engine,
         disk: bytes,
-        keep: Callable[[bytes], None],
-        reader: Reader,
+        write_disk: Callable[[bytes], None],
+        observer: IncidentObserver,
         rng: random.Random,
     ) -> None:
         self.incidents = Incidents(
-            brain.fleet, brain.failover, brain.members, self._take_number, brain.drills.unfit, brain.quorum.missing
+            engine.fleet, engine.failover, engine.members, self._next_number, engine.drills.unfit, engine.quorum.missing
         )
-        self._process, self._brain, self._keep, self._reader, self._rng = process, brain, keep, reader, rng
-        self._notices = Notices(config.notify, brain.failover.windows, lambda _: "", config.fleet, "")
-        self._unsent: list[Notice] = []
+        self._process, self._engine, self._write_disk, self._observer, self._rng = (
+            process,
+            engine,
+            write_disk,
+            observer,
+            rng,
+        )
+        self._notifier = NotificationPolicy(config.notify, engine.failover.windows, lambda _: "", config.fleet, "")
+        self._unsent: list[Notification] = []
         self._number = self._number_on_disk = 0
         if disk:
             now = process.now
-            kept = msgspec.json.decode(disk, type=Disk)
-            damage = self.incidents.restore(bytes(kept.incidents), now)
+            stored = msgspec.json.decode(disk, type=IncidentDisk)
+            damage = self.incidents.restore(bytes(stored.incidents), now)
             assert not damage, damage
-            self._notices.restore(kept.notices, self.incidents.every(now), now)
-            self._number = self._number_on_disk = kept.number
-            self._unsent = kept.unsent
-            self._send(kept.unsent)
+            self._notifier.restore(stored.notices, self.incidents.reports(now), now)
+            self._number = self._number_on_disk = stored.number
+            self._unsent = stored.unsent
+            self._send(stored.unsent)
 
     def tick(self, now: float, wall: float) -> None:
         changed = self.incidents.tick(now, wall)
         for view in changed:
-            self._reader.incident(view)
-        leadership, epoch = self._brain.leadership, self._notices.epoch
-        notices = self._notices.tick(changed, now, wall, leads=leadership.leads, epoch=leadership.epoch)
-        self._unsent += notices
-        if changed or notices or epoch != self._notices.epoch:
+            self._observer.incident(view)
+        leadership, epoch = self._engine.leadership, self._notifier.epoch
+        notifications = self._notifier.tick(changed, now, wall, leads=leadership.leads, epoch=leadership.epoch)
+        self._unsent += notifications
+        if changed or notifications or epoch != self._notifier.epoch:
             self._save(now)
-        self._send(notices)
+        self._send(notifications)
 
     def flush(self) -> None:
         while self._unsent:
-            self._sent()
+            self._deliver_next()
 
-    def _send(self, notices: list[Notice]) -> None:
+    def _send(self, notifications: list[Notification]) -> None:
         """Send saved notices after a network delay. If the controller crashes first, its next run sends them."""
-        for _ in notices:
-            self._process.after(self._rng.uniform(0.01, 0.5), self._sent)
+        for _ in notifications:
+            self._process.after(self._rng.uniform(0.01, 0.5), self._deliver_next)
 
-    def _sent(self) -> None:
+    def _deliver_next(self) -> None:
         """Deliver the oldest unsent notice, because a channel sends in order."""
         if self._unsent:
-            self._reader.notice(self._unsent.pop(0))
+            self._observer.notification(self._unsent.pop(0))
             self._save(self._process.now)
 
     def _save(self, now: float) -> None:
-        saved = Disk(
-            incidents=msgspec.Raw(self.incidents.saved(now)),
-            notices=self._notices.saved(now, final=False),
+        saved = IncidentDisk(
+            incidents=msgspec.Raw(self.incidents.dump_state(now)),
+            notices=self._notifier.snapshot(now, final=False),
             unsent=self._unsent,
             number=self._number_on_disk,
         )
         self._number_on_disk = self._number
-        self._keep(msgspec.json.encode(saved))
+        self._write_disk(msgspec.json.encode(saved))
 
-    def _take_number(self, above: int) -> int:
+    def _next_number(self, above: int) -> int:
         self._number = max(self._number, above) + 1
         return self._number

@@ -1,4 +1,4 @@
-"""The invariants that must hold in every schedule. `SENTENCES` describes each; a violation ends the run.
+"""The invariants that must hold in every schedule. `DESCRIPTIONS` describes each; a violation ends the run.
 
 They are checked after every event that can break them: an agent accepting a message, a controller publishing, a write
 to a kernel. Time-dependent invariants are checked every half second, and recovery is checked at the end.
@@ -15,12 +15,12 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from sim import settings
-from sim.cases import Cases
-from sim.defects import Shown
+from sim.cases import IncidentChecks
+from sim.defects import UsabilityChecks
 from sim.kernel import run
-from sim.ways import Ways
-from sim.words import Words
-from vagus_agent.failover.selector import State
+from sim.ways import PathChecks
+from sim.words import MoveChecks
+from vagus_agent.failover.selector import SelectorState
 from vagus_agent.routing import steering
 from vagus_protocol import topics
 from vagus_protocol.codec import Rejected
@@ -28,11 +28,11 @@ from vagus_protocol.messages import Desired
 from vagus_protocol.signing import open_sealed
 
 if TYPE_CHECKING:
-    from sim.chief import Chief
-    from sim.member import Member
+    from sim.chief import SimController
+    from sim.member import SimAgent
     from sim.world import World
 
-SENTENCES: Final = {
+DESCRIPTIONS: Final = {
     "no-older-word": "An agent never accepts a desired that is not newer than all it has on its disk.",
     "known-author": "An agent accepts only what a controller of this fleet said, to this node.",
     "one-voice": "Under one epoch, an agent follows one life of one controller; in the end all follow who leads.",
@@ -71,7 +71,7 @@ SENTENCES: Final = {
 _SLACK_S: Final = 0.5
 # Seconds after a move within which an adoption cannot be explained by a lost link event.
 _IN_FLIGHT_S: Final = 1.0
-_MOVES_FOR_NOTHING: Final = 4
+_BASE_MOVES: Final = 4
 _MOVES_PER_FAULT: Final = 1
 
 
@@ -84,7 +84,7 @@ class Violation(Exception):
 
 
 @dataclass
-class _Trial:
+class _AcceptedTrial:
     """A trial that a node accepted. `since` is the time at which its timeout started."""
 
     path: str
@@ -95,14 +95,14 @@ class _Trial:
 
 
 @dataclass
-class _Book:
+class _AgentRecord:
     """The simulation's record of one agent, built from the messages it accepted since its disk was last replaced."""
 
     term: tuple[int, int] = (0, 0)
     # The name and session of the controller that the agent follows in this epoch.
-    voice: str = ""
+    leader: str = ""
     confirmed: dict[str, str] = field(default_factory=dict)
-    trials: dict[str, _Trial] = field(default_factory=dict)
+    trials: dict[str, _AcceptedTrial] = field(default_factory=dict)
     paths: dict[str, str] = field(default_factory=dict)
     moves: dict[str, int] = field(default_factory=dict)
 
@@ -110,255 +110,277 @@ class _Book:
 class Invariants:
     def __init__(self, world: World) -> None:
         self._world = world
-        self._books: dict[str, _Book] = {}
+        self._records: dict[str, _AgentRecord] = {}
         # Maps each signed payload to (controller, its run number, the addressed node).
         self._authors: dict[bytes, tuple[str, int, str]] = {}
         # Maps (node, epoch, generation, controller and session) to the peers for which the node has a permit.
         self._permits: dict[tuple[str, int, int, str], set[str]] = {}
         # Maps (node, peer) to the time, epoch and granting controller of the node's last move by permit.
         self._permitted_moves: dict[tuple[str, str], tuple[float, int, str]] = {}
-        self._words = Words(world, self.fail, lambda node: self._book(world.members[node]).confirmed)
-        self._cases = Cases(world, self.fail)
-        self._shown = Shown(world, self.fail)
-        self._ways = Ways(world, self.fail)
-        self.incident, self.notice, self.lingering = self._cases.incident, self._cases.notice, self._cases.lingering
-        self.remembers = self._cases.remembers
+        self._move_checks = MoveChecks(world, self.fail, lambda node: self._record_of(world.agents[node]).confirmed)
+        self._incident_checks = IncidentChecks(world, self.fail)
+        self._usability_checks = UsabilityChecks(world, self.fail)
+        self._path_checks = PathChecks(world, self.fail)
+        self.incident, self.notification, self.lingering = (
+            self._incident_checks.incident,
+            self._incident_checks.notification,
+            self._incident_checks.lingering,
+        )
+        self.incidents_restored = self._incident_checks.incidents_restored
         self._faults = 0
         # The earliest time at which a time-dependent invariant can be violated.
         self._next_due = float("inf")
 
     def fail(self, name: str, text: str) -> None:
-        raise Violation(name, self._world.engine.now, f"{text}. {SENTENCES[name]}")
+        raise Violation(name, self._world.scheduler.now, f"{text}. {DESCRIPTIONS[name]}")
 
     # --- events ------------------------------------------------------------------------------------------------------
 
     def fault(self, kind: str, args: tuple[object, ...]) -> None:
         self._faults += 1
-        self._words.fault(kind, args)
-        self._cases.fault(kind, args)
+        self._move_checks.fault(kind, args)
+        self._incident_checks.fault(kind, args)
 
-    def asked(self, lasts_s: float) -> None:
+    def command_requested(self, lasts_s: float) -> None:
         """Record an operator command, which may cause moves for the next `lasts_s` seconds."""
-        self._words.by_hand_until = max(self._words.by_hand_until, self._world.engine.now + lasts_s)
+        self._move_checks.manual_until = max(self._move_checks.manual_until, self._world.scheduler.now + lasts_s)
 
-    def drill_asked(self) -> None:
+    def drill_requested(self) -> None:
         """Record a requested drill. It counts as two faults, because it moves each pair twice."""
         self._faults += 2
-        self._cases.drill()
+        self._incident_checks.drill_requested()
 
-    def published(self, who: str, topic: str, payload: bytes) -> None:
+    def published(self, sender: str, topic: str, payload: bytes) -> None:
         """Keep a message that the broker accepted, so that the replay fault can publish it again."""
         if topic.endswith(("/desired", "/observed")) or "/controllers/" in topic:
             self._world.broker.history.append((topic, payload))
 
-    def said(self, chief: Chief, topic: str, payload: bytes) -> None:
+    def controller_published(self, controller: SimController, topic: str, payload: bytes) -> None:
         """Record and check a `Desired` message that a controller publishes. Other messages are ignored."""
-        where = topics.parse(topic)
-        if not isinstance(where, topics.NodeTopic) or where.leaf != "desired":
+        parsed = topics.parse(topic)
+        if not isinstance(parsed, topics.NodeTopic) or parsed.leaf != "desired":
             return
-        desired = open_sealed(payload, settings.key(where.node), settings.FLEET, where.node)
+        desired = open_sealed(payload, settings.key(parsed.node), settings.FLEET, parsed.node)
         assert not isinstance(desired, Rejected), desired
-        self._authors[payload] = (chief.name, chief.lives, where.node)
-        said = (where.node, desired.epoch, desired.generation, f"{desired.controller} {desired.session}")
-        self._permits[said] = {peer for peer, word in desired.assignments.items() if word.permit}
-        if any(word.trial for word in desired.assignments.values()):
-            self._world.trial_told()
-        self._words.said(chief, desired)
-        self._shown.said(chief, desired)
+        self._authors[payload] = (controller.name, controller.runs, parsed.node)
+        key = (parsed.node, desired.epoch, desired.generation, f"{desired.controller} {desired.session}")
+        self._permits[key] = {peer for peer, assignment in desired.assignments.items() if assignment.permit}
+        if any(assignment.trial for assignment in desired.assignments.values()):
+            self._world.trial_published()
+        self._move_checks.desired_published(controller, desired)
+        self._usability_checks.desired_published(controller, desired)
 
-    def moved_alone(self, member: Member, peer: str) -> None:
-        book = self._book(member)
-        permitted = peer in self._permits.get((member.name, *book.term, book.voice), ())
-        if member.config.reflex != "always" and not member.orphaned and not permitted:
-            self.fail("permit-needed", f"{member.name} moves {peer} under {book.term}")
+    def moved_alone(self, agent: SimAgent, peer: str) -> None:
+        record = self._record_of(agent)
+        permitted = peer in self._permits.get((agent.name, *record.term, record.leader), ())
+        if agent.config.reflex != "always" and not agent.orphaned and not permitted:
+            self.fail("permit-needed", f"{agent.name} moves {peer} under {record.term}")
         # A permit covers only a move off a dead path. With `reflex = "always"`, an agent also leaves a path that merely
         # blocks a port, and the controller may adopt that move.
-        if permitted and member.has_dead_link(peer):
-            self._permitted_moves[member.name, peer] = (self._world.engine.now, book.term[0], book.voice)
+        if permitted and agent.has_dead_link(peer):
+            self._permitted_moves[agent.name, peer] = (self._world.scheduler.now, record.term[0], record.leader)
 
-    def adopted(self, chief: Chief, subject: str) -> None:
-        brain = chief.brain
-        assert brain is not None
+    def adopted(self, controller: SimController, subject: str) -> None:
+        engine = controller.engine
+        assert engine is not None
         a, b = subject.split("--")
-        leader = (brain.leadership.epoch, f"{brain.config.name} {brain.session}")
+        leader = (engine.leadership.epoch, f"{engine.config.name} {engine.session}")
         for node, peer in ((a, b), (b, a)):
             move = self._permitted_moves.get((node, peer))
-            is_recent = move is not None and move[1:] == leader and self._world.engine.now - move[0] < _IN_FLIGHT_S
-            if is_recent and brain.failover.permits.cover((a, b)):
-                self.fail("permit-is-failover", f"{chief.name} adopts {subject}, which {node} moved by its permit")
+            is_recent = move is not None and move[1:] == leader and self._world.scheduler.now - move[0] < _IN_FLIGHT_S
+            if is_recent and engine.failover.permits.covers((a, b)):
+                self.fail("permit-is-failover", f"{controller.name} adopts {subject}, which {node} moved by its permit")
 
-    def agent_ended(self, member: Member) -> None:
-        self._words.agent_changed(member.name)
-        self._cases.agent(member.name)
-        self._ways.agent_ended(member)
+    def agent_ended(self, agent: SimAgent) -> None:
+        self._move_checks.agent_changed(agent.name)
+        self._incident_checks.agent_changed(agent.name)
+        self._path_checks.agent_ended(agent)
 
-    def agent_began(self, member: Member) -> None:
-        self._words.agent_changed(member.name)
-        self._cases.agent(member.name)
-        now = self._world.engine.now
-        state = msgspec.json.decode(member.disk, type=State) if member.disk else State()
-        book = self._book(member)
-        book.term = (state.epoch, state.generation)
-        book.voice = state.author
-        book.confirmed = dict(state.assignments)
-        book.trials = {
-            peer: _Trial(kept.path, kept.epoch, kept.within_s, now)
-            for peer, kept in state.trials.items()
-            if kept.running
+    def agent_started(self, agent: SimAgent) -> None:
+        self._move_checks.agent_changed(agent.name)
+        self._incident_checks.agent_changed(agent.name)
+        now = self._world.scheduler.now
+        state = msgspec.json.decode(agent.disk, type=SelectorState) if agent.disk else SelectorState()
+        record = self._record_of(agent)
+        record.term = (state.epoch, state.generation)
+        record.leader = state.author
+        record.confirmed = dict(state.assignments)
+        record.trials = {
+            peer: _AcceptedTrial(saved.path, saved.epoch, saved.within_s, now)
+            for peer, saved in state.trials.items()
+            if saved.running
         }
-        self._plan(book)
+        self._schedule_deadlines(record)
 
-    def accepted(self, member: Member, payload: bytes) -> None:
+    def accepted(self, agent: SimAgent, payload: bytes) -> None:
         author = self._authors.get(payload)
-        if author is None or author[2] != member.name:
-            self.fail("known-author", f"{member.name} accepted {payload[:200]!r}")
+        if author is None or author[2] != agent.name:
+            self.fail("known-author", f"{agent.name} accepted {payload[:200]!r}")
         assert author is not None
-        desired = open_sealed(payload, settings.key(member.name), settings.FLEET, member.name)
+        desired = open_sealed(payload, settings.key(agent.name), settings.FLEET, agent.name)
         assert isinstance(desired, Desired)
-        book, term = self._book(member), (desired.epoch, desired.generation)
-        if term <= book.term:
-            self.fail("no-older-word", f"{member.name} accepted {term} after {book.term}")
-        voice = f"{desired.controller} {desired.session}"
-        if desired.epoch == book.term[0] and book.voice not in ("", voice):
+        record, term = self._record_of(agent), (desired.epoch, desired.generation)
+        if term <= record.term:
+            self.fail("no-older-word", f"{agent.name} accepted {term} after {record.term}")
+        leader = f"{desired.controller} {desired.session}"
+        if desired.epoch == record.term[0] and record.leader not in ("", leader):
             self.fail(
-                "one-voice", f"under epoch {desired.epoch} {member.name} follows {voice}, and followed {book.voice}"
+                "one-voice", f"under epoch {desired.epoch} {agent.name} follows {leader}, and followed {record.leader}"
             )
-        book.term, book.voice = term, voice
-        trials: dict[str, _Trial] = {}
-        for peer, word in desired.assignments.items():
-            running = book.trials.get(peer)
-            if not word.trial:
-                home = book.confirmed.get(peer, settings.PATHS[0])
-                drilled = running is not None and running.drill and running.path == word.path != home
-                if drilled and not self._words.cause(member.name, peer, home):
-                    self.fail("drill-leaves-nothing", f"{member.name} → {peer} stays on {word.path} ({word.reason})")
-                book.confirmed[peer] = word.path
-            elif running is not None and (running.path, running.epoch) == (word.path, desired.epoch):
+        record.term, record.leader = term, leader
+        trials: dict[str, _AcceptedTrial] = {}
+        for peer, assignment in desired.assignments.items():
+            running = record.trials.get(peer)
+            if not assignment.trial:
+                confirmed_path = record.confirmed.get(peer, settings.PATHS[0])
+                drilled = running is not None and running.drill and running.path == assignment.path != confirmed_path
+                if drilled and not self._move_checks.has_cause(agent.name, peer, confirmed_path):
+                    self.fail(
+                        "drill-leaves-nothing",
+                        f"{agent.name} → {peer} stays on {assignment.path} ({assignment.reason})",
+                    )
+                record.confirmed[peer] = assignment.path
+            elif running is not None and (running.path, running.epoch) == (assignment.path, desired.epoch):
                 trials[peer] = running
             else:
-                now = self._world.engine.now
-                trials[peer] = _Trial(word.path, desired.epoch, desired.confirm_within_s, now, word.drill)
-        book.trials = trials
-        self._plan(book)
+                now = self._world.scheduler.now
+                trials[peer] = _AcceptedTrial(
+                    assignment.path, desired.epoch, desired.confirm_within_s, now, assignment.drill
+                )
+        record.trials = trials
+        self._schedule_deadlines(record)
 
-    def steered(self, member: Member) -> None:
-        self._only_ours(member)
-        book = self._book(member)
-        for peer, path in member.paths().items():
-            if book.paths.get(peer, path) != path:
-                book.moves[peer] = book.moves.get(peer, 0) + 1
-                if book.moves[peer] > _MOVES_FOR_NOTHING + _MOVES_PER_FAULT * self._faults:
+    def steered(self, agent: SimAgent) -> None:
+        self._check_own_routes(agent)
+        record = self._record_of(agent)
+        for peer, path in agent.paths().items():
+            if record.paths.get(peer, path) != path:
+                record.moves[peer] = record.moves.get(peer, 0) + 1
+                if record.moves[peer] > _BASE_MOVES + _MOVES_PER_FAULT * self._faults:
                     self.fail(
                         "moves-bounded",
-                        f"{member.name} → {peer} moved {book.moves[peer]} times with {self._faults} faults",
+                        f"{agent.name} → {peer} moved {record.moves[peer]} times with {self._faults} faults",
                     )
-            book.paths[peer] = path
-        self._next_due = min(self._next_due, self._ways.steered(member))
+            record.paths[peer] = path
+        self._next_due = min(self._next_due, self._path_checks.steered(agent))
 
     # --- time-dependent checks ---------------------------------------------------------------------------------------
 
     def check(self) -> None:
         """Run the deadline checks that are due. The engine calls this after every event."""
-        if self._world.engine.now >= self._next_due:
+        if self._world.scheduler.now >= self._next_due:
             self._next_due = float("inf")
-            for member in self._world.members.values():
-                self._trials_end(member)
-            self._next_due = min(self._next_due, self._ways.check())
+            for agent in self._world.agents.values():
+                self._check_trial_deadlines(agent)
+            self._next_due = min(self._next_due, self._path_checks.check())
 
-    def look(self) -> None:
+    def check_periodic(self) -> None:
         """Run the periodic checks. The world calls this twice a second."""
-        for chief in self._world.chiefs.values():
-            self._words.goes_on(chief)
-            self._words.withdraws(chief)
-            self._cases.look(chief)
-        self._ways.look()
-        self._shown.look()
+        for controller in self._world.controllers.values():
+            self._move_checks.check_running_drill(controller)
+            self._move_checks.check_permits(controller)
+            self._incident_checks.check(controller)
+        self._path_checks.check_dead_paths()
+        self._usability_checks.check()
 
-    def _plan(self, book: _Book) -> None:
-        for trial in book.trials.values():
+    def _schedule_deadlines(self, record: _AgentRecord) -> None:
+        for trial in record.trials.values():
             self._next_due = min(self._next_due, trial.since + trial.within_s + _SLACK_S)
 
-    def _trials_end(self, member: Member) -> None:
-        now = self._world.engine.now
-        book = self._book(member)
-        for peer, trial in book.trials.items():
-            over = max(trial.since + trial.within_s, member.able_since) + _SLACK_S + 2 * member.steering_s
-            home = book.confirmed.get(peer, settings.PATHS[0])
-            if trial.path == home:
+    def _check_trial_deadlines(self, agent: SimAgent) -> None:
+        now = self._world.scheduler.now
+        record = self._record_of(agent)
+        for peer, trial in record.trials.items():
+            deadline = max(trial.since + trial.within_s, agent.able_since) + _SLACK_S + 2 * agent.steering_s
+            confirmed_path = record.confirmed.get(peer, settings.PATHS[0])
+            if trial.path == confirmed_path:
                 continue
-            if now < over or not member.able:
-                self._next_due = min(self._next_due, max(over, now + 0.5))
+            if now < deadline or not agent.able:
+                self._next_due = min(self._next_due, max(deadline, now + 0.5))
                 continue
-            assert member.conduct is not None
-            kept = member.conduct.observed.reflex.get(peer) == trial.path
-            if member.paths()[peer] == trial.path and not kept and self._world.network.interfaces[member.name, home]:
+            assert agent.selector is not None
+            held_by_reflex = agent.selector.observed.reflex.get(peer) == trial.path
+            if (
+                agent.paths()[peer] == trial.path
+                and not held_by_reflex
+                and self._world.network.interfaces[agent.name, confirmed_path]
+            ):
                 self.fail(
                     "trial-ends",
-                    f"{member.name} sends {peer} by {trial.path}, on trial since {trial.since:.3f} s for "
-                    f"{trial.within_s:g} s and not confirmed: it belongs on {home}",
+                    f"{agent.name} sends {peer} by {trial.path}, on trial since {trial.since:.3f} s for "
+                    f"{trial.within_s:g} s and not confirmed: it belongs on {confirmed_path}",
                 )
 
     # --- kernels -----------------------------------------------------------------------------------------------------
 
-    def _only_ours(self, member: Member) -> None:
-        allowed = {f"{settings.address(peer.name)}/32" for peer in member.config.peers}
-        allowed |= {settings.lan(peer.name) for peer in member.config.peers}
-        interfaces = {path.interface for path in member.config.paths}
-        for route in member.kernel.written:
+    def _check_own_routes(self, agent: SimAgent) -> None:
+        allowed = {f"{settings.address(peer.name)}/32" for peer in agent.config.peers}
+        allowed |= {settings.lan(peer.name) for peer in agent.config.peers}
+        interfaces = {path.interface for path in agent.config.paths}
+        for route in agent.kernel.written:
             if route.destination not in allowed or (route.kind == "unicast" and route.device not in interfaces):
-                self.fail("own-prefixes-only", f"{member.name} wrote {route}")
-        member.kernel.written.clear()
+                self.fail("own-prefixes-only", f"{agent.name} wrote {route}")
+        agent.kernel.written.clear()
 
-    def _clear(self, member: Member) -> None:
-        kernel = member.kernel
+    def _check_clear(self, agent: SimAgent) -> None:
+        kernel = agent.kernel
         before = kernel.foreign()
-        run(steering.clear(kernel, member.config, overrides_only=False))
+        run(steering.clear(kernel, agent.config, overrides_only=False))
         routes, rules = kernel.ours()
         if routes or rules:
-            self.fail("clear-leaves-nothing", f"{member.name} has {', '.join(map(str, (*routes, *rules)))}")
+            self.fail("clear-leaves-nothing", f"{agent.name} has {', '.join(map(str, (*routes, *rules)))}")
         if kernel.foreign() != before:
-            self.fail("clear-leaves-nothing", f"{member.name} lost somebody else's route or rule")
+            self.fail("clear-leaves-nothing", f"{agent.name} lost somebody else's route or rule")
 
     # --- checks at the end of a run ----------------------------------------------------------------------------------
 
-    def all_well(self) -> bool:
+    def is_settled(self) -> bool:
         """Return whether the fleet has settled, with nothing broken or in progress."""
         world = self._world
-        for member in world.members.values():
-            if not member.able or not member.connected or member.busy:
+        for agent in world.agents.values():
+            if not agent.able or not agent.connected or agent.busy:
                 return False
-        leading = [chief for chief in world.chiefs.values() if chief.leads]
-        if not world.abandoned and not (len(leading) == 1 and leading[0].speaks):
+        leading = [controller for controller in world.controllers.values() if controller.leads]
+        if not world.abandoned and not (len(leading) == 1 and leading[0].is_active_leader):
             return False
-        wrong = self._mistaken() or self._astray() or self.quorumless() or self._shown.pending
-        return not wrong and not any(self._trouble(a, b) for a, b in self._pairs())
+        unsettled = (
+            self._agents_misjudging_leader()
+            or self._agents_off_leader()
+            or self.lacks_quorum()
+            or self._usability_checks.pending
+        )
+        return not unsettled and not any(self._pair_violation(a, b) for a, b in self._pairs())
 
-    def quorumless(self) -> bool:
+    def lacks_quorum(self) -> bool:
         """Return whether etcd has no quorum although a controller could restore it."""
         world = self._world
         led = not world.abandoned and not world.schedule.opted_out and world.schedule.without is None
         return led and bool(world.etcd.members) and not world.etcd.has_quorum
 
-    def _astray(self) -> list[str]:
+    def _agents_off_leader(self) -> list[str]:
         """Return the agents that do not follow the current leader and its epoch."""
-        leading = [chief.brain for chief in self._world.chiefs.values() if chief.leads and chief.brain is not None]
-        voices = {(brain.leadership.epoch, f"{brain.config.name} {brain.session}") for brain in leading}
-        books = ((name, self._book(member)) for name, member in self._world.members.items())
-        return [name for name, book in books if voices and (book.term[0], book.voice) not in voices]
+        leading = [
+            controller.engine
+            for controller in self._world.controllers.values()
+            if controller.leads and controller.engine is not None
+        ]
+        leaders = {(engine.leadership.epoch, f"{engine.config.name} {engine.session}") for engine in leading}
+        records = ((name, self._record_of(agent)) for name, agent in self._world.agents.items())
+        return [name for name, record in records if leaders and (record.term[0], record.leader) not in leaders]
 
-    def _mistaken(self) -> list[str]:
+    def _agents_misjudging_leader(self) -> list[str]:
         """Return the agents that are wrong about whether any controller leads them."""
         led = not self._world.abandoned
-        return [member.name for member in self._world.members.values() if member.orphaned == led]
+        return [agent.name for agent in self._world.agents.values() if agent.orphaned == led]
 
     def _pairs(self) -> list[tuple[str, str]]:
         nodes = self._world.schedule.nodes
         return [(a, b) for a in nodes for b in nodes if a < b]
 
-    def _trouble(self, a: str, b: str) -> tuple[str, str] | None:
+    def _pair_violation(self, a: str, b: str) -> tuple[str, str] | None:
         """Return (invariant, description) if the pair currently violates an invariant, otherwise None."""
         world = self._world
-        ends = world.members[a].paths()[b], world.members[b].paths()[a]
+        ends = world.agents[a].paths()[b], world.agents[b].paths()[a]
         alive = [path for path in world.offered(a, b) if world.network.both_ways(a, b, path)]
         led = not world.abandoned
         if not led and world.schedule.reflex == "off":
@@ -372,25 +394,27 @@ class Invariants:
             return "converges", f"{a} goes by {ends[0]}, {b} by {ends[1]}"
         return None
 
-    def at_the_end(self) -> None:
+    def check_final(self) -> None:
         for a, b in self._pairs():
-            wrong = self._trouble(a, b)
-            if wrong is not None:
-                since = self._world.engine.now - self._world.last_fault_at
-                self.fail(wrong[0], f"{a}--{b}, {since:.1f} s after the last fault: {wrong[1]}")
-        for name in self._astray():
-            self.fail("one-voice", f"{name} follows {self._books[name].voice} under epoch {self._books[name].term[0]}")
-        for name in self._mistaken():
-            believes = "nobody" if self._world.members[name].orphaned else "a controller"
+            violation = self._pair_violation(a, b)
+            if violation is not None:
+                since = self._world.scheduler.now - self._world.last_fault_at
+                self.fail(violation[0], f"{a}--{b}, {since:.1f} s after the last fault: {violation[1]}")
+        for name in self._agents_off_leader():
+            self.fail(
+                "one-voice", f"{name} follows {self._records[name].leader} under epoch {self._records[name].term[0]}"
+            )
+        for name in self._agents_misjudging_leader():
+            believes = "nobody" if self._world.agents[name].orphaned else "a controller"
             self.fail("company-known", f"{name} holds that {believes} leads it")
-        if self.quorumless():
+        if self.lacks_quorum():
             self.fail("quorum-regained", f"leader {self._world.etcd.leader or 'none'}")
-        self._cases.at_the_end()
-        for member in self._world.members.values():
-            self._clear(member)
+        self._incident_checks.check_final()
+        for agent in self._world.agents.values():
+            self._check_clear(agent)
 
-    def _book(self, member: Member) -> _Book:
-        book = self._books.get(member.name)
-        if book is None:
-            book = self._books[member.name] = _Book()
-        return book
+    def _record_of(self, agent: SimAgent) -> _AgentRecord:
+        record = self._records.get(agent.name)
+        if record is None:
+            record = self._records[agent.name] = _AgentRecord()
+        return record

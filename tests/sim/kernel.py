@@ -38,9 +38,9 @@ class SimKernel(FakeKernel):
         for address in config.addresses:
             self.add_address(str(address))
 
-    def _write(self, what: object) -> None:
+    def _write(self, item: object) -> None:
         if self.refuses:
-            raise SteeringError(f"cannot set {what}: Operation not permitted")
+            raise SteeringError(f"cannot set {item}: Operation not permitted")
         self._before_write()
 
     async def replace(self, route: Route) -> None:
@@ -67,22 +67,22 @@ class SimKernel(FakeKernel):
         self._entries.clear()
         self._rules = {rule for rule in self._rules if rule.protocol != self._config.steering.protocol}
 
-    def set_interface(self, path: str, there: bool) -> None:
-        name = next(each.interface for each in self._config.paths if each.name == path)
-        if there and name not in self._links:
+    def set_interface(self, path: str, present: bool) -> None:
+        name = next(candidate.interface for candidate in self._config.paths if candidate.name == path)
+        if present and name not in self._links:
             self.add_link(name)
-        elif not there and name in self._links:
+        elif not present and name in self._links:
             self.remove_link(name)
 
     # --- inspecting routes -------------------------------------------------------------------------------------------
 
     def path_to(self, peer: str) -> str:
         """Return the path of an unmarked packet to the peer's service address, or "" if no vagus route applies."""
-        found = next(each for each in self._config.peers if each.name == peer)
-        answer = run(self.lookup(str(found.addresses[0]), str(self._config.addresses[0])))
-        if answer.table != self._config.steering.table:
+        peer_config = next(candidate for candidate in self._config.peers if candidate.name == peer)
+        route = run(self.lookup(str(peer_config.addresses[0]), str(self._config.addresses[0])))
+        if route.table != self._config.steering.table:
             return ""
-        return layout.path_of(self._config, found, 4, answer.device, answer.gateway)
+        return layout.path_of(self._config, peer_config, 4, route.device, route.gateway)
 
     def ours(self) -> tuple[list[Route], list[Rule]]:
         """Return every route and rule that carries vagus's protocol number."""
@@ -95,8 +95,8 @@ class SimKernel(FakeKernel):
         routes = frozenset(entry.route for entry in self._entries if entry.protocol != protocol)
         return routes, frozenset(rule for rule in self._rules if rule.protocol != protocol)
 
-    def _best(self, table: int, address: str) -> Route | None:
-        """Return the best route like `FakeKernel._best`, but cache the parsed prefixes for speed."""
+    def _best_route(self, table: int, address: str) -> Route | None:
+        """Return the best route like `FakeKernel._best_route`, but cache the parsed prefixes for speed."""
         best: tuple[int, int, Route] | None = None
         for entry in self._entries:
             if entry.table == table and _covers(entry.route.destination, address):

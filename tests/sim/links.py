@@ -13,31 +13,31 @@ from collections.abc import Mapping, Sequence
 from typing import Protocol
 
 from sim import settings
-from sim.engine import Engine, Process
-from sim.network import Network
+from sim.engine import Scheduler, SimProcess
+from sim.network import SimNetwork
 from vagus_agent.config import Config
-from vagus_agent.links.link import DEGRADED, DOWN, SUSPECT, UNKNOWN, UP, Change, Link
-from vagus_agent.links.prober import Gap, Prober, Proof, Send
+from vagus_agent.links.link import DEGRADED, DOWN, SUSPECT, UNKNOWN, UP, LinkChange, LinkMonitor
+from vagus_agent.links.prober import ProbeDatagram, Prober, TrafficGap, VerificationResult
 from vagus_protocol.messages import LinkState
 
 Key = tuple[str, str, str]  # A link as (node, peer, path).
 
 
-class Owner(Protocol):
+class LinkOwner(Protocol):
     """The interface through which a link model talks to a node's agent."""
 
     @property
-    def process(self) -> Process: ...
+    def process(self) -> SimProcess: ...
 
     @property
     def config(self) -> Config: ...
 
-    def on_changes(self, changes: Sequence[Change]) -> None:
+    def on_changes(self, changes: Sequence[LinkChange]) -> None:
         """Handle link changes. An empty list means that only a peer's view of a link changed."""
 
-    def on_proof(self, proof: Proof) -> None: ...
+    def on_proof(self, proof: VerificationResult) -> None: ...
 
-    def on_gap(self, gap: Gap) -> None: ...
+    def on_gap(self, gap: TrafficGap) -> None: ...
 
     def paths(self) -> Mapping[str, str]:
         """Map each peer to the path that the kernel currently routes over, or "" if there is none."""
@@ -45,24 +45,24 @@ class Owner(Protocol):
 
 # At or above this round-trip loss, no burst of probes gets through and the link is dead.
 _DEAD_LOSS = 0.9
-# Below this loss a link is up, and above it degraded. Above `_FLAPS` the link also goes down now and then.
-_LOSSY = 0.04
-_FLAPS = 0.35
+# Below this loss a link is up, and above it degraded. Above `_FLAPPING_LOSS` the link also goes down now and then.
+_DEGRADED_LOSS = 0.04
+_FLAPPING_LOSS = 0.35
 # Seconds that the real prober takes to measure the traffic gap of a move.
 _MEASURE_S = 3.6
 # The real prober verifies a path with this many probes, sent in the first half of `_VERIFY_S` seconds.
 _VERIFY_PROBES = 5
 _VERIFY_S = 1.0
 # Seconds between an agent's checks for traffic, and the length of each period with or without traffic.
-_LOOK_S = 1.0
+_TRAFFIC_POLL_S = 1.0
 _TRAFFIC_S = 7.0
 
 
-class Links(Protocol):
-    def begin(self, owner: Owner) -> Mapping[str, Sequence[Link]]:
+class LinkModel(Protocol):
+    def start(self, owner: LinkOwner) -> Mapping[str, Sequence[LinkMonitor]]:
         """Create the links of a starting agent, and return each peer's links in path order."""
 
-    def end(self, node: str) -> None: ...
+    def stop(self, node: str) -> None: ...
 
     def touch(self, node: str) -> None:
         """Let the node's peers notice that its agent froze, thawed, started or stopped."""
@@ -71,32 +71,32 @@ class Links(Protocol):
         """Update `last_reply` of the node's links. Call this before the agent reads them."""
 
     def verify(self, node: str, peer: str, path: str) -> None:
-        """Verify that the node's packets to `peer` use `path` and are answered, then report one `Proof`."""
+        """Verify that the node's packets to `peer` use `path` and are answered, then report one `VerificationResult`."""
 
     def measure(self, node: str, peer: str, path: str) -> None:
-        """Measure the traffic gap of a move that starts now, then report one `Gap`.
+        """Measure the traffic gap of a move that starts now, then report one `TrafficGap`.
 
         A later measurement for the same peer replaces this one.
         """
 
 
-class _CoarseLink(Link):
+class _CoarseLink(LinkMonitor):
     """A link that reports its current loss, where a real link averages over a minute."""
 
-    lost = 0.0
+    on_lost = 0.0
 
     def loss(self, now: float, window: int) -> float | None:
-        return self.lost if self.rtt is not None else None
+        return self.on_lost if self.rtt is not None else None
 
 
 class CoarseLinks:
-    def __init__(self, engine: Engine, network: Network, rng: random.Random) -> None:
-        self._engine, self._network, self._rng = engine, network, rng
-        self._processes: dict[str, Process] = {}
+    def __init__(self, scheduler: Scheduler, network: SimNetwork, rng: random.Random) -> None:
+        self._scheduler, self._network, self._rng = scheduler, network, rng
+        self._processes: dict[str, SimProcess] = {}
         self._links: dict[Key, _CoarseLink] = {}
         # Maps each node to its own links.
         self._links_of: dict[str, list[tuple[Key, _CoarseLink]]] = {}
-        self._owners: dict[str, Owner] = {}
+        self._owners: dict[str, LinkOwner] = {}
         # Maps (node, peer) to the number of the running verification and the error that it has seen so far.
         self._verifying: dict[tuple[str, str], tuple[int, str]] = {}
         self._verifications = 0
@@ -104,31 +104,31 @@ class CoarseLinks:
         self._measuring: dict[tuple[str, str], int] = {}
         # The state that each link is heading for, and a counter that lets a newer transition cancel a scheduled one.
         self._target: dict[Key, LinkState] = {}
-        self._turn: dict[Key, int] = {}
+        self._transition: dict[Key, int] = {}
         self._alive: dict[Key, bool] = {}
         network.watchers.append(self._wire_changed)
 
-    def begin(self, owner: Owner) -> Mapping[str, Sequence[Link]]:
+    def start(self, owner: LinkOwner) -> Mapping[str, Sequence[LinkMonitor]]:
         process, config = owner.process, owner.config
         node = process.name
         self._processes[node] = process
         self._owners[node] = owner
-        found: dict[str, list[Link]] = {}
-        mine = self._links_of[node] = []
+        links_by_peer: dict[str, list[LinkMonitor]] = {}
+        own_links = self._links_of[node] = []
         for peer in config.peers:
             for path in config.paths_to(peer):
                 key = (node, peer.name, path.name)
                 link = _CoarseLink(peer.name, path.name, path.idle_interval_s, config.probe, process.now, [])
                 self._links[key] = link
-                mine.append((key, link))
+                own_links.append((key, link))
                 self._target[key] = UNKNOWN
-                self._turn[key] = self._turn.get(key, 0) + 1
+                self._transition[key] = self._transition.get(key, 0) + 1
                 self._alive[key] = False
-                found.setdefault(peer.name, []).append(link)
+                links_by_peer.setdefault(peer.name, []).append(link)
         self.touch(node)
-        return found
+        return links_by_peer
 
-    def end(self, node: str) -> None:
+    def stop(self, node: str) -> None:
         self._owners.pop(node, None)
         for key in [key for key in self._links if key[0] == node]:
             del self._links[key]
@@ -145,20 +145,22 @@ class CoarseLinks:
         for key, link in self._links_of[node]:
             if self._alive[key] and link.state in (UP, DEGRADED):
                 link.last_reply = now - 0.4 * link.idle_interval
-                there, back = self._network.wires[key], self._network.wires[key[1], key[0], key[2]]
-                link.rtt, link.lost = there.delay + back.delay, self._network.loss(*key)
+                out, back = self._network.wires[key], self._network.wires[key[1], key[0], key[2]]
+                link.rtt, link.on_lost = out.delay + back.delay, self._network.loss(*key)
 
     def answers(self, node: str, peer: str, path: str) -> bool:
         """Return whether `peer` would answer a probe from `node` over `path`."""
-        there = self._processes.get(peer)
-        knows = (peer, node, path) in self._links
-        return knows and there is not None and there.awake and self._network.both_ways(node, peer, path)
+        peer_process = self._processes.get(peer)
+        has_link = (peer, node, path) in self._links
+        return (
+            has_link and peer_process is not None and peer_process.awake and self._network.both_ways(node, peer, path)
+        )
 
     def _wire_changed(self, a: str, b: str, path: str) -> None:
-        self._judge((a, b, path))
-        self._judge((b, a, path))
+        self._evaluate((a, b, path))
+        self._evaluate((b, a, path))
 
-    def _judge(self, key: Key) -> None:
+    def _evaluate(self, key: Key) -> None:
         """Choose the link's next state from the condition of its wires, and schedule the transition."""
         link = self._links.get(key)
         if link is None:
@@ -176,7 +178,7 @@ class CoarseLinks:
             target = DOWN
             wait = roll(0.02, 0.14 + 0.65 * idle) if link.state is not UNKNOWN else roll(1.0, 1.5)
         else:
-            target = UP if loss < _LOSSY else DEGRADED
+            target = UP if loss < _DEGRADED_LOSS else DEGRADED
             if link.state is DOWN:
                 wait = roll(0.8, 1.05 + idle)
             elif link.state is UNKNOWN:
@@ -185,15 +187,15 @@ class CoarseLinks:
                 wait = roll(0.01, 0.1)
             else:
                 wait = roll(3.0, 8.0) if target is not link.state else 0.0
-        if target is self._target[key] and loss < _FLAPS:
+        if target is self._target[key] and loss < _FLAPPING_LOSS:
             return
         self._target[key] = target
-        self._turn[key] += 1
-        process.after(wait, self._step, key, self._turn[key])
+        self._transition[key] += 1
+        process.after(wait, self._step, key, self._transition[key])
 
-    def _step(self, key: Key, turn: int) -> None:
+    def _step(self, key: Key, transition: int) -> None:
         link = self._links.get(key)
-        if link is None or turn != self._turn[key]:
+        if link is None or transition != self._transition[key]:
             return
         target = self._target[key]
         loss = self._network.loss(*key)
@@ -202,23 +204,23 @@ class CoarseLinks:
         if target is DOWN and link.state in (UP, DEGRADED):
             # Like the real prober, mark the link as suspect and check again before declaring it down.
             self._set(key, SUSPECT, "no reply within 20 ms")
-            process.after(roll(0.08, 0.25), self._step, key, turn)
+            process.after(roll(0.08, 0.25), self._step, key, transition)
         elif target is DOWN:
             self._set(key, DOWN, "5 of 5 burst probes lost")
         elif link.state in (DOWN, UNKNOWN):
             link.last_reply = process.now
             self._set(key, UP, "5 replies in a row")
             if target is not UP:
-                process.after(roll(3.0, 8.0), self._step, key, turn)
+                process.after(roll(3.0, 8.0), self._step, key, transition)
         elif link.state is SUSPECT:
-            self._set(key, link._before, "answered in 10 ms")
+            self._set(key, link._previous_state, "answered in 10 ms")
             if target is not link.state:
-                process.after(roll(3.0, 8.0), self._step, key, turn)
+                process.after(roll(3.0, 8.0), self._step, key, transition)
         else:
             self._set(key, target, f"{loss:.0%} of the last minute's probes lost")
-        if self._alive[key] and loss >= _FLAPS:
+        if self._alive[key] and loss >= _FLAPPING_LOSS:
             self._target[key] = target = DOWN if link.state is not DOWN else DEGRADED
-            process.after(roll(0.5, 4.0), self._step, key, turn)
+            process.after(roll(0.5, 4.0), self._step, key, transition)
 
     def _set(self, key: Key, state: LinkState, reason: str) -> None:
         link = self._links[key]
@@ -227,28 +229,28 @@ class CoarseLinks:
         node, peer, _ = key
         process = self._processes[node]
         if state is SUSPECT:
-            link._before, link._before_reason = link.state, link.reason
+            link._previous_state, link._previous_reason = link.state, link.reason
             link.was_flawless = link.state is UP
-        change = Change(link, link.state, state, reason, process.now)
+        change = LinkChange(link, link.state, state, reason, process.now)
         link.state, link.since, link.reason = state, process.now, reason
-        self._engine.after(self._rng.uniform(0.005, 0.15), self._learn, peer, node)
+        self._scheduler.after(self._rng.uniform(0.005, 0.15), self._learn, peer, node)
         if state in (UP, DEGRADED):
             self._learn(node, peer)
         self._owners[node].on_changes([change])
 
     def _learn(self, node: str, peer: str) -> None:
         """Let `node` learn the peer's view of their links, if any path carries the peer's packets."""
-        there, here = self._processes.get(peer), self._processes.get(node)
-        if there is None or here is None or not there.awake or not here.awake:
+        peer_process, process = self._processes.get(peer), self._processes.get(node)
+        if peer_process is None or process is None or not peer_process.awake or not process.awake:
             return
         if not any(self._network.carries(peer, node, path) for path in self._network.paths):
             return
         changed = False
         for path in self._network.paths:
-            mine, theirs = self._links.get((node, peer, path)), self._links.get((peer, node, path))
-            if mine is not None and theirs is not None:
-                changed = changed or mine.peer_state is not theirs.told
-                mine.peer_state = theirs.told
+            own_link, peer_link = self._links.get((node, peer, path)), self._links.get((peer, node, path))
+            if own_link is not None and peer_link is not None:
+                changed = changed or own_link.peer_state is not peer_link.reported_state
+                own_link.peer_state = peer_link.reported_state
         if changed:
             self._owners[node].on_changes([])
 
@@ -270,9 +272,9 @@ class CoarseLinks:
         if not route:
             self._verifying[node, peer] = (number, "no route to the peer")
             return
-        there = self._processes.get(peer)
+        peer_process = self._processes.get(peer)
         passes = self._network.passes(node, peer, route) and self._network.passes(peer, node, route)
-        if passes and there is not None and there.awake:
+        if passes and peer_process is not None and peer_process.awake:
             rtt = self._network.delay(node, peer, route) + self._network.delay(peer, node, route)
             self._processes[node].after(rtt, self._echoed, node, peer, path, number, route)
 
@@ -285,13 +287,13 @@ class CoarseLinks:
         self._conclude(node, peer, path, True, "packets by the kernel's own route came back")
 
     def _missed(self, node: str, peer: str, path: str, number: int) -> None:
-        known, trouble = self._verifying.get((node, peer), (0, ""))
-        if known == number:
-            self._conclude(node, peer, path, False, trouble or f"none of {_VERIFY_PROBES} packets came back on {path}")
+        running, error = self._verifying.get((node, peer), (0, ""))
+        if running == number:
+            self._conclude(node, peer, path, False, error or f"none of {_VERIFY_PROBES} packets came back on {path}")
 
     def _conclude(self, node: str, peer: str, path: str, ok: bool, reason: str) -> None:
         del self._verifying[node, peer]
-        self._owners[node].on_proof(Proof(peer, path, ok, reason))
+        self._owners[node].on_proof(VerificationResult(peer, path, ok, reason))
 
     def measure(self, node: str, peer: str, path: str) -> None:
         number = self._measuring[node, peer] = self._measuring.get((node, peer), 0) + 1
@@ -299,61 +301,61 @@ class CoarseLinks:
 
     def _measured(self, node: str, peer: str, path: str, number: int) -> None:
         if self._measuring[node, peer] == number:
-            self._owners[node].on_gap(Gap(peer, path, self._rng.choice((0.0, 0.02, 0.2))))
+            self._owners[node].on_gap(TrafficGap(peer, path, self._rng.choice((0.0, 0.02, 0.2))))
 
 
-def has_traffic(a: str, b: str, spell: int) -> bool:
-    """Return whether a pair has traffic in period number `spell`. About half of all pairs do."""
-    return zlib.crc32(f"{a} {b} {spell}".encode()) % 2 == 1
+def has_traffic(a: str, b: str, period: int) -> bool:
+    """Return whether a pair has traffic in period number `period`. About half of all pairs do."""
+    return zlib.crc32(f"{a} {b} {period}".encode()) % 2 == 1
 
 
-def is_crowded(node: str, spell: int) -> bool:
-    """Return whether a node has more important peers to watch in period `spell`, like a server in a busy fleet.
+def is_crowded(node: str, period: int) -> bool:
+    """Return whether a node has more important peers to watch in period `period`, like a server in a busy fleet.
 
     This is true in about one period in four.
     """
-    return zlib.crc32(f"crowded {node} {spell}".encode()) % 4 == 0
+    return zlib.crc32(f"crowded {node} {period}".encode()) % 4 == 0
 
 
 class ProbedLinks:
-    def __init__(self, engine: Engine, network: Network, rng: random.Random) -> None:
-        self._engine, self._network, self._rng = engine, network, rng
-        self._owners: dict[str, Owner] = {}
+    def __init__(self, scheduler: Scheduler, network: SimNetwork, rng: random.Random) -> None:
+        self._scheduler, self._network, self._rng = scheduler, network, rng
+        self._owners: dict[str, LinkOwner] = {}
         self._probers: dict[str, Prober] = {}
         # Maps each node to its received but unread datagrams: (time, sender, path, data).
         self._inbox: dict[str, list[tuple[float, str, str, bytes]]] = {}
-        self._turn_at: dict[str, float] = {}
+        self._poll_at: dict[str, float] = {}
         # Arrival time of the latest packet on each wire.
         self._arrives_at: dict[Key, float] = {}
 
-    def begin(self, owner: Owner) -> Mapping[str, Sequence[Link]]:
+    def start(self, owner: LinkOwner) -> Mapping[str, Sequence[LinkMonitor]]:
         process = owner.process
         boot = self._rng.getrandbits(64)
         prober = Prober(owner.config, settings.PROBE_KEY, boot, process.now, self._rng.random())
         node = process.name
         self._owners[node], self._probers[node], self._inbox[node] = owner, prober, []
-        self._turn_at[node] = math.inf
-        process.after(0.0, self._turn, node)
-        process.after(0.0, self._look_for_traffic, node)
-        found: dict[str, list[Link]] = {}
+        self._poll_at[node] = math.inf
+        process.after(0.0, self._poll, node)
+        process.after(0.0, self._poll_traffic, node)
+        links_by_peer: dict[str, list[LinkMonitor]] = {}
         for link in prober.links:
-            found.setdefault(link.peer, []).append(link)
-        return found
+            links_by_peer.setdefault(link.peer, []).append(link)
+        return links_by_peer
 
-    def _look_for_traffic(self, node: str) -> None:
+    def _poll_traffic(self, node: str) -> None:
         """Set the prober's pace according to which peers have traffic, as the real agent does."""
         if node not in self._probers:
             return
         owner = self._owners[node]
-        spell = int(self._engine.now / _TRAFFIC_S)
+        period = int(self._scheduler.now / _TRAFFIC_S)
         peers = [peer.name for peer in owner.config.peers]
-        in_use = [peer for peer in peers if has_traffic(*sorted((node, peer)), spell)]
-        watched, busy = ([], in_use) if is_crowded(node, spell) else (in_use, [])
+        in_use = [peer for peer in peers if has_traffic(*sorted((node, peer)), period)]
+        watched, busy = ([], in_use) if is_crowded(node, period) else (in_use, [])
         self._probers[node].set_pace(watched, owner.paths(), owner.process.now, busy)
         self._wake(node)
-        owner.process.after(_LOOK_S, self._look_for_traffic, node)
+        owner.process.after(_TRAFFIC_POLL_S, self._poll_traffic, node)
 
-    def end(self, node: str) -> None:
+    def stop(self, node: str) -> None:
         self._owners.pop(node, None)
         self._probers.pop(node, None)
         self._inbox.pop(node, None)
@@ -376,24 +378,24 @@ class ProbedLinks:
         """Schedule the next poll of the node's prober at its deadline."""
         process = self._owners[node].process
         due = self._probers[node].deadline - process.clock_offset
-        if due < self._turn_at[node]:
-            self._turn_at[node] = due
-            process.after(max(due - self._engine.now, 0.0), self._timer, node, due)
+        if due < self._poll_at[node]:
+            self._poll_at[node] = due
+            process.after(max(due - self._scheduler.now, 0.0), self._timer, node, due)
 
     def _timer(self, node: str, due: float) -> None:
         # Ignore this timer if an earlier one has replaced it.
-        if self._turn_at[node] == due:
-            self._turn_at[node] = math.inf
-            self._turn(node)
+        if self._poll_at[node] == due:
+            self._poll_at[node] = math.inf
+            self._poll(node)
 
-    def _turn(self, node: str) -> None:
+    def _poll(self, node: str) -> None:
         """Run the prober as the real agent does: read all received datagrams first, then handle timeouts."""
         prober, owner = self._probers[node], self._owners[node]
         process = owner.process
         inbox, self._inbox[node] = self._inbox[node], []
         for at, sender, path, data in inbox:
-            held = self._engine.now - at
-            self._send(node, prober.received(data, sender, path, process.now - held, process.now, held))
+            held = self._scheduler.now - at
+            self._send(node, prober.on_datagram(data, sender, path, process.now - held, process.now, held))
         self._send(node, prober.poll(process.now))
         changes, proofs, peer_changed = list(prober.changes), list(prober.proofs), prober.peer_changed
         gaps = list(prober.gaps)
@@ -410,29 +412,29 @@ class ProbedLinks:
         if node in self._probers:
             self._wake(node)
 
-    def _send(self, node: str, sends: Sequence[Send]) -> None:
+    def _send(self, node: str, sends: Sequence[ProbeDatagram]) -> None:
         process, network = self._owners[node].process, self._network
         for send in sends:
             path = send.path if send.pinned else self._owners[node].paths()[send.peer]
             if not path or not network.interfaces[node, path]:
-                why = f"there is no way out by {path or 'any path'}"
+                reason = f"there is no way out by {path or 'any path'}"
                 if send.pinned:
-                    self._send(node, self._probers[node].refused(send.peer, path, why, process.now))
+                    self._send(node, self._probers[node].on_send_refused(send.peer, path, reason, process.now))
                 else:
-                    self._probers[node].unroutable(send.peer, why)
+                    self._probers[node].on_unroutable(send.peer, reason)
             elif network.passes(node, send.peer, path):
                 wire = (node, send.peer, path)
                 copies = 2 if self._rng.random() < network.wires[wire].duplicate else 1
                 for _ in range(copies):
-                    at = self._engine.now + network.delay(*wire)
+                    at = self._scheduler.now + network.delay(*wire)
                     if not network.wires[wire].reorder:
                         # Keep packets in order, so that jitter alone does not reorder them.
                         at = self._arrives_at[wire] = max(at, self._arrives_at.get(wire, 0.0))
-                    self._engine.at(at, self._arrive, send.peer, node, path, send.data)
+                    self._scheduler.at(at, self._arrive, send.peer, node, path, send.data)
 
     def _arrive(self, node: str, sender: str, path: str, data: bytes) -> None:
         if node not in self._inbox or not self._network.interfaces[node, path]:
             return
-        self._inbox[node].append((self._engine.now, sender, path, data))
+        self._inbox[node].append((self._scheduler.now, sender, path, data))
         if len(self._inbox[node]) == 1:
-            self._owners[node].process.at_once(self._turn, node)
+            self._owners[node].process.at_once(self._poll, node)

@@ -12,9 +12,9 @@ from ipaddress import ip_address, ip_interface
 from math import inf
 from typing import NamedTuple
 
-from sim.engine import Engine, Process
+from sim.engine import Scheduler, SimProcess
 from vagus_agent.wireguard import endpoints
-from vagus_agent.wireguard.mesh import Host, Member, Mesh
+from vagus_agent.wireguard.mesh import Mesh, MeshHost, MeshMember
 from vagus_agent.wireguard.peers import PeerState
 from vagus_agent.wireguard.replay import Freshness
 from vagus_protocol.discovery import Endpoint, pack, unpack
@@ -24,7 +24,7 @@ FLOW_S = 30.0
 
 
 @dataclass(frozen=True)
-class Kind:
+class SiteSpec:
     """Describes a site and its router.
 
     `hard` picks a random port for each destination. With `tracks`, an unsolicited packet occupies its public port.
@@ -41,8 +41,8 @@ class Kind:
     delay: float = 0.02
 
 
-VPS = Kind(hops=0, delay=0.005)
-CARRIER_GRADE = Kind(hard=True, hops=2)
+VPS = SiteSpec(hops=0, delay=0.005)
+CARRIER_GRADE = SiteSpec(hard=True, hops=2)
 
 
 class Datagram(NamedTuple):
@@ -71,13 +71,13 @@ class OlderMesh(Mesh):
         for peer in self._peers.values():
             peer.pings.classify = lambda nonce, now: Freshness.FRESH
 
-    def _pong(self, peer, ping, to, local, candidates):
-        super()._pong(peer, ping, to, local, None if ping.candidates is None else self._own_candidates())
+    def _pong(self, peer, ping, target, local, candidates):
+        super()._pong(peer, ping, target, local, None if ping.candidates is None else self._own_candidates())
         send, receiver = self.sends.pop(), (KEY, peer.member.name, "backup")
         self.sends.append(send._replace(data=pack(unpack(send.data, *receiver), *receiver)))
 
 
-class Site:
+class NatSite:
     def __init__(self, world, name, number, kind):
         self.world, self.name, self.kind = world, name, kind
         self.public = ip_address(f"198.18.{number}.1")
@@ -128,7 +128,7 @@ class Site:
                 node.receive(packet)
 
 
-class Node:
+class NatNode:
     """A host with a default-deny firewall, a WireGuard device and an agent."""
 
     def __init__(self, world, site, name, number):
@@ -140,7 +140,7 @@ class Node:
         self.local = (ip_interface(f"192.168.1.{10 + len(site.nodes)}/24" if site.kind.hops else site.public),)
         if site.kind.ipv6:
             self.local += (ip_interface(f"2001:db8:{site.public.packed[2]}::{number}/64"),)
-        self.agent, self.mesh, self.timer = Process(world.engine, name), None, inf
+        self.agent, self.mesh, self.timer = SimProcess(world.scheduler, name), None, inf
         self.powered, self.can_ping, self.mesh_class = False, True, Mesh
         self.peers, self.flows, self.unacknowledged = {}, {}, {}
         # Every discovery packet that arrived, as an eavesdropper would keep it.
@@ -149,22 +149,22 @@ class Node:
     @property
     def member(self):
         lan = (self.local[0].ip,) if self.site.kind.hops else ()
-        return Member(self.name, self.inner, self.port, tuple(filter(None, [self.endpoint])), lan, self.aliases)
+        return MeshMember(self.name, self.inner, self.port, tuple(filter(None, [self.endpoint])), lan, self.aliases)
 
     def start(self):
         others = [node for node in self.world.nodes.values() if node is not self]
         if not self.powered:
             self.powered, self.flows, self.peers = True, {}, {node.name: PeerState() for node in others}
-        self.agent.begin()
+        self.agent.start()
         cached = self.mesh.last_direct if self.mesh else {}
         self.mesh, self.timer = self.mesh_class(self.name, "backup", KEY, self.world.rng.getrandbits(63), cached), inf
         self.mesh.configure(
-            Host(self.port, self.local, relays=bool(self.aliases)), [node.member for node in others], self.world.now
+            MeshHost(self.port, self.local, relays=bool(self.aliases)), [node.member for node in others], self.world.now
         )
         self._observe()
 
     def power_off(self):
-        self.agent.end()
+        self.agent.stop()
         self.powered = False
 
     def _observe(self):
@@ -205,10 +205,10 @@ class Node:
         if endpoints.is_alias(to.address):
             [relay] = [node for node in self.world.relays if to.address in node.aliases.network]
             self.seal(relay.name, Datagram(Endpoint(self.inner, self.port), to, payload))
-        elif own := next((each for each in self.local if each.version == to.address.version), None):
+        elif own := next((interface for interface in self.local if interface.version == to.address.version), None):
             packet = Datagram(Endpoint(own.ip, self.port), to, payload, ttl)
             if to.address in own.network:
-                self.world.engine.after(0.0003, self.site.deliver, packet)
+                self.world.scheduler.after(0.0003, self.site.deliver, packet)
             else:
                 assert self.site.kind.hops or not endpoints.is_private(to.address), "a VPS sends to a private address"
                 self.world.route(self.site, packet)
@@ -240,16 +240,18 @@ class Node:
         elif inner.to.address == self.inner:
             self.receive(inner)
         else:
-            [to] = [node for node in self.world.nodes.values() if self.aliases.of(node.inner) == inner.to.address]
-            source = Endpoint(self.aliases.of(inner.source.address), inner.source.port)
+            [to] = [
+                node for node in self.world.nodes.values() if self.aliases.alias_for(node.inner) == inner.to.address
+            ]
+            source = Endpoint(self.aliases.alias_for(inner.source.address), inner.source.port)
             self.seal(to.name, Datagram(source, Endpoint(to.inner, inner.to.port), inner.payload))
 
 
-class Homes:
+class NatFleet:
     """A simulated fleet of sites. Site `a` has the nodes a1, a2 …, which all start within three seconds."""
 
     def __init__(self, seed, **kinds):
-        self.engine, self.rng = Engine(), random.Random(seed)
+        self.scheduler, self.rng = Scheduler(), random.Random(seed)
         self.sites, self.nodes = {}, {}
         # Sets of (from site, to site). `blocked` drops everything; `filtered` passes pings but drops WireGuard.
         self.blocked, self.filtered = set(), set()
@@ -258,21 +260,21 @@ class Homes:
         # Both map (from, to) to the send times of traffic packets: all that were sent, and those that arrived.
         self.streams, self.arrived = {}, {}
         for name, kind in kinds.items():
-            site = self.sites[name] = Site(self, name, len(self.sites) + 1, kind)
+            site = self.sites[name] = NatSite(self, name, len(self.sites) + 1, kind)
             for index in range(1, kind.nodes + 1):
-                node = self.nodes[f"{name}{index}"] = Node(self, site, f"{name}{index}", len(self.nodes) + 1)
+                node = self.nodes[f"{name}{index}"] = NatNode(self, site, f"{name}{index}", len(self.nodes) + 1)
                 site.nodes.append(node)
-                self.engine.after(self.rng.uniform(0, 3), node.start)
+                self.scheduler.after(self.rng.uniform(0, 3), node.start)
         self.relays = [node for node in self.nodes.values() if node.aliases]
-        self.engine.after(4.0, self._probe)
+        self.scheduler.after(4.0, self._probe)
         self._acknowledge()
 
     @property
     def now(self):
-        return self.engine.now
+        return self.scheduler.now
 
     def run(self, seconds):
-        self.engine.run(self.now + seconds)
+        self.scheduler.run(self.now + seconds)
 
     def route(self, site, packet):
         if (packet := site.outbound(packet)) is None or self.rng.random() < self.loss:
@@ -290,21 +292,21 @@ class Homes:
                     and wire not in self.blocked
                     and (wire not in self.filtered or isinstance(packet.payload, bytes))
                 ):
-                    self.engine.after(site.kind.delay + far.kind.delay, far.inbound, packet._replace(ttl=ttl))
+                    self.scheduler.after(site.kind.delay + far.kind.delay, far.inbound, packet._replace(ttl=ttl))
 
     def _acknowledge(self):
         """Send WireGuard's passive keepalives for received packets that got no reply."""
         for node in self.nodes.values():
             for peer in [peer for peer, at in node.unacknowledged.items() if self.now - at > 9.0]:
                 node.seal(peer, None)
-        self.engine.after(1.0, self._acknowledge)
+        self.scheduler.after(1.0, self._acknowledge)
 
     def _probe(self):
         """Send the rare probes that agents send over an idle standby path."""
         for node in self.nodes.values():
             for peer in node.peers:
                 node.agent.after(self.rng.uniform(0, 54), node.seal, peer, -1.0)
-        self.engine.after(54.0, self._probe)
+        self.scheduler.after(54.0, self._probe)
 
     def stream(self, a, b, every_s=0.1):
         """Start a continuous stream of traffic in both directions between `a` and `b`."""
@@ -312,7 +314,7 @@ class Homes:
         def send(a, b):
             self.streams.setdefault((a, b), []).append(self.now)
             self.nodes[a].seal(b, self.now)
-            self.engine.after(every_s * self.rng.uniform(0.5, 1.5), send, a, b)
+            self.scheduler.after(every_s * self.rng.uniform(0.5, 1.5), send, a, b)
 
         send(a, b)
         send(b, a)
@@ -320,7 +322,7 @@ class Homes:
     def lost(self, since):
         """Return the send times of the stream packets that were lost since `since`."""
         missing = (set(sent) - set(self.arrived.get(pair, ())) for pair, sent in self.streams.items())
-        return sorted(at for each in missing for at in each if since <= at < self.now - 1.0)
+        return sorted(at for times in missing for at in times if since <= at < self.now - 1.0)
 
     def dead_pairs(self):
         """Send one packet each way between all powered nodes, and return the pairs that lost one."""
@@ -336,9 +338,9 @@ class Homes:
 
         If the two directions differ, return both, joined by a slash.
         """
-        found = set()
+        transports = set()
         for near, far in ((self.nodes[a], self.nodes[b]), (self.nodes[b], self.nodes[a])):
             address = near.peers[far.name].endpoint.address
             direct = "lan" if near.site is far.site else "ipv6" if address.version == 6 else "direct"
-            found.add(next((node.name for node in self.relays if address in node.aliases.network), direct))
-        return "/".join(sorted(found))
+            transports.add(next((node.name for node in self.relays if address in node.aliases.network), direct))
+        return "/".join(sorted(transports))

@@ -11,12 +11,12 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
 Wire = tuple[str, str, str]  # A wire as (from, to, path).
-_USUAL_S = 0.02
+_MAX_NORMAL_DELAY_S = 0.02
 _DELAYS = {"overlay": 0.005}
 
 
 @dataclass
-class Condition:
+class WireCondition:
     cut: bool = False
     loss: float = 0.0
     delay: float = 0.01
@@ -30,17 +30,19 @@ class Condition:
 
     @property
     def impaired(self) -> bool:
-        return bool(self.cut or self.loss or self.delay > _USUAL_S or self.reorder or self.relayed or self.defect)
+        return bool(
+            self.cut or self.loss or self.delay > _MAX_NORMAL_DELAY_S or self.reorder or self.relayed or self.defect
+        )
 
 
-class Network:
+class SimNetwork:
     def __init__(self, nodes: Iterable[str], paths: Iterable[str], rng: random.Random, distance_s: float = 0.0) -> None:
         """Create healthy wires between all nodes. `distance_s` is added to the delay of every packet."""
         self._distance_s = distance_s
         self.nodes, self.paths = tuple(nodes), tuple(paths)
         self._rng = rng
         self.wires = {
-            (a, b, path): Condition(delay=_DELAYS.get(path, 0.012))
+            (a, b, path): WireCondition(delay=_DELAYS.get(path, 0.012))
             for a in self.nodes
             for b in self.nodes
             for path in self.paths
@@ -51,17 +53,17 @@ class Network:
         # Each watcher is called with the two nodes and the path whenever a wire's condition changes.
         self.watchers: list[Callable[[str, str, str], None]] = []
 
-    def change(self, wire: Wire, **what: object) -> None:
+    def change(self, wire: Wire, **changes: object) -> None:
         condition = self.wires[wire]
-        for name, value in what.items():
+        for name, value in changes.items():
             setattr(condition, name, value)
-        self._tell(*wire)
+        self._notify_watchers(*wire)
 
-    def set_interface(self, node: str, path: str, there: bool) -> None:
-        self.interfaces[node, path] = there
+    def set_interface(self, node: str, path: str, present: bool) -> None:
+        self.interfaces[node, path] = present
         for other in self.nodes:
             if other != node:
-                self._tell(node, other, path)
+                self._notify_watchers(node, other, path)
 
     def carries(self, a: str, b: str, path: str) -> bool:
         """Return whether a packet from `a` can reach `b` over `path`."""
@@ -77,13 +79,13 @@ class Network:
 
     def impaired(self, a: str, b: str, path: str) -> bool:
         """Return whether the link has any fault in either direction."""
-        there = self.interfaces[a, path] and self.interfaces[b, path]
-        return not there or self.wires[a, b, path].impaired or self.wires[b, a, path].impaired
+        present = self.interfaces[a, path] and self.interfaces[b, path]
+        return not present or self.wires[a, b, path].impaired or self.wires[b, a, path].impaired
 
     def loss(self, a: str, b: str, path: str) -> float:
         """Return the probability that a probe or its reply is lost."""
-        there, back = self.wires[a, b, path].loss, self.wires[b, a, path].loss
-        return 1 - (1 - there) * (1 - back)
+        out, back = self.wires[a, b, path].loss, self.wires[b, a, path].loss
+        return 1 - (1 - out) * (1 - back)
 
     def delay(self, a: str, b: str, path: str) -> float:
         """Return the delay of the next packet in seconds, including jitter."""
@@ -93,6 +95,6 @@ class Network:
             jitter += 3
         return self._distance_s + condition.delay * jitter
 
-    def _tell(self, a: str, b: str, path: str) -> None:
+    def _notify_watchers(self, a: str, b: str, path: str) -> None:
         for watcher in self.watchers:
             watcher(a, b, path)

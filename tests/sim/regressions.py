@@ -5,14 +5,14 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from sim.schedule import Fault, Schedule, draw
+from sim.schedule import FaultSchedule, ScheduledFault, draw
 from sim.settings import CONTROLLERS, NODES
 
 
 def _schedule(
-    seed: int, rest: str, *faults: Fault, nodes: int = 2, controllers: int = 2, reflex: str = "orphaned"
-) -> Schedule:
-    return Schedule(
+    seed: int, rest: str, *faults: ScheduledFault, nodes: int = 2, controllers: int = 2, reflex: str = "orphaned"
+) -> FaultSchedule:
+    return FaultSchedule(
         seed,
         NODES[:nodes],
         CONTROLLERS[:controllers],
@@ -25,13 +25,13 @@ def _schedule(
     )
 
 
-REGRESSIONS: Final[dict[str, Schedule]] = {
+REGRESSIONS: Final[dict[str, FaultSchedule]] = {
     "a controller that was restored from a backup left a later alarm standing": _schedule(
         8451,
         "healed",
-        Fault(7.3, "cut", ("a", "b", "backup")),
-        Fault(14.5, "controller_crashes", ("north",)),
-        Fault(15.0, "controller_starts", ("north", "older")),
+        ScheduledFault(7.3, "cut", ("a", "b", "backup")),
+        ScheduledFault(14.5, "controller_crashes", ("north",)),
+        ScheduledFault(15.0, "controller_starts", ("north", "older")),
         controllers=1,
     ),
     "two controllers that started alike led under one epoch": _schedule(2751, "healed"),
@@ -39,69 +39,72 @@ REGRESSIONS: Final[dict[str, Schedule]] = {
         0, "leader and broker die", reflex="off"
     ),
     "a leader that died with its broker was taken for alive by its agents": _schedule(
-        0, "nobody leads", Fault(12.382, "broker_stops"), nodes=3
+        0, "nobody leads", ScheduledFault(12.382, "broker_stops"), nodes=3
     ),
     "an epoch was given anew when both controller and broker had forgotten it": _schedule(
         0,
         "healed",
-        Fault(8.0, "broker_stops"),
-        Fault(8.0, "controller_crashes", ("north",)),
-        Fault(9.0, "broker_starts", ("lost",)),
-        Fault(9.0, "controller_starts", ("north", "lost")),
+        ScheduledFault(8.0, "broker_stops"),
+        ScheduledFault(8.0, "controller_crashes", ("north",)),
+        ScheduledFault(9.0, "broker_starts", ("lost",)),
+        ScheduledFault(9.0, "controller_starts", ("north", "lost")),
         controllers=1,
     ),
     "a leader that was cut off took over an epoch whose words were the same as its own": _schedule(
-        105217, "healed", Fault(4.712, "cut_broker", ("north",)), Fault(11.259, "mend_broker", ("north",))
+        105217,
+        "healed",
+        ScheduledFault(4.712, "cut_broker", ("north",)),
+        ScheduledFault(11.259, "restore_broker", ("north",)),
     ),
     "an agent that came before its leader was never greeted": _schedule(
         293,
         "healed",
-        Fault(11.811, "broker_stops"),
-        Fault(11.811, "controller_crashes", ("north",)),
-        Fault(12.075, "broker_starts", ("kept",)),
-        Fault(12.129, "controller_starts", ("north", "kept")),
-        Fault(16.6, "mend", ("b", "c", "overlay")),
+        ScheduledFault(11.811, "broker_stops"),
+        ScheduledFault(11.811, "controller_crashes", ("north",)),
+        ScheduledFault(12.075, "broker_starts", ("kept",)),
+        ScheduledFault(12.129, "controller_starts", ("north", "kept")),
+        ScheduledFault(16.6, "restore", ("b", "c", "overlay")),
         nodes=3,
     ),
     "a node that came while its leader was away was never told": _schedule(
         3351,
         "healed",
-        Fault(8.629, "agent_crashes", ("b", False)),
-        Fault(10.193, "controller_crashes", ("north",)),
-        Fault(10.617, "controller_starts", ("north", "kept")),
-        Fault(11.975, "cut_broker", ("north",)),
-        Fault(15.248, "mend", ("a", "b", "backup")),
+        ScheduledFault(8.629, "agent_crashes", ("b", False)),
+        ScheduledFault(10.193, "controller_crashes", ("north",)),
+        ScheduledFault(10.617, "controller_starts", ("north", "kept")),
+        ScheduledFault(11.975, "cut_broker", ("north",)),
+        ScheduledFault(15.248, "restore", ("a", "b", "backup")),
         controllers=1,
     ),
     "a leader's old word, published again, kept everybody from leading": _schedule(
         4565,
         "overlay dead",
-        Fault(7.777, "broker_stops"),
-        Fault(7.777, "controller_crashes", ("south",)),
-        Fault(8.279, "broker_starts", ("kept",)),
-        Fault(8.596, "controller_starts", ("south", "kept")),
-        Fault(12.792, "cut_everywhere", ("overlay",)),
-        Fault(13.08, "mend_everywhere", ("overlay",)),
-        Fault(15.53, "controller_crashes", ("north",)),
-        Fault(18.703, "controller_starts", ("north", "lost")),
-        Fault(19.863, "replay", ("", 0.3502368814117097)),
+        ScheduledFault(7.777, "broker_stops"),
+        ScheduledFault(7.777, "controller_crashes", ("south",)),
+        ScheduledFault(8.279, "broker_starts", ("kept",)),
+        ScheduledFault(8.596, "controller_starts", ("south", "kept")),
+        ScheduledFault(12.792, "cut_everywhere", ("overlay",)),
+        ScheduledFault(13.08, "restore_everywhere", ("overlay",)),
+        ScheduledFault(15.53, "controller_crashes", ("north",)),
+        ScheduledFault(18.703, "controller_starts", ("north", "lost")),
+        ScheduledFault(19.863, "replay", ("", 0.3502368814117097)),
         nodes=3,
     ),
     "an agent was not told what was confirmed before it was left again": _schedule(
         200936,
         "overlay impaired",
-        Fault(4.959, "cut", ("b", "a", "overlay")),
-        Fault(6.312, "mend", ("b", "a", "overlay")),
-        Fault(6.401, "ambush", (0.11990281542236102, "command", "drill", "fleet")),
-        Fault(29.562, "etcd_starts", ("a",)),
+        ScheduledFault(4.959, "cut", ("b", "a", "overlay")),
+        ScheduledFault(6.312, "restore", ("b", "a", "overlay")),
+        ScheduledFault(6.401, "ambush", (0.11990281542236102, "command", "drill", "fleet")),
+        ScheduledFault(29.562, "etcd_starts", ("a",)),
     ),
     "a controller that was stopped decided by what had been true": _schedule(
         200301,
         "overlay impaired",
-        Fault(16.683, "controller_freezes", ("north",)),
-        Fault(17.479, "cut_everywhere", ("overlay",)),
-        Fault(20.735, "mend_everywhere", ("overlay",)),
-        Fault(33.6, "controller_thaws", ("north",)),
+        ScheduledFault(16.683, "controller_freezes", ("north",)),
+        ScheduledFault(17.479, "cut_everywhere", ("overlay",)),
+        ScheduledFault(20.735, "restore_everywhere", ("overlay",)),
+        ScheduledFault(33.6, "controller_thaws", ("north",)),
         controllers=1,
         reflex="off",
     ),
@@ -109,8 +112,8 @@ REGRESSIONS: Final[dict[str, Schedule]] = {
         _schedule(
             683,
             "leader and broker die",
-            Fault(8.556, "interface_gone", ("a", "overlay")),
-            Fault(14.382, "mend", ("a", "b", "backup")),
+            ScheduledFault(8.556, "interface_gone", ("a", "overlay")),
+            ScheduledFault(14.382, "restore", ("a", "b", "backup")),
         ),
         mode="recommend",
         opted_out="a",

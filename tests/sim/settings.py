@@ -16,7 +16,7 @@ FLEET_KEY = b"f" * 32
 PROBE_KEY = b"p" * 32
 PATHS = ("overlay", "backup")
 # The name of the metered third path, which only some schedules have.
-THIRD = "lte"
+METERED_PATH = "lte"
 NODES = ("a", "b", "c", "d", "e")
 CONTROLLERS = ("north", "south")
 
@@ -50,7 +50,7 @@ MOMENTS = {
 }
 
 
-def window(node: str, wall: float) -> bool:
+def in_window(node: str, wall: float) -> bool:
     """Return whether a maintenance window covers the node at the Unix time `wall`."""
     moment = datetime.fromtimestamp(wall, UTC)
     days = (5, 6) if node == "a" else (6,)
@@ -65,8 +65,8 @@ def address(node: str) -> str:
     return f"10.99.0.{NODES.index(node) + 1}"
 
 
-_INTERFACES = {"overlay": "tailscale0", "backup": "wg0", THIRD: "wwan0"}
-_NETWORKS = {"backup": "10.8.0", THIRD: "10.9.0"}
+_INTERFACES = {"overlay": "tailscale0", "backup": "wg0", METERED_PATH: "wwan0"}
+_NETWORKS = {"backup": "10.8.0", METERED_PATH: "10.9.0"}
 
 
 def lan(node: str) -> str:
@@ -89,12 +89,14 @@ def agent_config(
         node=node,
         addresses=(ip_address(address(node)),),
         paths=tuple(
-            agent.Path(name=path, interface=_INTERFACES[path], metered=True, idle_interval_s=METERED_IDLE_INTERVAL_S)
-            if path == THIRD
-            else agent.Path(name=path, interface=_INTERFACES[path])
+            agent.PathConfig(
+                name=path, interface=_INTERFACES[path], metered=True, idle_interval_s=METERED_IDLE_INTERVAL_S
+            )
+            if path == METERED_PATH
+            else agent.PathConfig(name=path, interface=_INTERFACES[path])
             for path in paths
         ),
-        mqtt=agent.Mqtt(brokers=(agent.Broker(host="broker"),)),
+        mqtt=agent.MqttConfig(brokers=(agent.BrokerConfig(host="broker"),)),
         keys_file="",
         peers=tuple(
             agent.Peer(
@@ -111,9 +113,11 @@ def agent_config(
         ),
         reflex=reflex,  # type: ignore[arg-type]
         automatic=automatic,
-        etcd=agent.Etcd() if etcd else None,
+        etcd=agent.EtcdConfig() if etcd else None,
         checks=tuple(
-            agent.Check(name=f"{peer}-api", tcp=f"{address(peer)}:6443", peer=peer) for peer in nodes if peer != node
+            agent.CheckConfig(name=f"{peer}-api", tcp=f"{address(peer)}:6443", peer=peer)
+            for peer in nodes
+            if peer != node
         ),
     )
 
@@ -123,16 +127,16 @@ def controller_config(name: str, mode: str = "auto", adopts: bool = True) -> con
     return controller.Config(
         fleet=FLEET,
         name=name,
-        mqtt=controller.Mqtt(brokers=(controller.Broker(host="broker"),)),
+        mqtt=controller.MqttConfig(brokers=(controller.BrokerConfig(host="broker"),)),
         fleet_key_file="",
-        failover=controller.Failover(
+        failover=controller.FailoverConfig(
             mode=mode,  # type: ignore[arg-type]
             failback_hold_s=FAILBACK_HOLD_S,
             adopt_reflex=adopts,
             windows=WINDOWS,
         ),
-        drill=controller.Drill(schedule=DRILLS),
-        notify=controller.Notify(
+        drill=controller.DrillConfig(schedule=DRILLS),
+        notify=controller.NotifyConfig(
             channel=(controller.Channel(name="people", severities=("unknown", "warning", "critical")),)
         ),
     )

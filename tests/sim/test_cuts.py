@@ -14,9 +14,9 @@ import pytest
 
 from share import sixth
 from sim import links, settings
-from sim.chief import Chief
-from sim.member import Member
-from sim.schedule import Schedule
+from sim.chief import SimController
+from sim.member import SimAgent
+from sim.schedule import FaultSchedule
 from sim.world import World
 
 _FLEETS: Final = 20
@@ -25,52 +25,52 @@ _BOUND_S: Final = 0.295 + 0.055
 _A, _B = settings.NODES[:2]
 _OVERLAY, _BACKUP = settings.PATHS
 _SETTLED_S: Final = 5.0
-_GIVEN_UP_S: Final = 3.0
+_TIMEOUT_S: Final = 3.0
 _STALLS: Final = ((), ("a",), ("a", "b"), ("controller",), ("a", "b", "c", "controller"))
 
 
 @pytest.fixture(autouse=True)
-def everywhere_is_traffic(monkeypatch: pytest.MonkeyPatch) -> None:
+def traffic_on_all_pairs(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(links, "has_traffic", lambda *_: True)
     monkeypatch.setattr(links, "is_crowded", lambda *_: False)
 
 
 def _fleet(seed: int, reflex: str, trip_s: float) -> World:
     nodes, controllers = settings.NODES[:3], settings.CONTROLLERS[:1]
-    world = World(Schedule(seed, nodes, controllers, True, reflex, "healed", (), (), 0))
+    world = World(FaultSchedule(seed, nodes, controllers, True, reflex, "healed", (), (), 0))
     for wire in world.network.wires.values():
         wire.delay = trip_s / 2
-    for program in (*world.members.values(), *world.chiefs.values()):
-        world.engine.after(world.rng.uniform(0.0, 0.5), program.start)
+    for program in (*world.agents.values(), *world.controllers.values()):
+        world.scheduler.after(world.rng.uniform(0.0, 0.5), program.start)
     return world
 
 
-def _programs(world: World, stalled: tuple[str, ...]) -> list[Member | Chief]:
-    chief = world.chiefs[settings.CONTROLLERS[0]]
-    return [chief if name == "controller" else world.members[name] for name in stalled]
+def _programs(world: World, stalled: tuple[str, ...]) -> list[SimAgent | SimController]:
+    controller = world.controllers[settings.CONTROLLERS[0]]
+    return [controller if name == "controller" else world.agents[name] for name in stalled]
 
 
 def _stall(world: World, stalled: tuple[str, ...], lasts_s: float) -> None:
     for program in _programs(world, stalled):
         program.freeze()
-        thaw = program.thaw if isinstance(program, Member) else program.process.thaw
-        world.engine.after(lasts_s, thaw)
+        thaw = program.thaw if isinstance(program, SimAgent) else program.process.thaw
+        world.scheduler.after(lasts_s, thaw)
 
 
-def _gone_by(world: World, path: str) -> bool:
-    return all(world.members[node].paths()[peer] == path for node, peer in ((_A, _B), (_B, _A)))
+def _both_use(world: World, path: str) -> bool:
+    return all(world.agents[node].paths()[peer] == path for node, peer in ((_A, _B), (_B, _A)))
 
 
-def _silence_s(seed: int, reflex: str, stalled: tuple[str, ...], lasts_s: float, trip_s: float = 0.002) -> float:
+def _failover_s(seed: int, reflex: str, stalled: tuple[str, ...], lasts_s: float, trip_s: float = 0.002) -> float:
     """Return the seconds from the cut until both ends use the backup. `trip_s` is the nodes' round-trip time."""
     world, rng = _fleet(seed, reflex, trip_s), random.Random(seed)
     cut_at = _SETTLED_S + rng.uniform(0.0, 3.0)
-    world.engine.at(cut_at + rng.uniform(-0.1, 0.3), _stall, world, stalled, lasts_s)
-    world.engine.run(cut_at)
-    assert _gone_by(world, _OVERLAY)
+    world.scheduler.at(cut_at + rng.uniform(-0.1, 0.3), _stall, world, stalled, lasts_s)
+    world.scheduler.run(cut_at)
+    assert _both_use(world, _OVERLAY)
     world.cut_everywhere(_OVERLAY)
-    world.engine.run(cut_at + _GIVEN_UP_S, lambda: _gone_by(world, _BACKUP))
-    return world.engine.now - cut_at
+    world.scheduler.run(cut_at + _TIMEOUT_S, lambda: _both_use(world, _BACKUP))
+    return world.scheduler.now - cut_at
 
 
 @pytest.mark.parametrize("reflex", ["off", "always"])
@@ -80,20 +80,20 @@ def test_failover_after_silent_cut_meets_time_bound_despite_stalls(
     stalled: tuple[str, ...], lasts_s: float, reflex: str
 ) -> None:
     seeds = sixth(range(round(1000 * lasts_s), round(1000 * lasts_s) + _FLEETS))
-    worst, seed = max((_silence_s(seed, reflex, stalled, lasts_s), seed) for seed in seeds)
+    worst, seed = max((_failover_s(seed, reflex, stalled, lasts_s), seed) for seed in seeds)
     assert worst <= _BOUND_S + (2 * lasts_s if stalled else 0.0), f"seed {seed}"
 
 
 @pytest.mark.parametrize(("trip_s", "median_s", "worst_s"), [(0.16, 0.4, 0.5), (0.28, 0.6, 0.75)])
 def test_intercontinental_pair_fails_over_without_waiting_for_stalled_controller(trip_s, median_s, worst_s) -> None:
-    silences = [_silence_s(seed, "orphaned", ("controller",), 2.0, trip_s) for seed in range(_FLEETS // 2)]
-    assert statistics.median(silences) <= median_s
-    assert max(silences) <= worst_s
+    gaps = [_failover_s(seed, "orphaned", ("controller",), 2.0, trip_s) for seed in range(_FLEETS // 2)]
+    assert statistics.median(gaps) <= median_s
+    assert max(gaps) <= worst_s
 
 
 @pytest.mark.parametrize("reflex", ["off", "always"])
 def test_failover_between_cities_takes_under_half_a_second(reflex: str) -> None:
     """The round-trip time between the nodes is 40 ms."""
-    silences = [_silence_s(seed, reflex, (), 0.0, 0.04) for seed in range(_FLEETS)]
-    assert statistics.median(silences) <= 0.3
-    assert max(silences) <= 0.45
+    gaps = [_failover_s(seed, reflex, (), 0.0, 0.04) for seed in range(_FLEETS)]
+    assert statistics.median(gaps) <= 0.3
+    assert max(gaps) <= 0.45

@@ -26,12 +26,12 @@ _REPLAYED: Final = 5
 
 def test_no_schedule_breaks_an_invariant(request: pytest.FixtureRequest, capsys: pytest.CaptureFixture[str]) -> None:
     # Pass defaults, because pytest does not register this directory's options when it runs all of tests/.
-    ask = request.config.getoption
-    seed, count, jobs = ask("--seed", None), ask("--schedules", None), ask("--jobs", 2)
-    probed, only = ask("--probed", None), ask("--only", "")
+    option = request.config.getoption
+    seed, count, jobs = option("--seed", None), option("--schedules", None), option("--jobs", 2)
+    probed, only = option("--probed", None), option("--only", "")
     first = 1 if seed is None else seed
-    if only or ask("--tell", False):
-        text, violation = run.trace(first, run.faults_named(only), probed)
+    if only or option("--tell", False):
+        text, violation = run.trace(first, run.parse_fault_numbers(only), probed)
         with capsys.disabled():
             print(f"\n{text}")
         assert violation is None, violation
@@ -39,14 +39,14 @@ def test_no_schedule_breaks_an_invariant(request: pytest.FixtureRequest, capsys:
     seeds = range(first, first + (count or _SCHEDULES))
     if seed is None and count is None:
         seeds = sixth(seeds)
-    failures: list[run.Failure] = []
+    failures: list[run.SeedFailure] = []
     done = 0
-    for tally in run.many(seeds, jobs, probed):
-        done += tally.schedules
-        failures += tally.failures
+    for batch in run.run_seeds(seeds, jobs, probed):
+        done += batch.schedules
+        failures += batch.failures
     assert done == len(seeds)
-    told = "\n".join(run.explain(failure, probed) for failure in failures[:5])
-    assert not failures, f"{len(failures)} of {done} schedules broke an invariant:\n{told}"
+    explanations = "\n".join(run.explain(failure, probed) for failure in failures[:5])
+    assert not failures, f"{len(failures)} of {done} schedules broke an invariant:\n{explanations}"
 
 
 @pytest.mark.parametrize("name", REGRESSIONS)
@@ -95,7 +95,7 @@ def test_random_schedules_cover_every_kind_of_fault() -> None:
     kinds = {fault.kind for plan in drawn for fault in plan.faults}
     offered = {name for name, value in vars(Faults).items() if callable(value) and not name.startswith("_")}
     assert offered == kinds
-    assert {plan.rest for plan in drawn} == set(schedule.RESTS)
+    assert {plan.end_state for plan in drawn} == set(schedule.END_STATES)
     assert {plan.probed for plan in drawn} == {False, True}
 
 
@@ -103,11 +103,11 @@ def test_failing_schedule_is_shrunk_to_the_fault_that_matters(monkeypatch: pytes
     monkeypatch.setattr(World, "forge", lambda self, node: 1 / 0)
     failure = next(
         failure
-        for tally in run.many(range(1, 501), 1)
-        for failure in tally.failures
+        for batch in run.run_seeds(range(1, 501), 1)
+        for failure in batch.failures
         if len(schedule.draw(failure.seed).faults) > 3
     )
     assert failure.invariant == "no-exception"
-    kept = run.shorten(failure.seed, failure.invariant)
-    assert [fault.kind for fault in schedule.draw(failure.seed, only=kept).faults] == ["forge"]
-    assert f"--seed {failure.seed} --only {kept[0]} --tell" in run.explain(failure)
+    fault_numbers = run.shrink(failure.seed, failure.invariant)
+    assert [fault.kind for fault in schedule.draw(failure.seed, only=fault_numbers).faults] == ["forge"]
+    assert f"--seed {failure.seed} --only {fault_numbers[0]} --tell" in run.explain(failure)

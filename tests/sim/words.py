@@ -9,7 +9,7 @@ from sim import settings
 from vagus_protocol.messages import Assignment, Desired
 
 if TYPE_CHECKING:
-    from sim.chief import Chief
+    from sim.chief import SimController
     from sim.world import World
 
 Pair = tuple[str, str]
@@ -21,10 +21,10 @@ _QUORUM_KNOWN_S: Final = 8.0
 # Seconds that a controller has to withdraw a permit or stop a drill: two ticks, plus slack.
 _INTERRUPTED_S: Final = 1.2
 # Faults whose arguments name agents, and which those agents' peers notice on their links.
-_OF_AGENTS: Final = ("agent_freezes", "agent_thaws", "rest")
+_AGENT_FAULTS: Final = ("agent_freezes", "agent_thaws", "rest")
 
 
-class Words:
+class MoveChecks:
     """Checks the assignments that controllers publish. It calls `fail(invariant, text)` on a violation.
 
     `confirmed(node)` maps each peer to the path that the node's agent has accepted as confirmed.
@@ -35,9 +35,9 @@ class Words:
     ) -> None:
         self._world, self._fail, self._confirmed = world, fail, confirmed
         # Until this time, a published move may come from an operator's command.
-        self.by_hand_until = -1.0
+        self.manual_until = -1.0
         # Maps (controller, run number, node) to the assignments that the controller last published for that node.
-        self._said: dict[tuple[str, int, str], Mapping[str, Assignment]] = {}
+        self._published: dict[tuple[str, int, str], Mapping[str, Assignment]] = {}
         # The time of the last change of each (pair, path)'s wires, and of each node's agent.
         self._wires_at: dict[tuple[Pair, str], float] = {}
         self._agents_at: dict[str, float] = {}
@@ -49,7 +49,7 @@ class Words:
         world.network.watchers.append(self._wire_changed)
 
     def fault(self, kind: str, args: tuple[object, ...]) -> None:
-        if kind in _OF_AGENTS:
+        if kind in _AGENT_FAULTS:
             for node in args:
                 self.agent_changed(str(node))
 
@@ -59,61 +59,67 @@ class Words:
     def _wire_changed(self, a: str, b: str, path: str) -> None:
         self._wires_at[_pair(a, b), path] = self._now
 
-    def said(self, chief: Chief, desired: Desired) -> None:
-        key = (chief.name, chief.lives, desired.node)
-        before, self._said[key] = self._said.get(key), desired.assignments
-        for peer, word in desired.assignments.items():
+    def desired_published(self, controller: SimController, desired: Desired) -> None:
+        key = (controller.name, controller.runs, desired.node)
+        before, self._published[key] = self._published.get(key), desired.assignments
+        for peer, assignment in desired.assignments.items():
             old = before.get(peer) if before is not None else None
-            if old is not None and (word.path != old.path or (word.drill and not old.drill)):
-                self._sent(chief, desired.node, peer, old, word)
+            if old is not None and (assignment.path != old.path or (assignment.drill and not old.drill)):
+                self._check_move(controller, desired.node, peer, old, assignment)
 
-    def _sent(self, chief: Chief, node: str, peer: str, old: Assignment, word: Assignment) -> None:
+    def _check_move(
+        self, controller: SimController, node: str, peer: str, old: Assignment, assignment: Assignment
+    ) -> None:
         """Check that the controller may move the node's traffic to `peer` onto the new path."""
-        world, path = self._world, word.path
+        world, path = self._world, assignment.path
         confirmed = self._confirmed(node).get(peer, settings.PATHS[0])
-        if old.trial and (not word.trial or path == confirmed):
+        if old.trial and (not assignment.trial or path == confirmed):
             return  # This is the rollback of a trial, not a new move.
-        what = f"{chief.name} sends {node} → {peer} from {old.path} to {path} ({word.reason})"
+        description = f"{controller.name} sends {node} → {peer} from {old.path} to {path} ({assignment.reason})"
         pair = _pair(node, peer)
-        if word.drill:
-            self._begins(chief, pair, what)
-        elif self._now <= self.by_hand_until:
+        if assignment.drill:
+            self._check_drill_start(controller, pair, description)
+        elif self._now <= self.manual_until:
             return
-        ends = (world.members[node].paths()[peer], world.members[peer].paths()[node])
-        if path == ends[0] or (word.drill and chief.drilled_by == "person"):
+        ends = (world.agents[node].paths()[peer], world.agents[peer].paths()[node])
+        if path == ends[0] or (assignment.drill and controller.drilled_by == "person"):
             return
-        hold = self._held(chief, pair, old, word)
+        hold = self._hold_reason(controller, pair, old, assignment)
         if hold:
-            self._fail("held-is-still", f"{what}, under {hold}")
+            self._fail("held-is-still", f"{description}, under {hold}")
         if (
-            not word.drill
+            not assignment.drill
             and old.path == settings.PATHS[0]
             and path not in ends
-            and not self.cause(node, peer, old.path)
+            and not self.has_cause(node, peer, old.path)
         ):
-            self._fail("only-with-cause", what)
+            self._fail("only-with-cause", description)
 
-    def _held(self, chief: Chief, pair: Pair, old: Assignment, word: Assignment) -> str:
+    def _hold_reason(self, controller: SimController, pair: Pair, old: Assignment, assignment: Assignment) -> str:
         """Return why the controller must not move the pair automatically, or "" if it may."""
         schedule = self._world.schedule
-        if any(map(chief.paused, pair)):
+        if any(map(controller.paused, pair)):
             return "a pause"
-        if any(map(chief.in_window, pair)):
+        if any(map(controller.in_window, pair)):
             return "maintenance"
         # Even for an opted-out node, the controller may adopt an agent's reflex move and fail it back.
-        if schedule.opted_out in pair and "reflex" not in (old.origin, word.origin) and not self._alone(pair):
+        if (
+            schedule.opted_out in pair
+            and "reflex" not in (old.origin, assignment.origin)
+            and not self._is_on_reflex_path(pair)
+        ):
             return f"{schedule.opted_out}'s own configuration"
-        if schedule.mode == "recommend" and not word.drill and word.origin != "reflex":
+        if schedule.mode == "recommend" and not assignment.drill and assignment.origin != "reflex":
             return "a person who was not asked"
         return ""
 
-    def _alone(self, pair: Pair) -> bool:
+    def _is_on_reflex_path(self, pair: Pair) -> bool:
         """Return whether either end of the pair is on a path that its agent chose by reflex."""
-        members = self._world.members
-        conducts = ((members[node].conduct, peer) for node, peer in (pair, pair[::-1]))
-        return any(conduct is not None and peer in conduct.observed.reflex for conduct, peer in conducts)
+        agents = self._world.agents
+        selectors = ((agents[node].selector, peer) for node, peer in (pair, pair[::-1]))
+        return any(selector is not None and peer in selector.observed.reflex for selector, peer in selectors)
 
-    def cause(self, node: str, peer: str, path: str) -> bool:
+    def has_cause(self, node: str, peer: str, path: str) -> bool:
         """Return whether the path or one of the two agents has, or recently had, a fault."""
         pair = _pair(node, peer)
         since = self._now - _CAUSE_S
@@ -123,50 +129,50 @@ class Words:
             or any(self._agents_at.get(node, 0.0) > since for node in pair)
         )
 
-    def _begins(self, chief: Chief, pair: Pair, what: str) -> None:
+    def _check_drill_start(self, controller: SimController, pair: Pair, description: str) -> None:
         """Check that a drill of `pair` is allowed to begin now."""
-        if chief.at_work:
-            self._fail("drill-in-peace", f"{what}, under a pause")
+        if controller.has_pause:
+            self._fail("drill-in-peace", f"{description}, under a pause")
         for node in self._world.schedule.nodes:
-            for peer, word in self._said.get((chief.name, chief.lives, node), {}).items():
-                if word.path != settings.PATHS[0] and _pair(node, peer) != pair:
-                    self._fail("drill-in-peace", f"{what}, and {node} → {peer} goes by {word.path}")
+            for peer, assignment in self._published.get((controller.name, controller.runs, node), {}).items():
+                if assignment.path != settings.PATHS[0] and _pair(node, peer) != pair:
+                    self._fail("drill-in-peace", f"{description}, and {node} → {peer} goes by {assignment.path}")
         lost_since = self._world.etcd.lost_since
         if lost_since is not None and self._now - lost_since > _QUORUM_KNOWN_S:
-            self._fail("drill-in-peace", f"{what}, without quorum for {self._now - lost_since:.1f} s")
+            self._fail("drill-in-peace", f"{description}, without quorum for {self._now - lost_since:.1f} s")
 
-    def withdraws(self, chief: Chief) -> None:
+    def check_permits(self, controller: SimController) -> None:
         """Fail if the controller is late in withdrawing a permit that it may not grant."""
         schedule = self._world.schedule
-        held = {node for node in schedule.nodes if chief.paused(node) or chief.in_window(node)}
+        held = {node for node in schedule.nodes if controller.paused(node) or controller.in_window(node)}
         overdue = [
             f"{node} → {peer}"
-            for node in (schedule.nodes if chief.speaks and (held or schedule.mode != "auto") else ())
-            for peer, word in self._said.get((chief.name, chief.lives, node), {}).items()
-            if word.permit and (schedule.mode != "auto" or held & {node, peer})
+            for node in (schedule.nodes if controller.is_active_leader and (held or schedule.mode != "auto") else ())
+            for peer, assignment in self._published.get((controller.name, controller.runs, node), {}).items()
+            if assignment.permit and (schedule.mode != "auto" or held & {node, peer})
         ]
         if not overdue:
-            self._overdue_since.pop(chief.name, None)
-        elif self._now - self._overdue_since.setdefault(chief.name, self._now) > _INTERRUPTED_S:
-            self._fail("permit-needed", f"{chief.name} has not withdrawn the permit for {overdue[0]}")
+            self._overdue_since.pop(controller.name, None)
+        elif self._now - self._overdue_since.setdefault(controller.name, self._now) > _INTERRUPTED_S:
+            self._fail("permit-needed", f"{controller.name} has not withdrawn the permit for {overdue[0]}")
 
-    def goes_on(self, chief: Chief) -> None:
+    def check_running_drill(self, controller: SimController) -> None:
         """Fail if the controller continues a drill during a pause or while another pair is off its primary path."""
-        out, away = [], []
+        drilled, off_primary = [], []
         for node in self._world.schedule.nodes:
-            for peer, word in self._said.get((chief.name, chief.lives, node), {}).items():
-                if word.path != settings.PATHS[0]:
-                    (out if word.drill else away).append(f"{node} → {peer}")
-        paused = chief.at_work and chief.leads
-        if not (out and ((away and chief.speaks) or paused)):
-            self._disturbed_since.pop(chief.name, None)
-        elif self._now - self._disturbed_since.setdefault(chief.name, self._now) > _INTERRUPTED_S:
-            why = "under a pause" if paused else f"and {away[0]} is off its first path"
-            self._fail("drill-in-peace", f"{chief.name} goes on drilling {out[0]}, {why}")
+            for peer, assignment in self._published.get((controller.name, controller.runs, node), {}).items():
+                if assignment.path != settings.PATHS[0]:
+                    (drilled if assignment.drill else off_primary).append(f"{node} → {peer}")
+        paused = controller.has_pause and controller.leads
+        if not (drilled and ((off_primary and controller.is_active_leader) or paused)):
+            self._disturbed_since.pop(controller.name, None)
+        elif self._now - self._disturbed_since.setdefault(controller.name, self._now) > _INTERRUPTED_S:
+            reason = "under a pause" if paused else f"and {off_primary[0]} is off its first path"
+            self._fail("drill-in-peace", f"{controller.name} goes on drilling {drilled[0]}, {reason}")
 
     @property
     def _now(self) -> float:
-        return self._world.engine.now
+        return self._world.scheduler.now
 
 
 def _pair(a: str, b: str) -> Pair:

@@ -7,16 +7,16 @@ import traceback
 from collections.abc import Callable
 
 from sim import defects, settings
-from sim.broker import Broker
-from sim.chief import Chief
-from sim.engine import Engine
-from sim.etcd import Cluster
+from sim.broker import SimBroker
+from sim.chief import SimController
+from sim.engine import Scheduler
+from sim.etcd import SimEtcd
 from sim.faults import Faults
 from sim.invariants import Invariants, Violation
-from sim.links import CoarseLinks, Links, ProbedLinks
-from sim.member import Member
-from sim.network import Network
-from sim.schedule import Fault, Schedule
+from sim.links import CoarseLinks, LinkModel, ProbedLinks
+from sim.member import SimAgent
+from sim.network import SimNetwork
+from sim.schedule import FaultSchedule, ScheduledFault
 
 # Seconds after the last fault by which the fleet must have recovered. docs/architecture.md derives the value.
 BOUND_S = 30.0
@@ -32,24 +32,24 @@ _ABANDONED_S = 15.0
 
 
 class World(Faults):
-    def __init__(self, schedule: Schedule, tell: Callable[[float, str, str], None] | None = None) -> None:
-        """Build the fleet for `schedule`. `tell(at, who, text)` receives each line of the trace."""
+    def __init__(self, schedule: FaultSchedule, on_trace: Callable[[float, str, str], None] | None = None) -> None:
+        """Build the fleet for `schedule`. `on_trace(at, who, text)` receives each line of the trace."""
         super().__init__()
         self.schedule = schedule
-        self.engine = Engine()
-        self.tell = tell
+        self.scheduler = Scheduler()
+        self.on_trace = on_trace
         rng = random.Random(schedule.seed ^ 0x5EED)
-        self.network = Network(schedule.nodes, schedule.paths, rng, schedule.distance_s)
-        self.broker = Broker(self.engine, rng, self.trace)
-        links: Links = (ProbedLinks if schedule.probed else CoarseLinks)(self.engine, self.network, rng)
+        self.network = SimNetwork(schedule.nodes, schedule.paths, rng, schedule.distance_s)
+        self.broker = SimBroker(self.scheduler, rng, self.trace)
+        links: LinkModel = (ProbedLinks if schedule.probed else CoarseLinks)(self.scheduler, self.network, rng)
         self.rng = rng
         self.invariants = Invariants(self)
-        self.members: dict[str, Member] = {}
-        self.etcd = Cluster(
-            self.engine,
+        self.agents: dict[str, SimAgent] = {}
+        self.etcd = SimEtcd(
+            self.scheduler,
             self.network,
             schedule.nodes if schedule.etcd else (),
-            lambda a, b: self.members[a].paths()[b],
+            lambda a, b: self.agents[a].paths()[b],
             rng,
         )
         for node in schedule.nodes:
@@ -63,14 +63,14 @@ class World(Faults):
                 schedule.paths,
                 schedule.without[1:] if schedule.without is not None and lacks else None,
             )
-            self.members[node] = Member(
-                self.engine, self.broker, links, config, self.etcd.facts, rng, self.invariants, self.trace
+            self.agents[node] = SimAgent(
+                self.scheduler, self.broker, links, config, self.etcd.facts, rng, self.invariants, self.trace
             )
-            self.members[node].event_delay_s = schedule.event_delay_s
-        self.chiefs = {
-            name: Chief(
+            self.agents[node].event_delay_s = schedule.event_delay_s
+        self.controllers = {
+            name: SimController(
                 name,
-                self.engine,
+                self.scheduler,
                 self.broker,
                 settings.controller_config(
                     schedule.controllers[0] if schedule.twins else name, schedule.mode, schedule.adopts
@@ -81,62 +81,62 @@ class World(Faults):
             )
             for name in schedule.controllers
         }
-        self.broker.witness = self.invariants.published
+        self.broker.on_publish = self.invariants.published
         self.last_fault_at = 0.0
-        self._well_since: float | None = None
+        self._healthy_since: float | None = None
 
-    def trace(self, who: str, text: str) -> None:
-        if self.tell is not None:
-            self.tell(self.engine.now, who, text)
+    def trace(self, source: str, text: str) -> None:
+        if self.on_trace is not None:
+            self.on_trace(self.scheduler.now, source, text)
 
     def run(self) -> Violation | None:
         """Run the schedule and return the first violation, or None if there is none."""
-        for member in self.members.values():
-            self.engine.after(self.rng.uniform(0.0, 0.5), member.start)
-        for chief in self.chiefs.values():
-            self.engine.after(self.rng.uniform(0.0, 0.5), chief.start)
+        for agent in self.agents.values():
+            self.scheduler.after(self.rng.uniform(0.0, 0.5), agent.start)
+        for controller in self.controllers.values():
+            self.scheduler.after(self.rng.uniform(0.0, 0.5), controller.start)
         for fault in self.schedule.faults:
-            self.engine.at(fault.at, self._do, fault)
-        self.engine.at(self.schedule.last_fault_at + 0.1, self._rest)
-        self.engine.after(_IMAGE_EVERY_S, self._take_images)
-        self.engine.after(1.0, self._look)
-        self.engine.after_each = self.invariants.check
+            self.scheduler.at(fault.at, self._inject, fault)
+        self.scheduler.at(self.schedule.last_fault_at + 0.1, self._apply_end_state)
+        self.scheduler.after(_IMAGE_EVERY_S, self._save_images)
+        self.scheduler.after(1.0, self._check_periodic)
+        self.scheduler.after_each = self.invariants.check
         try:
-            more = _ABANDONED_S if self.schedule.rest == "left on trial" else 0.0
-            self.engine.run(self.schedule.last_fault_at + 0.1 + more + BOUND_S, self._over)
-            if self.invariants.quorumless():
-                self.engine.run(self.engine.now + _MINUTE_S, self._over)
-            self.invariants.at_the_end()
+            extra_s = _ABANDONED_S if self.schedule.end_state == "left on trial" else 0.0
+            self.scheduler.run(self.schedule.last_fault_at + 0.1 + extra_s + BOUND_S, self._is_finished)
+            if self.invariants.lacks_quorum():
+                self.scheduler.run(self.scheduler.now + _MINUTE_S, self._is_finished)
+            self.invariants.check_final()
         except Violation as violation:
             return violation
         except Exception as error:
-            at = traceback.format_exc(limit=-6)
-            return Violation("no-exception", self.engine.now, f"{type(error).__name__}: {error}\n{at}")
+            stack = traceback.format_exc(limit=-6)
+            return Violation("no-exception", self.scheduler.now, f"{type(error).__name__}: {error}\n{stack}")
         return None
 
-    def _do(self, fault: Fault) -> None:
-        if self.engine.now > self.schedule.last_fault_at + 0.1 and fault.kind != "_abandon":
+    def _inject(self, fault: ScheduledFault) -> None:
+        if self.scheduler.now > self.schedule.last_fault_at + 0.1 and fault.kind != "_abandon":
             return
         self.trace("fault", str(fault))
-        self.last_fault_at = self.engine.now
+        self.last_fault_at = self.scheduler.now
         self.invariants.fault(fault.kind, fault.args)
         getattr(self, fault.kind)(*fault.args)
 
-    def _take_images(self) -> None:
+    def _save_images(self) -> None:
         """Snapshot the broker and all disks, for faults that restore them from a backup."""
-        self.broker.take_image()
-        for member in self.members.values():
-            member.image = member.disk
-        for chief in self.chiefs.values():
-            chief.image = chief.disk
-        self.engine.after(_IMAGE_EVERY_S, self._take_images)
+        self.broker.save_image()
+        for agent in self.agents.values():
+            agent.image = agent.disk
+        for controller in self.controllers.values():
+            controller.image = controller.disk
+        self.scheduler.after(_IMAGE_EVERY_S, self._save_images)
 
     # --- the end of a run --------------------------------------------------------------------------------------------
 
-    def _rest(self) -> None:
-        """Repair everything, then apply the lasting fault that `schedule.rest` names."""
-        self.trace("fault", f"the last: {self.schedule.rest}")
-        self.last_fault_at = self.engine.now
+    def _apply_end_state(self) -> None:
+        """Repair everything, then apply the lasting fault that `schedule.end_state` names."""
+        self.trace("fault", f"the last: {self.schedule.end_state}")
+        self.last_fault_at = self.scheduler.now
         self.invariants.fault("rest", self.schedule.nodes)
         for wire, condition in self.network.wires.items():
             self.network.change(wire, cut=False, loss=0.0, delay=min(condition.delay, 0.02), reorder=0.0, relayed=False)
@@ -144,52 +144,52 @@ class World(Faults):
         self.clock("right", *self.schedule.controllers)
         for node in self.schedule.nodes:
             self.etcd_starts(node)
-            self.members[node].relays.clear()
+            self.agents[node].relays.clear()
             for path in self.schedule.paths:
                 self.interface_back(node, path)
             self.kernel_refuses(node, False)
             self.kernel_slow(node, _STEERING_S)
-            self.members[node].deaf_services.clear()
-            self.members[node].write_fuse.left = self.members[node].word_fuse.left = None
+            self.agents[node].deaf_services.clear()
+            self.agents[node].write_fuse.left = self.agents[node].output_fuse.left = None
         self._ambushes.clear()
         self.broker_repeats(0.0)
-        self.mend_broker(*self.schedule.nodes, *self.schedule.controllers)
+        self.restore_broker(*self.schedule.nodes, *self.schedule.controllers)
         self.broker.delay.clear()
         self.broker_starts("kept")
-        for member in self.members.values():
-            member.thaw()
-            member.start()
-        for chief in self.chiefs.values():
-            chief.word_fuse.left = None
-            chief.process.thaw()
-            chief.start()
-        rest = self.schedule.rest
-        if rest in ("overlay dead", "nobody leads"):
+        for agent in self.agents.values():
+            agent.thaw()
+            agent.start()
+        for controller in self.controllers.values():
+            controller.output_fuse.left = None
+            controller.process.thaw()
+            controller.start()
+        end_state = self.schedule.end_state
+        if end_state in ("overlay dead", "nobody leads"):
             self.cut_everywhere("overlay")
-        elif rest == "overlay impaired":
+        elif end_state == "overlay impaired":
             self._impair()
-        elif rest == "backup dead":
+        elif end_state == "backup dead":
             self.cut_everywhere("backup")
-        if rest == "nobody leads":
+        if end_state == "nobody leads":
             self._abandon()
-        elif rest == "leader and broker die":
+        elif end_state == "leader and broker die":
             self.cut_everywhere("overlay")
             self.broker_stops()
-            for chief in self.chiefs.values():
-                if chief.leads or len(self.chiefs) == 1:
-                    chief.crash()
-            self.engine.after(0.5, self.broker_starts, "kept")
-        elif rest == "left on trial":
+            for controller in self.controllers.values():
+                if controller.leads or len(self.controllers) == 1:
+                    controller.crash()
+            self.scheduler.after(0.5, self.broker_starts, "kept")
+        elif end_state == "left on trial":
             # Crash the controllers during the next trial, so that it is never confirmed. Operator switchovers make sure
             # that a trial starts.
             self.ambush(self.rng.choice((0.0, 0.005, 0.02, 0.1)), "_abandon")
             for wait in (0.1, 4.0, 8.0, 12.0):
                 path = self.rng.choice(self.schedule.paths)
-                self.engine.after(wait, self.command, "switchover", "a--b", path, "force")
-            self.engine.after(_ABANDONED_S, self._abandon)
+                self.scheduler.after(wait, self.command, "switchover", "a--b", path, "force")
+            self.scheduler.after(_ABANDONED_S, self._abandon)
 
         if self.schedule.mode == "recommend":
-            self.engine.after(1.0, self._approve)
+            self.scheduler.after(1.0, self._approve)
 
     def _impair(self) -> None:
         """Make the overlay too poor for etcd without cutting it: add 15% loss, or route it through a distant relay."""
@@ -203,7 +203,7 @@ class World(Faults):
     def _approve(self) -> None:
         """Play an operator who approves every recommended move once a second."""
         self.command("approve")
-        self.engine.after(1.0, self._approve)
+        self.scheduler.after(1.0, self._approve)
 
     def offered(self, a: str, b: str) -> list[str]:
         """Return the paths that both ends of a pair have configured."""
@@ -212,33 +212,35 @@ class World(Faults):
 
     @property
     def abandoned(self) -> bool:
-        return not any(chief.process.running for chief in self.chiefs.values())
+        return not any(controller.process.running for controller in self.controllers.values())
 
     def _abandon(self) -> None:
         """Crash all controllers for good."""
         if not self.abandoned:
-            self.last_fault_at = self.engine.now
-        for chief in self.chiefs.values():
-            chief.crash()
+            self.last_fault_at = self.scheduler.now
+        for controller in self.controllers.values():
+            controller.crash()
 
-    def _look(self) -> None:
+    def _check_periodic(self) -> None:
         """Run the periodic checks twice a second, and track since when the fleet has been healthy."""
         self.invariants.check()
-        self.invariants.look()
+        self.invariants.check_periodic()
         defects.detect(self)
-        quiet = self.engine.now > self.schedule.last_fault_at + 0.2
-        if not (quiet and (self.schedule.rest != "left on trial" or self.abandoned) and self.invariants.all_well()):
-            self._well_since = None
-        elif self._well_since is None:
-            self._well_since = self.engine.now
-        self.engine.after(0.5, self._look)
+        quiet = self.scheduler.now > self.schedule.last_fault_at + 0.2
+        if not (
+            quiet and (self.schedule.end_state != "left on trial" or self.abandoned) and self.invariants.is_settled()
+        ):
+            self._healthy_since = None
+        elif self._healthy_since is None:
+            self._healthy_since = self.scheduler.now
+        self.scheduler.after(0.5, self._check_periodic)
 
-    def _over(self) -> bool:
-        stable = self._well_since is not None and self.engine.now - self._well_since >= _STABLE_S
+    def _is_finished(self) -> bool:
+        stable = self._healthy_since is not None and self.scheduler.now - self._healthy_since >= _STABLE_S
         # A failback may have begun since the last periodic check.
-        return stable and not self.invariants.lingering() and self.invariants.all_well()
+        return stable and not self.invariants.lingering() and self.invariants.is_settled()
 
-    def trial_told(self) -> None:
+    def trial_published(self) -> None:
         ambushes, self._ambushes = self._ambushes, []
         for delay, kind, args in ambushes:
-            self.engine.after(delay, self._do, Fault(self.engine.now + delay, kind, args))
+            self.scheduler.after(delay, self._inject, ScheduledFault(self.scheduler.now + delay, kind, args))

@@ -6,8 +6,8 @@ import contextlib
 import os
 import time
 
-from site_fleet import source_of
-from vagus_lab.fleet import fleet, until, until_settled, until_well
+from site_fleet import extract_source
+from vagus_lab.fleet import fleet, until, until_healthy, until_settled
 from vagus_lab.harness import TcpStream
 from vagus_lab.tailscale.reference import ReferenceLab
 
@@ -18,18 +18,18 @@ LAN, DIRECT, RELAYED = ("a1", "a2"), ("a1", "b1"), ("b1", "c1")
 
 
 def test_nodes_of_old_and_new_release_discover_each_other_and_fail_over(tmp_path, monkeypatch):
-    old = source_of(RELEASE_0_3, tmp_path / "old")
+    old = extract_source(RELEASE_0_3, tmp_path / "old")
     with ReferenceLab(etcd=False) as lab, contextlib.ExitStack() as stack:
         lab.start(*(lab.hosts.keys() - set(OLD_NODES)))
         with monkeypatch.context() as patch:
             patch.setenv("PYTHONPATH", os.pathsep.join(str(old / part) for part in ("agent", "protocol", "runtime")))
             lab.start_agents(*OLD_NODES)
-        until_well(lab)
+        until_healthy(lab)
         assert {node["name"] for node in fleet(lab)["nodes"] if node["version"] == "0.3.0"} == set(OLD_NODES)
         until(lambda: not lab.detours(), lab.detours, every_s=0.5)
         streams = [stack.enter_context(TcpStream(lab, *pair, interval_s=0.25)) for pair in (LAN, DIRECT, RELAYED)]
 
-        lab.tailscale_dies()
+        lab.cut_tailscale()
         until_settled(lab, "backup")
         # Both homes have to find the new endpoint by discovery pings.
         lab.router("a").reboot(new_address=True)

@@ -9,41 +9,43 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 import wording
-from vagus_lab.fleet import CONTROLLER, THREE, Since, pairs, until, verdict
+from vagus_lab.fleet import CONTROLLER, THREE_HOSTS, HistorySince, pairs, until, verdict
 from vagus_lab.harness.services import command, to_toml
 from vagus_lab.tailscale.fleet import TailscaleLab, proven
 
 # Seconds to wait for Tailscale, which looks for better routes only about every half minute.
-PATIENCE_S = 180.0
+TAILSCALE_TIMEOUT_S = 180.0
 BACKUP = "10.60."
 # Seconds until the reason for a dead link must be reported. The agent diagnoses a link at most every half minute,
 # probes an idle link every 18 s and polls Tailscale every 10 s.
-NAMED_WITHIN_S = 90.0
+REASON_TIMEOUT_S = 90.0
 
 
 @pytest.fixture(scope="module")
 def lab() -> Iterator[TailscaleLab]:
-    with TailscaleLab(THREE, controller=CONTROLLER) as lab:
+    with TailscaleLab(THREE_HOSTS, controller=CONTROLLER) as lab:
         lab.start_broker()
         lab.start_agents()
         lab.start_controller()
         yield lab
 
 
-def rides(lab: TailscaleLab) -> bool:
-    return any(way.startswith((BACKUP, "[fd60:")) for way in lab.ways().values())
+def rides_backup(lab: TailscaleLab) -> bool:
+    return any(address.startswith((BACKUP, "[fd60:")) for address in lab.direct_addresses().values())
 
 
 def doctor(lab: TailscaleLab, name: str, settings: str = "agent.toml") -> str:
     file = str(lab[name].directory / settings)
-    done = lab[name].run([*command("vagus-agent"), "doctor", "--config", file], check=False)
-    return done.stdout + done.stderr
+    result = lab[name].run([*command("vagus-agent"), "doctor", "--config", file], check=False)
+    return result.stdout + result.stderr
 
 
 def test_tailscale_and_backup_are_both_proven(lab: TailscaleLab) -> None:
-    until(lambda: proven(lab), lambda: str(lab.ways()), PATIENCE_S)
+    until(lambda: proven(lab), lambda: str(lab.direct_addresses()), TAILSCALE_TIMEOUT_S)
     until(
-        lambda: all(way.startswith("198.51.100.") for way in lab.ways().values()), lambda: str(lab.ways()), PATIENCE_S
+        lambda: all(address.startswith("198.51.100.") for address in lab.direct_addresses().values()),
+        lambda: str(lab.direct_addresses()),
+        TAILSCALE_TIMEOUT_S,
     )
 
 
@@ -51,66 +53,68 @@ def test_tailscale_tunnels_through_the_backup_unless_a_rule_prohibits_it(lab: Ta
     """Without rule 5190, Tailscale moves onto the backup within a minute. The doctor's commands move it off again."""
     for host in lab.hosts.values():
         host.run(["sh", "-ec", "ip rule del priority 5190; ip -6 rule del priority 5190"])
-    until(lambda: rides(lab), lambda: str(lab.ways()), PATIENCE_S)
-    until(lambda: any(verdict(lab, *one, "overlay")["state"] == "riding-backup" for one in pairs(lab)), "it is shown")
+    until(lambda: rides_backup(lab), lambda: str(lab.direct_addresses()), TAILSCALE_TIMEOUT_S)
+    until(lambda: any(verdict(lab, *pair, "overlay")["state"] == "riding-backup" for pair in pairs(lab)), "it is shown")
     for host in lab.hosts.values():
-        said = doctor(lab, host.name)
-        remedies = re.findall(r"ip (?:-6 )?rule add [^()]+? prohibit", said)
-        assert len(remedies) == 2, said
+        output = doctor(lab, host.name)
+        remedies = re.findall(r"ip (?:-6 )?rule add [^()]+? prohibit", output)
+        assert len(remedies) == 2, output
         host.run(["sh", "-ec", "\n".join(remedies)])
-    until(lambda: not rides(lab) and proven(lab), lambda: str(lab.ways()), PATIENCE_S)
+    until(lambda: not rides_backup(lab) and proven(lab), lambda: str(lab.direct_addresses()), TAILSCALE_TIMEOUT_S)
 
 
-def named(lab: TailscaleLab, words: str) -> None:
-    """Wait until the overlay verdicts of pi1's pairs contain `words`, and assert that pi1's doctor prints them too."""
+def assert_reason_reported(lab: TailscaleLab, text: str) -> None:
+    """Wait until the overlay verdicts of pi1's pairs contain `text`, and assert that pi1's doctor prints them too."""
 
     def reasons() -> list[str]:
         return [verdict(lab, *pair, "overlay")["reason"] for pair in pairs(lab) if "pi1" in pair]
 
-    until(lambda: all(words in reason for reason in reasons()), lambda: str(reasons()), NAMED_WITHIN_S)
-    assert words in doctor(lab, "pi1")
+    until(lambda: all(text in reason for reason in reasons()), lambda: str(reasons()), REASON_TIMEOUT_S)
+    assert text in doctor(lab, "pi1")
 
 
 @pytest.mark.parametrize(
-    ("off", "words", "on"),
+    ("off", "text", "on"),
     [
         ("down", "Tailscale was stopped (tailscale down)", "up"),
         ("set --accept-routes=false", "Tailscale ignores the routes to other nodes", "set --accept-routes"),
     ],
 )
-def test_verdict_and_doctor_explain_why_tailscale_drops_a_node(
-    lab: TailscaleLab, off: str, words: str, on: str
-) -> None:
-    until(lambda: proven(lab), lambda: str(lab.ways()), PATIENCE_S)
-    since = Since(lab)
+def test_verdict_and_doctor_explain_why_tailscale_drops_a_node(lab: TailscaleLab, off: str, text: str, on: str) -> None:
+    until(lambda: proven(lab), lambda: str(lab.direct_addresses()), TAILSCALE_TIMEOUT_S)
+    since = HistorySince(lab)
     lab.tailscale(lab["pi1"], *off.split())
-    named(lab, words)
+    assert_reason_reported(lab, text)
     assert not since.events("drift")
     lab.tailscale(lab["pi1"], *on.split())
 
 
 def test_pair_on_derp_is_reported_as_relayed(lab: TailscaleLab) -> None:
-    until(lambda: proven(lab), lambda: str(lab.ways()), PATIENCE_S)
+    until(lambda: proven(lab), lambda: str(lab.direct_addresses()), TAILSCALE_TIMEOUT_S)
     lab.cut("overlay", "pi1", "pi2")
-    until(lambda: verdict(lab, "pi1", "pi2", "overlay")["state"] == "relayed", lambda: str(lab.ways()), PATIENCE_S)
-    lab.mend()
+    until(
+        lambda: verdict(lab, "pi1", "pi2", "overlay")["state"] == "relayed",
+        lambda: str(lab.direct_addresses()),
+        TAILSCALE_TIMEOUT_S,
+    )
+    lab.restore()
 
 
 def test_exit_node_that_captures_backup_traffic_is_reported(lab: TailscaleLab) -> None:
-    until(lambda: proven(lab), lambda: str(lab.ways()), PATIENCE_S)
+    until(lambda: proven(lab), lambda: str(lab.direct_addresses()), TAILSCALE_TIMEOUT_S)
     vps, pi1 = lab["vps"], lab["pi1"]
     vps.run(["sysctl", "-qw", "net.ipv4.ip_forward=1", "net.ipv6.conf.all.forwarding=1"])
     lab.tailscale(vps, "set", "--advertise-exit-node")
     until(lambda: not lab.tailscale(pi1, "set", "--exit-node=vps", check=False).returncode, "it is offered")
-    words = "vps's address on wg0, goes through tailscale0"
+    text = "vps's address on wg0, goes through tailscale0"
 
-    def told() -> str:
+    def all_reasons() -> str:
         return str([path["verdict"]["reason"] for pair in lab.api("/api/v1/fleet")["pairs"] for path in pair["paths"]])
 
-    until(lambda: words in told(), told, NAMED_WITHIN_S)
-    assert words in doctor(lab, "pi1")
+    until(lambda: text in all_reasons(), all_reasons, REASON_TIMEOUT_S)
+    assert text in doctor(lab, "pi1")
     lab.tailscale(pi1, "set", "--exit-node-allow-lan-access")
-    until(lambda: words not in told(), told, NAMED_WITHIN_S)
+    until(lambda: text not in all_reasons(), all_reasons, REASON_TIMEOUT_S)
     until(lambda: wording.FIT in doctor(lab, "pi1"), lambda: doctor(lab, "pi1"))
     lab.tailscale(pi1, "set", "--exit-node=")
 
@@ -129,22 +133,22 @@ def test_doctor_reports_peers_dropped_by_tailscale_firewall(lab: TailscaleLab) -
 
 
 def test_unapproved_tailscale_route_is_reported(lab: TailscaleLab) -> None:
-    until(lambda: proven(lab), lambda: str(lab.ways()), PATIENCE_S)
+    until(lambda: proven(lab), lambda: str(lab.direct_addresses()), TAILSCALE_TIMEOUT_S)
     (lab.dir / "pi1.unapproved").touch()
-    named(lab, "advertised, but not approved")
+    assert_reason_reported(lab, "advertised, but not approved")
     (lab.dir / "pi1.unapproved").unlink()
 
 
 @pytest.mark.parametrize(
-    ("date", "words"),
+    ("date", "text"),
     [
         (datetime.now(UTC) + timedelta(days=3, hours=1), "Tailscale's key expires in 3 days"),
         # The test control server's clock is fixed in 2020, so an expired key needs an earlier date.
         (datetime(2019, 1, 1, tzinfo=UTC), "Tailscale's key has expired"),
     ],
 )
-def test_doctor_reports_expiring_or_expired_tailscale_key(lab: TailscaleLab, date: datetime, words: str) -> None:
-    until(lambda: proven(lab), lambda: str(lab.ways()), PATIENCE_S)
+def test_doctor_reports_expiring_or_expired_tailscale_key(lab: TailscaleLab, date: datetime, text: str) -> None:
+    until(lambda: proven(lab), lambda: str(lab.direct_addresses()), TAILSCALE_TIMEOUT_S)
     (lab.dir / "pi1.expiry").write_text(f"{date:%Y-%m-%dT%H:%M:%SZ}")
-    until(lambda: words in doctor(lab, "pi1"), lambda: doctor(lab, "pi1"))
+    until(lambda: text in doctor(lab, "pi1"), lambda: doctor(lab, "pi1"))
     (lab.dir / "pi1.expiry").unlink()

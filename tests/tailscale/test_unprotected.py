@@ -6,11 +6,11 @@ import json
 import sys
 
 from vagus_controller.joining import settings as joining
-from vagus_lab.fleet import SHARED_KERNEL, pair, settled_on, state, until, until_well
+from vagus_lab.fleet import SHARED_KERNEL, describe_state, pair, settled_on, until, until_healthy
 from vagus_lab.harness import HostSpec
 from vagus_lab.harness.homes import HomesLab
 from vagus_lab.harness.routers import RouterSpec
-from vagus_lab.tailscale.cluster import ClusterLab, Flow, Flows
+from vagus_lab.tailscale.cluster import ClusterLab, TcpFlow, TcpFlows
 from vagus_lab.tailscale.fleet import HERE
 from vagus_lab.tailscale.flows import PORT
 
@@ -43,23 +43,23 @@ class VpsAndPi(ClusterLab):
         self.start_broker()
         self.start_controller()
         self.start_agents()
-        until_well(self)
+        until_healthy(self)
 
     def without_tailscale_scenario(self):
         """Return the forecast for a Tailscale outage, or an empty one while an agent restarts and there is no pair."""
         scenarios = self.api("/api/v1/survival")["scenarios"]
-        return next((each for each in scenarios if each["name"] == "overlay"), {"answer": "unknown", "risks": []})
+        return next((entry for entry in scenarios if entry["name"] == "overlay"), {"answer": "unknown", "risks": []})
 
     def until_risks(self, *codes):
         def risks():
-            return {each["code"]: each for each in self.without_tailscale_scenario()["risks"]}
+            return {entry["code"]: entry for entry in self.without_tailscale_scenario()["risks"]}
 
         until(lambda: risks().keys() == set(codes), risks)
         return risks()
 
     def doctor_codes(self, name):
         findings = json.loads(self.vagus_agent(self[name], "doctor", "--json"))["findings"]
-        return {each["code"] for each in findings}
+        return {entry["code"] for entry in findings}
 
     def edit_settings(self, name, old, new):
         file = self[name].directory / "agent.toml"
@@ -73,21 +73,21 @@ def test_a_containers_connections_survive_failover_and_failback():
     with VpsAndPi() as lab:
         lab["vps"].run(["sh", "-ec", DOCKER])
         lab["pi"].python(HERE / "flows.py", "serve", name="serve")
-        until(lambda: lab["pi"].listens(PORT), "the echo server")
-        flows, flow = Flows(lab), Flow("vps", "container to host", "box", lab["pi"].service)
+        until(lambda: lab["pi"].is_listening(PORT), "the echo server")
+        flows, flow = TcpFlows(lab), TcpFlow("vps", "container to host", "box", lab["pi"].service)
         flows.open([flow], "before the installation: ")
-        flows.all_pass()
+        flows.assert_all_pass()
         lab.start()
         assert "vagus-containers" in lab.vagus_agent(lab["vps"], "routes", "show")
         assert lab.without_tailscale_scenario()["answer"] == "yes"
 
-        lab.tailscale_dies()
-        until(lambda: settled_on(lab, "backup"), lambda: state(lab))
+        lab.cut_tailscale()
+        until(lambda: settled_on(lab, "backup"), lambda: describe_state(lab))
         flows.open([flow], "on the backup: ")
-        flows.all_pass()
-        lab.tailscale_returns()
-        until(lambda: settled_on(lab, "overlay"), lambda: state(lab))
-        flows.all_pass()
+        flows.assert_all_pass()
+        lab.restore_tailscale()
+        until(lambda: settled_on(lab, "overlay"), lambda: describe_state(lab))
+        flows.assert_all_pass()
 
         # Remove `snat_containers`, as in a configuration that was written before an upgrade.
         lab.edit_settings("vps", "snat_containers = true", "")
@@ -112,8 +112,8 @@ def test_tailscale_ssh_and_serve_are_reported_before_a_move(tmp_path, monkeypatc
         session = lab["vps"].spawn([sys.executable, "-I", "-c", SSH_CLIENT, lab["pi"].service], name="ssh")
         until(lambda: "SSH-2.0-Tailscale" in session.tail(), session.tail)
         lab.until_risks("tailscale-ssh-only", "tailscale-serve", "tailscale-session")
-        assert "tailscale-session" in [each["code"] for each in pair(lab, "pi", "vps")["move_warnings"]]
+        assert "tailscale-session" in [entry["code"] for entry in pair(lab, "pi", "vps")["move_warnings"]]
 
         lab.process("pi", "tailscaled").stop()
-        until(lambda: settled_on(lab, "backup"), lambda: state(lab))
+        until(lambda: settled_on(lab, "backup"), lambda: describe_state(lab))
         assert "tailscale-ssh-only" in lab.doctor_codes("pi"), "the finding outlives tailscaled"

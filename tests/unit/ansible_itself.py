@@ -24,7 +24,7 @@ from unit.inventory_samples import REPOSITORY
 ACTIONS = REPOSITORY / "ansible/plugins/action"
 
 
-class Control:
+class AnsibleHarness:
     """An Ansible control machine with an inventory. `extra` holds variables as given to the -e option."""
 
     def __init__(self, inventory: Path, *, extra: Sequence[str] = (), check: bool = False) -> None:
@@ -40,7 +40,9 @@ class Control:
         self.variables = VariableManager(loader=self.loader, inventory=self.inventory)
         HostVars(self.inventory, self.variables, self.loader)
 
-    def act(self, do: str, what: Sequence[str] = (), *, on: str = "", registered: Mapping[str, Any] = {}) -> Any:
+    def run_action(
+        self, operation: str, items: Sequence[str] = (), *, on: str = "", registered: Mapping[str, Any] = {}
+    ) -> Any:
         """Run `vagus_fleet` for the host `on` (default: the first) and return its result.
 
         A failure raises the error that a user would see.
@@ -48,7 +50,7 @@ class Control:
         source = {
             "hosts": "vagus_brokers:vagus_controllers:vagus_nodes",
             "gather_facts": False,
-            "tasks": [{"vagus_fleet": {"do": do, "what": list(what)}}],
+            "tasks": [{"vagus_fleet": {"do": operation, "what": list(items)}}],
         }
         action_loader.add_directory(str(ACTIONS))
         play = Play.load(source, variable_manager=self.variables, loader=self.loader)
@@ -58,16 +60,16 @@ class Control:
         for name, values in registered.items():
             self.variables.set_nonpersistent_facts(name, values)
         host = self.inventory.get_host(on) if on else hosts[0]
-        seen = self.variables.get_vars(play=play, host=host, task=task)
-        templar = Templar(loader=self.loader, variables=seen)
-        how = PlayContext(play=play)
+        task_vars = self.variables.get_vars(play=play, host=host, task=task)
+        templar = Templar(loader=self.loader, variables=task_vars)
+        play_context = PlayContext(play=play)
         action = action_loader.get(
             "vagus_fleet",
             task=task,
-            connection=connection_loader.get("ansible.builtin.local", how),
-            play_context=how,
+            connection=connection_loader.get("ansible.builtin.local", play_context),
+            play_context=play_context,
             loader=self.loader,
             templar=templar,
             shared_loader_obj=None,
         )
-        return action.run(task_vars=seen)
+        return action.run(task_vars=task_vars)

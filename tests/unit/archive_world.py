@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from unit.store_world import Place
-from vagus_controller.config import History
+from unit.store_world import DatabaseFile
+from vagus_controller.config import HistoryConfig
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.history import archive as archive_module
 from vagus_controller.history.archive import Archive
@@ -21,17 +21,17 @@ START = 1_700_000_000 // 21600 * 21600 + 4 * 3600
 
 
 @pytest.fixture(autouse=True)
-def _breathless(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(archive_module, "_BREATH_S", 0.0)
+def _no_write_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(archive_module, "_YIELD_S", 0.0)
 
 
-class Site:
+class ArchiveHarness:
     """A fleet with its chart archive. The nodes report every second on a clock that only the test advances."""
 
-    def __init__(self, place: Place, *nodes: str, **settings: float) -> None:
-        self.place = place
+    def __init__(self, place: DatabaseFile, *nodes: str, **settings: float) -> None:
+        self.database = place
         self.nodes = nodes or ("a", "b")
-        self.settings = History(**settings)
+        self.settings = HistoryConfig(**settings)
         self.wall = float(START - 10)
         self.now = 1000.0
         self.load = 1.0
@@ -43,15 +43,15 @@ class Site:
 
     def open(self) -> None:
         self.fleet = Fleet(config())
-        self.archive = Archive(self.place.url, self.settings)
+        self.archive = Archive(self.database.url, self.settings)
         self.archive._open()
 
-    def say(self, node: str, **changes: Any) -> None:
+    def report(self, node: str, **changes: Any) -> None:
         self.seq += 1
         peer = "b" if node == "a" else "a"
         links = (link(peer, "overlay", rtt_s=0.01), link(peer, "backup", rtt_s=0.02))
-        said = report(node, self.seq, system=system(cores=1, load1=self.load), links=links, **changes)
-        self.fleet.on_report(said, self.now, encode(said))
+        message = report(node, self.seq, system=system(cores=1, load1=self.load), links=links, **changes)
+        self.fleet.on_report(message, self.now, encode(message))
         self.fleet.on_observed(observed(node, paths={peer: self.path}), self.now)
 
     def run(self, seconds: int, *, every: int = 1) -> None:
@@ -61,34 +61,34 @@ class Site:
             self.wall += 1
             if int(self.now) % every == 0:
                 for node in self.nodes:
-                    self.say(node)
-            self.archive.take(self.fleet.nodes, self.now, self.wall)
+                    self.report(node)
+            self.archive.collect(self.fleet.nodes, self.now, self.wall)
             if int(self.wall) % 60 == 1:
-                self.archive.work()
-        self.archive.work()
+                self.archive.write_pending()
+        self.archive.write_pending()
 
     def restart(self, *, crash: bool = False) -> None:
         if not crash:
-            self.archive.work(all_of_it=True)
+            self.archive.write_pending(flush_all=True)
         assert self.archive._engine is not None
         self.archive._engine.dispose()
         self.open()
 
     def loads(self, start: float, end: float, step: int, node: str = "a") -> list[float | None]:
-        found = self.archive.node_history(node, int(start), int(end), step)
-        loads = dict(zip(found.at, self._column(found), strict=True))
-        return [loads.get(at) for at in range(int(start), int(end), step)]
+        history = self.archive.node_history(node, int(start), int(end), step)
+        loads = dict(zip(history.at, self._column(history), strict=True))
+        return [loads.get(timestamp) for timestamp in range(int(start), int(end), step)]
 
     @staticmethod
-    def _column(found: Any) -> list[float | None]:
-        columns = [column.mean for column in found.columns if column.metric == "load"]
-        return columns[0] if columns else [None] * len(found.at)
+    def _column(history: Any) -> list[float | None]:
+        columns = [column.mean for column in history.columns if column.metric == "load"]
+        return columns[0] if columns else [None] * len(history.at)
 
-    def rows(self, level: str) -> int:
-        return int(self.place.ask(f"select count(*) from history_{level}")[0][0])
+    def row_count(self, level: str) -> int:
+        return int(self.database.query(f"select count(*) from history_{level}")[0][0])
 
 
-class Charts(Place):
+class ChartDatabaseFile(DatabaseFile):
     """The chart database, which lies next to the event store's file, as another program would open it."""
 
     def __init__(self, file: Path) -> None:
@@ -100,21 +100,21 @@ class Charts(Place):
 
 
 @pytest.fixture
-def place(tmp_path: Path) -> Place:
-    return Charts(tmp_path / "vagus.db")
+def database(tmp_path: Path) -> DatabaseFile:
+    return ChartDatabaseFile(tmp_path / "vagus.db")
 
 
 @pytest.fixture
-def site(place: Place) -> Iterator[Callable[..., Site]]:
-    sites: list[Site] = []
+def make_harness(database: DatabaseFile) -> Iterator[Callable[..., ArchiveHarness]]:
+    harnesses: list[ArchiveHarness] = []
 
-    def make(*nodes: str, **settings: float) -> Site:
-        sites.append(Site(place, *nodes, **settings))
-        return sites[-1]
+    def make(*nodes: str, **settings: float) -> ArchiveHarness:
+        harnesses.append(ArchiveHarness(database, *nodes, **settings))
+        return harnesses[-1]
 
     yield make
-    for each in sites:
-        each.archive.stop()
+    for harness in harnesses:
+        harness.archive.stop()
 
 
-Make = Callable[..., Site]
+HarnessFactory = Callable[..., ArchiveHarness]

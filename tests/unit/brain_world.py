@@ -6,14 +6,14 @@ from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from typing import Any
 
-from vagus_controller.config import Failover
+from vagus_controller.config import FailoverConfig
 from vagus_controller.core.commands import Commands
 from vagus_controller.core.detect.verdict import Verdict
-from vagus_controller.core.engine import TICK_S, Brain
+from vagus_controller.core.engine import TICK_S, Engine
 from vagus_controller.core.fleet.fleet import Notice
-from vagus_controller.models.records import LedgerEntry, PlanAsk, PlanView, Severity
+from vagus_controller.models.records import LedgerEntry, PlanRequest, PlanView, Severity
 from vagus_controller.models.views import PairView
-from vagus_controller.views.snapshot import Snapshot
+from vagus_controller.views.snapshot import EngineSnapshot
 from vagus_lab.offline import messages as build
 from vagus_protocol import topics
 from vagus_protocol.codec import encode
@@ -32,13 +32,13 @@ HOLD_S = 5.0
 
 
 @lru_cache
-def _opened(payload: bytes, node: str) -> Desired:
-    found = open_sealed(payload, node_key(KEY, node), "test", node)
-    assert isinstance(found, Desired)
-    return found
+def _open_desired(payload: bytes, node: str) -> Desired:
+    desired = open_sealed(payload, node_key(KEY, node), "test", node)
+    assert isinstance(desired, Desired)
+    return desired
 
 
-class Outbox:
+class MemoryOutbox:
     def __init__(self) -> None:
         self.retained: dict[str, bytes] = {}
         self.published: list[str] = []
@@ -56,7 +56,7 @@ class Outbox:
         self.severities[self.events[-1]] = severity
 
     def notices(self, notices: Iterable[Notice]) -> None: ...
-    def complain(self, who: str, text: str) -> None: ...
+    def warn(self, who: str, text: str) -> None: ...
     def verdicts(self, verdicts: Iterable[Verdict]) -> None: ...
     def changed(self) -> None: ...
 
@@ -85,42 +85,42 @@ class Outbox:
         self.saves += 1
 
 
-class Floor:
+class ControllerHarness:
     """A leading controller core with the nodes a, b and c.
 
-    `dead` holds each (pair, path) that is down. `manner` sets how each node answers a trial.
+    `dead` holds each (pair, path) that is down. `trial_response` sets how each node answers a trial.
     """
 
-    def __init__(self, outbox: Outbox | None = None, name: str = "brain", **failover: Any) -> None:
+    def __init__(self, outbox: MemoryOutbox | None = None, name: str = "brain", **failover: Any) -> None:
         settings = {"failback_hold_s": HOLD_S} | failover
-        self.config = build.config(name=name, failover=Failover(**settings))
-        self.outbox = outbox or Outbox()
+        self.config = build.config(name=name, failover=FailoverConfig(**settings))
+        self.outbox = outbox or MemoryOutbox()
         self.now = 1000.0
         self.seq = 0
         self.dead: set[tuple[str, str]] = set()
-        self.manner: dict[str, str] = dict.fromkeys(NODES, "verified")
+        self.trial_response: dict[str, str] = dict.fromkeys(NODES, "verified")
         self.start()
         # Wait, because a controller that has just connected does not yet trust its view of the fleet.
         self.run(10)
 
     def start(self, saved: bytes = b"", session: str = "s1") -> None:
-        self.brain = Brain(self.config, KEY, session, self.outbox, self.now)
-        self.commands = Commands(self.brain)
+        self.engine = Engine(self.config, KEY, session, self.outbox, self.now)
+        self.commands = Commands(self.engine)
         if saved:
-            assert self.brain.restore(saved, self.now) == ""
+            assert self.engine.restore(saved, self.now) == ""
         self.connect()
 
     def connect(self) -> None:
-        self.brain.on_session(True, "", self.now)
+        self.engine.on_session(True, "", self.now)
         for node in NODES:
-            self.say(node, "presence", build.presence(node, *(peer for peer in NODES if peer != node)))
+            self.receive(node, "presence", build.presence(node, *(peer for peer in NODES if peer != node)))
         for topic, payload in list(self.outbox.retained.items()):
-            self.brain.on_message(topic, payload, self.now)
+            self.engine.on_message(topic, payload, self.now)
         self.report()
-        self.brain.settled(self.now)
+        self.engine.on_settled(self.now)
 
-    def say(self, node: str, leaf: Any, message: Any) -> None:
-        self.brain.on_message(topics.node("test", node, leaf), encode(message), self.now)
+    def receive(self, node: str, leaf: Any, message: Any) -> None:
+        self.engine.on_message(topics.node("test", node, leaf), encode(message), self.now)
 
     def links(self, node: str) -> tuple[Any, ...]:
         peers = [peer for peer in NODES if peer != node]
@@ -133,38 +133,38 @@ class Floor:
     def report(self, *nodes: str) -> None:
         for node in nodes or NODES:
             self.seq += 1
-            self.say(node, "report", build.report(node, self.seq, links=self.links(node), event_seq=self.seq))
+            self.receive(node, "report", build.report(node, self.seq, links=self.links(node), event_seq=self.seq))
 
     def event(self, node: str, peer: str) -> None:
         self.seq += 1
-        told = tuple(link for link in self.links(node) if link.peer == peer)
-        self.say(node, "event", build.event(node, peer, *told, seq=self.seq))
+        links = tuple(link for link in self.links(node) if link.peer == peer)
+        self.receive(node, "event", build.event(node, peer, *links, seq=self.seq))
 
-    def desired(self, node: str, outbox: Outbox | None = None) -> Desired:
+    def desired(self, node: str, outbox: MemoryOutbox | None = None) -> Desired:
         payload = (outbox or self.outbox).retained[topics.node("test", node, "desired")]
-        return _opened(payload, node)
+        return _open_desired(payload, node)
 
-    def word(self, node: str, peer: str) -> Assignment:
+    def assignment(self, node: str, peer: str) -> Assignment:
         return self.desired(node).assignments[peer]
 
     def answer(self, *nodes: str) -> None:
-        """Let each node apply its retained `Desired` message and answer according to its `manner`."""
+        """Let each node apply its retained `Desired` message and answer according to its `response`."""
         for node in nodes or NODES:
-            desired, manner = self.desired(node), self.manner[node]
-            if manner == "silent":
+            desired, response = self.desired(node), self.trial_response[node]
+            if response == "silent":
                 continue
             verifications = {
                 peer: Verification(
-                    path=word.path,
+                    path=assignment.path,
                     epoch=desired.epoch,
                     generation=desired.generation,
-                    state=manner,  # type: ignore[arg-type]
-                    reason="no packet came back" if manner == "failed" else "",
+                    state=response,  # type: ignore[arg-type]
+                    reason="no packet came back" if response == "failed" else "",
                 )
-                for peer, word in desired.assignments.items()
-                if word.trial and manner != "old"
+                for peer, assignment in desired.assignments.items()
+                if assignment.trial and response != "old"
             }
-            self.say(
+            self.receive(
                 node,
                 "observed",
                 Observed(
@@ -174,7 +174,7 @@ class Floor:
                     epoch=desired.epoch,
                     generation=desired.generation,
                     state=ObservedState.APPLIED,
-                    paths={peer: word.path for peer, word in desired.assignments.items()},
+                    paths={peer: assignment.path for peer, assignment in desired.assignments.items()},
                     verifications=verifications,
                 ),
             )
@@ -184,28 +184,28 @@ class Floor:
         while self.now < end:
             self.now += TICK_S
             self.report()
-            self.brain.tick(self.now)
+            self.engine.tick(self.now)
             if answering:
                 self.answer()
 
-    def plan(self, who: str, **ask: Any) -> PlanView:
-        return self.commands.plan(PlanAsk(**ask), self.now, who=who)
+    def plan(self, who: str, **request: Any) -> PlanView:
+        return self.commands.plan(PlanRequest(**request), self.now, who=who)
 
     def pair(self, name: str) -> PairView:
-        return next(each for each in Snapshot(self.brain, self.now).whole().pairs if each.name == name)
+        return next(pair for pair in EngineSnapshot(self.engine, self.now).full_view().pairs if pair.name == name)
 
     def entries(self, action: str, subject: str = "") -> list[LedgerEntry]:
-        found = self.outbox.ledger.values()
-        return [each for each in found if each.action == action and subject in ("", each.subject)]
+        entries = self.outbox.ledger.values()
+        return [entry for entry in entries if entry.action == action and subject in ("", entry.subject)]
 
     def steps(self, pair: str) -> list[tuple[str, str]]:
         """Return the (path, state) of every plan step for the pair, oldest first."""
-        plans = sorted(self.brain.plans.views(self.now), key=lambda plan: plan.id)
+        plans = sorted(self.engine.plans.views(self.now), key=lambda plan: plan.id)
         steps = (step for plan in plans for stage in plan.stages for step in stage.steps)
         return [(step.path, step.state) for step in steps if step.pair == pair]
 
-    def kill(self, path: str = "overlay", *pairs: str) -> None:
+    def cut(self, path: str = "overlay", *pairs: str) -> None:
         self.dead |= {(pair, path) for pair in pairs or ("a--b", "a--c", "b--c")}
 
-    def mend(self) -> None:
+    def restore_links(self) -> None:
         self.dead.clear()

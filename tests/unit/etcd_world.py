@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from unit.brain_world import NODES
-from unit.pager_world import Pager
+from unit.pager_world import PagingHarness
 from vagus_lab.offline import messages as build
 from vagus_protocol.messages import Etcd, EtcdMember
 
@@ -17,31 +17,31 @@ K3S: dict[str, Any] = {"heartbeat_s": 0.5, "election_s": 5.0}
 K3S_NAMES: dict[str, Any] = {"members": tuple(EtcdMember(id=f"id-{name}", name=f"{name}-3f2a91bc") for name in NODES)}
 
 
-class Cluster(Pager):
-    """Three etcd members that start healthy. The fields in `usual` are part of every member's report."""
+class EtcdHarness(PagingHarness):
+    """Three etcd members that start healthy. The fields in `defaults` are part of every member's report."""
 
-    def __init__(self, usual: dict[str, Any]) -> None:
+    def __init__(self, defaults: dict[str, Any]) -> None:
         super().__init__()
-        self.usual = usual
+        self.defaults = defaults
         self.set("abc")
         self.run(6)
 
     def set(self, nodes: str, **changes: Any) -> None:
         for node in nodes:
-            self.include(node, etcd=build.member(node, *set(NODES) - {node}, **self.usual | changes))
+            self.add_report_fields(node, etcd=build.member(node, *set(NODES) - {node}, **self.defaults | changes))
 
-    def include(self, node: str, **fields: Any) -> None:
+    def add_report_fields(self, node: str, **fields: Any) -> None:
         """Add these fields to the node's reports from now on."""
         self.extra.setdefault(node, {}).update(fields)
 
     def stop_etcd(self, nodes: str) -> None:
         for node in nodes:
-            self.include(node, etcd=STOPPED)
+            self.add_report_fields(node, etcd=STOPPED)
 
-    def seconds_until_lost(self, most_s: float) -> float | None:
+    def seconds_until_lost(self, max_s: float) -> float | None:
         start = self.now
-        while self.now - start < most_s:
+        while self.now - start < max_s:
             self.run(0.5)
-            if self.brain.quorum_verdict.state == "lost":
+            if self.engine.quorum_verdict.state == "lost":
                 return self.now - start
         return None

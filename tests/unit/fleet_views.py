@@ -8,16 +8,16 @@ from msgspec.structs import replace
 from browser import samples
 from vagus_controller.models.views import FleetView
 
-SAMPLES = (samples.calm(), samples.bad_hour(), samples.stuck(), samples.one_from_loss(), samples.blind())
+SAMPLES = (samples.healthy(), samples.troubled(), samples.stuck(), samples.quorum_at_risk(), samples.broker_lost())
 
 
-def reported(fleet: FleetView, seq: int) -> FleetView:
+def with_report_seq(fleet: FleetView, seq: int) -> FleetView:
     """Return the fleet with `seq` in every report, so that different reports never share a sequence number."""
     nodes = tuple(replace(node, report=node.report and replace(node.report, seq=seq)) for node in fleet.nodes)
     return replace(fleet, nodes=nodes)
 
 
-PICTURES = tuple(reported(fleet, seq) for seq, fleet in enumerate(SAMPLES))
+SNAPSHOTS = tuple(with_report_seq(fleet, seq) for seq, fleet in enumerate(SAMPLES))
 
 
 @st.composite
@@ -25,6 +25,8 @@ def fleets(draw: st.DrawFn) -> FleetView:
     """Draw a fleet view with a subset of the sample nodes and pairs, each taken from a random sample."""
     parts = {}
     for kind in ("nodes", "pairs"):
-        versions = zip(*(getattr(picture, kind) for picture in PICTURES), strict=True)
-        parts[kind] = tuple(part for of in versions if (part := draw(st.sampled_from((None, *of)))) is not None)
-    return replace(draw(st.sampled_from(PICTURES)), **parts)
+        versions = zip(*(getattr(snapshot, kind) for snapshot in SNAPSHOTS), strict=True)
+        parts[kind] = tuple(
+            part for choices in versions if (part := draw(st.sampled_from((None, *choices)))) is not None
+        )
+    return replace(draw(st.sampled_from(SNAPSHOTS)), **parts)

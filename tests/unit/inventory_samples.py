@@ -15,44 +15,46 @@ REPOSITORY = Path(__file__).parents[2]
 SHIPPED = REPOSITORY / "ansible/inventory.example"
 # The fleet of the shipped inventory, extended with service addresses and a LAN.
 EXAMPLE = Path(__file__).with_name("inventory")
-KNOWN = variables.declared()
+DECLARED_VARIABLES = variables.declared_variables()
 
-Given = dict[str, dict[str, Any]]
+HostVariables = dict[str, dict[str, Any]]
 
 
-def example(folder: Path = EXAMPLE) -> tuple[dict[str, list[str]], Given]:
+def load_example(folder: Path = EXAMPLE) -> tuple[dict[str, list[str]], HostVariables]:
     """Return the example inventory's groups and each host's `vagus_*` variables, as Ansible would read them."""
     hosts = yaml.safe_load((folder / "hosts.yml").read_text())
     shared = yaml.safe_load((folder / "group_vars/all.yml").read_text())
     groups = {group: list(table["hosts"]) for group, table in hosts.items()}
-    given: Given = {}
+    host_vars: HostVariables = {}
     for table in hosts.values():
-        for host, own in table["hosts"].items():
-            given.setdefault(host, copy.deepcopy(shared)).update(own or {})
+        for host, overrides in table["hosts"].items():
+            host_vars.setdefault(host, copy.deepcopy(shared)).update(overrides or {})
     return groups, {
-        host: {name: value for name, value in theirs.items() if name.startswith("vagus_")}
-        for host, theirs in given.items()
+        host: {name: value for name, value in values.items() if name.startswith("vagus_")}
+        for host, values in host_vars.items()
     }
 
 
-def read(changes: Mapping[str, Mapping[str, Any]] = {}, **groups: list[str]) -> tuple[fleet.Fleet | None, list[str]]:
+def read_fleet(
+    changes: Mapping[str, Mapping[str, Any]] = {}, **groups: list[str]
+) -> tuple[fleet.InventoryFleet | None, list[str]]:
     """Parse the example inventory with `changes` and `groups` applied, and return the fleet and its problems.
 
     `changes` maps a host to its new variable values; None removes a variable.
     """
-    theirs, given = example()
+    example_groups, host_vars = load_example()
     for host, values in changes.items():
-        own = given.setdefault(host, dict(given["vps"]))
+        current = host_vars.setdefault(host, dict(host_vars["vps"]))
         for name, value in values.items():
             if value is None:
-                own.pop(name, None)
+                current.pop(name, None)
             else:
-                own[name] = value
-    return fleet.read(theirs | groups, given, KNOWN)
+                current[name] = value
+    return fleet.read_inventory(example_groups | groups, host_vars, DECLARED_VARIABLES)
 
 
-def sound(changes: Mapping[str, Mapping[str, Any]] = {}, **groups: list[str]) -> fleet.Fleet:
-    found, problems = read(changes, **groups)
+def valid_fleet(changes: Mapping[str, Mapping[str, Any]] = {}, **groups: list[str]) -> fleet.InventoryFleet:
+    parsed, problems = read_fleet(changes, **groups)
     assert not problems
-    assert found is not None
-    return found
+    assert parsed is not None
+    return parsed

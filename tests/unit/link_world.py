@@ -9,9 +9,9 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from vagus_agent.config import Config, Mqtt, Path, Peer, Probe
-from vagus_agent.links.link import Change
-from vagus_agent.links.prober import Prober, Send
+from vagus_agent.config import Config, MqttConfig, PathConfig, Peer, ProbeConfig
+from vagus_agent.links.link import LinkChange
+from vagus_agent.links.prober import ProbeDatagram, Prober
 from vagus_protocol.messages import LinkState
 
 KEY = b"k" * 32
@@ -29,16 +29,16 @@ def config(node: str, peers: tuple[str, ...], **probe: float) -> Config:
         fleet="test",
         node=node,
         addresses=(),
-        paths=(Path(name="overlay", interface="o"), Path(name="backup", interface="b")),
-        mqtt=Mqtt(brokers=()),
+        paths=(PathConfig(name="overlay", interface="o"), PathConfig(name="backup", interface="b")),
+        mqtt=MqttConfig(brokers=()),
         keys_file="",
         peers=tuple(Peer(name=name, addresses=()) for name in peers),
-        probe=msgspec.structs.replace(Probe(), **probe),
+        probe=msgspec.structs.replace(ProbeConfig(), **probe),
     )
 
 
 @dataclass
-class Network:
+class ProbeNetwork:
     """Connects the nodes' probers over paths with delay and loss. Time jumps from one event to the next."""
 
     nodes: tuple[str, ...]
@@ -47,7 +47,7 @@ class Network:
     lost: Callable[[str, str, str], bool] = lambda sender, to, path: False
     stalled_until: dict[str, float] = field(default_factory=dict)
     now: float = 1000.0
-    changes: list[tuple[str, Change]] = field(default_factory=list)
+    changes: list[tuple[str, LinkChange]] = field(default_factory=list)
     sent: int = 0
 
     def __post_init__(self) -> None:
@@ -63,7 +63,7 @@ class Network:
         self.waiting: dict[str, list[tuple[float, str, str, bytes]]] = {node: [] for node in self.nodes}
         self.due = dict.fromkeys(self.nodes, self.now)
 
-    def transmit(self, sender: str, sends: list[Send]) -> None:
+    def transmit(self, sender: str, sends: list[ProbeDatagram]) -> None:
         for send in sends:
             self.sent += 1
             if self.lost(sender, send.peer, send.path):
@@ -72,10 +72,10 @@ class Network:
             at = self.now + self.delay(sender, send.peer, send.path)
             heapq.heappush(self._queue, (at, self._count, send.peer, sender, send.path, send.data))
 
-    def turn(self, node: str) -> None:
+    def run_iteration(self, node: str) -> None:
         prober = self.probers[node]
         for at, sender, path, data in self.waiting[node]:
-            self.transmit(node, prober.received(data, sender, path, at, self.now, self.now - at))
+            self.transmit(node, prober.on_datagram(data, sender, path, at, self.now, self.now - at))
         self.waiting[node].clear()
         # Like links/udp.py, skip the poll if the datagrams changed no deadline and none is due.
         if not prober.stale and self.now < self.due[node]:
@@ -107,20 +107,20 @@ class Network:
                 self.now = max(self.now, at)
                 self.waiting[to].append((at, sender, path, data))
                 if self.stalled_until.get(to, 0.0) <= self.now:
-                    self.turn(to)
+                    self.run_iteration(to)
             else:
                 self.now = max(self.now, wake[node])
-                self.turn(node)
+                self.run_iteration(node)
 
     def state(self, node: str, peer: str, path: str) -> LinkState:
         return next(link for link in self.probers[node].links if (link.peer, link.path) == (peer, path)).state
 
-    def downs(self, path: str = "overlay") -> list[tuple[str, Change]]:
+    def down_changes(self, path: str = "overlay") -> list[tuple[str, LinkChange]]:
         return [(node, change) for node, change in self.changes if change.new is DOWN and change.link.path == path]
 
 
-def healthy(seed: int = 0, nodes: tuple[str, ...] = ("a", "b")) -> Network:
-    network = Network(nodes, seed)
+def healthy_network(seed: int = 0, nodes: tuple[str, ...] = ("a", "b")) -> ProbeNetwork:
+    network = ProbeNetwork(nodes, seed)
     network.run(3)
     assert all(link.state is UP for prober in network.probers.values() for link in prober.links)
     network.changes.clear()

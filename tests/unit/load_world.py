@@ -9,7 +9,7 @@ from vagus_controller.core.detect.verdict import Verdict
 from vagus_lab.offline.messages import config, report, system
 
 
-class Machine:
+class LoadHarness:
     """A node that reports its load every 2 s."""
 
     def __init__(self) -> None:
@@ -18,15 +18,15 @@ class Machine:
         self.seq = 0
         self.verdict: Verdict | None = None
 
-    def sample(self, step: float = 2.0, **figures: Any) -> Verdict:
+    def sample(self, step: float = 2.0, **metrics: Any) -> Verdict:
         self.now += step
         self.seq += 1
-        links = figures.pop("links", ())
+        links = metrics.pop("links", ())
         self.verdict = self.detector.on_report(
-            "pi", report("pi", self.seq, system=system(**figures), links=links), self.now
+            "pi", report("pi", self.seq, system=system(**metrics), links=links), self.now
         )
         return self.verdict
 
-    def run(self, seconds: float, **figures: Any) -> list[str]:
+    def run(self, seconds: float, **metrics: Any) -> list[str]:
         """Report the given figures for `seconds`, and return the verdict's state after each report."""
-        return [self.sample(**figures).state for _ in range(int(seconds / 2))]
+        return [self.sample(**metrics).state for _ in range(int(seconds / 2))]

@@ -10,18 +10,18 @@ from subprocess import CompletedProcess
 
 from sources import REPOSITORY
 from vagus_install.machine import UNITS
-from vagus_install.system import System
+from vagus_install.system import LocalSystem
 
 SITE_PACKAGES = "/opt/vagus/current/lib/python3.11/site-packages"
 
 
-class Machine(System):
-    """A fake machine. `did` records the commands that changed something; the command in `breaks` fails once."""
+class FakeSystem(LocalSystem):
+    """A fake machine. `commands` records the commands that changed something; the command in `failing_command` fails once."""
 
     def __init__(self, root):
         super().__init__(root)
         self.users, self.active, self.enabled = {"root"}, set(), set()
-        self.programs, self.did, self.breaks = {"tailscale"}, [], ""
+        self.programs, self.commands, self.failing_command = {"tailscale"}, [], ""
         self.prefs = {"RouteAll": False, "AdvertiseRoutes": ["192.0.2.0/24"]}
         self.peers, self.routes, self.ufw = {}, [], []
         self.put("/proc/sys/net/ipv6/conf/default/disable_ipv6", "0\n")
@@ -35,8 +35,10 @@ class Machine(System):
 
     def files(self):
         """Return the content and mode of each file under /etc, except installed.json."""
-        found = (file for file in self.path("/etc").rglob("*") if file.is_file() and file.name != "installed.json")
-        return {f"/{f.relative_to(self.root)}": (f.read_text(), stat.S_IMODE(f.stat().st_mode)) for f in found}
+        paths = (file for file in self.path("/etc").rglob("*") if file.is_file() and file.name != "installed.json")
+        return {
+            f"/{path.relative_to(self.root)}": (path.read_text(), stat.S_IMODE(path.stat().st_mode)) for path in paths
+        }
 
     def has(self, program):
         return program in self.programs
@@ -49,16 +51,16 @@ class Machine(System):
 
     def call(self, *command):
         line = " ".join((Path(command[0]).name, *command[1:]))
-        if line == self.breaks:
-            self.breaks = ""
+        if line == self.failing_command:
+            self.failing_command = ""
             return CompletedProcess(command, 1, "", "broken")
         if (answer := self._answer(line.split())) is None:
             self._change(line.split())
-            self.did.append(line)
+            self.commands.append(line)
         return CompletedProcess(command, 0, answer or "", "")
 
-    def _answer(self, words):
-        match words:
+    def _answer(self, argv):
+        match argv:
             case ["systemctl", "show", _, unit]:
                 active, enabled = "in" * (unit not in self.active), "en" if unit in self.enabled else "dis"
                 return f"ActiveState={active}active\nUnitFileState={enabled}abled\n"
@@ -67,9 +69,9 @@ class Machine(System):
             case ["systemctl", "daemon-reload" | "reset-failed", *_] | [_, "check-config", *_] | ["groupadd", *_]:
                 return ""
             case ["ip", "-json", "address", "show", *device]:
-                own = [("10.88.0.1", 24), ("fd88::1", 64), ("10.88.0.2", 24), ("fd88::2", 64)] if device else []
-                found = [{"local": local, "prefixlen": length, "scope": "global"} for local, length in own]
-                return json.dumps([{"ifname": "wg-vagus", "addr_info": found}])
+                addresses = [("10.88.0.1", 24), ("fd88::1", 64), ("10.88.0.2", 24), ("fd88::2", 64)] if device else []
+                address_info = [{"local": local, "prefixlen": length, "scope": "global"} for local, length in addresses]
+                return json.dumps([{"ifname": "wg-vagus", "addr_info": address_info}])
             case ["ip", family, "-json", "route"]:
                 return json.dumps(self.routes if family == "-4" else [])
             case ["tailscale", "debug", "prefs"]:
@@ -82,9 +84,9 @@ class Machine(System):
                 return "\n".join(self.ufw)
         return None
 
-    def _change(self, words):
-        unit = words[-1].removesuffix(".service") if "@" not in words[-1] else words[-1]
-        match words:
+    def _change(self, argv):
+        unit = argv[-1].removesuffix(".service") if "@" not in argv[-1] else argv[-1]
+        match argv:
             case ["systemctl", "enable", "--quiet", "--now", _]:
                 file = unit if "." in unit else f"{unit}.service"
                 assert self.path(f"{UNITS}/{'vagus-address@.service' if '@' in unit else file}").exists(), unit
@@ -111,10 +113,10 @@ class Machine(System):
                     else {"AdvertiseRoutes": value.split(",") if value else []}
                 )
             case ["ufw", "allow", *_]:
-                self.ufw.append(" ".join(words))
+                self.ufw.append(" ".join(argv))
             case ["ufw", "delete", *rule]:
                 self.ufw.remove(" ".join(["ufw", *rule]))
             case ["vagus-agent", "routes", "clear"]:
                 assert "vagus-agent" not in self.active
             case _:
-                raise AssertionError(words)
+                raise AssertionError(argv)

@@ -6,18 +6,18 @@ from typing import Any
 
 import msgspec
 
-from unit.brain_world import NODES, Floor
-from vagus_controller.config import Notify
+from unit.brain_world import NODES, ControllerHarness
+from vagus_controller.config import NotifyConfig
 from vagus_controller.core.engine import TICK_S
 from vagus_controller.core.incidents.lifecycle import Incidents
-from vagus_controller.core.incidents.notifications import Notice, Notices
+from vagus_controller.core.incidents.notifications import Notification, NotificationPolicy
 from vagus_controller.models.records import Severity
 from vagus_controller.views.snapshot import summary
 from vagus_lab.offline import messages as build
 from vagus_lab.offline.notifications import NOON, channel
 
 
-class Pager(Floor):
+class PagingHarness(ControllerHarness):
     """A controller core with incidents and one notification channel.
 
     `extra` holds additional fields for each node's reports. Nodes in `mute` do not report, and nodes in `stopped` have
@@ -28,54 +28,56 @@ class Pager(Floor):
         self.extra: dict[str, dict[str, Any]] = {}
         self.mute: set[str] = set()
         self.stopped: set[str] = set()
-        self.notices: list[Notice] = []
+        self.notifications: list[Notification] = []
         super().__init__(**failover)
 
     def connect(self) -> None:
-        brain = self.brain
+        engine = self.engine
         self.incidents = Incidents(
-            brain.fleet, brain.failover, brain.members, lambda above: above + 1, dict, brain.quorum.missing
+            engine.fleet, engine.failover, engine.members, lambda above: above + 1, dict, engine.quorum.missing
         )
-        self.outbox.verdicts = self.incidents.verdicts  # type: ignore[method-assign, assignment]
-        self._channels = Notices(Notify(channel=(channel(),)), brain.failover.windows, brain.fleet.site_of, "test", "")
+        self.outbox.verdicts = self.incidents.on_verdicts  # type: ignore[method-assign, assignment]
+        self._notifier = NotificationPolicy(
+            NotifyConfig(channel=(channel(),)), engine.failover.windows, engine.fleet.site_of, "test", ""
+        )
         super().connect()
 
-    def say(self, node: str, leaf: Any, message: Any) -> None:
+    def receive(self, node: str, leaf: Any, message: Any) -> None:
         if leaf == "presence":
-            super().say(node, leaf, build.goodbye(node) if node in self.stopped else message)
+            super().receive(node, leaf, build.goodbye(node) if node in self.stopped else message)
         elif node not in self.mute | self.stopped:
             extra = self.extra.get(node, {}) if leaf == "report" else {}
-            super().say(node, leaf, msgspec.structs.replace(message, **extra))
+            super().receive(node, leaf, msgspec.structs.replace(message, **extra))
 
     def stop(self, *nodes: str) -> None:
         self.stopped.update(nodes)
         for node in nodes:
-            self.say(node, "presence", None)
+            self.receive(node, "presence", None)
 
     def revive(self, node: str) -> None:
         self.stopped.discard(node)
-        self.say(node, "presence", build.presence(node, *(peer for peer in NODES if peer != node)))
+        self.receive(node, "presence", build.presence(node, *(peer for peer in NODES if peer != node)))
 
     def restart(self) -> None:
-        incidents, channels = self.incidents.saved(self.now), self._channels.saved(self.now)
-        self.start(self.brain.saved(self.now), f"s{self.seq}")
+        incidents, channels = self.incidents.dump_state(self.now), self._notifier.snapshot(self.now)
+        self.start(self.engine.dump_state(self.now), f"s{self.seq}")
         assert not self.incidents.restore(incidents, self.now)
-        self._channels.restore(channels, self.incidents.every(self.now), self.now)
+        self._notifier.restore(channels, self.incidents.reports(self.now), self.now)
 
     def run(self, seconds: float, *, answering: bool = True) -> None:
         for _ in range(round(seconds / TICK_S)):
             self.now += TICK_S
             wall = NOON + self.now
             self.report()
-            self.brain.tick(self.now, wall)
-            self.notices += self._channels.tick(self.incidents.tick(self.now, wall), self.now, wall, leads=True)
+            self.engine.tick(self.now, wall)
+            self.notifications += self._notifier.tick(self.incidents.tick(self.now, wall), self.now, wall, leads=True)
 
-    def wait(self, seconds: float) -> list[str]:
+    def collect_notifications(self, seconds: float) -> list[str]:
         """Run for `seconds` and return the title and text of each notification sent in that time."""
-        before = len(self.notices)
+        before = len(self.notifications)
         self.run(seconds)
-        return [f"{each.title}\n{each.text}" for each in self.notices[before:]]
+        return [f"{notification.title}\n{notification.text}" for notification in self.notifications[before:]]
 
     @property
     def summary(self) -> tuple[str, Severity]:
-        return summary(self.brain, self.now)
+        return summary(self.engine, self.now)

@@ -5,11 +5,11 @@ from __future__ import annotations
 import msgspec
 
 from vagus_controller import config
-from vagus_controller.core.detect.link.detector import Links
+from vagus_controller.core.detect.link.detector import LinkDetector
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.failover.decision import PlanSummary
 from vagus_controller.core.failover.pauses import Pause
-from vagus_controller.core.failover.policy import Decision, Failover, Situation
+from vagus_controller.core.failover.policy import Decision, FailoverPolicy, Situation
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.models.records import Severity
 from vagus_lab.offline import messages as fleet_builders
@@ -22,18 +22,18 @@ BLIND = Verdict("controller", "fleet", "blind", Severity.WARNING, "hears nobody"
 HEALTHY = Verdict("quorum", "etcd", "healthy", Severity.OK, "3 of 3", (), 0.0)
 
 
-def policy(settings: config.Failover) -> Failover:
-    return Failover(settings, Links(fleet_builders.config(failover=settings)))
+def make_policy(settings: config.FailoverConfig) -> FailoverPolicy:
+    return FailoverPolicy(settings, LinkDetector(fleet_builders.config(failover=settings)))
 
 
-class World:
-    """A pair a–b with an overlay and a backup path. `say` delivers one report from one end."""
+class PolicyHarness:
+    """A pair a–b with an overlay and a backup path. `report` delivers one report from one end."""
 
     def __init__(self, **failover: object) -> None:
-        cfg = config.Config(fleet="t", name="c", mqtt=config.Mqtt(brokers=()), fleet_key_file="")
+        cfg = config.Config(fleet="t", name="c", mqtt=config.MqttConfig(brokers=()), fleet_key_file="")
         self.now = 1000.0
         self.fleet = Fleet(cfg)
-        self.failover = policy(config.Failover(**failover))
+        self.failover = make_policy(config.FailoverConfig(**failover))
         self.fleet.on_session(True, self.now, "")
         self.seq = 0
         self.controller = CONNECTED
@@ -44,14 +44,14 @@ class World:
         self.members: frozenset[str] = frozenset()
         self.wall: float | None = None
         # Maps a path to the `Link` fields that both ends report for it.
-        self.figures: dict[str, dict[str, object]] = {}
+        self.link_fields: dict[str, dict[str, object]] = {}
         for node in PAIR:
-            self.present(node)
+            self.announce(node)
 
-    def present(self, node: str, *, automatic: bool = True) -> None:
+    def announce(self, node: str, *, automatic: bool = True) -> None:
         """Deliver the node's online presence message."""
         peer = "b" if node == "a" else "a"
-        birth = Presence(
+        presence = Presence(
             v=1,
             node=node,
             session="s",
@@ -62,9 +62,9 @@ class World:
             paths=(PathOffer(name="overlay"), PathOffer(name="backup")),
             peers=(PeerOffer(name=peer, addresses=(), paths=("overlay", "backup")),),
         )
-        self.fleet.on_presence(birth, self.now)
+        self.fleet.on_presence(presence, self.now)
 
-    def say(
+    def report(
         self,
         node: str,
         overlay: LinkState = UP,
@@ -77,10 +77,18 @@ class World:
         peer = "b" if node == "a" else "a"
         links = tuple(
             msgspec.structs.replace(
-                Link(peer=peer, path=path, state=state, proven_s=age, peer_state=heard, reason="said so", since_s=0.5),
-                **self.figures.get(path, {}),
+                Link(
+                    peer=peer,
+                    path=path,
+                    state=state,
+                    proven_s=age,
+                    peer_state=peer_state,
+                    reason="said so",
+                    since_s=0.5,
+                ),
+                **self.link_fields.get(path, {}),
             )
-            for path, state, age, heard in (
+            for path, state, age, peer_state in (
                 ("overlay", overlay, 0.1 if overlay is not DOWN else 3.0, peer_overlay),
                 ("backup", backup, proven_s, UP),
             )
@@ -88,20 +96,20 @@ class World:
         report = Report(v=1, node=node, session="s", seq=self.seq, boot_id="1", interval_s=2.0, links=links)
         self.fleet.on_report(report, self.now)
 
-    def both(self, overlay: LinkState = UP, backup: LinkState = UP) -> None:
-        self.say("a", overlay, backup)
-        self.say("b", overlay, backup)
+    def report_both(self, overlay: LinkState = UP, backup: LinkState = UP) -> None:
+        self.report("a", overlay, backup)
+        self.report("b", overlay, backup)
 
     def decide(self) -> list[Decision]:
         """Return the policy's current decisions, and confirm every move immediately."""
-        decisions = self.wishes()
+        decisions = self.proposals()
         for decision in decisions:
             if decision.moves:
                 self.failover.record(decision, self.now)
-                self.failover.confirmed(decision.pair, self.now)
+                self.failover.confirm(decision.pair, self.now)
         return decisions
 
-    def wishes(self) -> list[Decision]:
+    def proposals(self) -> list[Decision]:
         """Return the policy's current decisions without carrying them out."""
         self.failover.links.members = self.situation.members
         self.failover.links.evaluate(self.fleet, self.now, PAIR)
@@ -120,18 +128,18 @@ class World:
             wall=self.wall,
         )
 
-    def pass_time(self, seconds: float, overlay: LinkState = UP, backup: LinkState = UP) -> list[Decision]:
+    def run(self, seconds: float, overlay: LinkState = UP, backup: LinkState = UP) -> list[Decision]:
         """Let both ends report the same states every second for `seconds`, and return the decisions made."""
-        decided = []
+        decisions = []
         for _ in range(round(seconds)):
             self.now += 1.0
-            self.both(overlay, backup)
-            decided += self.decide()
-        return decided
+            self.report_both(overlay, backup)
+            decisions += self.decide()
+        return decisions
 
     @property
     def path(self) -> str:
         return self.failover.intent(self.fleet, PAIR).path
 
-    def kinds(self) -> list[str]:
+    def decision_kinds(self) -> list[str]:
         return [decision.kind for decision in self.decide()]

@@ -8,9 +8,16 @@ from hypothesis import strategies as st
 
 import wording
 from vagus_controller.accounts import model as books
-from vagus_controller.accounts.model import Book, Role, Token, User
-from vagus_controller.accounts.sessions import MAX_EACH, MAX_SESSIONS, Session, Sessions
-from vagus_controller.accounts.throttle import ACCOUNT, ADDRESS, DEVICE, Buckets, Failures, Throttle
+from vagus_controller.accounts.model import Accounts, Role, Token, User
+from vagus_controller.accounts.sessions import MAX_SESSIONS, MAX_SESSIONS_PER_USER, BrowserSession, SessionStore
+from vagus_controller.accounts.throttle import (
+    ACCOUNT_LIMIT,
+    ADDRESS_LIMIT,
+    DEVICE_LIMIT,
+    FailedSignIns,
+    SignInThrottle,
+    TokenBuckets,
+)
 from vagus_controller.models.records import Refused
 
 HOUR, DAY = 3600.0, 86_400.0
@@ -20,7 +27,7 @@ def user(name: str, role: Role = "operator", serial: str = "1") -> User:
     return User(name=name, role=role, password="$argon2id$…", serial=serial, made_at=0)
 
 
-def token(name: str, owner: str = "ines", role: Role = "viewer", ends: float | None = None) -> Token:
+def token(name: str, owner: str = "ines", role: Role = "viewer", expires_at: float | None = None) -> Token:
     return Token(
         id=f"{owner}-{name}",
         name=name,
@@ -29,108 +36,110 @@ def token(name: str, owner: str = "ines", role: Role = "viewer", ends: float | N
         origin="password",
         digest="",
         made_at=0,
-        expires_at=ends,
+        expires_at=expires_at,
     )
 
 
-def session(name: str = "ines", at: float = 0.0) -> Session:
-    return Session(user=name, origin="password", under="1", role="operator", made_at=at, used_at=at)
+def session(name: str = "ines", at: float = 0.0) -> BrowserSession:
+    return BrowserSession(user=name, origin="password", under="1", role="operator", made_at=at, used_at=at)
 
 
 # --- password guessing -----------------------------------------------------------------------------------------------
 
 
-def guesses(throttle: Throttle, seconds: int, account: str = "ines", address: str = "a", device: str = "") -> int:
+def count_allowed_guesses(
+    throttle: SignInThrottle, seconds: int, account: str = "ines", address: str = "a", device: str = ""
+) -> int:
     """Try one wrong password per second for `seconds`, and return how many attempts were allowed."""
-    return sum(throttle.begin(account, address, device, float(now)) == 0 for now in range(seconds))
+    return sum(throttle.count_attempt(account, address, device, float(now)) == 0 for now in range(seconds))
 
 
 def test_password_guesses_from_one_address_are_throttled() -> None:
-    burst, refill_s = ADDRESS
-    assert guesses(Throttle(), 3600) == pytest.approx(burst + 3600 / refill_s, abs=1)
+    burst, refill_s = ADDRESS_LIMIT
+    assert count_allowed_guesses(SignInThrottle(), 3600) == pytest.approx(burst + 3600 / refill_s, abs=1)
 
 
 def test_guesses_for_one_account_from_many_addresses_are_throttled() -> None:
-    throttle, burst, refill_s = Throttle(), *ACCOUNT
-    got = sum(throttle.begin("ines", f"address {now % 500}", "", float(now)) == 0 for now in range(3600))
-    assert got == pytest.approx(burst + 3600 / refill_s, abs=1)
+    throttle, burst, refill_s = SignInThrottle(), *ACCOUNT_LIMIT
+    allowed = sum(throttle.count_attempt("ines", f"address {now % 500}", "", float(now)) == 0 for now in range(3600))
+    assert allowed == pytest.approx(burst + 3600 / refill_s, abs=1)
 
 
 def test_one_address_is_throttled_across_all_accounts() -> None:
-    throttle, burst, refill_s = Throttle(), *ADDRESS
-    got = sum(throttle.begin(f"user {now}", "a", "", float(now)) == 0 for now in range(3600))
-    assert got == pytest.approx(burst + 3600 / refill_s, abs=1)
+    throttle, burst, refill_s = SignInThrottle(), *ADDRESS_LIMIT
+    allowed = sum(throttle.count_attempt(f"user {now}", "a", "", float(now)) == 0 for now in range(3600))
+    assert allowed == pytest.approx(burst + 3600 / refill_s, abs=1)
 
 
 def test_password_attack_does_not_lock_out_a_known_browser() -> None:
-    throttle = Throttle()
+    throttle = SignInThrottle()
     for now in range(1000):
-        throttle.begin("ines", "the office", "", float(now))
-        throttle.begin("ines", f"address {now}", "", float(now))
-    assert throttle.begin("ines", "elsewhere", "", 1000.0) > 0
-    assert throttle.begin("ines", "the office", "her browser", 1000.0) == 0
+        throttle.count_attempt("ines", "the office", "", float(now))
+        throttle.count_attempt("ines", f"address {now}", "", float(now))
+    assert throttle.count_attempt("ines", "elsewhere", "", 1000.0) > 0
+    assert throttle.count_attempt("ines", "the office", "her browser", 1000.0) == 0
 
 
 def test_guesses_with_a_stolen_device_cookie_are_throttled() -> None:
-    burst, refill_s = DEVICE
-    assert guesses(Throttle(), 3600, device="hers") == pytest.approx(burst + 3600 / refill_s, abs=1)
+    burst, refill_s = DEVICE_LIMIT
+    assert count_allowed_guesses(SignInThrottle(), 3600, device="hers") == pytest.approx(burst + 3600 / refill_s, abs=1)
 
 
 def test_successful_logins_are_never_throttled() -> None:
-    throttle = Throttle()
+    throttle = SignInThrottle()
     for now in range(1000):
-        assert throttle.begin("ines", "a", "", now / 10) == 0
-        throttle.succeeded("ines", "a", "", now / 10)
+        assert throttle.count_attempt("ines", "a", "", now / 10) == 0
+        throttle.refund_attempt("ines", "a", "", now / 10)
 
 
 def test_own_login_does_not_refill_guesses_for_another_account() -> None:
     """An attacker with an account cannot reset the address's limit by signing in between guesses."""
-    throttle, tried = Throttle(), 0
+    throttle, tried = SignInThrottle(), 0
     for now in range(3600):
-        tried += throttle.begin("ines", "a", "", float(now)) == 0
-        if throttle.begin("mallory", "a", "", float(now)) == 0:
-            throttle.succeeded("mallory", "a", "", float(now))
-    assert tried == pytest.approx(ADDRESS[0] + 3600 / ADDRESS[1], abs=1)
+        tried += throttle.count_attempt("ines", "a", "", float(now)) == 0
+        if throttle.count_attempt("mallory", "a", "", float(now)) == 0:
+            throttle.refund_attempt("mallory", "a", "", float(now))
+    assert tried == pytest.approx(ADDRESS_LIMIT[0] + 3600 / ADDRESS_LIMIT[1], abs=1)
 
 
 def test_login_attempts_count_before_they_are_answered() -> None:
     """A thousand attempts arrive at once, before any of them has been checked."""
-    throttle = Throttle()
-    assert sum(throttle.begin("ines", "a", "", 0.0) == 0 for _ in range(1000)) == ADDRESS[0]
+    throttle = SignInThrottle()
+    assert sum(throttle.count_attempt("ines", "a", "", 0.0) == 0 for _ in range(1000)) == ADDRESS_LIMIT[0]
 
 
 def test_throttle_returns_the_exact_time_to_wait() -> None:
-    throttle = Throttle()
-    while (wait := throttle.begin("ines", "a", "", 0.0)) == 0:
+    throttle = SignInThrottle()
+    while (wait := throttle.count_attempt("ines", "a", "", 0.0)) == 0:
         pass
-    assert throttle.begin("ines", "a", "", wait - 0.01) > 0
-    assert throttle.begin("ines", "a", "", wait + 0.01) == 0
+    assert throttle.count_attempt("ines", "a", "", wait - 0.01) > 0
+    assert throttle.count_attempt("ines", "a", "", wait + 0.01) == 0
 
 
 @given(st.lists(st.tuples(st.floats(0, 100), st.booleans()), max_size=60))
 def test_token_bucket_never_allows_more_than_burst_plus_refill(steps: list[tuple[float, bool]]) -> None:
-    bucket, now, allowed = Buckets(3, 10), 0.0, 0
-    for passed, give_back in steps:
-        now += passed
+    bucket, now, allowed = TokenBuckets(3, 10), 0.0, 0
+    for elapsed_s, give_back in steps:
+        now += elapsed_s
         if bucket.wait_s("k", now) == 0:
-            bucket.take("k", now)
+            bucket.consume("k", now)
             allowed += 1
             if give_back:
-                bucket.give_back("k", now)
+                bucket.refund("k", now)
                 allowed -= 1
     assert allowed <= 3 + now / 10 + 1e-6
 
 
 def test_throttle_tracks_a_bounded_number_of_keys() -> None:
-    bucket = Buckets(3, 1e9)
+    bucket = TokenBuckets(3, 1e9)
     for number in range(30_000):
-        bucket.take(str(number), 0.0)
-    assert len(bucket._taken) == 10_000
+        bucket.consume(str(number), 0.0)
+    assert len(bucket._used) == 10_000
     assert bucket.wait_s("29999", 0.0) == 0
 
 
 def test_failed_logins_are_summarized_once_a_minute_in_the_ledger() -> None:
-    failures = Failures()
+    failures = FailedSignIns()
     lines = [line for now in range(600) if (line := failures.add("ines", "10.0.0.5", float(now)))]
     assert lines[0] == "failed as ines from 10.0.0.5"
     assert lines[1] == "60 failed since the previous entry, most recently as ines from 10.0.0.5"
@@ -141,9 +150,9 @@ def test_failed_logins_are_summarized_once_a_minute_in_the_ledger() -> None:
 
 
 def test_session_expires_when_idle_or_at_its_maximum_age() -> None:
-    sessions = Sessions(DAY, 7 * DAY)
-    sessions.begin("idle", session())
-    sessions.begin("used", session())
+    sessions = SessionStore(DAY, 7 * DAY)
+    sessions.add("idle", session())
+    sessions.add("used", session())
     at, alive = 0.0, 0.0
     while sessions.find("used", at) is not None:
         alive = at
@@ -155,82 +164,82 @@ def test_session_expires_when_idle_or_at_its_maximum_age() -> None:
 
 
 def test_session_survives_the_clock_going_back() -> None:
-    sessions = Sessions(DAY, 7 * DAY)
-    sessions.begin("a", session(at=1e9))
+    sessions = SessionStore(DAY, 7 * DAY)
+    sessions.add("a", session(at=1e9))
     assert sessions.find("a", 1000.0) is not None
     assert sessions.find("a", 1e9 + HOUR) is not None
 
 
 def test_expired_sessions_are_swept() -> None:
-    sessions = Sessions(DAY, 7 * DAY)
-    sessions.begin("old", session())
-    sessions.begin("new", session(at=DAY))
+    sessions = SessionStore(DAY, 7 * DAY)
+    sessions.add("old", session())
+    sessions.add("new", session(at=DAY))
     sessions.end_expired(DAY + HOUR)
-    assert set(sessions.notes.sessions) == {"new"}
+    assert set(sessions.state.sessions) == {"new"}
 
 
 def test_one_users_sessions_do_not_evict_another_users() -> None:
-    sessions = Sessions(DAY, 7 * DAY)
-    sessions.begin("hers", session("ines"))
-    sessions.know_device("her browser", "ines", 0.0)
+    sessions = SessionStore(DAY, 7 * DAY)
+    sessions.add("hers", session("ines"))
+    sessions.remember_device("her browser", "ines", 0.0)
     for number in range(3 * MAX_SESSIONS):
-        sessions.begin(f"his {number}", session("mallory", 1.0 + number))
-        sessions.know_device(f"his {number}", "mallory", 1.0 + number)
+        sessions.add(f"his {number}", session("mallory", 1.0 + number))
+        sessions.remember_device(f"his {number}", "mallory", 1.0 + number)
     assert sessions.find("hers", HOUR) is not None
     assert sessions.is_device_of("her browser", "ines")
     assert not sessions.is_device_of("her browser", "mallory")
-    assert sum(each.user == "mallory" for each in sessions.notes.sessions.values()) == MAX_EACH
-    assert f"his {3 * MAX_SESSIONS - 1}" in sessions.notes.sessions
+    assert sum(entry.user == "mallory" for entry in sessions.state.sessions.values()) == MAX_SESSIONS_PER_USER
+    assert f"his {3 * MAX_SESSIONS - 1}" in sessions.state.sessions
 
 
 def test_session_use_is_saved_at_most_once_a_minute() -> None:
-    sessions = Sessions(DAY, 7 * DAY)
-    sessions.begin("a", session())
-    sessions.changed = False
+    sessions = SessionStore(DAY, 7 * DAY)
+    sessions.add("a", session())
+    sessions.dirty = False
     sessions.find("a", 30.0)
-    assert not sessions.changed
+    assert not sessions.dirty
     sessions.find("a", 61.0)
-    assert sessions.changed
+    assert sessions.dirty
 
 
 # --- users and tokens ------------------------------------------------------------------------------------------------
 
 
 def test_user_changes_are_described_and_removal_deletes_their_tokens() -> None:
-    book = books.add_user(Book(), user("ines"))
-    book = books.add_user(book, user("bob", "viewer"))
-    book = books.add_token(book, token("ci", "bob"), 0)
-    book = books.add_token(book, token("ci", "ines"), 0)
-    assert [each.name for each in book.users] == ["bob", "ines"]
-    changed = books.change_user(book, "bob", role="operator", password="$new", serial="2")
-    assert changed.known("bob") == User(name="bob", role="operator", password="$new", serial="2", made_at=0)
-    assert books.changes(book, changed) == [
+    accounts = books.add_user(Accounts(), user("ines"))
+    accounts = books.add_user(accounts, user("bob", "viewer"))
+    accounts = books.add_token(accounts, token("ci", "bob"), 0)
+    accounts = books.add_token(accounts, token("ci", "ines"), 0)
+    assert [item.name for item in accounts.users] == ["bob", "ines"]
+    changed = books.change_user(accounts, "bob", role="operator", password="$new", serial="2")
+    assert changed.require_user("bob") == User(name="bob", role="operator", password="$new", serial="2", made_at=0)
+    assert books.describe_changes(accounts, changed) == [
         ("bob", "role changed to operator (was viewer)"),
         ("bob", wording.NEW_PASSWORD),
     ]
-    left = books.remove_user(book, "bob")
-    assert [each.owner for each in left.tokens] == ["ines"]
-    assert books.changes(book, left) == [("bob", f"removed, {wording.USER_REMOVED}")]
-    assert books.changes(left, book) == [("bob", "created as viewer")]
+    remaining = books.remove_user(accounts, "bob")
+    assert [item.owner for item in remaining.tokens] == ["ines"]
+    assert books.describe_changes(accounts, remaining) == [("bob", f"removed, {wording.USER_REMOVED}")]
+    assert books.describe_changes(remaining, accounts) == [("bob", "created as viewer")]
 
 
 def test_last_operator_cannot_be_removed_or_demoted() -> None:
-    book = books.add_user(books.add_user(Book(), user("ines")), user("bob", "viewer"))
+    accounts = books.add_user(books.add_user(Accounts(), user("ines")), user("bob", "viewer"))
     with pytest.raises(Refused, match="ines is the last operator"):
-        books.remove_user(book, "ines")
+        books.remove_user(accounts, "ines")
     with pytest.raises(Refused, match="add another one first"):
-        books.change_user(book, "ines", role="viewer")
-    assert books.remove_user(book, "bob").known("ines")
+        books.change_user(accounts, "ines", role="viewer")
+    assert books.remove_user(accounts, "bob").require_user("ines")
 
 
 @pytest.mark.parametrize("name", ["", "Ines", "-", "1a", "a b", "ines@example.org", "a" * 33, "ïnes", "a\n", "../a"])
 def test_invalid_usernames_are_rejected(name: str) -> None:
     with pytest.raises(Refused, match="a username must be"):
-        books.add_user(Book(), user(name))
+        books.add_user(Accounts(), user(name))
 
 
 @pytest.mark.parametrize(
-    ("password", "words"),
+    ("password", "expected"),
     [
         ("short", "10 to 200 characters"),
         ("x" * 201, "10 to 200 characters"),
@@ -240,32 +249,32 @@ def test_invalid_usernames_are_rejected(name: str) -> None:
         ("correct horse", ""),
     ],
 )
-def test_short_long_or_guessable_passwords_are_rejected(password: str, words: str) -> None:
-    found = books.password_trouble(password, "operator-ines")
-    assert words in found if words else found == ""
+def test_short_long_or_guessable_passwords_are_rejected(password: str, expected: str) -> None:
+    error = books.password_error(password, "operator-ines")
+    assert expected in error if expected else error == ""
 
 
 def test_duplicate_user_and_token_names_are_rejected() -> None:
-    book = books.add_token(books.add_user(Book(), user("ines")), token("ci", ends=100), 0)
+    accounts = books.add_token(books.add_user(Accounts(), user("ines")), token("ci", expires_at=100), 0)
     with pytest.raises(Refused, match="user ines already"):
-        books.add_user(book, user("ines"))
+        books.add_user(accounts, user("ines"))
     with pytest.raises(Refused, match="you already have a token named ci"):
-        books.add_token(book, token("ci"), 99)
+        books.add_token(accounts, token("ci"), 99)
     # The name is free again once the first token has expired.
-    assert len(books.add_token(book, token("ci"), 100).tokens) == 1
+    assert len(books.add_token(accounts, token("ci"), 100).tokens) == 1
     with pytest.raises(KeyError):
-        books.revoke_token(book, "another")
+        books.revoke_token(accounts, "another")
 
 
 def test_token_never_has_a_higher_role_than_its_owner() -> None:
-    assert books.least("operator", "viewer") == books.least("viewer", "operator") == "viewer"
-    assert books.least("operator", "operator") == "operator"
+    assert books.lower_role("operator", "viewer") == books.lower_role("viewer", "operator") == "viewer"
+    assert books.lower_role("operator", "operator") == "operator"
 
 
 def test_number_of_users_and_tokens_is_limited() -> None:
-    book = Book(users=tuple(user(f"u{number}") for number in range(books.MAX_USERS)))
+    accounts = Accounts(users=tuple(user(f"u{number}") for number in range(books.MAX_USERS)))
     with pytest.raises(Refused, match="remove some"):
-        books.add_user(book, user("one-more"))
-    book = Book(tokens=tuple(token(f"t{number}") for number in range(books.MAX_TOKENS)))
+        books.add_user(accounts, user("one-more"))
+    accounts = Accounts(tokens=tuple(token(f"t{number}") for number in range(books.MAX_TOKENS)))
     with pytest.raises(Refused, match="revoke some"):
-        books.add_token(book, token("one more"), 0)
+        books.add_token(accounts, token("one more"), 0)

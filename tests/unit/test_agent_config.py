@@ -16,9 +16,9 @@ from hypothesis import strategies as st
 
 import wording
 from strategies import toml_values
-from toml_text import ABSURD, change, numbers, to_toml, uncommented
+from toml_text import INVALID_NUMBERS, numeric_keys, set_key, to_toml, uncommented
 from vagus_agent.__main__ import main
-from vagus_agent.config import Config, Probe, Steering
+from vagus_agent.config import Config, ProbeConfig, SteeringConfig
 from vagus_agent.settings.loader import ConfigError, load, load_keys
 from vagus_protocol.probe import path_hash
 
@@ -42,15 +42,15 @@ peers = [
 FULL = uncommented(EXAMPLE.read_text())
 
 
-def written(directory: Path, raw: dict[str, Any] | str) -> Path:
+def write_config(directory: Path, raw: dict[str, Any] | str) -> Path:
     file = directory / "agent.toml"
     file.write_text(raw if isinstance(raw, str) else to_toml(raw))
     return file
 
 
-def mistakes(directory: Path, raw: dict[str, Any] | str, **options: bool) -> list[str]:
+def load_errors(directory: Path, raw: dict[str, Any] | str, **options: bool) -> list[str]:
     """Load `raw` and return its error lines without the file name, which every line must start with."""
-    file = written(directory, raw)
+    file = write_config(directory, raw)
     with pytest.raises(ConfigError) as error:
         load(file, **options)
     lines = str(error.value).splitlines()
@@ -58,51 +58,51 @@ def mistakes(directory: Path, raw: dict[str, Any] | str, **options: bool) -> lis
     return [line.removeprefix(f"{file}: ") for line in lines]
 
 
-@pytest.mark.parametrize("where", sorted(set(numbers(Config))))
-def test_every_numeric_setting_rejects_negative_or_absurd_values(tmp_path: Path, where: str) -> None:
-    for value in ABSURD:
+@pytest.mark.parametrize("key", sorted(set(numeric_keys(Config))))
+def test_every_numeric_setting_rejects_negative_or_absurd_values(tmp_path: Path, key: str) -> None:
+    for value in INVALID_NUMBERS:
         raw = tomllib.loads(FULL)
-        change(raw, where, value)
+        set_key(raw, key, value)
         with pytest.raises(ConfigError) as error:
-            load(written(tmp_path, raw))
-        assert any(f": {where}: " in line for line in error.value.mistakes), (value, error.value)
+            load(write_config(tmp_path, raw))
+        assert any(f": {key}: " in line for line in error.value.errors), (value, error.value)
 
 
 def test_example_config_loads_and_shows_the_defaults(tmp_path: Path) -> None:
-    config = load(written(tmp_path, FULL))
-    assert (config.probe, config.steering) == (Probe(), Steering())
+    config = load(write_config(tmp_path, FULL))
+    assert (config.probe, config.steering) == (ProbeConfig(), SteeringConfig())
     assert config.addresses == (ip_address("10.99.0.1"), ip_address("fd99::1"))
     assert config.peers[1].prefixes == (ip_network("192.168.30.0/24"),)
     assert config.peers[0].via == {"backup": (ip_address("10.88.0.2"), ip_address("fd88::2"))}
 
 
 def test_omitted_settings_take_their_defaults(tmp_path: Path) -> None:
-    config = load(written(tmp_path, MINIMAL))
-    assert config.probe == Probe()
+    config = load(write_config(tmp_path, MINIMAL))
+    assert config.probe == ProbeConfig()
     assert (config.etcd, config.tailscale, config.checks) == (None, None, ())
     assert [path.name for path in config.paths_to(config.peers[0])] == ["overlay", "backup"]
 
 
-@pytest.mark.parametrize(("own", "expected"), [(None, 5.0), (0.5, 0.5)])
-def test_metered_path_defaults_to_a_long_probe_interval(tmp_path: Path, own: float, expected: float) -> None:
+@pytest.mark.parametrize(("configured", "expected"), [(None, 5.0), (0.5, 0.5)])
+def test_metered_path_defaults_to_a_long_probe_interval(tmp_path: Path, configured: float, expected: float) -> None:
     raw = tomllib.loads(MINIMAL)
-    change(raw, "paths.1.metered", True)
-    if own is not None:
-        change(raw, "paths.1.idle_interval_s", own)
-    assert [path.idle_interval_s for path in load(written(tmp_path, raw)).paths] == [0.25, expected]
+    set_key(raw, "paths.1.metered", True)
+    if configured is not None:
+        set_key(raw, "paths.1.idle_interval_s", configured)
+    assert [path.idle_interval_s for path in load(write_config(tmp_path, raw)).paths] == [0.25, expected]
 
 
 def test_mqtt_username_defaults_to_node_name_when_password_is_set(tmp_path: Path) -> None:
     raw = tomllib.loads(MINIMAL)
-    assert load(written(tmp_path, raw)).mqtt.username == ""
-    change(raw, "mqtt.password_file", "/etc/vagus/agent/mqtt-password")
-    assert load(written(tmp_path, raw)).mqtt.username == "tokyo"
-    change(raw, "mqtt.username", "guest")
-    assert load(written(tmp_path, raw)).mqtt.username == "guest"
+    assert load(write_config(tmp_path, raw)).mqtt.username == ""
+    set_key(raw, "mqtt.password_file", "/etc/vagus/agent/mqtt-password")
+    assert load(write_config(tmp_path, raw)).mqtt.username == "tokyo"
+    set_key(raw, "mqtt.username", "guest")
+    assert load(write_config(tmp_path, raw)).mqtt.username == "guest"
 
 
 # Each case has the key to change in the valid file `FULL`, its new value (None removes it), and the expected error.
-MISTAKES: list[tuple[str, Any, str]] = [
+INVALID_SETTINGS: list[tuple[str, Any, str]] = [
     ("fleet", None, 'fleet: is missing: text "…"'),
     ("fleet", "Home", 'fleet: "Home" is not a valid name: use 1 to 63 characters from a-z'),
     ("node", 7, 'node: must be text "…", not 7'),
@@ -251,21 +251,21 @@ MISTAKES: list[tuple[str, Any, str]] = [
 ]
 
 
-@pytest.mark.parametrize(("where", "value", "told"), MISTAKES, ids=lambda v: str(v)[:40])
-def test_config_error_names_key_and_allowed_values(tmp_path: Path, where: str, value: Any, told: str) -> None:
+@pytest.mark.parametrize(("key", "value", "expected"), INVALID_SETTINGS, ids=lambda v: str(v)[:40])
+def test_config_error_names_key_and_allowed_values(tmp_path: Path, key: str, value: Any, expected: str) -> None:
     raw = tomllib.loads(FULL)
-    change(raw, where, value)
-    lines = mistakes(tmp_path, raw)
-    assert any(told in line for line in lines), lines
+    set_key(raw, key, value)
+    lines = load_errors(tmp_path, raw)
+    assert any(expected in line for line in lines), lines
 
 
 def test_unlisted_peer_may_be_referenced_only_with_a_roster(tmp_path: Path) -> None:
     raw = tomllib.loads(FULL)
-    change(raw, "mqtt.brokers.0.peer", "oslo")
-    change(raw, "checks.0.peer", "oslo")
-    load(written(tmp_path, raw))
-    change(raw, "roster", None)
-    assert mistakes(tmp_path, raw) == [
+    set_key(raw, "mqtt.brokers.0.peer", "oslo")
+    set_key(raw, "checks.0.peer", "oslo")
+    load(write_config(tmp_path, raw))
+    set_key(raw, "roster", None)
+    assert load_errors(tmp_path, raw) == [
         'mqtt.brokers[1].peer: there is no peer "oslo"; configured: austin, berlin',
         'checks[1] "etcd-austin".peer: there is no peer "oslo"; configured: austin, berlin',
     ]
@@ -273,9 +273,9 @@ def test_unlisted_peer_may_be_referenced_only_with_a_roster(tmp_path: Path) -> N
 
 def test_peer_without_a_common_address_family_is_rejected(tmp_path: Path) -> None:
     raw = tomllib.loads(MINIMAL)
-    change(raw, "peers.0.addresses", ["fd99::2"])
-    change(raw, "peers.1.via.backup", ["fd88::3"])
-    assert mistakes(tmp_path, raw) == [
+    set_key(raw, "peers.0.addresses", ["fd99::2"])
+    set_key(raw, "peers.1.via.backup", ["fd88::3"])
+    assert load_errors(tmp_path, raw) == [
         'peers[1] "austin".addresses: has no address of this node\'s family (IPv4)',
         'peers[1] "austin".via.backup: the peer has no address or prefix in the address family of 10.88.0.2',
         'peers[2] "berlin".via.backup: the peer has no address or prefix in the address family of fd88::3',
@@ -284,10 +284,10 @@ def test_peer_without_a_common_address_family_is_rejected(tmp_path: Path) -> Non
 
 def test_all_config_errors_are_reported_at_once(tmp_path: Path) -> None:
     raw = tomllib.loads(FULL)
-    for where, value in {"node": "", "probe.burst": "5", "peers.1.via.backup": ["x"], "steering.table": 0}.items():
-        change(raw, where, value)
-    change(raw, "report.mount", ["/"])
-    keys = {line.split(": ")[0] for line in mistakes(tmp_path, raw)}
+    for key, value in {"node": "", "probe.burst": "5", "peers.1.via.backup": ["x"], "steering.table": 0}.items():
+        set_key(raw, key, value)
+    set_key(raw, "report.mount", ["/"])
+    keys = {line.split(": ")[0] for line in load_errors(tmp_path, raw)}
     assert keys == {"report.mount", 'peers[2] "berlin".via.backup[1]', "node", "probe.burst", "steering.table"}
 
 
@@ -305,40 +305,40 @@ def test_path_names_with_the_same_hash_are_rejected(tmp_path: Path) -> None:
     raw = tomllib.loads(MINIMAL)
     raw["paths"] = [{"name": other, "interface": "a0"}, {"name": name, "interface": "b0"}]
     raw["peers"] = []
-    assert mistakes(tmp_path, raw) == [f"paths: {other} and {name} have the same hash in probes: rename one of them"]
+    assert load_errors(tmp_path, raw) == [f"paths: {other} and {name} have the same hash in probes: rename one of them"]
 
 
 def test_config_with_more_than_eight_paths_is_rejected(tmp_path: Path) -> None:
     raw = tomllib.loads(MINIMAL)
     raw["paths"] = [{"name": f"p{n}", "interface": f"i{n}"} for n in range(9)]
     raw["peers"] = []
-    assert mistakes(tmp_path, raw) == ["paths: has 9 paths; the limit is 8"]
+    assert load_errors(tmp_path, raw) == ["paths: has 9 paths; the limit is 8"]
 
 
 def test_config_with_more_than_160_links_is_rejected(tmp_path: Path) -> None:
     raw = tomllib.loads(MINIMAL)
-    raw["peers"] = [{"name": f"n{each}", "addresses": [f"10.99.1.{each}"]} for each in range(81)]
-    assert mistakes(tmp_path, raw) == [
+    raw["peers"] = [{"name": f"n{number}", "addresses": [f"10.99.1.{number}"]} for number in range(81)]
+    assert load_errors(tmp_path, raw) == [
         "peers: make 162 links over all paths; the limit is 160: list fewer peers or paths"
     ]
     raw["peers"].pop()
-    assert len(load(written(tmp_path, raw)).peers) == 80
+    assert len(load(write_config(tmp_path, raw)).peers) == 80
 
 
 def test_certificates_without_a_tls_broker_are_rejected(tmp_path: Path) -> None:
     raw = tomllib.loads(MINIMAL)
-    change(raw, "mqtt.ca_file", "/etc/ca.pem")
-    assert "mqtt.brokers: certificates are set, but no broker has tls = true" in mistakes(tmp_path, raw)[0]
+    set_key(raw, "mqtt.ca_file", "/etc/ca.pem")
+    assert "mqtt.brokers: certificates are set, but no broker has tls = true" in load_errors(tmp_path, raw)[0]
 
 
 def test_service_address_inside_its_own_nodes_prefix_is_accepted(tmp_path: Path) -> None:
     raw = tomllib.loads(MINIMAL)
-    change(raw, "peers.1.addresses", ["192.168.30.1"])
-    assert load(written(tmp_path, raw)).peers[1].addresses == (ip_address("192.168.30.1"),)
+    set_key(raw, "peers.1.addresses", ["192.168.30.1"])
+    assert load(write_config(tmp_path, raw)).peers[1].addresses == (ip_address("192.168.30.1"),)
 
 
 @pytest.mark.parametrize(
-    ("text", "told"),
+    ("text", "expected"),
     [
         ("fleet = \n", "not valid TOML: Invalid value (at line 1, column 9)"),
         ('fleet = "a"\nfleet = "b"\n', "not valid TOML: Cannot overwrite a value (at line 2"),
@@ -347,8 +347,8 @@ def test_service_address_inside_its_own_nodes_prefix_is_accepted(tmp_path: Path)
         ("# " + "x" * (1 << 20), "larger than 1048576 bytes"),
     ],
 )
-def test_invalid_or_oversized_toml_gives_a_config_error(tmp_path: Path, text: str, told: str) -> None:
-    assert told in mistakes(tmp_path, text)[0]
+def test_invalid_or_oversized_toml_gives_a_config_error(tmp_path: Path, text: str, expected: str) -> None:
+    assert expected in load_errors(tmp_path, text)[0]
 
 
 def test_invalid_utf8_is_reported_with_its_line_number(tmp_path: Path) -> None:
@@ -365,35 +365,35 @@ def test_missing_config_file_or_directory_gives_a_clear_error(tmp_path: Path) ->
         load(tmp_path)
 
 
-SETTINGS = sorted({where for where, _, _ in MISTAKES})
+SETTINGS = sorted({where for where, _, _ in INVALID_SETTINGS})
 
 
-@given(where=st.sampled_from(SETTINGS), value=toml_values)
+@given(key=st.sampled_from(SETTINGS), value=toml_values)
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
-def test_any_value_in_any_setting_loads_or_raises_config_error(tmp_path: Path, where: str, value: Any) -> None:
+def test_any_value_in_any_setting_loads_or_raises_config_error(tmp_path: Path, key: str, value: Any) -> None:
     raw = tomllib.loads(FULL)
-    change(raw, where, value)
+    set_key(raw, key, value)
     with contextlib.suppress(ConfigError):
-        assert isinstance(load(written(tmp_path, raw)), Config)
+        assert isinstance(load(write_config(tmp_path, raw)), Config)
 
 
 @given(text=st.text(st.characters(exclude_categories=["Cs"]), max_size=200))
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
 def test_arbitrary_text_raises_config_error(tmp_path: Path, text: str) -> None:
-    assert mistakes(tmp_path, text)
+    assert load_errors(tmp_path, text)
 
 
 # --- files that the settings refer to --------------------------------------------------------------------------------
 
 
-def with_keys(directory: Path, text: str, mode: int = 0o600) -> Path:
+def write_config_with_keys(directory: Path, text: str, mode: int = 0o600) -> Path:
     """Write a valid configuration whose `keys_file` contains `text`, and return its path."""
     keys = directory / "keys.toml"
     keys.write_text(text)
     keys.chmod(mode)
     raw = tomllib.loads(MINIMAL)
-    change(raw, "keys_file", str(keys))
-    return written(directory, raw)
+    set_key(raw, "keys_file", str(keys))
+    return write_config(directory, raw)
 
 
 NODE_KEY, PROBE_KEY = "11" * 32, "22" * 32
@@ -402,13 +402,13 @@ KEYS = f'node = "{NODE_KEY}"\nprobe = "{PROBE_KEY}"\n'
 
 @pytest.mark.parametrize("mode", [0o400, 0o600, 0o440, 0o640])
 def test_keys_file_loads_and_keys_stay_out_of_repr(tmp_path: Path, mode: int) -> None:
-    keys = load_keys(load(with_keys(tmp_path, KEYS, mode)))
+    keys = load_keys(load(write_config_with_keys(tmp_path, KEYS, mode)))
     assert (keys.node.hex(), keys.probe.hex()) == (NODE_KEY, PROBE_KEY)
     assert "11" not in f"{keys} {keys!r}"
 
 
 @pytest.mark.parametrize(
-    ("text", "mode", "told"),
+    ("text", "mode", "expected"),
     [
         (KEYS, 0o644, "mode 0644 is too open for a secret: chmod 0640 "),
         (KEYS, 0o660, "mode 0660 is too open"),
@@ -423,28 +423,30 @@ def test_keys_file_loads_and_keys_stay_out_of_repr(tmp_path: Path, mode: int) ->
         (NODE_KEY, 0o600, "not valid TOML"),
     ],
 )
-def test_invalid_keys_file_is_reported_without_revealing_a_key(tmp_path: Path, text: str, mode: int, told: str) -> None:
-    config = load(with_keys(tmp_path, text, mode))
+def test_invalid_keys_file_is_reported_without_revealing_a_key(
+    tmp_path: Path, text: str, mode: int, expected: str
+) -> None:
+    config = load(write_config_with_keys(tmp_path, text, mode))
     with pytest.raises(ConfigError) as error:
         load_keys(config)
     assert str(error.value).startswith(config.keys_file)
-    assert told in str(error.value)
+    assert expected in str(error.value)
     assert "11" * 16 not in str(error.value)
 
 
 @pytest.mark.parametrize("host", ["10.88.0.2", "fd88::2", "fe80::2%eth0", "broker", "mqtt.example.org", "pi-1.local."])
 def test_broker_host_may_be_an_address_or_a_host_name(tmp_path: Path, host: str) -> None:
     raw = tomllib.loads(FULL)
-    change(raw, "mqtt.brokers.0.host", host)
-    assert load(written(tmp_path, raw)).mqtt.brokers[0].host == host
+    set_key(raw, "mqtt.brokers.0.host", host)
+    assert load(write_config(tmp_path, raw)).mqtt.brokers[0].host == host
 
 
 def test_referenced_files_must_exist_only_when_file_checks_are_on(tmp_path: Path) -> None:
     raw = tomllib.loads(FULL)
-    for where in ("keys_file", "mqtt.password_file", "mqtt.ca_file", "etcd.ca_file", "etcd.cert_file", "etcd.key_file"):
-        change(raw, where, str(tmp_path / "none" / where))
-    load(written(tmp_path, raw))
-    lines = mistakes(tmp_path, raw, files=True)
+    for key in ("keys_file", "mqtt.password_file", "mqtt.ca_file", "etcd.ca_file", "etcd.cert_file", "etcd.key_file"):
+        set_key(raw, key, str(tmp_path / "none" / key))
+    load(write_config(tmp_path, raw))
+    lines = load_errors(tmp_path, raw, files=True)
     assert len(lines) == 6
     assert all(line.endswith(": does not exist") for line in lines)
 
@@ -453,7 +455,7 @@ def test_referenced_files_must_exist_only_when_file_checks_are_on(tmp_path: Path
 
 
 def test_check_config_confirms_a_valid_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["check-config", "--config", str(with_keys(tmp_path, KEYS))]) == 0
+    assert main(["check-config", "--config", str(write_config_with_keys(tmp_path, KEYS))]) == 0
     assert "valid: node tokyo of fleet home, 2 peers, paths overlay, backup" in capsys.readouterr().out
 
 
@@ -461,11 +463,11 @@ def test_check_config_confirms_a_valid_file(tmp_path: Path, capsys: pytest.Captu
 def test_commands_print_config_errors_and_exit_with_2(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], command: list[str]
 ) -> None:
-    file = written(tmp_path, "fleet = 1")
+    file = write_config(tmp_path, "fleet = 1")
     assert main([*command, "--config", str(file)]) == 2
-    told = capsys.readouterr()
-    assert f'vagus-agent: {file}: fleet: must be text "…", not 1' in told.err.splitlines()
-    assert told.out == ""
+    captured = capsys.readouterr()
+    assert f'vagus-agent: {file}: fleet: must be text "…", not 1' in captured.err.splitlines()
+    assert captured.out == ""
 
 
 def test_check_config_with_no_files_option_skips_referenced_files(capsys: pytest.CaptureFixture[str]) -> None:
@@ -480,16 +482,16 @@ def test_every_agent_setting_appears_in_the_example_config() -> None:
 
 
 def _tables(kind: type[msgspec.Struct]) -> list[type[msgspec.Struct]]:
-    found = [kind]
+    tables = [kind]
     for field in msgspec.structs.fields(kind):
         for part in (field.type, *getattr(field.type, "__args__", ())):
             if isinstance(part, type) and issubclass(part, msgspec.Struct):
-                found += _tables(part)
-    return found
+                tables += _tables(part)
+    return tables
 
 
 def test_unreadable_config_error_names_the_current_user(tmp_path: Path) -> None:
-    file = written(tmp_path, MINIMAL)
+    file = write_config(tmp_path, MINIMAL)
     file.chmod(0)
     is_root = os.geteuid() == 0
     if is_root:  # File modes do not stop root, so drop privileges.

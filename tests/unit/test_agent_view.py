@@ -9,7 +9,7 @@ from vagus_controller.views.snapshot import agent_view
 from vagus_lab.offline.messages import config
 from vagus_protocol.messages import Observed, ObservedState, PathOffer, PeerOffer, Presence, Verification
 
-BORN = Presence(
+PRESENCE = Presence(
     v=1,
     node="a",
     session="s",
@@ -24,9 +24,9 @@ BORN = Presence(
 )
 
 
-def heard(*said: Presence | Observed) -> Fleet:
+def fleet_with(*messages: Presence | Observed) -> Fleet:
     fleet = Fleet(config())
-    for message in said:
+    for message in messages:
         if isinstance(message, Presence):
             fleet.on_presence(message, 1.0)
         else:
@@ -35,27 +35,27 @@ def heard(*said: Presence | Observed) -> Fleet:
 
 
 def test_agent_view_shows_the_settings_from_the_presence_message() -> None:
-    told = agent_view(heard(BORN), "a")
-    assert (told.boot_id, told.version, told.reflex) == ("boot-1", "0.4.0", "always")
-    assert not told.automatic
-    assert told.etcd_member
-    assert [(path.name, path.metered, path.idle_interval_s) for path in told.paths] == [
+    view = agent_view(fleet_with(PRESENCE), "a")
+    assert (view.boot_id, view.version, view.reflex) == ("boot-1", "0.4.0", "always")
+    assert not view.automatic
+    assert view.etcd_member
+    assert [(path.name, path.metered, path.idle_interval_s) for path in view.paths] == [
         ("overlay", False, 0.2),
         ("lte", True, 5.0),
     ]
-    (peer,) = told.peers
+    (peer,) = view.peers
     assert (peer.name, peer.addresses, peer.prefixes, peer.paths) == (
         "b",
         ("10.70.0.2",),
         ("192.168.4.0/24",),
         ("overlay", "lte"),
     )
-    assert told.steering is None
+    assert view.steering is None
 
 
 def test_agent_view_shows_the_outcome_of_assignments() -> None:
     trial = Verification(path="lte", epoch=2, generation=5, state="failed", reason="no packet came back")
-    said = Observed(
+    observed = Observed(
         v=1,
         node="a",
         session="s",
@@ -66,9 +66,9 @@ def test_agent_view_shows_the_outcome_of_assignments() -> None:
         reflex={"b": "lte"},
         verifications={"b": trial},
     )
-    told = agent_view(heard(BORN, said), "a").steering
-    assert told is not None
-    assert (told.state, told.reason, told.reflex, told.trials) == (
+    steering = agent_view(fleet_with(PRESENCE, observed), "a").steering
+    assert steering is not None
+    assert (steering.state, steering.reason, steering.reflex, steering.trials) == (
         "refused",
         "an older generation",
         {"b": "lte"},
@@ -78,7 +78,7 @@ def test_agent_view_shows_the_outcome_of_assignments() -> None:
 
 def test_agent_view_is_empty_for_a_node_that_never_reported() -> None:
     fleet = Fleet(config(nodes=("a",)))
-    told = agent_view(fleet, "a")
-    assert (told.version, told.reflex, told.paths, told.peers, told.steering) == ("", "", (), (), None)
+    view = agent_view(fleet, "a")
+    assert (view.version, view.reflex, view.paths, view.peers, view.steering) == ("", "", (), (), None)
     with pytest.raises(KeyError):
         agent_view(fleet, "b")

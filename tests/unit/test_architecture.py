@@ -57,7 +57,7 @@ def trees() -> dict[str, ast.Module]:
 
 @cache
 def imports() -> list[Import]:
-    return [each for importer, code in trees().items() for each in _imports(importer, code, lazy=False)]
+    return [imported for importer, code in trees().items() for imported in _imports(importer, code, lazy=False)]
 
 
 def _imports(importer: str, node: ast.AST, *, lazy: bool) -> Iterator[Import]:
@@ -258,14 +258,14 @@ BANS: list[tuple[str, tuple[str, ...], str, tuple[str, ...]]] = [
 def test_no_module_imports_what_the_architecture_bans(
     importers: str, banned: tuple[str, ...], reason: str, exempt: tuple[str, ...]
 ) -> None:
-    found = [
-        str(each)
-        for each in imports()
-        if is_in(each.importer, importers)
-        and any(is_in(each.module, module) for module in banned)
-        and not any(is_in(each.importer, module) for module in exempt)
+    violations = [
+        str(imported)
+        for imported in imports()
+        if is_in(imported.importer, importers)
+        and any(is_in(imported.module, module) for module in banned)
+        and not any(is_in(imported.importer, module) for module in exempt)
     ]
-    assert not found, f"{reason}: " + "; ".join(found)
+    assert not violations, f"{reason}: " + "; ".join(violations)
 
 
 # The modules that do no I/O, read no clock and use no randomness. This is an allow list, so that every new import gets
@@ -343,8 +343,14 @@ LAZY = ("etcd3", "grpc", "pyroute2", "apprise")
 
 
 def test_heavy_libraries_are_imported_lazily() -> None:
-    found = [str(each) for each in imports() if any(is_in(each.module, heavy) for heavy in LAZY) and not each.lazy]
-    assert not found, "these libraries are large or optional, so import them where they are used: " + "; ".join(found)
+    violations = [
+        str(imported)
+        for imported in imports()
+        if any(is_in(imported.module, heavy) for heavy in LAZY) and not imported.lazy
+    ]
+    assert not violations, "these libraries are large or optional, so import them where they are used: " + "; ".join(
+        violations
+    )
 
 
 @pytest.mark.parametrize("module", ["vagus_agent.daemon", "vagus_agent.__main__"])
@@ -360,7 +366,7 @@ def test_importing_the_agent_loads_no_heavy_library(module: str) -> None:
 # Every way to read the wall clock. A Pi has no clock battery, so its clock jumps at boot and no decision may depend on
 # it.
 _WALL_CLOCK = {"time.time", "time.time_ns", "time.CLOCK_REALTIME", "datetime.now", "datetime.utcnow", "datetime.today"}
-WALL_CLOCK_FOR = {
+WALL_CLOCK_EXEMPTIONS = {
     "vagus_agent.links.udp": "the kernel's receive timestamps have no monotonic form",
     "vagus_agent.diagnostics.facts": "WireGuard reports its last handshake as a date, which only explains a dead link",
     "vagus_runtime.certificates": "a certificate expires on a date",
@@ -380,68 +386,72 @@ WALL_CLOCK_FOR = {
 
 
 def test_no_decision_reads_the_wall_clock() -> None:
-    found = []
+    violations = []
     for module, code in trees().items():
-        if any(is_in(module, allowed) for allowed in WALL_CLOCK_FOR):
+        if any(is_in(module, allowed) for allowed in WALL_CLOCK_EXEMPTIONS):
             continue
         for node in ast.walk(code):
             if isinstance(node, ast.Attribute) and ".".join(ast.unparse(node).split(".")[-2:]) in _WALL_CLOCK:
-                found.append(f"{module}:{node.lineno}: {ast.unparse(node)}")
+                violations.append(f"{module}:{node.lineno}: {ast.unparse(node)}")
             if isinstance(node, ast.ImportFrom) and node.module == "time":
-                found += [f"{module}:{node.lineno}" for alias in node.names if f"time.{alias.name}" in _WALL_CLOCK]
-    assert not found, "wall clocks can jump, so use the monotonic `now`: " + "; ".join(found)
+                violations += [f"{module}:{node.lineno}" for alias in node.names if f"time.{alias.name}" in _WALL_CLOCK]
+    assert not violations, "wall clocks can jump, so use the monotonic `now`: " + "; ".join(violations)
 
 
 # The names of variables that hold human-readable text, and the methods that parse or search text.
-_SENTENCES = {"reason", "brief", "evidence", "title", "why", "doubts", "did", "said", "remedy"}
-_READS = {
+_TEXT_VARIABLES = {"reason", "brief", "evidence", "title", "why", "doubts", "did", "said", "remedy"}
+_PARSING_METHODS = {
     *("partition", "rpartition", "split", "rsplit", "splitlines", "startswith", "endswith", "find", "index", "count"),
     *("removeprefix", "removesuffix", "replace", "search", "match", "fullmatch", "findall", "finditer", "sub"),
 }
-READS_FOR = {
-    "vagus_controller.core.detect.quorum.members:_absence_in_words": "agents of release 0.1 send no code",
+TEXT_PARSING_EXEMPTIONS = {
+    "vagus_controller.core.detect.quorum.members:_absence_from_text": "agents of release 0.1 send no code",
 }
 
 
-def readings(code: ast.AST) -> Iterator[tuple[str, int, str]]:
+def find_text_parsing(code: ast.AST) -> Iterator[tuple[str, int, str]]:
     """Yield (function, line, code) for each place that parses or compares human-readable text."""
 
-    def holds(node: ast.AST) -> bool:
+    def is_text_variable(node: ast.AST) -> bool:
         name = node.attr if isinstance(node, ast.Attribute) else node.id if isinstance(node, ast.Name) else ""
-        return name in _SENTENCES
+        return name in _TEXT_VARIABLES
 
     for function in ast.walk(code):
         if not isinstance(function, ast.FunctionDef):
             continue
         for node in ast.walk(function):
-            found = False
-            if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute) and node.func.attr in _READS:
-                found = any(map(holds, (node.func.value, *node.args)))
+            matched = False
+            if (
+                isinstance(node, ast.Call)
+                and isinstance(node.func, ast.Attribute)
+                and node.func.attr in _PARSING_METHODS
+            ):
+                matched = any(map(is_text_variable, (node.func.value, *node.args)))
             elif isinstance(node, ast.Compare):
                 sides = (node.left, *node.comparators)
-                words = any(
+                has_literal = any(
                     (isinstance(side, ast.Constant) and isinstance(side.value, str) and side.value)
                     or (isinstance(side, ast.Name) and side.id.isupper())
                     for side in sides
                 )
-                found = words and any(map(holds, sides))
-            if found:
+                matched = has_literal and any(map(is_text_variable, sides))
+            if matched:
                 yield function.name, node.lineno, ast.unparse(node)
 
 
 def test_controller_never_parses_human_readable_text() -> None:
     """Rewording a message must not change who is paged, so decide by state and facts, and render text last."""
-    found, needed = [], set()
+    violations, needed = [], set()
     for module, tree in trees().items():
         if not any(is_in(module, f"vagus_controller.{name}") for name in ("core", "views")):
             continue
-        for function, line, code in readings(tree):
-            if f"{module}:{function}" in READS_FOR:
+        for function, line, code in find_text_parsing(tree):
+            if f"{module}:{function}" in TEXT_PARSING_EXEMPTIONS:
                 needed.add(f"{module}:{function}")
             else:
-                found.append(f"{module}:{line}: {code}")
-    assert not found, "give the verdict a fact instead: " + "; ".join(found)
-    assert needed == READS_FOR.keys(), "remove the unused exception from READS_FOR"
+                violations.append(f"{module}:{line}: {code}")
+    assert not violations, "give the verdict a fact instead: " + "; ".join(violations)
+    assert needed == TEXT_PARSING_EXEMPTIONS.keys(), "remove the unused exception from READS_FOR"
 
 
 def _strings(code: ast.AST) -> Iterator[ast.Constant]:
@@ -455,22 +465,24 @@ def _strings(code: ast.AST) -> Iterator[ast.Constant]:
         yield from _strings(child)
 
 
-def codes(code: ast.AST) -> Iterator[str]:
+def find_codes(code: ast.AST) -> Iterator[str]:
     """Yield the string values of `Literal` types and enums."""
     for node in ast.walk(code):
         match node:
             case ast.Subscript(ast.Name("Literal")):
-                yield from (each.value for each in _strings(node))
+                yield from (literal.value for literal in _strings(node))
             case ast.ClassDef(bases=[ast.Name("Enum" | "StrEnum")]):
-                yield from (each.value for line in node.body if isinstance(line, ast.Assign) for each in _strings(line))
+                yield from (
+                    literal.value for line in node.body if isinstance(line, ast.Assign) for literal in _strings(line)
+                )
 
 
-def prose(code: ast.AST, known: set[str]) -> list[ast.Constant]:
-    """Return the string literals that contain a letter and a space, except the `known` codes."""
+def find_prose(code: ast.AST, known_codes: set[str]) -> list[ast.Constant]:
+    """Return the string literals that contain a letter and a space, except the `known_codes` codes."""
     return [
-        each
-        for each in _strings(code)
-        if " " in each.value and re.search("[A-Za-z]", each.value) and each.value not in known
+        literal
+        for literal in _strings(code)
+        if " " in literal.value and re.search("[A-Za-z]", literal.value) and literal.value not in known_codes
     ]
 
 
@@ -481,9 +493,15 @@ def test_controller_core_contains_no_human_readable_text() -> None:
         for module, tree in trees().items()
         if is_in(module, "vagus_controller.core") and not module.endswith((".text", "_text"))
     }
-    known = {code for tree in (*core.values(), trees()["vagus_controller.models.records"]) for code in codes(tree)}
-    found = [f"{module}:{each.lineno}: {each.value!r}" for module, tree in core.items() for each in prose(tree, known)]
-    assert not found, "return facts, and render them in a text module: " + "; ".join(found)
+    known_codes = {
+        code for tree in (*core.values(), trees()["vagus_controller.models.records"]) for code in find_codes(tree)
+    }
+    violations = [
+        f"{module}:{literal.lineno}: {literal.value!r}"
+        for module, tree in core.items()
+        for literal in find_prose(tree, known_codes)
+    ]
+    assert not violations, "return facts, and render them in a text module: " + "; ".join(violations)
 
 
 @pytest.mark.parametrize(
@@ -500,7 +518,7 @@ def test_controller_core_contains_no_human_readable_text() -> None:
 )
 def test_prose_scanner_distinguishes_sentences_from_codes(source: str, expected: list[str]) -> None:
     tree = ast.parse(source)
-    assert [each.value for each in prose(tree, set(codes(tree)))] == expected
+    assert [literal.value for literal in find_prose(tree, set(find_codes(tree)))] == expected
 
 
 def test_every_exemption_from_an_import_ban_is_still_used() -> None:
@@ -509,7 +527,11 @@ def test_every_exemption_from_an_import_ban_is_still_used() -> None:
         f"{module} does not import {' or '.join(banned)}"
         for _, banned, _, exempt in BANS
         for module in exempt
-        if not any(is_in(each.importer, module) and is_in(each.module, name) for each in imports() for name in banned)
+        if not any(
+            is_in(imported.importer, module) and is_in(imported.module, name)
+            for imported in imports()
+            for name in banned
+        )
     ]
     assert not unused
 
@@ -518,9 +540,9 @@ def test_architecture_scanners_detect_known_violations() -> None:
     """A scanner that finds nothing would pass forever, so run each one on code with known violations."""
     code = "import a.b\nfrom c import d\ndef f():\n    import e\nif TYPE_CHECKING:\n    from g import h\n"
     reading = "def f(a, reason):\n a.reason.partition(';')\n X.search(reason)\n 'x' in a.why\n a.reason == _WELL\n"
-    assert [line for _, line, _ in readings(ast.parse(reading))] == [2, 3, 4, 5]
-    found = {(each.module, each.lazy) for each in _imports("x", ast.parse(code), lazy=False)}
-    assert found == {
+    assert [line for _, line, _ in find_text_parsing(ast.parse(reading))] == [2, 3, 4, 5]
+    violations = {(imported.module, imported.lazy) for imported in _imports("x", ast.parse(code), lazy=False)}
+    assert violations == {
         ("a.b", False),
         ("c", False),
         ("c.d", False),

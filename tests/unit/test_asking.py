@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from vagus_agent.collectors.hang_guard import Asker
+from vagus_agent.collectors.hang_guard import HangGuard
 from vagus_lab.polling import until
 
 
@@ -21,33 +21,33 @@ def fifo(tmp_path: Path) -> Path:
     return tmp_path / "nas"
 
 
-def questions(asker: Asker, *files: Path) -> Callable[[], list[str | None]]:
-    return lambda: [asker.ask(file.name, file.read_text) for file in files]
+def make_reader(guard: HangGuard, *files: Path) -> Callable[[], list[str | None]]:
+    return lambda: [guard.call(file.name, file.read_text) for file in files]
 
 
-def answer(asker: Asker, fifo: Path, text: str) -> None:
-    """Write to the FIFO, and wait until `asker` has noticed that the hanging call returned."""
+def unblock(guard: HangGuard, fifo: Path, text: str) -> None:
+    """Write to the FIFO, and wait until `guard` has noticed that the hanging call returned."""
     fifo.write_text(text)
-    until(lambda: fifo.name not in asker.hanging)
+    until(lambda: fifo.name not in guard.hanging)
 
 
 def test_hanging_read_is_skipped_until_it_returns(tmp_path: Path, fifo: Path) -> None:
     (tmp_path / "one").write_text("1")
     (tmp_path / "two").write_text("2")
 
-    async def story() -> None:
-        asker = Asker(patience_s=0.05)
-        read = questions(asker, tmp_path / "one", fifo, tmp_path / "two")
-        assert await asker.run(read) == ["1", None, "2"]
-        assert list(asker.hanging) == ["nas"]
+    async def scenario() -> None:
+        guard = HangGuard(timeout_s=0.05)
+        read = make_reader(guard, tmp_path / "one", fifo, tmp_path / "two")
+        assert await guard.run(read) == ["1", None, "2"]
+        assert list(guard.hanging) == ["nas"]
         # The FIFO must not be opened again while it hangs, because each attempt would leak a thread.
-        assert await asker.run(read) == ["1", None, "2"]
-        await asyncio.to_thread(answer, asker, fifo, "late")
+        assert await guard.run(read) == ["1", None, "2"]
+        await asyncio.to_thread(unblock, guard, fifo, "late")
         writer = asyncio.ensure_future(asyncio.to_thread(fifo.write_text, "back"))
-        assert await asker.run(read) == ["1", "back", "2"]
+        assert await guard.run(read) == ["1", "back", "2"]
         await writer
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_several_hanging_reads_are_each_skipped(tmp_path: Path) -> None:
@@ -56,19 +56,19 @@ def test_several_hanging_reads_are_each_skipped(tmp_path: Path) -> None:
         os.mkfifo(file)
     files[2].write_text("c")
 
-    async def story() -> None:
-        asker = Asker(patience_s=0.05)
-        assert await asker.run(questions(asker, *files)) == [None, None, "c"]
-        assert set(asker.hanging) == {"a", "b"}
+    async def scenario() -> None:
+        guard = HangGuard(timeout_s=0.05)
+        assert await guard.run(make_reader(guard, *files)) == [None, None, "c"]
+        assert set(guard.hanging) == {"a", "b"}
         for file in files[:2]:
-            await asyncio.to_thread(answer, asker, file, "")
+            await asyncio.to_thread(unblock, guard, file, "")
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_slow_work_between_reads_does_not_count_as_hanging() -> None:
-    async def story() -> None:
-        asker, slow = Asker(patience_s=0.01), asyncio.Event()
+    async def scenario() -> None:
+        guard, slow = HangGuard(timeout_s=0.01), asyncio.Event()
         loop = asyncio.get_running_loop()
 
         def work() -> str:
@@ -76,13 +76,13 @@ def test_slow_work_between_reads_does_not_count_as_hanging() -> None:
             return "done"
 
         loop.call_later(0.1, slow.set)
-        assert await asker.run(work) == "done"
-        assert not asker.hanging
+        assert await guard.run(work) == "done"
+        assert not guard.hanging
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_error_in_a_read_is_raised_to_the_caller(tmp_path: Path) -> None:
-    asker = Asker()
+    guard = HangGuard()
     with pytest.raises(FileNotFoundError):
-        asyncio.run(asker.run(partial(asker.ask, "file", (tmp_path / "file").read_text)))
+        asyncio.run(guard.run(partial(guard.call, "file", (tmp_path / "file").read_text)))

@@ -11,9 +11,9 @@ import pytest
 from msgspec.structs import replace
 
 from browser import samples
-from vagus_controller.config import HomeAssistant
-from vagus_controller.mqtt.home_assistant import Assistant
-from vagus_controller.mqtt.home_assistant_messages import MAX_PAIRS, _id, owns, retained
+from vagus_controller.config import HomeAssistantConfig
+from vagus_controller.mqtt.home_assistant import HomeAssistant
+from vagus_controller.mqtt.home_assistant_messages import MAX_PAIRS, _escape_id, owns_topic, retained
 
 PREFIX = "homeassistant"
 # The discovery keys that Home Assistant's documentation lists for the components that vagus uses.
@@ -24,28 +24,28 @@ _OPTIONAL = {
 }
 
 
-def configs(messages: dict[str, bytes]) -> dict[str, dict[str, Any]]:
+def discovery_configs(messages: dict[str, bytes]) -> dict[str, dict[str, Any]]:
     return {topic: json.loads(payload) for topic, payload in messages.items() if topic.endswith("/config")}
 
 
 def test_every_entity_has_a_valid_home_assistant_discovery_config() -> None:
-    view = samples.bad_hour()
+    view = samples.troubled()
     messages = retained(view, PREFIX)
-    found = configs(messages)
-    for topic, config in found.items():
+    by_topic = discovery_configs(messages)
+    for topic, config in by_topic.items():
         assert re.fullmatch(r"homeassistant/(sensor|binary_sensor)/[\w-]+/[\w-]+/config", topic, re.ASCII)
         assert set(config) >= _ENTITY
         assert set(config) <= _ENTITY | _OPTIONAL
         assert config["state_topic"] in messages, "every state has a value"
         assert config["availability_topic"] == f"vagus/1/{view.fleet}/controllers/{view.controller}"
         assert config["device"]["identifiers"]
-    unique = [config["unique_id"] for config in found.values()]
+    unique = [config["unique_id"] for config in by_topic.values()]
     assert len(set(unique)) == len(unique) == 3 + 2 * len(view.nodes) + len(view.pairs)
-    assert all(owns(view.fleet, PREFIX, topic) for topic in messages)
+    assert all(owns_topic(view.fleet, PREFIX, topic) for topic in messages)
 
 
 def test_home_assistant_states_match_the_fleet_view() -> None:
-    view = samples.bad_hour()
+    view = samples.troubled()
     states = {topic: json.loads(payload) for topic, payload in retained(view, PREFIX).items()}
     root = f"vagus/1/{view.fleet}/assistant"
     assert states[f"{root}/fleet"]["severity"] == view.severity
@@ -58,14 +58,14 @@ def test_home_assistant_states_match_the_fleet_view() -> None:
     assert node.report.system
     load = states[f"{root}/nodes/{node.name}"]["load"]
     assert load == round(node.report.system.load1 / node.report.system.cores, 1)
-    away = replace(view, nodes=tuple(replace(each, online=False) for each in view.nodes))
-    assert json.loads(retained(away, PREFIX)[f"{root}/nodes/{node.name}"]) == {"online": False, "load": None}
+    offline = replace(view, nodes=tuple(replace(other, online=False) for other in view.nodes))
+    assert json.loads(retained(offline, PREFIX)[f"{root}/nodes/{node.name}"]) == {"online": False, "load": None}
 
 
 def test_node_names_are_escaped_into_distinct_topic_ids() -> None:
-    for name, thing in (("a.b", "a_db"), ("a_b", "a__b"), ("a_.b", "a___db"), ("a._b", "a_d__b")):
-        assert _id(name) == thing
-    assert len({_id(name) for name in ("a.b", "a_b", "a_db", "a__b", "a-b", "a_.b", "a._b")}) == 7
+    for name, expected in (("a.b", "a_db"), ("a_b", "a__b"), ("a_.b", "a___db"), ("a._b", "a_d__b")):
+        assert _escape_id(name) == expected
+    assert len({_escape_id(name) for name in ("a.b", "a_b", "a_db", "a__b", "a-b", "a_.b", "a._b")}) == 7
 
 
 def test_large_fleet_publishes_no_pair_entities() -> None:
@@ -75,7 +75,7 @@ def test_large_fleet_publishes_no_pair_entities() -> None:
 
 
 @pytest.mark.parametrize(
-    ("topic", "ours"),
+    ("topic", "owned"),
     [
         ("homeassistant/sensor/vagus_home/health/config", True),
         ("homeassistant/sensor/vagus_home2/health/config", False),
@@ -86,83 +86,83 @@ def test_large_fleet_publishes_no_pair_entities() -> None:
         ("vagus/1/home/nodes/assistant/report", False),
     ],
 )
-def test_controller_claims_only_its_own_fleets_home_assistant_topics(topic: str, ours: bool) -> None:
-    assert owns("home", PREFIX, topic) is ours
+def test_controller_claims_only_its_own_fleets_home_assistant_topics(topic: str, owned: bool) -> None:
+    assert owns_topic("home", PREFIX, topic) is owned
 
 
-class Broker:
+class RetainingBroker:
     """A fake broker that retains messages and echoes them. While `closed` is true, it drops everything."""
 
     def __init__(self) -> None:
         self.retained: dict[str, bytes] = {}
         self.published = 0
         self.closed = False
-        self.assistant: Assistant | None = None
+        self.integration: HomeAssistant | None = None
 
     def publish(self, topic: str, payload: bytes) -> bool:
         self.published += 1
         if not self.closed:
             self.retained[topic] = payload
-            assert self.assistant
-            assert self.assistant.take(topic, payload)
+            assert self.integration
+            assert self.integration.receive(topic, payload)
             if not payload:
                 del self.retained[topic]
         return True
 
-    def connect(self, assistant: Assistant) -> Assistant:
-        self.assistant = assistant
-        assistant.new_session()
+    def connect(self, integration: HomeAssistant) -> HomeAssistant:
+        self.integration = integration
+        integration.reset_session()
         for topic, payload in self.retained.items():
-            assistant.take(topic, payload)
-        return assistant
+            integration.receive(topic, payload)
+        return integration
 
 
-def connected(broker: Broker, *, enabled: bool = True) -> Assistant:
-    fleet = samples.bad_hour().fleet
-    return broker.connect(Assistant(fleet, HomeAssistant(enabled=enabled), broker.publish))
+def connect_integration(broker: RetainingBroker, *, enabled: bool = True) -> HomeAssistant:
+    fleet = samples.troubled().fleet
+    return broker.connect(HomeAssistant(fleet, HomeAssistantConfig(enabled=enabled), broker.publish))
 
 
 def test_only_changed_or_externally_deleted_topics_are_republished() -> None:
-    broker, view = Broker(), samples.bad_hour()
-    assistant = connected(broker)
-    assistant.keep(view)
+    broker, view = RetainingBroker(), samples.troubled()
+    integration = connect_integration(broker)
+    integration.sync(view)
     assert broker.retained == retained(view, PREFIX)
     before = broker.published
-    assistant.keep(view)
+    integration.sync(view)
     assert broker.published == before
-    gone = next(iter(broker.retained))
-    del broker.retained[gone]
-    assistant.take(gone, b"")
-    assistant.keep(replace(view, summary="Another sentence"))
-    assert gone in broker.retained
-    assert broker.published == before + 1 + (gone != f"vagus/1/{view.fleet}/assistant/fleet")
+    deleted = next(iter(broker.retained))
+    del broker.retained[deleted]
+    integration.receive(deleted, b"")
+    integration.sync(replace(view, summary="Another sentence"))
+    assert deleted in broker.retained
+    assert broker.published == before + 1 + (deleted != f"vagus/1/{view.fleet}/assistant/fleet")
 
 
 def test_entities_of_node_removed_during_controller_downtime_are_deleted() -> None:
-    broker, view = Broker(), samples.bad_hour()
-    connected(broker).keep(view)
+    broker, view = RetainingBroker(), samples.troubled()
+    connect_integration(broker).sync(view)
     fewer = replace(view, nodes=view.nodes[1:], pairs=())
-    connected(broker).keep(fewer)
+    connect_integration(broker).sync(fewer)
     assert broker.retained == retained(fewer, PREFIX)
 
 
 def test_disabling_home_assistant_deletes_all_its_topics() -> None:
-    broker, view = Broker(), samples.bad_hour()
-    connected(broker).keep(view)
-    off = connected(broker, enabled=False)
+    broker, view = RetainingBroker(), samples.troubled()
+    connect_integration(broker).sync(view)
+    off = connect_integration(broker, enabled=False)
     assert not off.idle
-    off.keep(view)
+    off.sync(view)
     assert broker.retained == {}
     assert off.idle
 
 
 def test_large_fleet_is_published_in_batches_of_at_most_200() -> None:
-    broker, large = Broker(), samples.large()
-    assistant = connected(broker)
+    broker, large = RetainingBroker(), samples.large()
+    integration = connect_integration(broker)
     rounds = 0
     while broker.retained != retained(large, PREFIX):
         before = broker.published
-        assistant.keep(large)
+        integration.sync(large)
         assert broker.published - before <= 200
         rounds += 1
         assert rounds < 20
@@ -170,15 +170,15 @@ def test_large_fleet_is_published_in_batches_of_at_most_200() -> None:
 
 
 def test_rejected_publishes_log_acl_hint_and_stop_until_reconnect(caplog: pytest.LogCaptureFixture) -> None:
-    broker, view = Broker(), samples.bad_hour()
+    broker, view = RetainingBroker(), samples.troubled()
     broker.closed = True
-    assistant = connected(broker)
+    integration = connect_integration(broker)
     with caplog.at_level(logging.WARNING, "vagus.assistant"):
-        assistant.keep(view)
-        assert not assistant.idle
-        assistant.keep(view)
+        integration.sync(view)
+        assert not integration.idle
+        integration.sync(view)
     assert "read and write homeassistant/# in the broker's ACL" in caplog.text
-    assert assistant.idle
+    assert integration.idle
     broker.closed = False
-    broker.connect(assistant)
-    assert not assistant.idle, "another session, another try"
+    broker.connect(integration)
+    assert not integration.idle, "another session, another try"

@@ -13,7 +13,7 @@ def send_all(backlog: Backlog, now: float, first_number: int = 1) -> list[int]:
     """Send every event that the backlog releases, under increasing message numbers, and return their `seq`."""
     seqs: list[int] = []
     while (next_event := backlog.peek(now)) is not None:
-        backlog.sent(first_number + len(seqs))
+        backlog.mark_sent(first_number + len(seqs))
         seqs.append(next_event.seq)
     return seqs
 
@@ -22,11 +22,11 @@ def test_queued_event_is_sent_with_its_age() -> None:
     backlog = Backlog(limit=10)
     backlog.add(100.0, event(1))
     backlog.add(103.5, event(2, age_s=1.0))
-    assert backlog.oldest_s(104.0) == 4.0
+    assert backlog.oldest_age_s(104.0) == 4.0
     first = backlog.peek(104.0)
     assert first is not None
     assert (first.seq, first.age_s) == (1, 4.0)
-    backlog.sent(7)
+    backlog.mark_sent(7)
     second = backlog.peek(104.0)
     assert second is not None
     assert (second.seq, second.age_s) == (2, 1.5)
@@ -45,8 +45,8 @@ def test_backlog_limits_unacknowledged_events_to_its_window() -> None:
     for seq in range(4):
         backlog.add(0.0, event(seq))
     assert send_all(backlog, 0.0) == [0, 1]
-    backlog.acked(1)
-    backlog.acked(999)
+    backlog.mark_acked(1)
+    backlog.mark_acked(999)
     assert send_all(backlog, 0.0, first_number=3) == [2]
     assert len(backlog) == 3
 
@@ -56,30 +56,30 @@ def test_unacknowledged_events_are_resent_in_order_with_full_age() -> None:
     for seq in range(4):
         backlog.add(10.0, event(seq))
     assert send_all(backlog, 10.0) == [0, 1, 2]
-    backlog.acked(2)
+    backlog.mark_acked(2)
     backlog.requeue()
-    again = backlog.peek(15.0)
-    assert again is not None
-    assert again.age_s == 5.0
+    resent = backlog.peek(15.0)
+    assert resent is not None
+    assert resent.age_s == 5.0
     assert send_all(backlog, 15.0) == [0, 2, 3]
 
 
 @given(st.lists(st.sampled_from(["add", "send", "ack", "lose"]), max_size=200), st.integers(1, 8), st.integers(1, 4))
 def test_every_event_is_acknowledged_queued_or_counted_as_dropped(steps: list[str], limit: int, window: int) -> None:
-    backlog, added, confirmed, number, flying = Backlog(limit, window), 0, 0, 0, list[int]()
+    backlog, added, confirmed, number, in_flight = Backlog(limit, window), 0, 0, 0, list[int]()
     for step in steps:
         if step == "add":
             backlog.add(float(added), event(added))
             added += 1
         elif step == "send" and backlog.peek(float(added)) is not None:
             number += 1
-            backlog.sent(number)
-            flying.append(number)
-        elif step == "ack" and flying:
-            backlog.acked(flying.pop(0))
+            backlog.mark_sent(number)
+            in_flight.append(number)
+        elif step == "ack" and in_flight:
+            backlog.mark_acked(in_flight.pop(0))
             confirmed += 1
         elif step == "lose":
             backlog.requeue()
-            flying.clear()
+            in_flight.clear()
         assert confirmed + len(backlog) + backlog.dropped == added
         assert len(backlog) <= limit + window

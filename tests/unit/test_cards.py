@@ -29,15 +29,15 @@ def member(name: str, number: int, **tunnel: Any) -> Member:
 TOKYO, ANNA = member("tokyo", 2), member("anna", 3)
 
 
-def settled(other: Member, inherited: bool) -> tuple[tuple[Member, ...], list[str]]:
+def settle_roster(other: Member, inherited: bool) -> tuple[tuple[Member, ...], list[str]]:
     """Add `other` to a roster that has tokyo, and return the members and the nodes that caused a warning."""
     rosters = Rosters("home", (), lambda _node: KEY)
-    rosters.follow((other, TOKYO) if inherited else (TOKYO,))
+    rosters.adopt((other, TOKYO) if inherited else (TOKYO,))
     if not inherited:
         rosters.on_card(other.name, seal_card(Card(v=1, fleet="home", member=other), KEY))
-    complaints = [node for node, _why in rosters.settle()]
-    assert list(rosters.settle()) == []
-    return rosters.members, complaints
+    warned = [node for node, _why in rosters.process_cards()]
+    assert list(rosters.process_cards()) == []
+    return rosters.members, warned
 
 
 pytestmark = pytest.mark.parametrize("inherited", [False, True], ids=["card", "orders"])
@@ -56,7 +56,7 @@ pytestmark = pytest.mark.parametrize("inherited", [False, True], ids=["card", "o
     ],
 )
 def test_member_with_malformed_or_duplicate_address_or_key_is_refused(anna: Member, inherited: bool) -> None:
-    assert settled(anna, inherited) == ((TOKYO,), ["anna"])
+    assert settle_roster(anna, inherited) == ((TOKYO,), ["anna"])
 
 
 @pytest.mark.parametrize(
@@ -68,15 +68,15 @@ def test_member_with_malformed_or_duplicate_address_or_key_is_refused(anna: Memb
     ],
 )
 def test_malformed_endpoint_is_left_out_of_the_roster(endpoint: str, inherited: bool) -> None:
-    assert settled(member("anna", 3, endpoint=endpoint, relay=True), inherited) == ((ANNA, TOKYO), ["anna"])
+    assert settle_roster(member("anna", 3, endpoint=endpoint, relay=True), inherited) == ((ANNA, TOKYO), ["anna"])
 
 
 def test_malformed_lan_address_is_left_out_of_the_roster(inherited: bool) -> None:
-    members, _ = settled(member("anna", 3, lan=("eth0", "192.168.1.5")), inherited)
+    members, _ = settle_roster(member("anna", 3, lan=("eth0", "192.168.1.5")), inherited)
     assert members[0].tunnels["backup"].lan == ("192.168.1.5",)
 
 
 @pytest.mark.parametrize("endpoint", ["192.0.2.10:1", "[2001:db8::1]:65535", "Zürich.example.:51820", "pi_1:51820"])
 def test_valid_member_enters_the_roster_unchanged(endpoint: str, inherited: bool) -> None:
     anna = member("anna", 3, endpoint=endpoint, relay=True, port=51820, lan=("192.168.1.5",))
-    assert settled(anna, inherited) == ((anna, TOKYO), [])
+    assert settle_roster(anna, inherited) == ((anna, TOKYO), [])

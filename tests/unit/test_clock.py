@@ -11,62 +11,62 @@ from pathlib import Path
 import pytest
 
 import wording
-from door import door
+from door import make_access
 from share import share
 from vagus_controller.accounts.access import Identity
-from vagus_controller.accounts.sessions import Notes, Session, Sessions
-from vagus_controller.clock.timekeeper import Timekeeper, words
-from vagus_controller.core.clock import SET_SINCE, Clock
+from vagus_controller.accounts.sessions import BrowserSession, SessionState, SessionStore
+from vagus_controller.clock.timekeeper import Timekeeper, describe_change
+from vagus_controller.core.clock import MIN_VALID_TIME, Clock
 from vagus_controller.core.failover.windows import Windows
-from vagus_controller.history.store import Store
+from vagus_controller.history.store import HistoryStore
 from vagus_controller.models.records import Severity
-from vagus_controller.models.views import Wanted
+from vagus_controller.models.views import HistoryQuery
 from vagus_lab.polling import until
 
 HOUR, DAY = 3600.0, 86_400.0
 YEAR = 365.25 * DAY
-TRUE = 1_797_000_000.0  # December 2026
+TRUE_TIME = 1_797_000_000.0  # December 2026
 
 
-class Machine:
+class FakeClocks:
     """A machine's clocks. `ahead` is the wall clock's error in seconds. The boot clock restarts at each boot."""
 
     def __init__(self) -> None:
-        self.true = TRUE
+        self.true_time = TRUE_TIME
         self.ahead = 0.0
-        self.boot, self.booted = 0, TRUE - 100
+        self.boot, self.booted = 0, TRUE_TIME - 100
 
     def __call__(self) -> tuple[float, float]:
-        return self.true + self.ahead, self.true - self.booted
+        return self.true_time + self.ahead, self.true_time - self.booted
 
     def reboot(self, ahead: float = 0.0, off_s: float = 30.0) -> None:
-        self.true += off_s
-        self.ahead, self.boot, self.booted = ahead, self.boot + 1, self.true - 20
+        self.true_time += off_s
+        self.ahead, self.boot, self.booted = ahead, self.boot + 1, self.true_time - 20
 
 
-class Life:
+class TimekeeperHarness:
     """One run of a controller, reduced to its store and its `Timekeeper`, which is polled every second."""
 
-    def __init__(self, machine: Machine, file: Path) -> None:
-        self.machine = machine
-        self.store = Store(f"sqlite:///{file}", 90.0, 10_000)
-        self.clock = Timekeeper(self.store, machine, f"boot {machine.boot}")
-        self.store.clock = self.clock.aged
+    def __init__(self, clocks: FakeClocks, file: Path) -> None:
+        self.clocks = clocks
+        self.store = HistoryStore(f"sqlite:///{file}", 90.0, 10_000)
+        self.clock = Timekeeper(self.store, clocks, f"boot {clocks.boot}")
+        self.store.clock = self.clock.expiry_time
         self.store.start()
         self.clock.start()
-        self.told: list[str] = []
+        self.messages: list[str] = []
 
-    def run(self, lasts_s: float, step_s: float = 1.0) -> None:
-        until = self.machine.true + lasts_s
-        while self.machine.true < until:
-            self.machine.true += step_s
-            found = self.clock.look()
-            if found is None:
+    def run(self, duration_s: float, step_s: float = 1.0) -> None:
+        end = self.clocks.true_time + duration_s
+        while self.clocks.true_time < end:
+            self.clocks.true_time += step_s
+            result = self.clock.check()
+            if result is None:
                 continue
-            change, move = found
-            self.told.append(words(change, self.clock(), move))
+            change, move = result
+            self.messages.append(describe_change(change, self.clock(), move))
             if move is not None:
-                self.store.move(move.rows, change.by_s, ())
+                self.store.shift_times(move.rows, change.by_s, ())
 
     def write(self, text: str) -> None:
         self.store.record_event(
@@ -83,164 +83,166 @@ def file(tmp_path: Path) -> Iterator[Path]:
     return tmp_path / "vagus.db"
 
 
-def kept(file: Path) -> dict[str, float]:
+def stored_times(file: Path) -> dict[str, float]:
     """Reopen the store and map each event's text to its stored time, newest first."""
-    store = Store(f"sqlite:///{file}", 36500.0, 10_000)
+    store = HistoryStore(f"sqlite:///{file}", 36500.0, 10_000)
     store.start()
-    found = store.events(Wanted(1000))
+    events = store.events(HistoryQuery(1000))
     store.stop()
-    return {each.text: each.at for each in found}
+    return {event.text: event.at for event in events}
 
 
 @pytest.mark.parametrize("ahead", [43 * YEAR, -56 * YEAR, 80 * YEAR, 3 * YEAR, 200 * DAY, 5 * HOUR, -2 * HOUR])
 def test_boot_with_wrong_clock_deletes_nothing_and_times_get_corrected(file: Path, ahead: float) -> None:
-    machine = Machine()
-    life = Life(machine, file)
-    life.write("before")
-    life.run(20)
-    life.stop()
-    machine.reboot(ahead)
-    life = Life(machine, file)
-    began = machine.true
-    life.write("meanwhile")
-    life.run(600)
-    life.store._prune_at = 0.0
-    life.write("later")
-    life.run(1)
-    machine.ahead = 0.0
-    life.run(10)
-    life.write("after")
-    assert abs(life.clock() - machine.true) < 1
-    life.stop()
-    found = kept(file)
-    assert list(found) == ["after", "later", "meanwhile", "before"]
-    assert found["before"] == TRUE
-    assert abs(found["meanwhile"] - began) < 2
-    assert abs(found["later"] - began - 600) < 2
-    assert life.told[-1].startswith("this machine's clock ")
-    assert f"{wording.TIMES_CORRECTED} 10 min were corrected" in life.told[-1]
+    clocks = FakeClocks()
+    harness = TimekeeperHarness(clocks, file)
+    harness.write("before")
+    harness.run(20)
+    harness.stop()
+    clocks.reboot(ahead)
+    harness = TimekeeperHarness(clocks, file)
+    started_at = clocks.true_time
+    harness.write("meanwhile")
+    harness.run(600)
+    harness.store._prune_at = 0.0
+    harness.write("later")
+    harness.run(1)
+    clocks.ahead = 0.0
+    harness.run(10)
+    harness.write("after")
+    assert abs(harness.clock() - clocks.true_time) < 1
+    harness.stop()
+    times = stored_times(file)
+    assert list(times) == ["after", "later", "meanwhile", "before"]
+    assert times["before"] == TRUE_TIME
+    assert abs(times["meanwhile"] - started_at) < 2
+    assert abs(times["later"] - started_at - 600) < 2
+    assert harness.messages[-1].startswith("this machine's clock ")
+    assert f"{wording.TIMES_CORRECTED} 10 min were corrected" in harness.messages[-1]
 
 
 def test_implausible_clock_jump_is_reported_and_ignored(file: Path) -> None:
-    machine = Machine()
-    life = Life(machine, file)
-    life.run(20)
-    machine.ahead = 43 * YEAR
-    life.run(60)
-    assert abs(life.clock() - machine.true) < 2
-    machine.ahead = 0.0
-    life.run(60)
-    life.stop()
-    wrong, right = life.told
+    clocks = FakeClocks()
+    harness = TimekeeperHarness(clocks, file)
+    harness.run(20)
+    clocks.ahead = 43 * YEAR
+    harness.run(60)
+    assert abs(harness.clock() - clocks.true_time) < 2
+    clocks.ahead = 0.0
+    harness.run(60)
+    harness.stop()
+    wrong, right = harness.messages
     assert "it shows 2069-12-11" in wrong
     assert "43 years ahead" in wrong
     assert right.startswith("this machine's clock is now correct: it was 43 years ahead")
 
 
 def test_old_events_are_pruned_when_the_clock_is_correct(file: Path) -> None:
-    machine = Machine()
-    life = Life(machine, file)
-    life.write("old")
-    life.run(91 * DAY, HOUR)
-    life.write("new")
-    life.stop()
-    life = Life(machine, file)
-    life.write("newest")
-    life.stop()
-    assert list(kept(file)) == ["newest", "new"]
+    clocks = FakeClocks()
+    harness = TimekeeperHarness(clocks, file)
+    harness.write("old")
+    harness.run(91 * DAY, HOUR)
+    harness.write("new")
+    harness.stop()
+    harness = TimekeeperHarness(clocks, file)
+    harness.write("newest")
+    harness.stop()
+    assert list(stored_times(file)) == ["newest", "new"]
 
 
 def test_long_power_off_does_not_expire_history_immediately(file: Path) -> None:
     """Being off for 100 days looks like a clock that is 100 days ahead, until the controller has run that long."""
-    machine = Machine()
-    life = Life(machine, file)
-    life.write("old")
-    life.run(20)
-    life.stop()
-    machine.reboot(off_s=100 * DAY)
-    life = Life(machine, file)
-    life.write("new")
-    assert abs(life.clock() - machine.true) < 1
-    assert life.clock.aged() < TRUE + DAY
-    life.stop()
-    assert list(kept(file)) == ["new", "old"]
-    life.run(101 * DAY, HOUR)
-    assert life.clock.aged() == pytest.approx(life.clock(), abs=2)
+    clocks = FakeClocks()
+    harness = TimekeeperHarness(clocks, file)
+    harness.write("old")
+    harness.run(20)
+    harness.stop()
+    clocks.reboot(off_s=100 * DAY)
+    harness = TimekeeperHarness(clocks, file)
+    harness.write("new")
+    assert abs(harness.clock() - clocks.true_time) < 1
+    assert harness.clock.expiry_time() < TRUE_TIME + DAY
+    harness.stop()
+    assert list(stored_times(file)) == ["new", "old"]
+    harness.run(101 * DAY, HOUR)
+    assert harness.clock.expiry_time() == pytest.approx(harness.clock(), abs=2)
 
 
 def test_event_times_are_corrected_across_a_controller_restart(file: Path) -> None:
-    machine = Machine()
-    machine.ahead = 5 * HOUR
-    life = Life(machine, file)
-    life.run(5)
-    life.write("first")
-    began = machine.true
-    life.stop()
-    machine.true += 3
-    life = Life(machine, file)
-    life.run(100)
-    life.write("second")
-    machine.ahead = 0.0
-    life.run(5)
-    life.stop()
-    found = kept(file)
-    assert abs(found["first"] - began) < 2
-    assert abs(found["second"] - began - 103) < 2
+    clocks = FakeClocks()
+    clocks.ahead = 5 * HOUR
+    harness = TimekeeperHarness(clocks, file)
+    harness.run(5)
+    harness.write("first")
+    started_at = clocks.true_time
+    harness.stop()
+    clocks.true_time += 3
+    harness = TimekeeperHarness(clocks, file)
+    harness.run(100)
+    harness.write("second")
+    clocks.ahead = 0.0
+    harness.run(5)
+    harness.stop()
+    times = stored_times(file)
+    assert abs(times["first"] - started_at) < 2
+    assert abs(times["second"] - started_at - 103) < 2
 
 
 def test_events_from_a_first_boot_in_1970_get_corrected(file: Path) -> None:
-    machine = Machine()
-    machine.ahead = 20 - TRUE
-    life = Life(machine, file)
-    life.run(5)
-    life.write("first")
-    assert not Windows.knows(life.clock())
-    machine.ahead = 0.0
-    life.run(5)
-    assert life.clock.aged() == pytest.approx(machine.true, abs=1)
-    life.stop()
-    assert abs(kept(file)["first"] - TRUE) < 10
+    clocks = FakeClocks()
+    clocks.ahead = 20 - TRUE_TIME
+    harness = TimekeeperHarness(clocks, file)
+    harness.run(5)
+    harness.write("first")
+    assert not Windows.is_clock_set(harness.clock())
+    clocks.ahead = 0.0
+    harness.run(5)
+    assert harness.clock.expiry_time() == pytest.approx(clocks.true_time, abs=1)
+    harness.stop()
+    assert abs(stored_times(file)["first"] - TRUE_TIME) < 10
 
 
 def test_events_from_a_long_stable_clock_keep_their_time_after_jump(file: Path) -> None:
     """Such a jump comes from a virtual machine that was suspended, or from an operator who sets the clock."""
-    machine = Machine()
-    life = Life(machine, file)
-    life.run(5)
-    life.write("first")
-    life.run(2 * DAY, 600.0)
-    machine.booted += HOUR
-    machine.true += HOUR
-    life.run(5)
-    life.stop()
-    assert abs(kept(file)["first"] - TRUE) < 10
-    assert life.told == [f"{wording.CLOCK_SET} forward by 1 h"]
+    clocks = FakeClocks()
+    harness = TimekeeperHarness(clocks, file)
+    harness.run(5)
+    harness.write("first")
+    harness.run(2 * DAY, 600.0)
+    clocks.booted += HOUR
+    clocks.true_time += HOUR
+    harness.run(5)
+    harness.stop()
+    assert abs(stored_times(file)["first"] - TRUE_TIME) < 10
+    assert harness.messages == [f"{wording.CLOCK_SET} forward by 1 h"]
 
 
 def test_session_keeps_its_age_when_the_clock_is_set() -> None:
-    sessions = Sessions(HOUR, DAY, Notes())
-    sessions.begin("a", Session(user="a", origin="password", under="", role="viewer", made_at=TRUE, used_at=TRUE))
-    sessions.move(43 * YEAR)
-    assert sessions.find("a", TRUE + 43 * YEAR + HOUR / 2) is not None
-    sessions.move(-43 * YEAR)
-    assert sessions.find("a", TRUE + HOUR * 2) is None
+    sessions = SessionStore(HOUR, DAY, SessionState())
+    sessions.add(
+        "a", BrowserSession(user="a", origin="password", under="", role="viewer", made_at=TRUE_TIME, used_at=TRUE_TIME)
+    )
+    sessions.shift_times(43 * YEAR)
+    assert sessions.find("a", TRUE_TIME + 43 * YEAR + HOUR / 2) is not None
+    sessions.shift_times(-43 * YEAR)
+    assert sessions.find("a", TRUE_TIME + HOUR * 2) is None
 
 
 def test_token_created_with_wrong_clock_expires_at_the_right_time(tmp_path: Path) -> None:
     async def check() -> None:
-        now = TRUE + 43 * YEAR
-        access, _ = door(tmp_path, "a-token", clock=lambda: now)
-        by = Identity(name="operator", role="operator", origin="password", via="session", who="operator")
+        now = TRUE_TIME + 43 * YEAR
+        access, _ = make_access(tmp_path, "a-token", clock=lambda: now)
+        identity = Identity(name="operator", role="operator", origin="password", via="session", actor="operator")
         async with access.running():
-            made, secret = await access.add_token(by, "backup", "viewer", DAY)
-            now = TRUE + 60
-            access.clock_moved(-43 * YEAR, made.made_at)
-            assert access._moving is not None
-            await access._moving
-            assert [token.expires_at for token, _ in access.tokens(by)] == [TRUE + DAY]
-            assert access.bearer(secret, "x") is not None
-            now = TRUE + 2 * DAY
-            assert access.bearer(secret, "x") is None
+            created, secret = await access.add_token(identity, "backup", "viewer", DAY)
+            now = TRUE_TIME + 60
+            access.on_clock_jump(-43 * YEAR, created.made_at)
+            assert access._shift_task is not None
+            await access._shift_task
+            assert [token.expires_at for token, _ in access.tokens(identity)] == [TRUE_TIME + DAY]
+            assert access.authenticate_token(secret, "x") is not None
+            now = TRUE_TIME + 2 * DAY
+            assert access.authenticate_token(secret, "x") is None
 
     asyncio.run(check())
 
@@ -249,88 +251,95 @@ def test_token_created_with_wrong_clock_expires_at_the_right_time(tmp_path: Path
 def test_random_clock_jumps_never_make_retention_time_run_away(seed: int) -> None:
     """After any jumps, the time must be right once the machine's clock is, and old rows must not expire early."""
     rng = random.Random(seed)
-    machine = Machine()
-    clock = Clock(*machine(), "0")
-    known = clock.known(0.0, ())
+    clocks = FakeClocks()
+    clock = Clock(*clocks(), "0")
+    saved = clock.snapshot(0.0, ())
     for _ in range(200):
         event = rng.random()
         if event < 0.2:
-            machine.ahead = rng.choice([0.0, 43 * YEAR, -56 * YEAR, rng.uniform(-HOUR, 9 * YEAR), rng.uniform(-90, 90)])
+            clocks.ahead = rng.choice([0.0, 43 * YEAR, -56 * YEAR, rng.uniform(-HOUR, 9 * YEAR), rng.uniform(-90, 90)])
         elif event < 0.3:
-            known = clock.known(0.0, ())
+            saved = clock.snapshot(0.0, ())
             if rng.random() < 0.5:
-                machine.reboot(rng.choice([0.0, 43 * YEAR, -56 * YEAR, 9 * YEAR]), rng.uniform(1, 100))
-            clock = Clock(*machine(), str(machine.boot), known)
-        machine.true += rng.uniform(0.1, 300)
-        clock.read(*machine())
-        lived = machine.true - TRUE
-        assert clock.aged <= TRUE + 2 * lived + 120
-        assert clock.aged >= SET_SINCE
-    machine.ahead = 43 * YEAR
-    clock.read(*machine())
-    machine.ahead = 0.0
-    clock.read(*machine())
-    assert abs(machine()[1] + clock.offset - machine.true) < 1
+                clocks.reboot(rng.choice([0.0, 43 * YEAR, -56 * YEAR, 9 * YEAR]), rng.uniform(1, 100))
+            clock = Clock(*clocks(), str(clocks.boot), saved)
+        clocks.true_time += rng.uniform(0.1, 300)
+        clock.read(*clocks())
+        elapsed_s = clocks.true_time - TRUE_TIME
+        assert clock.aged <= TRUE_TIME + 2 * elapsed_s + 120
+        assert clock.aged >= MIN_VALID_TIME
+    clocks.ahead = 43 * YEAR
+    clock.read(*clocks())
+    clocks.ahead = 0.0
+    clock.read(*clocks())
+    assert abs(clocks()[1] + clock.offset - clocks.true_time) < 1
 
 
 def test_future_event_times_written_by_an_older_release_are_repaired(file: Path) -> None:
-    machine = Machine()
-    store = Store(f"sqlite:///{file}", 36500.0, 10_000)
+    clocks = FakeClocks()
+    store = HistoryStore(f"sqlite:///{file}", 36500.0, 10_000)
     store.start()
     written = [("right", 0.0), ("wrong", 43 * YEAR), ("wrong too", 43 * YEAR + 60), ("right again", 300.0)]
     for text, after in written:
-        store.record_event(at=TRUE - DAY + after, source="x", kind="x", subject="x", text=text, severity=Severity.INFO)
+        store.record_event(
+            at=TRUE_TIME - DAY + after, source="x", kind="x", subject="x", text=text, severity=Severity.INFO
+        )
     store.stop()
-    life = Life(machine, file)
-    assert abs(life.clock() - machine.true) < 1
-    life.stop()
-    began = TRUE - DAY
-    assert kept(file) == {"right": began, "wrong": began, "wrong too": began + 60, "right again": began + 300}
+    harness = TimekeeperHarness(clocks, file)
+    assert abs(harness.clock() - clocks.true_time) < 1
+    harness.stop()
+    started_at = TRUE_TIME - DAY
+    assert stored_times(file) == {
+        "right": started_at,
+        "wrong": started_at,
+        "wrong too": started_at + 60,
+        "right again": started_at + 300,
+    }
 
 
 def test_existing_database_keeps_its_times_when_the_clock_is_behind(file: Path) -> None:
     """This is the first start of this release on a Raspberry Pi, which boots at systemd's build date."""
-    machine = Machine()
-    store = Store(f"sqlite:///{file}", 36500.0, 10_000)
+    clocks = FakeClocks()
+    store = HistoryStore(f"sqlite:///{file}", 36500.0, 10_000)
     store.start()
-    store.record_event(at=TRUE - DAY, source="x", kind="x", subject="x", text="old", severity=Severity.INFO)
+    store.record_event(at=TRUE_TIME - DAY, source="x", kind="x", subject="x", text="old", severity=Severity.INFO)
     store.stop()
-    machine.ahead = SET_SINCE + 200 * DAY - TRUE
-    life = Life(machine, file)
-    life.write("new")
-    life.run(60)
-    machine.ahead = 0.0
-    life.run(5)
-    life.stop()
-    found = kept(file)
-    assert found["old"] == TRUE - DAY
-    assert abs(found["new"] - TRUE) < 2
+    clocks.ahead = MIN_VALID_TIME + 200 * DAY - TRUE_TIME
+    harness = TimekeeperHarness(clocks, file)
+    harness.write("new")
+    harness.run(60)
+    clocks.ahead = 0.0
+    harness.run(5)
+    harness.stop()
+    times = stored_times(file)
+    assert times["old"] == TRUE_TIME - DAY
+    assert abs(times["new"] - TRUE_TIME) < 2
 
 
 def test_database_that_opens_late_is_not_pruned_by_a_wrong_clock(file: Path) -> None:
     """After a power cut, the database server may start later than a controller whose clock shows 2069."""
-    machine = Machine()
-    life = Life(machine, file)
-    life.write("old")
-    life.run(5)
-    life.stop()
-    machine.reboot(43 * YEAR)
+    clocks = FakeClocks()
+    harness = TimekeeperHarness(clocks, file)
+    harness.write("old")
+    harness.run(5)
+    harness.stop()
+    clocks.reboot(43 * YEAR)
     away = file.with_name("away")
     file.rename(away)
     file.mkdir()
-    life = Life(machine, file)
-    life.write("new")
-    life.run(5)
+    harness = TimekeeperHarness(clocks, file)
+    harness.write("new")
+    harness.run(5)
     file.rmdir()
     away.rename(file)
-    until(lambda: life.store.is_open and not life.store._events.waiting, "it opens")
-    until(lambda: life.store._prune_at > 0, "the first pruning")
-    life.run(5)
-    assert life.clock.aged() < machine.true + HOUR
-    life.stop()
-    assert set(kept(file)) == {"old", "new"}
+    until(lambda: harness.store.is_open and not harness.store._events.waiting, "it opens")
+    until(lambda: harness.store._prune_at > 0, "the first pruning")
+    harness.run(5)
+    assert harness.clock.expiry_time() < clocks.true_time + HOUR
+    harness.stop()
+    assert set(stored_times(file)) == {"old", "new"}
 
 
 def test_timekeeper_uses_the_system_clock_by_default(file: Path) -> None:
-    store = Store(f"sqlite:///{file}", 90.0, 1000)
+    store = HistoryStore(f"sqlite:///{file}", 90.0, 1000)
     assert abs(Timekeeper(store)() - time.time()) < 1

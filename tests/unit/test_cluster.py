@@ -10,24 +10,27 @@ from msgspec.structs import replace
 
 from vagus_agent import config
 from vagus_agent.cluster import findings, plan, pods
-from vagus_agent.cluster.pods import Device, Owner, PodNetwork
-from vagus_agent.cluster.proof import EVERY_S, Proof
+from vagus_agent.cluster.pods import FlannelDevice, FlannelNetwork, SubnetOwner
+from vagus_agent.cluster.proof import PING_INTERVAL_S, PingState
 from vagus_protocol import messages
 
 A, B, C = (ip_address(f"100.64.0.{number}") for number in (1, 2, 3))
-OWN, OF_B, OF_C = (ip_network(f"10.42.{number}.0/24") for number in (1, 2, 3))
-ROUTED = PodNetwork(ip_network("10.42.0.0/16"), OWN)
-VXLAN = but(ROUTED, device=Device("flannel.1", "vxlan", {B: OF_B, C: OF_C}, A, "tailscale0"))
+OWN_SUBNET, SUBNET_B, SUBNET_C = (ip_network(f"10.42.{number}.0/24") for number in (1, 2, 3))
+ROUTED = FlannelNetwork(ip_network("10.42.0.0/16"), OWN_SUBNET)
+VXLAN = but(ROUTED, device=FlannelDevice("flannel.1", "vxlan", {B: SUBNET_B, C: SUBNET_C}, A, "tailscale0"))
 CONFIG = config.Config(
     fleet="home",
     node="a",
     addresses=(A,),
-    paths=(config.Path(name="overlay", interface="tailscale0"), config.Path(name="backup", interface="wg0")),
+    paths=(
+        config.PathConfig(name="overlay", interface="tailscale0"),
+        config.PathConfig(name="backup", interface="wg0"),
+    ),
     peers=(config.Peer(name="b", addresses=(B,)), config.Peer(name="c", addresses=(C,))),
-    mqtt=config.Mqtt(brokers=()),
+    mqtt=config.MqttConfig(brokers=()),
     keys_file="",
-    tailscale=config.Tailscale(),
-    cluster=plan.EVERYTHING,
+    tailscale=config.TailscaleConfig(),
+    cluster=plan.ALL_ENABLED,
 )
 CHAINS = (plan.INPUT, plan.FORWARD)
 
@@ -44,58 +47,64 @@ CHAINS = (plan.INPUT, plan.FORWARD)
         ("\0\0\0", []),
     ],
 )
-def test_flannel_subnet_file_is_parsed_and_invalid_content_ignored(text: str, expected: list[PodNetwork]) -> None:
+def test_flannel_subnet_file_is_parsed_and_invalid_content_ignored(text: str, expected: list[FlannelNetwork]) -> None:
     assert list(pods.parse(text)) == expected
 
 
-def learned(known: pods.Owners, network: PodNetwork, **advertised: list) -> dict:
-    return {subnet: owner.peer for subnet, owner in pods.learn(known, [network], CONFIG.peers, advertised).items()}
+def learn_owners(owners: pods.SubnetOwners, network: FlannelNetwork, **advertised: list) -> dict:
+    return {
+        subnet: owner.peer for subnet, owner in pods.update_owners(owners, [network], CONFIG.peers, advertised).items()
+    }
 
 
 def test_only_peers_pod_subnets_are_learned_from_tailscale_routes() -> None:
     others = [ip_network(text) for text in ("192.168.1.0/24", "10.42.0.0/16", "10.42.3.0/25", "fd42::/64")]
-    assert learned({}, ROUTED, b=[OF_B, *others], c=[OWN], stranger=[OF_C]) == {OF_B: "b"}
+    assert learn_owners({}, ROUTED, b=[SUBNET_B, *others], c=[OWN_SUBNET], stranger=[SUBNET_C]) == {SUBNET_B: "b"}
 
 
 def test_pod_subnet_owner_is_remembered_until_contradicted() -> None:
-    known = {OF_B: Owner("b", "tailscale")}
-    assert learned(known, ROUTED) == {OF_B: "b"}
-    assert learned(known, ROUTED, c=[OF_B]) == {OF_B: "c"}
-    assert learned(known, ROUTED, b=[OF_C]) == {OF_C: "b"}
-    assert pods.learn(known, [], CONFIG.peers, {}) == known
-    assert pods.learn(known, [], CONFIG.peers[1:], {}) == {}
+    owners = {SUBNET_B: SubnetOwner("b", "tailscale")}
+    assert learn_owners(owners, ROUTED) == {SUBNET_B: "b"}
+    assert learn_owners(owners, ROUTED, c=[SUBNET_B]) == {SUBNET_B: "c"}
+    assert learn_owners(owners, ROUTED, b=[SUBNET_C]) == {SUBNET_C: "b"}
+    assert pods.update_owners(owners, [], CONFIG.peers, {}) == owners
+    assert pods.update_owners(owners, [], CONFIG.peers[1:], {}) == {}
 
 
 def test_empty_flannel_device_keeps_subnets_but_missing_entry_removes_one() -> None:
-    known = pods.learn({}, [VXLAN], CONFIG.peers, {})
-    assert learned(known, but(VXLAN, device=but(VXLAN.device, remotes={}))) == {OF_B: "b", OF_C: "c"}
-    assert learned(known, but(VXLAN, device=but(VXLAN.device, remotes={B: OF_B}))) == {OF_B: "b"}
+    owners = pods.update_owners({}, [VXLAN], CONFIG.peers, {})
+    assert learn_owners(owners, but(VXLAN, device=but(VXLAN.device, remotes={}))) == {SUBNET_B: "b", SUBNET_C: "c"}
+    assert learn_owners(owners, but(VXLAN, device=but(VXLAN.device, remotes={B: SUBNET_B}))) == {SUBNET_B: "b"}
     # While flannel's device is missing, its subnets must not count as routed by Tailscale.
-    assert pods.routed_by_tailscale([ROUTED], pods.learn(known, [ROUTED], CONFIG.peers, {})) == {}
+    assert pods.routed_by_tailscale([ROUTED], pods.update_owners(owners, [ROUTED], CONFIG.peers, {})) == {}
 
 
 def test_pod_subnets_of_non_peers_are_listed_separately() -> None:
-    assert pods.other_subnets(VXLAN, pods.learn({}, [VXLAN], CONFIG.peers[:1], {})) == [OF_C]
+    assert pods.other_subnets(VXLAN, pods.update_owners({}, [VXLAN], CONFIG.peers[:1], {})) == [SUBNET_C]
     assert pods.other_subnets(ROUTED, {}) == []
 
 
 def test_routed_pod_subnets_become_peer_prefixes_without_duplicates() -> None:
-    by_hand = replace(CONFIG, peers=(replace(CONFIG.peers[0], prefixes=(OF_B,)), CONFIG.peers[1]))
-    for start in (CONFIG, by_hand):
-        assert [peer.prefixes for peer in pods.join(start, {OF_B: "b", OF_C: "c"}).peers] == [(OF_B,), (OF_C,)]
+    manual = replace(CONFIG, peers=(replace(CONFIG.peers[0], prefixes=(SUBNET_B,)), CONFIG.peers[1]))
+    for start in (CONFIG, manual):
+        assert [peer.prefixes for peer in pods.add_pod_prefixes(start, {SUBNET_B: "b", SUBNET_C: "c"}).peers] == [
+            (SUBNET_B,),
+            (SUBNET_C,),
+        ]
 
 
 @pytest.mark.parametrize(
-    "settings", [replace(CONFIG, cluster=config.Cluster()), replace(CONFIG, steering=config.Steering(enabled=False))]
+    "settings",
+    [replace(CONFIG, cluster=config.ClusterConfig()), replace(CONFIG, steering=config.SteeringConfig(enabled=False))],
 )
 def test_no_cluster_changes_are_planned_by_default_or_without_steering(settings: config.Config) -> None:
-    assert plan.wanted(settings, plan.switches(settings), [VXLAN], CHAINS) == plan.Changes()
-    assert pods.join(settings, {OF_B: "b"}) == settings
+    assert plan.wanted_changes(settings, plan.effective_settings(settings), [VXLAN], CHAINS) == plan.HostChanges()
+    assert pods.add_pod_prefixes(settings, {SUBNET_B: "b"}) == settings
 
 
 def test_firewall_exceptions_are_added_only_to_chains_that_drop_traffic() -> None:
     def chains(settings: config.Config, has_pods: bool, dropping: tuple[str, ...]) -> list[tuple[str, str]]:
-        return sorted(plan.admissions(settings, plan.EVERYTHING, has_pods, dropping))
+        return sorted(plan.admissions(settings, plan.ALL_ENABLED, has_pods, dropping))
 
     assert chains(CONFIG, True, CHAINS) == [(plan.FORWARD, "wg0"), (plan.INPUT, "wg0")]
     assert chains(CONFIG, False, CHAINS) == [(plan.INPUT, "wg0")]
@@ -104,62 +113,70 @@ def test_firewall_exceptions_are_added_only_to_chains_that_drop_traffic() -> Non
 
 
 def test_snat_rules_exclude_the_lan_behind_a_peer() -> None:
-    peer = replace(CONFIG.peers[0], prefixes=(ip_network("192.168.30.0/24"), OF_B))
-    rules = plan.snat_rules(replace(CONFIG, peers=(peer,)), plan.EVERYTHING, [ROUTED])
-    assert [rule.network for rule in rules if rule.match == "to"] == [ip_network(B), OF_B]
+    peer = replace(CONFIG.peers[0], prefixes=(ip_network("192.168.30.0/24"), SUBNET_B))
+    rules = plan.snat_rules(replace(CONFIG, peers=(peer,)), plan.ALL_ENABLED, [ROUTED])
+    assert [rule.network for rule in rules if rule.match == "to"] == [ip_network(B), SUBNET_B]
 
 
 def test_each_pod_network_risk_disappears_once_its_fix_is_applied() -> None:
-    owners = {OF_B: Owner("b", "tailscale")}
-    assert [*plan.risks(CONFIG, VXLAN, {}, plan.Changes())] == ["vxlan-bound", "pods-masqueraded", "tailscale-in-pods"]
-    assert [*plan.risks(CONFIG, ROUTED, owners, plan.Changes())] == ["pods-masqueraded", "pods-not-routed"]
+    owners = {SUBNET_B: SubnetOwner("b", "tailscale")}
+    assert [*plan.find_risks(CONFIG, VXLAN, {}, plan.HostChanges())] == [
+        "vxlan-bound",
+        "pods-masqueraded",
+        "tailscale-in-pods",
+    ]
+    assert [*plan.find_risks(CONFIG, ROUTED, owners, plan.HostChanges())] == ["pods-masqueraded", "pods-not-routed"]
     for settings, network in (
         (CONFIG, but(VXLAN, device=but(VXLAN.device, lower="lo"))),
-        (pods.join(CONFIG, {OF_B: "b"}), ROUTED),
+        (pods.add_pod_prefixes(CONFIG, {SUBNET_B: "b"}), ROUTED),
     ):
-        assert [*plan.risks(settings, network, owners, plan.wanted(settings, plan.EVERYTHING, [network], ()))] == []
+        assert [
+            *plan.find_risks(settings, network, owners, plan.wanted_changes(settings, plan.ALL_ENABLED, [network], ()))
+        ] == []
 
 
 def test_flannel_on_non_service_addresses_is_reported_and_left_unchanged() -> None:
     network = but(VXLAN, device=but(VXLAN.device, local=ip_address("192.168.1.5"), lower="eth0"))
-    wanted = plan.wanted(CONFIG, plan.EVERYTHING, [network], ())
+    wanted = plan.wanted_changes(CONFIG, plan.ALL_ENABLED, [network], ())
     assert not wanted.rebound
-    assert [*plan.risks(CONFIG, network, {}, wanted)] == ["pods-not-steered"]
+    assert [*plan.find_risks(CONFIG, network, {}, wanted)] == ["pods-not-steered"]
 
 
 def test_doctor_names_the_disabled_setting_that_fixes_a_pod_risk() -> None:
-    lost = messages.PodLink(peer="b", subnet=str(OF_B), state="no-route")
+    lost = messages.PodLink(peer="b", subnet=str(SUBNET_B), state="no-route")
     network = messages.PodNetwork(
         network="10.42.0.0/16", subnet="", backend="vxlan", risks=("vxlan-bound",), links=(lost,)
     )
-    bound, no_route = findings.problems(replace(CONFIG, cluster=config.Cluster()), network)
+    bound, no_route = findings.find_problems(replace(CONFIG, cluster=config.ClusterConfig()), network)
     assert "rebind_vxlan = true" in bound.remedy
     assert (no_route.code, "restart k3s" in no_route.remedy) == ("pods-no-route", True)
 
 
-def states(proof: Proof, start: int, seconds: int, *, answers: bool = False, routed: bool = True) -> list[str]:
+def proof_states(
+    proof: PingState, start: int, seconds: int, *, answers: bool = False, routed: bool = True
+) -> list[str]:
     """Run the subnet's ping check for `seconds`, and return its distinct states in order of appearance."""
     seen = []
     for now in range(start, start + seconds):
         if proof.is_due("overlay", now):
-            proof.tried("overlay", now, routed=routed)
+            proof.record_attempt("overlay", now, routed=routed)
             if answers:
-                proof.answered(now)
+                proof.record_reply(now)
         seen.append(proof.state)
     return list(dict.fromkeys(seen))
 
 
 def test_pod_subnet_is_down_only_if_it_answered_before() -> None:
-    proof = Proof()
-    assert states(proof, 0, 100) == ["unknown"]
-    assert states(proof, 100, 40, answers=True)[-1] == "up"
-    assert states(proof, 140, 45) == ["up", "down"]
-    assert states(proof, 185, 6, answers=True)[-1] == "up"
-    assert states(proof, 191, 45, routed=False) == ["up", "no-route"]
+    proof = PingState()
+    assert proof_states(proof, 0, 100) == ["unknown"]
+    assert proof_states(proof, 100, 40, answers=True)[-1] == "up"
+    assert proof_states(proof, 140, 45) == ["up", "down"]
+    assert proof_states(proof, 185, 6, answers=True)[-1] == "up"
+    assert proof_states(proof, 191, 45, routed=False) == ["up", "no-route"]
 
 
 def test_proven_pod_subnet_is_pinged_rarely_and_after_each_move() -> None:
-    proof = Proof()
-    states(proof, 0, 1, answers=True)
-    assert not proof.is_due("overlay", EVERY_S - 1)
+    proof = PingState()
+    proof_states(proof, 0, 1, answers=True)
+    assert not proof.is_due("overlay", PING_INTERVAL_S - 1)
     assert proof.is_due("backup", 1)

@@ -28,7 +28,7 @@ KINDS: list[type[Payload]] = [Presence, Report, Event, Desired, Observed, Contro
 REPORT: dict[str, Any] = {"v": 1, "node": "a", "session": "s", "seq": 1, "boot_id": "b", "interval_s": 2.0}
 
 
-def rejected(payload: bytes, kind: type[Payload] = Report) -> str:
+def rejection_reason(payload: bytes, kind: type[Payload] = Report) -> str:
     result = decode(payload, kind)
     assert isinstance(result, Rejected)
     assert result.reason.startswith(kind.__name__)
@@ -47,8 +47,8 @@ def test_every_message_survives_the_round_trip_and_unknown_fields_are_ignored(
 ) -> None:
     message = data.draw(messages(kind))
     assert decode(encode(message), kind) == message
-    strangers = data.draw(st.dictionaries(texts.map(lambda t: "new_" + t), json_values, max_size=3))
-    assert decode(msgspec.json.encode({**as_json(message), **strangers}), kind) == message
+    unknown_fields = data.draw(st.dictionaries(texts.map(lambda t: "new_" + t), json_values, max_size=3))
+    assert decode(msgspec.json.encode({**as_json(message), **unknown_fields}), kind) == message
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -77,7 +77,7 @@ def test_decoding_a_corrupted_message_never_raises(kind: type[Payload], data: st
 def test_oversized_payload_is_rejected_by_its_size() -> None:
     padding = MAX_PAYLOAD - len(report(extra=""))
     assert isinstance(decode(report(extra="x" * padding), Report), Report)
-    assert "65537 bytes, more than the 65536 allowed" in rejected(report(extra="x" * (padding + 1)))
+    assert "65537 bytes, more than the 65536 allowed" in rejection_reason(report(extra="x" * (padding + 1)))
 
 
 @pytest.mark.parametrize(
@@ -106,7 +106,7 @@ def test_oversized_payload_is_rejected_by_its_size() -> None:
     ],
 )
 def test_rejection_names_the_invalid_field(changes: dict[str, Any], field: str) -> None:
-    assert field in rejected(report(**changes))
+    assert field in rejection_reason(report(**changes))
 
 
 @pytest.mark.parametrize(
@@ -114,7 +114,7 @@ def test_rejection_names_the_invalid_field(changes: dict[str, Any], field: str) 
     [b"NaN", b"Infinity", b"-Infinity", b"1e999", b"1" + b"0" * 400, b"1" + b"0" * 5000, b"0x10", b"01", b"'2'"],
 )
 def test_non_finite_or_malformed_numbers_are_rejected(value: bytes) -> None:
-    rejected(report().replace(b"2.0", value))
+    rejection_reason(report().replace(b"2.0", value))
 
 
 @pytest.mark.parametrize(
@@ -126,21 +126,21 @@ def test_non_finite_or_malformed_numbers_are_rejected(value: bytes) -> None:
     ],
 )
 def test_deep_nesting_is_rejected_even_in_unknown_fields(value: bytes) -> None:
-    rejected(report()[:-1] + b',"new":' + value + b"}")
+    rejection_reason(report()[:-1] + b',"new":' + value + b"}")
 
 
 @pytest.mark.parametrize(
     "text", [rb'"\ud800"', rb'"\udc00\ud800"', b'"\xff"', b'"\xed\xa0\x80"', b'"\xc0\xaf"', b'"\x00"']
 )
 def test_invalid_unicode_in_a_message_is_rejected(text: bytes) -> None:
-    rejected(report()[:-1] + b',"broker":' + text + b"}")
+    rejection_reason(report()[:-1] + b',"broker":' + text + b"}")
 
 
 @pytest.mark.parametrize(
     "payload", [b"", b"null", b"[]", b'"x"', b"1", b"{}", b'{"v":1}', b"\x00", b"{", b"\xef\xbb\xbf{}"]
 )
 def test_payload_that_is_not_a_report_is_rejected(payload: bytes) -> None:
-    rejected(payload)
+    rejection_reason(payload)
 
 
 def test_last_will_encodes_only_node_session_state_and_reason() -> None:

@@ -14,11 +14,11 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from strategies import toml_values
-from toml_text import ABSURD, change, numbers, to_toml
+from toml_text import INVALID_NUMBERS, numeric_keys, set_key, to_toml
 from vagus_agent.settings.loader import load as load_agent
 from vagus_agent.settings.loader import load_keys
 from vagus_controller.__main__ import main
-from vagus_controller.config import Config, Failover, Http, Liveness, Load, Store, Window
+from vagus_controller.config import Config, FailoverConfig, HttpConfig, LivenessConfig, LoadConfig, StoreConfig, Window
 from vagus_controller.settings.loader import ConfigError, load, load_fleet_key
 from vagus_protocol.signing import node_key, probe_key
 
@@ -27,7 +27,7 @@ FULL = EXAMPLE.read_text()
 KEY = bytes(range(32))
 
 
-def written(directory: Path, raw: dict[str, Any] | str) -> Path:
+def write_config(directory: Path, raw: dict[str, Any] | str) -> Path:
     file = directory / "controller.toml"
     file.write_text(raw if isinstance(raw, str) else to_toml(raw))
     return file
@@ -36,11 +36,11 @@ def written(directory: Path, raw: dict[str, Any] | str) -> Path:
 def test_example_config_loads_and_shows_the_defaults() -> None:
     config = load(EXAMPLE)
     assert (config.http, config.store, config.liveness, config.load, config.failover) == (
-        Http(),
-        Store(),
-        Liveness(),
-        Load(),
-        Failover(),
+        HttpConfig(),
+        StoreConfig(),
+        LivenessConfig(),
+        LoadConfig(),
+        FailoverConfig(),
     )
 
 
@@ -49,7 +49,7 @@ CHANNEL = {"name": "ops", "url": "json://127.0.0.1/hook"}
 STATUS = {"title": "Harbour"}
 OIDC = {"issuer": "https://id.example.org", "client_id": "vagus", "operators": ["ines@example.org"]}
 JOIN = {"address": "a.example.org", "service_networks": ["10.99.0.0/24"], "backup_networks": ["10.88.0.0/24"]}
-MISTAKES: list[tuple[str, Any, str]] = [
+INVALID_SETTINGS: list[tuple[str, Any, str]] = [
     ("fleet", None, 'fleet: is missing: text "…"'),
     ("fleet", "a/b", 'fleet: "a/b" is not a valid name'),
     ("name", "+", 'name: "+" is not a valid name'),
@@ -217,30 +217,30 @@ MISTAKES: list[tuple[str, Any, str]] = [
 ]
 
 
-@pytest.mark.parametrize(("where", "value", "told"), MISTAKES, ids=lambda v: str(v)[:40])
-def test_config_error_names_key_and_allowed_values(tmp_path: Path, where: str, value: Any, told: str) -> None:
+@pytest.mark.parametrize(("key", "value", "expected"), INVALID_SETTINGS, ids=lambda v: str(v)[:40])
+def test_config_error_names_key_and_allowed_values(tmp_path: Path, key: str, value: Any, expected: str) -> None:
     raw = tomllib.loads(FULL)
-    change(raw, where, value)
-    file = written(tmp_path, raw)
+    set_key(raw, key, value)
+    file = write_config(tmp_path, raw)
     with pytest.raises(ConfigError) as error:
         load(file)
-    assert any(line.startswith(f"{file}: {told}") for line in error.value.mistakes), error.value
+    assert any(line.startswith(f"{file}: {expected}") for line in error.value.errors), error.value
 
 
-@pytest.mark.parametrize("where", sorted(set(numbers(Config))))
-def test_every_numeric_setting_rejects_negative_or_absurd_values(tmp_path: Path, where: str) -> None:
-    for value in ABSURD:
-        raw = tomllib.loads(FULL) | ({"join": dict(JOIN)} if where.startswith("join.") else {})
-        change(raw, where, value)
+@pytest.mark.parametrize("key", sorted(set(numeric_keys(Config))))
+def test_every_numeric_setting_rejects_negative_or_absurd_values(tmp_path: Path, key: str) -> None:
+    for value in INVALID_NUMBERS:
+        raw = tomllib.loads(FULL) | ({"join": dict(JOIN)} if key.startswith("join.") else {})
+        set_key(raw, key, value)
         with pytest.raises(ConfigError) as error:
-            load(written(tmp_path, raw))
-        assert any(f": {where}: " in line for line in error.value.mistakes), (value, error.value)
+            load(write_config(tmp_path, raw))
+        assert any(f": {key}: " in line for line in error.value.errors), (value, error.value)
 
 
 def test_maintenance_windows_are_loaded_from_the_config(tmp_path: Path) -> None:
     raw = tomllib.loads(FULL)
-    change(raw, "failover.windows", [WINDOW, WINDOW | {"scope": "site", "target": "tokyo"}])
-    config = load(written(tmp_path, raw))
+    set_key(raw, "failover.windows", [WINDOW, WINDOW | {"scope": "site", "target": "tokyo"}])
+    config = load(write_config(tmp_path, raw))
     assert config.failover.windows == (
         Window(at="sun 02:00-04:00", reason="works"),
         Window(at="sun 02:00-04:00", reason="works", scope="site", target="tokyo"),
@@ -250,8 +250,8 @@ def test_maintenance_windows_are_loaded_from_the_config(tmp_path: Path) -> None:
 @pytest.mark.parametrize("url", ["sqlite:////tmp/x.db", "postgresql://u@h/db", "postgresql+psycopg://u:p@h:5432/db"])
 def test_store_accepts_sqlite_and_postgresql_urls(tmp_path: Path, url: str) -> None:
     raw = tomllib.loads(FULL)
-    change(raw, "store.url", url)
-    assert load(written(tmp_path, raw)).store.url == url
+    set_key(raw, "store.url", url)
+    assert load(write_config(tmp_path, raw)).store.url == url
 
 
 def test_missing_postgresql_driver_error_shows_the_install_command(
@@ -259,42 +259,42 @@ def test_missing_postgresql_driver_error_shows_the_install_command(
 ) -> None:
     monkeypatch.setitem(sys.modules, "psycopg", None)
     raw = tomllib.loads(FULL)
-    change(raw, "store.url", "postgresql://u@h/db")
+    set_key(raw, "store.url", "postgresql://u@h/db")
     with pytest.raises(
         ConfigError,
         match=r"store.url: the PostgreSQL driver is missing; install it: .* -m pip install 'vagus\[postgresql\]'",
     ):
-        load(written(tmp_path, raw))
+        load(write_config(tmp_path, raw))
 
 
-@given(where=st.sampled_from(sorted({where for where, _, _ in MISTAKES})), value=toml_values)
+@given(key=st.sampled_from(sorted({where for where, _, _ in INVALID_SETTINGS})), value=toml_values)
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
-def test_any_value_in_any_setting_loads_or_raises_config_error(tmp_path: Path, where: str, value: Any) -> None:
+def test_any_value_in_any_setting_loads_or_raises_config_error(tmp_path: Path, key: str, value: Any) -> None:
     raw = tomllib.loads(FULL)
-    change(raw, where, value)
+    set_key(raw, key, value)
     with contextlib.suppress(ConfigError):
-        assert isinstance(load(written(tmp_path, raw)), Config)
+        assert isinstance(load(write_config(tmp_path, raw)), Config)
 
 
 # --- the fleet key -------------------------------------------------------------------------------------------------
 
 
-def fleet(directory: Path, key: str = KEY.hex(), mode: int = 0o600) -> Path:
+def write_config_with_key(directory: Path, key: str = KEY.hex(), mode: int = 0o600) -> Path:
     """Write a valid configuration whose fleet key file contains `key`, and return its path."""
     file = directory / "fleet.key"
     file.write_text(key)
     file.chmod(mode)
     raw = tomllib.loads(FULL)
-    change(raw, "fleet_key_file", str(file))
-    return written(directory, raw)
+    set_key(raw, "fleet_key_file", str(file))
+    return write_config(directory, raw)
 
 
 def test_fleet_key_loads_from_a_hex_file(tmp_path: Path) -> None:
-    assert load_fleet_key(load(fleet(tmp_path, KEY.hex() + "\n"))) == KEY
+    assert load_fleet_key(load(write_config_with_key(tmp_path, KEY.hex() + "\n"))) == KEY
 
 
 @pytest.mark.parametrize(
-    ("key", "mode", "told"),
+    ("key", "mode", "expected"),
     [
         (KEY.hex(), 0o604, "mode 0604 is too open for a secret: chmod 0640 "),
         (
@@ -306,11 +306,11 @@ def test_fleet_key_loads_from_a_hex_file(tmp_path: Path) -> None:
         ("", 0o600, "this one has 0"),
     ],
 )
-def test_invalid_fleet_key_is_reported_without_revealing_it(tmp_path: Path, key: str, mode: int, told: str) -> None:
-    config = load(fleet(tmp_path, key, mode))
+def test_invalid_fleet_key_is_reported_without_revealing_it(tmp_path: Path, key: str, mode: int, expected: str) -> None:
+    config = load(write_config_with_key(tmp_path, key, mode))
     with pytest.raises(ConfigError) as error:
         load_fleet_key(config)
-    assert told in str(error.value)
+    assert expected in str(error.value)
     assert KEY.hex()[:16] not in str(error.value)
 
 
@@ -325,9 +325,9 @@ def test_new_key_creates_a_unique_private_file_and_never_overwrites(
     before = first.read_text()
     assert main(["new-key", str(first)]) == 1
     assert first.read_text() == before
-    told = capsys.readouterr()
-    assert f"{first}: already exists" in told.err
-    assert before.strip() not in told.out + told.err
+    captured = capsys.readouterr()
+    assert f"{first}: already exists" in captured.err
+    assert before.strip() not in captured.out + captured.err
 
 
 def test_new_key_reports_a_missing_directory(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -336,7 +336,7 @@ def test_new_key_reports_a_missing_directory(tmp_path: Path, capsys: pytest.Capt
 
 
 def test_agent_can_load_the_files_that_node_keys_writes(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    fleet(tmp_path)
+    write_config_with_key(tmp_path)
     key_file = str(tmp_path / "fleet.key")
     assert main(["node-keys", "tokyo", "austin", "--key-file", key_file, "--out", str(tmp_path)]) == 0
     file = tmp_path / "tokyo.toml"
@@ -356,13 +356,13 @@ def test_agent_can_load_the_files_that_node_keys_writes(tmp_path: Path, capsys: 
 
 
 def test_node_keys_command_prints_the_keys_as_toml(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["node-keys", "tokyo", "--config", str(fleet(tmp_path))]) == 0
+    assert main(["node-keys", "tokyo", "--config", str(write_config_with_key(tmp_path))]) == 0
     printed = tomllib.loads(capsys.readouterr().out)
     assert printed == {"node": node_key(KEY, "tokyo").hex(), "probe": probe_key(KEY).hex()}
 
 
 def test_node_keys_command_rejects_an_invalid_node_name(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["node-keys", "../tokyo", "--config", str(fleet(tmp_path))]) == 2
+    assert main(["node-keys", "../tokyo", "--config", str(write_config_with_key(tmp_path))]) == 2
     assert "'../tokyo' is not a valid node name" in capsys.readouterr().err
 
 
@@ -371,18 +371,18 @@ def test_check_config_accepts_the_example_and_reports_missing_files(
 ) -> None:
     assert main(["check-config", "--no-files", "--config", str(EXAMPLE)]) == 0
     assert "valid: controller brain of fleet home, 3 nodes, mode auto" in capsys.readouterr().out
-    assert main(["check-config", "--config", str(fleet(tmp_path))]) == 2
+    assert main(["check-config", "--config", str(write_config_with_key(tmp_path))]) == 2
     assert "mqtt.ca_file: /etc/vagus/ca.pem: does not exist" in capsys.readouterr().err
 
 
 def test_check_config_validates_channel_url_file_without_revealing_it(tmp_path: Path) -> None:
     secret = tmp_path / "hook"
     raw = tomllib.loads(FULL) | {"notify": {"channel": [{"name": "ops", "url_file": str(secret)}]}}
-    change(raw, "http.url", "https://vagus.example.org")
+    set_key(raw, "http.url", "https://vagus.example.org")
     raw["fleet_key_file"] = str(tmp_path / "key")
     raw["mqtt"] = {"brokers": [{"host": "127.0.0.1"}]}
     Path(raw["fleet_key_file"]).write_text("0" * 64)
-    for content, mode, words in (
+    for content, mode, expected in (
         (None, 0o600, "does not exist"),
         ("tgram://hunter2-hunter2", 0o600, "tgram://{bot_token}"),
         ("json://127.0.0.1/hunter2-hunter2", 0o644, "chmod 0640"),
@@ -390,12 +390,12 @@ def test_check_config_validates_channel_url_file_without_revealing_it(tmp_path: 
         if content is not None:
             secret.write_text(content)
             secret.chmod(mode)
-        file = written(tmp_path, raw)
+        file = write_config(tmp_path, raw)
         with pytest.raises(ConfigError) as error:
             load(file, files=True)
-        told = "; ".join(error.value.mistakes)
-        assert f'{file}: notify.channel[1] "ops".url_file: ' in told
-        assert words in told
-        assert "hunter2" not in told
+        errors = "; ".join(error.value.errors)
+        assert f'{file}: notify.channel[1] "ops".url_file: ' in errors
+        assert expected in errors
+        assert "hunter2" not in errors
     secret.chmod(0o600)
-    assert load(written(tmp_path, raw), files=True).notify.channel[0].name == "ops"
+    assert load(write_config(tmp_path, raw), files=True).notify.channel[0].name == "ops"

@@ -8,12 +8,18 @@ import random
 from rich.console import Console
 from rich.text import Text
 
-from vagus_controller.ctl.grid import Column, arranged, table
+from vagus_controller.ctl.grid import TableColumn, choose_layout, table
 
-COLUMNS = (Column("pair"), Column("state"), Column("rtt", 1), Column("loss", 2), Column("reason", wraps=True))
+COLUMNS = (
+    TableColumn("pair"),
+    TableColumn("state"),
+    TableColumn("rtt", 1),
+    TableColumn("loss", 2),
+    TableColumn("reason", wraps=True),
+)
 
 
-def drawn(width: int, *rows: tuple[str, ...]) -> list[str]:
+def render(width: int, *rows: tuple[str, ...]) -> list[str]:
     out = io.StringIO()
     console = Console(file=out, width=width, highlight=False, markup=False, emoji=False)
     table(console, COLUMNS, [[Text(cell) for cell in row] for row in rows], Text("nothing"))
@@ -22,9 +28,9 @@ def drawn(width: int, *rows: tuple[str, ...]) -> list[str]:
 
 def test_narrow_table_drops_minor_columns_and_moves_long_text_below() -> None:
     row = ("tokyo-1--austin-2", "down", "120 ms", "100 %", "no probe gets through in either direction")
-    assert drawn(90, row)[0].split() == ["PAIR", "STATE", "RTT", "LOSS", "REASON"]
-    assert drawn(64, row)[0].split() == ["PAIR", "STATE", "RTT", "REASON"]
-    assert drawn(40, row) == [
+    assert render(90, row)[0].split() == ["PAIR", "STATE", "RTT", "LOSS", "REASON"]
+    assert render(64, row)[0].split() == ["PAIR", "STATE", "RTT", "REASON"]
+    assert render(40, row) == [
         "PAIR               STATE  RTT     LOSS",
         "tokyo-1--austin-2  down   120 ms  100 %",
         "    no probe gets through in either",
@@ -34,7 +40,7 @@ def test_narrow_table_drops_minor_columns_and_moves_long_text_below() -> None:
 
 def test_name_too_wide_for_the_table_gets_its_own_line() -> None:
     name = "austin-raspberry-pi-4--tokyo-raspberry-pi-5"
-    assert drawn(46, (name, "down", "120 ms", "9 %", "")) == [
+    assert render(46, (name, "down", "120 ms", "9 %", "")) == [
         "PAIR",
         "  STATE  RTT     LOSS  REASON",
         name,
@@ -43,16 +49,16 @@ def test_name_too_wide_for_the_table_gets_its_own_line() -> None:
 
 
 def test_empty_table_prints_the_placeholder_text() -> None:
-    assert drawn(80) == ["nothing"]
+    assert render(80) == ["nothing"]
 
 
 def test_table_fits_any_width_and_keeps_essential_columns() -> None:
-    draw = random.Random(7)
+    rng = random.Random(7)
     for _ in range(2000):
-        widest = [draw.choice((3, 9, 20, 60, 130)) for _ in COLUMNS]
-        width = draw.randint(20, 200)
-        found = arranged(COLUMNS, widest, width)
-        indent = 2 if found.above else 0
-        assert indent + sum(found.widths) + 2 * (len(found.widths) - 1) <= width
-        assert 1 in found.columns
-        assert {0, 4} <= {*found.columns, *((0,) if found.above else ()), found.beneath}
+        widest = [rng.choice((3, 9, 20, 60, 130)) for _ in COLUMNS]
+        width = rng.randint(20, 200)
+        layout = choose_layout(COLUMNS, widest, width)
+        indent = 2 if layout.above else 0
+        assert indent + sum(layout.widths) + 2 * (len(layout.widths) - 1) <= width
+        assert 1 in layout.columns
+        assert {0, 4} <= {*layout.columns, *((0,) if layout.above else ()), layout.beneath}

@@ -10,10 +10,10 @@ from msgspec.structs import replace
 
 import wording
 from browser import incident_samples
-from vagus_controller.config import Store
+from vagus_controller.config import StoreConfig
 from vagus_controller.daemon import Controller
 from vagus_controller.models.records import Severity
-from vagus_controller.models.views import Wanted
+from vagus_controller.models.views import HistoryQuery
 from vagus_lab.offline.messages import config, report, system
 from vagus_lab.polling import until
 
@@ -21,24 +21,26 @@ from vagus_lab.polling import until
 def test_broken_store_is_reported_as_a_single_warning_event(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     url = f"sqlite:///{tmp_path}/file/vagus.db"
-    controller = Controller(tmp_path / "controller.toml", replace(config(), store=Store(url=url)), b"k" * 32)
+    controller = Controller(tmp_path / "controller.toml", replace(config(), store=StoreConfig(url=url)), b"k" * 32)
     controller._access = SimpleNamespace(notes=[])
     controller._store.start()
     try:
         for _ in range(3):
-            controller._tell_troubles()
-        told = [each for each in controller._store.events(Wanted(100)) if each.kind == "store"]
-        assert [(each.subject, each.severity) for each in told] == [(controller.config.name, Severity.WARNING)]
-        assert f"{tmp_path}/file/vagus.db: history is {wording.MEMORY_ONLY}" in told[0].text
+            controller._report_problems()
+        events = [event for event in controller._store.events(HistoryQuery(100)) if event.kind == "store"]
+        assert [(event.subject, event.severity) for event in events] == [(controller.config.name, Severity.WARNING)]
+        assert f"{tmp_path}/file/vagus.db: history is {wording.MEMORY_ONLY}" in events[0].text
     finally:
         controller._store.stop()
 
 
 def test_open_incidents_appear_in_fleet_view_and_snapshot_head(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     controller = Controller(
-        tmp_path / "controller.toml", replace(config(), store=Store(url=f"sqlite:///{tmp_path}/vagus.db")), b"k" * 32
+        tmp_path / "controller.toml",
+        replace(config(), store=StoreConfig(url=f"sqlite:///{tmp_path}/vagus.db")),
+        b"k" * 32,
     )
-    briefs = (incident_samples.brief(incident_samples.overlay_of_osaka()),)
+    briefs = (incident_samples.brief(incident_samples.osaka_overlay_incident()),)
     monkeypatch.setattr(controller.incident_service.incidents, "briefs", lambda _now: briefs)
     assert controller.fleet().incidents == briefs
     # Every change in the web page's stream starts with this head.
@@ -47,42 +49,44 @@ def test_open_incidents_appear_in_fleet_view_and_snapshot_head(tmp_path: Path, m
 
 def test_clock_jump_corrects_stored_timestamps_and_logs_an_event(tmp_path: Path) -> None:
     controller = Controller(
-        tmp_path / "controller.toml", replace(config(), store=Store(url=f"sqlite:///{tmp_path}/vagus.db")), b"k" * 32
+        tmp_path / "controller.toml",
+        replace(config(), store=StoreConfig(url=f"sqlite:///{tmp_path}/vagus.db")),
+        b"k" * 32,
     )
     moved: list[tuple[float, float]] = []
-    controller._access = SimpleNamespace(clock_moved=lambda by_s, since: moved.append((by_s, since)))
+    controller._access = SimpleNamespace(on_clock_jump=lambda by_s, since: moved.append((by_s, since)))
     controller._store.start()
     try:
         wall, ahead = 1_797_000_000.0, 3 * 3600.0
-        controller.clock._moment = lambda: (wall + ahead, 50.0)
+        controller.clock._read_clocks = lambda: (wall + ahead, 50.0)
         controller.clock.start()
         controller._outbox.event("x", "x", "pi-1", "meanwhile")
-        controller._look_at_clock()
+        controller._check_clock()
         ahead = 0.0
-        controller._look_at_clock()
-        controller._look_at_clock()
+        controller._check_clock()
+        controller._check_clock()
         assert moved == [(-3 * 3600.0, wall + 3 * 3600.0)]
         assert controller.clock() == controller.snapshot().head.at == wall
-        until(lambda: not controller._store._moves, "the rows have moved")
-        told = controller._store.events(Wanted(10))
-        assert [(each.kind, each.at) for each in told] == [("clock", wall), ("x", wall)]
-        assert told[0].text == f"{wording.CLOCK_SET} back by 3 h; {wording.TIMES_CORRECTED} 0 ms were corrected"
+        until(lambda: not controller._store._shifts, "the rows have moved")
+        events = controller._store.events(HistoryQuery(10))
+        assert [(event.kind, event.at) for event in events] == [("clock", wall), ("x", wall)]
+        assert events[0].text == f"{wording.CLOCK_SET} back by 3 h; {wording.TIMES_CORRECTED} 0 ms were corrected"
     finally:
         controller._store.stop()
 
 
 def test_load_baselines_survive_a_controller_restart(tmp_path: Path) -> None:
-    settings = replace(config(), store=Store(url=f"sqlite:///{tmp_path}/vagus.db"))
+    settings = replace(config(), store=StoreConfig(url=f"sqlite:///{tmp_path}/vagus.db"))
     before, after = (Controller(tmp_path / "controller.toml", settings, b"k" * 32) for _ in range(2))
     before._store.start()
-    told = report("pi", system=system(runnable=9, load5=9.0, load15=9.0))
-    assert before._brain.load.on_report("pi", told, 100.0).state == "normal"
-    before._keep_usual(100.0)
+    message = report("pi", system=system(runnable=9, load5=9.0, load15=9.0))
+    assert before._engine.load.on_report("pi", message, 100.0).state == "normal"
+    before._save_baselines(100.0)
     before._store.stop()
     after._store.start()
     try:
         after._restore()
-        assert after._brain.load.saved(100.0) == before._brain.load.saved(100.0)
-        assert b'"pi"' in after._brain.load.saved(100.0)
+        assert after._engine.load.dump_state(100.0) == before._engine.load.dump_state(100.0)
+        assert b'"pi"' in after._engine.load.dump_state(100.0)
     finally:
         after._store.stop()

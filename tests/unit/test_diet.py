@@ -9,14 +9,14 @@ import sys
 IMPORTS = "import vagus_agent.__main__, vagus_agent.daemon, pyroute2, sys"
 
 
-def python(program: str) -> str:
+def run_python(program: str) -> str:
     result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=False)
     assert result.returncode == 0, result.stderr
     return result.stdout.strip()
 
 
 def test_agent_does_not_load_unused_standard_library_modules() -> None:
-    loaded = set(python(f"{IMPORTS}; print(*sys.modules)").split())
+    loaded = set(run_python(f"{IMPORTS}; print(*sys.modules)").split())
     assert {"pyroute2", "paho.mqtt.client", "urllib.request"} <= loaded, "imported in name"
     unwanted = {"http.client", "email", "email.parser", "importlib.metadata", "tempfile", "pickle", "zipfile"}
     assert not loaded & unwanted
@@ -26,17 +26,19 @@ def test_lazily_imported_module_loads_on_first_use() -> None:
     program = (
         f"{IMPORTS}; from urllib.request import Request; print(Request('http://a/b').selector, 'email' in sys.modules)"
     )
-    assert python(program) == "/b True"
+    assert run_python(program) == "/b True"
 
 
 def test_all_threads_share_one_malloc_heap() -> None:
-    program = "from vagus_runtime import memory; print(memory.one_heap())"
-    assert python(program) == "True"
+    program = "from vagus_runtime import memory; print(memory.use_single_heap())"
+    assert run_python(program) == "True"
 
 
 def test_startup_objects_are_hidden_from_the_garbage_collector() -> None:
-    program = f"{IMPORTS}, gc; from vagus_runtime import memory; memory.settle(); print(len(gc.get_objects()) < 1000)"
-    assert python(program) == "True"
+    program = (
+        f"{IMPORTS}, gc; from vagus_runtime import memory; memory.freeze_objects(); print(len(gc.get_objects()) < 1000)"
+    )
+    assert run_python(program) == "True"
 
 
 def test_garbage_collector_is_reenabled_after_imports_and_skips_their_objects() -> None:
@@ -47,4 +49,4 @@ with memory.importing():
     import asyncio
 print(gc.isenabled(), len(gc.get_objects()) < 1000)
 """
-    assert python(program) == "True True"
+    assert run_python(program) == "True True"

@@ -9,10 +9,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from vagus_agent.wireguard import endpoints
-from vagus_agent.wireguard.mesh import Host, Member, Mesh
+from vagus_agent.wireguard.mesh import Mesh, MeshHost, MeshMember
 from vagus_agent.wireguard.peers import PeerState
 from vagus_protocol import discovery
-from vagus_protocol.discovery import MAGIC, MAX_CANDIDATES, MAX_PACKET, Endpoint, Ping, counter_in, pack, unpack
+from vagus_protocol.discovery import MAGIC, MAX_CANDIDATES, MAX_PACKET, Endpoint, Ping, pack, read_counter, unpack
 from vagus_protocol.probe import name_hash
 
 KEY = bytes(range(32))
@@ -24,14 +24,14 @@ PINGS = st.builds(Ping, NUMBERS, NUMBERS, st.booleans(), st.booleans(), st.none(
 
 
 @given(PINGS, st.integers(0, MAX_PACKET))
-def test_ping_unpacks_only_if_unmodified_and_for_the_right_receiver(ping, at):
+def test_ping_unpacks_only_if_unmodified_and_for_the_right_receiver(ping, position):
     data = pack(ping, *TO)
     assert len(data) <= MAX_PACKET
     assert unpack(data, *TO) == ping
     for other in ((bytes(32), "tokyo", "backup"), (KEY, "oslo", "backup"), (KEY, "tokyo", "lte")):
         assert unpack(data, *other) is None
     changed = bytearray(data)
-    changed[at % len(data)] ^= 1
+    changed[position % len(data)] ^= 1
     assert unpack(bytes(changed), *TO) is None
 
 
@@ -47,15 +47,15 @@ def test_ping_counter_is_ignored_by_older_releases(ping, counter):
     assert len(data) <= MAX_PACKET
     # `unpack` reads what release 0.3 reads.
     assert unpack(data, *TO) == ping
-    assert counter_in(data) == (counter if ping.candidates is None else None)
-    assert counter_in(pack(ping, *TO)) is None
+    assert read_counter(data) == (counter if ping.candidates is None else None)
+    assert read_counter(pack(ping, *TO)) is None
 
 
 def test_ping_wire_format_and_relay_aliases_do_not_change():
     ping = Ping(1, 2, pong=True, observed=Endpoint(ip_address("192.0.2.1"), 51820), candidates=())
     assert pack(ping, *TO).hex() == "766764310d0000000000000001000000000000000204c0000201ca6c346ebbe9ce7ab691d7b342a1"
     assert pack(Ping(1, 2, pong=True), *TO, 3)[4:-12].hex() == f"11{1:016x}{2:016x}10{3:032x}0000"
-    assert str(endpoints.aliases(ip_address("10.88.0.1")).of(ip_address("10.88.3.5"))) == "248.1.3.5"
+    assert str(endpoints.aliases(ip_address("10.88.0.1")).alias_for(ip_address("10.88.3.5"))) == "248.1.3.5"
 
 
 @pytest.mark.parametrize(
@@ -69,23 +69,23 @@ def test_ping_wire_format_and_relay_aliases_do_not_change():
     ],
 )
 def test_one_end_resets_reachable_peer_without_a_wireguard_handshake(peer, handshake, answers, times):
-    there, mesh, resets = Endpoint(ip_address("192.0.2.1"), 51820), Mesh("tokyo", "backup", KEY, 0, {}), []
-    mesh.configure(Host(51820), [Member(peer, None, 51820, (there,))], 0.0)
+    endpoint, mesh, resets = Endpoint(ip_address("192.0.2.1"), 51820), Mesh("tokyo", "backup", KEY, 0, {}), []
+    mesh.configure(MeshHost(51820), [MeshMember(peer, None, 51820, (endpoint,))], 0.0)
     for now in range(250):
-        mesh.observe({peer: PeerState(endpoint=there, handshake=handshake(now))}, (), now)
+        mesh.observe({peer: PeerState(endpoint=endpoint, handshake=handshake(now))}, (), now)
         mesh.poll(now)
         while answers and mesh.sends:
             nonce = unpack(mesh.sends.pop().data, KEY, peer, "backup").nonce
-            mesh.receive(pack(Ping(name_hash(peer), nonce, pong=True), *TO), there, None, now)
+            mesh.receive(pack(Ping(name_hash(peer), nonce, pong=True), *TO), endpoint, None, now)
         resets += [now] * len(mesh.resets)
         mesh.resets.clear()
     assert resets == times
 
 
 def test_peer_endpoint_changes_only_after_two_fresh_pongs_from_it():
-    there, elsewhere = (Endpoint(ip_address(f"192.0.2.{last}"), 51820) for last in (1, 2))
+    endpoint, other_endpoint = (Endpoint(ip_address(f"192.0.2.{last}"), 51820) for last in (1, 2))
     mesh = Mesh("tokyo", "backup", KEY, 0, {})
-    mesh.configure(Host(51820), [Member("oslo", None, 51820, (there,))], 0.0)
+    mesh.configure(MeshHost(51820), [MeshMember("oslo", None, 51820, (endpoint,))], 0.0)
     mesh.poll(0.0)
 
     def pong():
@@ -93,8 +93,8 @@ def test_peer_endpoint_changes_only_after_two_fresh_pongs_from_it():
 
     first = pong()
     for _ in range(2):
-        mesh.receive(first, there, None, 0.1)
-    mesh.receive(pong(), elsewhere, None, 0.2)
+        mesh.receive(first, endpoint, None, 0.1)
+    mesh.receive(pong(), other_endpoint, None, 0.2)
     assert not mesh.moves
-    mesh.receive(pong(), there, None, 0.2)
-    assert mesh.moves == {"oslo": there}
+    mesh.receive(pong(), endpoint, None, 0.2)
+    assert mesh.moves == {"oslo": endpoint}

@@ -24,28 +24,28 @@ from vagus_controller.config import Config as ControllerConfig
 from vagus_controller.core.detect.machine import text as machine
 from vagus_controller.ctl.main import app as vagusctl
 from vagus_protocol.metrics import SENSORS
-from vagus_runtime.settings import show
+from vagus_runtime.settings import format_value
 
 _ROW = re.compile(r"^\| `([^`]+)` \| (?:`(.*?)`|(\w+)) \|", re.MULTILINE)
 
 
-def documented(section: str) -> dict[str, str]:
+def documented_defaults(section: str) -> dict[str, str]:
     """Map each key under `section` of docs/configuration.md to its documented default."""
     text = (REPOSITORY / "docs/configuration.md").read_text().split(f"\n## {section}\n")[1].split("\n## ")[0]
-    return {key: default or word for key, default, word in _ROW.findall(text)}
+    return {key: default or bare_default for key, default, bare_default in _ROW.findall(text)}
 
 
-def actual(kind: type[msgspec.Struct], within: str = "") -> dict[str, str]:
-    found: dict[str, str] = {}
+def actual_defaults(kind: type[msgspec.Struct], prefix: str = "") -> dict[str, str]:
+    defaults: dict[str, str] = {}
     for field in msgspec.structs.fields(kind):
-        key = within + field.name
+        key = prefix + field.name
         struct, many = _struct(field.type)
-        default = "required" if field.required else _shown(field.default, key)
+        default = "required" if field.required else _format_default(field.default, key)
         if struct is None or many or field.required or field.default is None:
-            found[key] = default
+            defaults[key] = default
         if struct is not None:
-            found |= actual(struct, f"{key}[]." if many else f"{key}.")
-    return found
+            defaults |= actual_defaults(struct, f"{key}[]." if many else f"{key}.")
+    return defaults
 
 
 def _struct(kind: Any) -> tuple[type[msgspec.Struct] | None, bool]:
@@ -57,14 +57,14 @@ def _struct(kind: Any) -> tuple[type[msgspec.Struct] | None, bool]:
     return None, False
 
 
-def _shown(default: Any, key: str) -> str:
+def _format_default(default: Any, key: str) -> str:
     if default is None:
         return "none"
     if key in ("steering.mark", "steering.mask"):
         return f"{default:#x}"
     if isinstance(default, tuple):
-        return "[" + ", ".join(map(show, default)) + "]"
-    return "{}" if default == {} or default is msgspec.NODEFAULT else show(default)
+        return "[" + ", ".join(map(format_value, default)) + "]"
+    return "{}" if default == {} or default is msgspec.NODEFAULT else format_value(default)
 
 
 @pytest.mark.parametrize(
@@ -72,8 +72,10 @@ def _shown(default: Any, key: str) -> str:
 )
 def test_every_setting_is_documented_with_its_default(section: str, kind: type[msgspec.Struct]) -> None:
     # The sensor thresholds have their own table, which test_metrics.py checks.
-    sensors = {f"thresholds[].{each.key}" for each in SENSORS}
-    assert documented(section) == {key: default for key, default in actual(kind).items() if key not in sensors}
+    sensors = {f"thresholds[].{sensor.key}" for sensor in SENSORS}
+    assert documented_defaults(section) == {
+        key: default for key, default in actual_defaults(kind).items() if key not in sensors
+    }
 
 
 every_document = pytest.mark.parametrize(
@@ -88,19 +90,19 @@ def test_docs_contain_no_merge_conflict_markers(document: Path) -> None:
     assert not re.findall(r"^(?:<<<<<<<|>>>>>>>) .*", (REPOSITORY / document).read_text(), re.MULTILINE)
 
 
-TEXTS = ("", ".py", ".toml", ".yml", ".service", ".conf", ".cfg")
+TEXT_SUFFIXES = ("", ".py", ".toml", ".yml", ".service", ".conf", ".cfg")
 
 
 def anchors(document: Path) -> set[str]:
     """Return the anchors that GitHub generates for the headings of a page."""
-    found: set[str] = set()
+    slugs: set[str] = set()
     prose = re.sub(r"^```.*?^```", "", document.read_text(), flags=re.MULTILINE | re.DOTALL)
     for heading in re.findall(r"^#+ +(.+)$", prose, re.MULTILINE):
-        words = re.sub(r"\[([^\]]+)\]\([^)]*\)", r"\1", heading).lower()
-        slug = re.sub(r"[^\w\- ]", "", words).replace(" ", "-")
-        again = sum(1 for known in found if re.fullmatch(re.escape(slug) + r"(-\d+)?", known))
-        found.add(f"{slug}-{again}" if again else slug)
-    return found
+        title = re.sub(r"\[([^\]]+)\]\([^)]*\)", r"\1", heading).lower()
+        slug = re.sub(r"[^\w\- ]", "", title).replace(" ", "-")
+        duplicates = sum(1 for existing in slugs if re.fullmatch(re.escape(slug) + r"(-\d+)?", existing))
+        slugs.add(f"{slug}-{duplicates}" if duplicates else slug)
+    return slugs
 
 
 @every_document
@@ -129,10 +131,10 @@ def modules() -> list[Path]:
 
 
 def test_architecture_doc_names_only_existing_modules() -> None:
-    known = "\0".join(f"/{path}" for path in modules()) + "\0"
+    existing = "\0".join(f"/{path}" for path in modules()) + "\0"
     named = re.findall(r"`([\w./]+(?:\.py|/))`", (REPOSITORY / "docs/architecture.md").read_text())
     assert len(named) > 50
-    assert not [each for each in named if f"/{each}" + ("" if each.endswith("/") else "\0") not in known]
+    assert not [name for name in named if f"/{name}" + ("" if name.endswith("/") else "\0") not in existing]
 
 
 def test_docs_pages_referenced_from_code_exist() -> None:
@@ -149,7 +151,10 @@ def test_docs_pages_referenced_from_code_exist() -> None:
         "bench",
     )
     files = [
-        file for root in roots for file in (REPOSITORY / root).rglob("*") if file.suffix in TEXTS and file.is_file()
+        file
+        for root in roots
+        for file in (REPOSITORY / root).rglob("*")
+        if file.suffix in TEXT_SUFFIXES and file.is_file()
     ]
     pattern = r"\b(docs/[\w./-]+\.md)\b(?:#([\w-]+))?"
     named = {link for file in files for link in re.findall(pattern, file.read_text())}
@@ -161,7 +166,7 @@ def test_docs_pages_referenced_from_code_exist() -> None:
 # --- quoted error messages and commands ------------------------------------------------------------------------------
 
 
-def quoted() -> list[str]:
+def quoted_messages() -> list[str]:
     """Return the messages that the manual explains: the first column of its troubleshooting tables."""
     tables = [
         table
@@ -176,17 +181,17 @@ def quoted() -> list[str]:
 
 
 def test_every_message_quoted_in_the_manual_exists_in_the_code() -> None:
-    known = texts()
+    source_texts = texts()
     missing = []
-    for quote in quoted():
+    for quote in quoted_messages():
         pattern = "[^\0]*".join(re.escape(part) for part in quote.split("…"))
-        if not re.search(pattern, known):
+        if not re.search(pattern, source_texts):
             missing.append(quote)
     assert not missing
 
 
 # The calls that report a problem, each with the index of the argument that holds the message.
-TROUBLES = {"Obstacle": 2, "Finding": 2, "warning": 0, "error": 0, "critical": 0, "complain": 1}
+PROBLEM_CALLS = {"Obstacle": 2, "Finding": 2, "warning": 0, "error": 0, "critical": 0, "complain": 1}
 # These messages need no row in the manual: they require no action, or the text that they wrap has its own row.
 HARMLESS = (
     'on_stop = "clear": removed …',
@@ -203,40 +208,44 @@ HARMLESS = (
 )
 
 
-def spoken(words: ast.expr, function: ast.AST) -> list[str]:
+def possible_texts(expression: ast.expr, function: ast.AST) -> list[str]:
     """Return the strings that an expression may evaluate to, with "…" for each variable part."""
-    match words:
+    match expression:
         case ast.Constant(value=str(value)):
             return [re.sub(r"%[-.0-9]*[sdgfr]", "…", value)]
         case ast.JoinedStr():
-            return ["".join(str(part.value) if isinstance(part, ast.Constant) else "…" for part in words.values)]
+            return ["".join(str(part.value) if isinstance(part, ast.Constant) else "…" for part in expression.values)]
         case ast.IfExp():
-            return spoken(words.body, function) + spoken(words.orelse, function)
+            return possible_texts(expression.body, function) + possible_texts(expression.orelse, function)
         case ast.Name():
             assigned = (node for node in ast.walk(function) if isinstance(node, ast.Assign))
-            values = (node.value for node in assigned if ast.unparse(node.targets[0]) == words.id)
-            return [text for value in values for text in spoken(value, function)]
+            values = (node.value for node in assigned if ast.unparse(node.targets[0]) == expression.id)
+            return [text for value in values for text in possible_texts(value, function)]
     return []
 
 
-def troubles() -> Iterator[str]:
+def problem_messages() -> Iterator[str]:
     for file in (file for root in ("agent", "controller") for file in (REPOSITORY / root).rglob("*.py")):
         for function in ast.walk(parsed(file)):
             if not isinstance(function, ast.FunctionDef | ast.AsyncFunctionDef):
                 continue
             for call in (node for node in ast.walk(function) if isinstance(node, ast.Call)):
-                place = TROUBLES.get(ast.unparse(call.func).rpartition(".")[2], len(call.args))
-                if place < len(call.args) and ast.unparse(call.args[0]) != "'ok'":
-                    yield from spoken(call.args[place], function)
-    yield from (words for words, _ in machine._DISK.values())
+                position = PROBLEM_CALLS.get(ast.unparse(call.func).rpartition(".")[2], len(call.args))
+                if position < len(call.args) and ast.unparse(call.args[0]) != "'ok'":
+                    yield from possible_texts(call.args[position], function)
+    yield from (text for text, _ in machine._DISK.values())
 
 
 def test_manual_explains_every_warning_and_error_message() -> None:
-    found = {text for text in troubles() if len(re.findall(r"[\w']{2,}", text)) >= 3}
-    assert len(found) > 60
-    known = [re.compile(".*".join(re.escape(part) for part in quote.split("…")), re.DOTALL) for quote in quoted()]
-    assert not [text for text in sorted(found - set(HARMLESS)) if not any(each.search(text) for each in known)]
-    assert not set(HARMLESS) - found
+    messages = {text for text in problem_messages() if len(re.findall(r"[\w']{2,}", text)) >= 3}
+    assert len(messages) > 60
+    patterns = [
+        re.compile(".*".join(re.escape(part) for part in quote.split("…")), re.DOTALL) for quote in quoted_messages()
+    ]
+    assert not [
+        text for text in sorted(messages - set(HARMLESS)) if not any(pattern.search(text) for pattern in patterns)
+    ]
+    assert not set(HARMLESS) - messages
 
 
 COMMAND = re.compile(r"(?:vagus-agent|vagus-controller|vagusctl|ansible-playbook|(?:scripts|bench)/[a-z-]+)(?: .*)?")
@@ -245,8 +254,8 @@ DOCUMENTS = [REPOSITORY / "README.md", REPOSITORY / "CONTRIBUTING.md", *sorted((
 
 VAGUSCTL = typer.main.get_command(vagusctl)
 PARSERS = {
-    "vagus-agent": agent_commands._parser,
-    "vagus-controller": controller_commands._parser,
+    "vagus-agent": agent_commands._build_parser,
+    "vagus-controller": controller_commands._build_parser,
     "scripts/build-release": build_release._parser,
 }
 
@@ -269,10 +278,10 @@ def variables() -> set[str]:
     """Return the names of all variables that the playbooks and roles declare."""
     files = [REPOSITORY / "ansible/variables.yml", *(REPOSITORY / "ansible/roles").glob("*/meta/argument_specs.yml")]
     specs = [yaml.safe_load(file.read_text())["argument_specs"] for file in files if file.exists()]
-    return {name for spec in specs for each in spec.values() for name in each.get("options", {})}
+    return {name for spec in specs for entry_point in spec.values() for name in entry_point.get("options", {})}
 
 
-def behind(program: str, arguments: list[str]) -> list[Path]:
+def option_sources(program: str, arguments: list[str]) -> list[Path]:
     """Return the Python files that define a script's options. The simulation defines its own in conftest.py."""
     if program == "scripts/test" and "sim" in arguments:
         return [REPOSITORY / "tests/sim/conftest.py"]
@@ -280,14 +289,14 @@ def behind(program: str, arguments: list[str]) -> list[Path]:
     return [file for root in ("bench", "lab/vagus_lab") if (file := REPOSITORY / root / name).is_file()]
 
 
-def wrong(command: list[str]) -> str:
+def command_error(command: list[str]) -> str:
     """Return why `command` is invalid, or "" if it is valid."""
     program, *arguments = command
     if program == "vagusctl":
         try:
             VAGUSCTL.main([*arguments, "--help"], "vagusctl")
-        except SystemExit as end:
-            return "its parser does not take that" if end.code else ""
+        except SystemExit as exit_error:
+            return "its parser does not take that" if exit_error.code else ""
     if program in PARSERS:
         try:
             PARSERS[program]().parse_args(arguments)
@@ -298,18 +307,20 @@ def wrong(command: list[str]) -> str:
         if not (REPOSITORY / program).is_file():
             return "there is no such script"
         # An option must appear in the script itself or in the Python program that it starts.
-        takes = "".join(file.read_text() for file in (REPOSITORY / program, *behind(program, arguments)))
-        options = [each for each in arguments if each.startswith("--") and each != "--"]
-        unknown = [each for each in options if not re.search(rf"{each}(?![\w-])", takes)]
+        source = "".join(file.read_text() for file in (REPOSITORY / program, *option_sources(program, arguments)))
+        options = [argument for argument in arguments if argument.startswith("--") and argument != "--"]
+        unknown = [argument for argument in options if not re.search(rf"{argument}(?![\w-])", source)]
         return f"it does not take {', '.join(unknown)}" if unknown else ""
-    books = [each for each in arguments if each.endswith(".yml") and "=" not in each]
-    given = set(re.findall(r"\b(vagus_[a-z_]+)=", " ".join(arguments)))
-    missing = [book for book in books if not (REPOSITORY / "ansible" / Path(book).name).exists()]
-    unknown = given - variables()
+    playbooks = [argument for argument in arguments if argument.endswith(".yml") and "=" not in argument]
+    assigned = set(re.findall(r"\b(vagus_[a-z_]+)=", " ".join(arguments)))
+    missing = [playbook for playbook in playbooks if not (REPOSITORY / "ansible" / Path(playbook).name).exists()]
+    unknown = assigned - variables()
     return f"{missing} {unknown}" if missing or unknown else ""
 
 
 def test_every_command_in_the_docs_is_valid() -> None:
-    found = list(commands())
-    assert len(found) > 50
-    assert not [(where, command, why) for where, command in found if (why := wrong(command))]
+    documented_commands = list(commands())
+    assert len(documented_commands) > 50
+    assert not [
+        (document, command, error) for document, command in documented_commands if (error := command_error(command))
+    ]

@@ -10,13 +10,13 @@ import pytest
 from msgspec.structs import replace
 
 from vagus_agent import config
-from vagus_agent.config import Config, Mqtt, Path, Peer, PeerTunnel
+from vagus_agent.config import Config, MqttConfig, PathConfig, Peer, PeerTunnel
 from vagus_agent.diagnostics import doctor, obstacles
-from vagus_agent.diagnostics.obstacles import Device, Facts, Status, Tunnel, TunnelPeer
+from vagus_agent.diagnostics.obstacles import AgentStatus, DeviceState, HostFacts, TunnelPeer, TunnelState
 from vagus_protocol.messages import Link, LinkState
 
-OVERLAY = Path(name="overlay", interface="tailscale0")
-BACKUP = Path(name="backup", interface="wg0", tunnel=config.Tunnel(addresses=(), key_file="/k"))
+OVERLAY = PathConfig(name="overlay", interface="tailscale0")
+BACKUP = PathConfig(name="backup", interface="wg0", tunnel=config.TunnelConfig(addresses=(), key_file="/k"))
 REACHABLE = replace(BACKUP, endpoint="home.example:51820")
 
 
@@ -28,30 +28,33 @@ def peer(name: str, number: int, **tunnel: Any) -> Peer:
 PI, VPS = peer("pi", 2), peer("vps", 3, endpoint="vps.example:4500", relay=True)
 
 
-def node(*peers: Peer, backup: Path = BACKUP) -> Config:
-    own = {"fleet": "f", "node": "own", "addresses": (ip_address("10.99.0.1"),), "keys_file": "/k"}
-    return Config(paths=(OVERLAY, backup), mqtt=Mqtt(brokers=()), peers=peers, **own)
+def node(*peers: Peer, backup: PathConfig = BACKUP) -> Config:
+    fields = {"fleet": "f", "node": "own", "addresses": (ip_address("10.99.0.1"),), "keys_file": "/k"}
+    return Config(paths=(OVERLAY, backup), mqtt=MqttConfig(brokers=()), peers=peers, **fields)
 
 
-def link(name: str, path: str, state: str = "up", **more: Any) -> Link:
-    return Link(peer=name, path=path, state=LinkState(state), **more)
+def link(name: str, path: str, state: str = "up", **fields: Any) -> Link:
+    return Link(peer=name, path=path, state=LinkState(state), **fields)
 
 
-def facts(settings: Config, dead: str = "", fault: str = "", **changes: Any) -> Facts:
+def facts(settings: Config, dead: str = "", fault: str = "", **changes: Any) -> HostFacts:
     """Return facts in which the backup is dead to the peers named in `dead`, and everything else works."""
     links, ends = [], []
-    for each in settings.peers:
-        silent = each.name in dead.split()
-        links += [link(each.name, "overlay"), link(each.name, "backup", "down" if silent else "up")]
-        allowed = tuple(map(ip_network, (*each.addresses, *each.via["backup"])))
-        ends.append(TunnelPeer(each.name, "192.0.2.1", allowed, silent))
-    agent = Status(links=tuple(links), faults={"backup": {fault: "an error"}})
-    found = Facts(agent=agent, answering=agent.answering, tunnels={"wg0": Tunnel(0, tuple(ends))})
-    return dataclasses.replace(found, **changes)
+    for remote in settings.peers:
+        silent = remote.name in dead.split()
+        links += [link(remote.name, "overlay"), link(remote.name, "backup", "down" if silent else "up")]
+        allowed = tuple(map(ip_network, (*remote.addresses, *remote.via["backup"])))
+        ends.append(TunnelPeer(remote.name, "192.0.2.1", allowed, silent))
+    agent = AgentStatus(links=tuple(links), faults={"backup": {fault: "an error"}})
+    result = HostFacts(agent=agent, answering=agent.answering, tunnels={"wg0": TunnelState(0, tuple(ends))})
+    return dataclasses.replace(result, **changes)
 
 
-def causes(settings: Config, known: Facts) -> dict[str, str]:
-    return {each.code: each.remedy for each in obstacles.of_link(settings, settings.peers[0], settings.paths[1], known)}
+def remedies_by_code(settings: Config, host_facts: HostFacts) -> dict[str, str]:
+    return {
+        obstacle.code: obstacle.remedy
+        for obstacle in obstacles.find_for_link(settings, settings.peers[0], settings.paths[1], host_facts)
+    }
 
 
 @pytest.mark.parametrize(
@@ -75,39 +78,46 @@ def causes(settings: Config, known: Facts) -> dict[str, str]:
 def test_root_cause_of_dead_backup_is_listed_first_with_its_remedy(
     settings: Config, dead: str, fault: str, code: str, remedy: str
 ) -> None:
-    found = causes(settings, facts(settings, dead, fault))
-    assert next(iter(found)) == code
-    assert remedy in found[code]
-    assert causes(settings, facts(settings)) == {}
+    remedies = remedies_by_code(settings, facts(settings, dead, fault))
+    assert next(iter(remedies)) == code
+    assert remedy in remedies[code]
+    assert remedies_by_code(settings, facts(settings)) == {}
 
 
 def test_obstacle_that_explains_silence_clears_once_the_link_is_up() -> None:
-    found = obstacles.of_link(node(PI), PI, BACKUP, facts(node(PI), "pi", devices={"backup": Device(True, 1200)}))
-    assert [each.code for each in obstacles.current(found, LinkState.DOWN)] == ["no-reachable-node", "small-mtu"]
-    assert [each.code for each in obstacles.current(found, LinkState.UP)] == ["small-mtu"]
+    detected = obstacles.find_for_link(
+        node(PI), PI, BACKUP, facts(node(PI), "pi", devices={"backup": DeviceState(True, 1200)})
+    )
+    assert [obstacle.code for obstacle in obstacles.still_applicable(detected, LinkState.DOWN)] == [
+        "no-reachable-node",
+        "small-mtu",
+    ]
+    assert [obstacle.code for obstacle in obstacles.still_applicable(detected, LinkState.UP)] == ["small-mtu"]
 
 
 def test_nat_is_not_blamed_if_peer_is_off_or_wireguard_hears_it() -> None:
     settings = node(PI)
-    assert causes(settings, facts(settings, "pi", answering=frozenset())) == {}
-    assert causes(settings, facts(settings, "pi", tunnels=facts(settings).tunnels)) == {}
+    assert remedies_by_code(settings, facts(settings, "pi", answering=frozenset())) == {}
+    assert remedies_by_code(settings, facts(settings, "pi", tunnels=facts(settings).tunnels)) == {}
 
 
 @pytest.mark.parametrize("fault", ["discovery", "relay"])
 def test_mesh_fault_that_affects_no_pair_is_not_an_obstacle(fault: str) -> None:
     settings = node(PI, VPS, backup=REACHABLE)
-    assert causes(settings, facts(settings, fault=fault)) == {}
+    assert remedies_by_code(settings, facts(settings, fault=fault)) == {}
 
 
 @pytest.mark.parametrize("installed", ["vagus-tunnel", "wg-quick", "own"])
-@pytest.mark.parametrize("device", [None, Device(False, 1200)])
-def test_remedies_mention_only_the_installed_tunnel_manager(installed: str, device: Device | None) -> None:
+@pytest.mark.parametrize("device", [None, DeviceState(False, 1200)])
+def test_remedies_mention_only_the_installed_tunnel_manager(installed: str, device: DeviceState | None) -> None:
     settings = node(replace(PI, tunnels={}), backup=replace(BACKUP, tunnel=None))
     if installed == "vagus-tunnel":
         settings = node(VPS)
     broken = {"devices": {"backup": device}, "exits": {"192.0.2.1": "tailscale0"}}
-    found = causes(settings, facts(settings, "pi vps", wg_quick={"wg0"} if installed == "wg-quick" else (), **broken))
-    remedies = " ".join(found.values())
+    by_code = remedies_by_code(
+        settings, facts(settings, "pi vps", wg_quick={"wg0"} if installed == "wg-quick" else (), **broken)
+    )
+    remedies = " ".join(by_code.values())
     assert ("vagus-tunnel" in remedies) == ("wg set" not in remedies) == (installed == "vagus-tunnel")
     assert ("wg-quick@wg0" in remedies) == ("/etc/wireguard" in remedies) == (installed == "wg-quick")
 
@@ -122,25 +132,27 @@ def test_remedies_mention_only_the_installed_tunnel_manager(installed: str, devi
     ],
 )
 def test_doctor_reports_a_problem_with_fewer_than_two_working_paths(links: tuple[Link, ...]) -> None:
-    [found] = doctor.standbys(node(PI), Status(links=links))
-    assert (found.state, found.code) == ("problem", "standby-unproven")
+    [finding] = doctor.check_standbys(node(PI), AgentStatus(links=links))
+    assert (finding.state, finding.code) == ("problem", "standby-unproven")
 
 
 @pytest.mark.parametrize(("proven_s", "remedy"), [(None, "both firewalls must allow"), (30.0, "restore overlay")])
 def test_a_path_that_worked_before_is_not_blamed_on_the_firewall(proven_s: float | None, remedy: str) -> None:
     links = (link("pi", "overlay", "down", proven_s=proven_s), link("pi", "backup", current=True))
-    [found] = doctor.standbys(node(PI), Status(links=links))
-    assert remedy in found.remedy
+    [finding] = doctor.check_standbys(node(PI), AgentStatus(links=links))
+    assert remedy in finding.remedy
 
 
 def test_doctor_fails_without_an_agent_peers_or_a_standby_path() -> None:
-    agent = Status(links=(link("pi", "overlay"),))
+    agent = AgentStatus(links=(link("pi", "overlay"),))
     for settings, status in ((node(PI), None), (node(), agent), (node(replace(PI, paths=("overlay",))), agent)):
-        assert next(doctor.standbys(settings, status)).state == "problem"
+        assert next(doctor.check_standbys(settings, status)).state == "problem"
 
 
 def test_proven_standby_finding_shows_each_paths_transport() -> None:
     relayed = link("pi", "backup", transport="relayed", relayed_by="vps", proven_s=4.0)
-    [found] = doctor.standbys(node(PI), Status(links=(link("pi", "overlay", transport="lan", proven_s=1.0), relayed)))
-    assert found.state == "ok"
-    assert found.text == "standby proven: overlay up (LAN, reply 1 s ago); backup up (relayed by vps, reply 4 s ago)"
+    [finding] = doctor.check_standbys(
+        node(PI), AgentStatus(links=(link("pi", "overlay", transport="lan", proven_s=1.0), relayed))
+    )
+    assert finding.state == "ok"
+    assert finding.text == "standby proven: overlay up (LAN, reply 1 s ago); backup up (relayed by vps, reply 4 s ago)"

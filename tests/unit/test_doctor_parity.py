@@ -9,7 +9,7 @@ from types import ModuleType
 from vagus_agent.diagnostics import doctor, obstacles
 
 # Maps each doctor function that reports its own problems to how the controller learns of the same problem.
-OTHERWISE = {
+REPORTED_AS = {
     "_problems": "Link.obstacles",
     "_managed": "Link.obstacles",
     "examine": "no policy routing: Observed.state is failed",
@@ -29,17 +29,19 @@ STRICTER = {"address": "_addresses", "unrouted": "_routes"}
 
 def functions(module: ModuleType) -> dict[str, ast.FunctionDef | ast.AsyncFunctionDef]:
     body = ast.parse(inspect.getsource(module)).body
-    return {each.name: each for each in body if isinstance(each, ast.FunctionDef | ast.AsyncFunctionDef)}
+    return {node.name: node for node in body if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)}
 
 
 def calls(*code: ast.AST) -> list[ast.Call]:
-    return [node for each in code for node in ast.walk(each) if isinstance(node, ast.Call)]
+    return [node for tree in code for node in ast.walk(tree) if isinstance(node, ast.Call)]
 
 
 def test_agent_and_doctor_both_run_every_obstacle_check() -> None:
     defined = functions(obstacles)
     checks = {
-        name for name, each in defined.items() if name[0] != "_" and ast.unparse(each.returns) == "Iterator[Obstacle]"
+        name
+        for name, function in defined.items()
+        if name[0] != "_" and ast.unparse(function.returns) == "Iterator[Obstacle]"
     }
     assert len(checks) > 15
     assert checks <= {ast.unparse(call.func) for call in calls(defined["of_link"])}
@@ -48,10 +50,12 @@ def test_agent_and_doctor_both_run_every_obstacle_check() -> None:
 
 
 def test_every_doctor_problem_is_also_reported_to_the_controller() -> None:
-    own = {
+    reporting = {
         name
         for name, code in functions(doctor).items()
         for call in calls(code)
         if ast.unparse(call.func) == "Finding" and ast.unparse(call.args[0]) not in ("'ok'", "'note'")
     }
-    assert own == OTHERWISE.keys(), "make it an obstacle in diagnostics/obstacles.py, or say here how it is reported"
+    assert reporting == REPORTED_AS.keys(), (
+        "make it an obstacle in diagnostics/obstacles.py, or say here how it is reported"
+    )

@@ -8,44 +8,46 @@ import pytest
 from msgspec.structs import replace
 
 from unit.brain_world import NODES
-from unit.etcd_world import K3S, K3S_NAMES, NO_LEADER, TIMED_OUT, Cluster
+from unit.etcd_world import K3S, K3S_NAMES, NO_LEADER, TIMED_OUT, EtcdHarness
 from vagus_controller.models.records import Severity
 from vagus_protocol.messages import EtcdMember
 
 
 @pytest.mark.parametrize(
-    ("usual", "election_s"),
+    ("defaults", "election_s"),
     [(K3S, 5.0), (K3S_NAMES, 5.0), ({"election_s": 10.0}, 10.0), ({"reads_failing_s": 2.0}, 1.0)],
     ids=["k3s", "k3s with old agents", "etcd-arg", "etcd's defaults"],
 )
-def test_election_with_a_split_vote_is_not_a_lost_quorum(usual: dict[str, Any], election_s: float) -> None:
-    cluster = Cluster(usual)
+def test_election_with_a_split_vote_is_not_a_lost_quorum(defaults: dict[str, Any], election_s: float) -> None:
+    cluster = EtcdHarness(defaults)
     cluster.stop_etcd("a")
     for phase in (TIMED_OUT, NO_LEADER):
         cluster.set("bc", **phase)
         assert cluster.seconds_until_lost(2 * election_s) is None
     cluster.set("bc", leader_id="id-b", term=4)
     assert cluster.seconds_until_lost(60) is None
-    assert [(each.what, each.severity) for each in cluster.notices] == [("began", Severity.WARNING)]
+    assert [(notification.what, notification.severity) for notification in cluster.notifications] == [
+        ("began", Severity.WARNING)
+    ]
 
 
 def test_election_among_running_members_sends_no_notification() -> None:
-    cluster = Cluster(K3S)
+    cluster = EtcdHarness(K3S)
     cluster.set("abc", **NO_LEADER)
     cluster.run(20)
     assert cluster.summary[1] is Severity.OK
     cluster.set("abc", leader_id="id-b", term=4)
     cluster.run(60)
-    assert not cluster.notices
+    assert not cluster.notifications
 
 
 def test_quorum_is_lost_immediately_when_a_majority_is_stopped() -> None:
-    cluster = Cluster(K3S)
+    cluster = EtcdHarness(K3S)
     cluster.stop_etcd("ab")
     cluster.set("c", **TIMED_OUT)
     assert cluster.seconds_until_lost(60) == 0.5
-    [notice] = cluster.wait(6)
-    assert "critical: etcd quorum is lost" in notice
+    [notification] = cluster.collect_notifications(6)
+    assert "critical: etcd quorum is lost" in notification
 
 
 @pytest.mark.parametrize(("reported_s", "lost_after_s"), [(None, 22.5), (600.0, 0.5)])
@@ -53,35 +55,35 @@ def test_endless_election_counts_as_lost_quorum_after_the_deadline(
     reported_s: float | None, lost_after_s: float
 ) -> None:
     """A controller that has just started does not wait again if the agents report how long reads have failed."""
-    cluster = Cluster(K3S)
+    cluster = EtcdHarness(K3S)
     cluster.set("abc", reads_failing_s=reported_s, **NO_LEADER)
     assert cluster.seconds_until_lost(60) == lost_after_s
 
 
 def test_slowest_members_timers_set_the_election_deadline() -> None:
-    cluster = Cluster(K3S)
+    cluster = EtcdHarness(K3S)
     cluster.set("a", **NO_LEADER)
     cluster.set("bc", election_s=10.0, **NO_LEADER)
     assert cluster.seconds_until_lost(60) == 42.5
 
 
 def test_k3s_is_still_recognized_while_an_unnamed_member_joins() -> None:
-    cluster = Cluster({"members": (*K3S_NAMES["members"], EtcdMember(id="new", name="", learner=True))})
-    assert cluster.brain.quorum.election_timers == (0.5, 5.0)
+    cluster = EtcdHarness({"members": (*K3S_NAMES["members"], EtcdMember(id="new", name="", learner=True))})
+    assert cluster.engine.quorum.election_timers == (0.5, 5.0)
 
 
 def test_deposed_etcd_leader_gets_time_to_step_down_before_split_warning() -> None:
-    cluster = Cluster(K3S)
+    cluster = EtcdHarness(K3S)
     cluster.set("bc", leader_id="id-b", term=3)
     cluster.run(20)
-    assert cluster.brain.quorum_verdict.severity is Severity.OK
+    assert cluster.engine.quorum_verdict.severity is Severity.OK
     cluster.run(5)
-    assert cluster.brain.quorum_verdict.facts.problems == ("split",)
+    assert cluster.engine.quorum_verdict.facts.problems == ("split",)
 
 
-def test_summary_says_leader_kept_only_after_an_election_is_ruled_out() -> None:
-    cluster = Cluster(K3S)
-    cluster.kill("overlay", "a--b")
+def test_summary_reports_leader_kept_only_after_an_election_is_ruled_out() -> None:
+    cluster = EtcdHarness(K3S)
+    cluster.cut("overlay", "a--b")
     cut_at = cluster.now
     for seconds, outcome in ((12, "etcd has quorum"), (10, "etcd kept its leader")):
         for _ in range(seconds):

@@ -26,7 +26,7 @@ kube-scheduler-arg: ["leader-election-timeout=3"]
 """
 
 
-def machine(root: Path, *processes: tuple[str, str], files: dict[str, str] | None = None) -> dict[str, str]:
+def make_host_files(root: Path, *processes: tuple[str, str], files: dict[str, str] | None = None) -> dict[str, str]:
     """Create /proc and /etc with these processes and files, and return their paths."""
     contents = dict(files or {})
     for pid, (program, command) in enumerate(processes, 1):
@@ -51,16 +51,16 @@ def machine(root: Path, *processes: tuple[str, str], files: dict[str, str] | Non
 def test_k3s_has_its_own_defaults_and_etcd_arg_overrides_them(
     tmp_path: Path, files: dict[str, str], timers: tuple[float, float]
 ) -> None:
-    assert etcd_timers.read(member="pi1-3f2a91bc", **machine(tmp_path, K3S, files=files)) == timers
+    assert etcd_timers.read(member="pi1-3f2a91bc", **make_host_files(tmp_path, K3S, files=files)) == timers
 
 
 def test_quota_is_read_from_the_k3s_configuration(tmp_path: Path) -> None:
-    paths = machine(tmp_path, K3S, files={"etc/rancher/k3s/config.yaml": K3S_CONFIG})
+    paths = make_host_files(tmp_path, K3S, files={"etc/rancher/k3s/config.yaml": K3S_CONFIG})
     assert etcd_settings.find(**paths)[etcd_settings.QUOTA_BYTES] == 8 * 2**30
 
 
 def test_no_etcd_settings_are_found_on_a_k3s_agent(tmp_path: Path) -> None:
-    assert etcd_settings.find(**machine(tmp_path, ("k3s", "k3s agent"))) == {}
+    assert etcd_settings.find(**make_host_files(tmp_path, ("k3s", "k3s agent"))) == {}
 
 
 @pytest.mark.parametrize(
@@ -74,27 +74,27 @@ def test_no_etcd_settings_are_found_on_a_k3s_agent(tmp_path: Path) -> None:
 def test_etcd_running_in_a_pod_is_not_mistaken_for_the_member(
     tmp_path: Path, others: list[tuple[str, str]], election_s: float | None
 ) -> None:
-    paths = machine(tmp_path, ("etcd", "etcd --name pod-0 --election-timeout 700"), *others)
+    paths = make_host_files(tmp_path, ("etcd", "etcd --name pod-0 --election-timeout 700"), *others)
     assert etcd_timers.read(member="pi1", **paths)[1] == election_s
 
 
 def test_etcd_flags_override_the_environment_file(tmp_path: Path) -> None:
     environment = 'ETCD_NAME="pi1"\nETCD_HEARTBEAT_INTERVAL="250"\nETCD_ELECTION_TIMEOUT=2500\n'
-    paths = machine(tmp_path, ("etcd", "etcd --election-timeout=4000"), files={"etc/default/etcd": environment})
+    paths = make_host_files(tmp_path, ("etcd", "etcd --election-timeout=4000"), files={"etc/default/etcd": environment})
     assert etcd_timers.read(member="pi1", **paths) == (0.25, 4.0)
 
 
 def test_etcd_config_file_replaces_the_command_line_flags(tmp_path: Path) -> None:
     command = f"etcd --heartbeat-interval=300 --config-file {tmp_path}/etcd.yml"
-    paths = machine(tmp_path, ("etcd", command), files={"etcd.yml": "name: 'pi1'\nelection-timeout: 4000\n"})
+    paths = make_host_files(tmp_path, ("etcd", command), files={"etcd.yml": "name: 'pi1'\nelection-timeout: 4000\n"})
     assert etcd_timers.read(member="pi1", **paths) == (None, 4.0)
 
 
 def test_etcd_config_file_that_is_a_pipe_is_not_opened(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "pipe")
-    assert etcd_settings.find(**machine(tmp_path, ("etcd", f"etcd --config-file={tmp_path}/pipe"))) == {}
+    assert etcd_settings.find(**make_host_files(tmp_path, ("etcd", f"etcd --config-file={tmp_path}/pipe"))) == {}
 
 
 @pytest.mark.parametrize("value", ["0", "-1", "2GB", "9" * 30])
 def test_invalid_etcd_quota_value_is_ignored(tmp_path: Path, value: str) -> None:
-    assert etcd_settings.find(**machine(tmp_path, ("etcd", f"etcd --quota-backend-bytes={value}"))) == {}
+    assert etcd_settings.find(**make_host_files(tmp_path, ("etcd", f"etcd --quota-backend-bytes={value}"))) == {}

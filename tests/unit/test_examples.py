@@ -49,9 +49,9 @@ def test_unknown_example_name_is_an_error_that_lists_available_ones(
     program: Program, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert program(["example", "../__main__.py"]) == 2
-    told = capsys.readouterr()
-    assert told.out == ""
-    assert "../__main__.py: no such example; available: " in told.err
+    captured = capsys.readouterr()
+    assert captured.out == ""
+    assert "../__main__.py: no such example; available: " in captured.err
 
 
 def test_mosquitto_files_are_rendered_with_the_fleets_settings() -> None:

@@ -4,8 +4,8 @@ import zlib
 
 import pytest
 
-from unit.brain_world import Floor
-from vagus_controller.mqtt.decompression import Expander
+from unit.brain_world import ControllerHarness
+from vagus_controller.mqtt.decompression import ReportExpander
 from vagus_lab.offline import messages as build
 from vagus_protocol import compression, topics
 from vagus_protocol.codec import MAX_PAYLOAD, encode
@@ -16,19 +16,19 @@ PLAIN, COMPRESSED = topics.node("test", "a", "report"), topics.compressed("test"
 
 @pytest.mark.parametrize("leads", [True, False])
 def test_compressed_report_is_processed_once_and_republished_only_by_leader(leads):
-    floor, published = Floor(), []
-    floor.brain.leadership.leads = leads
-    expander = Expander(floor.brain, lambda *message: published.append(message))
-    report = encode(build.report("a", 1000, links=floor.links("a")))
-    assert expander.take(COMPRESSED, compression.compress(report), floor.now)
-    assert floor.brain.fleet.nodes["a"].seq == 1000
+    harness, published = ControllerHarness(), []
+    harness.engine.leadership.leads = leads
+    expander = ReportExpander(harness.engine, lambda *message: published.append(message))
+    report = encode(build.report("a", 1000, links=harness.links("a")))
+    assert expander.receive(COMPRESSED, compression.compress(report), harness.now)
+    assert harness.engine.fleet.nodes["a"].seq == 1000
     assert published == [(PLAIN, report)] * leads
-    assert expander.take(PLAIN, report, floor.now), "the leader's copy"
-    assert not expander.take(PLAIN, encode(build.report("a", 1001)), floor.now)
+    assert expander.receive(PLAIN, report, harness.now), "the leader's copy"
+    assert not expander.receive(PLAIN, encode(build.report("a", 1001)), harness.now)
 
 
 @pytest.mark.parametrize(
-    ("payload", "words"),
+    ("payload", "expected"),
     [
         (b"\xff", "malformed"),
         (b'{"v":1,"zlib":"?"}', "base64"),
@@ -38,13 +38,13 @@ def test_compressed_report_is_processed_once_and_republished_only_by_leader(lead
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_invalid_compressed_report_is_dropped_with_a_warning(payload, words):
-    floor, published, complaints = Floor(), [], []
-    floor.outbox.complain = lambda *complaint: complaints.append(complaint)
-    expander = Expander(floor.brain, lambda *message: published.append(message))
-    assert expander.take(COMPRESSED, payload, floor.now)
-    assert expander.take(COMPRESSED, b"", floor.now)
-    [(who, text)] = complaints
-    assert who == "a"
-    assert words in text
+def test_invalid_compressed_report_is_dropped_with_a_warning(payload, expected):
+    harness, published, warnings = ControllerHarness(), [], []
+    harness.outbox.warn = lambda *warning: warnings.append(warning)
+    expander = ReportExpander(harness.engine, lambda *message: published.append(message))
+    assert expander.receive(COMPRESSED, payload, harness.now)
+    assert expander.receive(COMPRESSED, b"", harness.now)
+    [(source, text)] = warnings
+    assert source == "a"
+    assert expected in text
     assert not published

@@ -29,7 +29,7 @@ def test_install_hint_in_a_release_points_to_install_release(monkeypatch: pytest
 def test_missing_vagus_module_is_not_reported_as_a_missing_extra() -> None:
     error = ModuleNotFoundError("No module named 'vagus_controller.lost'", name="vagus_controller.lost")
     with pytest.raises(ModuleNotFoundError):
-        extras.missing("vagusctl", "controller", error)
+        extras.exit_missing("vagusctl", "controller", error)
 
 
 def test_vagusctl_without_a_controller_suggests_vagus_url_or_the_demo(
@@ -38,7 +38,7 @@ def test_vagusctl_without_a_controller_suggests_vagus_url_or_the_demo(
     ctl = importlib.import_module("vagus_controller.ctl.main")
     monkeypatch.delenv("VAGUS_TOKEN", raising=False)
     monkeypatch.setattr(ctl, "DEFAULT_TOKEN_FILE", tmp_path / "vagus-controller" / "token")
-    done = typer.testing.CliRunner().invoke(ctl.app, ["status"])
-    assert isinstance(done.exception, CtlError)
-    assert "VAGUS_URL" in str(done.exception)
-    assert str(done.exception).endswith("run vagus-demo")
+    result = typer.testing.CliRunner().invoke(ctl.app, ["status"])
+    assert isinstance(result.exception, CtlError)
+    assert "VAGUS_URL" in str(result.exception)
+    assert str(result.exception).endswith("run vagus-demo")

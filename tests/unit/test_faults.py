@@ -8,20 +8,20 @@ import pytest
 
 from browser import scenes
 from browser.reference_fleet import REFERENCE, THREE, SimulatedFleet
-from browser.scenes import played
-from vagus_controller.history.availability import SLOT_S, Availability, Sample
+from browser.scenes import run_scene
+from vagus_controller.history.availability import SLOT_S, Availability, AvailabilitySample
 from vagus_controller.models.records import Severity
 from vagus_controller.views.grouping import Grouping
 
 AT = 1_800_000_000.0
 
 
-def total(fleet: SimulatedFleet):
+def availability_total(fleet: SimulatedFleet):
     return fleet.availability.view("24h", fleet.at).total
 
 
 def test_node_overlay_outage_is_one_fault_with_advice_and_etcd_state() -> None:
-    fleet = played(scenes.node_cut)
+    fleet = run_scene(scenes.node_cut)
     view = fleet.view()
     assert view.summary == "The overlay of tokyo-1 is down; 17 pairs moved to the backup, and etcd kept its leader"
     [fault], [incident] = view.faults, view.incidents
@@ -33,26 +33,26 @@ def test_node_overlay_outage_is_one_fault_with_advice_and_etcd_state() -> None:
     )
     assert fault.advice.startswith("Not urgent. Check Tailscale on tokyo-1.")
     assert fault.since_s == pytest.approx(41, abs=1)
-    found = total(fleet)
-    assert found.overlay_down_s == pytest.approx(41, abs=1)
-    assert 0.1 < found.traffic_down_s < 1
-    assert (found.pairs_moved, found.nodes_down_s) == (17, 0)
+    totals = availability_total(fleet)
+    assert totals.overlay_down_s == pytest.approx(41, abs=1)
+    assert 0.1 < totals.traffic_down_s < 1
+    assert (totals.pairs_moved, totals.nodes_down_s) == (17, 0)
 
 
 def test_site_power_loss_is_one_fault_and_not_an_overlay_outage() -> None:
-    fleet = played(scenes.home_offline)
+    fleet = run_scene(scenes.site_offline)
     [fault] = fleet.view().faults
     assert fault.text == "Site tokyo is down (4 nodes); etcd has quorum with 2 of 3 members"
     assert (fault.severity, fault.scope, fault.nodes) == (Severity.CRITICAL, "site", REFERENCE["tokyo"])
     assert "Do not restart austin-1 or berlin-1" in fault.advice
-    found = total(fleet)
-    assert (found.overlay_down_s, found.traffic_down_s) == (0, 0)
-    assert 30 < found.nodes_down_s <= 40
+    totals = availability_total(fleet)
+    assert (totals.overlay_down_s, totals.traffic_down_s) == (0, 0)
+    assert 30 < totals.nodes_down_s <= 40
 
 
 def test_lost_quorum_is_listed_first_with_recovery_advice() -> None:
-    lost, home = played(scenes.quorum_lost).view().faults
-    assert (lost.kind, lost.severity, lost.nodes, home.targets) == (
+    lost, site_fault = run_scene(scenes.quorum_lost).view().faults
+    assert (lost.kind, lost.severity, lost.nodes, site_fault.targets) == (
         "quorum",
         Severity.CRITICAL,
         ("berlin-1",),
@@ -62,8 +62,8 @@ def test_lost_quorum_is_listed_first_with_recovery_advice() -> None:
 
 
 def test_unrelated_faults_are_listed_separately() -> None:
-    faults = played(scenes.bad_day).view().faults
-    assert [(each.kind, each.targets, each.pairs) for each in faults] == [
+    faults = run_scene(scenes.bad_day).view().faults
+    assert [(fault.kind, fault.targets, fault.pairs) for fault in faults] == [
         ("liveness", ("vps",), 48),
         ("link", ("austin-2",), 16),
         ("link", ("berlin-2--berlin-3",), 1),
@@ -84,13 +84,13 @@ def test_faults_track_overlay_outage_during_pause_until_recovery() -> None:
     assert "paused" in cut.advice
     fleet.run(30)
     assert fleet.view().summary.endswith("3 pairs moved to the backup, and etcd elected a new leader")
-    assert total(fleet).traffic_down_s == pytest.approx(8, abs=1)
-    fleet.mend_everywhere("overlay")
+    assert availability_total(fleet).traffic_down_s == pytest.approx(8, abs=1)
+    fleet.restore_everywhere("overlay")
     fleet.run(10)
-    assert [(each.kind, each.severity) for each in fleet.view().faults] == [("move", Severity.INFO)]
+    assert [(fault.kind, fault.severity) for fault in fleet.view().faults] == [("move", Severity.INFO)]
     fleet.run(120)
     assert fleet.view().severity is Severity.OK
-    assert total(fleet).overlay_down_s == pytest.approx(38, abs=2)
+    assert availability_total(fleet).overlay_down_s == pytest.approx(38, abs=2)
 
 
 def test_summary_does_not_claim_etcd_kept_its_leader_too_early() -> None:
@@ -119,18 +119,18 @@ def test_single_pair_outage_gets_matching_severity_and_advice(paths, mode, sever
     [fault] = fleet.view().faults
     assert (fault.severity, fault.targets) == (severity, ("austin-1--lima-1",))
     assert fault.advice.startswith(advice)
-    assert total(fleet).traffic_down_s == pytest.approx(15 * lost, abs=1)
+    assert availability_total(fleet).traffic_down_s == pytest.approx(15 * lost, abs=1)
 
 
 def test_broker_loss_is_one_fault_and_freezes_availability_totals() -> None:
     fleet = SimulatedFleet(THREE)
     fleet.broker_stops()
     fleet.run(5)
-    before = total(fleet)
+    before = availability_total(fleet)
     fleet.cut_everywhere("overlay")
     fleet.run(20)
-    assert [each.kind for each in fleet.view().faults] == ["controller"]
-    assert total(fleet) == before
+    assert [fault.kind for fault in fleet.view().faults] == ["controller"]
+    assert availability_total(fleet) == before
 
 
 SITE_OF = {node: site for site, nodes in REFERENCE.items() for node in nodes}
@@ -138,7 +138,7 @@ PAIRS = list(combinations(sorted(SITE_OF), 2))
 
 
 @pytest.mark.parametrize(
-    ("troubled", "expected"),
+    ("is_affected", "expected"),
     [
         (lambda pair, sites: "vps" in pair, [("node", ("vps",))]),
         (lambda pair, sites: {"lima-1", "tokyo-2"} & set(pair), [("node", ("lima-1", "tokyo-2"))]),
@@ -151,18 +151,18 @@ PAIRS = list(combinations(sorted(SITE_OF), 2))
         ),
     ],
 )
-def test_pairs_are_grouped_by_the_narrowest_scope_that_explains_them(troubled, expected) -> None:
-    pairs = [pair for pair in PAIRS if troubled(pair, {SITE_OF[node] for node in pair})]
+def test_pairs_are_grouped_by_the_narrowest_scope_that_explains_them(is_affected, expected) -> None:
+    pairs = [pair for pair in PAIRS if is_affected(pair, {SITE_OF[node] for node in pair})]
     groups = Grouping(lambda: PAIRS, SITE_OF.__getitem__).groups(pairs)
-    assert [(each.scope, each.targets) for each in groups] == expected
-    assert sorted(pair for each in groups for pair in each.pairs) == pairs
+    assert [(group.scope, group.targets) for group in groups] == expected
+    assert sorted(pair for group in groups for pair in group.pairs) == pairs
 
 
 def test_availability_history_keeps_30_days_across_restart() -> None:
     before, after = Availability(), Availability()
     for slot in range(-40 * 48, 1):
-        before.add(AT + slot * SLOT_S, Sample(SLOT_S, 2.0, 0.25, 0.0, 1))
-    assert after.restore(before.saved()) == ""
+        before.add(AT + slot * SLOT_S, AvailabilitySample(SLOT_S, 2.0, 0.25, 0.0, 1))
+    assert after.restore(before.dump()) == ""
     assert after.restore(b"{damaged")
     day, month = after.view("24h", AT), after.view("30d", AT)
     assert (day.total.overlay_down_s, day.total.traffic_down_s, day.slots[-1].at) == (96, 12, AT)

@@ -9,18 +9,18 @@ from hypothesis import strategies as st
 
 import vagus_controller
 from vagus_controller.config import Channel, Threshold, Window
-from vagus_controller.settings.additions import Additions, merged
+from vagus_controller.settings.additions import Additions, merge
 from vagus_controller.settings.loader import load
 from vagus_controller.settings.toml_export import as_toml
 
 SHIPPED = (Path(vagus_controller.__file__).parent / "examples/controller.toml").read_text()
-WORDS = st.text(st.characters(exclude_categories=("Cs",)), min_size=1, max_size=20).filter(str.strip)
+TEXTS = st.text(st.characters(exclude_categories=("Cs",)), min_size=1, max_size=20).filter(str.strip)
 WINDOWS = st.builds(
     Window,
     at=st.sampled_from(["sun 02:00-04:00", "2026-12-24 22:00-02:00"]),
-    reason=WORDS,
+    reason=TEXTS,
     scope=st.just("site"),
-    target=WORDS,
+    target=TEXTS,
 )
 CHANNELS = st.builds(
     Channel,
@@ -28,7 +28,7 @@ CHANNELS = st.builds(
     url_file=st.just("/etc/vagus/hook"),
     severities=st.lists(st.sampled_from(["unknown", "critical"]), min_size=1, max_size=2, unique=True).map(tuple),
     kinds=st.sampled_from([(), ("quorum",), ("link", "load")]),
-    sites=st.lists(WORDS, max_size=2).map(tuple),
+    sites=st.lists(TEXTS, max_size=2).map(tuple),
     quiet=st.sampled_from([(), ("* 22:00-06:00",)]),
     quiet_severities=st.sampled_from([(), ("critical",)]),
     repeat_s=st.sampled_from([0.0, 60.0, 14_400.0, 90.5]),
@@ -58,6 +58,6 @@ def test_exported_settings_load_when_appended_to_example_config(
     additions = Additions(windows=dict(enumerate(windows, 1)), channels=tuple(channels), thresholds=tuple(thresholds))
     file = tmp_path / "controller.toml"
     file.write_text(SHIPPED)
-    alone = load(file)
+    base = load(file)
     file.write_text(f"{SHIPPED}\n{as_toml(additions)}")
-    assert load(file) == merged(alone, additions)
+    assert load(file) == merge(base, additions)

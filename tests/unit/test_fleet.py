@@ -11,271 +11,282 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from vagus_controller.core.fleet.fleet import Fleet
-from vagus_lab.offline.messages import PATHS, World, event, goodbye, last_will, link, links, observed, presence, report
+from vagus_lab.offline.messages import (
+    PATHS,
+    FleetHarness,
+    event,
+    goodbye,
+    last_will,
+    link,
+    links,
+    observed,
+    presence,
+    report,
+)
 from vagus_protocol.messages import LinkState, PathOffer, PeerOffer, Presence
 
 
-def kinds(world: World) -> list[str]:
-    return [notice.kind for notice in world.notices]
+def notice_kinds(harness: FleetHarness) -> list[str]:
+    return [notice.kind for notice in harness.notices]
 
 
 def test_report_is_accepted_without_a_presence_message() -> None:
-    world = World()
-    world.tell(report("tokyo-1", 7, links=(link("austin-1"),)))
-    assert list(world.fleet.nodes) == ["tokyo-1"]
-    assert world.fleet.pairs() == [("austin-1", "tokyo-1")]
-    assert world.fleet.paths_of(("austin-1", "tokyo-1")) == ["overlay"]
+    harness = FleetHarness()
+    harness.deliver(report("tokyo-1", 7, links=(link("austin-1"),)))
+    assert list(harness.fleet.nodes) == ["tokyo-1"]
+    assert harness.fleet.pairs() == [("austin-1", "tokyo-1")]
+    assert harness.fleet.paths_of(("austin-1", "tokyo-1")) == ["overlay"]
 
 
 def test_proven_age_grows_between_reports() -> None:
-    world = World("a", "b")
-    world.report("a", links=(link("b", proven_s=0.5),))
-    world.pass_time(1.5)
-    assert world.fleet.proven_age("a", "b", "overlay", world.now) == pytest.approx(2.0)
-    assert world.fleet.proven_age("a", "b", "backup", world.now) is None
-    assert world.fleet.proven_age("a", "nobody", "overlay", world.now) is None
-    assert world.fleet.proven_age("nobody", "a", "overlay", world.now) is None
+    harness = FleetHarness("a", "b")
+    harness.report("a", links=(link("b", proven_s=0.5),))
+    harness.advance(1.5)
+    assert harness.fleet.proven_age("a", "b", "overlay", harness.now) == pytest.approx(2.0)
+    assert harness.fleet.proven_age("a", "b", "backup", harness.now) is None
+    assert harness.fleet.proven_age("a", "nobody", "overlay", harness.now) is None
+    assert harness.fleet.proven_age("nobody", "a", "overlay", harness.now) is None
 
 
 def test_link_event_overrides_report_until_the_next_report() -> None:
-    world = World("a", "b", "c")
-    world.report("a")
-    world.pass_time(0.5)
-    world.tell(event("a", "b", link("b", state="down"), link("b", "backup"), link("c", state="down")))
-    seen = world.fleet.link("a", "b", "overlay")
+    harness = FleetHarness("a", "b", "c")
+    harness.report("a")
+    harness.advance(0.5)
+    harness.deliver(event("a", "b", link("b", state="down"), link("b", "backup"), link("c", state="down")))
+    seen = harness.fleet.link("a", "b", "overlay")
     assert seen is not None
-    assert (seen.link.state, seen.at) == (LinkState.DOWN, world.now)
-    other = world.fleet.link("a", "c", "overlay")
+    assert (seen.link.state, seen.at) == (LinkState.DOWN, harness.now)
+    other = harness.fleet.link("a", "c", "overlay")
     assert other is not None
     assert other.link.state is LinkState.UP, "an event speaks of its own peer only"
-    world.pass_time(1.0)
-    world.report("a")
-    seen = world.fleet.link("a", "b", "overlay")
+    harness.advance(1.0)
+    harness.report("a")
+    seen = harness.fleet.link("a", "b", "overlay")
     assert seen is not None
     assert seen.link.state is LinkState.UP
 
 
 def test_an_event_from_the_backlog_does_not_override_a_newer_report() -> None:
-    world = World("a", "b")
-    world.report("a", event_seq=1)
-    world.pass_time(1.0)
-    world.tell(event("a", "b", link("b", state="down"), seq=1, age_s=30.0))
-    seen = world.fleet.link("a", "b", "overlay")
+    harness = FleetHarness("a", "b")
+    harness.report("a", event_seq=1)
+    harness.advance(1.0)
+    harness.deliver(event("a", "b", link("b", state="down"), seq=1, age_s=30.0))
+    seen = harness.fleet.link("a", "b", "overlay")
     assert seen is not None
     assert seen.link.state is LinkState.UP
 
 
 def test_slightly_delayed_event_overrides_the_preceding_report() -> None:
-    world = World("a", "b")
-    world.report("a")
+    harness = FleetHarness("a", "b")
+    harness.report("a")
     # The event was queued on the node for a moment, while the report waited for the controller to read it.
-    world.tell(event("a", "b", link("b", state="down"), age_s=0.2))
-    seen = world.fleet.link("a", "b", "overlay")
+    harness.deliver(event("a", "b", link("b", state="down"), age_s=0.2))
+    seen = harness.fleet.link("a", "b", "overlay")
     assert seen is not None
     assert seen.link.state is LinkState.DOWN
 
 
 def test_older_report_does_not_undo_a_newer_link_event() -> None:
-    world = World("a", "b")
-    world.tell(event("a", "b", link("b", state="down"), seq=5))
-    world.report("a", event_seq=4)
-    seen = world.fleet.link("a", "b", "overlay")
+    harness = FleetHarness("a", "b")
+    harness.deliver(event("a", "b", link("b", state="down"), seq=5))
+    harness.report("a", event_seq=4)
+    seen = harness.fleet.link("a", "b", "overlay")
     assert seen is not None
     assert seen.link.state is LinkState.DOWN
 
 
 def test_duplicate_or_out_of_order_link_event_is_ignored() -> None:
-    world = World("a", "b")
-    world.report("a")
-    world.tell(event("a", "b", link("b", state="down"), seq=5))
-    world.tell(event("a", "b", link("b", state="up"), seq=6))
-    world.tell(event("a", "b", link("b", state="down"), seq=5))
-    seen = world.fleet.link("a", "b", "overlay")
+    harness = FleetHarness("a", "b")
+    harness.report("a")
+    harness.deliver(event("a", "b", link("b", state="down"), seq=5))
+    harness.deliver(event("a", "b", link("b", state="up"), seq=6))
+    harness.deliver(event("a", "b", link("b", state="down"), seq=5))
+    seen = harness.fleet.link("a", "b", "overlay")
     assert seen is not None
     assert seen.link.state is LinkState.UP
 
 
 def test_late_or_duplicate_report_is_ignored() -> None:
-    world = World("a", "b")
-    world.tell(report("a", 5, links=links("b")))
-    world.tell(report("a", 4, links=links("b", state="down")))
-    world.tell(report("a", 5, links=links("b", state="down")))
-    assert world.fleet.nodes["a"].report == report("a", 5, links=links("b"))
-    assert world.fleet.nodes["a"].lost_reports == 0
+    harness = FleetHarness("a", "b")
+    harness.deliver(report("a", 5, links=links("b")))
+    harness.deliver(report("a", 4, links=links("b", state="down")))
+    harness.deliver(report("a", 5, links=links("b", state="down")))
+    assert harness.fleet.nodes["a"].report == report("a", 5, links=links("b"))
+    assert harness.fleet.nodes["a"].lost_reports == 0
 
 
 def test_reset_sequence_number_is_accepted_after_node_goes_silent() -> None:
-    world = World("a", "b")
-    world.tell(report("a", 2**62))
-    world.tell(report("a", 1))
-    assert world.fleet.nodes["a"].seq == 2**62
-    world.pass_time(11.0)
-    world.tell(report("a", 2))
-    assert world.fleet.nodes["a"].seq == 2
+    harness = FleetHarness("a", "b")
+    harness.deliver(report("a", 2**62))
+    harness.deliver(report("a", 1))
+    assert harness.fleet.nodes["a"].seq == 2**62
+    harness.advance(11.0)
+    harness.deliver(report("a", 2))
+    assert harness.fleet.nodes["a"].seq == 2
 
 
 def test_lost_reports_are_counted_and_notices_are_rate_limited() -> None:
-    world = World("a")
+    harness = FleetHarness("a")
     for seq in (1, 2, 5, 9):
-        world.pass_time(2.0)
-        world.tell(report("a", seq))
-    assert world.fleet.nodes["a"].lost_reports == 5
-    assert kinds(world) == ["gap"]
+        harness.advance(2.0)
+        harness.deliver(report("a", seq))
+    assert harness.fleet.nodes["a"].lost_reports == 5
+    assert notice_kinds(harness) == ["gap"]
 
 
 def test_reports_missed_during_broker_outage_do_not_count_as_lost() -> None:
-    world = World("a")
-    world.tell(report("a", 1))
-    world.fleet.on_session(False, world.pass_time(1.0), "timeout")
-    world.fleet.on_session(True, world.pass_time(20.0), "back")
-    world.pass_time(1.0)
-    world.tell(report("a", 12))
-    assert world.fleet.nodes["a"].lost_reports == 0
-    assert kinds(world) == []
+    harness = FleetHarness("a")
+    harness.deliver(report("a", 1))
+    harness.fleet.on_session(False, harness.advance(1.0), "timeout")
+    harness.fleet.on_session(True, harness.advance(20.0), "back")
+    harness.advance(1.0)
+    harness.deliver(report("a", 12))
+    assert harness.fleet.nodes["a"].lost_reports == 0
+    assert notice_kinds(harness) == []
 
 
 def test_agent_restart_and_node_reboot_raise_different_notices() -> None:
-    world = World("a", "b")
-    world.tell(report("a", 100))
-    world.tell(presence("a", "b", session="a-s2"))
-    world.tell(report("a", 0, session="a-s2"))
-    assert kinds(world) == ["restart"]
-    world.tell(report("a", 0, session="a-s3", boot_id="a-b2"))
-    assert kinds(world) == ["restart", "reboot"]
-    assert world.fleet.nodes["a"].lost_reports == 0
+    harness = FleetHarness("a", "b")
+    harness.deliver(report("a", 100))
+    harness.deliver(presence("a", "b", session="a-s2"))
+    harness.deliver(report("a", 0, session="a-s2"))
+    assert notice_kinds(harness) == ["restart"]
+    harness.deliver(report("a", 0, session="a-s3", boot_id="a-b2"))
+    assert notice_kinds(harness) == ["restart", "reboot"]
+    assert harness.fleet.nodes["a"].lost_reports == 0
 
 
 def test_report_from_new_session_updates_pairs_without_presence_message() -> None:
-    world = World()
-    world.tell(report("a", 3, links=(link("b"),)))
-    world.tell(report("a", 0, session="a-s2", links=(link("c"),)))
-    assert world.fleet.pairs() == [("a", "c")]
+    harness = FleetHarness()
+    harness.deliver(report("a", 3, links=(link("b"),)))
+    harness.deliver(report("a", 0, session="a-s2", links=(link("c"),)))
+    assert harness.fleet.pairs() == [("a", "c")]
 
 
 def test_mqtt_last_will_of_replaced_session_is_ignored() -> None:
-    world = World("a")
-    world.report("a")
-    world.tell(presence("a", session="a-s2"))
-    world.tell(last_will("a", session="a-s1"))
-    state = world.fleet.nodes["a"]
+    harness = FleetHarness("a")
+    harness.report("a")
+    harness.deliver(presence("a", session="a-s2"))
+    harness.deliver(last_will("a", session="a-s1"))
+    state = harness.fleet.nodes["a"]
     assert state.presence is not None
     assert state.presence.online
     assert not state.lost_connection
 
 
 def test_last_will_of_replaced_session_is_ignored_for_silent_node() -> None:
-    world = World("a")
-    world.report("a")
-    world.tell(presence("a", session="a-s2"))
-    world.pass_time(30.0)
-    world.tell(last_will("a", session="a-s1"))
-    assert world.fleet.nodes["a"].session == "a-s2"
+    harness = FleetHarness("a")
+    harness.report("a")
+    harness.deliver(presence("a", session="a-s2"))
+    harness.advance(30.0)
+    harness.deliver(last_will("a", session="a-s1"))
+    assert harness.fleet.nodes["a"].session == "a-s2"
 
 
 def test_offline_node_keeps_its_announced_peers_and_site() -> None:
-    world = World("a", "b")
-    world.tell(last_will("a"))
-    assert world.fleet.pairs() == [("a", "b")]
-    assert world.fleet.nodes["a"].site == "a"
-    assert world.fleet.nodes["a"].lost_connection
-    world.tell(goodbye("a"))
-    assert world.fleet.nodes["a"].said_goodbye
-    world.pass_time(1.0)
-    world.report("a")
-    assert not world.fleet.nodes["a"].said_goodbye
+    harness = FleetHarness("a", "b")
+    harness.deliver(last_will("a"))
+    assert harness.fleet.pairs() == [("a", "b")]
+    assert harness.fleet.nodes["a"].site == "a"
+    assert harness.fleet.nodes["a"].lost_connection
+    harness.deliver(goodbye("a"))
+    assert harness.fleet.nodes["a"].stopped_cleanly
+    harness.advance(1.0)
+    harness.report("a")
+    assert not harness.fleet.nodes["a"].stopped_cleanly
 
 
 def test_duplicate_node_name_is_detected_and_newer_session_wins() -> None:
-    world = World("a")
+    harness = FleetHarness("a")
     for seq in range(1, 8):
-        world.pass_time(1.0)
-        world.tell(report("a", seq))
-        world.tell(report("a", 100 + seq, session="twin", boot_id="other"))
-    assert kinds(world).count("duplicate") == 1
-    assert world.fleet.nodes["a"].session == "twin"
-    assert world.fleet.nodes["a"].seq == 107
+        harness.advance(1.0)
+        harness.deliver(report("a", seq))
+        harness.deliver(report("a", 100 + seq, session="twin", boot_id="other"))
+    assert notice_kinds(harness).count("duplicate") == 1
+    assert harness.fleet.nodes["a"].session == "twin"
+    assert harness.fleet.nodes["a"].seq == 107
 
 
 def test_older_session_is_accepted_when_newer_session_goes_silent() -> None:
-    world = World("a")
-    world.tell(report("a", 1))
-    world.tell(report("a", 1, session="twin"))
-    world.pass_time(4.0)
-    world.tell(report("a", 3))
-    assert world.fleet.nodes["a"].session == "twin"
-    world.pass_time(8.0)
-    world.tell(report("a", 7))
-    assert world.fleet.nodes["a"].session == "a-s1"
-    assert world.fleet.nodes["a"].seq == 7
+    harness = FleetHarness("a")
+    harness.deliver(report("a", 1))
+    harness.deliver(report("a", 1, session="twin"))
+    harness.advance(4.0)
+    harness.deliver(report("a", 3))
+    assert harness.fleet.nodes["a"].session == "twin"
+    harness.advance(8.0)
+    harness.deliver(report("a", 7))
+    assert harness.fleet.nodes["a"].session == "a-s1"
+    assert harness.fleet.nodes["a"].seq == 7
 
 
 def test_presence_is_restored_when_original_session_becomes_active_again() -> None:
-    world = World("a")
-    world.tell(presence("a", "b"))
-    world.tell(report("a", 1))
-    world.tell(presence("a", session="twin"))
-    assert world.fleet.nodes["a"].offers("b") is None
+    harness = FleetHarness("a")
+    harness.deliver(presence("a", "b"))
+    harness.deliver(report("a", 1))
+    harness.deliver(presence("a", session="twin"))
+    assert harness.fleet.nodes["a"].offers("b") is None
     # The agent sees another machine's presence under its name and announces itself again.
-    world.tell(presence("a", "b"))
-    assert world.fleet.nodes["a"].offers("b") is None
-    world.pass_time(12.0)
-    world.tell(report("a", 7))
-    assert world.fleet.nodes["a"].offers("b") == PATHS
+    harness.deliver(presence("a", "b"))
+    assert harness.fleet.nodes["a"].offers("b") is None
+    harness.advance(12.0)
+    harness.deliver(report("a", 7))
+    assert harness.fleet.nodes["a"].offers("b") == PATHS
 
 
 def test_machine_id_is_tracked_through_presence_accepted_late() -> None:
-    world = World("a")
-    world.tell(report("a", 1))
-    world.tell(presence("a", session="twin", machine="beef"))
-    world.tell(presence("a", machine="cafe"))
-    world.pass_time(12.0)
-    world.tell(report("a", 7))
-    held = world.fleet.nodes["a"].presence
-    assert held is not None
-    assert held.machine == "cafe"
-    world.tell(presence("a", session="a-s2", machine="f00d"))
-    assert world.fleet.clones.get("a", ()) == ()
-    assert world.fleet.nodes["a"].session == "a-s2"
+    harness = FleetHarness("a")
+    harness.deliver(report("a", 1))
+    harness.deliver(presence("a", session="twin", machine="beef"))
+    harness.deliver(presence("a", machine="cafe"))
+    harness.advance(12.0)
+    harness.deliver(report("a", 7))
+    stored = harness.fleet.nodes["a"].presence
+    assert stored is not None
+    assert stored.machine == "cafe"
+    harness.deliver(presence("a", session="a-s2", machine="f00d"))
+    assert harness.fleet.clones.get("a", ()) == ()
+    assert harness.fleet.nodes["a"].session == "a-s2"
 
 
 def test_unknown_node_is_refused_with_one_notice_per_minute() -> None:
-    world = World(nodes=("a", "b"))
+    harness = FleetHarness(nodes=("a", "b"))
     for _ in range(3):
-        world.tell(report("mallory", 1, links=links("a")))
-        world.tell(presence("mallory", "a"))
-        world.tell(event("mallory", "a", link("a", state="down")))
-        world.tell(observed("mallory"))
-    assert kinds(world) == ["refused"]
-    assert list(world.fleet.nodes) == ["a", "b"]
-    assert world.fleet.pairs() == []
-    world.pass_time(61.0)
-    world.tell(report("mallory", 2))
-    assert kinds(world) == ["refused", "refused"]
+        harness.deliver(report("mallory", 1, links=links("a")))
+        harness.deliver(presence("mallory", "a"))
+        harness.deliver(event("mallory", "a", link("a", state="down")))
+        harness.deliver(observed("mallory"))
+    assert notice_kinds(harness) == ["refused"]
+    assert list(harness.fleet.nodes) == ["a", "b"]
+    assert harness.fleet.pairs() == []
+    harness.advance(61.0)
+    harness.deliver(report("mallory", 2))
+    assert notice_kinds(harness) == ["refused", "refused"]
 
 
 def test_peer_missing_from_configuration_forms_no_pair() -> None:
-    world = World(nodes=("a", "b"))
-    world.tell(presence("a", "b", "mallory"))
-    assert world.fleet.pairs() == [("a", "b")]
+    harness = FleetHarness(nodes=("a", "b"))
+    harness.deliver(presence("a", "b", "mallory"))
+    assert harness.fleet.pairs() == [("a", "b")]
 
 
 def test_flood_of_unknown_nodes_uses_bounded_memory() -> None:
-    world = World(nodes=("a",))
+    harness = FleetHarness(nodes=("a",))
     for number in range(5_000):
-        world.tell(report(f"stranger-{number}", 1))
-    assert len(world.notices) <= 4096
-    assert len(world.fleet._noted) <= 4096
+        harness.deliver(report(f"stranger-{number}", 1))
+    assert len(harness.notices) <= 4096
+    assert len(harness.fleet._last_notice_at) <= 4096
 
 
 def test_configured_nodes_are_listed_in_order_before_they_report() -> None:
-    world = World(nodes=("c", "a", "b"))
-    assert list(world.fleet.nodes) == ["a", "b", "c"]
-    assert world.fleet.nodes["a"].first_seen is None
-    free = World()
+    harness = FleetHarness(nodes=("c", "a", "b"))
+    assert list(harness.fleet.nodes) == ["a", "b", "c"]
+    assert harness.fleet.nodes["a"].first_seen is None
+    unconfigured = FleetHarness()
     for name in ("c", "a", "b"):
-        free.tell(presence(name, "a", "b", "c"))
-    assert list(free.fleet.nodes) == ["a", "b", "c"]
-    assert free.fleet.pairs() == [("a", "b"), ("a", "c"), ("b", "c")]
+        unconfigured.deliver(presence(name, "a", "b", "c"))
+    assert list(unconfigured.fleet.nodes) == ["a", "b", "c"]
+    assert unconfigured.fleet.pairs() == [("a", "b"), ("a", "c"), ("b", "c")]
 
 
 def test_pair_uses_common_paths_in_order_of_first_node() -> None:
@@ -285,41 +296,41 @@ def test_pair_uses_common_paths_in_order_of_first_node() -> None:
             "peers": (PeerOffer(name=peer, addresses=(), paths=paths),),
         }
 
-    world = World()
-    world.tell(presence("b", **offers("a", "lte", "backup", "overlay")))
-    assert world.fleet.paths_of(("a", "b")) == ["lte", "backup", "overlay"], "a has not told yet"
-    world.tell(presence("a", **offers("b", "overlay", "backup")))
-    assert world.fleet.paths_of(("a", "b")) == ["overlay", "backup"]
-    world.tell(presence("a", **offers("c", "overlay")))
-    assert world.fleet.paths_of(("a", "b")) == [], "a does not name b any more"
+    harness = FleetHarness()
+    harness.deliver(presence("b", **offers("a", "lte", "backup", "overlay")))
+    assert harness.fleet.paths_of(("a", "b")) == ["lte", "backup", "overlay"], "a has not told yet"
+    harness.deliver(presence("a", **offers("b", "overlay", "backup")))
+    assert harness.fleet.paths_of(("a", "b")) == ["overlay", "backup"]
+    harness.deliver(presence("a", **offers("c", "overlay")))
+    assert harness.fleet.paths_of(("a", "b")) == [], "a does not name b any more"
 
 
-@pytest.mark.parametrize("last_word", [last_will, goodbye])
-def test_node_offline_at_startup_uses_paths_offered_by_its_peer(last_word: Callable[[str], Presence]) -> None:
-    world = World()
-    world.tell(presence("b", "a"))
-    world.tell(last_word("a"))
-    assert world.fleet.paths_of(("a", "b")) == list(PATHS)
-    world.tell(presence("a"))
-    assert world.fleet.paths_of(("a", "b")) == [], "it is there, and does not name b"
+@pytest.mark.parametrize("last_message", [last_will, goodbye])
+def test_node_offline_at_startup_uses_paths_offered_by_its_peer(last_message: Callable[[str], Presence]) -> None:
+    harness = FleetHarness()
+    harness.deliver(presence("b", "a"))
+    harness.deliver(last_message("a"))
+    assert harness.fleet.paths_of(("a", "b")) == list(PATHS)
+    harness.deliver(presence("a"))
+    assert harness.fleet.paths_of(("a", "b")) == [], "it is there, and does not name b"
 
 
 def test_only_node_first_seen_after_startup_is_reported_as_joined() -> None:
-    world = World("a")
-    world.pass_time(60.0)
-    world.tell(presence("b"))
-    assert kinds(world) == ["joined"]
+    harness = FleetHarness("a")
+    harness.advance(60.0)
+    harness.deliver(presence("b"))
+    assert notice_kinds(harness) == ["joined"]
 
 
 def test_observed_message_from_older_session_is_ignored() -> None:
-    world = World("a")
-    world.tell(observed("a", generation=3))
-    world.tell(presence("a", session="a-s2"))
-    world.tell(observed("a", generation=4, session="a-s2"))
-    world.tell(observed("a", generation=3))
-    kept = world.fleet.nodes["a"].observed
-    assert kept is not None
-    assert kept.generation == 4
+    harness = FleetHarness("a")
+    harness.deliver(observed("a", generation=3))
+    harness.deliver(presence("a", session="a-s2"))
+    harness.deliver(observed("a", generation=4, session="a-s2"))
+    harness.deliver(observed("a", generation=3))
+    stored = harness.fleet.nodes["a"].observed
+    assert stored is not None
+    assert stored.generation == 4
 
 
 MESSAGES = st.one_of(
@@ -355,20 +366,20 @@ MESSAGES = st.one_of(
 
 
 @given(st.lists(st.tuples(MESSAGES, st.sampled_from((0.0, 0.5, 2.0, 30.0))), max_size=60))
-def test_fleet_invariants_hold_for_any_message_sequence(story: list[tuple[object, float]]) -> None:
-    world = World()
-    for message, pause in story:
-        world.pass_time(pause)
-        before = {name: (state.session, state.seq, state.report_at) for name, state in world.fleet.nodes.items()}
-        world.tell(message)  # type: ignore[arg-type]
-        check(world.fleet, world.now)
+def test_fleet_invariants_hold_for_any_message_sequence(steps: list[tuple[object, float]]) -> None:
+    harness = FleetHarness()
+    for message, pause in steps:
+        harness.advance(pause)
+        before = {name: (state.session, state.seq, state.report_at) for name, state in harness.fleet.nodes.items()}
+        harness.deliver(message)  # type: ignore[arg-type]
+        check_invariants(harness.fleet, harness.now)
         for name, (session, seq, at) in before.items():
-            state = world.fleet.nodes[name]
-            if state.session == session and at is not None and world.now - at <= 1.0 and seq >= 0:
+            state = harness.fleet.nodes[name]
+            if state.session == session and at is not None and harness.now - at <= 1.0 and seq >= 0:
                 assert state.seq >= seq, "within a session that is not silent the sequence never goes back"
 
 
-def check(fleet: Fleet, now: float) -> None:
+def check_invariants(fleet: Fleet, now: float) -> None:
     assert list(fleet.nodes) == sorted(fleet.nodes)
     assert fleet.pairs() == sorted(set(fleet.pairs()))
     for a, b in fleet.pairs():

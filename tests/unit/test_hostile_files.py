@@ -12,13 +12,13 @@ from pathlib import Path
 
 import pytest
 
-from vagus_agent.failover.state_file import JsonFile, State, StateFile
-from vagus_controller.accounts.model import Book
+from vagus_agent.failover.state_file import JsonFile, SelectorState, StateFile
+from vagus_controller.accounts.model import Accounts
 from vagus_controller.ctl import client
 from vagus_controller.history import archive
 from vagus_controller.joining import registry_file
 from vagus_controller.maintenance import backup_file
-from vagus_controller.maintenance.backup_file import Item, Manifest
+from vagus_controller.maintenance.backup_file import Manifest, ManifestItem
 from vagus_controller.models.records import Refused
 from vagus_runtime import versioned_file
 from vagus_runtime.settings import ConfigError
@@ -27,16 +27,18 @@ DEEP = b'{"unknown":' + b"[" * 100_000
 NAME = Path("backup.tar.gz")
 
 
-def entry(kind: bytes, content: bytes = b"", size: int | None = None, name: str = "vagus-backup.json") -> bytes:
+def tar_entry(kind: bytes, content: bytes = b"", size: int | None = None, name: str = "vagus-backup.json") -> bytes:
     """Return a tar header, which may lie about the `size`, and its padded content."""
     header = tarfile.TarInfo(name)
     header.type, header.size = kind, len(content) if size is None else size
     return header.tobuf(tarfile.GNU_FORMAT) + content + bytes(-len(content) % 512)
 
 
-def backup(contents: dict[str, bytes]) -> bytes:
+def make_backup(contents: dict[str, bytes]) -> bytes:
     items = tuple(
-        Item(path=path, mode=0o600, user="root", group="root", size=len(data), sha256=hashlib.sha256(data).hexdigest())
+        ManifestItem(
+            path=path, mode=0o600, user="root", group="root", size=len(data), sha256=hashlib.sha256(data).hexdigest()
+        )
         for path, data in contents.items()
     )
     stream = io.BytesIO()
@@ -45,17 +47,17 @@ def backup(contents: dict[str, bytes]) -> bytes:
 
 
 HOSTILE = {
-    "huge pax header": (entry(tarfile.XHDTYPE, size=1 << 40), "the limit is 8192"),
-    "huge global header": (entry(tarfile.XGLTYPE, size=1 << 40), "not a regular file"),
-    "huge long name": (entry(tarfile.GNUTYPE_LONGNAME, size=1 << 40), "the limit is 8192"),
-    "huge long link": (entry(tarfile.GNUTYPE_LONGLINK, size=1 << 40), "not a regular file"),
-    "negative size": (entry(tarfile.REGTYPE, size=-512), "not a regular file"),
-    "chain of pax headers": (entry(tarfile.XHDTYPE, b"9 path=a\n") * 2000, "not a regular file"),
-    "chain of long names": (entry(tarfile.GNUTYPE_LONGNAME, b"a") * 2000, "not a regular file"),
-    "empty pax record": (entry(tarfile.XHDTYPE, b"0 path=a\n"), "malformed"),
-    "sparse file": (entry(tarfile.GNUTYPE_SPARSE), "not a regular file"),
-    "huge manifest": (entry(tarfile.REGTYPE, size=1 << 40), "not a vagus backup"),
-    "deep manifest": (entry(tarfile.REGTYPE, DEEP), "nested too deeply"),
+    "huge pax header": (tar_entry(tarfile.XHDTYPE, size=1 << 40), "the limit is 8192"),
+    "huge global header": (tar_entry(tarfile.XGLTYPE, size=1 << 40), "not a regular file"),
+    "huge long name": (tar_entry(tarfile.GNUTYPE_LONGNAME, size=1 << 40), "the limit is 8192"),
+    "huge long link": (tar_entry(tarfile.GNUTYPE_LONGLINK, size=1 << 40), "not a regular file"),
+    "negative size": (tar_entry(tarfile.REGTYPE, size=-512), "not a regular file"),
+    "chain of pax headers": (tar_entry(tarfile.XHDTYPE, b"9 path=a\n") * 2000, "not a regular file"),
+    "chain of long names": (tar_entry(tarfile.GNUTYPE_LONGNAME, b"a") * 2000, "not a regular file"),
+    "empty pax record": (tar_entry(tarfile.XHDTYPE, b"0 path=a\n"), "malformed"),
+    "sparse file": (tar_entry(tarfile.GNUTYPE_SPARSE), "not a regular file"),
+    "huge manifest": (tar_entry(tarfile.REGTYPE, size=1 << 40), "not a vagus backup"),
+    "deep manifest": (tar_entry(tarfile.REGTYPE, DEEP), "nested too deeply"),
 }
 
 
@@ -64,8 +66,8 @@ HOSTILE = {
 def test_hostile_backup_is_refused_in_little_memory(case: str, after_manifest: bool) -> None:
     tar, reason = HOSTILE[case]
     if after_manifest:
-        sound = gzip.decompress(backup({"/etc/a": b"a"}))
-        tar = sound[: sound.index(b"etc/a\0")] + tar
+        valid = gzip.decompress(make_backup({"/etc/a": b"a"}))
+        tar = valid[: valid.index(b"etc/a\0")] + tar
         reason = "does not match the manifest" if "manifest" in case else reason
     # Append 64 MiB of zeros, so that data really follows a huge header, as in a compression bomb.
     stream = io.BytesIO(gzip.compress(tar, 1) + gzip.compress(bytes(1 << 20), 1) * 64)
@@ -80,18 +82,18 @@ def test_hostile_backup_is_refused_in_little_memory(case: str, after_manifest: b
 
 def test_backup_keeps_long_and_non_ascii_paths_and_empty_files() -> None:
     contents = {"/etc/" + "long/" * 100 + "name": b"a" * 513, "/etc/Zürich = 1\n": b"b" * 512, "/etc/empty": b""}
-    stream = io.BytesIO(backup(contents))
+    stream = io.BytesIO(make_backup(contents))
     assert backup_file.verify(stream, NAME)[1] == contents
     assert {path: file.read() for path, file in backup_file.files(stream)} == contents
     assert [path for path, _ in backup_file.files(stream)] == list(contents)
 
 
 def test_controller_error_names_the_deeply_nested_file(tmp_path: Path) -> None:
-    file = tmp_path / registry_file.NAME
+    file = tmp_path / registry_file.FILE_NAME
     file.touch(0o600)
     file.write_bytes(DEEP)
-    assert versioned_file.own(file, 1) == file
-    for read in (lambda: registry_file.read(tmp_path), lambda: versioned_file.read(file, Book, 1)):
+    assert versioned_file.compatible_path(file, 1) == file
+    for read in (lambda: registry_file.read(tmp_path), lambda: versioned_file.read(file, Accounts, 1)):
         with pytest.raises(ConfigError, match=f"{file}: .*nested too deeply"):
             read()
 
@@ -99,17 +101,17 @@ def test_controller_error_names_the_deeply_nested_file(tmp_path: Path) -> None:
 def test_agent_starts_fresh_after_deeply_nested_files(tmp_path: Path) -> None:
     for name in ("state.json", "cache.json"):
         (tmp_path / name).write_bytes(DEEP)
-    state, trouble = StateFile(str(tmp_path)).load()
-    assert state == State()
-    assert "nested too deeply" in trouble
+    state, error = StateFile(str(tmp_path)).load()
+    assert state == SelectorState()
+    assert "nested too deeply" in error
     assert JsonFile(str(tmp_path), "cache.json", dict[str, object]).load() == {}
 
 
 def test_vagusctl_refuses_a_deeply_nested_response() -> None:
     with pytest.raises(client.CtlError, match="nested too deeply"):
-        client.decode(DEEP, Book)
+        client.decode(DEEP, Accounts)
 
 
 def test_history_row_cannot_expand_without_limit() -> None:
     with pytest.raises(ValueError, match="expands to more than"):
-        archive._expanded(zlib.compress(bytes(17 << 20), 1))
+        archive._decompress(zlib.compress(bytes(17 << 20), 1))

@@ -14,30 +14,30 @@ import pytest
 from msgspec.structs import replace
 
 from sources import REPOSITORY
-from unit.inventory_samples import sound
-from unit.machine_world import SITE_PACKAGES, Machine
+from unit.inventory_samples import valid_fleet
+from unit.machine_world import SITE_PACKAGES, FakeSystem
 from vagus_agent.settings.loader import load
-from vagus_controller.config import Join
-from vagus_controller.joining.registry import Entry
+from vagus_controller.config import JoinConfig
+from vagus_controller.joining.registry import RegistryEntry
 from vagus_controller.joining.settings import agent_toml
 from vagus_controller.maintenance import setup as controller
 from vagus_install import bundle, cluster, line, node, outside, playbook, remove, settings, survey
-from vagus_install.apply import Run
-from vagus_install.machine import AGENT_TOML, ETCD_TOML, TUNNEL_KEY, UNITS, Failed, Node
+from vagus_install.apply import InstallRun
+from vagus_install.machine import AGENT_TOML, ETCD_TOML, TUNNEL_KEY, UNITS, InstallError, NodeSpec
 from vagus_inventory import descriptions, plan, secrets
 
-JOIN = Join(
+JOIN = JoinConfig(
     address="austin.example.org",
     service_networks=(ip_network("10.99.0.0/24"), ip_network("fd99::/64")),
     backup_networks=(ip_network("10.88.0.0/24"), ip_network("fd88::/64")),
 )
-TOKYO = Entry(name="tokyo", site="Tokio", addresses=("10.99.0.2", "fd99::2"), inner=("10.88.0.2", "fd88::2"))
+TOKYO = RegistryEntry(name="tokyo", site="Tokio", addresses=("10.99.0.2", "fd99::2"), inner=("10.88.0.2", "fd88::2"))
 AGENT_UNIT = f"{UNITS}/vagus-agent.service"
 K3S = "/var/lib/rancher/k3s/server"
 
 
-def offered(**changes):
-    return Node(agent_toml("home", JOIN, replace(TOKYO, **changes), None, tailscale=True), "ca", "keys", "password")
+def offered_node(**changes):
+    return NodeSpec(agent_toml("home", JOIN, replace(TOKYO, **changes), None, tailscale=True), "ca", "keys", "password")
 
 
 def pem(text):
@@ -46,47 +46,49 @@ def pem(text):
 
 @pytest.fixture
 def machine(tmp_path, monkeypatch):
-    monkeypatch.setattr(cluster, "answers", lambda: False)
-    return Machine(tmp_path / "machine")
+    monkeypatch.setattr(cluster, "has_plain_etcd", lambda: False)
+    return FakeSystem(tmp_path / "machine")
 
 
-def join(machine, described=None, *asked, yes=True):
+def join(machine, described=None, *requested, yes=True):
     """Run the join line's steps that follow its claim, and return the notes on what the user still has to do."""
-    line.PARAMETERS["asked"] = asked
-    run = Run(machine)
-    line.make_key(run)
-    described, notes = line.keep_edits(run, described or offered())
+    line.PARAMETERS["asked"] = requested
+    run = InstallRun(machine)
+    line.create_key(run)
+    described, notes = line.merge_edits(run, described or offered_node())
     return notes + node.set_up(run, described, lambda _: yes)
 
 
 def discover(machine):
-    machine.did.clear()
-    node.discover(Run(machine))
-    return machine.did
+    machine.commands.clear()
+    node.discover(InstallRun(machine))
+    return machine.commands
 
 
 def test_join_line_manual_setup_and_ansible_write_identical_files(machine, tmp_path):
-    fleet = sound({"tokyo": {"vagus_discover": True}})
-    names = [each.name for each in fleet.nodes]
-    kept, _ = secrets.completed({}, users=["controller", *names], tunnels=names, hosts=["a"], random=os.urandom)
-    planned = plan.host_plan(fleet, fleet.hosts["tokyo"], kept, "") | {"release_dir": str(tmp_path)}
+    fleet = valid_fleet({"tokyo": {"vagus_discover": True}})
+    names = [item.name for item in fleet.nodes]
+    stored_secrets, _ = secrets.generate_missing(
+        {}, users=["controller", *names], tunnels=names, hosts=["a"], random=os.urandom
+    )
+    planned = plan.host_plan(fleet, fleet.hosts["tokyo"], stored_secrets, "") | {"release_dir": str(tmp_path)}
     (tmp_path / "systemd").mkdir()
-    task = descriptions.task(planned, "node", "present", restart=False, reloads=False, check=False)
-    described = Node(**task["description"])
-    by_ansible, by_hand = Machine(tmp_path / "ansible"), Machine(tmp_path / "hand")
-    for each in (machine, by_ansible, by_hand):
-        each.put(TUNNEL_KEY, described.tunnel_key)
+    task = descriptions.build_task(planned, "node", "present", restart=False, reloads=False, check=False)
+    described = NodeSpec(**task["description"])
+    by_ansible, by_hand = FakeSystem(tmp_path / "ansible"), FakeSystem(tmp_path / "hand")
+    for item in (machine, by_ansible, by_hand):
+        item.put(TUNNEL_KEY, described.tunnel_key)
         for name in ("server-ca.crt", "client.crt", "client.key", "../../db/etcd/member/wal"):
-            each.put(os.path.normpath(f"{K3S}/tls/etcd/{name}"), pem(name))
+            item.put(os.path.normpath(f"{K3S}/tls/etcd/{name}"), pem(name))
 
     join(machine, described._replace(tunnel_key=""))
-    playbook.carry_out(Run(by_ansible, force=True), json.loads(json.dumps(task)))
+    playbook.run_task(InstallRun(by_ansible, force=True), json.loads(json.dumps(task)))
     # In a manual setup, the user writes these files or unpacks them from the controller.
     for name in (AGENT_TOML, "/etc/vagus/ca.pem", "/etc/vagus/agent/keys.toml", "/etc/vagus/agent/mqtt-password"):
         text, mode = machine.files()[name]
         by_hand.put(name, text)
         by_hand.path(name).chmod(mode)
-    node.set_up(Run(by_hand), node.described(by_hand), lambda _: True)
+    node.set_up(InstallRun(by_hand), node.current_spec(by_hand), lambda _: True)
 
     assert {AGENT_UNIT, ETCD_TOML, f"{UNITS}/vagus-agent.service.d/backoff.conf"} < machine.files().keys()
     assert by_hand.files() == machine.files()
@@ -95,25 +97,25 @@ def test_join_line_manual_setup_and_ansible_write_identical_files(machine, tmp_p
 
 
 def test_check_mode_lists_the_same_changes_as_apply_without_secrets(machine):
-    checked, applied, again = Run(machine, check=True), Run(machine), Run(machine)
-    node.apply(checked, offered(), machine.shipped())
-    assert (machine.files(), machine.did) == ({}, [])
-    node.apply(applied, offered(), machine.shipped())
+    checked, applied, repeated = InstallRun(machine, check=True), InstallRun(machine), InstallRun(machine)
+    node.apply(checked, offered_node(), machine.shipped())
+    assert (machine.files(), machine.commands) == ({}, [])
+    node.apply(applied, offered_node(), machine.shipped())
     assert checked.changes == applied.changes
     assert not [change for change in checked.changes if change.after in ("keys", "password")]
-    node.apply(again, offered(), machine.shipped())
-    assert again.changes == []
+    node.apply(repeated, offered_node(), machine.shipped())
+    assert repeated.changes == []
 
 
 def test_failed_agent_restart_is_retried_on_the_next_run(machine):
     join(machine)
-    new = offered()._replace(keys="new")
-    machine.breaks = "systemctl restart vagus-agent"
-    with pytest.raises(Failed):
-        node.apply(Run(machine), new, machine.shipped())
-    machine.did.clear()
-    node.apply(Run(machine), new, machine.shipped())
-    assert machine.did == ["systemctl restart vagus-agent"]
+    new = offered_node()._replace(keys="new")
+    machine.failing_command = "systemctl restart vagus-agent"
+    with pytest.raises(InstallError):
+        node.apply(InstallRun(machine), new, machine.shipped())
+    machine.commands.clear()
+    node.apply(InstallRun(machine), new, machine.shipped())
+    assert machine.commands == ["systemctl restart vagus-agent"]
 
 
 def test_rejoining_keeps_user_edits_and_sets_only_requested_options(machine):
@@ -124,7 +126,7 @@ def test_rejoining_keeps_user_edits_and_sets_only_requested_options(machine):
     join(machine)
     assert (machine.read(AGENT_TOML), machine.read(AGENT_UNIT)) == (edited, "mine")
     for _ in range(2):
-        join(machine, offered(site="Tokyo", endpoint="192.0.2.9:51820"), "site", "endpoint")
+        join(machine, offered_node(site="Tokyo", endpoint="192.0.2.9:51820"), "site", "endpoint")
     config = load(machine.path(AGENT_TOML))
     assert (config.site, config.paths[1].endpoint, config.paths[1].tunnel.port) == ("Tokyo", "192.0.2.9:51820", 51820)
     assert "# my disk\n[report]" in machine.read(AGENT_TOML)
@@ -132,7 +134,7 @@ def test_rejoining_keeps_user_edits_and_sets_only_requested_options(machine):
 
 def test_rejoining_replaces_unedited_settings_and_withdraws_old_addresses(machine):
     join(machine)
-    new = offered(site="Osaka", addresses=("10.99.0.7",))
+    new = offered_node(site="Osaka", addresses=("10.99.0.7",))
     join(machine, new)
     assert machine.read(AGENT_TOML) == new.settings
     assert [unit for unit in machine.active if "@" in unit] == ["vagus-address@10.99.0.7.service"]
@@ -140,16 +142,16 @@ def test_rejoining_replaces_unedited_settings_and_withdraws_old_addresses(machin
 
 
 def test_setting_that_cannot_be_edited_safely_raises_an_error():
-    edited = offered().settings.replace("site =", '"site" =')
+    edited = offered_node().settings.replace("site =", '"site" =')
     with pytest.raises(ValueError, match='site = "Tokyo"'):
-        settings.amended(edited, offered(site="Tokyo").settings, ["site"])
+        settings.amend(edited, offered_node(site="Tokyo").settings, ["site"])
 
 
 def test_a_node_of_release_0_2_gets_new_units_and_keeps_keys_and_settings(machine):
     stored = json.loads((REPOSITORY / "tests/contract/stored/0.2/joined.json").read_text())
     for name, text in (stored["node"] | {f"{UNITS}/{unit}": text for unit, text in stored["units"].items()}).items():
         machine.put(name, text)
-    node.set_up(Run(machine), node.described(machine), lambda _: False)
+    node.set_up(InstallRun(machine), node.current_spec(machine), lambda _: False)
     assert (
         machine.read(AGENT_UNIT) == machine.shipped()["vagus-agent.service"] != stored["units"]["vagus-agent.service"]
     )
@@ -174,7 +176,7 @@ def test_k3s_credentials_are_discovered_renewed_and_removed(machine):
     assert (load(machine.path(AGENT_TOML)).etcd, machine.read(etcd.key_file)) == (None, None)
 
 
-@pytest.mark.parametrize(("file", "text"), [(ETCD_TOML, ""), (AGENT_TOML, offered().settings + "[etcd]\n")])
+@pytest.mark.parametrize(("file", "text"), [(ETCD_TOML, ""), (AGENT_TOML, offered_node().settings + "[etcd]\n")])
 def test_user_etcd_settings_override_discovery(machine, file, text):
     join(machine)
     for name in ("ca.crt", "healthcheck-client.crt", "healthcheck-client.key"):
@@ -188,7 +190,7 @@ def test_user_etcd_settings_override_discovery(machine, file, text):
 
 
 @pytest.mark.parametrize(
-    ("options", "found"),
+    ("options", "expected"),
     [
         ('# ETCD_LISTEN_CLIENT_URLS="http://x:1"', ("localhost:2379", "", "")),
         ('ETCD_LISTEN_CLIENT_URLS="http://10.0.0.1:12379,http://127.0.0.1:12379"', ("127.0.0.1:12379", "", "")),
@@ -202,13 +204,13 @@ def test_user_etcd_settings_override_discovery(machine, file, text):
         ("ETCD_LISTEN_CLIENT_URLS=http://pi:port", None),
     ],
 )
-def test_debian_etcd_is_discovered_from_its_options_file(machine, options, found):
+def test_debian_etcd_is_discovered_from_its_options_file(machine, options, expected):
     machine.put("/etc/default/etcd", options)
-    assert cluster.etcd(machine) is None
+    assert cluster.find_etcd(machine) is None
     for name in (f"{UNITS}/multi-user.target.wants/etcd.service", "/ca", "/cert", "/key"):
         machine.put(name, pem(name[1:]))
-    etcd = cluster.etcd(machine)
-    assert (etcd and (etcd.endpoint, etcd.ca, etcd.key)) == found
+    etcd = cluster.find_etcd(machine)
+    assert (etcd and (etcd.endpoint, etcd.ca, etcd.key)) == expected
 
 
 def test_setup_notes_missing_etcd_client_library(machine):
@@ -222,14 +224,14 @@ def test_setup_notes_missing_etcd_client_library(machine):
 def test_firewall_and_tailscale_changes_need_consent_and_uninstall_reverts_them(machine):
     machine.programs.add("ufw")
     machine.ufw = ["ufw allow 51820/udp"]
-    reachable = offered(endpoint="192.0.2.9:51820")
-    left = " ".join(join(machine, reachable, yes=False))
-    assert "`ufw allow in on wg-vagus`" in left
-    assert "`tailscale set --accept-routes=true`" in left
+    reachable = offered_node(endpoint="192.0.2.9:51820")
+    notes = " ".join(join(machine, reachable, yes=False))
+    assert "`ufw allow in on wg-vagus`" in notes
+    assert "`tailscale set --accept-routes=true`" in notes
     assert (machine.prefs["RouteAll"], len(machine.ufw)) == (False, 1)
     assert join(machine, reachable) == []
     assert (machine.prefs["RouteAll"], len(machine.ufw)) == (True, 2)
-    assert remove.remove(Run(machine), ["node"], rest=True) == []
+    assert remove.remove(InstallRun(machine), ["node"], remove_shared=True) == []
     assert machine.prefs == {"RouteAll": False, "AdvertiseRoutes": ["192.0.2.0/24"]}
     assert machine.ufw == ["ufw allow 51820/udp"]
     assert (machine.files(), machine.active, machine.enabled, machine.users) == ({}, set(), set(), {"root"})
@@ -245,7 +247,7 @@ def test_tailscale_routes_are_not_accepted_if_they_shadow_the_lan(machine):
 
 def test_firewalld_change_is_both_permanent_and_immediate():
     step = outside.open_interface("firewalld", "wg-vagus")
-    assert step.shown == (
+    assert step.command_line == (
         "firewall-cmd --permanent --zone=trusted --add-interface=wg-vagus && "
         "firewall-cmd --zone=trusted --add-interface=wg-vagus"
     )
@@ -255,8 +257,8 @@ def test_firewalld_change_is_both_permanent_and_immediate():
 def test_removing_node_role_keeps_controller_and_optionally_addresses(machine):
     join(machine)
     machine.put("/etc/vagus/controller.toml", "")
-    remove.remove(Run(machine), ["node"], rest=False, keep_addresses=True)
-    assert remove.installed(machine) == ["controller"]
+    remove.remove(InstallRun(machine), ["node"], remove_shared=False, keep_addresses=True)
+    assert remove.installed_roles(machine) == ["controller"]
     assert machine.active == {"vagus-address@10.99.0.2.service", "vagus-address@fd99::2.service"}
     assert machine.path("/opt/vagus").exists()
 
@@ -264,31 +266,37 @@ def test_removing_node_role_keeps_controller_and_optionally_addresses(machine):
 def test_join_line_asks_before_using_an_overlapping_network(machine):
     machine.programs.add("podman")
     line.PARAMETERS.update(keep=False, networks=["10.88.0.0/24", "fd88::/64"])
-    with pytest.raises(Failed, match=r"10\.88\.0\.0/24 overlaps 10\.88\.0\.0/16, which Podman uses"):
-        line.look(machine, lambda _: False)
-    line.look(machine, lambda _: True)
+    with pytest.raises(InstallError, match=r"10\.88\.0\.0/24 overlaps 10\.88\.0\.0/16, which Podman uses"):
+        line.preflight(machine, lambda _: False)
+    line.preflight(machine, lambda _: True)
 
 
 def test_new_fleet_picks_unused_networks_and_ports(machine):
     machine.programs.add("podman")
     machine.put("/proc/net/tcp6", "head\n 0: 00:22B3 00:0000 0A\n 1: 00:1FB7 00:0001 01\n")
-    fleet = controller.Fleet("home", "austin.example.org")
-    told = tomllib.loads(controller.new_settings(fleet, survey.networks(machine), survey.ports(machine, "tcp")))
-    assert told["join"] == {
+    fleet = controller.FleetOptions("home", "austin.example.org")
+    parsed = tomllib.loads(controller.new_settings(fleet, survey.networks(machine), survey.ports(machine, "tcp")))
+    assert parsed["join"] == {
         "address": "austin.example.org",
         "service_networks": ["10.99.0.0/24", "fd99::/64"],
         "backup_networks": ["10.87.0.0/24", "fd88::/64"],
         "broker_port": 8884,
     }
-    assert told["mqtt"]["brokers"][0]["port"] == 8884
-    for wrong in (fleet._replace(name='a"b'), fleet._replace(address="https://austin"), fleet._replace(address="1.2")):
-        with pytest.raises(Failed):
-            controller.new_settings(wrong, [], set())
+    assert parsed["mqtt"]["brokers"][0]["port"] == 8884
+    for invalid in (
+        fleet._replace(name='a"b'),
+        fleet._replace(address="https://austin"),
+        fleet._replace(address="1.2"),
+    ):
+        with pytest.raises(InstallError):
+            controller.new_settings(invalid, [], set())
 
 
 def test_installer_bundle_needs_only_the_standard_library():
-    program = bundle.program("playbook", {"name": "Zürich '\"\n"})
+    program = bundle.build_script("playbook", {"name": "Zürich '\"\n"})
     sources = dict(ast.literal_eval(program.partition("\n")[0].removeprefix("SOURCES = ")))
     assert tuple(sources) == bundle.MODULES
-    done = subprocess.run([sys.executable, "-I", "-S", "-"], input=program, capture_output=True, text=True, check=False)
-    assert done.stderr.endswith("KeyError: 'check'\n")
+    result = subprocess.run(
+        [sys.executable, "-I", "-S", "-"], input=program, capture_output=True, text=True, check=False
+    )
+    assert result.stderr.endswith("KeyError: 'check'\n")

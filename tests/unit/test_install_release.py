@@ -18,7 +18,7 @@ import pytest
 import install_release
 from install_release import (
     Installer,
-    Node,
+    NodePlatform,
     Refused,
     Release,
     Tree,
@@ -26,16 +26,16 @@ from install_release import (
     platform_of,
     read_lock,
     read_sums,
-    versions_kept,
+    versions_to_keep,
 )
 
 SHA = "ab" * 32
 
 
 @pytest.fixture(autouse=True)
-def _starts(monkeypatch: pytest.MonkeyPatch) -> None:
+def _releases_start(monkeypatch: pytest.MonkeyPatch) -> None:
     """Make every release pass its start-up check; tests/contract uses real releases."""
-    monkeypatch.setattr(install_release, "trouble_of", lambda *_: "")
+    monkeypatch.setattr(install_release, "startup_error", lambda *_: "")
 
 
 def test_installer_parses_on_old_python_so_it_can_report_the_version() -> None:
@@ -80,9 +80,14 @@ def test_malformed_checksum_file_is_refused_with_line_number(line: str) -> None:
 
 def test_lock_file_line_is_parsed_into_all_its_fields() -> None:
     text = f"# a comment\nmsgspec==0.20.0 --hash=sha256:{SHA}  # agent etcd: msgspec.whl\n"
-    (one,) = read_lock(text, "lock")
-    assert (one.name, one.version, one.sha256, one.parts) == ("msgspec", "0.20.0", SHA, ("agent", "etcd"))
-    assert one.line == f"msgspec==0.20.0 --hash=sha256:{SHA}"
+    (requirement,) = read_lock(text, "lock")
+    assert (requirement.name, requirement.version, requirement.sha256, requirement.parts) == (
+        "msgspec",
+        "0.20.0",
+        SHA,
+        ("agent", "etcd"),
+    )
+    assert requirement.line == f"msgspec==0.20.0 --hash=sha256:{SHA}"
 
 
 @pytest.mark.parametrize(
@@ -100,7 +105,7 @@ def test_malformed_lock_file_is_refused_with_line_number(line: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("needed", "keep", "kept"),
+    ("needed", "keep", "expected"),
     [
         (("3", "2"), 3, {"3", "2", "4"}),
         (("3", "2"), 1, {"3", "2"}),
@@ -111,9 +116,9 @@ def test_malformed_lock_file_is_refused_with_line_number(line: str) -> None:
     ],
 )
 def test_pruning_keeps_newest_active_and_previous_releases(
-    needed: tuple[str | None, ...], keep: int, kept: set[str]
+    needed: tuple[str | None, ...], keep: int, expected: set[str]
 ) -> None:
-    assert set(versions_kept({"1": 1, "2": 2, "3": 3, "4": 4}, needed, keep)) == kept
+    assert set(versions_to_keep({"1": 1, "2": 2, "3": 3, "4": 4}, needed, keep)) == expected
 
 
 # --- Release directories ---------------------------------------------------------------------------------------------
@@ -132,30 +137,30 @@ def make_release(folder: Path, version: str = "1.0", *, target: str = "", glibc:
     for name, data in content.items():
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         (folder / name).write_bytes(data)
-    seal(folder, content)
+    write_checksums(folder, content)
     return folder
 
 
-def seal(folder: Path, content: dict[str, bytes]) -> None:
+def write_checksums(folder: Path, content: dict[str, bytes]) -> None:
     lines = (f"{hashlib.sha256(data).hexdigest()}  {name}\n" for name, data in content.items())
     (folder / "SHA256SUMS").write_text("".join(lines))
 
 
-def refusal(capsys: pytest.CaptureFixture[str], *arguments: object) -> str:
+def run_refused(capsys: pytest.CaptureFixture[str], *arguments: object) -> str:
     """Run the installer, assert that it fails with a plain error on stderr only, and return that error."""
-    assert main([str(each) for each in arguments]) == 1
-    said = capsys.readouterr()
-    assert said.out == ""
-    assert said.err.startswith("install-release: ")
-    assert "Traceback" not in said.err
-    return said.err
+    assert main([str(argument) for argument in arguments]) == 1
+    captured = capsys.readouterr()
+    assert captured.out == ""
+    assert captured.err.startswith("install-release: ")
+    assert "Traceback" not in captured.err
+    return captured.err
 
 
-def answer(capsys: pytest.CaptureFixture[str], *arguments: object) -> dict[str, Any]:
-    assert main([str(each) for each in arguments]) == 0
+def run_json(capsys: pytest.CaptureFixture[str], *arguments: object) -> dict[str, Any]:
+    assert main([str(argument) for argument in arguments]) == 0
     (line,) = capsys.readouterr().out.splitlines()
-    said: dict[str, Any] = json.loads(line)
-    return said
+    result: dict[str, Any] = json.loads(line)
+    return result
 
 
 TARGET = install_release.this_node().target
@@ -168,9 +173,9 @@ def test_tampered_release_file_is_named_before_anything_is_installed(
     release = make_release(tmp_path / "release")
     with (release / name).open("ab") as file:
         file.write(b" ")
-    said = refusal(capsys, "--release", release, "--root", tmp_path / "root")
-    assert name in said
-    assert "tampered" in said
+    error = run_refused(capsys, "--release", release, "--root", tmp_path / "root")
+    assert name in error
+    assert "tampered" in error
     assert not (tmp_path / "root/releases").exists()
 
 
@@ -180,7 +185,7 @@ def test_missing_release_file_is_named_in_the_error(
 ) -> None:
     release = make_release(tmp_path / "release")
     (release / name).unlink()
-    assert name in refusal(capsys, "--release", release, "--root", tmp_path / "root")
+    assert name in run_refused(capsys, "--release", release, "--root", tmp_path / "root")
     assert not (tmp_path / "root/releases").exists()
 
 
@@ -188,8 +193,8 @@ def test_lock_file_requiring_an_unlisted_wheel_is_refused(tmp_path: Path, capsys
     release = make_release(tmp_path / "release")
     lock = release / f"locks/{TARGET}.txt"
     lock.write_text(lock.read_text().replace(hashlib.sha256(b"vagus 1.0").hexdigest(), SHA))
-    seal(release, {str(path.relative_to(release)): path.read_bytes() for path in release.rglob("*.*")})
-    assert "vagus 1.0, which SHA256SUMS does not list" in refusal(
+    write_checksums(release, {str(path.relative_to(release)): path.read_bytes() for path in release.rglob("*.*")})
+    assert "vagus 1.0, which SHA256SUMS does not list" in run_refused(
         capsys, "--release", release, "--root", tmp_path / "root"
     )
 
@@ -200,38 +205,38 @@ def test_digest_option_refuses_a_release_with_other_checksums(
     release = make_release(tmp_path / "release")
     digest = hashlib.sha256((release / "SHA256SUMS").read_bytes()).hexdigest()
     arguments = ("--release", release, "--root", tmp_path / "root", "--check", "--digest")
-    assert answer(capsys, *arguments, digest)["changed"] is True
+    assert run_json(capsys, *arguments, digest)["changed"] is True
     (release / "wheels/any/vagus.whl").write_bytes(b"evil")
-    seal(release, {str(path.relative_to(release)): path.read_bytes() for path in release.rglob("*.*")})
-    assert "--digest" in refusal(capsys, *arguments, digest)
+    write_checksums(release, {str(path.relative_to(release)): path.read_bytes() for path in release.rglob("*.*")})
+    assert "--digest" in run_refused(capsys, *arguments, digest)
 
 
 def test_release_for_another_platform_is_refused_with_build_hint(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     release = make_release(tmp_path / "release", target="s390x-cp399")
-    said = refusal(capsys, "--release", release, "--root", tmp_path / "root")
-    assert "has wheels for s390x-cp399" in said
-    assert "scripts/build-release --platform" in said
+    error = run_refused(capsys, "--release", release, "--root", tmp_path / "root")
+    assert "has wheels for s390x-cp399" in error
+    assert "scripts/build-release --platform" in error
 
 
-@pytest.mark.parametrize(("glibc", "words"), [((2, 31), "has 2.31"), ((), "such as musl")])
-def test_host_with_old_glibc_or_musl_is_refused(tmp_path: Path, glibc: tuple[int, ...], words: str) -> None:
+@pytest.mark.parametrize(("glibc", "expected"), [((2, 31), "has 2.31"), ((), "such as musl")])
+def test_host_with_old_glibc_or_musl_is_refused(tmp_path: Path, glibc: tuple[int, ...], expected: str) -> None:
     node = install_release.this_node()
     release = Release(make_release(tmp_path, glibc=(2, 34)))
-    with pytest.raises(Refused, match=r"glibc 2.34 or newer.*" + words):
-        release.check_node(Node(node.platform, node.python, glibc))
+    with pytest.raises(Refused, match=r"glibc 2.34 or newer.*" + expected):
+        release.check_node(NodePlatform(node.platform, node.python, glibc))
 
 
 def test_release_version_containing_a_path_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     release = make_release(tmp_path / "release", "1.0/../../etc")
-    assert "not a valid version" in refusal(capsys, "--release", release, "--root", tmp_path / "root")
+    assert "not a valid version" in run_refused(capsys, "--release", release, "--root", tmp_path / "root")
 
 
 def test_check_option_reports_the_result_without_installing(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     release = make_release(tmp_path / "release")
-    said = answer(capsys, "--release", release, "--activate", "--check", "--root", tmp_path / "root")
-    assert said == {"changed": True, "version": "1.0", "active": "1.0", "previous": None}
+    result = run_json(capsys, "--release", release, "--activate", "--check", "--root", tmp_path / "root")
+    assert result == {"changed": True, "version": "1.0", "active": "1.0", "previous": None}
     assert not (tmp_path / "root").exists()
 
 
@@ -254,16 +259,16 @@ def test_check_option_reports_the_result_without_installing(tmp_path: Path, caps
 def test_invalid_command_line_prints_usage_and_exits_with_2(
     arguments: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    with pytest.raises(SystemExit) as ended:
+    with pytest.raises(SystemExit) as exit_info:
         main(arguments)
-    assert ended.value.code == 2
+    assert exit_info.value.code == 2
     assert "usage:" in capsys.readouterr().err
 
 
 # --- Release symlinks ------------------------------------------------------------------------------------------------
 
 
-def tree_of(root: Path, *versions: str) -> Tree:
+def make_tree(root: Path, *versions: str) -> Tree:
     """Return a tree with the given versions installed completely, in that order."""
     tree = Tree(root)
     for version in versions:
@@ -280,52 +285,52 @@ def links(root: Path) -> tuple[str | None, str | None]:
 def test_activate_and_rollback_update_current_and_previous_symlinks(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    tree_of(tmp_path, "1.0", "2.0", "3.0")
-    where = ("--root", tmp_path)
-    assert "no previous release" in refusal(capsys, "--rollback", *where)
-    assert answer(capsys, "--activate", "1.0", *where)["previous"] is None
-    assert answer(capsys, "--activate", "2.0", *where) == {
+    make_tree(tmp_path, "1.0", "2.0", "3.0")
+    root_option = ("--root", tmp_path)
+    assert "no previous release" in run_refused(capsys, "--rollback", *root_option)
+    assert run_json(capsys, "--activate", "1.0", *root_option)["previous"] is None
+    assert run_json(capsys, "--activate", "2.0", *root_option) == {
         "changed": True,
         "version": "2.0",
         "active": "2.0",
         "previous": "1.0",
     }
-    assert answer(capsys, "--activate", "2.0", *where)["changed"] is False
+    assert run_json(capsys, "--activate", "2.0", *root_option)["changed"] is False
     assert links(tmp_path) == ("2.0", "1.0")
     assert (tmp_path / "current").resolve() == tmp_path / "releases/2.0"
-    assert answer(capsys, "--rollback", *where)["active"] == "1.0"
+    assert run_json(capsys, "--rollback", *root_option)["active"] == "1.0"
     # A second rollback changes nothing; it does not return to the newer release.
-    assert answer(capsys, "--rollback", *where) == {
+    assert run_json(capsys, "--rollback", *root_option) == {
         "changed": False,
         "version": "1.0",
         "active": "1.0",
         "previous": "1.0",
     }
-    assert answer(capsys, "--activate", "3.0", *where)["previous"] == "1.0"
+    assert run_json(capsys, "--activate", "3.0", *root_option)["previous"] == "1.0"
 
 
 def test_incomplete_release_cannot_be_activated(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    tree = tree_of(tmp_path, "1.0")
+    tree = make_tree(tmp_path, "1.0")
     tree.activate("1.0")
     tree.path("2.0").mkdir()
-    assert "incomplete" in refusal(capsys, "--activate", "2.0", "--root", tmp_path)
-    assert "not installed" in refusal(capsys, "--activate", "3.0", "--root", tmp_path)
+    assert "incomplete" in run_refused(capsys, "--activate", "2.0", "--root", tmp_path)
+    assert "not installed" in run_refused(capsys, "--activate", "3.0", "--root", tmp_path)
     assert links(tmp_path) == ("1.0", None)
-    listed = answer(capsys, "--list", "--root", tmp_path)
-    assert [(each["version"], each["whole"]) for each in listed["releases"]] == [("1.0", True), ("2.0", False)]
+    listed = run_json(capsys, "--list", "--root", tmp_path)
+    assert [(release["version"], release["whole"]) for release in listed["releases"]] == [("1.0", True), ("2.0", False)]
 
 
 def test_release_that_fails_to_start_cannot_be_activated(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    tree_of(tmp_path, "1.0")
-    monkeypatch.setattr(install_release, "trouble_of", lambda *_: "no Python any more")
-    assert "no Python any more" in refusal(capsys, "--activate", "1.0", "--root", tmp_path)
+    make_tree(tmp_path, "1.0")
+    monkeypatch.setattr(install_release, "startup_error", lambda *_: "no Python any more")
+    assert "no Python any more" in run_refused(capsys, "--activate", "1.0", "--root", tmp_path)
 
 
 @pytest.mark.parametrize("content", ["", "{", "[]", "{}", '{"wheels": {}, "serial": "1"}'])
 def test_damaged_release_record_is_treated_as_missing(tmp_path: Path, content: str) -> None:
-    tree = tree_of(tmp_path, "1.0")
+    tree = make_tree(tmp_path, "1.0")
     (tree.path("1.0") / install_release.RECORD).write_text(content)
     assert tree.record("1.0") is None
 
@@ -333,48 +338,48 @@ def test_damaged_release_record_is_treated_as_missing(tmp_path: Path, content: s
 def test_remove_deletes_inactive_release_and_refuses_the_active_one(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    tree = tree_of(tmp_path, "1.0", "2.0")
+    tree = make_tree(tmp_path, "1.0", "2.0")
     tree.activate("1.0")
     tree.activate("2.0")
-    assert "switch to another" in refusal(capsys, "--remove", "2.0", "--root", tmp_path)
-    assert answer(capsys, "--remove", "1.0", "--root", tmp_path) == {
+    assert "switch to another" in run_refused(capsys, "--remove", "2.0", "--root", tmp_path)
+    assert run_json(capsys, "--remove", "1.0", "--root", tmp_path) == {
         "changed": True,
         "version": "1.0",
         "active": "2.0",
         "previous": None,
     }
     assert not (tmp_path / "previous").is_symlink()
-    assert answer(capsys, "--remove", "1.0", "--root", tmp_path)["changed"] is False
+    assert run_json(capsys, "--remove", "1.0", "--root", tmp_path)["changed"] is False
 
 
 def test_keep_option_removes_incomplete_and_oldest_releases(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    tree = tree_of(tmp_path, "9.0", "1.0", "2.0", "3.0")
+    tree = make_tree(tmp_path, "9.0", "1.0", "2.0", "3.0")
     tree.activate("9.0")
     tree.activate("1.0")
     tree.path("4.0").mkdir()
-    assert answer(capsys, "--keep", "3", "--root", tmp_path, "--check")["changed"] is True
+    assert run_json(capsys, "--keep", "3", "--root", tmp_path, "--check")["changed"] is True
     assert len(tree.present()) == 5
-    assert answer(capsys, "--keep", "3", "--root", tmp_path)["changed"] is True
+    assert run_json(capsys, "--keep", "3", "--root", tmp_path)["changed"] is True
     assert tree.present() == ["1.0", "3.0", "9.0"]
-    assert answer(capsys, "--keep", "3", "--root", tmp_path)["changed"] is False
+    assert run_json(capsys, "--keep", "3", "--root", tmp_path)["changed"] is False
 
 
 def test_activation_is_refused_if_current_is_not_a_symlink(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    tree_of(tmp_path, "1.0")
+    make_tree(tmp_path, "1.0")
     (tmp_path / "current").mkdir()
-    assert "is not a symlink" in refusal(capsys, "--activate", "1.0", "--root", tmp_path)
+    assert "is not a symlink" in run_refused(capsys, "--activate", "1.0", "--root", tmp_path)
 
 
 def test_second_concurrent_installer_run_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    tree_of(tmp_path, "1.0")
-    with install_release._alone(tmp_path, read_only=False):
-        assert "another install-release" in refusal(capsys, "--activate", "1.0", "--root", tmp_path)
+    make_tree(tmp_path, "1.0")
+    with install_release._locked(tmp_path, read_only=False):
+        assert "another install-release" in run_refused(capsys, "--activate", "1.0", "--root", tmp_path)
 
 
 # --- Settings and systemd units --------------------------------------------------------------------------------------
 
 
-class Machine:
+class UpgradedNode:
     """A node that was upgraded from release 1.0 to 2.0. Release 1.0 rejects settings that contain "colour"."""
 
     def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -384,11 +389,11 @@ class Machine:
             "DEFAULT_ROOT": self.root,
             "SETTINGS": folder / "etc",
             "UNITS": folder / "systemd",
-            "COMMANDS": folder / "bin",
+            "BIN_DIR": folder / "bin",
         }
         for name, value in places.items():
             monkeypatch.setattr(install_release, name, str(value))
-        tree = tree_of(self.root, "1.0", "2.0")
+        tree = make_tree(self.root, "1.0", "2.0")
         for version, forbidden in (("1.0", "colour"), ("2.0", "nothing")):
             program = tree.path(version) / "bin/vagus-agent"
             program.parent.mkdir()
@@ -404,79 +409,84 @@ class Machine:
         assert main(["--activate", "1.0"]) == 0
         assert main(["--activate", "2.0"]) == 0
 
-    def others(self) -> dict[str, str]:
+    def saved_copies(self) -> dict[str, str]:
         return {file.name: file.read_text() for file in self.settings.parent.iterdir() if file != self.settings}
 
 
 @pytest.fixture
-def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Machine:
-    made = Machine(tmp_path, monkeypatch)
+def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> UpgradedNode:
+    node = UpgradedNode(tmp_path, monkeypatch)
     capsys.readouterr()
-    return made
+    return node
 
 
 def test_rollback_restores_settings_that_the_old_release_can_read(
-    machine: Machine, capsys: pytest.CaptureFixture[str]
+    machine: UpgradedNode, capsys: pytest.CaptureFixture[str]
 ) -> None:
     for number, newer in enumerate(("colour = 1\n", "colour = 2\n")):
         machine.settings.write_text(newer)
-        checked = answer(capsys, "--rollback", "--check")
-        assert (machine.settings.read_text(), len(machine.others())) == (newer, number)
-        said = answer(capsys, "--rollback")
-        assert said == checked
-        assert "probe: unknown key colour" in said["notes"][0]
+        checked = run_json(capsys, "--rollback", "--check")
+        assert (machine.settings.read_text(), len(machine.saved_copies())) == (newer, number)
+        result = run_json(capsys, "--rollback")
+        assert result == checked
+        assert "probe: unknown key colour" in result["notes"][0]
         assert machine.settings.read_text() == "of 1.0\n"
         assert machine.settings.stat().st_mode & 0o777 == 0o640
-        assert answer(capsys, "--rollback") == {"changed": False, "version": "1.0", "active": "1.0", "previous": "1.0"}
-        answer(capsys, "--activate", "2.0")
+        assert run_json(capsys, "--rollback") == {
+            "changed": False,
+            "version": "1.0",
+            "active": "1.0",
+            "previous": "1.0",
+        }
+        run_json(capsys, "--activate", "2.0")
         assert machine.settings.read_text() == "of 1.0\n", "an upgrade changes no settings"
-    assert machine.others() == {"agent.toml.of-2.0": "colour = 1\n", "agent.toml.of-2.0.2": "colour = 2\n"}
+    assert machine.saved_copies() == {"agent.toml.of-2.0": "colour = 1\n", "agent.toml.of-2.0.2": "colour = 2\n"}
 
 
 def test_activating_an_earlier_release_also_restores_its_settings(
-    machine: Machine, capsys: pytest.CaptureFixture[str]
+    machine: UpgradedNode, capsys: pytest.CaptureFixture[str]
 ) -> None:
     machine.settings.write_text("colour = 1\n")
     machine.unit.write_text("of 2.0\n")
-    assert "unknown key colour" in answer(capsys, "--activate", "1.0")["notes"][0]
+    assert "unknown key colour" in run_json(capsys, "--activate", "1.0")["notes"][0]
     assert (machine.settings.read_text(), machine.unit.read_text()) == ("of 1.0\n", "of 2.0\n")
-    assert machine.others() == {"agent.toml.of-2.0": "colour = 1\n"}
+    assert machine.saved_copies() == {"agent.toml.of-2.0": "colour = 1\n"}
 
 
 def test_rollback_keeps_edited_settings_that_the_old_release_accepts(
-    machine: Machine, capsys: pytest.CaptureFixture[str]
+    machine: UpgradedNode, capsys: pytest.CaptureFixture[str]
 ) -> None:
     machine.settings.write_text("a new peer\n")
-    assert "notes" not in answer(capsys, "--rollback")
+    assert "notes" not in run_json(capsys, "--rollback")
     assert machine.settings.read_text() == "a new peer\n"
-    assert machine.others() == {}
+    assert machine.saved_copies() == {}
 
 
 def test_rollback_reports_rejected_settings_when_no_saved_copy_exists(
-    machine: Machine, capsys: pytest.CaptureFixture[str]
+    machine: UpgradedNode, capsys: pytest.CaptureFixture[str]
 ) -> None:
     machine.settings.write_text("colour = 1\n")
     (machine.root / "releases/1.0/agent.toml").unlink()
-    [note] = answer(capsys, "--rollback")["notes"]
+    [note] = run_json(capsys, "--rollback")["notes"]
     assert note.startswith(f"release 1.0 rejects {machine.settings}: probe: unknown key colour. Fix the file")
     assert machine.settings.read_text() == "colour = 1\n"
 
 
 def test_rollback_restores_the_systemd_unit_of_the_old_release(
-    machine: Machine, capsys: pytest.CaptureFixture[str]
+    machine: UpgradedNode, capsys: pytest.CaptureFixture[str]
 ) -> None:
     shipped = machine.root / "releases/2.0/vagus-agent.service"
-    for unit, kept in (("of 2.0\n", {}), ("by hand\n", {"vagus-agent.service.of-2.0": "by hand\n"})):
+    for unit, expected in (("of 2.0\n", {}), ("by hand\n", {"vagus-agent.service.of-2.0": "by hand\n"})):
         shipped.write_text("of 2.0\n")
         machine.unit.write_text(unit)
-        answer(capsys, "--rollback")
+        run_json(capsys, "--rollback")
         assert machine.unit.read_text() == "of 1.0\n"
-        assert machine.others() == kept
-        answer(capsys, "--activate", "2.0")
+        assert machine.saved_copies() == expected
+        run_json(capsys, "--activate", "2.0")
 
 
 def test_interrupted_rollback_can_be_run_again(
-    machine: Machine, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    machine: UpgradedNode, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     machine.settings.write_text("colour = 1\n")
     real, done = Path.replace, False
@@ -504,32 +514,32 @@ def test_interrupted_rollback_can_be_run_again(
     capsys.readouterr()
     assert links(machine.root) == ("1.0", "1.0")
     assert machine.settings.read_text() == "of 1.0\n"
-    assert machine.others() == {"agent.toml.of-2.0": "colour = 1\n"}
+    assert machine.saved_copies() == {"agent.toml.of-2.0": "colour = 1\n"}
 
 
 def test_upgrade_keeps_all_parts_of_the_active_release(tmp_path: Path) -> None:
-    tree = tree_of(tmp_path, "1.0")
+    tree = make_tree(tmp_path, "1.0")
     tree.write_record("1.0", install_release.this_node(), ["agent", "etcd"], {})
     tree.activate("1.0")
     assert tree.parts("2.0", ["controller"]) == ["agent", "etcd", "controller"]
     # The parts are also kept when rebuilding the active release fails.
     with pytest.raises(FileNotFoundError):
-        install_release.make(tree, "1.0", {None: tmp_path / "gone.whl"}, ["agent", "etcd"])
+        install_release.create_venv(tree, "1.0", {None: tmp_path / "gone.whl"}, ["agent", "etcd"])
     tree.path("1.0").mkdir()
     assert tree.record("1.0") is None
     assert tree.parts("1.0", []) == ["agent", "etcd"]
 
 
-class Systemd:
+class FakeSystemctl:
     """A fake `systemctl`.
 
     `states` maps units to their active state. `broken` is the release under which the agent fails to start.
     """
 
-    def __init__(self, machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+    def __init__(self, machine: UpgradedNode, monkeypatch: pytest.MonkeyPatch) -> None:
         self.states = {"vagus-agent": "active", "vagus-tunnel": "active"}
         self.broken = ""
-        self.did: list[str] = []
+        self.calls: list[str] = []
         self._machine = machine
         for version in ("1.0", "2.0"):
             examples = machine.root / f"releases/{version}/lib/python3.11/site-packages/vagus_agent/examples"
@@ -544,61 +554,66 @@ class Systemd:
             lambda argv, *more: self(*argv[1:]) if argv[0] == "systemctl" else real(argv, *more),
         )
 
-    def __call__(self, verb: str, *words: str) -> subprocess.CompletedProcess[str]:
+    def __call__(self, verb: str, *units: str) -> subprocess.CompletedProcess[str]:
         if verb == "show":
-            return subprocess.CompletedProcess([], 0, f"ActiveState={self.states.get(words[-1], 'inactive')}\n")
-        self.did += [f"{verb} {unit}" for unit in words]
-        fails = words == ("vagus-agent",) and Tree(self._machine.root).active == self.broken
+            return subprocess.CompletedProcess([], 0, f"ActiveState={self.states.get(units[-1], 'inactive')}\n")
+        self.calls += [f"{verb} {unit}" for unit in units]
+        fails = units == ("vagus-agent",) and Tree(self._machine.root).active == self.broken
         return subprocess.CompletedProcess([], int(fails))
 
 
 @pytest.fixture
-def systemd(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> Systemd:
-    return Systemd(machine, monkeypatch)
+def systemd(machine: UpgradedNode, monkeypatch: pytest.MonkeyPatch) -> FakeSystemctl:
+    return FakeSystemctl(machine, monkeypatch)
 
 
 def test_restart_renews_shipped_units_and_leaves_edited_ones(
-    machine: Machine, systemd: Systemd, capsys: pytest.CaptureFixture[str]
+    machine: UpgradedNode, systemd: FakeSystemctl, capsys: pytest.CaptureFixture[str]
 ) -> None:
     tunnel = machine.unit.with_name("vagus-tunnel.service")
     tunnel.write_text("by hand\n")
-    [note] = answer(capsys, "--activate", "2.0", "--restart")["notes"]
+    [note] = run_json(capsys, "--activate", "2.0", "--restart")["notes"]
     assert note.startswith(f"{tunnel} was edited")
     units = {file.name: file.read_text() for file in machine.unit.parent.iterdir()}
     # In particular, vagus-upgrade.service is not installed: an upgrade must never enable remote upgrades.
     assert units == {"vagus-agent.service": "of 2.0\n", "vagus-tunnel.service": "by hand\n"}
-    assert systemd.did == ["reload vagus-tunnel", "restart vagus-agent"]
-    answer(capsys, "--rollback", "--restart")
-    assert (machine.unit.read_text(), machine.others()) == ("of 1.0\n", {})
+    assert systemd.calls == ["reload vagus-tunnel", "restart vagus-agent"]
+    run_json(capsys, "--rollback", "--restart")
+    assert (machine.unit.read_text(), machine.saved_copies()) == ("of 1.0\n", {})
 
 
 @pytest.mark.parametrize(
-    ("state", "did"), [("inactive", []), ("failed", ["restart vagus-tunnel", "restart vagus-agent"])]
+    ("state", "expected"), [("inactive", []), ("failed", ["restart vagus-tunnel", "restart vagus-agent"])]
 )
 def test_restart_starts_failed_units_but_not_stopped_ones(
-    systemd: Systemd, capsys: pytest.CaptureFixture[str], state: str, did: list[str]
+    systemd: FakeSystemctl, capsys: pytest.CaptureFixture[str], state: str, expected: list[str]
 ) -> None:
     systemd.states = dict.fromkeys(systemd.states, state)
-    answer(capsys, "--activate", "2.0", "--restart")
-    assert systemd.did == did
+    run_json(capsys, "--activate", "2.0", "--restart")
+    assert systemd.calls == expected
 
 
 def test_a_release_whose_service_fails_is_rolled_back(
-    machine: Machine, systemd: Systemd, capsys: pytest.CaptureFixture[str]
+    machine: UpgradedNode, systemd: FakeSystemctl, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    answer(capsys, "--rollback")
+    run_json(capsys, "--rollback")
     systemd.broken = "2.0"
-    assert "vagus-agent failed to restart" in refusal(capsys, "--activate", "2.0", "--restart")
+    assert "vagus-agent failed to restart" in run_refused(capsys, "--activate", "2.0", "--restart")
     assert (links(machine.root)[0], machine.unit.read_text()) == ("1.0", "of 1.0\n")
-    assert systemd.did.count("restart vagus-agent") == 2
+    assert systemd.calls.count("restart vagus-agent") == 2
 
 
 def test_the_offered_release_follows_upgrade_and_rollback(tmp_path: Path) -> None:
-    offer = install_release.Offer(tmp_path / "offered")
+    offer = install_release.OfferedRelease(tmp_path / "offered")
     first, second = (Release(make_release(tmp_path / version, version)) for version in ("1.0", "2.0"))
-    assert [offer.put(first), offer.put(second), offer.put(second), offer.follow("2.0")] == [True, True, False, False]
+    assert [offer.put(first), offer.put(second), offer.put(second), offer.switch_to("2.0")] == [
+        True,
+        True,
+        False,
+        False,
+    ]
     for version in ("1.0", "2.0"):
-        assert offer.follow(version)
+        assert offer.switch_to(version)
         assert Release(offer.folder).wheels(TARGET, ["agent"])
         assert Release(offer.folder).version == version
 
@@ -614,7 +629,7 @@ def test_interrupted_activation_leaves_symlinks_to_complete_releases(
     finished = False
     for cut in range(1, 20):
         root = tmp_path / str(cut)
-        tree = tree_of(root, "1.0", "2.0", "3.0")
+        tree = make_tree(root, "1.0", "2.0", "3.0")
         tree.activate("1.0")
         tree.activate("2.0")
         with monkeypatch.context() as patch:
@@ -648,7 +663,7 @@ def test_interrupted_activation_leaves_symlinks_to_complete_releases(
 
 
 def test_interrupted_removal_leaves_release_marked_incomplete(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    tree = tree_of(tmp_path, "1.0", "2.0")
+    tree = make_tree(tmp_path, "1.0", "2.0")
     tree.activate("1.0")
     tree.activate("2.0")
 
@@ -673,7 +688,7 @@ def test_command_symlinks_are_created_without_replacing_foreign_files(tmp_path: 
     (commands / "vagusctl").write_text("another")
     installer = install_release.Installer(install_release.Tree(root), check=False)
     for _ in range(2):
-        installer.make_reachable(commands)
+        installer.install_commands(commands)
         assert {path.name: path.is_symlink() for path in commands.iterdir()} == {
             "vagus-agent": True,
             "vagus-controller": True,
@@ -689,5 +704,5 @@ def test_agent_only_install_gets_no_controller_commands(tmp_path: Path) -> None:
     (tmp_path / "releases/1.0/vagus-release.json").write_text(json.dumps(record))
     (tmp_path / "current").symlink_to("releases/1.0")
     (tmp_path / "bin").mkdir()
-    install_release.Installer(install_release.Tree(tmp_path), check=False).make_reachable(tmp_path / "bin")
+    install_release.Installer(install_release.Tree(tmp_path), check=False).install_commands(tmp_path / "bin")
     assert [path.name for path in (tmp_path / "bin").iterdir()] == ["vagus-agent"]

@@ -21,10 +21,10 @@ from hypothesis import strategies as st
 
 import wording
 from share import examples
-from unit.inventory_samples import KNOWN, REPOSITORY, example, read, sound
+from unit.inventory_samples import DECLARED_VARIABLES, REPOSITORY, load_example, read_fleet, valid_fleet
 from vagus_agent.settings.loader import load
 from vagus_controller.ctl.nodes import as_inventory
-from vagus_controller.joining.registry import Entry, Registry
+from vagus_controller.joining.registry import Registry, RegistryEntry
 from vagus_controller.models.views import AddedView
 from vagus_install import mosquitto
 from vagus_inventory import hosts, joined, plan, secrets, table
@@ -35,16 +35,16 @@ from wheelhouse import PLATFORMS, PYTHONS
 
 
 def test_example_inventory_is_valid() -> None:
-    fleet = sound()
+    fleet = valid_fleet()
     assert [node.name for node in fleet.nodes] == ["vps", "tokyo", "austin", "berlin"]
-    assert made.mistakes(fleet) == []
+    assert made.validate(fleet) == []
 
 
 # --- Invalid input: errors name the host, the variable and the problem -----------------------------------------------
 
 
 @pytest.mark.parametrize(
-    ("changes", "told"),
+    ("changes", "expected"),
     [
         pytest.param(
             {"austin": {"vagus_service_addresses": ["10.99.0.1"]}},
@@ -216,14 +216,14 @@ def test_example_inventory_is_valid() -> None:
         ),
     ],
 )  # fmt: skip
-def test_inventory_error_names_host_and_variable(changes: dict[str, dict[str, Any]], told: str) -> None:
-    _, problems = read(changes)
-    assert any(problem.startswith(told) for problem in problems), problems
+def test_inventory_error_names_host_and_variable(changes: dict[str, dict[str, Any]], expected: str) -> None:
+    _, problems = read_fleet(changes)
+    assert any(problem.startswith(expected) for problem in problems), problems
 
 
 def test_all_inventory_errors_are_reported_at_once() -> None:
     tokyo = {"vagus_backup_addresses": None, "vagus_prefixes": "x"}
-    _, problems = read({"tokyo": tokyo, "berlin": {"vagus_sites": "B"}})
+    _, problems = read_fleet({"tokyo": tokyo, "berlin": {"vagus_sites": "B"}})
     assert sorted(problem.split(": ")[:2] for problem in problems) == [
         ["berlin", "vagus_sites"],
         ["tokyo", "vagus_backup_addresses"],
@@ -233,49 +233,49 @@ def test_all_inventory_errors_are_reported_at_once() -> None:
 
 @pytest.mark.parametrize("group", ["vagus_brokers", "vagus_controllers", "vagus_nodes"])
 def test_empty_inventory_group_is_reported(group: str) -> None:
-    assert f"inventory: the group {group} is empty: it needs at least one host" in read(**{group: []})[1]
+    assert f"inventory: the group {group} is empty: it needs at least one host" in read_fleet(**{group: []})[1]
 
 
 def test_inventory_with_two_brokers_is_reported() -> None:
-    _, problems = read(vagus_brokers=["vps", "austin"])
+    _, problems = read_fleet(vagus_brokers=["vps", "austin"])
     assert any("the group vagus_brokers has vps, austin" in problem for problem in problems)
 
 
 def test_broker_without_addresses_is_reported() -> None:
-    _, problems = read({"broker": {"vagus_broker_addresses": []}}, vagus_brokers=["broker"])
+    _, problems = read_fleet({"broker": {"vagus_broker_addresses": []}}, vagus_brokers=["broker"])
     assert any(problem.startswith("broker: vagus_broker_addresses: is empty") for problem in problems)
 
 
 @pytest.mark.parametrize(
-    ("settings", "told"),
+    ("settings", "expected"),
     [
         ({"probe": {"burts": 5}}, "tokyo: agent.toml: probe.burts: unknown key: did you mean burst?"),
         ({"steering": {"priority": 5250}}, "tokyo: agent.toml: steering.priority: must not be in 5200-5299"),
         ({"automatic": "perhaps"}, 'tokyo: agent.toml: automatic: must be true or false, not "perhaps"'),
     ],
 )
-def test_preflight_validates_agent_settings_with_the_agent_parser(settings: dict[str, Any], told: str) -> None:
-    problems = made.mistakes(sound({"tokyo": {"vagus_agent_settings": settings}}))
+def test_preflight_validates_agent_settings_with_the_agent_parser(settings: dict[str, Any], expected: str) -> None:
+    problems = made.validate(valid_fleet({"tokyo": {"vagus_agent_settings": settings}}))
     assert len(problems) == 1
-    assert problems[0].startswith(told)
+    assert problems[0].startswith(expected)
 
 
 def test_preflight_validates_controller_settings_with_the_controller_parser() -> None:
-    problems = made.mistakes(sound({"vps": {"vagus_controller_settings": {"failover": {"mode": "manual"}}}}))
+    problems = made.validate(valid_fleet({"vps": {"vagus_controller_settings": {"failover": {"mode": "manual"}}}}))
     assert problems == ['vps: controller.toml: failover.mode: must be one of "auto", "recommend", not "manual"']
 
 
 @given(name=st.text(alphabet="abz09._-/+# Ä", min_size=1, max_size=70))
 @settings(max_examples=examples(100))
 def test_inventory_accepts_exactly_the_node_names_the_protocol_allows(name: str) -> None:
-    _, problems = read({"tokyo": {"vagus_node_name": name}})
+    _, problems = read_fleet({"tokyo": {"vagus_node_name": name}})
     refused = any("is not a valid node name" in problem for problem in problems)
     assert refused != is_name(name)
 
 
 # --- Host checks -----------------------------------------------------------------------------------------------------
 
-FIT = """\
+SUPPORTED_HOST_FACTS = """\
 user=0
 machine=aarch64
 bits=64
@@ -290,17 +290,17 @@ joined=
 
 
 def _problems(stdout: str, version: str = "0.1.0", **more: Any) -> list[str]:
-    seen = {"tokyo": hosts.facts({"stdout": stdout, **more})}
-    return list(hosts.problems(seen, sound(), version, ["aarch64-cp311", "armv7l-cp311"]))
+    seen = {"tokyo": hosts.parse_facts({"stdout": stdout, **more})}
+    return list(hosts.check_hosts(seen, valid_fleet(), version, ["aarch64-cp311", "armv7l-cp311"]))
 
 
 def test_supported_host_passes_preflight() -> None:
-    assert _problems(FIT) == []
-    assert _problems(FIT.replace("active=", "active=0.1.0")) == []
+    assert _problems(SUPPORTED_HOST_FACTS) == []
+    assert _problems(SUPPORTED_HOST_FACTS.replace("active=", "active=0.1.0")) == []
 
 
 @pytest.mark.parametrize(
-    ("was", "now", "told"),
+    ("old", "new", "expected"),
     [
         ("python=3.11", "python=3.9", "tokyo: Python 3.9 is too old: vagus needs 3.11 or newer "),
         ("python=3.11", "python=", "tokyo: /usr/bin/python3 is missing"),
@@ -316,9 +316,9 @@ def test_supported_host_passes_preflight() -> None:
         ("active=", "active=0.0.9", "tokyo: release 0.0.9 is active, but vagus_release_dir is 0.1.0: use rollout.yml"),
     ],
 )
-def test_unsupported_host_is_reported_with_the_reason(was: str, now: str, told: str) -> None:
-    problems = _problems(FIT.replace(was, now, 1))
-    assert [problem[: len(told)] for problem in problems] == ([told] if told else [])
+def test_unsupported_host_is_reported_with_the_reason(old: str, new: str, expected: str) -> None:
+    problems = _problems(SUPPORTED_HOST_FACTS.replace(old, new, 1))
+    assert [problem[: len(expected)] for problem in problems] == ([expected] if expected else [])
 
 
 def test_preflight_and_release_builder_support_the_same_targets() -> None:
@@ -337,29 +337,31 @@ def test_host_without_a_shell_is_reported_as_unreachable() -> None:
 
 
 def test_host_facts_script_runs_in_a_real_shell() -> None:
-    done = subprocess.run(["sh", "-c", hosts.look(sys.executable)], check=True, capture_output=True, text=True)
-    said = hosts.facts({"stdout": done.stdout})
-    assert said["python"] == f"{sys.version_info[0]}.{sys.version_info[1]}"
-    assert said["user"] == str(os.geteuid())
-    assert said["machine"]
-    assert set(said) == {line.partition("=")[0] for line in FIT.splitlines()}
+    result = subprocess.run(
+        ["sh", "-c", hosts.facts_command(sys.executable)], check=True, capture_output=True, text=True
+    )
+    facts = hosts.parse_facts({"stdout": result.stdout})
+    assert facts["python"] == f"{sys.version_info[0]}.{sys.version_info[1]}"
+    assert facts["user"] == str(os.geteuid())
+    assert facts["machine"]
+    assert set(facts) == {line.partition("=")[0] for line in SUPPORTED_HOST_FACTS.splitlines()}
 
 
 def test_host_facts_script_uses_the_configured_python() -> None:
-    assert "'/usr/bin/python3' -c" in hosts.look("")
-    assert "'/opt/python' -c" in hosts.look("/opt/python")
+    assert "'/usr/bin/python3' -c" in hosts.facts_command("")
+    assert "'/opt/python' -c" in hosts.facts_command("/opt/python")
 
 
 def test_missing_or_damaged_release_directory_is_reported(tmp_path: Any) -> None:
     folder = tmp_path / "vagus-0.1.0"
-    assert wording.NO_RELEASE in hosts.release_in(folder)[1][0]
+    assert wording.NO_RELEASE in hosts.inspect_release(folder)[1][0]
     folder.mkdir()
     (folder / "release.json").write_text("{")
-    assert "is damaged" in hosts.release_in(folder)[1][0]
+    assert "is damaged" in hosts.inspect_release(folder)[1][0]
     (folder / "release.json").write_text(json.dumps({"version": "0.2.0", "targets": {}}))
-    assert "is damaged" in hosts.release_in(folder)[1][0]
+    assert "is damaged" in hosts.inspect_release(folder)[1][0]
     (folder / "release.json").write_text(json.dumps({"version": "0.1.0", "targets": {"aarch64-cp311": {}}}))
-    assert hosts.release_in(folder) == (["aarch64-cp311"], [])
+    assert hosts.inspect_release(folder) == (["aarch64-cp311"], [])
 
 
 @pytest.mark.parametrize(
@@ -375,20 +377,20 @@ def test_has_parts_checks_the_installed_release_record(record: dict[str, Any], h
 
 
 def _secrets(fleet: Any) -> secrets.Secrets:
-    whole, _ = secrets.completed(
+    completed, _ = secrets.generate_missing(
         {},
-        users=made.users(fleet),
-        tunnels=plan.tunnels(fleet),
+        users=made.broker_users(fleet),
+        tunnels=plan.managed_tunnel_nodes(fleet),
         hosts=plan.certificate_hosts(fleet),
         random=os.urandom,
     )
-    return whole
+    return completed
 
 
 def test_agents_try_the_broker_over_the_backup_first_then_in_public_then_over_the_overlay(tmp_path: Any) -> None:
-    fleet = sound()
-    told = plan.host_plan(fleet, fleet.hosts["tokyo"], _secrets(fleet), "")
-    (tmp_path / "agent.toml").write_text(told["node"]["toml"])
+    fleet = valid_fleet()
+    host_plan = plan.host_plan(fleet, fleet.hosts["tokyo"], _secrets(fleet), "")
+    (tmp_path / "agent.toml").write_text(host_plan["node"]["toml"])
     config = load(tmp_path / "agent.toml")
     assert [(broker.host, broker.peer, broker.path) for broker in config.mqtt.brokers] == [
         ("10.88.0.4", "vps", "backup"),
@@ -401,44 +403,50 @@ def test_agents_try_the_broker_over_the_backup_first_then_in_public_then_over_th
 
 
 def test_node_plan_contains_only_its_own_secrets() -> None:
-    fleet = sound()
-    kept = _secrets(fleet)
-    told = json.dumps(plan.host_plan(fleet, fleet.hosts["tokyo"], kept, ""))
-    assert kept["fleet_key"] not in told
-    assert kept["ca"]["key"] not in told
+    fleet = valid_fleet()
+    stored = _secrets(fleet)
+    plan_json = json.dumps(plan.host_plan(fleet, fleet.hosts["tokyo"], stored, ""))
+    assert stored["fleet_key"] not in plan_json
+    assert stored["ca"]["key"] not in plan_json
     for other in ("austin", "controller"):
-        assert kept["passwords"][other] not in told
-    assert kept["passwords"]["tokyo"] in told
-    assert kept["wireguard"]["austin"] not in told
+        assert stored["passwords"][other] not in plan_json
+    assert stored["passwords"]["tokyo"] in plan_json
+    assert stored["wireguard"]["austin"] not in plan_json
 
 
 def test_certificate_covers_every_broker_address() -> None:
-    assert set(plan.certificate_hosts(sound()) or ()) == {
+    assert set(plan.certificate_hosts(valid_fleet()) or ()) == {
         *("127.0.0.1", "::1", "localhost", "203.0.113.7", "10.88.0.4", "fd88::4", "100.64.0.4", "10.99.0.4", "fd99::4")
     }
 
 
 def test_user_certificate_must_cover_every_broker_address_clients_use() -> None:
-    assert made.sought_brokers(sound()) == {"127.0.0.1", "10.88.0.4", "fd88::4", "203.0.113.7", "100.64.0.4"}
+    assert made.broker_addresses_in_use(valid_fleet()) == {
+        "127.0.0.1",
+        "10.88.0.4",
+        "fd88::4",
+        "203.0.113.7",
+        "100.64.0.4",
+    }
     elsewhere = {"mqtt": {"brokers": [{"host": "broker.example.org", "port": 8883, "tls": True}]}}
     given = {name: {"vagus_agent_settings": elsewhere} for name in ("vps", "tokyo", "austin", "berlin")}
-    assert made.sought_brokers(sound(given)) == {"127.0.0.1", "broker.example.org"}
+    assert made.broker_addresses_in_use(valid_fleet(given)) == {"127.0.0.1", "broker.example.org"}
 
 
 def test_agent_settings_variable_is_passed_to_the_agent_config(tmp_path: Any) -> None:
-    over = {"report": {"interval_s": 5.0}, "etcd": {"endpoint": "127.0.0.1:2379"}}
-    fleet = sound({"tokyo": {"vagus_agent_settings": over}})
-    told = plan.host_plan(fleet, fleet.hosts["tokyo"], _secrets(fleet), "")
-    settings = tomllib.loads(told["node"]["toml"])
+    overrides = {"report": {"interval_s": 5.0}, "etcd": {"endpoint": "127.0.0.1:2379"}}
+    fleet = valid_fleet({"tokyo": {"vagus_agent_settings": overrides}})
+    host_plan = plan.host_plan(fleet, fleet.hosts["tokyo"], _secrets(fleet), "")
+    settings = tomllib.loads(host_plan["node"]["toml"])
     assert settings["report"] == {"interval_s": 5.0}
-    assert told["parts"] == ["agent", "etcd"]
+    assert host_plan["parts"] == ["agent", "etcd"]
     assert plan.host_plan(fleet, fleet.hosts["vps"], _secrets(fleet), "")["parts"] == ["agent", "controller"]
 
 
 # --- Nodes added by a join line instead of a playbook ----------------------------------------------------------------
 
 JOIN = {"join": {"address": "203.0.113.7", "service_networks": ["10.99.0.0/24", "fd99::/64"]}}
-OSAKA = Entry(
+OSAKA = RegistryEntry(
     name="osaka",
     site="Osaka",
     joined_at=1.0,
@@ -448,35 +456,35 @@ OSAKA = Entry(
 )
 
 
-def _joined(*entries: Entry) -> list[Entry]:
+def _joined(*entries: RegistryEntry) -> list[RegistryEntry]:
     """Return `entries` as the playbook reads them from the facts of the controller's host."""
-    told = msgspec.json.encode(Registry(nodes=entries)).decode()
-    return joined.nodes({"vps": hosts.facts({"stdout": f"machine=x86_64\njoined={told}"})})
+    registry_json = msgspec.json.encode(Registry(nodes=entries)).decode()
+    return joined.joined_nodes({"vps": hosts.parse_facts({"stdout": f"machine=x86_64\njoined={registry_json}"})})
 
 
 def test_playbook_keeps_joined_nodes_in_broker_passwords_and_roster(tmp_path: Any) -> None:
-    fleet = sound({"vps": {"vagus_controller_settings": JOIN}})
-    assert made.mistakes(fleet) == []
-    kept = _secrets(fleet)
-    told = plan.host_plan(fleet, fleet.hosts["vps"], kept, "", _joined(OSAKA))
-    assert mosquitto.password_line("osaka", broker_password(bytes.fromhex(kept["fleet_key"]), "osaka")) in told[
+    fleet = valid_fleet({"vps": {"vagus_controller_settings": JOIN}})
+    assert made.validate(fleet) == []
+    stored = _secrets(fleet)
+    host_plan = plan.host_plan(fleet, fleet.hosts["vps"], stored, "", _joined(OSAKA))
+    assert mosquitto.password_line("osaka", broker_password(bytes.fromhex(stored["fleet_key"]), "osaka")) in host_plan[
         "broker"
     ]["passwords"].split("\n")
-    assert told["controller"]["strangers"] == ["osaka"]
-    (tmp_path / "agent.toml").write_text(told["node"]["toml"])
+    assert host_plan["controller"]["strangers"] == ["osaka"]
+    (tmp_path / "agent.toml").write_text(host_plan["node"]["toml"])
     config = load(tmp_path / "agent.toml")
     assert config.roster is not None
     assert config.paths[1].endpoint == "203.0.113.7:51820"
     # A second controller may have to lead nodes that are not in the inventory, so its node list stays empty.
-    other = sound(
+    other = valid_fleet(
         {name: {"vagus_controller_settings": JOIN} for name in ("vps", "tokyo")}, vagus_controllers=["vps", "tokyo"]
     )
-    assert tomllib.loads(plan.host_plan(other, other.hosts["tokyo"], kept, "")["controller"]["toml"])["nodes"] == []
+    assert tomllib.loads(plan.host_plan(other, other.hosts["tokyo"], stored, "")["controller"]["toml"])["nodes"] == []
 
 
 def test_address_clash_or_key_rotation_affecting_joined_node_is_reported() -> None:
-    fleet = sound({"austin": {"vagus_service_addresses": ["10.99.0.5"]}})
-    assert list(joined.problems(_joined(OSAKA), fleet, rotates=True)) == [
+    fleet = valid_fleet({"austin": {"vagus_service_addresses": ["10.99.0.5"]}})
+    assert list(joined.find_conflicts(_joined(OSAKA), fleet, rotating=True)) == [
         f"austin: 10.99.0.5 is already used by osaka, which was {wording.JOINED}",
         f"osaka was {wording.JOINED}, and new keys would lock it out: `vagusctl nodes export osaka` prints its "
         "inventory entry",
@@ -497,12 +505,12 @@ def test_exported_node_is_valid_inventory_and_keeps_its_password() -> None:
     exported = yaml.safe_load(as_inventory(added))["vagus_nodes"]["hosts"]
     assert exported["osaka"].pop("ansible_host") == "2001:db8::5"
     names = ["tokyo", "austin", "berlin", "vps", "osaka"]
-    fleet = sound(exported | {"vps": {"vagus_controller_settings": JOIN}}, vagus_nodes=names)
-    kept = _secrets(sound())
-    taken = {"tunnels": plan.tunnels(fleet), "hosts": plan.certificate_hosts(fleet), "joined": ["osaka"]}
-    whole, _ = secrets.completed(kept, users=made.users(fleet), random=os.urandom, **taken)
-    assert whole["passwords"]["osaka"] == broker_password(bytes.fromhex(kept["fleet_key"]), "osaka")
-    assert list(joined.problems(_joined(OSAKA), fleet, rotates=True)) == []
+    fleet = valid_fleet(exported | {"vps": {"vagus_controller_settings": JOIN}}, vagus_nodes=names)
+    stored = _secrets(valid_fleet())
+    options = {"tunnels": plan.managed_tunnel_nodes(fleet), "hosts": plan.certificate_hosts(fleet), "joined": ["osaka"]}
+    completed, _ = secrets.generate_missing(stored, users=made.broker_users(fleet), random=os.urandom, **options)
+    assert completed["passwords"]["osaka"] == broker_password(bytes.fromhex(stored["fleet_key"]), "osaka")
+    assert list(joined.find_conflicts(_joined(OSAKA), fleet, rotating=True)) == []
 
 
 # --- Documentation ---------------------------------------------------------------------------------------------------
@@ -510,13 +518,15 @@ def test_exported_node_is_valid_inventory_and_keeps_its_password() -> None:
 
 def test_documented_variables_match_the_role_declarations() -> None:
     text = (REPOSITORY / "docs/ansible.md").read_text()
-    told = text[text.index(table.BEGIN) : text.index(table.END) + len(table.END)]
-    assert told == table.table(list(KNOWN.values())), "python3 -m vagus_inventory.table, in ansible/plugins, makes it"
+    documented = text[text.index(table.BEGIN) : text.index(table.END) + len(table.END)]
+    assert documented == table.render_table(list(DECLARED_VARIABLES.values())), (
+        "python3 -m vagus_inventory.table, in ansible/plugins, makes it"
+    )
 
 
 def test_example_inventory_uses_only_declared_variables() -> None:
-    _, given = example()
-    assert {name for theirs in given.values() for name in theirs} <= set(KNOWN)
+    _, given = load_example()
+    assert {name for values in given.values() for name in values} <= set(DECLARED_VARIABLES)
 
 
 def test_roles_use_declared_variables_only() -> None:
@@ -524,7 +534,7 @@ def test_roles_use_declared_variables_only() -> None:
     for file in (REPOSITORY / "ansible/roles").rglob("*"):
         if file.suffix in (".yml", ".j2") and "meta" not in file.parts:
             used |= set(re.findall(r"\.vars\.(vagus_\w+)", file.read_text()))
-    assert used <= set(KNOWN)
+    assert used <= set(DECLARED_VARIABLES)
     assert used
 
 
@@ -534,7 +544,7 @@ def test_human_readable_settings_are_accepted_and_unknown_site_warns() -> None:
         "thresholds": [{"scope": "site", "target": site, "disk_used": 0.9} for site in ("new york", "new yrok")],
         "heartbeat": {"url": "https://monitor.example/ping"},
     }
-    found = sound({"vps": {"vagus_site": "New York", "vagus_controller_settings": typed}})
-    assert made.mistakes(found) == []
-    (warning,) = made.warnings(found)
+    fleet = valid_fleet({"vps": {"vagus_site": "New York", "vagus_controller_settings": typed}})
+    assert made.validate(fleet) == []
+    (warning,) = made.warnings(fleet)
     assert "new yrok" in warning

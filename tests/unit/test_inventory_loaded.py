@@ -19,11 +19,11 @@ from ansible.errors import AnsibleActionFail
 from ansible.parsing.vault import VaultLib, VaultSecret
 
 import wording
-from unit.ansible_itself import Control
+from unit.ansible_itself import AnsibleHarness
 from unit.inventory_samples import EXAMPLE, REPOSITORY
 
 
-def changed(tmp_path: Path, old: str, new: str) -> Path:
+def edited_inventory(tmp_path: Path, old: str, new: str) -> Path:
     """Copy the example inventory, replace `old` with `new` in its hosts.yml, and return the copy's path."""
     inventory = shutil.copytree(EXAMPLE, tmp_path / "inventory")
     hosts = inventory / "hosts.yml"
@@ -32,37 +32,37 @@ def changed(tmp_path: Path, old: str, new: str) -> Path:
     return inventory
 
 
-def problems(control: Control, do: str = "read", **more: Any) -> list[str]:
+def action_problems(control: AnsibleHarness, operation: str = "read", **options: Any) -> list[str]:
     try:
-        control.act(do, **more)
+        control.run_action(operation, **options)
     except AnsibleActionFail as error:
         return str(error).split("\n  - ")[1:]
     return []
 
 
-def agent(inventory: Path, host: str) -> Mapping[str, Any]:
-    return tomllib.loads(Control(inventory).act("plan", on=host)["node"]["toml"])
+def agent_settings(inventory: Path, host: str) -> Mapping[str, Any]:
+    return tomllib.loads(AnsibleHarness(inventory).run_action("plan", on=host)["node"]["toml"])
 
 
 def test_secrets_are_generated_once_for_the_example_inventory(tmp_path: Path) -> None:
     inventory = shutil.copytree(EXAMPLE, tmp_path / "inventory")
-    done = Control(inventory).act("secrets")
-    assert done["changed"]
-    kept = yaml.safe_load(Path(done["file"]).read_text())
-    assert set(kept["wireguard"]) == {"tokyo", "austin", "berlin", "vps"}
-    assert not Control(inventory).act("secrets")["changed"]
+    result = AnsibleHarness(inventory).run_action("secrets")
+    assert result["changed"]
+    stored = yaml.safe_load(Path(result["file"]).read_text())
+    assert set(stored["wireguard"]) == {"tokyo", "austin", "berlin", "vps"}
+    assert not AnsibleHarness(inventory).run_action("secrets")["changed"]
 
 
 def test_example_inventory_supports_host_plans_and_key_rotation(tmp_path: Path) -> None:
-    control = Control(shutil.copytree(EXAMPLE, tmp_path / "inventory"))
+    control = AnsibleHarness(shutil.copytree(EXAMPLE, tmp_path / "inventory"))
     for host in ("tokyo", "austin", "berlin", "vps"):
-        assert control.act("plan", on=host)["node"]["name"] == host
-    file = Path(control.act("stage")["file"])
-    coming = yaml.safe_load(file.read_text())["next"]
-    control.act("promote", ["passwords", "fleet_key"])
-    kept = yaml.safe_load(file.read_text())
-    assert kept["fleet_key"] == coming["fleet_key"]
-    assert "next" not in kept
+        assert control.run_action("plan", on=host)["node"]["name"] == host
+    file = Path(control.run_action("stage")["file"])
+    staged = yaml.safe_load(file.read_text())["next"]
+    control.run_action("promote", ["passwords", "fleet_key"])
+    stored = yaml.safe_load(file.read_text())
+    assert stored["fleet_key"] == staged["fleet_key"]
+    assert "next" not in stored
 
 
 # --- YAML pitfalls ---------------------------------------------------------------------------------------------------
@@ -70,26 +70,36 @@ def test_example_inventory_supports_host_plans_and_key_rotation(tmp_path: Path) 
 
 @pytest.mark.parametrize("text", ["0123", "12:30", "no", "off", "2026-12-18", "1e3", "1.10", "7", "0x1F", "Küche / 1."])
 def test_string_variable_is_not_coerced_by_yaml(text: str, tmp_path: Path) -> None:
-    assert agent(changed(tmp_path, "vagus_site: Austin", f"vagus_site: {text}"), "austin")["site"] == text
+    assert (
+        agent_settings(edited_inventory(tmp_path, "vagus_site: Austin", f"vagus_site: {text}"), "austin")["site"]
+        == text
+    )
 
 
 def test_node_names_are_available_from_an_invalid_inventory(tmp_path: Path) -> None:
     """A rollback needs the node names and must work even if the inventory has errors."""
-    control = Control(changed(tmp_path, "vagus_site: Austin", "vagus_node_name: 0123\n      vagus_colour: red"))
-    assert problems(control)
-    assert control.act("names")["names"] == {"tokyo": "tokyo", "austin": "0123", "berlin": "berlin", "vps": "vps"}
+    control = AnsibleHarness(
+        edited_inventory(tmp_path, "vagus_site: Austin", "vagus_node_name: 0123\n      vagus_colour: red")
+    )
+    assert action_problems(control)
+    assert control.run_action("names")["names"] == {
+        "tokyo": "tokyo",
+        "austin": "0123",
+        "berlin": "berlin",
+        "vps": "vps",
+    }
 
 
 def test_null_variable_is_treated_as_unset(tmp_path: Path) -> None:
-    assert agent(changed(tmp_path, "vagus_site: Austin", "vagus_site: null"), "austin")["site"] == ""
+    assert agent_settings(edited_inventory(tmp_path, "vagus_site: Austin", "vagus_site: null"), "austin")["site"] == ""
 
 
 def test_ambiguous_yaml_number_is_refused_with_quoting_hint(tmp_path: Path) -> None:
-    inventory = changed(tmp_path, "vagus_site: Austin", "vagus_site: 0123")
+    inventory = edited_inventory(tmp_path, "vagus_site: Austin", "vagus_site: 0123")
     (inventory / "host_vars").mkdir()
     (inventory / "host_vars/tokyo.yml").write_text("vagus_site: 83\n")
-    told = problems(Control(inventory))
-    assert told == [
+    errors = action_problems(AnsibleHarness(inventory))
+    assert errors == [
         'tokyo: vagus_site: must be text, but was read as 83 of 0123 or 83: put it in quotes, such as "0123" (on '
         "austin too)"
     ]
@@ -105,19 +115,19 @@ def test_agent_settings_are_converted_to_the_types_the_agent_expects(tmp_path: P
         etcd:
         report: {mounts: /, processes: [etcd, 010]}
       vagus_site: Austin"""
-    told = agent(changed(tmp_path, "vagus_site: Austin", settings), "austin")
-    assert told["reflex"] == "off"
-    assert told["automatic"] is True
-    assert told["mqtt"]["protocol"] == "5"
-    assert told["mqtt"]["username"] == "0123"
-    assert told["probe"]["port"] == 5181
-    assert told["report"] == {"mounts": ["/"], "processes": ["etcd", "010"]}
-    assert "etcd" not in told
+    config = agent_settings(edited_inventory(tmp_path, "vagus_site: Austin", settings), "austin")
+    assert config["reflex"] == "off"
+    assert config["automatic"] is True
+    assert config["mqtt"]["protocol"] == "5"
+    assert config["mqtt"]["username"] == "0123"
+    assert config["probe"]["port"] == 5181
+    assert config["report"] == {"mounts": ["/"], "processes": ["etcd", "010"]}
+    assert "etcd" not in config
 
 
 # --- Other inventory formats -----------------------------------------------------------------------------------------
 
-ADDRESSES = """\
+INI_INVENTORY = """\
 [master]
 192.0.2.185 vagus_service_addresses='["10.99.0.1"]' vagus_backup_addresses=10.88.0.1 vagus_broker_port=8884
 
@@ -149,23 +159,23 @@ vagus_controller_settings={"failover": {"mode": "recommend", "adopt_reflex": fal
 def test_ini_inventory_with_child_groups_and_ip_host_names_works(tmp_path: Path) -> None:
     """INI values are strings or Python literals, and `deskpi2.local` is an ordinary node name."""
     inventory = tmp_path / "hosts"
-    inventory.write_text(ADDRESSES)
-    assert problems(Control(inventory)) == []
-    told = agent(inventory, "192.0.2.180")
-    assert told["node"] == "192.0.2.180"
-    assert told["site"] == "1.10"
-    assert told["addresses"] == ["10.99.0.2", "fd99::2"]
-    assert (told["probe"]["burst"], told["reflex"], told["log_level"]) == (6, "off", "debug")
-    assert told["mqtt"]["brokers"][0] == {
+    inventory.write_text(INI_INVENTORY)
+    assert action_problems(AnsibleHarness(inventory)) == []
+    config = agent_settings(inventory, "192.0.2.180")
+    assert config["node"] == "192.0.2.180"
+    assert config["site"] == "1.10"
+    assert config["addresses"] == ["10.99.0.2", "fd99::2"]
+    assert (config["probe"]["burst"], config["reflex"], config["log_level"]) == (6, "off", "debug")
+    assert config["mqtt"]["brokers"][0] == {
         "host": "10.88.0.1",
         "port": 8884,
         "tls": True,
         "peer": "192.0.2.185",
         "path": "backup",
     }
-    assert agent(inventory, "deskpi2.local")["site"] == "007"
-    assert "tailscale" not in agent(inventory, "deskpi2.local")
-    controller = tomllib.loads(Control(inventory).act("plan", on="192.0.2.185")["controller"]["toml"])
+    assert agent_settings(inventory, "deskpi2.local")["site"] == "007"
+    assert "tailscale" not in agent_settings(inventory, "deskpi2.local")
+    controller = tomllib.loads(AnsibleHarness(inventory).run_action("plan", on="192.0.2.185")["controller"]["toml"])
     assert controller["name"] == "192.0.2.185-controller"
     assert controller["failover"] == {"mode": "recommend", "adopt_reflex": False}
 
@@ -183,7 +193,7 @@ def test_inventory_errors_of_different_kinds_are_reported_together(tmp_path: Pat
     inventory.write_text(yaml.safe_dump(hosts))
     (tmp_path / "group_vars").mkdir()
     shutil.copy(EXAMPLE / "group_vars/all.yml", tmp_path / "group_vars/all.yml")
-    told = problems(Control(inventory), "check")
+    errors = action_problems(AnsibleHarness(inventory), "check")
     for start in (
         "inventory: the group vagus_controllers is empty: it needs at least one host",
         "Tokyo_1: vagus_backup_port: must be a whole number, not 'wireguard'",
@@ -195,9 +205,9 @@ def test_inventory_errors_of_different_kinds_are_reported_together(tmp_path: Pat
         "berlin: vagus_backup_addresses: 10.88.0.4 is already used by vps",
         f"vagus_release_dir: {wording.NO_RELEASE}",
     ):
-        assert [problem for problem in told if problem.startswith(start)], (start, told)
-    assert any(problem.endswith("use vagus_node_name: tokyo_1") for problem in told)
-    assert len(told) == 9
+        assert [problem for problem in errors if problem.startswith(start)], (start, errors)
+    assert any(problem.endswith("use vagus_node_name: tokyo_1") for problem in errors)
+    assert len(errors) == 9
 
 
 def test_vault_encrypted_variable_is_decrypted_and_used(tmp_path: Path) -> None:
@@ -205,8 +215,8 @@ def test_vault_encrypted_variable_is_decrypted_and_used(tmp_path: Path) -> None:
     password.write_text("correct")
     vaulted = VaultLib([("default", VaultSecret(b"correct"))]).encrypt("Austin, Texas").decode()
     settings = "vagus_agent_settings:\n        site: !vault |\n" + textwrap.indent(vaulted, " " * 10)
-    inventory = changed(tmp_path, "vagus_site: Austin", settings)
-    [problem] = problems(Control(inventory))
+    inventory = edited_inventory(tmp_path, "vagus_site: Austin", settings)
+    [problem] = action_problems(AnsibleHarness(inventory))
     assert problem.startswith("austin: vagus_agent_settings: ")
 
     # The vault is only unlocked in a real Ansible run.
@@ -218,7 +228,7 @@ def test_vault_encrypted_variable_is_decrypted_and_used(tmp_path: Path) -> None:
         str(password),
     ]
     env = {**os.environ, "ANSIBLE_HOME": str(tmp_path), "ANSIBLE_NOCOLOR": "1"}
-    done = subprocess.run(
+    result = subprocess.run(
         [*ansible, "austin", "-m", "vagus_fleet", "-a", "do=plan"],
         check=True,
         cwd=REPOSITORY / "ansible",
@@ -226,7 +236,7 @@ def test_vault_encrypted_variable_is_decrypted_and_used(tmp_path: Path) -> None:
         capture_output=True,
         text=True,
     )
-    assert 'site = "Austin, Texas"' in done.stdout
+    assert 'site = "Austin, Texas"' in result.stdout
 
 
 # --- Location of the secrets file ------------------------------------------------------------------------------------
@@ -235,11 +245,11 @@ def test_vault_encrypted_variable_is_decrypted_and_used(tmp_path: Path) -> None:
 @pytest.mark.parametrize("source", ["", "hosts.yml"])
 def test_secrets_file_is_ignored_by_inventory_loader_and_git(source: str, tmp_path: Path) -> None:
     inventory = shutil.copytree(EXAMPLE, tmp_path / "inventory")
-    before = Control(inventory / source).inventory.groups
-    file = Path(Control(inventory / source).act("secrets")["file"])
+    before = AnsibleHarness(inventory / source).inventory.groups
+    file = Path(AnsibleHarness(inventory / source).run_action("secrets")["file"])
     assert file == inventory / ".vagus/secrets.yml"
     assert (file.stat().st_mode & 0o777, file.parent.stat().st_mode & 0o777) == (0o600, 0o700)
-    assert Control(inventory / source).inventory.groups.keys() == before.keys()
+    assert AnsibleHarness(inventory / source).inventory.groups.keys() == before.keys()
     subprocess.run(["git", "init", "-q", inventory], check=True)
     subprocess.run(["git", "-C", inventory, "add", "-A"], check=True)
     added = subprocess.run(["git", "-C", inventory, "ls-files"], check=True, capture_output=True, text=True).stdout
@@ -248,31 +258,34 @@ def test_secrets_file_is_ignored_by_inventory_loader_and_git(source: str, tmp_pa
 
 def test_secrets_file_from_release_0_1_stays_in_place(tmp_path: Path) -> None:
     inventory = shutil.copytree(EXAMPLE, tmp_path / "inventory")
-    new = Path(Control(inventory).act("secrets")["file"])
+    new = Path(AnsibleHarness(inventory).run_action("secrets")["file"])
     old = new.rename(inventory / "vagus-secrets.yml")
-    kept = old.read_bytes()
-    done = Control(inventory).act("secrets")
-    assert (done["file"], done["changed"], old.read_bytes()) == (str(old), False, kept)
+    stored = old.read_bytes()
+    result = AnsibleHarness(inventory).run_action("secrets")
+    assert (result["file"], result["changed"], old.read_bytes()) == (str(old), False, stored)
 
     shutil.copy(old, new)
     with pytest.raises(AnsibleActionFail, match="both contain secrets"):
-        Control(inventory).act("plan")
+        AnsibleHarness(inventory).run_action("plan")
 
 
 def test_custom_secrets_path_is_created_and_symlink_is_preserved(tmp_path: Path) -> None:
     inventory = shutil.copytree(EXAMPLE, tmp_path / "inventory")
     extra = ['{"vagus_secrets_file": "../private/home.yml"}']
-    assert Path(Control(inventory, extra=extra).act("secrets")["file"]).resolve() == tmp_path / "private/home.yml"
+    assert (
+        Path(AnsibleHarness(inventory, extra=extra).run_action("secrets")["file"]).resolve()
+        == tmp_path / "private/home.yml"
+    )
     link = inventory / "vagus-secrets.yml"
     link.symlink_to("../private/home.yml")
-    Control(inventory).act("stage")
+    AnsibleHarness(inventory).run_action("stage")
     assert link.is_symlink()
     assert "next:" in (tmp_path / "private/home.yml").read_text()
 
 
 def test_check_mode_writes_no_secrets_file(tmp_path: Path) -> None:
     inventory = shutil.copytree(EXAMPLE, tmp_path / "inventory")
-    assert Control(inventory, check=True).act("secrets")["changed"]
+    assert AnsibleHarness(inventory, check=True).run_action("secrets")["changed"]
     assert sorted(path.name for path in inventory.iterdir()) == ["group_vars", "hosts.yml"]
 
 
@@ -288,13 +301,13 @@ def test_check_mode_writes_no_secrets_file(tmp_path: Path) -> None:
 )
 def test_partly_parsed_inventory_is_refused(name: str, old: str, new: str, tmp_path: Path) -> None:
     """Ansible would only warn and skip the hosts after the error, so the other nodes would lose those peers."""
-    text = ADDRESSES if name == "hosts" else (EXAMPLE / name).read_text()
+    text = INI_INVENTORY if name == "hosts" else (EXAMPLE / name).read_text()
     assert old in text
     (tmp_path / name).write_text(text.replace(old, new))
     (tmp_path / "other.yml").write_text("vagus_nodes: {hosts: {pi8: {}}}\n")
-    told = "\n".join(problems(Control(tmp_path)))
-    assert f"{tmp_path / name}: Ansible cannot parse all of it, and would skip hosts" in told
-    assert "other.yml" not in told
+    errors = "\n".join(action_problems(AnsibleHarness(tmp_path)))
+    assert f"{tmp_path / name}: Ansible cannot parse all of it, and would skip hosts" in errors
+    assert "other.yml" not in errors
 
 
 @pytest.mark.parametrize("given", ["1,50%", "[1, 50%]", ["1", "50%"], [1, "50%"]])
@@ -305,9 +318,14 @@ def test_rollout_batches_filter_accepts_strings_and_lists(given: Any) -> None:
 
 
 def test_unreachable_host_error_points_out_misspelled_variable(tmp_path: Path) -> None:
-    inventory = changed(tmp_path, "ansible_host: austin.example.org", "ansible-host: austin.example.org")
-    control = Control(inventory)
-    said = {"unreachable": True, "msg": "Task failed: Failed to connect to the host via ssh: no such name: austin"}
-    told = problems(control, "check", registered={"austin": {"_vagus_common_seen": said}})
-    [one] = [problem for problem in told if problem.startswith("austin: cannot be reached")]
-    assert f"reached: no such name: austin; ansible-host has no effect: write ansible_host. {wording.BRING_BACK}" in one
+    inventory = edited_inventory(tmp_path, "ansible_host: austin.example.org", "ansible-host: austin.example.org")
+    control = AnsibleHarness(inventory)
+    host_result = {
+        "unreachable": True,
+        "msg": "Task failed: Failed to connect to the host via ssh: no such name: austin",
+    }
+    errors = action_problems(control, "check", registered={"austin": {"_vagus_common_seen": host_result}})
+    [error] = [problem for problem in errors if problem.startswith("austin: cannot be reached")]
+    assert (
+        f"reached: no such name: austin; ansible-host has no effect: write ansible_host. {wording.BRING_BACK}" in error
+    )

@@ -31,21 +31,21 @@ USERS = ["controller", "tokyo", "austin"]
 HOSTS = ["203.0.113.7", "broker.example.org", "fd88::4"]
 
 
-def made(kept: dict[str, Any] | None = None, **changes: Any) -> tuple[secrets.Secrets, list[str]]:
+def generate_secrets(stored: dict[str, Any] | None = None, **changes: Any) -> tuple[secrets.Secrets, list[str]]:
     wanted: dict[str, Any] = {"users": USERS, "tunnels": ["tokyo", "austin"], "hosts": HOSTS, "random": os.urandom}
-    return secrets.completed(kept or {}, **(wanted | changes))
+    return secrets.generate_missing(stored or {}, **(wanted | changes))
 
 
 def test_existing_secrets_are_never_regenerated() -> None:
-    first, told = made()
-    assert told
-    assert made(first) == (first, [])
+    first, created = generate_secrets()
+    assert created
+    assert generate_secrets(first) == (first, [])
 
 
 def test_new_node_adds_only_its_own_password_and_key() -> None:
-    first, _ = made()
-    second, told = made(first, users=[*USERS, "berlin"], tunnels=["tokyo", "austin", "berlin"])
-    assert told == ["password of berlin", "WireGuard key of berlin"]
+    first, _ = generate_secrets()
+    second, created = generate_secrets(first, users=[*USERS, "berlin"], tunnels=["tokyo", "austin", "berlin"])
+    assert created == ["password of berlin", "WireGuard key of berlin"]
     assert {key: second[key] for key in ("fleet_key", "ca", "broker")} == {
         key: first[key] for key in ("fleet_key", "ca", "broker")
     }
@@ -53,25 +53,25 @@ def test_new_node_adds_only_its_own_password_and_key() -> None:
 
 
 def test_new_broker_address_renews_certificate_with_the_same_ca() -> None:
-    first, _ = made()
-    second, told = made(first, hosts=[*HOSTS, "198.51.100.1"])
+    first, _ = generate_secrets()
+    second, created = generate_secrets(first, hosts=[*HOSTS, "198.51.100.1"])
     assert second["ca"] == first["ca"]
     assert second["broker"] != first["broker"]
-    assert told == ["certificate of the broker for 198.51.100.1, 203.0.113.7, broker.example.org, fd88::4"]
+    assert created == ["certificate of the broker for 198.51.100.1, 203.0.113.7, broker.example.org, fd88::4"]
 
 
 def test_no_ca_is_generated_when_user_supplies_the_certificate() -> None:
-    assert not {"ca", "broker"} & set(made(hosts=None)[0])
+    assert not {"ca", "broker"} & set(generate_secrets(hosts=None)[0])
 
 
 def test_node_keys_match_those_from_the_controller_command(tmp_path: Path) -> None:
-    whole, _ = made()
-    (tmp_path / "fleet.key").write_text(whole["fleet_key"] + "\n")
+    generated, _ = generate_secrets()
+    (tmp_path / "fleet.key").write_text(generated["fleet_key"] + "\n")
     (tmp_path / "fleet.key").chmod(0o600)
     argv = ["node-keys", "tokyo", "--key-file", str(tmp_path / "fleet.key"), "--out", str(tmp_path)]
     assert controller.main(argv) == 0
     printed = (tmp_path / "tokyo.toml").read_text()
-    assert all(f'{name} = "{key}"' in printed for name, key in secrets.node_keys(whole, "tokyo").items())
+    assert all(f'{name} = "{key}"' in printed for name, key in secrets.node_keys(generated, "tokyo").items())
 
 
 def test_wireguard_public_key_matches_rfc_7748_test_vector() -> None:
@@ -90,7 +90,7 @@ def test_broker_password_hash_is_deterministic_and_salted_per_user() -> None:
 
 
 @pytest.mark.parametrize(
-    ("wrong", "told"),
+    ("invalid", "expected"),
     [
         ({"fleet_key": "abc"}, "fleet_key: a key must be 64 hex digits; this one contains"),
         ({"passwords": ["x"]}, "passwords: must be a table of user: password"),
@@ -103,44 +103,44 @@ def test_broker_password_hash_is_deterministic_and_salted_per_user() -> None:
         ({"next": ["x"]}, "next: must be a table"),
     ],
 )
-def test_malformed_secret_is_reported_by_its_key(wrong: dict[str, Any], told: str) -> None:
-    problems = secrets.mistakes(made()[0] | wrong)
+def test_malformed_secret_is_reported_by_its_key(invalid: dict[str, Any], expected: str) -> None:
+    problems = secrets.validate(generate_secrets()[0] | invalid)
     assert len(problems) == 1
-    assert problems[0].startswith(told)
+    assert problems[0].startswith(expected)
 
 
 # --- Certificates ----------------------------------------------------------------------------------------------------
 
 
 def test_broker_certificate_is_signed_by_ca_and_lists_all_hosts() -> None:
-    whole, _ = made()
-    assert certificates.hosts_of(whole["broker"]["certificate"]) == certificates.sorted_hosts(HOSTS)
-    context = ssl.create_default_context(cadata=whole["ca"]["certificate"])
+    generated, _ = generate_secrets()
+    assert certificates.certificate_hosts(generated["broker"]["certificate"]) == certificates.sorted_hosts(HOSTS)
+    context = ssl.create_default_context(cadata=generated["ca"]["certificate"])
     context.check_hostname = True
-    ca = x509.load_pem_x509_certificate(whole["ca"]["certificate"].encode())
-    x509.load_pem_x509_certificate(whole["broker"]["certificate"].encode()).verify_directly_issued_by(ca)
+    ca = x509.load_pem_x509_certificate(generated["ca"]["certificate"].encode())
+    x509.load_pem_x509_certificate(generated["broker"]["certificate"].encode()).verify_directly_issued_by(ca)
 
 
 def test_certificates_are_valid_on_a_clock_set_years_back() -> None:
     """A Pi has no battery-backed clock, so it boots with the date of its OS image."""
-    whole, _ = made()
+    generated, _ = generate_secrets()
     for name in ("ca", "broker"):
-        certificate = x509.load_pem_x509_certificate(whole[name]["certificate"].encode())
+        certificate = x509.load_pem_x509_certificate(generated[name]["certificate"].encode())
         assert certificate.not_valid_before_utc < datetime.datetime(2015, 1, 1, tzinfo=datetime.UTC)
 
 
 def test_invalid_certificate_covers_no_hosts() -> None:
-    assert certificates.hosts_of("rubbish") == []
+    assert certificates.certificate_hosts("rubbish") == []
 
 
 NOW = datetime.datetime(2027, 1, 1, tzinfo=datetime.UTC)
 
 
-def judged(given: dict[str, str], hosts: list[str] = HOSTS, **changes: str) -> list[str]:
+def certificate_errors(given: dict[str, str], hosts: list[str] = HOSTS, **changes: str) -> list[str]:
     """Return the errors for a certificate, key and CA. Any of the three that is not passed in is valid."""
-    whole, _ = made()
-    texts = {**whole["broker"], "ca": whole["ca"]["certificate"]} | given | changes
-    return certificates.mistakes(**texts, hosts=hosts, now=NOW)
+    generated, _ = generate_secrets()
+    texts = {**generated["broker"], "ca": generated["ca"]["certificate"]} | given | changes
+    return certificates.validate(**texts, hosts=hosts, now=NOW)
 
 
 def encrypted(key: str) -> str:
@@ -149,49 +149,56 @@ def encrypted(key: str) -> str:
 
 
 def test_valid_user_certificate_produces_no_errors() -> None:
-    assert judged({}) == []
-    assert judged({}, ["BROKER.example.org"]) == []
+    assert certificate_errors({}) == []
+    assert certificate_errors({}, ["BROKER.example.org"]) == []
 
 
 def test_certificate_chain_including_the_ca_is_accepted() -> None:
-    whole, _ = made()
-    chain = whole["broker"]["certificate"] + whole["ca"]["certificate"]
-    assert judged({"certificate": chain, "key": whole["broker"]["key"], "ca": whole["ca"]["certificate"]}) == []
+    generated, _ = generate_secrets()
+    chain = generated["broker"]["certificate"] + generated["ca"]["certificate"]
+    assert (
+        certificate_errors(
+            {"certificate": chain, "key": generated["broker"]["key"], "ca": generated["ca"]["certificate"]}
+        )
+        == []
+    )
 
 
 def test_wildcard_certificate_matches_exactly_one_dns_label() -> None:
-    ca = authority.authority()
-    given = {**authority.server(ca, ["*.example.org"]), "ca": ca["certificate"]}
-    assert judged(given, ["a.example.org"]) == []
+    ca = authority.create_ca()
+    given = {**authority.issue_server_certificate(ca, ["*.example.org"]), "ca": ca["certificate"]}
+    assert certificate_errors(given, ["a.example.org"]) == []
     for other in ("example.org", "a.b.example.org", "203.0.113.7"):
-        assert judged(given, [other])[0].startswith(
+        assert certificate_errors(given, [other])[0].startswith(
             f"vagus_broker_certificate_file: does not cover {other}, where agents"
         )
 
 
 def test_user_certificate_error_names_the_inventory_variable() -> None:
-    other, _ = made()
-    assert judged({}, certificate="x") == ["vagus_broker_certificate_file: contains no PEM certificate"]
-    assert judged({}, key="x", ca="x") == [
+    other, _ = generate_secrets()
+    assert certificate_errors({}, certificate="x") == ["vagus_broker_certificate_file: contains no PEM certificate"]
+    assert certificate_errors({}, key="x", ca="x") == [
         "vagus_broker_ca_file: contains no PEM certificate",
         "vagus_broker_key_file: contains no PEM key",
     ]
-    assert judged({}, key=encrypted(other["broker"]["key"]))[0].startswith("vagus_broker_key_file: is encrypted")
-    assert judged({}, key=other["broker"]["key"]) == [
+    assert certificate_errors({}, key=encrypted(other["broker"]["key"]))[0].startswith(
+        "vagus_broker_key_file: is encrypted"
+    )
+    assert certificate_errors({}, key=other["broker"]["key"]) == [
         "vagus_broker_key_file: does not match vagus_broker_certificate_file"
     ]
-    assert judged({}, ca=other["ca"]["certificate"])[0].startswith("vagus_broker_ca_file: did not sign")
-    assert judged({}, [*HOSTS, "10.88.0.4"]) == [
+    assert certificate_errors({}, ca=other["ca"]["certificate"])[0].startswith("vagus_broker_ca_file: did not sign")
+    assert certificate_errors({}, [*HOSTS, "10.88.0.4"]) == [
         "vagus_broker_certificate_file: does not cover 10.88.0.4, where agents or controllers reach the broker; "
         "it covers 203.0.113.7, broker.example.org, fd88::4"
     ]
 
 
 def test_expired_user_certificate_is_reported() -> None:
-    whole, _ = made()
-    texts = {**whole["broker"], "ca": whole["ca"]["certificate"]}
+    generated, _ = generate_secrets()
+    texts = {**generated["broker"], "ca": generated["ca"]["certificate"]}
     late = datetime.datetime(2100, 1, 1, tzinfo=datetime.UTC)
-    assert certificates.mistakes(**texts, hosts=HOSTS, now=late) == [
+    assert certificates.validate(**texts, hosts=HOSTS, now=late) == [
         "vagus_broker_certificate_file: expired on 2099-12-31"
     ]
 
@@ -200,22 +207,22 @@ def test_expired_user_certificate_is_reported() -> None:
 
 
 def test_staged_keys_do_not_replace_active_keys_until_promoted() -> None:
-    first, _ = made()
-    coming, told = secrets.staged(first, USERS, os.urandom)
-    assert told == ["next fleet key", *(f"next password of {user}" for user in USERS)]
-    assert {key: coming[key] for key in first} == first
-    half = secrets.with_next(coming, ["passwords"])
-    assert half["passwords"] == coming["next"]["passwords"]
-    assert half["fleet_key"] == first["fleet_key"]
-    whole = secrets.with_next(half, ["fleet_key"])
-    assert whole["fleet_key"] == coming["next"]["fleet_key"]
-    assert "next" not in whole
-    assert secrets.mistakes(coming) == secrets.mistakes(whole) == []
+    first, _ = generate_secrets()
+    staged, created = secrets.stage_next(first, USERS, os.urandom)
+    assert created == ["next fleet key", *(f"next password of {user}" for user in USERS)]
+    assert {key: staged[key] for key in first} == first
+    partly_promoted = secrets.promote_next(staged, ["passwords"])
+    assert partly_promoted["passwords"] == staged["next"]["passwords"]
+    assert partly_promoted["fleet_key"] == first["fleet_key"]
+    promoted = secrets.promote_next(partly_promoted, ["fleet_key"])
+    assert promoted["fleet_key"] == staged["next"]["fleet_key"]
+    assert "next" not in promoted
+    assert secrets.validate(staged) == secrets.validate(promoted) == []
 
 
 def test_interrupted_key_rotation_reuses_the_staged_keys() -> None:
-    coming, _ = secrets.staged(made()[0], USERS, os.urandom)
-    assert secrets.staged(coming, USERS, os.urandom) == (coming, [])
+    staged, _ = secrets.stage_next(generate_secrets()[0], USERS, os.urandom)
+    assert secrets.stage_next(staged, USERS, os.urandom) == (staged, [])
 
 
 def test_key_rotation_reloads_services_even_if_files_are_unchanged() -> None:
@@ -228,29 +235,29 @@ def test_key_rotation_reloads_services_even_if_files_are_unchanged() -> None:
 
 
 def test_promoting_passwords_twice_changes_nothing() -> None:
-    coming, _ = secrets.staged(made()[0], USERS, os.urandom)
-    half = secrets.with_next(coming, ["passwords"])
-    assert secrets.with_next(half, ["passwords"]) == half
+    staged, _ = secrets.stage_next(generate_secrets()[0], USERS, os.urandom)
+    partly_promoted = secrets.promote_next(staged, ["passwords"])
+    assert secrets.promote_next(partly_promoted, ["passwords"]) == partly_promoted
 
 
 # --- The secrets file ------------------------------------------------------------------------------------------------
 
 
 def test_secrets_file_is_private_and_round_trips(tmp_path: Path) -> None:
-    file, (whole, _) = tmp_path / "vagus-secrets.yml", made()
-    secret_file.write(file, whole, None)
+    file, (generated, _) = tmp_path / "vagus-secrets.yml", generate_secrets()
+    secret_file.write(file, generated, None)
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
-    assert secret_file.parsed(file, secret_file.text(file)) == whole
+    assert secret_file.parse(file, secret_file.read_text(file)) == generated
     assert [path.name for path in tmp_path.iterdir()] == [file.name]
 
 
 def test_vault_encrypted_secrets_file_stays_encrypted(tmp_path: Path) -> None:
-    class Vault:
+    class FakeVault:
         def encrypt(self, plaintext: str) -> bytes:
             return b"$ANSIBLE_VAULT;" + plaintext.encode()[::-1]
 
     file = tmp_path / "vagus-secrets.yml"
-    secret_file.write(file, {"fleet_key": "abc"}, Vault())
+    secret_file.write(file, {"fleet_key": "abc"}, FakeVault())
     assert file.read_bytes().startswith(b"$ANSIBLE_VAULT;")
     assert b"fleet_key" not in file.read_bytes()
 
@@ -259,38 +266,38 @@ def test_secrets_file_readable_by_others_is_refused(tmp_path: Path) -> None:
     file = tmp_path / "vagus-secrets.yml"
     file.write_text("fleet_key: x\n")
     file.chmod(0o644)
-    with pytest.raises(secret_file.Unusable, match=r"mode 0644 is too open for secrets: chmod 600"):
-        secret_file.text(file)
+    with pytest.raises(secret_file.SecretsFileError, match=r"mode 0644 is too open for secrets: chmod 600"):
+        secret_file.read_text(file)
 
 
 @pytest.mark.parametrize(
-    ("content", "told"),
+    ("content", "expected"),
     [("a: [", "is not valid YAML"), ("- a", "must be a table"), ("fleet_key: !vault |\n  x", "is not valid YAML")],
 )
-def test_unparsable_secrets_file_is_reported(content: str, told: str, tmp_path: Path) -> None:
-    with pytest.raises(secret_file.Unusable, match=told):
-        secret_file.parsed(tmp_path / "x", content)
+def test_unparsable_secrets_file_is_reported(content: str, expected: str, tmp_path: Path) -> None:
+    with pytest.raises(secret_file.SecretsFileError, match=expected):
+        secret_file.parse(tmp_path / "x", content)
 
 
 @pytest.mark.parametrize("name", ["fleet_key", "passwords", "wireguard", "ca", "broker", "operator_password"])
 def test_secret_set_to_null_is_regenerated(name: str, tmp_path: Path) -> None:
-    first, _ = made()
+    first, _ = generate_secrets()
     file = tmp_path / "vagus-secrets.yml"
     secret_file.write(file, first | {name: None, "next": None}, None)
-    kept = secret_file.parsed(file, secret_file.text(file))
-    assert secrets.mistakes(kept) == []
-    second, told = made(kept)
-    assert told
+    stored = secret_file.parse(file, secret_file.read_text(file))
+    assert secrets.validate(stored) == []
+    second, created = generate_secrets(stored)
+    assert created
     assert second[name] != first[name]
     assert "next" not in second
 
 
 def test_missing_secrets_file_reads_as_empty(tmp_path: Path) -> None:
-    assert secret_file.parsed(tmp_path, secret_file.text(tmp_path / "none")) == {}
+    assert secret_file.parse(tmp_path, secret_file.read_text(tmp_path / "none")) == {}
 
 
 def test_generated_passwords_are_unique_and_24_characters_long() -> None:
-    passwords = list(made()[0]["passwords"].values())
+    passwords = list(generate_secrets()[0]["passwords"].values())
     assert all(a != b for a, b in itertools.combinations(passwords, 2))
     assert all(len(password) == 24 for password in passwords)
     assert yaml.safe_load(yaml.safe_dump(passwords)) == passwords

@@ -10,11 +10,11 @@ import shutil
 
 import pytest
 
-from unit.inventory_samples import sound
-from unit.machine_world import Machine
+from unit.inventory_samples import valid_fleet
+from unit.machine_world import FakeSystem
 from vagus_agent.diagnostics import discovery_problem
 from vagus_install import cluster, k3s, node, playbook, remove
-from vagus_install.apply import Run
+from vagus_install.apply import InstallRun
 from vagus_install.machine import (
     AGENT_TOML,
     ETCD_TOML,
@@ -23,7 +23,7 @@ from vagus_install.machine import (
     K3S_PROBLEM,
     KUBEADM_DROP_IN,
     UNITS,
-    Node,
+    NodeSpec,
 )
 from vagus_inventory import descriptions, plan, secrets
 
@@ -60,25 +60,27 @@ def put_data(machine, data_dir):
 
 
 def discover(machine):
-    machine.did.clear()
-    return node.discover(Run(machine))
+    machine.commands.clear()
+    return node.discover(InstallRun(machine))
 
 
 def run_ansible(machine, tmp_path, **variables):
-    fleet = sound({"tokyo": {"vagus_discover": True, **variables}})
-    names = [each.name for each in fleet.nodes]
-    kept, _ = secrets.completed({}, users=["controller", *names], tunnels=names, hosts=["a"], random=os.urandom)
-    planned = plan.host_plan(fleet, fleet.hosts["tokyo"], kept, "") | {"release_dir": str(tmp_path)}
+    fleet = valid_fleet({"tokyo": {"vagus_discover": True, **variables}})
+    names = [host.name for host in fleet.nodes]
+    stored_secrets, _ = secrets.generate_missing(
+        {}, users=["controller", *names], tunnels=names, hosts=["a"], random=os.urandom
+    )
+    planned = plan.host_plan(fleet, fleet.hosts["tokyo"], stored_secrets, "") | {"release_dir": str(tmp_path)}
     (tmp_path / "systemd").mkdir(exist_ok=True)
-    task = descriptions.task(planned, "node", "present", restart=False, reloads=False, check=False)
-    return playbook.carry_out(Run(machine, force=True), json.loads(json.dumps(task)))
+    task = descriptions.build_task(planned, "node", "present", restart=False, reloads=False, check=False)
+    return playbook.run_task(InstallRun(machine, force=True), json.loads(json.dumps(task)))
 
 
 @pytest.fixture
 def machine(tmp_path, monkeypatch):
-    monkeypatch.setattr(cluster, "answers", lambda: False)
-    machine = Machine(tmp_path / "machine")
-    node.set_up(Run(machine), Node(SETTINGS), lambda _: True)
+    monkeypatch.setattr(cluster, "has_plain_etcd", lambda: False)
+    machine = FakeSystem(tmp_path / "machine")
+    node.set_up(InstallRun(machine), NodeSpec(SETTINGS), lambda _: True)
     monkeypatch.setattr(discovery_problem, "FILE", machine.path(K3S_PROBLEM))
     return machine
 
@@ -91,7 +93,7 @@ def server(machine):
     return machine
 
 
-PLACES = {
+DATA_DIR_SOURCES = {
     "option": {UNIT: unit("server", "--cluster-init", "--data-dir", SSD)},
     "option with =": {UNIT: unit("server", f"--data-dir={SSD}/")},
     "short option": {UNIT: unit("server", "-d", SSD)},
@@ -132,7 +134,7 @@ PLACES = {
 }
 
 
-@pytest.mark.parametrize("files", PLACES.values(), ids=PLACES)
+@pytest.mark.parametrize("files", DATA_DIR_SOURCES.values(), ids=DATA_DIR_SOURCES)
 def test_k3s_data_directory_is_found_wherever_it_is_configured(machine, files):
     for name, text in files.items():
         machine.put(name, text)
@@ -190,19 +192,19 @@ def test_missing_files_are_reported_and_nothing_is_removed(server, missing):
     problem = discovery_problem.read()
     assert (problem.code, note) == ("k3s-data-missing", f"{problem.text}: {problem.remedy}")
     assert f"{missing} does not exist (the data directory is set by k3s.service)" in note
-    assert (server.did, server.files()) == ([], before | {K3S_PROBLEM: server.files()[K3S_PROBLEM]})
+    assert (server.commands, server.files()) == ([], before | {K3S_PROBLEM: server.files()[K3S_PROBLEM]})
 
     server.path(missing).unlink()
     server.path("/unmounted").rename(server.path(missing))
     assert (discover(server), discovery_problem.read()) == ([], None)
-    assert (server.did, server.files()) == (RESTART, before)
+    assert (server.commands, server.files()) == (RESTART, before)
 
 
 def test_setup_and_ansible_report_missing_files_and_find_them_later(machine, tmp_path):
     machine.put(UNIT, unit("server", "-d", SSD))
     [note] = run_ansible(machine, tmp_path)
     assert f"{SSD}/server does not exist" in note
-    assert note in node.set_up(Run(machine), node.described(machine), lambda _: True)
+    assert note in node.set_up(InstallRun(machine), node.current_spec(machine), lambda _: True)
     put_data(machine, SSD)
     assert run_ansible(machine, tmp_path) == []
     assert SSD in machine.read(K3S_DROP_IN)
@@ -211,13 +213,13 @@ def test_setup_and_ansible_report_missing_files_and_find_them_later(machine, tmp
     assert (machine.read(K3S_DROP_IN), machine.read(ETCD_TOML)) == (None, None)
 
 
-@pytest.mark.parametrize("data_stays", [True, False])
-def test_uninstalling_k3s_removes_everything_that_discovery_wrote(server, data_stays):
-    if not data_stays:
+@pytest.mark.parametrize("keep_data", [True, False])
+def test_uninstalling_k3s_removes_everything_that_discovery_wrote(server, keep_data):
+    if not keep_data:
         shutil.rmtree(server.path(SSD))
         discover(server)
     server.path(UNIT).unlink()
-    assert (discover(server), server.did) == ([], RESTART)
+    assert (discover(server), server.commands) == ([], RESTART)
     assert not [name for name in server.files() if "k3s" in name or "etcd" in name]
 
 
@@ -231,7 +233,7 @@ def test_edited_drop_in_is_kept_after_k3s_is_uninstalled(server):
 def test_removing_the_node_removes_the_recorded_problem(server):
     shutil.rmtree(server.path(SSD))
     discover(server)
-    remove.remove(Run(server), ["node"], rest=False)
+    remove.remove(InstallRun(server), ["node"], remove_shared=False)
     assert not server.path(K3S_PROBLEM).exists()
 
 
@@ -239,10 +241,10 @@ def test_kubeadm_drop_in_is_removed_and_restored_with_the_cluster(machine):
     scheduler, shipped = "/etc/kubernetes/scheduler.conf", machine.shipped()["kubeadm.conf"]
     machine.put(KUBEADM_DROP_IN, shipped)
     discover(machine)
-    assert (machine.read(KUBEADM_DROP_IN), machine.did) == (None, RESTART)
+    assert (machine.read(KUBEADM_DROP_IN), machine.commands) == (None, RESTART)
     machine.put(scheduler, "")
     discover(machine)
-    assert (machine.read(KUBEADM_DROP_IN), machine.did) == (shipped, RESTART)
+    assert (machine.read(KUBEADM_DROP_IN), machine.commands) == (shipped, RESTART)
 
     # Respect the user's changes: a deleted drop-in is not recreated, and an edited one is not removed.
     machine.path(KUBEADM_DROP_IN).unlink()
@@ -255,7 +257,7 @@ def test_kubeadm_drop_in_is_removed_and_restored_with_the_cluster(machine):
 
 
 @pytest.mark.parametrize(
-    ("left", "restored"),
+    ("remaining", "restored"),
     [
         ([], ROUTES),
         (["10.42.1.0/24"], ROUTES),
@@ -264,11 +266,11 @@ def test_kubeadm_drop_in_is_removed_and_restored_with_the_cluster(machine):
     ],
     ids=["k3s-killall.sh", "--vpn-auth", "exit node", "covering route"],
 )
-def test_withdrawn_routes_are_restored_and_others_are_kept(machine, left, restored):
-    machine.prefs["AdvertiseRoutes"] = left
+def test_withdrawn_routes_are_restored_and_others_are_kept(machine, remaining, restored):
+    machine.prefs["AdvertiseRoutes"] = remaining
     assert discover(machine) == []
-    assert machine.prefs["AdvertiseRoutes"] == [*left, *restored]
-    assert (discover(machine), machine.did) == ([], [])
+    assert machine.prefs["AdvertiseRoutes"] == [*remaining, *restored]
+    assert (discover(machine), machine.commands) == ([], [])
 
 
 def test_routes_are_restored_from_a_record_of_release_0_3(machine):
@@ -296,7 +298,7 @@ def test_routes_are_not_restored_when_tailscale_is_down_or_unmanaged(machine, pr
     machine.prefs |= {"AdvertiseRoutes": [], **prefs}
     for name, text in files.items():
         machine.put(name, text)
-    assert (discover(machine), machine.did) == ([], [])
+    assert (discover(machine), machine.commands) == ([], [])
 
 
 def test_ansible_routes_are_restored_only_with_consent(machine, tmp_path):
@@ -309,7 +311,7 @@ def test_ansible_routes_are_restored_only_with_consent(machine, tmp_path):
 
 def test_failed_restoration_names_the_command_and_discovery_continues(machine):
     machine.prefs["AdvertiseRoutes"] = []
-    machine.breaks = command = f"tailscale set --advertise-routes={','.join(ROUTES)}"
+    machine.failing_command = command = f"tailscale set --advertise-routes={','.join(ROUTES)}"
     put_data(machine, K3S_DATA)
     [note] = discover(machine)
     assert command in note

@@ -10,8 +10,17 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 import wording
-from vagus_agent.config import Config, Mqtt, Path, Peer, PeerTunnel, Steering, Tailscale, Tunnel
-from vagus_agent.routing.layout import Route, Rule, diff, packet_limits, path_of, wanted, wanted_rules
+from vagus_agent.config import (
+    Config,
+    MqttConfig,
+    PathConfig,
+    Peer,
+    PeerTunnel,
+    SteeringConfig,
+    TailscaleConfig,
+    TunnelConfig,
+)
+from vagus_agent.routing.layout import Route, Rule, diff, path_of, route_mtus, wanted_routes, wanted_rules
 
 UP = {"overlay": 3, "backup": 5, "lte": 7}
 
@@ -30,38 +39,38 @@ def config(*peers: Peer, addresses: tuple[str, ...] = ("10.99.0.1", "fd99::1")) 
         node="austin",
         addresses=tuple(map(ip_address, addresses)),
         paths=(
-            Path(name="overlay", interface="tailscale0"),
-            Path(name="backup", interface="wg0"),
-            Path(name="lte", interface="wwan0"),
+            PathConfig(name="overlay", interface="tailscale0"),
+            PathConfig(name="backup", interface="wg0"),
+            PathConfig(name="lte", interface="wwan0"),
         ),
-        mqtt=Mqtt(brokers=()),
+        mqtt=MqttConfig(brokers=()),
         keys_file="/etc/vagus/keys.toml",
         peers=peers,
     )
 
 
-def lines(routes: frozenset[Route]) -> list[str]:
+def format_routes(routes: frozenset[Route]) -> list[str]:
     return [str(route) for route in sorted(routes, key=lambda r: (r.family, r.destination, r.metric))]
 
 
 def test_tcp_mss_between_nodes_behind_nat_fits_through_a_relay() -> None:
-    backup = Path(name="backup", interface="wg0", tunnel=Tunnel(addresses=(), key_file="/k"))
+    backup = PathConfig(name="backup", interface="wg0", tunnel=TunnelConfig(addresses=(), key_file="/k"))
     for endpoint, sizes in (("", {(4, 1320), (6, 1300)}), ("berlin.example.org:51820", {(4, 0), (6, 0)})):
         peer = replace(BERLIN, tunnels={"backup": PeerTunnel(key="", endpoint=endpoint)})
-        routes = wanted(replace(config(peer), paths=(backup,)), UP, {}).routes
+        routes = wanted_routes(replace(config(peer), paths=(backup,)), UP, {}).routes
         assert {(route.family, route.mss) for route in routes if route.device} == sizes
 
 
 @pytest.mark.parametrize(("mtu", "sizes"), [(1420, {(4, 0), (6, 0)}), (1320, {(4, 1208), (6, 1188)})])
 def test_relayed_segments_never_exceed_the_route_mtu(mtu: int, sizes: set[tuple[int, int]]) -> None:
-    backup = Path(name="backup", interface="wg0", tunnel=Tunnel(addresses=(), key_file="/k", mtu=mtu))
+    backup = PathConfig(name="backup", interface="wg0", tunnel=TunnelConfig(addresses=(), key_file="/k", mtu=mtu))
     node = config(replace(BERLIN, tunnels={"backup": PeerTunnel(key="")}))
-    routes = wanted(replace(node, paths=(node.paths[0], backup)), UP, {}).routes
+    routes = wanted_routes(replace(node, paths=(node.paths[0], backup)), UP, {}).routes
     assert {(route.family, route.mss) for route in routes if route.device == "wg0"} == sizes
 
 
 def test_every_standby_route_has_tailscales_mtu() -> None:
-    routes = wanted(config(BERLIN), UP, {"berlin": "backup"}).routes
+    routes = wanted_routes(config(BERLIN), UP, {"berlin": "backup"}).routes
     assert {(route.device, route.mtu) for route in routes} == {
         ("tailscale0", 0),
         ("wg0", 1280),
@@ -73,14 +82,14 @@ def test_every_standby_route_has_tailscales_mtu() -> None:
 def test_only_paths_listed_after_tailscale_get_an_mtu_limit() -> None:
     overlay, backup, lte = config().paths
     renamed = replace(config(), paths=(replace(overlay, interface="mesh0"), backup))
-    assert packet_limits(renamed) == {}
-    assert packet_limits(replace(renamed, tailscale=Tailscale())) == {"backup": 1280}
-    assert packet_limits(replace(config(), paths=(lte, overlay, backup))) == {"backup": 1280}
-    assert packet_limits(replace(config(), steering=Steering(enabled=False))) == {}
+    assert route_mtus(renamed) == {}
+    assert route_mtus(replace(renamed, tailscale=TailscaleConfig())) == {"backup": 1280}
+    assert route_mtus(replace(config(), paths=(lte, overlay, backup))) == {"backup": 1280}
+    assert route_mtus(replace(config(), steering=SteeringConfig(enabled=False))) == {}
 
 
 def test_peer_gets_one_route_per_path_followed_by_unreachable() -> None:
-    assert lines(wanted(config(BERLIN), UP, {}).routes) == [
+    assert format_routes(wanted_routes(config(BERLIN), UP, {}).routes) == [
         "10.99.0.2/32 dev tailscale0 metric 100",
         "10.99.0.2/32 via 10.8.0.2 dev wg0 metric 500",
         "10.99.0.2/32 dev wwan0 metric 600",
@@ -97,7 +106,7 @@ def test_peer_gets_one_route_per_path_followed_by_unreachable() -> None:
 
 
 def test_routes_use_own_service_address_of_same_family_as_source() -> None:
-    sources = {(r.family, r.kind, r.source) for r in wanted(config(BERLIN), UP, {"berlin": "backup"}).routes}
+    sources = {(r.family, r.kind, r.source) for r in wanted_routes(config(BERLIN), UP, {"berlin": "backup"}).routes}
     assert sources == {
         (4, "unicast", "10.99.0.1"),
         (6, "unicast", "fd99::1"),
@@ -107,10 +116,10 @@ def test_routes_use_own_service_address_of_same_family_as_source() -> None:
 
 
 def test_override_adds_one_route_per_destination_and_removes_none() -> None:
-    before = wanted(config(BERLIN, OSLO), UP, {}).routes
-    after = wanted(config(BERLIN, OSLO), UP, {"berlin": "backup"}).routes
+    before = wanted_routes(config(BERLIN, OSLO), UP, {}).routes
+    after = wanted_routes(config(BERLIN, OSLO), UP, {"berlin": "backup"}).routes
     assert before < after
-    assert lines(after - before) == [
+    assert format_routes(after - before) == [
         "10.99.0.2/32 via 10.8.0.2 dev wg0 metric 10",
         "192.168.20.0/24 via 10.8.0.2 dev wg0 metric 10",
         "fd99::2/128 via fd08::2 dev wg0 metric 10",
@@ -118,11 +127,11 @@ def test_override_adds_one_route_per_destination_and_removes_none() -> None:
 
 
 def test_assigning_the_primary_path_adds_no_override_route() -> None:
-    assert wanted(config(BERLIN), UP, {"berlin": "overlay"}) == wanted(config(BERLIN), UP, {})
+    assert wanted_routes(config(BERLIN), UP, {"berlin": "overlay"}) == wanted_routes(config(BERLIN), UP, {})
 
 
 def test_peer_gets_routes_only_over_its_configured_paths() -> None:
-    assert lines(wanted(config(OSLO), UP, {"oslo": "lte"}).routes) == [
+    assert format_routes(wanted_routes(config(OSLO), UP, {"oslo": "lte"}).routes) == [
         "10.99.0.3/32 dev wwan0 metric 10",
         "10.99.0.3/32 dev tailscale0 metric 100",
         "10.99.0.3/32 dev wwan0 metric 500",
@@ -131,9 +140,9 @@ def test_peer_gets_routes_only_over_its_configured_paths() -> None:
 
 
 def test_routes_over_a_missing_interface_are_omitted_and_reported() -> None:
-    found = wanted(config(OSLO), {"overlay": None, "lte": None}, {"oslo": "lte"})
-    assert lines(found.routes) == ["unreachable 10.99.0.3/32 metric 9999"]
-    assert found.missing == (
+    layout = wanted_routes(config(OSLO), {"overlay": None, "lte": None}, {"oslo": "lte"})
+    assert format_routes(layout.routes) == ["unreachable 10.99.0.3/32 metric 9999"]
+    assert layout.missing == (
         f"no rung overlay to oslo: interface tailscale0 {wording.INTERFACE_GONE}",
         f"no rung lte to oslo: interface wwan0 {wording.INTERFACE_GONE}",
         f"no override lte to oslo: interface wwan0 {wording.INTERFACE_GONE}",
@@ -141,16 +150,16 @@ def test_routes_over_a_missing_interface_are_omitted_and_reported() -> None:
 
 
 def test_address_family_without_service_address_is_skipped_and_reported() -> None:
-    found = wanted(config(BERLIN, addresses=("10.99.0.1",)), UP, {})
-    assert {route.family for route in found.routes} == {4}
-    assert found.missing == ("fd99::2/128 of berlin is not routed: this node has no service address of that family",)
+    layout = wanted_routes(config(BERLIN, addresses=("10.99.0.1",)), UP, {})
+    assert {route.family for route in layout.routes} == {4}
+    assert layout.missing == ("fd99::2/128 of berlin is not routed: this node has no service address of that family",)
     assert {rule.family for rule in wanted_rules(config(addresses=("10.99.0.1",)), (4, 6))} == {4}
 
 
 def test_override_for_unknown_peer_or_path_adds_no_route() -> None:
-    found = wanted(config(OSLO), UP, {"oslo": "backup", "evil": "overlay"})
-    assert found.routes == wanted(config(OSLO), UP, {}).routes
-    assert found.missing == (
+    layout = wanted_routes(config(OSLO), UP, {"oslo": "backup", "evil": "overlay"})
+    assert layout.routes == wanted_routes(config(OSLO), UP, {}).routes
+    assert layout.missing == (
         "evil is not a peer of this node",
         "there is no path backup to oslo in the configuration",
     )
@@ -191,14 +200,14 @@ routes = st.builds(
 )
 # The kernel holds at most one route per key.
 tables = st.lists(routes, unique_by=lambda route: route.key).map(frozenset)
-ladders = st.builds(
-    lambda interfaces, overrides: wanted(config(BERLIN, OSLO), interfaces, overrides).routes,
+layouts = st.builds(
+    lambda interfaces, overrides: wanted_routes(config(BERLIN, OSLO), interfaces, overrides).routes,
     st.fixed_dictionaries({path: st.sampled_from((None, 3)) for path in UP}),
     st.dictionaries(st.sampled_from(("berlin", "oslo")), st.sampled_from(tuple(UP))),
 )
 
 
-def steps(goal: frozenset[Route], table: frozenset[Route]) -> list[frozenset[Route]]:
+def table_states(goal: frozenset[Route], table: frozenset[Route]) -> list[frozenset[Route]]:
     """Return the initial routing table, followed by the table after each write of the diff."""
     add, remove = diff(goal, table)
     states = [table]
@@ -210,32 +219,32 @@ def steps(goal: frozenset[Route], table: frozenset[Route]) -> list[frozenset[Rou
     return states
 
 
-def usable(table: frozenset[Route], destination: str) -> bool:
-    rungs = [route for route in table if route.destination == destination]
-    return bool(rungs) and min(rungs, key=lambda route: route.metric).kind == "unicast"
+def is_reachable(table: frozenset[Route], destination: str) -> bool:
+    candidates = [route for route in table if route.destination == destination]
+    return bool(candidates) and min(candidates, key=lambda route: route.metric).kind == "unicast"
 
 
-@given(tables | ladders, tables | ladders)
+@given(tables | layouts, tables | layouts)
 def test_applying_route_diff_reaches_the_goal_and_is_idempotent(
     goal: frozenset[Route], table: frozenset[Route]
 ) -> None:
-    assert steps(goal, table)[-1] == goal
+    assert table_states(goal, table)[-1] == goal
     assert diff(goal, goal) == ([], [])
 
 
-@given(tables | ladders, tables | ladders)
+@given(tables | layouts, tables | layouts)
 def test_reachable_destination_stays_reachable_during_route_update(
     goal: frozenset[Route], table: frozenset[Route]
 ) -> None:
     for destination in (*DESTINATIONS, "192.168.20.0/24"):
-        if usable(table, destination) and usable(goal, destination):
-            assert all(usable(state, destination) for state in steps(goal, table))
+        if is_reachable(table, destination) and is_reachable(goal, destination):
+            assert all(is_reachable(state, destination) for state in table_states(goal, table))
 
 
-@given(ladders, ladders)
+@given(layouts, layouts)
 def test_route_update_never_leaks_traffic_to_the_default_route(goal: frozenset[Route], table: frozenset[Route]) -> None:
     destinations = {route.destination for route in table}
-    for state in steps(goal, table):
+    for state in table_states(goal, table):
         assert {route.destination for route in state} == destinations
 
 

@@ -5,34 +5,34 @@ from __future__ import annotations
 import pytest
 
 from share import share
-from unit.link_world import DOWN, SUSPECT, Network
+from unit.link_world import DOWN, SUSPECT, ProbeNetwork
 
 
-class Late(Network):
-    """A network whose `late` nodes stall for `seconds` after each loop iteration, and only then read queued packets."""
+class LateLoopNetwork(ProbeNetwork):
+    """A network whose `late_nodes` nodes stall for `lag_s` after each loop iteration, and only then read queued packets."""
 
-    late: tuple[str, ...] = ()
-    seconds: float = 0.0
+    late_nodes: tuple[str, ...] = ()
+    lag_s: float = 0.0
 
-    def turn(self, node: str) -> None:
-        super().turn(node)
-        if node in self.late:
-            self.stalled_until[node] = self.now + self.seconds
+    def run_iteration(self, node: str) -> None:
+        super().run_iteration(node)
+        if node in self.late_nodes:
+            self.stalled_until[node] = self.now + self.lag_s
 
     def run(self, seconds: float) -> None:
         """Advance in 1 ms steps, so that a node reads its queued packets as soon as it wakes up."""
         end = self.now + seconds
         while self.now < end:
             super().run(min(0.001, end - self.now))
-            for node in self.late:
+            for node in self.late_nodes:
                 if self.waiting[node] and self.stalled_until.get(node, 0.0) <= self.now:
-                    self.turn(node)
+                    self.run_iteration(node)
 
 
-def late(seed: int, seconds: float, *nodes: str) -> Late:
-    network = Late(("a", "b", "c"), seed)
+def late_network(seed: int, seconds: float, *nodes: str) -> LateLoopNetwork:
+    network = LateLoopNetwork(("a", "b", "c"), seed)
     network.run(3)
-    network.late, network.seconds = nodes, seconds
+    network.late_nodes, network.lag_s = nodes, seconds
     network.run(3)
     return network
 
@@ -40,16 +40,16 @@ def late(seed: int, seconds: float, *nodes: str) -> Late:
 @pytest.mark.parametrize("nodes", ["a", "abc"])
 @pytest.mark.parametrize("seconds", [0.012, 0.03, 0.1])
 def test_late_event_loop_does_not_mark_a_working_path_down(seconds: float, nodes: str) -> None:
-    network = late(0, seconds, *nodes)
+    network = late_network(0, seconds, *nodes)
     network.run(30)
-    assert network.downs() == network.downs("backup") == []
+    assert network.down_changes() == network.down_changes("backup") == []
 
 
 @pytest.mark.parametrize("nodes", ["a", "abc"])
 @pytest.mark.parametrize("seconds", [0.012, 0.03, 0.1, 0.3])
 @pytest.mark.parametrize("seed", share(range(3)))
 def test_late_event_loop_still_detects_a_dead_path(seed: int, seconds: float, nodes: str) -> None:
-    network = late(seed, seconds, *nodes)
+    network = late_network(seed, seconds, *nodes)
     network.lost = lambda sender, to, path: path == "overlay" and {sender, to} == {"a", "b"}
     # Allow one stall for each step: noticing the cut, two missed probes, five burst probes, and the final wait.
     network.run(0.295 + 10 * seconds + min(seconds, 0.5))
@@ -57,7 +57,7 @@ def test_late_event_loop_still_detects_a_dead_path(seed: int, seconds: float, no
 
 
 def test_verification_of_dead_path_ends_despite_late_event_loop() -> None:
-    network = late(0, 0.1, "a")
+    network = late_network(0, 0.1, "a")
     network.lost = lambda sender, to, path: path == "overlay"
     network.verify("a", "b", "overlay")
     # Allow one second, four times the loop's lag, half a second for the node's own stalls, and one loop iteration.
@@ -73,16 +73,16 @@ def test_starvation_ending_mid_burst_is_not_counted_as_loop_lag(seed: int, node:
     """When a node or its peer stops being starved, the burst's deadline jumps into the past although the loop was not
     late.
     """
-    network = late(seed, 0.03, "a")
-    network.probers[node].starve(True)
+    network = late_network(seed, 0.03, "a")
+    network.probers[node].set_starved(True)
     network.run(1)
-    network.late = ()
+    network.late_nodes = ()
     network.run(1)
     network.lost = lambda sender, to, path: path == "overlay"
     network.run(0.5)
     assert network.state("a", "b", "overlay") is SUSPECT, "its patience is over: no test"
-    network.probers["a"].take_worst_lag()
-    network.probers[node].starve(False)
+    network.probers["a"].pop_worst_lag()
+    network.probers[node].set_starved(False)
     network.run(1)
     assert network.state("a", "b", "overlay") is DOWN
-    assert network.probers["a"].take_worst_lag() < 0.01
+    assert network.probers["a"].pop_worst_lag() < 0.01

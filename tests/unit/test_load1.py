@@ -11,14 +11,14 @@ from hypothesis import strategies as st
 from vagus_controller.core.detect.load.load1 import UPDATE_S, Load1
 
 
-class Kernel:
+class LoadAverageModel:
     """Models `calc_load()` of kernel/sched/loadavg.c and `loadavg_proc_show()` of fs/proc/loadavg.c."""
 
     def __init__(self, tasks: int) -> None:
         self.load = tasks * 2048
         self.updates = 0
 
-    def at(self, now: float, tasks: list[int]) -> float:
+    def load1_at(self, now: float, tasks: list[int]) -> float:
         """Return load1 as /proc/loadavg shows it at `now`. `tasks` has the task count at each kernel update."""
         while (self.updates + 1) * UPDATE_S <= now:
             active = tasks[self.updates] * 2048
@@ -31,53 +31,53 @@ class Kernel:
 
 @given(st.lists(st.integers(0, 60), min_size=20, max_size=60), st.floats(1.0, 2.4), st.floats(0.0, 2.0))
 @example([54, 41, 53, 0, 28, 25, 8, 3, 3, 1, 2, 2, 2, 39, 60, 30, 0, 0, 8, 23], 2.25, 0.0)
-def test_task_count_is_recovered_from_each_load1_update(tasks: list[int], every_s: float, first: float) -> None:
+def test_task_count_is_recovered_from_each_load1_update(tasks: list[int], interval_s: float, first: float) -> None:
     """Reports are more frequent than kernel updates.
 
     No update is counted twice, and an update is missed only if it leaves load1 unchanged.
     """
-    kernel, load1 = Kernel(tasks[0]), Load1()
-    now, counted, before = first, 0, kernel.at(first, tasks)
+    kernel, load1 = LoadAverageModel(tasks[0]), Load1()
+    now, counted, before = first, 0, kernel.load1_at(first, tasks)
     while now < len(tasks) * UPDATE_S:
-        shown = kernel.at(now, tasks)
-        stands = load1.take(shown, now)
+        shown = kernel.load1_at(now, tasks)
+        covered_s = load1.update(shown, now)
         if shown != before:
-            assert stands == UPDATE_S
+            assert covered_s == UPDATE_S
             assert load1.tasks == pytest.approx(tasks[kernel.updates - 1], abs=0.13)
-        elif stands:
-            assert (stands, load1.tasks) == (UPDATE_S, shown)
-        counted += bool(stands)
+        elif covered_s:
+            assert (covered_s, load1.tasks) == (UPDATE_S, shown)
+        counted += bool(covered_s)
         assert counted <= kernel.updates
-        now, before = now + every_s, shown
+        now, before = now + interval_s, shown
 
 
-@pytest.mark.parametrize("every_s", [1.0, 2.0, 2.25, 5.0, 12.0])
-def test_constant_load1_is_counted_for_its_whole_duration(every_s: float) -> None:
+@pytest.mark.parametrize("interval_s", [1.0, 2.0, 2.25, 5.0, 12.0])
+def test_constant_load1_is_counted_for_its_whole_duration(interval_s: float) -> None:
     load1 = Load1()
-    counted_s = sum(load1.take(25.0, report * every_s) for report in range(101))
-    assert counted_s == pytest.approx(100 * every_s, abs=1.5 * UPDATE_S)
+    counted_s = sum(load1.update(25.0, report * interval_s) for report in range(101))
+    assert counted_s == pytest.approx(100 * interval_s, abs=1.5 * UPDATE_S)
     assert load1.tasks == 25.0
 
 
 def test_load_step_is_detected_at_the_next_kernel_update() -> None:
     tasks = [1] * 10 + [25] * 10
-    kernel, load1 = Kernel(1), Load1()
+    kernel, load1 = LoadAverageModel(1), Load1()
     seen = []
     for second in range(0, 90, 2):
-        if load1.take(kernel.at(second, tasks), float(second)):
+        if load1.update(kernel.load1_at(second, tasks), float(second)):
             seen.append((second, round(load1.tasks)))
     assert next(second for second, count in seen if count == 25) <= 11 * UPDATE_S + 2
     assert {count for _, count in seen} == {1, 25}
 
 
 def test_load_lasting_under_three_updates_is_not_sustained() -> None:
-    kernel, load1 = Kernel(1), Load1()
+    kernel, load1 = LoadAverageModel(1), Load1()
     tasks = [1] * 3 + [9] * 2 + [1] * 5
-    least = []
+    minimums = []
     for second in range(0, 45, 2):
-        load1.take(kernel.at(second, tasks), float(second))
-        least.append(round(min(load1.least)))
-    assert max(least) == 1
+        load1.update(kernel.load1_at(second, tasks), float(second))
+        minimums.append(round(min(load1.recent)))
+    assert max(minimums) == 1
 
 
 @given(st.lists(st.tuples(st.one_of(st.floats(0, 100), st.floats(0, 1e12)), st.floats(-100.0, 100.0)), max_size=40))
@@ -85,5 +85,5 @@ def test_task_estimate_stays_finite_and_non_negative_for_any_input(samples: list
     load1, now = Load1(), 0.0
     for value, step in samples:
         now += step
-        assert load1.take(value, now) >= 0.0
+        assert load1.update(value, now) >= 0.0
         assert 0.0 <= load1.tasks < math.inf

@@ -16,7 +16,7 @@ PI = next(iter(MACHINES))
 
 
 def test_load_trace_is_determined_by_its_seed() -> None:
-    first, again, other = (load_traces.node(PI, seed, 2, 0.3) for seed in (7, 7, 8))
+    first, again, other = (load_traces.generate_trace(PI, seed, 2, 0.3) for seed in (7, 7, 8))
     assert np.array_equal(first.running, again.running)
     assert np.array_equal(first.loads, again.loads)
     assert first.spikes == again.spikes
@@ -25,7 +25,7 @@ def test_load_trace_is_determined_by_its_seed() -> None:
 
 def test_trace_load_averages_follow_the_kernel_formula() -> None:
     """With a constant task count, each load average approaches that count gradually."""
-    ones, fives, fifteens = load_traces._averages(np.array([4] * 300 + [20] * 300), set())
+    ones, fives, fifteens = load_traces._load_averages(np.array([4] * 300 + [20] * 300), set())
     assert ones[299] == pytest.approx(4.0, abs=0.02)
     assert ones[311] == pytest.approx(20 - 16 * (1884 / 2048) ** 12, abs=0.05)
     assert ones[-1] == pytest.approx(20.0, abs=0.02)
@@ -35,7 +35,7 @@ def test_trace_load_averages_follow_the_kernel_formula() -> None:
 
 @pytest.mark.parametrize("machine", MACHINES)
 def test_generated_spikes_appear_in_the_trace_task_counts(machine: str) -> None:
-    node = load_traces.node(machine, 3, 3, 0.6)
+    node = load_traces.generate_trace(machine, 3, 3, 0.6)
     assert node.spikes
     active = node.running + node.blocked
     for spike in node.spikes:
@@ -47,36 +47,36 @@ def test_generated_spikes_appear_in_the_trace_task_counts(machine: str) -> None:
 
 def test_detector_finds_and_classifies_spikes_on_each_machine_type() -> None:
     """Use other seeds than the published figures do, and only a few hours per node to keep the test fast."""
-    found = []
+    results = []
     for machine in list(MACHINES)[:5]:
-        node = load_traces.node(machine, 9, 1, 0.3)
-        alerts = detection.lasting(node, counts=True)
-        found.append(detection.judge(node, [(at, words) for at, words, _ in alerts], 0.3))
-    figures = detection.summary(found)
-    assert figures["spikes"] >= 5
-    assert figures["recall"] == 1.0
-    assert figures["false_per_node_day"] == 0.0
-    assert figures["right_kind"] >= 0.75
-    assert figures["steps_median_s"] <= 5.8
+        node = load_traces.generate_trace(machine, 9, 1, 0.3)
+        alerts = detection.run_detector(node, counts=True)
+        results.append(detection.score_alerts(node, [(at, text) for at, text, _ in alerts], 0.3))
+    summary = detection.summarize(results)
+    assert summary["spikes"] >= 5
+    assert summary["recall"] == 1.0
+    assert summary["false_per_node_day"] == 0.0
+    assert summary["right_kind"] >= 0.75
+    assert summary["steps_median_s"] <= 5.8
 
 
 def test_spikes_are_detected_despite_restarts_during_them() -> None:
-    found = detection.moments(load_traces.node(PI, 9, 0, 0.5))
-    assert set(found) == set(detection.MOMENTS)
-    for delays in found.values():
+    delays_by_moment = detection.measure_scenarios(load_traces.generate_trace(PI, 9, 0, 0.5))
+    assert set(delays_by_moment) == set(detection.SCENARIOS)
+    for delays in delays_by_moment.values():
         assert delays
         assert all(delay is not None and delay < 120.0 for delay in delays)
 
 
 def test_benchmark_matches_alerts_to_spikes_by_time() -> None:
     spikes = [Spike(100.0, 90.0, 0.0, 10, "io", "etcd"), Spike(900.0, 90.0, 0.0, 20, "process", "etcd")]
-    node = load_traces.node(PI, 1, 0, 0.01)._replace(spikes=spikes)
+    node = load_traces.generate_trace(PI, 1, 0, 0.01)._replace(spikes=spikes)
     alerts = [(50.0, "cpu: CPU"), (107.0, "io: I/O"), (903.0, "process: CPU, k3s takes 2.0 cores"), (905.0, "cpu: CPU")]
-    found = detection.judge(node, alerts, 1.0)
-    assert [delay for _, delay, _ in found.spikes] == [7.0, 3.0]
-    assert found.false == [50.0]
-    figures = detection.summary([found])
-    assert (figures["recall"], figures["right_kind"], figures["false_per_node_day"]) == (1.0, 0.5, 1.0)
+    result = detection.score_alerts(node, alerts, 1.0)
+    assert [delay for _, delay, _ in result.spikes] == [7.0, 3.0]
+    assert result.false_alerts == [50.0]
+    summary = detection.summarize([result])
+    assert (summary["recall"], summary["right_kind"], summary["false_per_node_day"]) == (1.0, 0.5, 1.0)
 
 
 def test_simulated_requests_slow_down_under_cpu_steal_and_builds() -> None:
@@ -92,8 +92,8 @@ def test_simulated_requests_slow_down_under_cpu_steal_and_builds() -> None:
     [("steal, 2 cores", 5, 1), ("make -j12, 8 cores", 0, 0), ("nightly backup, 4 cores", 2, 1)],
 )
 def test_busy_machines_cause_few_false_alarms_in_two_days(machine: str, findings: int, notifications: int) -> None:
-    found = detection.run_node((machine, 1), 5, 2.0, "vagus")["vagus"]
-    assert found.notified is not None
-    assert detection.summary([found])["recall"] == 1.0
-    assert len(found.false) <= findings
-    assert len(found.notified.false) <= notifications
+    result = detection.run_node((machine, 1), 5, 2.0, "vagus")["vagus"]
+    assert result.notified is not None
+    assert detection.summarize([result])["recall"] == 1.0
+    assert len(result.false_alerts) <= findings
+    assert len(result.notified.false_alerts) <= notifications

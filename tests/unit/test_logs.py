@@ -31,30 +31,30 @@ def test_journal_formatter_prefixes_every_line_with_its_priority() -> None:
 
 @pytest.mark.parametrize("formatter", [PlainFormatter("%(message)s"), JournalFormatter("%(message)s")])
 def test_control_characters_in_log_messages_are_replaced(formatter: logging.Formatter) -> None:
-    told = formatter.format(record(logging.WARNING, "pi-1 says: \x1b[2J\x00\x9b31m\u202e\tZürich ⇄ Ōsaka"))
-    assert told.removeprefix("<4>") == "pi-1 says: \ufffd[2J\ufffd\ufffd31m\ufffd\tZürich ⇄ Ōsaka"
+    line = formatter.format(record(logging.WARNING, "pi-1 says: \x1b[2J\x00\x9b31m\u202e\tZürich ⇄ Ōsaka"))
+    assert line.removeprefix("<4>") == "pi-1 says: \ufffd[2J\ufffd\ufffd31m\ufffd\tZürich ⇄ Ōsaka"
 
 
 def test_blocked_journal_drops_lines_and_later_reports_the_count() -> None:
-    ours, journal = socket.socketpair()
-    with ours, journal:
-        handler = JournalHandler(ours)
+    writer, journal = socket.socketpair()
+    with writer, journal:
+        handler = JournalHandler(writer)
         handler.setFormatter(JournalFormatter("%(message)s"))
         for _ in range(10_000):
             handler.emit(record(logging.INFO, "x" * 1000))
-        heard = b""
+        received = b""
         journal.setblocking(False)
         while True:
             try:
-                heard += journal.recv(1 << 20)
+                received += journal.recv(1 << 20)
             except BlockingIOError:
                 break
-        took = heard.count(b"<6>")
-        assert 0 < took < 10_000
+        accepted = received.count(b"<6>")
+        assert 0 < accepted < 10_000
         handler.emit(record(logging.INFO, "back"))
-        lines = (heard + journal.recv(1 << 20)).decode().splitlines()
+        lines = (received + journal.recv(1 << 20)).decode().splitlines()
     assert lines[-1] == "<6>back"
-    assert lines[-2] == f"<4>vagus: {10_000 - took} log lines dropped: the journal did not accept them"
+    assert lines[-2] == f"<4>vagus: {10_000 - accepted} log lines dropped: the journal did not accept them"
 
 
 def test_journal_is_detected_only_when_journal_stream_matches(tmp_path: Path) -> None:

@@ -7,21 +7,21 @@ import tomllib
 import pytest
 from msgspec.structs import replace
 
-from vagus_agent.config import Broker, Mqtt, Report
+from vagus_agent.config import BrokerConfig, MqttConfig, ReportConfig
 from vagus_agent.settings import fleet as fleet_settings
-from vagus_controller.config import Join
+from vagus_controller.config import JoinConfig
 from vagus_controller.joining import registry
-from vagus_controller.joining.registry import Entry, Line, Registry
-from vagus_controller.joining.replica import merged, stamped
+from vagus_controller.joining.registry import JoinLine, Registry, RegistryEntry
+from vagus_controller.joining.replica import merge, with_timestamps
 from vagus_controller.maintenance.standby import standby_name
-from vagus_controller.mqtt.redirects import meeting_point
-from vagus_install.machine import Failed
-from vagus_install.toml_text import edited
+from vagus_controller.mqtt.redirects import advertised_broker
+from vagus_install.machine import InstallError
+from vagus_install.toml_text import set_values
 from vagus_protocol.codec import Rejected
 from vagus_protocol.messages import BrokerAddress, Redirect, ReportSettings, Roster
 from vagus_protocol.signing import open_redirect, seal_redirect
 from vagus_protocol.topics import is_name
-from vagus_runtime.bug_report import REMOVED, redacted
+from vagus_runtime.bug_report import REMOVED, redact
 
 SETTINGS = """\
 name = "brain"  # ours
@@ -53,20 +53,20 @@ address = "a.example.org"
 def test_settings_edit_changes_one_key_and_keeps_comments(text: str, table: str, key: str, value: object) -> None:
     wanted = tomllib.loads(text)
     (wanted.setdefault(table, {}) if table else wanted)[key] = value
-    after = edited(text, table, {key: value})
+    after = set_values(text, table, {key: value})
     assert tomllib.loads(after) == wanted
     assert "# Where nodes join.\n[join]" in after
-    assert edited(after, table, {key: value}) == after
+    assert set_values(after, table, {key: value}) == after
 
 
 def test_editing_a_setting_to_none_removes_the_key() -> None:
-    assert tomllib.loads(edited(SETTINGS, "report", {"mounts": None, "processes": None}))["report"] == {}
-    assert edited(SETTINGS, "drill", {"schedule": None}) == SETTINGS
+    assert tomllib.loads(set_values(SETTINGS, "report", {"mounts": None, "processes": None}))["report"] == {}
+    assert set_values(SETTINGS, "drill", {"schedule": None}) == SETTINGS
 
 
 def test_editing_an_inline_toml_table_is_refused() -> None:
-    with pytest.raises(Failed, match=r"write its table as \[report\]"):
-        edited('report = { mounts = ["/"] }\n', "report", {"mounts": ["/data"]})
+    with pytest.raises(InstallError, match=r"write its table as \[report\]"):
+        set_values('report = { mounts = ["/"] }\n', "report", {"mounts": ["/data"]})
 
 
 @pytest.mark.parametrize("address", ["b.example.org.", "192.0.2.7", "2001:db8::1", "a--b." + "c" * 50 + ".org"])
@@ -77,30 +77,32 @@ def test_standby_name_derived_from_its_address_is_valid(address: str) -> None:
 # --- Replicating the node list between controllers -------------------------------------------------------------------
 
 
-def added(before: Registry, name: str, now: float) -> Registry:
-    entry = Entry(name=name, line=Line(secret=registry.digest(name), ends_at=now + registry.VALID_S))
-    return stamped(before, registry.invite(before, entry, (), again=False), now)
+def with_invitation(before: Registry, name: str, now: float) -> Registry:
+    entry = RegistryEntry(
+        name=name, line=JoinLine(secret=registry.digest(name), ends_at=now + registry.LINE_LIFETIME_S)
+    )
+    return with_timestamps(before, registry.invite(before, entry, (), again=False), now)
 
 
 def test_merging_node_lists_keeps_changes_from_both_controllers() -> None:
-    shared = added(added(Registry(), "tokyo", 100), "berlin", 100)
-    first = added(shared, "lima", 300)
+    shared = with_invitation(with_invitation(Registry(), "tokyo", 100), "berlin", 100)
+    first = with_invitation(shared, "lima", 300)
     # The second controller's clock is behind.
-    second = added(stamped(shared, registry.remove(shared, "tokyo"), 50), "oslo", 50)
-    for both in (merged(first, second), merged(second, first)):
-        assert [entry.name for entry in both.nodes] == ["berlin", "lima", "oslo"]
-        assert both.removed == ("tokyo",)
-        for old in (shared, first, second, both):
-            assert merged(both, old) is both
-    again = merged(second, added(merged(first, second), "tokyo", 400))
+    second = with_invitation(with_timestamps(shared, registry.remove(shared, "tokyo"), 50), "oslo", 50)
+    for combined in (merge(first, second), merge(second, first)):
+        assert [entry.name for entry in combined.nodes] == ["berlin", "lima", "oslo"]
+        assert combined.removed == ("tokyo",)
+        for old in (shared, first, second, combined):
+            assert merge(combined, old) is combined
+    again = merge(second, with_invitation(merge(first, second), "tokyo", 400))
     assert (again.find("tokyo") is not None, again.removed) == (True, ())
 
 
 def test_expired_invitation_on_one_controller_does_not_remove_joined_node() -> None:
-    invited = added(Registry(), "tokyo", 100)
-    joined = stamped(invited, replace(invited, nodes=(replace(invited.nodes[0], joined_at=101.0),)), 101)
+    invited = with_invitation(Registry(), "tokyo", 100)
+    joined = with_timestamps(invited, replace(invited, nodes=(replace(invited.nodes[0], joined_at=101.0),)), 101)
     expired = registry.expire(invited, 1e6)
-    assert merged(expired, joined).nodes == merged(joined, expired).nodes == joined.nodes
+    assert merge(expired, joined).nodes == merge(joined, expired).nodes == joined.nodes
 
 
 # --- Fleet-wide settings on a node -----------------------------------------------------------------------------------
@@ -108,13 +110,17 @@ def test_expired_invitation_on_one_controller_does_not_remove_joined_node() -> N
 
 def test_node_file_overrides_fleet_settings_even_with_default_values() -> None:
     fleet = ReportSettings(interval_s=5.0, mounts=("/data",), processes=())
-    assert fleet_settings.report(Report(), {"mounts"}, fleet) == Report(interval_s=5.0, processes=())
-    assert fleet_settings.report(Report(), (), ReportSettings(mounts=("/data",))) == Report(mounts=("/data",))
-    assert fleet_settings.report(Report(interval_s=9.0), {"interval_s"}, None) == Report(interval_s=9.0)
+    assert fleet_settings.merge_report(ReportConfig(), {"mounts"}, fleet) == ReportConfig(interval_s=5.0, processes=())
+    assert fleet_settings.merge_report(ReportConfig(), (), ReportSettings(mounts=("/data",))) == ReportConfig(
+        mounts=("/data",)
+    )
+    assert fleet_settings.merge_report(ReportConfig(interval_s=9.0), {"interval_s"}, None) == ReportConfig(
+        interval_s=9.0
+    )
 
 
 @pytest.mark.parametrize(
-    ("own", "fleet", "former", "expected"),
+    ("configured", "fleet", "former", "expected"),
     [
         ("backup a", "", "", "backup a"),
         ("backup a", "a b", "", "backup a b"),
@@ -122,16 +128,18 @@ def test_node_file_overrides_fleet_settings_even_with_default_values() -> None:
         ("a", "", "a", "a"),
     ],
 )
-def test_all_nodes_try_the_fleets_brokers_in_one_order(own: str, fleet: str, former: str, expected: str) -> None:
-    mqtt = Mqtt(brokers=tuple(Broker(host=host, port=8883, tls=True) for host in own.split()), ca_file="/ca.pem")
+def test_all_nodes_try_the_fleets_brokers_in_one_order(configured: str, fleet: str, former: str, expected: str) -> None:
+    mqtt = MqttConfig(
+        brokers=tuple(BrokerConfig(host=host, port=8883, tls=True) for host in configured.split()), ca_file="/ca.pem"
+    )
     brokers = tuple(BrokerAddress(host=host, port=8883) for host in fleet.split())
     roster = Roster(v=1, fleet="home", node="tokyo", epoch=1, generation=1, members=())
     roster = replace(roster, brokers=brokers, former_brokers=tuple(former.split()))
-    found = fleet_settings.brokers(mqtt, roster)
-    assert [each.host for each in found] == expected.split()
-    assert all(each.tls for each in found)
+    result = fleet_settings.merge_brokers(mqtt, roster)
+    assert [broker.host for broker in result] == expected.split()
+    assert all(broker.tls for broker in result)
     # Without the fleet's CA, ignore the roster's brokers: the system CAs would accept anyone's broker.
-    assert fleet_settings.brokers(replace(mqtt, ca_file=""), roster) == mqtt.brokers
+    assert fleet_settings.merge_brokers(replace(mqtt, ca_file=""), roster) == mqtt.brokers
 
 
 def test_redirect_is_valid_only_for_the_node_it_was_signed_for() -> None:
@@ -148,10 +156,10 @@ def test_redirect_is_valid_only_for_the_node_it_was_signed_for() -> None:
     ["ab" * 32, "tskey-auth-k123", "-----BEGIN EC PRIVATE KEY-----\nMHc\n-----END EC PRIVATE KEY-----", "hunter2"],
 )
 def test_bug_report_redaction_removes_secrets_and_keeps_other_text(secret: str) -> None:
-    assert redacted(f"tokyo 10.88.0.2 {secret} up", ["hunter2", "", "up"]) == f"tokyo 10.88.0.2 {REMOVED} up"
+    assert redact(f"tokyo 10.88.0.2 {secret} up", ["hunter2", "", "up"]) == f"tokyo 10.88.0.2 {REMOVED} up"
 
 
 @pytest.mark.parametrize(("session", "host"), [("dallas:8883", "dallas"), ("127.0.0.1:8883", "paris")])
 def test_a_standby_sends_nodes_to_the_broker_that_it_uses(session: str, host: str) -> None:
-    join = Join(address="paris", brokers=("dallas", "paris"), service_networks=(), backup_networks=())
-    assert meeting_point(join, session) == BrokerAddress(host=host, port=8883)
+    join = JoinConfig(address="paris", brokers=("dallas", "paris"), service_networks=(), backup_networks=())
+    assert advertised_broker(join, session) == BrokerAddress(host=host, port=8883)

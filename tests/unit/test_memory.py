@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from unit.etcd_world import K3S, TIMED_OUT, Cluster
+from unit.etcd_world import K3S, TIMED_OUT, EtcdHarness
 from vagus_controller.config import Threshold
 from vagus_controller.core.fleet.oom import OomHistory
 from vagus_controller.models.records import Severity
@@ -24,63 +24,63 @@ def memory(used: float = 0.5, kills: int | None = 0, **changes: Any) -> System:
 
 
 @pytest.fixture
-def cluster() -> Cluster:
-    cluster = Cluster(K3S)
-    cluster.include("a", system=memory(), tailscale=RUNNING)
+def cluster() -> EtcdHarness:
+    cluster = EtcdHarness(K3S)
+    cluster.add_report_fields("a", system=memory(), tailscale=RUNNING)
     cluster.run(2)
     return cluster
 
 
-def test_low_memory_is_a_warning_that_does_not_flap(cluster: Cluster) -> None:
-    cluster.include("a", system=memory(0.99))
-    [began] = cluster.wait(40)
-    assert began.startswith("[test] warning: low memory on a\nImpact: the kernel may soon kill a process on a")
-    assert "memory use reached 99%, with 20 MiB available (threshold 95%)" in began
+def test_low_memory_is_a_warning_that_does_not_flap(cluster: EtcdHarness) -> None:
+    cluster.add_report_fields("a", system=memory(0.99))
+    [opened] = cluster.collect_notifications(40)
+    assert opened.startswith("[test] warning: low memory on a\nImpact: the kernel may soon kill a process on a")
+    assert "memory use reached 99%, with 20 MiB available (threshold 95%)" in opened
     for used, seconds in ((0.94, 120), (0.5, 20), (0.96, 20)):
-        cluster.include("a", system=memory(used))
-        assert not cluster.wait(seconds)
+        cluster.add_report_fields("a", system=memory(used))
+        assert not cluster.collect_notifications(seconds)
         assert cluster.summary == ("Low memory on a", Severity.WARNING)
-    cluster.include("a", system=memory())
-    [over] = cluster.wait(100)
-    assert "over after" in over
+    cluster.add_report_fields("a", system=memory())
+    [resolved] = cluster.collect_notifications(100)
+    assert "over after" in resolved
 
 
-def test_short_memory_peak_raises_no_warning(cluster: Cluster) -> None:
-    cluster.include("a", system=memory(0.99))
+def test_short_memory_peak_raises_no_warning(cluster: EtcdHarness) -> None:
+    cluster.add_report_fields("a", system=memory(0.99))
     cluster.run(20)
-    cluster.include("a", system=memory())
-    assert not cluster.wait(60)
+    cluster.add_report_fields("a", system=memory())
+    assert not cluster.collect_notifications(60)
 
 
 @pytest.mark.parametrize(("threshold", "used", "severity"), [(0.8, 0.85, Severity.WARNING), (1.0, 0.99, Severity.OK)])
 def test_configured_memory_threshold_replaces_the_default(
-    cluster: Cluster, threshold: float, used: float, severity: Severity
+    cluster: EtcdHarness, threshold: float, used: float, severity: Severity
 ) -> None:
-    cluster.brain.reconfigure(replace(cluster.config, thresholds=(Threshold(memory_used=threshold),)))
-    cluster.include("a", system=memory(used))
+    cluster.engine.reconfigure(replace(cluster.config, thresholds=(Threshold(memory_used=threshold),)))
+    cluster.add_report_fields("a", system=memory(used))
     cluster.run(40)
     assert cluster.summary[1] is severity
 
 
-def test_oom_kill_is_reported_and_ends_by_itself(cluster: Cluster) -> None:
-    cluster.include("a", system=memory(kills=2))
-    [began] = cluster.wait(10)
-    assert began.startswith("[test] warning: out of memory on a")
-    assert "the kernel killed 2 processes for lack of memory (OOM): free memory" in began
-    assert "journalctl -k" in began
-    [over] = cluster.wait(330)
-    assert "over after" in over
+def test_oom_kill_is_reported_and_ends_by_itself(cluster: EtcdHarness) -> None:
+    cluster.add_report_fields("a", system=memory(kills=2))
+    [opened] = cluster.collect_notifications(10)
+    assert opened.startswith("[test] warning: out of memory on a")
+    assert "the kernel killed 2 processes for lack of memory (OOM): free memory" in opened
+    assert "journalctl -k" in opened
+    [resolved] = cluster.collect_notifications(330)
+    assert "over after" in resolved
 
 
 @pytest.mark.parametrize("low_before", [False, True])
 @pytest.mark.parametrize("counter_lag_s", [-10.0, 0.0, 2.0, 10.0])
 def test_oom_kill_is_named_as_the_cause_of_a_stopped_member(
-    cluster: Cluster, counter_lag_s: float, low_before: bool
+    cluster: EtcdHarness, counter_lag_s: float, low_before: bool
 ) -> None:
     if low_before:
-        cluster.include("a", system=memory(0.99))
+        cluster.add_report_fields("a", system=memory(0.99))
         cluster.run(90)
-    steps = [lambda: cluster.stop_etcd("a"), lambda: cluster.include("a", system=memory(kills=1))]
+    steps = [lambda: cluster.stop_etcd("a"), lambda: cluster.add_report_fields("a", system=memory(kills=1))]
     first, second = steps if counter_lag_s >= 0 else steps[::-1]
     first()
     cluster.run(abs(counter_lag_s))
@@ -90,72 +90,72 @@ def test_oom_kill_is_named_as_the_cause_of_a_stopped_member(
     assert incident.title == "etcd quorum is at risk: out of memory on a"
     assert "which is probably why etcd stopped" in incident.why
     assert not incident.doubts
-    assert cluster.notices[-1].title.endswith(incident.title)
-    assert f"a {KILLED}" in cluster.notices[-1].text
-    assert f"a {KILLED}" in cluster.brain.quorum_verdict.reason
+    assert cluster.notifications[-1].title.endswith(incident.title)
+    assert f"a {KILLED}" in cluster.notifications[-1].text
+    assert f"a {KILLED}" in cluster.engine.quorum_verdict.reason
     assert cluster.summary[0].startswith(f"etcd quorum is at risk: a does not answer, {KILLED}")
 
 
-def test_oom_kill_stays_the_cause_until_etcd_member_recovers(cluster: Cluster) -> None:
+def test_oom_kill_stays_the_cause_until_etcd_member_recovers(cluster: EtcdHarness) -> None:
     cluster.stop_etcd("a")
-    cluster.include("a", system=memory(kills=1))
-    assert len(cluster.wait(400)) == 1
-    assert KILLED in cluster.brain.quorum_verdict.reason
+    cluster.add_report_fields("a", system=memory(kills=1))
+    assert len(cluster.collect_notifications(400)) == 1
+    assert KILLED in cluster.engine.quorum_verdict.reason
     cluster.set("a")
-    [over] = cluster.wait(40)
-    assert "over after" in over
+    [resolved] = cluster.collect_notifications(40)
+    assert "over after" in resolved
     cluster.stop_etcd("a")
     cluster.run(10)
-    assert KILLED not in cluster.brain.quorum_verdict.reason
+    assert KILLED not in cluster.engine.quorum_verdict.reason
 
 
-def test_lost_quorum_notification_names_the_oom_kill(cluster: Cluster) -> None:
+def test_lost_quorum_notification_names_the_oom_kill(cluster: EtcdHarness) -> None:
     cluster.stop_etcd("b")
     cluster.run(60)
     cluster.stop_etcd("a")
     cluster.set("c", **TIMED_OUT)
-    cluster.include("a", system=memory(kills=1))
-    [notice] = cluster.wait(6)
-    assert "critical: etcd quorum is lost: out of memory on a" in notice
+    cluster.add_report_fields("a", system=memory(kills=1))
+    [notification] = cluster.collect_notifications(6)
+    assert "critical: etcd quorum is lost: out of memory on a" in notification
 
 
 @pytest.mark.parametrize(("node", "apart_s"), [("b", 0.0), ("a", 60.0)], ids=["another node", "a minute later"])
-def test_unrelated_etcd_stop_is_not_blamed_on_oom_kill(cluster: Cluster, node: str, apart_s: float) -> None:
-    cluster.include("a", system=memory(kills=1))
+def test_unrelated_etcd_stop_is_not_blamed_on_oom_kill(cluster: EtcdHarness, node: str, apart_s: float) -> None:
+    cluster.add_report_fields("a", system=memory(kills=1))
     cluster.run(apart_s)
     cluster.stop_etcd(node)
     cluster.run(10)
-    assert KILLED not in cluster.brain.quorum_verdict.reason
-    assert {each.cause.kind for each in cluster.incidents.open(cluster.now)} == {"machine", "quorum"}
+    assert KILLED not in cluster.engine.quorum_verdict.reason
+    assert {view.cause.kind for view in cluster.incidents.open(cluster.now)} == {"machine", "quorum"}
 
 
 @pytest.mark.parametrize("seen_after_s", [0.0, 10.0])
-def test_dead_overlay_incident_names_oom_kill_of_tailscaled(cluster: Cluster, seen_after_s: float) -> None:
-    cluster.kill("overlay", "a--b", "a--c")
+def test_dead_overlay_incident_names_oom_kill_of_tailscaled(cluster: EtcdHarness, seen_after_s: float) -> None:
+    cluster.cut("overlay", "a--b", "a--c")
     cluster.run(seen_after_s)
-    cluster.include("a", system=memory(kills=1), tailscale=DEAD)
-    assert any("probably why tailscaled stopped" in each for each in cluster.wait(10))
-    [links] = [each for each in cluster.incidents.open(cluster.now) if each.cause.kind == "link"]
-    assert links.why.startswith(f"tailscaled on a was {KILLED} → overlay of a down")
+    cluster.add_report_fields("a", system=memory(kills=1), tailscale=DEAD)
+    assert any("probably why tailscaled stopped" in item for item in cluster.collect_notifications(10))
+    [link_incident] = [item for item in cluster.incidents.open(cluster.now) if item.cause.kind == "link"]
+    assert link_incident.why.startswith(f"tailscaled on a was {KILLED} → overlay of a down")
 
 
-def test_service_failure_seen_by_peer_is_blamed_on_oom_kill(cluster: Cluster) -> None:
-    cluster.include("b", services=(Service(name="db", peer="a", ok=True),))
+def test_service_failure_seen_by_peer_is_blamed_on_oom_kill(cluster: EtcdHarness) -> None:
+    cluster.add_report_fields("b", services=(Service(name="db", peer="a", ok=True),))
     cluster.run(2)
-    cluster.include("a", system=memory(kills=1))
-    cluster.include("b", services=(Service(name="db", peer="a", ok=False),))
-    [notice] = cluster.wait(10)
-    assert "probably why service db stopped" in notice
+    cluster.add_report_fields("a", system=memory(kills=1))
+    cluster.add_report_fields("b", services=(Service(name="db", peer="a", ok=False),))
+    [notification] = cluster.collect_notifications(10)
+    assert "probably why service db stopped" in notification
 
 
 @pytest.mark.parametrize("goodbye", [False, True])
-def test_agent_restart_is_blamed_on_oom_unless_stopped_cleanly(cluster: Cluster, goodbye: bool) -> None:
+def test_agent_restart_is_blamed_on_oom_unless_stopped_cleanly(cluster: EtcdHarness, goodbye: bool) -> None:
     if goodbye:
         cluster.stop("a")
         cluster.revive("a")
-    cluster.include("a", system=memory(kills=1), session="a-s2")
+    cluster.add_report_fields("a", system=memory(kills=1), session="a-s2")
     cluster.run(2)
-    verdict = cluster.brain.machines.verdicts["a"]
+    verdict = cluster.engine.machines.verdicts["a"]
     assert verdict.state == "out-of-memory"
     assert ("vagus-agent stopped" in verdict.reason) is not goodbye
 

@@ -12,7 +12,7 @@ import pytest
 import yaml
 
 from browser import samples
-from vagus_controller.api.metrics import _Collector
+from vagus_controller.api.metrics import _FleetCollector
 from vagus_controller.core.detect.link import status as judgement
 from vagus_controller.core.detect.liveness import detector as liveness
 from vagus_controller.core.detect.quorum import detector as quorum
@@ -23,21 +23,21 @@ DASHBOARD = DOCS / "grafana-dashboard.json"
 RULES = DOCS / "alert-rules.yaml"
 
 
-def exposed() -> dict[str, tuple[tuple[str, ...], str]]:
+def exported_metrics() -> dict[str, tuple[tuple[str, ...], str]]:
     """Map each metric name to its labels and help text, for a sample fleet that produces every metric."""
-    view = samples.bad_hour()
+    view = samples.troubled()
     assert view.quorum.margin is not None
     return {
         family.name + "_total" * (family.type == "counter"): (tuple(family._labelnames), family.documentation)  # type: ignore[attr-defined]
-        for family in _Collector(view, 0, 0).collect()
+        for family in _FleetCollector(view, 0, 0).collect()
     }
 
 
 def test_docs_list_every_metric_with_its_labels_and_help_text() -> None:
     rows = re.findall(r"^\| `(vagus_\w+)` \| (.*?) ?\| (.*?) \|$", (DOCS / "interfaces.md").read_text(), re.MULTILINE)
-    documented = {name: (tuple(re.findall(r"`(\w+)`", labels)), words) for name, labels, words in rows}
-    sensors = {METRICS[each.name].gauge for each in SENSORS}
-    assert documented == {name: family for name, family in exposed().items() if name not in sensors}
+    documented = {name: (tuple(re.findall(r"`(\w+)`", labels)), help_text) for name, labels, help_text in rows}
+    sensors = {METRICS[sensor.name].gauge for sensor in SENSORS}
+    assert documented == {name: family for name, family in exported_metrics().items() if name not in sensors}
 
 
 # --- Grafana dashboard and alert rules -------------------------------------------------------------------------------
@@ -49,36 +49,44 @@ _STATES = {
     "vagus_link_state": set(judgement.Condition),
     "vagus_links": set(judgement.Condition),
     "vagus_quorum_state": set(quorum._SEVERITY),
-    "vagus_controller_state": {"connected", *liveness._IN_DOUBT},
+    "vagus_controller_state": {"connected", *liveness._NO_CONTACT},
     "vagus_pairs": {"settled", "moving", "waiting", "recommended", "held"},
 }
 _SCRAPED = {"up": ("job", "instance")}
-_WORDS = {"sum", "by", "on", "and", "or", "vector", "label_values", "node", "pair"}
+_PROMQL_KEYWORDS = {"sum", "by", "on", "and", "or", "vector", "label_values", "node", "pair"}
 
 
-def wrong(expression: str) -> list[str]:
+def promql_errors(expression: str) -> list[str]:
     """Return the errors in a PromQL expression, such as metrics, labels or states that are not exported."""
-    known = {name: labels for name, (labels, _) in exposed().items()} | _SCRAPED
-    found: list[str] = []
+    labels_by_metric = {name: labels for name, (labels, _) in exported_metrics().items()} | _SCRAPED
+    errors: list[str] = []
     metrics = re.findall(r"\b(vagus_\w+|up\b)(?:\{(.*?)\})?", expression)
     assert metrics, expression
     for name, matchers in metrics:
-        if name not in known:
-            found.append(f"{name} is no metric")
+        if name not in labels_by_metric:
+            errors.append(f"{name} is no metric")
             continue
         for label, value in re.findall(r"(\w+)\s*=~?\s*\"(.*?)\"", matchers):
-            if label not in known[name]:
-                found.append(f"{name} has no label {label}")
+            if label not in labels_by_metric[name]:
+                errors.append(f"{name} has no label {label}")
             if label in ("state", "status") and not set(value.split("|")) <= _STATES[name]:
-                found.append(f"{name} has no state {value}")
+                errors.append(f"{name} has no state {value}")
     for grouped in re.findall(r"\b(?:by|on) \((.*?)\)", expression):
         for label in grouped.split(", "):
-            found += [f"{name} has no label {label}" for name, _ in metrics if label not in (*known[name], "instance")]
-    without = re.sub(r"\{.*?\}|vagus_\w+|\bup\b|\b(?:by|on) \(.*?\)", "", expression)
-    found += [f"{word} is no word of ours" for word in re.findall(r"[a-z_]+", without) if word not in _WORDS]
+            errors += [
+                f"{name} has no label {label}"
+                for name, _ in metrics
+                if label not in (*labels_by_metric[name], "instance")
+            ]
+    remainder = re.sub(r"\{.*?\}|vagus_\w+|\bup\b|\b(?:by|on) \(.*?\)", "", expression)
+    errors += [
+        f"{keyword} is no word of ours"
+        for keyword in re.findall(r"[a-z_]+", remainder)
+        if keyword not in _PROMQL_KEYWORDS
+    ]
     if expression.count("(") != expression.count(")") or expression.count("{") != expression.count("}"):
-        found.append("brackets")
-    return found
+        errors.append("brackets")
+    return errors
 
 
 def panels() -> list[dict[str, Any]]:
@@ -94,28 +102,32 @@ def rules() -> Iterator[dict[str, Any]]:
 def test_dashboard_panel_uses_only_exported_metrics_and_labels(panel: dict[str, Any]) -> None:
     assert panel["targets"]
     names = {name for target in panel["targets"] for name in re.findall(r"vagus_\w+", target["expr"])}
-    labels = {label for name in names for label in exposed()[name][0]}
+    labels = {label for name in names for label in exported_metrics()[name][0]}
     for target in panel["targets"]:
-        assert wrong(target["expr"]) == []
+        assert promql_errors(target["expr"]) == []
         assert set(re.findall(r"\{\{(\w+)\}\}", target["legendFormat"])) <= labels
         assert target["datasource"]["uid"] == "${datasource}", "whoever imports it chooses"
 
 
 def test_dashboard_has_valid_ids_layout_and_variables() -> None:
     dashboard = json.loads(DASHBOARD.read_text())
-    all_of_it = dashboard["panels"]
-    assert len({panel["id"] for panel in all_of_it}) == len(all_of_it)
-    taken: set[tuple[int, int]] = set()
-    for panel in all_of_it:
-        at = panel["gridPos"]
-        cells = {(x, y) for x in range(at["x"], at["x"] + at["w"]) for y in range(at["y"], at["y"] + at["h"])}
-        assert not cells & taken, f"{panel['title']} lies over another panel"
-        assert at["x"] + at["w"] <= 24
-        taken |= cells
-    variables = {each["name"]: each for each in dashboard["templating"]["list"]}
-    for name, each in variables.items():
+    all_panels = dashboard["panels"]
+    assert len({panel["id"] for panel in all_panels}) == len(all_panels)
+    occupied: set[tuple[int, int]] = set()
+    for panel in all_panels:
+        position = panel["gridPos"]
+        cells = {
+            (x, y)
+            for x in range(position["x"], position["x"] + position["w"])
+            for y in range(position["y"], position["y"] + position["h"])
+        }
+        assert not cells & occupied, f"{panel['title']} lies over another panel"
+        assert position["x"] + position["w"] <= 24
+        occupied |= cells
+    variables = {variable["name"]: variable for variable in dashboard["templating"]["list"]}
+    for name, variable in variables.items():
         if name != "datasource":
-            assert wrong(each["definition"]) == []
+            assert promql_errors(variable["definition"]) == []
     used = set(re.findall(r"\$(?:\{)?(\w+)", " ".join(t["expr"] for p in panels() for t in p["targets"])))
     assert used <= set(variables)
 
@@ -125,14 +137,18 @@ def test_alert_rule_uses_only_exported_metrics_and_labels(rule: dict[str, Any]) 
     assert set(rule) <= {"alert", "expr", "for", "labels", "annotations"}
     assert re.fullmatch(r"Vagus[A-Za-z]+", rule["alert"])
     assert re.fullmatch(r"\d+[smh]", rule.get("for", "0s"))
-    assert wrong(rule["expr"]) == []
+    assert promql_errors(rule["expr"]) == []
     assert rule["labels"]["severity"] in ("warning", "critical")
     assert set(rule["annotations"]) == {"summary", "description"}
     names = re.findall(r"(?:vagus_\w+|\bup\b)", rule["expr"])
-    kept = re.findall(r"by \((.*?)\)", rule["expr"])
-    labels = set(kept[0].split(", ")) if kept else {*(exposed() | {"up": (("job",), "")})[names[0]][0], "instance"}
-    words = " ".join(rule["annotations"].values())
-    assert set(re.findall(r"\$labels\.(\w+)", words)) <= labels, "what the alert says, it has"
+    grouped_by = re.findall(r"by \((.*?)\)", rule["expr"])
+    labels = (
+        set(grouped_by[0].split(", "))
+        if grouped_by
+        else {*(exported_metrics() | {"up": (("job",), "")})[names[0]][0], "instance"}
+    )
+    text = " ".join(rule["annotations"].values())
+    assert set(re.findall(r"\$labels\.(\w+)", text)) <= labels, "what the alert says, it has"
 
 
 def test_alert_rule_names_are_unique() -> None:
@@ -152,20 +168,23 @@ def test_alert_rule_names_are_unique() -> None:
     ],
 )
 def test_promql_checker_rejects_invalid_expressions(expression: str) -> None:
-    assert wrong(expression)
+    assert promql_errors(expression)
 
 
 def test_docs_list_every_chart_metric_with_unit_and_title() -> None:
     text = (DOCS / "interfaces.md").read_text().split("\n### Charts\n")[1].split("\n#")[0]
     rows = re.findall(r"^\| `(\w+)` \| (.*?) ?\| (.*?) \|$", text, re.MULTILINE)
-    sensors = {each.name for each in SENSORS}
-    assert {name: (unit, words) for name, unit, words in rows} == {
+    sensors = {sensor.name for sensor in SENSORS}
+    assert {name: (unit, title) for name, unit, title in rows} == {
         name: (metric.unit.symbol, metric.title) for name, metric in METRICS.items() if name not in sensors
     }
 
 
 def test_the_manual_lists_every_sensor() -> None:
     manual = "".join(page.read_text() for page in DOCS.glob("*.md"))
-    for each in SENSORS:
-        default = "none" if each.threshold is None else each.show(each.threshold)
-        assert f"| {each.title} | `{each.name}` | `{METRICS[each.name].gauge}` | `{each.key}` | {default} |" in manual
+    for sensor in SENSORS:
+        default = "none" if sensor.threshold is None else sensor.show(sensor.threshold)
+        assert (
+            f"| {sensor.title} | `{sensor.name}` | `{METRICS[sensor.name].gauge}` | `{sensor.key}` | {default} |"
+            in manual
+        )

@@ -6,11 +6,11 @@ import pytest
 from msgspec.structs import replace
 
 from share import share
-from unit.agent_world import A
-from unit.link_world import Network
+from unit.agent_world import AGENT_CONFIG
+from unit.link_world import ProbeNetwork
 from vagus_agent.config import Peer
 from vagus_agent.diagnostics import volume
-from vagus_agent.links.pace import MOST_WATCHED, Watch
+from vagus_agent.links.pace import MAX_WATCHED, PeerRanking
 from vagus_protocol.messages import LinkState
 
 NAMES = tuple(f"n{number:02}" for number in range(18))
@@ -19,28 +19,28 @@ DAY_S = 86400
 PACKET_BYTES = 176
 
 
-def fleet(*pairs: tuple[str, str], names: tuple[str, ...] = NAMES, seed: int = 1) -> Network:
+def running_network(*pairs: tuple[str, str], names: tuple[str, ...] = NAMES, seed: int = 1) -> ProbeNetwork:
     """Return a fleet that has run for a minute, in which only `pairs` have traffic."""
-    network = Network(names, seed)
+    network = ProbeNetwork(names, seed)
     set_pace(network, *pairs)
     network.run(60)
     return network
 
 
-def set_pace(network: Network, *pairs: tuple[str, str]) -> None:
+def set_pace(network: ProbeNetwork, *pairs: tuple[str, str]) -> None:
     for name, prober in network.probers.items():
         watched = {a if b == name else b for a, b in pairs if name in (a, b)}
         prober.set_pace(watched, dict.fromkeys(network.probers, "overlay"), network.now)
         network.due[name] = network.now
 
 
-def cut(network: Network, node: str, path: str, other: str = "") -> float:
+def cut(network: ProbeNetwork, node: str, path: str, other: str = "") -> float:
     """Cut `path` between `node` and `other` (or all peers if `other` is ""), and return the time of the cut."""
-    network.lost = lambda sender, to, by: by == path and node in (sender, to) and (not other or other in (sender, to))
+    network.lost = lambda sender, to, via: via == path and node in (sender, to) and (not other or other in (sender, to))
     return network.now
 
 
-def found(network: Network, since: float, node: str) -> dict[str, float]:
+def detection_times(network: ProbeNetwork, since: float, node: str) -> dict[str, float]:
     """Map each peer to the seconds after `since` at which `node` marked a link to that peer down."""
     return {
         change.link.peer: change.at - since
@@ -50,7 +50,7 @@ def found(network: Network, since: float, node: str) -> dict[str, float]:
 
 
 def test_eighteen_idle_nodes_come_up_quickly_and_use_little_bandwidth() -> None:
-    network = Network(NAMES)
+    network = ProbeNetwork(NAMES)
     set_pace(network)
     network.run(3)
     assert {link.state for prober in network.probers.values() for link in prober.links} == {LinkState.UP}
@@ -58,17 +58,17 @@ def test_eighteen_idle_nodes_come_up_quickly_and_use_little_bandwidth() -> None:
     before, seconds = network.sent, 600
     network.run(seconds)
     # Each packet counts twice: once for its sender and once for its receiver.
-    of_a_pair = 2 * (network.sent - before) / len(NAMES) / (len(NAMES) - 1) / seconds * DAY_S * PACKET_BYTES
-    assert of_a_pair < 5e6
+    daily_bytes_per_pair = 2 * (network.sent - before) / len(NAMES) / (len(NAMES) - 1) / seconds * DAY_S * PACKET_BYTES
+    assert daily_bytes_per_pair < 5e6
 
 
 @pytest.mark.parametrize("seed", share(range(6)))
 def test_idle_pair_detects_dead_path_in_about_ten_seconds(seed: int) -> None:
-    network = fleet(names=NAMES[:2], seed=seed)
+    network = running_network(names=NAMES[:2], seed=seed)
     network.run(seed * 1.7)
     since = cut(network, NAMES[0], "overlay")
     network.run(30)
-    assert found(network, since, NAMES[0])[NAMES[1]] < 10.5
+    assert detection_times(network, since, NAMES[0])[NAMES[1]] < 10.5
     network.lost = lambda *_: False
     set_pace(network)
     network.run(7)
@@ -76,24 +76,24 @@ def test_idle_pair_detects_dead_path_in_about_ten_seconds(seed: int) -> None:
 
 
 def test_failure_on_one_watched_pair_triggers_probes_to_all_peers() -> None:
-    network = fleet((NAMES[0], NAMES[1]))
+    network = running_network((NAMES[0], NAMES[1]))
     since = cut(network, NAMES[0], "overlay")
     network.run(1)
-    silence = found(network, since, NAMES[0])
-    assert silence.keys() == set(NAMES[1:])
-    assert max(silence.values()) < 0.6
+    delays = detection_times(network, since, NAMES[0])
+    assert delays.keys() == set(NAMES[1:])
+    assert max(delays.values()) < 0.6
 
 
 def test_pair_is_probed_immediately_when_it_gets_traffic() -> None:
-    network = fleet(names=NAMES[:3])
+    network = running_network(names=NAMES[:3])
     since = cut(network, NAMES[0], "overlay", NAMES[1])
     set_pace(network, NAMES[:2])
     network.run(0.5)
-    assert found(network, since, NAMES[0]).keys() == {NAMES[1]}
+    assert detection_times(network, since, NAMES[0]).keys() == {NAMES[1]}
 
 
 def test_standby_is_probed_immediately_when_primary_fails() -> None:
-    network = fleet(NAMES[:2], names=NAMES[:2])
+    network = running_network(NAMES[:2], names=NAMES[:2])
     network.run(2)
     cut(network, NAMES[0], "overlay")
     network.run(0.5)
@@ -103,47 +103,47 @@ def test_standby_is_probed_immediately_when_primary_fails() -> None:
 
 
 def test_number_of_pairs_probed_at_full_rate_is_limited() -> None:
-    watch = Watch()
-    watch.look({"n05": 0.0}, (), NAMES, 0.0)
-    watch.look(dict.fromkeys(NAMES, 0.0), (), NAMES, 20.0)
-    assert len(watch.watched) == MOST_WATCHED
+    watch = PeerRanking()
+    watch.update({"n05": 0.0}, (), NAMES, 0.0)
+    watch.update(dict.fromkeys(NAMES, 0.0), (), NAMES, 20.0)
+    assert len(watch.watched) == MAX_WATCHED
     assert "n05" in watch.watched, "one that was watched before stays so"
     assert watch.busy == set(NAMES) - watch.watched
     before = watch.watched
-    watch.look({}, (), NAMES, 79.0)
+    watch.update({}, (), NAMES, 79.0)
     assert watch.watched == before
-    watch.look({}, (), NAMES, 81.0)
+    watch.update({}, (), NAMES, 81.0)
     assert not watch.watched | watch.busy
 
 
 def test_full_probe_rate_goes_to_etcd_members_then_busiest_peers() -> None:
-    watch, members = Watch(), ("n16", "n17")
+    watch, members = PeerRanking(), ("n16", "n17")
     traffic = {name: 1e6 - 1000 * abs(number - 7.4) for number, name in enumerate(NAMES[:14])}
-    watch.look(traffic, (), NAMES, 0.0)
-    watch.look(traffic, members, NAMES, 1.0)
+    watch.update(traffic, (), NAMES, 0.0)
+    watch.update(traffic, members, NAMES, 1.0)
     assert watch.watched == {*members, "n07", "n08"}
-    watch.look(traffic | {"n01": 1.5e6}, members, NAMES, 2.0)
+    watch.update(traffic | {"n01": 1.5e6}, members, NAMES, 2.0)
     assert watch.watched == {*members, "n07", "n08"}, "a little more displaces nobody"
-    watch.look(traffic | {"n01": 3e6}, members, NAMES, 3.0)
+    watch.update(traffic | {"n01": 3e6}, members, NAMES, 3.0)
     assert watch.watched == {*members, "n07", "n01"}
 
 
 @pytest.mark.parametrize("seed", range(8))
 def test_busy_pair_detects_dead_path_within_a_second(seed: int) -> None:
     a, b = NAMES[:2]
-    network = fleet(names=(a, b), seed=seed)
+    network = running_network(names=(a, b), seed=seed)
     for name, prober in network.probers.items():
         prober.set_pace((), {a: "overlay", b: "overlay"}, network.now, busy=(a, b))
         network.due[name] = network.now
     network.run(10 + seed / 8)
     since = cut(network, a, "overlay")
     network.run(2)
-    assert found(network, since, a)[b] < 1.0
+    assert detection_times(network, since, a)[b] < 1.0
 
 
 def test_both_ends_slow_down_when_server_has_no_full_rate_slot() -> None:
     server, worker = NAMES[:2]
-    network = fleet(names=(server, worker))
+    network = running_network(names=(server, worker))
 
     def intervals(watched: tuple[str, ...], busy: tuple[str, ...]) -> list[float]:
         for _ in range(4):
@@ -160,7 +160,7 @@ def test_both_ends_slow_down_when_server_has_no_full_rate_slot() -> None:
 
 @pytest.mark.parametrize(("overlay_s", "backup_s", "compared"), [(0.0012, 0.0004, False), (0.2, 0.1, True)])
 def test_standby_is_probed_at_full_rate_only_if_noticeably_faster(overlay_s, backup_s, compared) -> None:
-    network = Network(NAMES[:2])
+    network = ProbeNetwork(NAMES[:2])
     network.delay = lambda sender, to, path: (overlay_s if path == "overlay" else backup_s) / 2
     network.run(20)
     set_pace(network, NAMES[:2])
@@ -168,42 +168,44 @@ def test_standby_is_probed_at_full_rate_only_if_noticeably_faster(overlay_s, bac
 
 
 def test_a_peer_that_left_the_fleet_is_not_watched() -> None:
-    watch = Watch()
-    watch.look({"n05": 0.0}, ("n06",), NAMES, 0.0)
-    watch.look({}, ("n06",), NAMES[:3], 1.0)
+    watch = PeerRanking()
+    watch.update({"n05": 0.0}, ("n06",), NAMES, 0.0)
+    watch.update({}, ("n06",), NAMES[:3], 1.0)
     assert not watch.watched
 
 
 def test_all_links_use_full_rate_when_controller_lacks_pacing_support() -> None:
-    network = fleet(names=NAMES[:3])
+    network = running_network(names=NAMES[:3])
     for name, prober in network.probers.items():
         prober.set_pace(None, {}, network.now)
         network.due[name] = network.now
     since = cut(network, NAMES[0], "overlay")
     network.run(1)
-    assert found(network, since, NAMES[0]).keys() == set(NAMES[1:3])
+    assert detection_times(network, since, NAMES[0]).keys() == set(NAMES[1:3])
     assert {link.idle_interval for prober in network.probers.values() for link in prober.links} == {0.25}
 
 
 def test_estimated_daily_traffic_of_18_node_fleet_is_in_range() -> None:
-    config = replace(A, peers=tuple(Peer(name=name, addresses=()) for name in NAMES[1:]), paths=A.paths[:2])
-    quiet = volume.reports_mb(config) + sum(volume.probes_mb(config, peer, watched=False) for peer in config.peers)
-    assert 100 < quiet < 200
+    config = replace(
+        AGENT_CONFIG, peers=tuple(Peer(name=name, addresses=()) for name in NAMES[1:]), paths=AGENT_CONFIG.paths[:2]
+    )
+    idle_mb = volume.reports_mb(config) + sum(volume.probes_mb(config, peer, watched=False) for peer in config.peers)
+    assert 100 < idle_mb < 200
     assert 120 < volume.probes_mb(config, config.peers[0], watched=True) < 180
 
 
 def test_raising_the_probe_rate_is_not_counted_as_loop_lag() -> None:
-    network = fleet(names=NAMES[:3])
+    network = running_network(names=NAMES[:3])
     for prober in network.probers.values():
-        prober.take_worst_lag()
+        prober.pop_worst_lag()
     set_pace(network, NAMES[:2])
     network.run(1)
-    assert max(prober.take_worst_lag() for prober in network.probers.values()) < 0.01
+    assert max(prober.pop_worst_lag() for prober in network.probers.values()) < 0.01
 
 
 @pytest.mark.parametrize("seed", range(5))
 def test_probes_delayed_by_an_outage_leave_no_jitter_on_standby(seed: int) -> None:
-    network = Network(("a", "b"), seed, delay=lambda *_: 0.06)
+    network = ProbeNetwork(("a", "b"), seed, delay=lambda *_: 0.06)
 
     def run(seconds: float) -> None:
         for _ in range(round(seconds * 10)):
@@ -213,10 +215,10 @@ def test_probes_delayed_by_an_outage_leave_no_jitter_on_standby(seed: int) -> No
             network.run(0.1)
 
     network.run(10)
-    back = network.now + 4
-    network.delay = lambda _, __, path: 0.06 + (max(back - network.now, 0.0) if path == "overlay" else 0.0)
+    recovers_at = network.now + 4
+    network.delay = lambda _, __, path: 0.06 + (max(recovers_at - network.now, 0.0) if path == "overlay" else 0.0)
     network.run(2)
-    assert len(network.downs()) == 2
+    assert len(network.down_changes()) == 2
     run(40)
     links = [link for prober in network.probers.values() for link in prober.links if link.path == "overlay"]
     assert [(link.state, link.rttvar <= 0.025) for link in links] == [(LinkState.UP, True)] * 2
@@ -225,8 +227,8 @@ def test_probes_delayed_by_an_outage_leave_no_jitter_on_standby(seed: int) -> No
     assert all(link.sent - before <= 1 for link, before in zip(links, sent, strict=True))
 
 
-def test_lasting_jitter_adds_few_probes_to_an_idle_link() -> None:
-    network = Network(("a", "b"))
+def test_sustained_jitter_adds_few_probes_to_an_idle_link() -> None:
+    network = ProbeNetwork(("a", "b"))
     network.delay = lambda *_: 0.03 + network.random.uniform(0.0, 0.2)
     network.run(10)
     set_pace(network)

@@ -6,30 +6,30 @@ import math
 
 import pytest
 
-from unit.pair_world import World
+from unit.pair_world import PolicyHarness
 from vagus_controller.core.failover.pauses import Pauses, as_orders
 from vagus_controller.core.failover.pauses_text import describe
 from vagus_controller.models.records import Refused
 
 
 def test_pause_covers_its_target_survives_restart_and_expires() -> None:
-    world = World()
+    harness = PolicyHarness()
     pauses = Pauses()
-    pause = pauses.add(world.fleet, "node", "a", "works", "ann", 60.0, 100.0)
-    assert describe(pauses.on(world.fleet, "a")) == "node a paused by ann: works"
-    assert pauses.on(world.fleet, "b") is None
+    pause = pauses.add(harness.fleet, "node", "a", "works", "ann", 60.0, 100.0)
+    assert describe(pauses.covering(harness.fleet, "a")) == "node a paused by ann: works"
+    assert pauses.covering(harness.fleet, "b") is None
     restored = Pauses()
-    restored.restore(as_orders(pauses.standing, 130.0), 5.0)
-    assert describe(restored.on(world.fleet, "a")) == "node a paused by ann: works"
+    restored.restore(as_orders(pauses.active, 130.0), 5.0)
+    assert describe(restored.covering(harness.fleet, "a")) == "node a paused by ann: works"
     assert restored.expire(34.0) == []
-    assert [over.id for over in restored.expire(35.0)] == [pause.id]
+    assert [expired.id for expired in restored.expire(35.0)] == [pause.id]
     pauses.end(pause.id)
     with pytest.raises(KeyError):
         pauses.end(pause.id)
 
 
 @pytest.mark.parametrize(
-    ("scope", "target", "for_s", "told"),
+    ("scope", "target", "for_s", "message"),
     [
         ("planet", "", 60.0, "is not a valid scope"),
         ("fleet", "", 0.0, "1 s and 30 days"),
@@ -42,41 +42,41 @@ def test_pause_covers_its_target_survives_restart_and_expires() -> None:
         ("site", "", 60.0, "name of the site"),
     ],
 )
-def test_invalid_pause_request_is_refused_with_a_reason(scope: str, target: str, for_s: float, told: str) -> None:
+def test_invalid_pause_request_is_refused_with_a_reason(scope: str, target: str, for_s: float, message: str) -> None:
     pauses = Pauses()
-    with pytest.raises(Refused, match=told):
-        pauses.add(World().fleet, scope, target, "", "ann", for_s, 0.0)
-    assert pauses.standing == []
+    with pytest.raises(Refused, match=message):
+        pauses.add(PolicyHarness().fleet, scope, target, "", "ann", for_s, 0.0)
+    assert pauses.active == []
 
 
 def test_pausing_an_unknown_node_or_site_raises_key_error() -> None:
     for scope in ("node", "site"):
         with pytest.raises(KeyError):
-            Pauses().add(World().fleet, scope, "nowhere", "", "ann", 60.0, 0.0)
+            Pauses().add(PolicyHarness().fleet, scope, "nowhere", "", "ann", 60.0, 0.0)
 
 
 def test_pause_is_refused_only_if_same_target_is_paused_longer() -> None:
-    world = World()
+    harness = PolicyHarness()
     pauses = Pauses()
-    pauses.add(world.fleet, "node", "a", "works", "ann", 600.0, 0.0)
+    pauses.add(harness.fleet, "node", "a", "works", "ann", 600.0, 0.0)
     with pytest.raises(
         Refused, match="pause 1 by ann already covers node a for 5 min: to shorten it, end that pause first"
     ):
-        pauses.add(world.fleet, "node", "a", "more works", "bob", 60.0, 300.0)
-    pauses.add(world.fleet, "node", "a", "more works", "bob", 3600.0, 300.0)
-    pauses.add(world.fleet, "node", "b", "works", "ann", 60.0, 300.0)
-    pauses.add(world.fleet, "site", "site-a", "works", "ann", 60.0, 300.0)
-    pauses.add(world.fleet, "fleet", "", "works", "ann", 60.0, 300.0)
-    assert len(pauses.standing) == 5
+        pauses.add(harness.fleet, "node", "a", "more works", "bob", 60.0, 300.0)
+    pauses.add(harness.fleet, "node", "a", "more works", "bob", 3600.0, 300.0)
+    pauses.add(harness.fleet, "node", "b", "works", "ann", 60.0, 300.0)
+    pauses.add(harness.fleet, "site", "site-a", "works", "ann", 60.0, 300.0)
+    pauses.add(harness.fleet, "fleet", "", "works", "ann", 60.0, 300.0)
+    assert len(pauses.active) == 5
     pauses.expire(600.0)
     pauses.end(2)
-    pauses.add(world.fleet, "node", "a", "short works", "ann", 60.0, 700.0)
+    pauses.add(harness.fleet, "node", "a", "short works", "ann", 60.0, 700.0)
 
 
 def test_number_of_active_pauses_is_limited() -> None:
-    world = World()
+    harness = PolicyHarness()
     pauses = Pauses()
-    for longer in range(200):
-        pauses.add(world.fleet, "fleet", "", "works", "ann", 60.0 + longer, 0.0)
+    for extra_s in range(200):
+        pauses.add(harness.fleet, "fleet", "", "works", "ann", 60.0 + extra_s, 0.0)
     with pytest.raises(Refused, match="reached: end some"):
-        pauses.add(world.fleet, "fleet", "", "works", "ann", 600.0, 0.0)
+        pauses.add(harness.fleet, "fleet", "", "works", "ann", 600.0, 0.0)

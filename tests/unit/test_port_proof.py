@@ -8,16 +8,16 @@ import msgspec
 import pytest
 
 from vagus_agent.ports import proof
-from vagus_agent.ports.proof import Health, Outcome, Paths, PortProof, Remembered, Syn, Target
+from vagus_agent.ports.proof import PathHealth, PeerPathHealth, PortTarget, PortVerifier, SavedPort, Syn, SynOutcome
 from vagus_protocol import probe
 from vagus_protocol.ports import Answer, Firewall
 
-ETCD = Target("10.118.0.1", "10.118.0.2", 2380)
+ETCD = PortTarget("10.118.0.1", "10.118.0.2", 2380)
 PATHS = ("overlay", "backup")
-FILTERS = [Outcome.UNANSWERED, Outcome.RESET, Outcome.DENIED]
+FILTERS = [SynOutcome.UNANSWERED, SynOutcome.RESET, SynOutcome.DENIED]
 
 
-class Pair:
+class PortCheckHarness:
     """Simulates the port checks between a node and its peer.
 
     `silent` holds the paths that drop all packets, and `down` the paths that the prober knows to be dead.
@@ -25,26 +25,26 @@ class Pair:
 
     def __init__(self, *, old_peer: bool = False) -> None:
         self.now = 0.0
-        self.proof = PortProof((), self.now)
+        self.proof = PortVerifier((), self.now)
         self.used = [ETCD]
-        self.filters: dict[str, Outcome] = {}
+        self.filters: dict[str, SynOutcome] = {}
         self.silent: set[str] = set()
         self.down: set[str] = set()
         self.current = self.route = "overlay"
         self.listening, self.overloaded, self.metered, self.loss = True, False, False, 0.0
         self.sent: list[tuple[float, Syn]] = []
-        self.ever: set[str] = set()
+        self.ever_blocked: set[str] = set()
         self._old_peer = old_peer
         self._replies = dict.fromkeys(PATHS, 0.0)
         self._random = random.Random(1)
 
-    def overlay_dies(self) -> None:
+    def kill_overlay(self) -> None:
         self.silent = self.down = {"overlay"}
         self.current = self.route = "backup"
 
     def restart(self) -> None:
-        stored = msgspec.json.encode(self.proof.remembered())
-        self.proof = PortProof(msgspec.json.decode(stored, type=list[Remembered]), self.now)
+        stored = msgspec.json.encode(self.proof.to_saved())
+        self.proof = PortVerifier(msgspec.json.decode(stored, type=list[SavedPort]), self.now)
 
     def run(self, seconds: int) -> set[str]:
         """Run for `seconds`, and return the paths that count as blocked at the end."""
@@ -52,65 +52,67 @@ class Pair:
             self.now += 1
             self._replies |= {path: self.now for path in PATHS if path not in self.silent}
             health = {
-                path: Health(path not in self.down, at, self.loss > 0.15, self.metered and path == "backup")
-                for path, at in self._replies.items()
+                path: PathHealth(path not in self.down, replied_at, self.loss > 0.15, self.metered and path == "backup")
+                for path, replied_at in self._replies.items()
             }
-            paths = Paths(health, self.current)
-            self.proof.use(self.used, self.current, self.now)
-            if syn := self.proof.next(paths, self.now):
+            paths = PeerPathHealth(health, self.current)
+            self.proof.set_targets(self.used, self.current, self.now)
+            if syn := self.proof.next_syn(paths, self.now):
                 self.sent.append((self.now, syn))
                 self.proof.record(syn, *self._result(syn), paths, self.now)
             blocked = set(filter(self.proof.blocked, PATHS))
-            self.ever |= blocked
+            self.ever_blocked |= blocked
         return blocked
 
-    def _result(self, syn: Syn) -> tuple[Outcome, Answer | None]:
-        outcome = self.filters.get(syn.path, Outcome.OPEN if self.listening else Outcome.RESET)
+    def _result(self, syn: Syn) -> tuple[SynOutcome, Answer | None]:
+        outcome = self.filters.get(syn.path, SynOutcome.OPEN if self.listening else SynOutcome.RESET)
         if self.silent & {syn.path, self.route} or self.overloaded or self._random.random() < self.loss:
-            outcome = Outcome.UNANSWERED
-        if outcome is Outcome.OPEN or self._old_peer or syn.path in self.silent:
+            outcome = SynOutcome.UNANSWERED
+        if outcome is SynOutcome.OPEN or self._old_peer or syn.path in self.silent:
             return outcome, None
         return outcome, Answer(listening=self.listening, overloaded=self.overloaded, route=self.route)
 
 
 @pytest.fixture(params=[False, True], ids=["current peer", "peer of 0.2"])
-def pair(request: pytest.FixtureRequest) -> Pair:
-    made = Pair(old_peer=request.param)
-    assert not made.run(70)
-    return made
+def pair(request: pytest.FixtureRequest) -> PortCheckHarness:
+    harness = PortCheckHarness(old_peer=request.param)
+    assert not harness.run(70)
+    return harness
 
 
-@pytest.mark.parametrize("how", FILTERS)
+@pytest.mark.parametrize("outcome", FILTERS)
 @pytest.mark.parametrize("path", PATHS)
-def test_firewall_is_detected_when_added_and_cleared_when_removed(pair: Pair, path: str, how: Outcome) -> None:
-    pair.filters = {path: how}
+def test_firewall_is_detected_when_added_and_cleared_when_removed(
+    pair: PortCheckHarness, path: str, outcome: SynOutcome
+) -> None:
+    pair.filters = {path: outcome}
     assert pair.run(110) == {path}
     pair.filters = {}
     assert not pair.run(30)
-    assert pair.ever == {path}
+    assert pair.ever_blocked == {path}
 
 
-@pytest.mark.parametrize("how", FILTERS)
-def test_a_port_filtered_everywhere_counts_against_no_path(pair: Pair, how: Outcome) -> None:
-    pair.filters = dict.fromkeys(PATHS, how)
+@pytest.mark.parametrize("outcome", FILTERS)
+def test_a_port_filtered_everywhere_counts_against_no_path(pair: PortCheckHarness, outcome: SynOutcome) -> None:
+    pair.filters = dict.fromkeys(PATHS, outcome)
     pair.run(300)
-    pair.overlay_dies()
+    pair.kill_overlay()
     pair.run(300)
-    assert not pair.ever
+    assert not pair.ever_blocked
 
 
-@pytest.mark.parametrize("how", FILTERS)
-def test_path_is_unblocked_once_the_port_is_filtered_on_all_paths(pair: Pair, how: Outcome) -> None:
-    pair.filters = {"backup": how}
+@pytest.mark.parametrize("outcome", FILTERS)
+def test_path_is_unblocked_once_the_port_is_filtered_on_all_paths(pair: PortCheckHarness, outcome: SynOutcome) -> None:
+    pair.filters = {"backup": outcome}
     assert pair.run(110)
-    pair.filters["overlay"] = how
+    pair.filters["overlay"] = outcome
     assert not pair.run(120)
 
 
-@pytest.mark.parametrize("how", FILTERS)
-def test_a_listening_port_that_no_path_reaches_is_reported_while_in_use(how: Outcome) -> None:
-    pair = Pair()
-    pair.filters = dict.fromkeys(PATHS, how)
+@pytest.mark.parametrize("outcome", FILTERS)
+def test_a_listening_port_that_no_path_reaches_is_reported_while_in_use(outcome: SynOutcome) -> None:
+    pair = PortCheckHarness()
+    pair.filters = dict.fromkeys(PATHS, outcome)
     for used in ([ETCD], [], [ETCD]):
         pair.used = used
         pair.run(120)
@@ -120,56 +122,56 @@ def test_a_listening_port_that_no_path_reaches_is_reported_while_in_use(how: Out
     assert not pair.proof.filtered()
 
 
-def test_stopped_service_is_not_mistaken_for_a_firewall(pair: Pair) -> None:
+def test_stopped_service_is_not_mistaken_for_a_firewall(pair: PortCheckHarness) -> None:
     for seconds in range(1, 150):
         pair.listening = not pair.listening
         pair.run(seconds)
-    pair.overlay_dies()
+    pair.kill_overlay()
     pair.run(300)
-    assert not pair.ever
+    assert not pair.ever_blocked
 
 
 @pytest.mark.parametrize("loss", [0.1, 0.4])
-def test_packet_loss_neither_mimics_nor_hides_a_firewall(pair: Pair, loss: float) -> None:
+def test_packet_loss_neither_mimics_nor_hides_a_firewall(pair: PortCheckHarness, loss: float) -> None:
     pair.loss = loss
     pair.run(20_000)
-    assert not pair.ever
-    pair.filters = {"backup": Outcome.UNANSWERED}
+    assert not pair.ever_blocked
+    pair.filters = {"backup": SynOutcome.UNANSWERED}
     assert pair.run(900) == {"backup"}
 
 
 @pytest.mark.parametrize("path", PATHS)
-def test_undetected_path_outage_is_not_mistaken_for_a_firewall(pair: Pair, path: str) -> None:
+def test_undetected_path_outage_is_not_mistaken_for_a_firewall(pair: PortCheckHarness, path: str) -> None:
     for seconds in range(1, 100):
         pair.silent ^= {path}
         pair.run(seconds)
-    assert not pair.ever
+    assert not pair.ever_blocked
 
 
-@pytest.mark.parametrize("how", FILTERS)
-def test_a_firewall_is_found_when_the_overlay_is_dead_from_the_start(how: Outcome) -> None:
-    pair = Pair()
-    pair.overlay_dies()
-    pair.filters = {"backup": how}
+@pytest.mark.parametrize("outcome", FILTERS)
+def test_a_firewall_is_found_when_the_overlay_is_dead_from_the_start(outcome: SynOutcome) -> None:
+    pair = PortCheckHarness()
+    pair.kill_overlay()
+    pair.filters = {"backup": outcome}
     assert pair.run(30) == {"backup"}
 
 
 @pytest.mark.parametrize(("cause", "value"), [("overloaded", True), ("route", "overlay")])
 def test_overloaded_or_misrouted_peer_is_not_mistaken_for_a_firewall(cause: str, value: object) -> None:
-    pair = Pair()
-    pair.overlay_dies()
+    pair = PortCheckHarness()
+    pair.kill_overlay()
     setattr(pair, cause, value)
     assert not pair.run(300)
 
 
-def test_blocked_port_is_remembered_across_restart_and_without_connections(pair: Pair) -> None:
-    pair.filters = {"backup": Outcome.UNANSWERED}
+def test_blocked_port_is_remembered_across_restart_and_without_connections(pair: PortCheckHarness) -> None:
+    pair.filters = {"backup": SynOutcome.UNANSWERED}
     assert pair.run(80)
     pair.listening = False
     assert pair.run(120)
     pair.listening = True
     pair.run(70)
-    pair.overlay_dies()
+    pair.kill_overlay()
     pair.used = []
     pair.now += 2 * proof.REMEMBER_S
     assert pair.run(1)
@@ -177,7 +179,7 @@ def test_blocked_port_is_remembered_across_restart_and_without_connections(pair:
     assert pair.run(1) == pair.run(300) == {"backup"}
 
 
-def test_unused_ports_are_forgotten(pair: Pair) -> None:
+def test_unused_ports_are_forgotten(pair: PortCheckHarness) -> None:
     pair.used = []
     pair.now += 86_400
     pair.run(1)
@@ -187,17 +189,17 @@ def test_unused_ports_are_forgotten(pair: Pair) -> None:
 
 
 @pytest.mark.parametrize("listening", [True, False])
-def test_probes_of_many_ports_stay_within_the_ufw_rate_limit(pair: Pair, listening: bool) -> None:
+def test_probes_of_many_ports_stay_within_the_ufw_rate_limit(pair: PortCheckHarness, listening: bool) -> None:
     pair.used, pair.listening = [ETCD._replace(port=2380 + n) for n in range(100)], listening
     pair.run(900)
-    assert len({syn for _, syn in pair.sent}) == 2 * proof.MOST_PORTS
+    assert len({syn for _, syn in pair.sent}) == 2 * proof.MAX_PORTS
     assert all(later - at >= 30 for (at, _), (later, _) in zip(pair.sent, pair.sent[3:], strict=False))
 
 
-def test_ports_on_metered_path_are_probed_rarely_and_on_move(pair: Pair) -> None:
+def test_ports_on_metered_path_are_probed_rarely_and_on_move(pair: PortCheckHarness) -> None:
     pair.metered, pair.sent = True, []
     pair.run(3000)
-    pair.proof.reprove("backup")
+    pair.proof.retest("backup")
     pair.run(10)
     assert sum(syn.path == "backup" for _, syn in pair.sent) == 11
 

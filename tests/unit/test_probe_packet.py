@@ -62,8 +62,8 @@ def test_probe_signed_with_another_key_is_rejected(packet: Packet, key: bytes, o
 @given(packets, st.data())
 def test_probe_with_any_changed_byte_is_rejected(packet: Packet, data: st.DataObject) -> None:
     wire = bytearray(pack(packet, KEY))
-    at = data.draw(st.integers(0, len(wire) - 1))
-    wire[at] ^= data.draw(st.integers(1, 255))
+    offset = data.draw(st.integers(0, len(wire) - 1))
+    wire[offset] ^= data.draw(st.integers(1, 255))
     assert isinstance(unpack(bytes(wire), KEY), Rejected)
 
 
@@ -94,15 +94,17 @@ PLAIN = Packet(Kind.PROBE, 1, 2, 3, 4, 5, 6, 7, 8, ((9, LinkState.UP),))
 
 
 @pytest.mark.parametrize(
-    ("at", "value", "words"),
+    ("offset", "value", "expected_reason"),
     [(4, 5, "unknown kind 5"), (49, 2, "view count"), (54, 5, "unknown link state 5")],
 )
-def test_signed_probe_with_unknown_field_value_is_rejected_with_reason(at: int, value: int, words: str) -> None:
+def test_signed_probe_with_unknown_field_value_is_rejected_with_reason(
+    offset: int, value: int, expected_reason: str
+) -> None:
     body = bytearray(pack(PLAIN, KEY)[:-TAG])
-    body[at] = value
+    body[offset] = value
     result = unpack(signed(bytes(body)), KEY)
     assert isinstance(result, Rejected)
-    assert words in result.reason
+    assert expected_reason in result.reason
 
 
 def test_probe_packet_byte_layout_never_changes() -> None:

@@ -6,7 +6,7 @@ import pytest
 
 from vagus_controller.core.detect.verdict import LoadFacts
 from vagus_controller.models.records import Severity
-from vagus_lab.offline.notifications import Feed, channel, whats
+from vagus_lab.offline.notifications import VerdictFeedHarness, channel, notification_kinds
 
 DAY = 86_400.0
 BACKUP = LoadFacts(load=9.0, kinds=("io", "process"), takers=("restic",))
@@ -14,48 +14,48 @@ NOTIFIED = ["began", "over"]
 
 
 def spike(
-    feed: Feed,
+    feed: VerdictFeedHarness,
     facts: LoadFacts = BACKUP,
-    lasts_s: float = 900.0,
+    duration_s: float = 900.0,
     nodes: tuple[str, ...] = ("tokyo-1",),
-    then_s: float = DAY,
+    idle_s: float = DAY,
 ) -> list[str]:
-    before = len(feed.told)
+    before = len(feed.sent)
     for node in nodes:
-        feed.say("load", node, "spike", facts=facts)
+        feed.set_verdict("load", node, "spike", facts=facts)
         feed.run(20)
-    feed.run(lasts_s)
+    feed.run(duration_s)
     for node in nodes:
-        feed.say("load", node, "normal", Severity.OK)
+        feed.set_verdict("load", node, "normal", Severity.OK)
         feed.run(60)
-    feed.world.world.pass_time(then_s)
-    return whats(feed.told[before:])
+    feed.incident_harness.fleet_harness.advance(idle_s)
+    return notification_kinds(feed.sent[before:])
 
 
 def test_nightly_backup_spike_is_notified_once_across_restarts() -> None:
-    feed = Feed()
+    feed = VerdictFeedHarness()
     assert spike(feed) == NOTIFIED
     for night in range(40):
         feed.restart()
-        assert spike(feed, lasts_s=600 + 20 * night) == []
-    incident = feed.world.incidents.find(1, feed.world.now)
-    assert (feed.world.ids, incident.reopened) == (1, 40)
+        assert spike(feed, duration_s=600 + 20 * night) == []
+    incident = feed.incident_harness.incidents.find(1, feed.incident_harness.now)
+    assert (feed.incident_harness.last_id, incident.reopened) == (1, 40)
     assert incident.duration_s < 1500
 
 
 def test_repeated_cpu_steal_is_one_incident_whichever_process_runs() -> None:
-    feed = Feed()
-    for turn in range(12):
-        facts = LoadFacts(load=6.0, kinds=("steal", "process"), takers=(f"job-{turn}",))
-        spike(feed, facts, lasts_s=(10, 600, 60)[turn % 3], then_s=(120, 7200)[turn % 2])
-    assert (whats(feed.told), feed.world.ids) == (NOTIFIED, 1)
+    feed = VerdictFeedHarness()
+    for index in range(12):
+        facts = LoadFacts(load=6.0, kinds=("steal", "process"), takers=(f"job-{index}",))
+        spike(feed, facts, duration_s=(10, 600, 60)[index % 3], idle_s=(120, 7200)[index % 2])
+    assert (notification_kinds(feed.sent), feed.incident_harness.last_id) == (NOTIFIED, 1)
 
 
 def test_recurring_fleet_wide_spike_is_notified_once_in_any_order() -> None:
-    feed = Feed()
-    assert spike(feed, nodes=feed.world.names)
-    assert spike(feed, nodes=feed.world.names[::-1]) == []
-    assert spike(feed, nodes=feed.world.names[:2]) == []
+    feed = VerdictFeedHarness()
+    assert spike(feed, nodes=feed.incident_harness.names)
+    assert spike(feed, nodes=feed.incident_harness.names[::-1]) == []
+    assert spike(feed, nodes=feed.incident_harness.names[:2]) == []
 
 
 @pytest.mark.parametrize(
@@ -67,34 +67,34 @@ def test_recurring_fleet_wide_spike_is_notified_once_in_any_order() -> None:
     ],
 )
 def test_spike_with_a_different_cause_is_notified(facts: LoadFacts) -> None:
-    feed = Feed()
+    feed = VerdictFeedHarness()
     spike(feed)
     assert spike(feed, facts) == NOTIFIED
     assert spike(feed) == []
 
 
 def test_spike_is_notified_again_if_elsewhere_longer_or_months_later() -> None:
-    feed = Feed()
+    feed = VerdictFeedHarness()
     spike(feed)
     assert spike(feed, nodes=("berlin-1",)) == NOTIFIED
-    assert spike(feed, lasts_s=3600, then_s=60 * DAY) == ["began", "over"]
+    assert spike(feed, duration_s=3600, idle_s=60 * DAY) == ["began", "over"]
     assert spike(feed) == NOTIFIED
 
 
 def test_a_spike_that_harms_a_link_is_notified_each_time() -> None:
-    feed, link = Feed(), "berlin-1--tokyo-1/overlay"
+    feed, link = VerdictFeedHarness(), "berlin-1--tokyo-1/overlay"
     spike(feed)
     for _ in range(2):
-        feed.say("load", "tokyo-1", "spike", facts=BACKUP)
+        feed.set_verdict("load", "tokyo-1", "spike", facts=BACKUP)
         assert feed.run(60) == []
-        feed.say("link", link, "overloaded")
-        assert whats(feed.run(60)) == ["began"]
-        feed.say("link", link, "up", Severity.OK)
-        assert spike(feed, lasts_s=20) == ["over"]
+        feed.set_verdict("link", link, "overloaded")
+        assert notification_kinds(feed.run(60)) == ["began"]
+        feed.set_verdict("link", link, "up", Severity.OK)
+        assert spike(feed, duration_s=20) == ["over"]
     assert spike(feed) == []
 
 
 def test_spike_hidden_by_quiet_hours_is_notified_when_it_recurs() -> None:
-    feed = Feed(channel(quiet=("* 11:00-13:00",)))
-    assert spike(feed, then_s=7200) == []
+    feed = VerdictFeedHarness(channel(quiet=("* 11:00-13:00",)))
+    assert spike(feed, idle_s=7200) == []
     assert spike(feed) == NOTIFIED

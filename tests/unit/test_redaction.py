@@ -12,7 +12,7 @@ import pytest
 import sqlalchemy as sa
 
 from sources import REPOSITORY
-from toml_text import change, to_toml, uncommented
+from toml_text import set_key, to_toml, uncommented
 from vagus_agent import config as agent
 from vagus_agent.settings import loader as agent_file
 from vagus_controller import config as controller
@@ -20,13 +20,18 @@ from vagus_controller.__main__ import main
 from vagus_controller.history.database import Database
 from vagus_controller.settings import loader as controller_file
 from vagus_runtime import bug_report, redaction
-from vagus_runtime.settings import ConfigError, parse_toml, read_line, show
+from vagus_runtime.settings import ConfigError, format_value, parse_toml, read_line
 
 # Every secret below contains this marker, so that a leak is easy to find.
-MARK = "Xq7sEcr3t"
-URLS = [f"tgram://123456:{MARK}/42", f"https://hc-ping.com/{MARK}", f"mqtt://user:{MARK}@host", f"/json://{MARK}"]
+MARKER = "Xq7sEcr3t"
+URLS = [
+    f"tgram://123456:{MARKER}/42",
+    f"https://hc-ping.com/{MARKER}",
+    f"mqtt://user:{MARKER}@host",
+    f"/json://{MARKER}",
+]
 # The last password is a base64 key that happens to start with a slash.
-PASSWORDS = [f"my {MARK}", MARK, f"/{MARK}/b+c="]
+PASSWORDS = [f"my {MARKER}", MARKER, f"/{MARKER}/b+c="]
 PROGRAMS = {"agent": (agent.Config, agent_file.load), "controller": (controller.Config, controller_file.load)}
 
 
@@ -35,56 +40,56 @@ def example(program: str) -> dict[str, Any]:
     return tomllib.loads(uncommented((REPOSITORY / f"{program}/vagus_{program}/examples/{program}.toml").read_text()))
 
 
-def places(kind: Any, raw: Any, where: str = "") -> Iterator[tuple[str, bool]]:
+def walk_keys(kind: Any, raw: Any, key_path: str = "") -> Iterator[tuple[str, bool]]:
     """Yield every key and first list element of the schema, and whether it holds text that may be printed."""
-    kind = redaction.required(kind)
-    if where:
-        name = where.removesuffix(".0").rpartition(".")[2]
-        yield where, kind in (str, tuple[str, ...]) and name in redaction.HARMLESS_TEXT
-    prefix = f"{where}." if where else ""
+    kind = redaction.unwrap_optional(kind)
+    if key_path:
+        name = key_path.removesuffix(".0").rpartition(".")[2]
+        yield key_path, kind in (str, tuple[str, ...]) and name in redaction.HARMLESS_TEXT
+    prefix = f"{key_path}." if key_path else ""
     if redaction.is_table(kind):
         yield f"{prefix}pasword", False
         for name, inner in redaction.fields(kind).items():
-            yield from places(inner, (raw or {}).get(name), prefix + name)
+            yield from walk_keys(inner, (raw or {}).get(name), prefix + name)
     elif get_origin(kind) is tuple and raw:
-        yield from places(get_args(kind)[0], raw[0], f"{prefix}0")
+        yield from walk_keys(get_args(kind)[0], raw[0], f"{prefix}0")
 
 
-def printed(program: str, file: Path) -> str:
+def collect_output(program: str, file: Path) -> str:
     """Return what check-config, a start and a reload report about `file`, and the bug report's copy of it."""
     schema, load = PROGRAMS[program]
-    shown = bug_report._settings(file, schema, set())
+    report_copy = bug_report._printable_settings(file, schema, set())
     try:
         load(file, files=True)
     except ConfigError as error:
-        return f"{error}\n{shown}"
-    return shown
+        return f"{error}\n{report_copy}"
+    return report_copy
 
 
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_no_key_of_the_schema_reveals_a_secret(program: str, tmp_path: Path) -> None:
     file, base, leaks = tmp_path / "settings.toml", example(program), []
-    found = list(places(PROGRAMS[program][0], base))
-    assert len(found) > 80
-    for where, harmless in found:
-        for secret in [*URLS, {"token": MARK}, *([] if harmless else [*PASSWORDS, [MARK]])]:
+    keys = list(walk_keys(PROGRAMS[program][0], base))
+    assert len(keys) > 80
+    for key_path, harmless in keys:
+        for secret in [*URLS, {"token": MARKER}, *([] if harmless else [*PASSWORDS, [MARKER]])]:
             raw = copy.deepcopy(base)
-            change(raw, where, secret)
+            set_key(raw, key_path, secret)
             file.write_text(to_toml(raw))
-            leaks += [f"{where}: {line}" for line in printed(program, file).splitlines() if MARK in line]
+            leaks += [f"{key_path}: {line}" for line in collect_output(program, file).splitlines() if MARKER in line]
     assert leaks == []
 
 
 @pytest.mark.parametrize(
     "text",
     [
-        f'[mqqt]\nlogin = "{MARK}"',
+        f'[mqqt]\nlogin = "{MARKER}"',
         f'"{URLS[0]}" = true',
         f'["{URLS[0]}"]\n["{URLS[0]}"]',
         f"{URLS[0]}",
-        f"password = {MARK}",
-        f'password = "{MARK}',
-        f"password = “{MARK}”",
+        f"password = {MARKER}",
+        f'password = "{MARKER}',
+        f"password = “{MARKER}”",
         "pasword = 73737373",
         "mqtt.password_file = 73737373",
     ],
@@ -93,10 +98,10 @@ def test_no_key_of_the_schema_reveals_a_secret(program: str, tmp_path: Path) -> 
 def test_unknown_tables_and_syntax_errors_reveal_no_secret(program: str, text: str, tmp_path: Path) -> None:
     file = tmp_path / "settings.toml"
     file.write_text(text)
-    shown = printed(program, file).replace(str(tmp_path), "")
-    assert "unknown key" in shown or "(at " in shown or "not a number" in shown
-    assert MARK not in shown
-    assert "73737373" not in shown
+    output = collect_output(program, file).replace(str(tmp_path), "")
+    assert "unknown key" in output or "(at " in output or "not a number" in output
+    assert MARKER not in output
+    assert "73737373" not in output
 
 
 @pytest.mark.parametrize("command", ["check-config", "run"])
@@ -131,8 +136,8 @@ def test_hidden_settings_are_also_removed_from_logs(tmp_path: Path, broken: str)
     (tmp_path / "password").write_text("in the file\n")
     mqtt = f"pasword = 'two words'\npin = 73737373\npassword_file = '{tmp_path}/password'\nkey_file = 'a//b c'"
     file.write_text(f'node = "tokyo"\nreflex = "always"\n[mqtt]\n{mqtt}{broken}')
-    bug_report._settings(file, agent.Config, secrets)
-    log = bug_report.redacted("tokyo always: two words, 73737373, in the file, a/b c", secrets)
+    bug_report._printable_settings(file, agent.Config, secrets)
+    log = bug_report.redact("tokyo always: two words, 73737373, in the file, a/b c", secrets)
     assert log == "tokyo always: [removed], [removed], [removed], [removed]"
 
 
@@ -149,17 +154,17 @@ def test_hidden_settings_are_also_removed_from_logs(tmp_path: Path, broken: str)
     ],
 )
 def test_quoted_url_keeps_only_scheme_and_host(value: str, expected: str) -> None:
-    assert show(value) == f'"{expected}"'
+    assert format_value(value) == f'"{expected}"'
 
 
 def test_missing_secret_file_is_named_only_if_its_name_is_a_path(tmp_path: Path) -> None:
-    for file, expected in ((tmp_path / MARK, str(tmp_path / MARK)), (Path(f"/{MARK}="), "the given file")):
+    for file, expected in ((tmp_path / MARKER, str(tmp_path / MARKER)), (Path(f"/{MARKER}="), "the given file")):
         with pytest.raises(ConfigError, match=f"^{expected}.*: does not exist"):
             read_line(file, secret=True)
 
 
 def test_database_is_logged_without_passwords() -> None:
-    url = sa.make_url(f"postgresql://vagus:{MARK}@db/history?password={MARK}&sslpassword={MARK}&port=5433")
+    url = sa.make_url(f"postgresql://vagus:{MARKER}@db/history?password={MARKER}&sslpassword={MARKER}&port=5433")
     tables = sa.MetaData()
     assert Database(url, tables, sa.Table("schema", tables), 1).name == "postgresql://vagus:***@db/history?port=5433"
 

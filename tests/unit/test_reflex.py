@@ -8,10 +8,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import wording
-from vagus_agent.config import Config, Mqtt, Path, Peer, Probe
-from vagus_agent.failover.fencing import Accepted, Refusal, judge
-from vagus_agent.failover.reflex import Step, decide, heed
-from vagus_agent.links.link import Link
+from vagus_agent.config import Config, MqttConfig, PathConfig, Peer, ProbeConfig
+from vagus_agent.failover.fencing import AcceptedDesired, Refusal, evaluate
+from vagus_agent.failover.reflex import ReflexMove, decide, remaining_moves
+from vagus_agent.links.link import LinkMonitor
 from vagus_protocol.messages import Assignment, Desired, LinkState
 
 UP, DOWN, SUSPECT, DEGRADED = LinkState.UP, LinkState.DOWN, LinkState.SUSPECT, LinkState.DEGRADED
@@ -21,55 +21,57 @@ CONFIG = Config(
     fleet="t",
     node="a",
     addresses=(),
-    paths=(Path(name="overlay", interface="o"), Path(name="backup", interface="b")),
-    mqtt=Mqtt(brokers=()),
+    paths=(PathConfig(name="overlay", interface="o"), PathConfig(name="backup", interface="b")),
+    mqtt=MqttConfig(brokers=()),
     keys_file="",
     peers=(Peer(name="b", addresses=()), Peer(name="c", addresses=(), paths=("overlay",))),
 )
 
 
-def desired(epoch: int, generation: int, **assignments: str) -> Desired:
-    words = {peer: Assignment(path=path) for peer, path in assignments.items()}
-    return Desired(v=1, fleet="t", node="a", controller="x", epoch=epoch, generation=generation, assignments=words)
+def desired(epoch: int, generation: int, **paths: str) -> Desired:
+    assignments = {peer: Assignment(path=path) for peer, path in paths.items()}
+    return Desired(
+        v=1, fleet="t", node="a", controller="x", epoch=epoch, generation=generation, assignments=assignments
+    )
 
 
 @given(st.tuples(st.integers(0, 5), st.integers(0, 5)), st.tuples(st.integers(0, 5), st.integers(0, 5)))
 def test_agent_accepts_only_a_higher_epoch_and_generation(last: tuple[int, int], new: tuple[int, int]) -> None:
-    kept = Accepted(*last, {"b": "overlay"})
-    verdict = judge(desired(*new, b="backup"), kept, CONFIG)
+    accepted = AcceptedDesired(*last, {"b": "overlay"})
+    result = evaluate(desired(*new, b="backup"), accepted, CONFIG)
     if new > last:
-        assert verdict == Accepted(*new, {"b": "backup"})
+        assert result == AcceptedDesired(*new, {"b": "backup"})
     else:
-        assert isinstance(verdict, Refusal)
+        assert isinstance(result, Refusal)
 
 
 def test_agent_accepts_only_one_controller_session_per_epoch() -> None:
     """Two controllers may pick the same epoch if they and the broker lost their state; never mix their orders."""
-    first = judge(msgspec.structs.replace(desired(1, 1, b="backup"), session="s1"), Accepted(), CONFIG)
-    assert isinstance(first, Accepted)
+    first = evaluate(msgspec.structs.replace(desired(1, 1, b="backup"), session="s1"), AcceptedDesired(), CONFIG)
+    assert isinstance(first, AcceptedDesired)
     for session in ("s2", ""):
         other = msgspec.structs.replace(desired(1, 2, b="overlay"), session=session)
-        verdict = judge(other, first, CONFIG)
-        assert isinstance(verdict, Refusal)
-        assert ": a new leader needs a higher epoch" in verdict.reason
-    same = judge(msgspec.structs.replace(desired(1, 1, b="backup"), session="s2"), first, CONFIG)
+        result = evaluate(other, first, CONFIG)
+        assert isinstance(result, Refusal)
+        assert ": a new leader needs a higher epoch" in result.reason
+    same = evaluate(msgspec.structs.replace(desired(1, 1, b="backup"), session="s2"), first, CONFIG)
     assert isinstance(same, Refusal), "the other one must learn of it before it decides anything"
-    again = msgspec.structs.replace(desired(1, 2, b="overlay"), session="s1")
-    assert judge(again, first, CONFIG) == Accepted(1, 2, {"b": "overlay"})
-    greater = msgspec.structs.replace(desired(2, 1, b="overlay"), session="s2")
-    assert judge(greater, first, CONFIG) == Accepted(2, 1, {"b": "overlay"})
-    assert judge(again, Accepted(1, 1, {"b": "backup"}), CONFIG) == Accepted(1, 2, {"b": "overlay"}), (
-        "an older state file"
-    )
+    next_generation = msgspec.structs.replace(desired(1, 2, b="overlay"), session="s1")
+    assert evaluate(next_generation, first, CONFIG) == AcceptedDesired(1, 2, {"b": "overlay"})
+    higher_epoch = msgspec.structs.replace(desired(2, 1, b="overlay"), session="s2")
+    assert evaluate(higher_epoch, first, CONFIG) == AcceptedDesired(2, 1, {"b": "overlay"})
+    assert evaluate(next_generation, AcceptedDesired(1, 1, {"b": "backup"}), CONFIG) == AcceptedDesired(
+        1, 2, {"b": "overlay"}
+    ), "an older state file"
 
 
 def test_repeated_desired_message_keeps_the_accepted_state() -> None:
-    kept = Accepted(1, 1, {"b": "backup"})
-    assert judge(desired(1, 1, b="backup"), kept, CONFIG) is kept
+    accepted = AcceptedDesired(1, 1, {"b": "backup"})
+    assert evaluate(desired(1, 1, b="backup"), accepted, CONFIG) is accepted
 
 
 @pytest.mark.parametrize(
-    ("message", "words"),
+    ("message", "expected_reason"),
     [
         (desired(2, 1, z="backup"), "peer 'z' is not in this node's configuration"),
         (desired(2, 1, b="carrier-pigeon"), "available: overlay, backup"),
@@ -78,35 +80,39 @@ def test_repeated_desired_message_keeps_the_accepted_state() -> None:
         (desired(1, 0, b="overlay"), "older"),
     ],
 )
-def test_refused_desired_message_states_the_reason(message: Desired, words: str) -> None:
-    verdict = judge(message, Accepted(1, 1, {"b": "backup"}), CONFIG)
-    assert isinstance(verdict, Refusal)
-    assert words in verdict.reason
+def test_refused_desired_message_states_the_reason(message: Desired, expected_reason: str) -> None:
+    result = evaluate(message, AcceptedDesired(1, 1, {"b": "backup"}), CONFIG)
+    assert isinstance(result, Refusal)
+    assert expected_reason in result.reason
 
 
-def on_trial(epoch: int, generation: int, **assignments: str) -> Desired:
-    message = desired(epoch, generation, **assignments)
-    words = {peer: Assignment(path=word.path, trial=peer == "b") for peer, word in message.assignments.items()}
-    return msgspec.structs.replace(message, assignments=words)
+def on_trial(epoch: int, generation: int, **paths: str) -> Desired:
+    message = desired(epoch, generation, **paths)
+    assignments = {
+        peer: Assignment(path=assignment.path, trial=peer == "b") for peer, assignment in message.assignments.items()
+    }
+    return msgspec.structs.replace(message, assignments=assignments)
 
 
 def test_trial_path_is_stored_separately_from_the_confirmed_path() -> None:
-    kept = Accepted(1, 1, {"b": "overlay", "c": "overlay"})
-    taken = judge(on_trial(1, 2, b="backup"), kept, CONFIG)
-    assert taken == Accepted(1, 2, {"b": "overlay"}, {"b": "backup"})
-    assert judge(on_trial(1, 2, b="backup"), taken, CONFIG) is taken
+    accepted = AcceptedDesired(1, 1, {"b": "overlay", "c": "overlay"})
+    with_trial = evaluate(on_trial(1, 2, b="backup"), accepted, CONFIG)
+    assert with_trial == AcceptedDesired(1, 2, {"b": "overlay"}, {"b": "backup"})
+    assert evaluate(on_trial(1, 2, b="backup"), with_trial, CONFIG) is with_trial
     for other in (desired(1, 2, b="backup"), desired(1, 2, b="overlay"), on_trial(1, 2, b="overlay"), desired(1, 2)):
-        assert isinstance(judge(other, taken, CONFIG), Refusal), "the same term with another content"
-    assert judge(desired(1, 3, b="backup"), taken, CONFIG) == Accepted(1, 3, {"b": "backup"})
-    refused = judge(on_trial(1, 3, b="carrier-pigeon"), taken, CONFIG)
+        assert isinstance(evaluate(other, with_trial, CONFIG), Refusal), "the same term with another content"
+    assert evaluate(desired(1, 3, b="backup"), with_trial, CONFIG) == AcceptedDesired(1, 3, {"b": "backup"})
+    refused = evaluate(on_trial(1, 3, b="carrier-pigeon"), with_trial, CONFIG)
     assert isinstance(refused, Refusal)
     assert "available: overlay, backup" in refused.reason
 
 
-def link(path: str, state: LinkState, last_reply: float | None = 10.0, peer_state: LinkState | None = DOWN) -> Link:
-    made = Link("b", path, 0.2, Probe(), 0.0, [])
-    made.state, made.last_reply, made.peer_state, made.reason = state, last_reply, peer_state, "because"
-    return made
+def link(
+    path: str, state: LinkState, last_reply: float | None = 10.0, peer_state: LinkState | None = DOWN
+) -> LinkMonitor:
+    result = LinkMonitor("b", path, 0.2, ProbeConfig(), 0.0, [])
+    result.state, result.last_reply, result.peer_state, result.reason = state, last_reply, peer_state, "because"
+    return result
 
 
 DEAD = (link("overlay", DOWN, 5.0), link("backup", UP, 10.0))
@@ -114,7 +120,7 @@ DEAD = (link("overlay", DOWN, 5.0), link("backup", UP, 10.0))
 
 def test_agent_without_controller_leaves_dead_path_with_a_reason() -> None:
     step = decide("orphaned", True, "b", DEAD, "overlay", None)
-    assert step == Step("b", "backup", f"overlay is down (because), backup answers, and {wording.ORPHANED}")
+    assert step == ReflexMove("b", "backup", f"overlay is down (because), backup answers, and {wording.ORPHANED}")
 
 
 @pytest.mark.parametrize(
@@ -141,7 +147,7 @@ def test_reflex_mode_decides_when_the_agent_may_move_alone(mode: str, orphaned: 
         (link("overlay", DOWN, 5.0),),
     ],
 )
-def test_no_reflex_move_without_proof_of_failure_and_working_standby(links: tuple[Link, ...]) -> None:
+def test_no_reflex_move_without_proof_of_failure_and_working_standby(links: tuple[LinkMonitor, ...]) -> None:
     assert decide("always", True, "b", links, "overlay", None) is None
 
 
@@ -155,7 +161,7 @@ def test_reflex_ends_when_its_path_dies_and_primary_is_up() -> None:
 def test_controller_assignment_ends_reflex_unless_assigned_path_is_dead() -> None:
     alive = {"b": (link("overlay", UP), link("backup", UP))}
     dead = {"b": DEAD}
-    assert heed({"b": "overlay"}, {"b": "backup"}, alive) == {}
-    assert heed({"b": "backup"}, {"b": "backup"}, dead) == {}
-    assert heed({"b": "overlay"}, {"b": "backup"}, dead) == {"b": "backup"}
-    assert heed({}, {"b": "backup"}, alive) == {"b": "backup"}
+    assert remaining_moves({"b": "overlay"}, {"b": "backup"}, alive) == {}
+    assert remaining_moves({"b": "backup"}, {"b": "backup"}, dead) == {}
+    assert remaining_moves({"b": "overlay"}, {"b": "backup"}, dead) == {"b": "backup"}
+    assert remaining_moves({}, {"b": "backup"}, alive) == {"b": "backup"}

@@ -8,19 +8,19 @@ from typing import Any
 import pytest
 from rich.console import Console
 
-from unit.brain_world import Floor
-from unit.pair_world import DOWN, PAIR, World
-from unit.relay_world import DERP, DIRECT, EIGHTEEN, FIVE, LAN, VIA_VPS, Homes
-from vagus_controller.api.metrics import exposition
-from vagus_controller.config import Quality
-from vagus_controller.core.fleet.connection import connection
+from unit.brain_world import ControllerHarness
+from unit.pair_world import DOWN, PAIR, PolicyHarness
+from unit.relay_world import DERP, DIRECT, EIGHTEEN_NODES, FIVE_NODES, LAN, VIA_VPS, RelayHarness
+from vagus_controller.api.metrics import render_metrics
+from vagus_controller.config import QualityConfig
+from vagus_controller.core.fleet.connection import current_connection
 from vagus_controller.core.fleet.node import LinkSeen
 from vagus_controller.core.fleet.rtt_baseline import FALLBACK_S
 from vagus_controller.ctl import tables
 from vagus_controller.models.records import Severity
 from vagus_controller.models.views import RelayView
 from vagus_controller.views.delta import Deltas
-from vagus_controller.views.snapshot import Snapshot
+from vagus_controller.views.snapshot import EngineSnapshot
 from vagus_lab.offline.messages import link, report
 from vagus_protocol.messages import Relay
 
@@ -31,7 +31,7 @@ ALWAYS_RELAYED = ("lima-1", "tokyo-1")
 
 
 @pytest.mark.parametrize(
-    ("one", "other", "expected"),
+    ("end_a", "end_b", "expected"),
     [
         ({}, {}, ("", ())),
         ({"transport": "of a later release"}, {"relay": Relay.IDLE}, ("", ())),
@@ -47,24 +47,24 @@ ALWAYS_RELAYED = ("lima-1", "tokyo-1")
     ],
 )
 def test_transport_reports_of_both_ends_are_merged_symmetrically(
-    one: dict[str, Any], other: dict[str, Any], expected: object
+    end_a: dict[str, Any], end_b: dict[str, Any], expected: object
 ) -> None:
-    ends = [LinkSeen(link("peer", **fields), 0.0) for fields in (one, other)]
-    assert connection(ends)[:2] == connection(ends[::-1])[:2] == expected
+    ends = [LinkSeen(link("peer", **fields), 0.0) for fields in (end_a, end_b)]
+    assert current_connection(ends)[:2] == current_connection(ends[::-1])[:2] == expected
 
 
 def test_api_and_metrics_show_link_transports_and_relay_traffic() -> None:
-    view = Homes().view()
+    view = RelayHarness().view()
     assert view.severity is Severity.OK
-    found = {pair.nodes: [(path.transport, path.relayed_by) for path in pair.paths] for pair in view.pairs}
-    assert found["austin-1", "austin-2"] == [("lan", "")] * 2
-    assert found[USUALLY_DIRECT] == [("direct", "")] * 2
-    assert found[ALWAYS_RELAYED] == [("relayed", "DERP fra"), ("relayed", "vps")]
+    transports = {pair.nodes: [(path.transport, path.relayed_by) for path in pair.paths] for pair in view.pairs}
+    assert transports["austin-1", "austin-2"] == [("lan", "")] * 2
+    assert transports[USUALLY_DIRECT] == [("direct", "")] * 2
+    assert transports[ALWAYS_RELAYED] == [("relayed", "DERP fra"), ("relayed", "vps")]
     pairs = ("austin-1--lima-1", "austin-2--lima-1", "lima-1--tokyo-1")
     assert {node.name: node.relaying for node in view.nodes if node.relaying} == {
         "vps": (RelayView(path="backup", pairs=pairs, bytes=4 * 2**20, bps=2048.0),)
     }
-    assert set(exposition(view, 0, 0).decode().splitlines()) >= {
+    assert set(render_metrics(view, 0, 0).decode().splitlines()) >= {
         'vagus_links_by_transport{path="overlay",transport="direct"} 6.0',
         'vagus_link_transport{pair="lima-1--tokyo-1",path="backup",relayed_by="vps",transport="relayed"} 1.0',
         'vagus_relay_pairs{node="vps",path="backup"} 3.0',
@@ -74,8 +74,8 @@ def test_api_and_metrics_show_link_transports_and_relay_traffic() -> None:
 
 
 def test_links_table_fits_each_link_in_80_columns() -> None:
-    view, output = Homes().view(), StringIO()
-    tables.links(Console(file=output, width=80), view.pairs)
+    view, output = RelayHarness().view(), StringIO()
+    tables.print_links(Console(file=output, width=80), view.pairs)
     lines = [" ".join(line.split()) for line in output.getvalue().splitlines()]
     assert len(lines) == 1 + 2 * len(view.pairs)
     assert "lima-1--tokyo-1 overlay relayed via DERP fra 160 ms both ends settled" in lines
@@ -83,130 +83,132 @@ def test_links_table_fits_each_link_in_80_columns() -> None:
 
 
 def test_a_change_of_relay_reaches_live_pages_at_once() -> None:
-    floor, deltas = Floor(), Deltas()
-    deltas.rest(Snapshot(floor.brain, floor.now), floor.now, 100)
+    harness, deltas = ControllerHarness(), Deltas()
+    deltas.backfill(EngineSnapshot(harness.engine, harness.now), harness.now, 100)
     for relay, carried in (("c", [("a--b",)]), ("d", [])):
         relayed = link("b", "backup", transport="relayed", relayed_by=relay)
-        links = tuple(relayed if (each.peer, each.path) == ("b", "backup") else each for each in floor.links("a"))
-        floor.seq += 1
-        floor.now += 0.5
-        floor.say("a", "report", report("a", floor.seq, links=links))
-        floor.brain.tick(floor.now)
-        change = deltas.look(Snapshot(floor.brain, floor.now), floor.now)
+        links = tuple(relayed if (entry.peer, entry.path) == ("b", "backup") else entry for entry in harness.links("a"))
+        harness.seq += 1
+        harness.now += 0.5
+        harness.receive("a", "report", report("a", harness.seq, links=links))
+        harness.engine.tick(harness.now)
+        change = deltas.poll(EngineSnapshot(harness.engine, harness.now), harness.now)
         assert change is not None
         assert [pair.paths[1].relayed_by for pair in change.pairs] == [relay]
-        assert {node.name: [each.pairs for each in node.relaying] for node in change.nodes} == {"c": carried}
+        assert {node.name: [entry.pairs for entry in node.relaying] for node in change.nodes} == {"c": carried}
 
 
 # --- Incidents -------------------------------------------------------------------------------------------------------
 
 
 def test_pairs_that_are_always_on_derp_are_healthy_also_after_a_restart() -> None:
-    world = Homes()
+    harness = RelayHarness()
     for _ in range(2):
-        world.run(150)
-        assert not world.told
-        assert {each.severity for each in world.links.verdicts.values()} == {Severity.OK}
-        assert not world.links.judged, "they cost no more than direct pairs"
-        world.restart()
+        harness.run(150)
+        assert not harness.published
+        assert {verdict.severity for verdict in harness.links.verdicts.values()} == {Severity.OK}
+        assert not harness.links.checked, "they cost no more than direct pairs"
+        harness.restart()
 
 
 def test_slow_or_degraded_link_is_reported_even_when_relayed() -> None:
-    world = Homes()
-    world.run(130)
-    world.fields[ALWAYS_RELAYED, "overlay"] = DERP | {"rtt_s": 0.9}
-    world.run(40)
-    assert world.links.verdicts[ALWAYS_RELAYED, "overlay"].state == "slow"
-    world.sick[ALWAYS_RELAYED, "overlay"] = "degraded"
-    world.run(FALLBACK_S + 60)
-    assert [each.state for each in world.the_one().troubles] == ["degraded"]
+    harness = RelayHarness()
+    harness.run(130)
+    harness.fields[ALWAYS_RELAYED, "overlay"] = DERP | {"rtt_s": 0.9}
+    harness.run(40)
+    assert harness.links.verdicts[ALWAYS_RELAYED, "overlay"].state == "slow"
+    harness.link_states[ALWAYS_RELAYED, "overlay"] = "degraded"
+    harness.run(FALLBACK_S + 60)
+    assert [trouble.state for trouble in harness.only_incident().troubles] == ["degraded"]
 
 
 @pytest.mark.parametrize("restart", [False, True])
 def test_fallback_to_slower_relay_opens_a_temporary_incident(restart: bool) -> None:
-    world = Homes()
-    world.run(130)
-    world.fields[USUALLY_DIRECT, "overlay"] = DERP
-    world.run(10)
-    assert world.found == ["link austin-1--tokyo-1/overlay relayed"]
+    harness = RelayHarness()
+    harness.run(130)
+    harness.fields[USUALLY_DIRECT, "overlay"] = DERP
+    harness.run(10)
+    assert harness.open_codes == ["link austin-1--tokyo-1/overlay relayed"]
     if restart:
-        world.restart()
-    world.run(FALLBACK_S + 30)
-    assert not world.open
-    world.told.clear()
-    world.run(200)
-    assert not world.told
+        harness.restart()
+    harness.run(FALLBACK_S + 30)
+    assert not harness.open
+    harness.published.clear()
+    harness.run(200)
+    assert not harness.published
 
 
 def test_fallback_to_equally_fast_relay_opens_no_incident() -> None:
-    world = Homes()
-    world.fields[USUALLY_DIRECT, "overlay"] = DERP | {"rtt_s": 0.05}
-    world.run(60)
-    assert not world.told
+    harness = RelayHarness()
+    harness.fields[USUALLY_DIRECT, "overlay"] = DERP | {"rtt_s": 0.05}
+    harness.run(60)
+    assert not harness.published
 
 
 def test_a_backup_that_changes_its_transport_or_relay_is_no_incident() -> None:
-    world = Homes()
+    harness = RelayHarness()
     for fields in (LAN, DIRECT, VIA_VPS, VIA_VPS | {"relayed_by": "austin-2", "rtt_s": 0.4}):
-        world.fields[USUALLY_DIRECT, "backup"] = fields
-        world.run(160)
-    assert not world.told
+        harness.fields[USUALLY_DIRECT, "backup"] = fields
+        harness.run(160)
+    assert not harness.published
 
 
 def test_probes_reordered_by_switch_to_direct_open_no_incident() -> None:
-    world = Homes()
+    harness = RelayHarness()
     for fields in (VIA_VPS | {"sent": 10, "heard": 10}, DIRECT | {"sent": 20, "heard": 20, "reordered": 5}):
-        world.fields[USUALLY_DIRECT, "backup"] = fields
-        world.run(40)
-    assert not world.told
+        harness.fields[USUALLY_DIRECT, "backup"] = fields
+        harness.run(40)
+    assert not harness.published
 
 
-@pytest.mark.parametrize(("sites", "later_s"), [(FIVE, 0), (FIVE, 4), (FIVE, 25), (EIGHTEEN, 0)])
-def test_the_links_of_a_dead_relay_are_part_of_its_incident(sites: dict[str, tuple[str, ...]], later_s: int) -> None:
-    world = Homes(sites)
-    world.down.add("vps")
-    world.run(later_s)
-    world.cut_relayed()
-    world.run(30)
-    assert world.found == ["liveness vps node down"]
-    world.restart()
-    world.run(30)
-    world.down.clear()
-    world.run(10)
-    world.heal()
-    world.run(40)
-    assert not world.open
-    assert {each.id for each in world.told} == {1}
+@pytest.mark.parametrize(
+    ("sites", "delay_s"), [(FIVE_NODES, 0), (FIVE_NODES, 4), (FIVE_NODES, 25), (EIGHTEEN_NODES, 0)]
+)
+def test_the_links_of_a_dead_relay_are_part_of_its_incident(sites: dict[str, tuple[str, ...]], delay_s: int) -> None:
+    harness = RelayHarness(sites)
+    harness.down.add("vps")
+    harness.run(delay_s)
+    harness.cut_relayed()
+    harness.run(30)
+    assert harness.open_codes == ["liveness vps node down"]
+    harness.restart()
+    harness.run(30)
+    harness.down.clear()
+    harness.run(10)
+    harness.heal()
+    harness.run(40)
+    assert not harness.open
+    assert {incident.id for incident in harness.published} == {1}
 
 
-@pytest.mark.parametrize("sites", [FIVE, EIGHTEEN])
+@pytest.mark.parametrize("sites", [FIVE_NODES, EIGHTEEN_NODES])
 def test_a_relay_whose_tunnel_dies_is_one_incident(sites: dict[str, tuple[str, ...]]) -> None:
-    world = Homes(sites)
-    world.cut_relayed()
-    world.run(2)
-    world.cut("backup", "vps")
-    world.run(20)
-    assert world.found == ["link vps/backup down"]
+    harness = RelayHarness(sites)
+    harness.cut_relayed()
+    harness.run(2)
+    harness.cut("backup", "vps")
+    harness.run(20)
+    assert harness.open_codes == ["link vps/backup down"]
 
 
 def test_a_relay_is_not_blamed_for_a_node_behind_it() -> None:
-    world = Homes()
-    world.cut("backup", "lima-1")
-    world.run(20)
-    assert world.found == ["link lima-1/backup down"]
+    harness = RelayHarness()
+    harness.cut("backup", "lima-1")
+    harness.run(20)
+    assert harness.open_codes == ["link lima-1/backup down"]
 
 
 def test_links_of_recovered_node_move_to_the_dead_relay_incident() -> None:
-    world = Homes()
-    world.down.add("tokyo-1")
-    world.run(30)
-    world.down.add("vps")
-    world.cut_relayed()
-    world.run(30)
-    world.down.remove("tokyo-1")
-    world.run(10)
-    relay = next(each for each in world.open if each.cause.target == "vps")
-    assert "lima-1--tokyo-1/backup" in [each.subject for each in relay.troubles]
+    harness = RelayHarness()
+    harness.down.add("tokyo-1")
+    harness.run(30)
+    harness.down.add("vps")
+    harness.cut_relayed()
+    harness.run(30)
+    harness.down.remove("tokyo-1")
+    harness.run(10)
+    relay = next(item for item in harness.open if item.cause.target == "vps")
+    assert "lima-1--tokyo-1/backup" in [item.subject for item in relay.troubles]
 
 
 # --- Moves -----------------------------------------------------------------------------------------------------------
@@ -222,34 +224,34 @@ def test_links_of_recovered_node_move_to_the_dead_relay_incident() -> None:
     ],
 )
 def test_without_quorum_members_leave_derp_only_for_a_better_path(backup: dict[str, Any], expected: list[str]) -> None:
-    world = World()
-    world.figures = {"overlay": DERP, "backup": backup}
-    world.members, world.quorum_lost_since = frozenset(PAIR), world.now
-    assert [each.kind for each in world.pass_time(5)] == expected
+    harness = PolicyHarness()
+    harness.link_fields = {"overlay": DERP, "backup": backup}
+    harness.members, harness.quorum_lost_since = frozenset(PAIR), harness.now
+    assert [decision.kind for decision in harness.run(5)] == expected
 
 
 @pytest.mark.parametrize("mode", ["auto", "recommend"])
 def test_derp_is_no_reason_to_move_to_a_relayed_backup_or_stay_there(mode: Any) -> None:
-    world = World(quality=Quality(mode=mode), failback_hold_s=10.0)
-    world.figures = {"overlay": DERP, "backup": VIA_VPS | {"rtt_s": 0.08}}
-    assert not world.pass_time(200)
-    world.pass_time(5, DOWN)
-    assert world.path == "backup"
-    world.pass_time(20)
-    assert world.path == "overlay"
+    harness = PolicyHarness(quality=QualityConfig(mode=mode), failback_hold_s=10.0)
+    harness.link_fields = {"overlay": DERP, "backup": VIA_VPS | {"rtt_s": 0.08}}
+    assert not harness.run(200)
+    harness.run(5, DOWN)
+    assert harness.path == "backup"
+    harness.run(20)
+    assert harness.path == "overlay"
 
 
 @pytest.mark.parametrize(("mode", "expected"), [("auto", ["failover"]), ("recommend", [])])
 def test_pair_always_on_derp_takes_direct_backup_only_in_auto_mode(mode: Any, expected: list[str]) -> None:
-    world = World(quality=Quality(mode=mode))
-    world.figures = {"overlay": DERP, "backup": DIRECT}
-    assert [each.kind for each in world.pass_time(400)] == expected
+    harness = PolicyHarness(quality=QualityConfig(mode=mode))
+    harness.link_fields = {"overlay": DERP, "backup": DIRECT}
+    assert [decision.kind for decision in harness.run(400)] == expected
 
 
 @pytest.mark.parametrize(("mode", "expected"), [("auto", ["failover"]), ("recommend", ["recommend"])])
 def test_a_pair_that_lost_its_direct_connection_takes_any_better_backup(mode: Any, expected: list[str]) -> None:
-    world = World(quality=Quality(mode=mode))
-    world.figures = {"overlay": DIRECT, "backup": VIA_VPS | {"rtt_s": 0.08}}
-    world.pass_time(10)
-    world.figures["overlay"] = DERP
-    assert [each.kind for each in world.pass_time(2 * FALLBACK_S)] == expected
+    harness = PolicyHarness(quality=QualityConfig(mode=mode))
+    harness.link_fields = {"overlay": DIRECT, "backup": VIA_VPS | {"rtt_s": 0.08}}
+    harness.run(10)
+    harness.link_fields["overlay"] = DERP
+    assert [decision.kind for decision in harness.run(2 * FALLBACK_S)] == expected

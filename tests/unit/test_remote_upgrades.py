@@ -10,44 +10,44 @@ import msgspec
 import pytest
 
 from unit.brain_world import NODES
-from unit.rollout_world import NEW, OLD, Fleet
+from unit.rollout_world import NEW, OLD, RolloutHarness
 from vagus_agent.upgrade import UpgradeError, remote
 from vagus_controller.ctl.client import CtlError
-from vagus_controller.ctl.upgrade import Rollout
+from vagus_controller.ctl.upgrade import RolloutRunner
 from vagus_controller.models.records import Refused
-from vagus_controller.upgrade.orders import ORDER_S, Offer, Upgrades
+from vagus_controller.upgrade.orders import ORDER_TTL_S, OfferedRelease, Upgrades
 from vagus_protocol import upgrades
 from vagus_protocol.signing import node_key
 from vagus_protocol.upgrades import TRIAL_S, Answer, Order, Status
 
-KEY, OFFER = b"k" * 32, Offer(NEW, "ab")
+KEY, OFFER = b"k" * 32, OfferedRelease(NEW, "ab")
 
 
-class AtOnce:
+class InlineExecutor:
     """Replaces the follower's thread pool and runs each job immediately."""
 
     def __init__(self, _workers):
         pass
 
-    def submit(self, work, *arguments):
+    def submit(self, function, *arguments):
         future = Future()
-        future.set_result(work(*arguments))
+        future.set_result(function(*arguments))
         return future
 
 
-class Node:
+class FakeInstallation:
     """A fake node installation and its connection to the controller.
 
     `fault` is "refused" if the upgrade fails, "silent" if the new release stops reporting, or "" if the upgrade works.
     """
 
-    def __init__(self, name, world):
-        self.name, self.world = name, world
+    def __init__(self, name, harness):
+        self.name, self.harness = name, harness
         self.active, self.previous, self.on_trial, self.fault = OLD, "", False, ""
 
-    def ask(self, state):
-        key, controller, now = node_key(KEY, self.name), self.world.controller, self.world.fleet.now
-        status = controller.hear(self.name, upgrades.seal(Status(nonce="1", state=state), key), now)
+    def query(self, state):
+        key, controller, now = node_key(KEY, self.name), self.harness.controller, self.harness.fleet.now
+        status = controller.receive_status(self.name, upgrades.seal(Status(nonce="1", state=state), key), now)
         return upgrades.open_sealed(controller.answer(self.name, status, OFFER, now), Answer, key)
 
     def upgrade(self, _source, offer, *, trial):
@@ -55,30 +55,30 @@ class Node:
             raise UpgradeError("the disk is full")
         if self.active != offer.version:
             self.active, self.previous, self.on_trial = offer.version, self.active, trial
-            self.world.fleet.upgrade(self.name)
+            self.harness.fleet.upgrade(self.name)
             if self.fault == "silent":
-                self.world.fleet.stop(self.name)
+                self.harness.fleet.stop(self.name)
 
-    def keep(self):
+    def confirm(self):
         self.on_trial = False
 
     def roll_back(self):
         self.active, self.on_trial = self.previous, False
-        self.world.fleet.upgrade(self.name, version=self.active)
+        self.harness.fleet.upgrade(self.name, version=self.active)
 
 
-class World:
+class UpgradeHarness:
     """A fleet with its controller, which also acts as the API client of `vagusctl`.
 
     `sleep` raises `KeyboardInterrupt` as soon as `interrupt()` returns true.
     """
 
     def __init__(self):
-        self.fleet, self.said, self.ledger, self.notes = Fleet(), [], [], []
+        self.fleet, self.output, self.ledger, self.notes = RolloutHarness(), [], [], []
         self.restart_controller()
-        self.nodes = {name: Node(name, self) for name in NODES}
+        self.nodes = {name: FakeInstallation(name, self) for name in NODES}
         self.followers = {
-            name: remote.Follower(lambda node=node: node, node, lambda _: None, self.fleet.now)
+            name: remote.OrderPoller(lambda node=node: node, node, lambda _: None, self.fleet.now)
             for name, node in self.nodes.items()
         }
         self.interrupt = lambda: False
@@ -90,12 +90,12 @@ class World:
     def sleep(self, seconds):
         self.fleet.run(seconds)
         for follower in self.followers.values():
-            follower.turn(self.fleet.now)
+            follower.poll(self.fleet.now)
         if self.interrupt():
             self.interrupt = lambda: False
             raise KeyboardInterrupt
 
-    def ask(self, method, path, body=None):
+    def request(self, method, path, body=None):
         if path == "/upgrades" and method == "POST":
             try:
                 self.controller.order(body["node"], Order(id=body["id"], action=body["action"]), "ann", self.fleet.now)
@@ -106,12 +106,14 @@ class World:
         elif method == "POST":
             self.notes.append(body["text"])
         else:
-            found = self.fleet.picture[path[1:]]
-            return msgspec.json.encode(found | {"version": NEW} if path == "/fleet" else found)
+            response = self.fleet.api_snapshot[path[1:]]
+            return msgspec.json.encode(response | {"version": NEW} if path == "/fleet" else response)
         return b""
 
     def run(self, *names, force="", **options):
-        rollout = Rollout(self, self.said.append, 4, 10, force=force, clock=lambda: self.fleet.now, sleep=self.sleep)
+        rollout = RolloutRunner(
+            self, self.output.append, 4, 10, force=force, clock=lambda: self.fleet.now, sleep=self.sleep
+        )
         rollout.run(names, **options)
 
     @property
@@ -120,72 +122,74 @@ class World:
 
 
 @pytest.fixture
-def world(monkeypatch):
-    monkeypatch.setattr(remote, "ThreadPoolExecutor", AtOnce)
-    return World()
+def harness(monkeypatch):
+    monkeypatch.setattr(remote, "ThreadPoolExecutor", InlineExecutor)
+    return UpgradeHarness()
 
 
-def test_the_fleet_is_upgraded_node_by_node_and_back(world):
-    world.run(dry_run=True)
-    assert (world.versions, world.ledger) == ([OLD] * 3, [])
-    world.run()
-    assert world.versions == [NEW] * 3
-    assert [node for _, _, node, _ in world.ledger] == ["a", "a", "b", "b", "c", "c"]
-    world.run()
-    assert len(world.ledger) == 6
-    world.run("b", rollback=True)
-    assert world.versions == [NEW, OLD, NEW]
+def test_the_fleet_is_upgraded_node_by_node_and_back(harness):
+    harness.run(dry_run=True)
+    assert (harness.versions, harness.ledger) == ([OLD] * 3, [])
+    harness.run()
+    assert harness.versions == [NEW] * 3
+    assert [node for _, _, node, _ in harness.ledger] == ["a", "a", "b", "b", "c", "c"]
+    harness.run()
+    assert len(harness.ledger) == 6
+    harness.run("b", rollback=True)
+    assert harness.versions == [NEW, OLD, NEW]
 
 
 @pytest.mark.parametrize("fault", ["silent", "refused"])
-def test_a_node_that_fails_is_rolled_back_and_the_rollout_stops(world, fault):
-    world.nodes["b"].fault = fault
+def test_a_node_that_fails_is_rolled_back_and_the_rollout_stops(harness, fault):
+    harness.nodes["b"].fault = fault
     with pytest.raises(CtlError, match=f"failed on b, which has {OLD} now"):
-        world.run()
-    assert world.versions == [NEW, OLD, OLD]
-    assert not world.fleet.gone
+        harness.run()
+    assert harness.versions == [NEW, OLD, OLD]
+    assert not harness.fleet.stopped
 
 
-def test_node_that_disallows_remote_upgrades_is_skipped_and_named(world):
-    del world.followers["b"]
+def test_node_that_disallows_remote_upgrades_is_skipped_and_named(harness):
+    del harness.followers["b"]
     # After the restart, the controller has not heard from the other nodes either.
-    world.restart_controller()
+    harness.restart_controller()
     with pytest.raises(CtlError, match=r"left out.*: b\."):
-        world.run()
-    assert world.versions == [NEW, OLD, NEW]
+        harness.run()
+    assert harness.versions == [NEW, OLD, NEW]
     with pytest.raises(Refused, match="--allow-remote"):
-        world.controller.order("b", Order(id="1", action="upgrade"), "ann", world.fleet.now)
+        harness.controller.order("b", Order(id="1", action="upgrade"), "ann", harness.fleet.now)
 
 
-def test_upgrade_during_open_incident_needs_a_recorded_reason(world):
-    world.fleet.opens(7, "c is hot")
+def test_upgrade_during_open_incident_needs_a_recorded_reason(harness):
+    harness.fleet.open_incident(7, "c is hot")
     with pytest.raises(CtlError, match="incident 7 is open"):
-        world.run()
-    assert world.versions == [OLD] * 3
-    world.run("a", "b", force="this fixes it")
-    assert world.versions == [NEW, NEW, OLD]
-    assert ["this fixes it" in note for note in world.notes] == [True]
+        harness.run()
+    assert harness.versions == [OLD] * 3
+    harness.run("a", "b", force="this fixes it")
+    assert harness.versions == [NEW, NEW, OLD]
+    assert ["this fixes it" in note for note in harness.notes] == [True]
 
 
-@pytest.mark.parametrize(("again", "versions"), [(True, [NEW] * 3), (False, [NEW, OLD, OLD])])
-def test_an_interrupted_rollout_continues_or_its_node_rolls_back(world, again, versions):
-    world.interrupt = lambda: world.nodes["b"].on_trial
+@pytest.mark.parametrize(("resumed", "versions"), [(True, [NEW] * 3), (False, [NEW, OLD, OLD])])
+def test_an_interrupted_rollout_continues_or_its_node_rolls_back(harness, resumed, versions):
+    harness.interrupt = lambda: harness.nodes["b"].on_trial
     with pytest.raises(KeyboardInterrupt):
-        world.run()
-    assert world.versions == [NEW, f"{NEW}?", OLD]
-    if again:
-        world.run()
-    world.sleep(ORDER_S)
-    world.followers["b"].turn(world.fleet.now + TRIAL_S)
-    assert world.versions == versions
+        harness.run()
+    assert harness.versions == [NEW, f"{NEW}?", OLD]
+    if resumed:
+        harness.run()
+    harness.sleep(ORDER_TTL_S)
+    harness.followers["b"].poll(harness.fleet.now + TRIAL_S)
+    assert harness.versions == versions
 
 
-def test_rollout_survives_a_controller_restart(world):
-    first = world.controller
-    world.interrupt = lambda: world.nodes["a"].on_trial and world.controller is first and world.restart_controller()
-    world.run("a")
-    assert world.controller is not first
-    assert world.versions == [NEW, OLD, OLD]
+def test_rollout_survives_a_controller_restart(harness):
+    first = harness.controller
+    harness.interrupt = lambda: (
+        harness.nodes["a"].on_trial and harness.controller is first and harness.restart_controller()
+    )
+    harness.run("a")
+    assert harness.controller is not first
+    assert harness.versions == [NEW, OLD, OLD]
 
 
 @pytest.mark.parametrize(

@@ -9,22 +9,25 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from vagus_controller.history import charts, rollup
-from vagus_controller.history.figures import figures
-from vagus_controller.history.rollup import HOUR, MINUTE, Chunk, Sampler, chunk_of, gather, roll
+from vagus_controller.history.figures import scaled_values
+from vagus_controller.history.rollup import HOUR, MINUTE, Chunk, Sampler, aggregate, build_chunk, roll_up
 from vagus_lab.offline.messages import link, member, observed, report, system
 from vagus_protocol.messages import Disk, DiskIo, LinkState, NetIo, Pressure, Process, Relay, Report, Throttling
 from vagus_protocol.metrics import METRICS
 
-HOUR_AT = 1_700_000_000 // 3600 * 3600
+HOUR_START = 1_700_000_000 // 3600 * 3600
 
 
-def samples(*values: dict[str, int], at: int = HOUR_AT, every: int = 10) -> list[rollup.Sample]:
+def samples(*values: dict[str, int], start: int = HOUR_START, interval_s: int = 10) -> list[rollup.MetricSample]:
     sampler = Sampler()
-    return [sampler.take("pi-1", at + number * every, each) for number, each in enumerate(values)]
+    return [
+        sampler.create_sample("pi-1", start + number * interval_s, sample_values)
+        for number, sample_values in enumerate(values)
+    ]
 
 
 def band(chunks: list[Chunk], key: str, start: int, end: int, step: int) -> list[tuple[Any, ...]]:
-    cells = gather(chunks, start, end, step)[0][key]
+    cells = aggregate(chunks, start, end, step)[0][key]
     return list(zip(cells.low, cells.means(), cells.high, strict=True))
 
 
@@ -55,15 +58,15 @@ def test_full_report_yields_every_history_metric() -> None:
         throttling=Throttling(throttled=True),
         processes=(Process(name="etcd", count=1, cpu=1.5, rss_bytes=1),),
     )
-    told = (
+    links = (
         link("b", "overlay", rtt_s=0.0123456, jitter_s=0.001, loss_10s=0.25, relay=Relay.DIRECT),
         link("b", "backup", rtt_s=0.02),
     )
-    found = figures(
-        report("a", system=machine, links=told, etcd=member("a", "b", "c", term=9), lag_s=0.002),
+    values = scaled_values(
+        report("a", system=machine, links=links, etcd=member("a", "b", "c", term=9), lag_s=0.002),
         observed("a", paths={"b": "overlay"}),
     )
-    assert found == {
+    assert values == {
         "load": 50,
         "runnable": 3,
         "psi_cpu": 400,
@@ -96,19 +99,19 @@ def test_full_report_yields_every_history_metric() -> None:
         "relayed:b": 0,
         "backup:b": 0,
     }
-    assert {key.partition(":")[0] for key in found} == set(METRICS)
+    assert {key.partition(":")[0] for key in values} == set(METRICS)
 
 
 def test_metrics_a_machine_does_not_report_are_omitted() -> None:
     bare = report("a", system=system(runnable=None, blocked=None, memory_bytes=8, swap_bytes=0, swap_used_bytes=0))
-    assert figures(bare, None) == {"agent_lag": 0, "load": 40}
-    assert figures(report("a"), observed("a", paths={"b": "overlay"})) == {"agent_lag": 0}
+    assert scaled_values(bare, None) == {"agent_lag": 0, "load": 40}
+    assert scaled_values(report("a"), observed("a", paths={"b": "overlay"})) == {"agent_lag": 0}
     silent = member("a", "b", "c", answering=False, term=None, read_s=None, leader_id="")
-    assert figures(report("a", etcd=silent), None) == {"agent_lag": 0}
+    assert scaled_values(report("a", etcd=silent), None) == {"agent_lag": 0}
 
 
 @pytest.mark.parametrize(
-    ("used", "relay", "way"),
+    ("used", "relay", "transport"),
     [
         ("overlay", Relay.DIRECT, "direct"),
         ("overlay", None, "direct"),
@@ -121,147 +124,154 @@ def test_metrics_a_machine_does_not_report_are_omitted() -> None:
         ("another", Relay.DIRECT, ""),
     ],
 )
-def test_traffic_is_classified_as_direct_relayed_or_backup(used: str, relay: Relay | None, way: str) -> None:
-    told = (link("b", "overlay", relay=relay), link("b", "backup"))
-    found = figures(report("a", links=told), observed("a", paths={"b": used}))
-    ways = {name: found[f"{name}:b"] for name in ("direct", "relayed", "backup")}
-    assert ways == {name: 1000 * (name == way) for name in ways}
+def test_traffic_is_classified_as_direct_relayed_or_backup(used: str, relay: Relay | None, transport: str) -> None:
+    links = (link("b", "overlay", relay=relay), link("b", "backup"))
+    values = scaled_values(report("a", links=links), observed("a", paths={"b": used}))
+    shares = {name: values[f"{name}:b"] for name in ("direct", "relayed", "backup")}
+    assert shares == {name: 1000 * (name == transport) for name in shares}
 
 
 def test_a_dead_link_has_loss_and_no_round_trip() -> None:
-    found = figures(report("a", links=(link("b", state=LinkState.DOWN, loss_10s=1.0),)), None)
-    assert found["loss:b:overlay"] == 1000
-    assert "rtt:b:overlay" not in found
+    values = scaled_values(report("a", links=(link("b", state=LinkState.DOWN, loss_10s=1.0),)), None)
+    assert values["loss:b:overlay"] == 1000
+    assert "rtt:b:overlay" not in values
 
 
 def test_extreme_report_values_produce_bounded_samples() -> None:
     """Any report that the decoder accepts must fit in a sample, both in value range and in number of keys."""
-    many = tuple(Disk(mount="/" + "m" * 1000 + str(number), used=1, free_bytes=0) for number in range(50))
-    wild = report(
+    disks = tuple(Disk(mount="/" + "m" * 1000 + str(number), used=1, free_bytes=0) for number in range(50))
+    extreme = report(
         "a",
         lag_s=1e12,
         links=tuple(link(f"p{number}", rtt_s=1e12, jitter_s=1e12, loss_10s=1.0) for number in range(600)),
-        system=system(load1=1e12, temperature_c=-1e12, runnable=2**63 - 1, disks=many),
+        system=system(load1=1e12, temperature_c=-1e12, runnable=2**63 - 1, disks=disks),
         etcd=member("a", term=2**63 - 1, read_s=1e12),
     )
-    found = figures(wild, None)
-    Sampler().take("a", 0, found)
-    assert found["temperature"] == -found["load"] == -(2**31 - 1)
-    assert len(found) < 1600
-    assert max(map(len, found)) < 200
+    values = scaled_values(extreme, None)
+    Sampler().create_sample("a", 0, values)
+    assert values["temperature"] == -values["load"] == -(2**31 - 1)
+    assert len(values) < 1600
+    assert max(map(len, values)) < 200
 
 
 # --- Samples and chunks ----------------------------------------------------------------------------------------------
 
 
 def test_samples_with_equal_keys_share_one_key_tuple() -> None:
-    one, two, other = samples({"a": 1, "b": 2}, {"b": 4, "a": 3}, {"a": 5})
-    assert one.keys is two.keys
-    assert list(two.values) == [3, 4]
+    first, second, other = samples({"a": 1, "b": 2}, {"b": 4, "a": 3}, {"a": 5})
+    assert first.keys is second.keys
+    assert list(second.values) == [3, 4]
     assert other.keys == ("a",)
 
 
 def test_chunk_round_trips_and_marks_missing_values() -> None:
-    chunk = chunk_of(samples({"a": 1}, {"a": 2, "b": 3}, {"b": 4}))
+    chunk = build_chunk(samples({"a": 1}, {"a": 2, "b": 3}, {"b": 4}))
     assert rollup.decode(rollup.encode(chunk)) == chunk
-    assert chunk.start == HOUR_AT
+    assert chunk.start == HOUR_START
     assert chunk.offsets == [0, 10, 20]
     assert chunk.mean == {"a": [1, 2, None], "b": [None, 3, 4]}
 
 
 def test_minute_rollup_keeps_minimum_mean_and_maximum() -> None:
-    raw = chunk_of(samples(*({"a": value} for value in (10, 20, 60, 1, 1, 1, 7))))
-    minutes = roll([raw], HOUR_AT, MINUTE)
+    raw = build_chunk(samples(*({"a": value} for value in (10, 20, 60, 1, 1, 1, 7))))
+    minutes = roll_up([raw], HOUR_START, MINUTE)
     assert minutes is not None
     assert minutes.offsets == [0, 60]
     assert minutes.counts == [6, 1]
-    assert band([minutes], "a", HOUR_AT, HOUR_AT + 120, 60) == [(1, 16, 60), (7, 7, 7)]
+    assert band([minutes], "a", HOUR_START, HOUR_START + 120, 60) == [(1, 16, 60), (7, 7, 7)]
 
 
 def test_hour_rollup_weights_minutes_by_sample_count_and_keeps_extremes() -> None:
-    full = chunk_of(samples(*({"a": 10} for _ in range(5)), {"a": 100}))
-    short = chunk_of(samples({"a": 0}, at=HOUR_AT + 1800))
-    rows = [roll([full], HOUR_AT, MINUTE), roll([short], HOUR_AT + 1800, MINUTE)]
-    hour = roll([row for row in rows if row is not None], HOUR_AT, HOUR)
+    full = build_chunk(samples(*({"a": 10} for _ in range(5)), {"a": 100}))
+    short = build_chunk(samples({"a": 0}, start=HOUR_START + 1800))
+    rows = [roll_up([full], HOUR_START, MINUTE), roll_up([short], HOUR_START + 1800, MINUTE)]
+    hour = roll_up([row for row in rows if row is not None], HOUR_START, HOUR)
     assert hour is not None
     assert hour.counts == [7]
     # The mean is 150 / 7 samples = 21.4. The first minute's mean is exactly 25, so it adds no rounding error.
-    assert band([hour], "a", HOUR_AT, HOUR_AT + 3600, 3600) == [(0, 21, 100)]
+    assert band([hour], "a", HOUR_START, HOUR_START + 3600, 3600) == [(0, 21, 100)]
 
 
 def test_rollup_without_samples_produces_no_row() -> None:
-    assert roll([], HOUR_AT, MINUTE) is None
-    assert roll([chunk_of(samples({"a": 1}))], HOUR_AT + 3600, HOUR) is None
+    assert roll_up([], HOUR_START, MINUTE) is None
+    assert roll_up([build_chunk(samples({"a": 1}))], HOUR_START + 3600, HOUR) is None
 
 
 def test_chart_has_gaps_where_samples_are_missing() -> None:
-    chunks = [chunk_of(samples({"a": 1})), chunk_of(samples({"a": 3}, at=HOUR_AT + 30))]
-    assert band(chunks, "a", HOUR_AT, HOUR_AT + 40, 10) == [(1, 1, 1), (None,) * 3, (None,) * 3, (3, 3, 3)]
+    chunks = [build_chunk(samples({"a": 1})), build_chunk(samples({"a": 3}, start=HOUR_START + 30))]
+    assert band(chunks, "a", HOUR_START, HOUR_START + 40, 10) == [(1, 1, 1), (None,) * 3, (None,) * 3, (3, 3, 3)]
 
 
 def test_samples_with_the_same_timestamp_share_one_chart_slot() -> None:
     """Duplicate timestamps occur after the clock is set back."""
-    chunks = [chunk_of(samples({"a": 1})), chunk_of(samples({"a": 3}))]
-    assert band(chunks, "a", HOUR_AT, HOUR_AT + 10, 10) == [(1, 2, 3)]
+    chunks = [build_chunk(samples({"a": 1})), build_chunk(samples({"a": 3}))]
+    assert band(chunks, "a", HOUR_START, HOUR_START + 10, 10) == [(1, 2, 3)]
 
 
 @given(
     st.lists(st.tuples(st.integers(0, 3599), st.integers(-(2**31) + 1, 2**31 - 1)), min_size=1, max_size=60),
     st.sampled_from([60, 600, 3600]),
 )
-def test_rollup_preserves_chart_extremes_and_approximates_means(taken: list[tuple[int, int]], step: int) -> None:
+def test_rollup_preserves_chart_extremes_and_approximates_means(readings: list[tuple[int, int]], step: int) -> None:
     sampler = Sampler()
-    raw = [chunk_of([sampler.take("a", HOUR_AT + at, {"x": value})]) for at, value in taken]
-    rows = [roll(raw, HOUR_AT + start, MINUTE) for start in range(0, 3600, 600)]
+    raw = [build_chunk([sampler.create_sample("a", HOUR_START + offset, {"x": value})]) for offset, value in readings]
+    rows = [roll_up(raw, HOUR_START + start, MINUTE) for start in range(0, 3600, 600)]
     minutes = [rollup.decode(rollup.encode(row)) for row in rows if row is not None]
-    plain = band(raw, "x", HOUR_AT, HOUR_AT + 3600, step)
-    rolled = band(minutes, "x", HOUR_AT, HOUR_AT + 3600, step)
-    for (low, mean, high), (least, middle, most) in zip(plain, rolled, strict=True):
-        assert (low, high) == (least, most)
-        assert (mean is None) is (middle is None)
-        assert mean is None or abs(mean - middle) <= 1
+    plain = band(raw, "x", HOUR_START, HOUR_START + 3600, step)
+    rolled = band(minutes, "x", HOUR_START, HOUR_START + 3600, step)
+    for (low, mean, high), (rolled_low, rolled_mean, rolled_high) in zip(plain, rolled, strict=True):
+        assert (low, high) == (rolled_low, rolled_high)
+        assert (mean is None) is (rolled_mean is None)
+        assert mean is None or abs(mean - rolled_mean) <= 1
 
 
 # --- Charts ----------------------------------------------------------------------------------------------------------
 
 
-def told(peer: str, used: str = "overlay", relay: Relay = Relay.DIRECT, rtt: float = 0.01) -> tuple[Report, Any]:
+def node_messages(
+    peer: str, used: str = "overlay", relay: Relay = Relay.DIRECT, rtt: float = 0.01
+) -> tuple[Report, Any]:
     node = "b" if peer == "a" else "a"
-    its = (link(peer, "overlay", rtt_s=rtt, loss_10s=0.0, relay=relay), link(peer, "backup", rtt_s=2 * rtt))
-    return report(node, system=system(), links=its), observed(node, paths={peer: used})
+    links = (link(peer, "overlay", rtt_s=rtt, loss_10s=0.0, relay=relay), link(peer, "backup", rtt_s=2 * rtt))
+    return report(node, system=system(), links=links), observed(node, paths={peer: used})
 
 
-def chunk(*each: tuple[Report, Any], at: int = HOUR_AT) -> Chunk:
-    return chunk_of(samples(*(figures(*one) for one in each), at=at))
+def chunk(*messages: tuple[Report, Any], start: int = HOUR_START) -> Chunk:
+    return build_chunk(samples(*(scaled_values(*pair) for pair in messages), start=start))
 
 
 def test_node_history_has_units_and_includes_links_only_on_request() -> None:
-    chunks = [chunk(told("b"), told("b"))]
-    plain = charts.node_history(chunks, "a", HOUR_AT - 60, HOUR_AT + 60, 10, links=False)
-    assert plain.at == [HOUR_AT, HOUR_AT + 10], "what is empty before and after is left out"
+    chunks = [chunk(node_messages("b"), node_messages("b"))]
+    plain = charts.node_history(chunks, "a", HOUR_START - 60, HOUR_START + 60, 10, links=False)
+    assert plain.at == [HOUR_START, HOUR_START + 10], "what is empty before and after is left out"
     assert [column.metric for column in plain.columns] == ["load", "runnable", "agent_lag"]
     assert plain.columns[0].mean == [0.4, 0.4]
     assert plain.columns[2].unit == "s"
     assert plain.links == []
-    full = charts.node_history(chunks, "a", HOUR_AT, HOUR_AT + 60, 10, links=True)
-    assert [(each.peer, each.path) for each in full.links] == [("b", "backup"), ("b", "overlay")]
+    full = charts.node_history(chunks, "a", HOUR_START, HOUR_START + 60, 10, links=True)
+    assert [(entry.peer, entry.path) for entry in full.links] == [("b", "backup"), ("b", "overlay")]
     assert full.links[0].rtt_s is not None
     assert full.links[0].rtt_s.mean == [0.02, 0.02]
     assert full.links[0].loss is None
     assert full.columns == plain.columns
-    both = [chunk(told("b"), told("b")), chunk(told("c"), told("c"))]
-    some = charts.node_history(both, "a", HOUR_AT, HOUR_AT + 60, 10, links=True, peers=("c", "d"))
-    assert [(each.peer, each.path) for each in some.links] == [("c", "backup"), ("c", "overlay")]
+    both = [chunk(node_messages("b"), node_messages("b")), chunk(node_messages("c"), node_messages("c"))]
+    some = charts.node_history(both, "a", HOUR_START, HOUR_START + 60, 10, links=True, peers=("c", "d"))
+    assert [(entry.peer, entry.path) for entry in some.links] == [("c", "backup"), ("c", "overlay")]
     assert [column.metric for column in some.columns] == [column.metric for column in plain.columns]
 
 
 def test_pair_history_has_both_ends_and_time_share_per_transport() -> None:
-    a = chunk(told("b"), told("b", relay=Relay.DERP), told("b", used="backup"), told("b", relay=Relay.IDLE))
-    b = chunk(told("a", rtt=0.03), at=HOUR_AT + 50)
-    found = charts.pair_history([("a", [a]), ("b", [b])], HOUR_AT, HOUR_AT + 3600, 10)
-    assert found.pair == "a--b"
-    assert len(found.at) == 6, "from the first of either end to the last of either"
-    first, second = found.ends
+    a = chunk(
+        node_messages("b"),
+        node_messages("b", relay=Relay.DERP),
+        node_messages("b", used="backup"),
+        node_messages("b", relay=Relay.IDLE),
+    )
+    b = chunk(node_messages("a", rtt=0.03), start=HOUR_START + 50)
+    history = charts.pair_history([("a", [a]), ("b", [b])], HOUR_START, HOUR_START + 3600, 10)
+    assert history.pair == "a--b"
+    assert len(history.at) == 6, "from the first of either end to the last of either"
+    first, second = history.ends
     assert (first.node, second.node) == ("a", "b")
     assert (first.shares.direct, first.shares.relayed, first.shares.backup) == (0.25, 0.25, 0.25)
     assert first.ways.relayed == [0.0, 1.0, 0.0, 0.0, None, None]
@@ -271,18 +281,18 @@ def test_pair_history_has_both_ends_and_time_share_per_transport() -> None:
 
 
 def test_pair_history_is_empty_without_samples() -> None:
-    found = charts.pair_history([("a", []), ("b", [])], HOUR_AT, HOUR_AT + 3600, 10)
-    assert found.at == []
-    assert found.ends[0].paths == []
-    assert found.ends[0].shares.direct is None
+    history = charts.pair_history([("a", []), ("b", [])], HOUR_START, HOUR_START + 3600, 10)
+    assert history.at == []
+    assert history.ends[0].paths == []
+    assert history.ends[0].shares.direct is None
 
 
 def test_history_omits_other_pairs_and_unknown_metrics() -> None:
-    strange = chunk_of(samples({"load": 40, "quarks": 3, "rtt:b:overlay": 5, "rtt:bb:overlay": 7, "direct:bb": 1}))
-    node = charts.node_history([strange], "a", HOUR_AT, HOUR_AT + 10, 10, links=True)
+    strange = build_chunk(samples({"load": 40, "quarks": 3, "rtt:b:overlay": 5, "rtt:bb:overlay": 7, "direct:bb": 1}))
+    node = charts.node_history([strange], "a", HOUR_START, HOUR_START + 10, 10, links=True)
     assert [column.metric for column in node.columns] == ["load"]
-    pair = charts.pair_history([("a", [strange]), ("b", [])], HOUR_AT, HOUR_AT + 10, 10)
-    assert [each.path for each in pair.ends[0].paths] == ["overlay"]
+    pair = charts.pair_history([("a", [strange]), ("b", [])], HOUR_START, HOUR_START + 10, 10)
+    assert [entry.path for entry in pair.ends[0].paths] == ["overlay"]
     assert pair.ends[0].shares.direct is None
 
 
@@ -290,26 +300,26 @@ def test_history_omits_other_pairs_and_unknown_metrics() -> None:
 
 
 def test_sparkline_shows_only_the_last_hour() -> None:
-    spark = charts.Spark()
-    slot = HOUR_AT // charts.SPARK_S
-    for at in range(HOUR_AT - 7200, HOUR_AT, 10):
-        spark.add(at, at // charts.SPARK_S % 100)
+    spark = charts.SparkBuffer()
+    slot = HOUR_START // charts.SPARK_S
+    for timestamp in range(HOUR_START - 7200, HOUR_START, 10):
+        spark.add(timestamp, timestamp // charts.SPARK_S % 100)
     points = spark.means(slot - 1)
-    assert points == [each % 100 for each in range(slot - 30, slot)]
+    assert points == [index % 100 for index in range(slot - 30, slot)]
     assert spark.means(slot + 9)[-10:] == [None] * 10
     assert spark.means(slot + 9)[0] == points[10]
     assert spark.means(slot + 100) == [None] * 30
 
 
 def test_sparkline_handles_gaps_and_a_clock_set_back() -> None:
-    spark = charts.Spark()
-    slot = HOUR_AT // charts.SPARK_S
-    spark.add(HOUR_AT, 5)
-    spark.add(HOUR_AT + 10 * charts.SPARK_S, 7)
+    spark = charts.SparkBuffer()
+    slot = HOUR_START // charts.SPARK_S
+    spark.add(HOUR_START, 5)
+    spark.add(HOUR_START + 10 * charts.SPARK_S, 7)
     assert spark.means(slot + 10)[-11:] == [5, *[None] * 9, 7]
-    spark.add(HOUR_AT + 5 * charts.SPARK_S, 9)
+    spark.add(HOUR_START + 5 * charts.SPARK_S, 9)
     assert spark.means(slot + 10)[-11:] == [5, *[None] * 4, 9, *[None] * 4, 7]
-    spark.add(HOUR_AT - 86400, 3)
+    spark.add(HOUR_START - 86400, 3)
     assert spark.means(slot - 720)[-1] == 3
-    spark.add(HOUR_AT, 4)
+    spark.add(HOUR_START, 4)
     assert spark.means(slot)[-2:] == [None, 4]

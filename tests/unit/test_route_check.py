@@ -8,45 +8,45 @@ from itertools import count
 
 import pytest
 
-from vagus_agent.config import Probe
-from vagus_agent.links.link import Link
+from vagus_agent.config import ProbeConfig
+from vagus_agent.links.link import LinkMonitor
 from vagus_agent.links.route_check import RouteChecks
 
 
-def play(passes: Callable[[bool, float], bool], seconds: int, every_s: float = 0.25) -> tuple[list[float], int]:
+def simulate(passes: Callable[[bool, float], bool], seconds: int, interval_s: float = 0.25) -> tuple[list[float], int]:
     """Return the times at which traffic counts as lost, and the number of probes sent.
 
     `passes(pinned, now)` decides whether a probe is answered.
     """
-    checks, carriers = RouteChecks(), {"b": Link("b", "overlay", every_s, Probe(), 0.0, [])}
+    checks, carriers = RouteChecks(), {"b": LinkMonitor("b", "overlay", interval_s, ProbeConfig(), 0.0, [])}
     now, lost, numbers = 0.0, [], count()
     while now < seconds:
         sent = {(next(numbers), 0): check for check in checks.poll(carriers, now)}
         for token, check in sent.items():
-            checks.sent(check, token)
+            checks.record_sent(check, token)
         for token, check in sent.items():
             if passes(check.pinned, now):
-                checks.answered("b", token)
+                checks.record_echo("b", token)
         lost += [now] * len(checks.lost)
         now = checks.deadline
     return lost, next(numbers)
 
 
 def test_diverted_traffic_is_detected_and_clears_on_first_reply() -> None:
-    lost, _ = play(lambda pinned, now: pinned or not 15 < now < 60, 100)
+    lost, _ = simulate(lambda pinned, now: pinned or not 15 < now < 60, 100)
     assert (lost[0], lost[-1]) == (26, 58)
 
 
 @pytest.mark.parametrize("loss", [0.1, 0.5, 0.9, 1.0])
 def test_packet_loss_is_not_mistaken_for_diverted_traffic(loss: float) -> None:
-    dice = random.Random(1)
-    assert not play(lambda *_: dice.random() >= loss, 20_000)[0]
+    rng = random.Random(1)
+    assert not simulate(lambda *_: rng.random() >= loss, 20_000)[0]
 
 
 def test_repeated_short_gaps_do_not_count_as_diverted_traffic() -> None:
-    assert not play(lambda pinned, now: pinned or now % 14 >= 4, 1000)[0]
+    assert not simulate(lambda pinned, now: pinned or now % 14 >= 4, 1000)[0]
 
 
-@pytest.mark.parametrize(("every_s", "probes"), [(0.25, 360), (18.0, 12)])
-def test_route_check_sends_few_probes_per_healthy_hour(every_s: float, probes: int) -> None:
-    assert play(lambda *_: True, 3600, every_s) == ([], probes)
+@pytest.mark.parametrize(("interval_s", "probes"), [(0.25, 360), (18.0, 12)])
+def test_route_check_sends_few_probes_per_healthy_hour(interval_s: float, probes: int) -> None:
+    assert simulate(lambda *_: True, 3600, interval_s) == ([], probes)

@@ -82,5 +82,5 @@ def test_missing_or_invalid_notify_socket_is_ignored(environ: dict[str, str], ca
     ids=str,
 )
 def test_watchdog_interval_is_half_the_systemd_timeout(environ: dict[str, str], expected: float | None) -> None:
-    ours = {name: value.replace("ours", str(os.getpid())) for name, value in environ.items()}
-    assert Notifier(ours).watchdog_interval_s == expected
+    resolved = {name: value.replace("ours", str(os.getpid())) for name, value in environ.items()}
+    assert Notifier(resolved).watchdog_interval_s == expected

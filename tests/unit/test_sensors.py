@@ -8,8 +8,8 @@ import json
 import msgspec
 from rich.console import Console
 
-from browser.samples import OSAKA, calm, with_sensors
-from vagus_controller.api.metrics import exposition
+from browser.samples import OSAKA, healthy, with_sensors
+from vagus_controller.api.metrics import render_metrics
 from vagus_controller.config import Threshold
 from vagus_controller.ctl import tables
 from vagus_controller.mqtt.home_assistant_messages import retained
@@ -18,7 +18,7 @@ FLEET = with_sensors(OSAKA, nvme_temperature=41.87, fan_speed=2940.0)
 
 
 def test_prometheus_exports_sensor_only_for_nodes_that_have_it() -> None:
-    lines = exposition(FLEET, 0, 0).decode().splitlines()
+    lines = render_metrics(FLEET, 0, 0).decode().splitlines()
     assert [line for line in lines if line.startswith(("vagus_node_nvme", "vagus_node_fan"))] == [
         'vagus_node_nvme_temperature_celsius{node="pi-osaka",site="osaka"} 41.9',
         'vagus_node_fan_speed_rpm{node="pi-osaka",site="osaka"} 2940.0',
@@ -26,23 +26,23 @@ def test_prometheus_exports_sensor_only_for_nodes_that_have_it() -> None:
 
 
 def test_home_assistant_sensor_entity_remains_when_its_reading_is_missing() -> None:
-    found, without = retained(FLEET, "ha"), retained(calm(), "ha")
-    fan, nvme = (json.loads(found[topic]) for topic in sorted(found.keys() - without.keys()))
+    messages, baseline = retained(FLEET, "ha"), retained(healthy(), "ha")
+    fan, nvme = (json.loads(messages[topic]) for topic in sorted(messages.keys() - baseline.keys()))
     assert (nvme["device_class"], nvme["unit_of_measurement"]) == ("temperature", "°C")
     assert fan["value_template"] == "{{ value_json.get('fan_speed') }}"
-    state = json.loads(found[fan["state_topic"]])
+    state = json.loads(messages[fan["state_topic"]])
     assert (state["nvme_temperature"], state["fan_speed"]) == (42, 2900)
-    assert retained(calm(), "ha", found).keys() == found.keys()
+    assert retained(healthy(), "ha", messages).keys() == messages.keys()
 
 
 def test_vagusctl_shows_sensor_column_only_if_a_node_reports_it() -> None:
-    def shown(fleet) -> str:
+    def render_table(fleet) -> str:
         console = Console(file=io.StringIO(), width=200)
-        tables.nodes(console, fleet.nodes)
+        tables.print_nodes(console, fleet.nodes)
         return " ".join(console.file.getvalue().split())
 
-    assert "58 °C 42 °C 2900 rpm" in shown(FLEET)
-    assert "fan" not in shown(calm()).lower()
+    assert "58 °C 42 °C 2900 rpm" in render_table(FLEET)
+    assert "fan" not in render_table(healthy()).lower()
 
 
 def test_stored_threshold_omits_unset_sensors_for_older_releases() -> None:

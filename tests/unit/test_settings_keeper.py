@@ -14,180 +14,183 @@ import pytest
 from msgspec.structs import replace
 
 import wording
-from settings_under_test import FILED, keeper
-from vagus_controller.config import Channel, Config, Failover, Notify, Threshold, Window
+from settings_under_test import FILE_CONFIG, make_settings_store
+from vagus_controller.config import Channel, Config, FailoverConfig, NotifyConfig, Threshold, Window
 from vagus_controller.core.detect.thresholds import Thresholds
 from vagus_controller.models.records import Refused
-from vagus_controller.settings.store import FILE, URLS, SettingsKeeper
-from vagus_controller.settings.targets import unmatched
+from vagus_controller.settings.store import SETTINGS_FILE, URLS_DIRECTORY, SettingsStore
+from vagus_controller.settings.targets import unmatched_warnings
 from vagus_protocol.messages import WindowOrder
-from vagus_runtime.versioned_file import Unsaved
+from vagus_runtime.versioned_file import SaveError
 
 SUNDAY = Window(at="sun 02:00-04:00", reason="router firmware")
 TOKYO = Window(at="* 03:00-03:30", reason="backup", scope="site", target="tokyo")
 
 
-def add(kept: SettingsKeeper, window: Window) -> int:
-    made = asyncio.run(kept.add_window(window, who="ines"))
-    assert made.id is not None
-    return made.id
+def add_window(store: SettingsStore, window: Window) -> int:
+    added = asyncio.run(store.add_window(window, who="ines"))
+    assert added.id is not None
+    return added.id
 
 
 def test_added_window_applies_immediately_and_survives_a_restart(tmp_path: Path) -> None:
     applied: list[Config] = []
     ledger: list[Any] = []
-    kept = keeper(tmp_path, lambda *line: ledger.append(line), apply=applied.append)
-    assert kept.config is not None
-    add(kept, SUNDAY)
-    assert applied[-1].failover.windows == kept.config.failover.windows == (SUNDAY,)
-    words = "maintenance window sun 02:00-04:00 UTC for the fleet added: router firmware"
-    assert ledger == [("ines", "settings", "fleet", words)]
-    assert keeper(tmp_path).config == kept.config
-    assert stat.S_IMODE((tmp_path / FILE).stat().st_mode) == 0o600
+    store = make_settings_store(tmp_path, lambda *line: ledger.append(line), apply=applied.append)
+    assert store.config is not None
+    add_window(store, SUNDAY)
+    assert applied[-1].failover.windows == store.config.failover.windows == (SUNDAY,)
+    message = "maintenance window sun 02:00-04:00 UTC for the fleet added: router firmware"
+    assert ledger == [("ines", "settings", "fleet", message)]
+    assert make_settings_store(tmp_path).config == store.config
+    assert stat.S_IMODE((tmp_path / SETTINGS_FILE).stat().st_mode) == 0o600
 
 
 def test_window_in_settings_file_takes_precedence_over_added_one(tmp_path: Path) -> None:
-    filed = replace(FILED, failover=Failover(windows=(SUNDAY,)))
-    kept = keeper(tmp_path, filed=filed)
+    file_config = replace(FILE_CONFIG, failover=FailoverConfig(windows=(SUNDAY,)))
+    store = make_settings_store(tmp_path, file_config=file_config)
     with pytest.raises(Refused, match="a window sun 02:00-04:00"):
-        add(kept, SUNDAY)
-    number = add(kept, TOKYO)
-    assert [(each.at, each.id) for each in kept.windows()] == [(SUNDAY.at, None), (TOKYO.at, number)]
+        add_window(store, SUNDAY)
+    window_id = add_window(store, TOKYO)
+    assert [(window.at, window.id) for window in store.windows()] == [(SUNDAY.at, None), (TOKYO.at, window_id)]
     # The window belongs to the settings file while the file lists it, and is editable again afterwards.
-    kept.reread(replace(FILED, failover=Failover(windows=(TOKYO,))))
-    assert [(each.at, each.id) for each in kept.windows()] == [(TOKYO.at, None)]
-    kept.reread(FILED)
-    assert [(each.at, each.id) for each in kept.windows()] == [(TOKYO.at, number)]
+    store.reload(replace(FILE_CONFIG, failover=FailoverConfig(windows=(TOKYO,))))
+    assert [(window.at, window.id) for window in store.windows()] == [(TOKYO.at, None)]
+    store.reload(FILE_CONFIG)
+    assert [(window.at, window.id) for window in store.windows()] == [(TOKYO.at, window_id)]
 
 
 def test_any_settings_version_can_be_restored_including_after_undo(tmp_path: Path) -> None:
-    kept = keeper(tmp_path)
-    first, second = add(kept, SUNDAY), add(kept, TOKYO)
+    store = make_settings_store(tmp_path)
+    first, second = add_window(store, SUNDAY), add_window(store, TOKYO)
     assert (first, second) == (1, 2)
-    asyncio.run(kept.remove_window(first, who="ben"))
-    assert kept.config.failover.windows == (TOKYO,)
-    asyncio.run(kept.restore(2, who="ines"))
-    assert [each.id for each in kept.windows()] == [first, second]
-    asyncio.run(kept.restore(3, who="ines"))
-    assert kept.config.failover.windows == (TOKYO,)
-    asyncio.run(kept.restore(0, who="ines"))
-    assert kept.config == FILED
-    assert add(kept, SUNDAY) == 7, "no other window ever had its number"
-    assert [(each.number, each.who) for each in kept.versions][:3] == [(1, "ines"), (2, "ines"), (3, "ben")]
+    asyncio.run(store.remove_window(first, who="ben"))
+    assert store.config.failover.windows == (TOKYO,)
+    asyncio.run(store.restore(2, who="ines"))
+    assert [entry.id for entry in store.windows()] == [first, second]
+    asyncio.run(store.restore(3, who="ines"))
+    assert store.config.failover.windows == (TOKYO,)
+    asyncio.run(store.restore(0, who="ines"))
+    assert store.config == FILE_CONFIG
+    assert add_window(store, SUNDAY) == 7, "no other window ever had its number"
+    assert [(entry.number, entry.who) for entry in store.versions][:3] == [(1, "ines"), (2, "ines"), (3, "ben")]
     with pytest.raises(Refused, match="version 7 is already the current version"):
-        asyncio.run(kept.restore(7, who="ines"))
+        asyncio.run(store.restore(7, who="ines"))
     with pytest.raises(KeyError):
-        asyncio.run(kept.restore(99, who="ines"))
+        asyncio.run(store.restore(99, who="ines"))
 
 
 def test_concurrent_settings_changes_are_both_applied(tmp_path: Path) -> None:
-    kept = keeper(tmp_path)
+    store = make_settings_store(tmp_path)
 
-    async def both() -> None:
-        await asyncio.gather(kept.add_window(SUNDAY, who="ines"), kept.add_window(TOKYO, who="ben"))
+    async def add_both() -> None:
+        await asyncio.gather(store.add_window(SUNDAY, who="ines"), store.add_window(TOKYO, who="ben"))
 
-    asyncio.run(both())
-    assert set(kept.config.failover.windows) == {SUNDAY, TOKYO}
+    asyncio.run(add_both())
+    assert set(store.config.failover.windows) == {SUNDAY, TOKYO}
 
 
 def test_only_the_last_50_settings_versions_are_kept(tmp_path: Path) -> None:
-    kept = keeper(tmp_path)
+    store = make_settings_store(tmp_path)
     for hour in range(60):
-        add(kept, replace(SUNDAY, at=f"sun 00:{hour:02}-04:00"))
-    assert [each.number for each in kept.versions] == list(range(11, 61))
-    assert len(kept.config.failover.windows) == 60
+        add_window(store, replace(SUNDAY, at=f"sun 00:{hour:02}-04:00"))
+    assert [version.number for version in store.versions] == list(range(11, 61))
+    assert len(store.config.failover.windows) == 60
 
 
 def test_damaged_stored_settings_are_reported_and_not_overwritten(tmp_path: Path) -> None:
-    add(keeper(tmp_path), SUNDAY)
-    (tmp_path / FILE).write_text("{")
-    kept = keeper(tmp_path)
-    assert kept.config == FILED
-    (problem,) = kept.problems
+    add_window(make_settings_store(tmp_path), SUNDAY)
+    (tmp_path / SETTINGS_FILE).write_text("{")
+    store = make_settings_store(tmp_path)
+    assert store.config == FILE_CONFIG
+    (problem,) = store.problems
     assert "damaged" in problem
-    with pytest.raises(Unsaved, match="damaged"):
-        add(kept, TOKYO)
-    assert (tmp_path / FILE).read_text() == "{"
+    with pytest.raises(SaveError, match="damaged"):
+        add_window(store, TOKYO)
+    assert (tmp_path / SETTINGS_FILE).read_text() == "{"
 
 
 def test_settings_change_that_cannot_be_saved_is_not_applied(tmp_path: Path) -> None:
-    kept = keeper(tmp_path / "gone")
-    with pytest.raises(Unsaved, match="nothing was changed"):
-        add(kept, SUNDAY)
-    assert kept.config == FILED
-    assert kept.versions == ()
+    store = make_settings_store(tmp_path / "gone")
+    with pytest.raises(SaveError, match="nothing was changed"):
+        add_window(store, SUNDAY)
+    assert store.config == FILE_CONFIG
+    assert store.versions == ()
 
 
 def test_settings_stored_by_newer_release_are_preserved_after_rollback(tmp_path: Path) -> None:
     newer = json.dumps({"v": 2, "kept": "in another way"})
-    (tmp_path / FILE).write_text(newer)
-    (tmp_path / FILE).chmod(0o600)
-    kept = keeper(tmp_path)
-    (note,) = kept.notes
+    (tmp_path / SETTINGS_FILE).write_text(newer)
+    (tmp_path / SETTINGS_FILE).chmod(0o600)
+    store = make_settings_store(tmp_path)
+    (note,) = store.notes
     assert wording.NEWER_FORMAT in note
-    add(kept, SUNDAY)
-    assert (tmp_path / FILE).read_text() == newer
-    assert keeper(tmp_path).config.failover.windows == (SUNDAY,)
+    add_window(store, SUNDAY)
+    assert (tmp_path / SETTINGS_FILE).read_text() == newer
+    assert make_settings_store(tmp_path).config.failover.windows == (SUNDAY,)
 
 
 def test_channel_url_file_is_kept_while_any_version_needs_it(tmp_path: Path) -> None:
-    kept = keeper(tmp_path)
-    asyncio.run(kept.add_channel(Channel(name="ops", url="json://127.0.0.1:9/x"), who="ines"))
-    (file,) = (tmp_path / URLS).iterdir()
-    asyncio.run(kept.remove_channel("ops", who="ines"))
-    kept = keeper(tmp_path)
-    asyncio.run(kept.restore(1, who="ines"))
-    (channel,) = kept.config.notify.channel
+    store = make_settings_store(tmp_path)
+    asyncio.run(store.add_channel(Channel(name="ops", url="json://127.0.0.1:9/x"), who="ines"))
+    (file,) = (tmp_path / URLS_DIRECTORY).iterdir()
+    asyncio.run(store.remove_channel("ops", who="ines"))
+    store = make_settings_store(tmp_path)
+    asyncio.run(store.restore(1, who="ines"))
+    (channel,) = store.config.notify.channel
     assert Path(channel.url_file).read_text() == "json://127.0.0.1:9/x\n"
-    asyncio.run(kept.remove_channel("ops", who="ines"))
+    asyncio.run(store.remove_channel("ops", who="ines"))
     for hour in range(50):
-        add(kept, replace(SUNDAY, at=f"sun 00:{hour:02}-04:00"))
-    versions = (tmp_path / FILE).read_text()
-    (tmp_path / FILE).write_text("{")
-    keeper(tmp_path)
+        add_window(store, replace(SUNDAY, at=f"sun 00:{hour:02}-04:00"))
+    versions = (tmp_path / SETTINGS_FILE).read_text()
+    (tmp_path / SETTINGS_FILE).write_text("{")
+    make_settings_store(tmp_path)
     assert file.exists(), "who brings a copy back needs it"
-    (tmp_path / FILE).write_text(versions)
-    keeper(tmp_path, filed=replace(FILED, notify=Notify(channel=(channel,))))
+    (tmp_path / SETTINGS_FILE).write_text(versions)
+    make_settings_store(tmp_path, file_config=replace(FILE_CONFIG, notify=NotifyConfig(channel=(channel,))))
     assert file.exists(), "the settings file names it"
-    keeper(tmp_path)
+    make_settings_store(tmp_path)
     assert not file.exists()
 
 
 def test_standby_follows_leader_windows_and_refuses_own_changes(tmp_path: Path) -> None:
-    leading, second = tmp_path / "a", tmp_path / "b"
-    for directory in (leading, second):
+    leader_dir, standby_dir = tmp_path / "a", tmp_path / "b"
+    for directory in (leader_dir, standby_dir):
         directory.mkdir()
-    leader, standby = keeper(leading), keeper(second, standing=lambda: "brain-1 leads")
-    add(leader, SUNDAY)
-    add(leader, TOKYO)
+    leader, standby = (
+        make_settings_store(leader_dir),
+        make_settings_store(standby_dir, standby_reason=lambda: "brain-1 leads"),
+    )
+    add_window(leader, SUNDAY)
+    add_window(leader, TOKYO)
     asyncio.run(leader.remove_window(1, who="ines"))
-    for change in (lambda: add(standby, SUNDAY), lambda: asyncio.run(standby.remove_window(2, who="ines"))):
+    for change in (lambda: add_window(standby, SUNDAY), lambda: asyncio.run(standby.remove_window(2, who="ines"))):
         with pytest.raises(Refused, match=rf"{wording.NOT_LEADER} \(brain-1 leads\): {wording.ASK_THE_LEADER}"):
             change()
     newer = WindowOrder(id=9, at="every full moon", reason="of a newer release")
     asyncio.run(standby.follow("brain-1", (*leader.window_orders, newer)))
-    assert [(each.id, each.reason) for each in standby.windows()] == [(2, "backup")]
-    assert keeper(second).config.failover.windows == (TOKYO,)
+    assert [(entry.id, entry.reason) for entry in standby.windows()] == [(2, "backup")]
+    assert make_settings_store(standby_dir).config.failover.windows == (TOKYO,)
     asyncio.run(standby.follow("brain-1", leader.window_orders))
-    assert [each.what for each in standby.versions] == [f"{wording.WINDOWS_OF} brain-1"]
+    assert [entry.what for entry in standby.versions] == [f"{wording.WINDOWS_OF} brain-1"]
     # The former standby is now the leader.
-    assert add(keeper(second), SUNDAY) == 3
+    assert add_window(make_settings_store(standby_dir), SUNDAY) == 3
 
 
 def test_own_retained_windows_are_used_only_if_disk_is_empty(tmp_path: Path) -> None:
-    kept = keeper(tmp_path)
+    store = make_settings_store(tmp_path)
     orders = (WindowOrder(id=1, at=SUNDAY.at, reason=SUNDAY.reason),)
-    asyncio.run(kept.follow(FILED.name, orders))
-    assert kept.config.failover.windows == (SUNDAY,), "its disk was lost"
-    asyncio.run(kept.remove_window(1, who="ines"))
-    asyncio.run(kept.follow(FILED.name, orders))
-    assert kept.config.failover.windows == ()
+    asyncio.run(store.follow(FILE_CONFIG.name, orders))
+    assert store.config.failover.windows == (SUNDAY,), "its disk was lost"
+    asyncio.run(store.remove_window(1, who="ines"))
+    asyncio.run(store.follow(FILE_CONFIG.name, orders))
+    assert store.config.failover.windows == ()
 
 
 def test_threshold_site_names_ignore_case_and_duplicates_warn() -> None:
     both = tuple(
         Threshold(scope="site", target=name, disk_used=used) for name, used in (("tokyo", 0.8), ("TOKYO ", 0.9))
     )
-    assert Thresholds(both, lambda _node: "Tokyo").of("a") == {"disk_used": 0.9}
-    (warning,) = unmatched(replace(FILED, thresholds=both), {"a": "Tokyo"})
+    assert Thresholds(both, lambda _node: "Tokyo").for_node("a") == {"disk_used": 0.9}
+    (warning,) = unmatched_warnings(replace(FILE_CONFIG, thresholds=both), {"a": "Tokyo"})
     assert '"tokyo" is listed twice' in warning

@@ -32,7 +32,7 @@ DESIRED = Desired(v=1, fleet="home", node="tokyo", controller="brain", epoch=3, 
 keys = st.binary(min_size=KEY_BYTES, max_size=KEY_BYTES)
 
 
-def rejected(payload: bytes, fleet: str = "home", node: str = "tokyo") -> str:
+def rejection_reason(payload: bytes, fleet: str = "home", node: str = "tokyo") -> str:
     result = open_sealed(payload, KEY, fleet, node)
     assert isinstance(result, Rejected)
     assert KEY.hex() not in result.reason
@@ -53,36 +53,36 @@ def test_desired_message_signed_with_another_key_is_rejected(desired: Desired, k
 @given(st.data())
 def test_any_change_to_the_signed_body_is_rejected(data: st.DataObject) -> None:
     payload = bytearray(seal(DESIRED, KEY))
-    at = data.draw(st.integers(payload.index(b'"body":') + 7, len(payload) - 2))
+    offset = data.draw(st.integers(payload.index(b'"body":') + 7, len(payload) - 2))
     byte = data.draw(st.integers(0, 255))
-    assume(byte != payload[at])
+    assume(byte != payload[offset])
     # Whitespace around the body is not signed, so skip those changes; every other change must be rejected.
-    assume(not (at in (payload.index(b'"body":') + 7, len(payload) - 2) and byte in b" \t\r\n"))
-    payload[at] = byte
+    assume(not (offset in (payload.index(b'"body":') + 7, len(payload) - 2) and byte in b" \t\r\n"))
+    payload[offset] = byte
     assert isinstance(open_sealed(bytes(payload), KEY, "home", "tokyo"), Rejected)
 
 
 @given(st.binary(max_size=300))
 def test_arbitrary_bytes_fail_verification_without_raising(payload: bytes) -> None:
-    rejected(payload)
+    rejection_reason(payload)
 
 
 @given(json_values, json_values, json_values)
 def test_arbitrary_json_envelope_is_rejected_without_raising(v: object, sig: object, body: object) -> None:
-    rejected(msgspec.json.encode({"v": v, "sig": sig, "body": body}))
+    rejection_reason(msgspec.json.encode({"v": v, "sig": sig, "body": body}))
 
 
 @given(json_values)
 def test_correctly_signed_body_of_wrong_shape_is_rejected(body: object) -> None:
     raw = msgspec.json.encode(body)
     signature = hmac.digest(KEY, b"vagus/1/desired\0" + raw, hashlib.sha256).hex()
-    rejected(b'{"v":1,"sig":"%s","body":%s}' % (signature.encode(), raw))
+    rejection_reason(b'{"v":1,"sig":"%s","body":%s}' % (signature.encode(), raw))
 
 
 def test_message_signed_for_another_node_or_fleet_is_rejected() -> None:
     sealed = seal(DESIRED, KEY)
-    assert "signed for home/tokyo, this is home/austin" in rejected(sealed, node="austin")
-    assert "signed for home/tokyo, this is work/tokyo" in rejected(sealed, fleet="work")
+    assert "signed for home/tokyo, this is home/austin" in rejection_reason(sealed, node="austin")
+    assert "signed for home/tokyo, this is work/tokyo" in rejection_reason(sealed, fleet="work")
 
 
 @pytest.mark.parametrize(
@@ -100,7 +100,7 @@ def test_message_signed_for_another_node_or_fleet_is_rejected() -> None:
     ids=["empty", "unsigned", "empty-signature", "surrogate", "umlaut", "version", "deep", "large"],
 )
 def test_a_malformed_envelope_is_refused(payload: bytes) -> None:
-    assert rejected(payload).startswith("Desired: ")
+    assert rejection_reason(payload).startswith("Desired: ")
 
 
 def test_derived_keys_follow_the_documented_hmac_formula() -> None:

@@ -7,16 +7,16 @@ from typing import Any
 from msgspec.structs import replace
 
 import wording
-from unit.brain_world import Floor
+from unit.brain_world import ControllerHarness
 from vagus_controller.models.records import Severity
-from vagus_controller.views.snapshot import Snapshot
+from vagus_controller.views.snapshot import EngineSnapshot
 from vagus_protocol.messages import LinkState
 
-NAME = "a--b"
-DROP = "Tailscale's firewall drops 100.64.0.2; set node attribute disable-linux-cgnat-drop-rule"
+PAIR_NAME = "a--b"
+DROP_OBSTACLE = "Tailscale's firewall drops 100.64.0.2; set node attribute disable-linux-cgnat-drop-rule"
 
 
-class Standby(Floor):
+class StandbyHarness(ControllerHarness):
     """A fleet in which the backup between a and b has `state` at both ends, and node a reports `obstacle`."""
 
     state = LinkState.UP
@@ -36,43 +36,43 @@ class Standby(Floor):
         )
 
 
-def summary(floor: Floor) -> tuple[str, Severity]:
-    view = Snapshot(floor.brain, floor.now).whole()
+def summary(harness: ControllerHarness) -> tuple[str, Severity]:
+    view = EngineSnapshot(harness.engine, harness.now).full_view()
     return view.summary, view.severity
 
 
 def test_unproven_standby_is_a_warning_while_primary_still_works() -> None:
-    floor = Standby()
-    assert summary(floor)[1] is Severity.OK
-    floor.state, floor.obstacle = LinkState.UNKNOWN, DROP
-    floor.run(5)
-    text, severity = summary(floor)
+    harness = StandbyHarness()
+    assert summary(harness)[1] is Severity.OK
+    harness.state, harness.obstacle = LinkState.UNKNOWN, DROP_OBSTACLE
+    harness.run(5)
+    text, severity = summary(harness)
     assert severity is Severity.WARNING
     assert "a ↔ b" in text
-    [backup] = [path for path in floor.pair(NAME).paths if path.path == "backup"]
+    [backup] = [path for path in harness.pair(PAIR_NAME).paths if path.path == "backup"]
     assert (backup.proven, backup.verdict.state, backup.verdict.severity) == (False, "unproven", Severity.WARNING)
-    assert backup.unproven.startswith(f"a: {DROP}")
-    floor.state, floor.obstacle = LinkState.UP, ""
-    floor.run(5)
-    assert summary(floor)[1] is Severity.OK
+    assert backup.unproven.startswith(f"a: {DROP_OBSTACLE}")
+    harness.state, harness.obstacle = LinkState.UP, ""
+    harness.run(5)
+    assert summary(harness)[1] is Severity.OK
 
 
 def test_failover_to_unproven_standby_is_held_with_cause_and_fix() -> None:
-    floor = Standby()
-    floor.state, floor.obstacle = LinkState.DOWN, DROP
-    floor.run(5)
-    floor.kill("overlay", NAME)
-    floor.run(5)
-    assert floor.pair(NAME).assigned == "overlay"
-    assert not floor.entries("failover")
-    assert f"backup {wording.NOT_PROVEN}, because a: {DROP} (" in floor.entries("hold", NAME)[-1].reason
+    harness = StandbyHarness()
+    harness.state, harness.obstacle = LinkState.DOWN, DROP_OBSTACLE
+    harness.run(5)
+    harness.cut("overlay", PAIR_NAME)
+    harness.run(5)
+    assert harness.pair(PAIR_NAME).assigned == "overlay"
+    assert not harness.entries("failover")
+    assert f"backup {wording.NOT_PROVEN}, because a: {DROP_OBSTACLE} (" in harness.entries("hold", PAIR_NAME)[-1].reason
 
 
 def test_proven_standby_is_used_despite_a_reported_obstacle() -> None:
-    floor = Standby()
-    floor.obstacle = DROP
-    floor.run(5)
-    assert summary(floor)[1] is Severity.WARNING
-    floor.kill("overlay", NAME)
-    floor.run(5)
-    assert floor.pair(NAME).assigned == "backup"
+    harness = StandbyHarness()
+    harness.obstacle = DROP_OBSTACLE
+    harness.run(5)
+    assert summary(harness)[1] is Severity.WARNING
+    harness.cut("overlay", PAIR_NAME)
+    harness.run(5)
+    assert harness.pair(PAIR_NAME).assigned == "backup"

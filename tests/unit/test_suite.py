@@ -18,17 +18,19 @@ def test_every_shared_test_phrase_occurs_in_the_product() -> None:
 
 
 def test_assertions_use_wording_constants_instead_of_literal_phrases() -> None:
-    found = set()
+    violations = set()
     for file in TESTS.rglob("test_*.py"):
         source = file.read_text()
         if spelled := {name: phrase for name, phrase in PHRASES.items() if phrase in source}:
             for node in ast.walk(ast.parse(source)):
                 if isinstance(node, ast.Assert):
-                    said = "\0".join(strings(node.test))
-                    found |= {f"{file}:{node.lineno}: use wording.{name}" for name in spelled if spelled[name] in said}
-    assert not found
+                    literals = "\0".join(strings(node.test))
+                    violations |= {
+                        f"{file}:{node.lineno}: use wording.{name}" for name in spelled if spelled[name] in literals
+                    }
+    assert not violations
 
 
 def test_no_module_imports_helpers_from_a_test_module() -> None:
-    takes = re.compile(r"^\s*from (\w+\.)*test_\w+ import", re.MULTILINE)
-    assert [str(file) for file in TESTS.rglob("*.py") if takes.search(file.read_text())] == []
+    test_import = re.compile(r"^\s*from (\w+\.)*test_\w+ import", re.MULTILINE)
+    assert [str(file) for file in TESTS.rglob("*.py") if test_import.search(file.read_text())] == []

@@ -9,71 +9,71 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from vagus_controller.config import Load
+from vagus_controller.config import LoadConfig
 from vagus_controller.core.detect.load.surge import Surge
 
 STEP_S = 2.0
 DAY_S = 86400.0
 
 
-class Node:
+class SurgeHarness:
     """Feeds a surge detector one sample every 2 s. Load levels are in tasks per core."""
 
-    def __init__(self, usual: float = 0.25) -> None:
-        self.settings = Load()
-        self.surge = Surge(self.settings, usual)
+    def __init__(self, baseline: float = 0.25) -> None:
+        self.settings = LoadConfig()
+        self.surge = Surge(self.settings, baseline)
         self.now = 1000.0
 
     def run(self, level: float, seconds: float, *, noise: float = 0.0, seed: int = 1) -> float | None:
         """Run at `level`, and return the seconds until a surge was detected, or None if none is active at the end."""
-        rng, found = Random(seed), None
+        rng, detected_s = Random(seed), None
         for second in range(2, round(seconds) + 1, 2):
             self.now += STEP_S
             value = max(0.0, level + rng.uniform(-noise, noise))
-            if self.surge.update(self.settings, value, STEP_S, self.now) and found is None:
-                found = float(second)
-        return found if self.surge.active else None
+            if self.surge.update(self.settings, value, STEP_S, self.now) and detected_s is None:
+                detected_s = float(second)
+        return detected_s if self.surge.active else None
 
 
 @pytest.mark.parametrize(("tasks", "within_s"), [(8, 28.0), (12, 14.0), (15, 8.0), (25, 6.0), (60, 6.0)])
 def test_higher_load_steps_are_detected_sooner(tasks: int, within_s: float) -> None:
-    node = Node()
+    node = SurgeHarness()
     node.run(0.25, 12 * 3600.0)
-    found = node.run(0.25 + tasks / 4, 60.0)
-    assert found is not None
-    assert found <= within_s
+    detected_s = node.run(0.25 + tasks / 4, 60.0)
+    assert detected_s is not None
+    assert detected_s <= within_s
 
 
 def test_a_single_sample_is_no_surge_however_high() -> None:
-    node = Node()
+    node = SurgeHarness()
     node.run(0.25, 600.0)
     assert node.run(1000.0, 2.0) is None
     assert node.run(0.25, 60.0) is None
 
 
 def test_hourly_bursts_are_learned_but_higher_load_is_detected() -> None:
-    node = Node()
-    found = []
+    node = SurgeHarness()
+    detected_s = []
     for _ in range(24):
         node.run(0.25, 3540.0)
-        found.append(node.run(1.5, 60.0, noise=0.5))
-    assert set(found[3:]) == {None}
+        detected_s.append(node.run(1.5, 60.0, noise=0.5))
+    assert set(detected_s[3:]) == {None}
     assert (node.run(0.25, 600.0), node.run(4.0, 20.0)) != (None, None)
 
 
 def test_hourly_job_that_overruns_is_detected_as_a_surge() -> None:
-    node = Node()
+    node = SurgeHarness()
     for _ in range(12):
         node.run(0.25, 3540.0)
         assert node.run(1.6, 60.0) is None
     assert node.run(0.25, 3540.0) is None
-    found = node.run(2.0, 240.0)
-    assert found is not None
-    assert 90.0 <= found <= 120.0
+    detected_s = node.run(2.0, 240.0)
+    assert detected_s is not None
+    assert 90.0 <= detected_s <= 120.0
 
 
 def test_ordinary_job_after_an_idle_day_is_not_a_surge() -> None:
-    node = Node()
+    node = SurgeHarness()
     node.run(0.25, DAY_S)
     assert node.run(0.25 + 6 / 4, 20.0) is None
     node.run(0.25, 600.0)
@@ -83,7 +83,7 @@ def test_ordinary_job_after_an_idle_day_is_not_a_surge() -> None:
 
 
 def test_one_surge_does_not_excuse_the_same_time_next_day() -> None:
-    node = Node()
+    node = SurgeHarness()
     node.run(0.25, 7 * 3600.0)
     assert node.run(6.0, 1800.0) is not None
     node.run(0.25, 23.5 * 3600.0)
@@ -91,7 +91,7 @@ def test_one_surge_does_not_excuse_the_same_time_next_day() -> None:
 
 
 def test_short_surge_keeps_the_baseline_but_lasting_load_raises_it() -> None:
-    node = Node()
+    node = SurgeHarness()
     node.run(0.25, 6 * 3600.0)
     before = node.surge.usual
     assert node.run(4.0, 600.0) is not None
@@ -103,14 +103,14 @@ def test_short_surge_keeps_the_baseline_but_lasting_load_raises_it() -> None:
 
 
 def test_moderate_lasting_load_becomes_baseline_within_an_hour() -> None:
-    node = Node()
+    node = SurgeHarness()
     node.run(0.25, 3600.0)
     assert node.run(1.25, 3600.0) is None
     assert node.surge.average == pytest.approx(1.25, abs=0.1)
 
 
 def test_excused_load_neither_triggers_a_surge_nor_raises_baseline() -> None:
-    excused, other = Node(), Node()
+    excused, other = SurgeHarness(), SurgeHarness()
     for node, excuse in ((excused, 4.0), (other, 0.0)):
         for _ in range(60):
             node.now += STEP_S
@@ -120,7 +120,7 @@ def test_excused_load_neither_triggers_a_surge_nor_raises_baseline() -> None:
 
 
 def test_constant_load_is_a_surge_only_above_the_baseline_cap() -> None:
-    below, above = Node(2.5), Node(2.5)
+    below, above = SurgeHarness(2.5), SurgeHarness(2.5)
     for hour in range(12):
         below.run(2.5, 3600.0, noise=0.5, seed=hour)
     assert not below.surge.active
@@ -137,18 +137,18 @@ def test_constant_load_is_a_surge_only_above_the_baseline_cap() -> None:
     st.integers(0, 1000),
 )
 def test_surge_ends_within_a_minute_after_load_drops(
-    before: float, seen_s: float, more: float, lasts_s: float, noise: float, seed: int
+    before: float, warmup_s: float, increase: float, duration_s: float, noise: float, seed: int
 ) -> None:
-    node = Node(before)
-    node.run(before, seen_s, noise=noise, seed=seed)
-    node.run(before + more, lasts_s, noise=noise, seed=seed)
+    node = SurgeHarness(before)
+    node.run(before, warmup_s, noise=noise, seed=seed)
+    node.run(before + increase, duration_s, noise=noise, seed=seed)
     node.run(before, 60.0, noise=noise, seed=seed)
     assert not node.surge.active
     assert node.run(before, 600.0, noise=noise, seed=seed) is None
 
 
 def test_surge_with_slightly_raised_load_ends_within_an_hour() -> None:
-    node = Node()
+    node = SurgeHarness()
     node.run(0.25, 3600.0)
     assert node.run(4.0, 60.0) is not None
     assert node.run(1.4, 540.0) is not None
@@ -162,9 +162,9 @@ LEVELS = st.one_of(st.floats(0.0, 20.0), st.floats(0.0, 1e6))
 
 @given(st.lists(st.tuples(LEVELS, st.floats(0.0, 1e5), st.floats(0.0, 7.0)), max_size=60), st.floats(0.0, 1e6))
 def test_surge_detector_is_deterministic_and_recovers_from_any_input(
-    samples: list[tuple[float, float, float]], usual: float
+    samples: list[tuple[float, float, float]], baseline: float
 ) -> None:
-    nodes = [Node(usual), Node(usual)]
+    nodes = [SurgeHarness(baseline), SurgeHarness(baseline)]
     for level, step, excused in samples:
         for node in nodes:
             node.now += step
@@ -178,10 +178,10 @@ def test_surge_detector_is_deterministic_and_recovers_from_any_input(
 def test_surge_detector_memory_is_bounded() -> None:
     tracemalloc.start()
     before = tracemalloc.get_traced_memory()[0]
-    kept = [Surge(Load(), 0.25) for _ in range(200)]
-    for surge in kept:
-        for turn in range(60):
-            surge.update(Load(), 0.25 + turn % 7, STEP_S, 1000.0 + turn * 60.0)
-    used = (tracemalloc.get_traced_memory()[0] - before) / len(kept)
+    detectors = [Surge(LoadConfig(), 0.25) for _ in range(200)]
+    for surge in detectors:
+        for index in range(60):
+            surge.update(LoadConfig(), 0.25 + index % 7, STEP_S, 1000.0 + index * 60.0)
+    used = (tracemalloc.get_traced_memory()[0] - before) / len(detectors)
     tracemalloc.stop()
     assert used <= 1024

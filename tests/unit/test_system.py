@@ -10,7 +10,7 @@ import pytest
 
 from vagus_agent.collectors.container import ContainerLoad
 from vagus_agent.collectors.system import PID_SLICES, RESCAN_S, SystemProbe, boot_id
-from vagus_agent.config import Report
+from vagus_agent.config import ReportConfig
 from vagus_protocol.messages import NetIo, Pressure, System, Throttling, Unread
 
 PI_STAT = """\
@@ -56,53 +56,53 @@ SwapFree:          51200 kB
 """
 
 
-class Host:
+class FakeHost:
     """A fake /proc and /sys tree that models a Raspberry Pi."""
 
     def __init__(self, root: Path) -> None:
         self.proc, self.sys = root / "proc", root / "sys"
-        self.put("proc/stat", PI_STAT)
-        self.put("proc/loadavg", "25.10 18.05 9.50 26/310 4242\n")
-        self.put("proc/uptime", "86400.50 12345.00\n")
-        self.put("proc/meminfo", MEMINFO)
-        self.put("proc/vmstat", "pswpin 0\npswpout 0\n")
-        self.put("proc/net/dev", NET_DEV)
-        self.put("proc/net/snmp", SNMP.format(retransmits=12))
-        self.disk(reads=100, written_sectors=1000, wait_ms=500, busy_ms=200)
-        self.put("sys/block/mmcblk0/device/type", "SD\n")
+        self.write("proc/stat", PI_STAT)
+        self.write("proc/loadavg", "25.10 18.05 9.50 26/310 4242\n")
+        self.write("proc/uptime", "86400.50 12345.00\n")
+        self.write("proc/meminfo", MEMINFO)
+        self.write("proc/vmstat", "pswpin 0\npswpout 0\n")
+        self.write("proc/net/dev", NET_DEV)
+        self.write("proc/net/snmp", SNMP.format(retransmits=12))
+        self.set_disk_stats(reads=100, written_sectors=1000, wait_ms=500, busy_ms=200)
+        self.write("sys/block/mmcblk0/device/type", "SD\n")
 
-    def put(self, path: str, text: str) -> None:
+    def write(self, path: str, text: str) -> None:
         file = self.proc.parent / path
         file.parent.mkdir(parents=True, exist_ok=True)
         file.write_text(text)
 
-    def disk(self, *, reads: int, written_sectors: int, wait_ms: int, busy_ms: int) -> None:
+    def set_disk_stats(self, *, reads: int, written_sectors: int, wait_ms: int, busy_ms: int) -> None:
         line = f"{reads} 0 2000 {wait_ms} 0 0 {written_sectors} 0 0 {busy_ms} 0"
-        self.put("proc/diskstats", f" 179 0 mmcblk0 {line}\n 179 1 mmcblk0p1 {line}\n   7 0 loop0 {line}\n")
+        self.write("proc/diskstats", f" 179 0 mmcblk0 {line}\n 179 1 mmcblk0p1 {line}\n   7 0 loop0 {line}\n")
 
-    def process(self, pid: int, comm: str, *, started: int, ticks: int, pages: int = 100, state: str = "S") -> None:
-        self.put(f"proc/{pid}/comm", f"{comm}\n")
+    def set_process(self, pid: int, comm: str, *, started: int, ticks: int, pages: int = 100, state: str = "S") -> None:
+        self.write(f"proc/{pid}/comm", f"{comm}\n")
         fields = [state, *["0"] * 10, str(ticks), "0", *["0"] * 6, str(started), "0", str(pages), *["0"] * 10]
-        self.put(f"proc/{pid}/stat", f"{pid} ({comm}) {' '.join(fields)}\n")
+        self.write(f"proc/{pid}/stat", f"{pid} ({comm}) {' '.join(fields)}\n")
 
     def kill(self, pid: int) -> None:
         for file in (self.proc / str(pid)).iterdir():
             file.unlink()
         (self.proc / str(pid)).rmdir()
 
-    def probe(self, *processes: str) -> SystemProbe:
-        return SystemProbe(Report(processes=processes, mounts=("/",)), str(self.proc), str(self.sys))
+    def make_probe(self, *processes: str) -> SystemProbe:
+        return SystemProbe(ReportConfig(processes=processes, mounts=("/",)), str(self.proc), str(self.sys))
 
 
 @pytest.fixture
-def host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Host:
-    host = Host(tmp_path)
+def host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeHost:
+    host = FakeHost(tmp_path)
     monkeypatch.setattr(psutil, "PROCFS_PATH", str(host.proc))
     return host
 
 
 def test_probe_reads_plausible_metrics_from_the_real_host() -> None:
-    probe = SystemProbe(Report(processes=(Path(f"/proc/{os.getpid()}/comm").read_text().strip(),)))
+    probe = SystemProbe(ReportConfig(processes=(Path(f"/proc/{os.getpid()}/comm").read_text().strip(),)))
     first = probe.read(10.0)
     # Use some CPU time between the two reads.
     sum(range(3_000_000))
@@ -120,8 +120,8 @@ def test_probe_reads_plausible_metrics_from_the_real_host() -> None:
     assert len(boot_id()) == 36
 
 
-def test_probe_parses_metrics_of_a_pi_at_load_25(host: Host) -> None:
-    probe = host.probe()
+def test_probe_parses_metrics_of_a_pi_at_load_25(host: FakeHost) -> None:
+    probe = host.make_probe()
     first = probe.read(100.0)
     assert (first.cores, first.load1, first.load5, first.load15) == (4, 25.10, 18.05, 9.50)
     assert (first.runnable, first.blocked, first.uptime_s) == (25, 3, 86400.5)
@@ -130,8 +130,8 @@ def test_probe_parses_metrics_of_a_pi_at_load_25(host: Host) -> None:
     assert (first.net_errors, first.net_drops, first.tcp_retransmits, first.tcp_segments) == (4, 11, 12, 5927)
     assert (first.cpu_user, first.cpu_idle, first.disk_io) == (None, None, ())
 
-    host.put("proc/stat", PI_STAT.replace("1000 200 300 8000 400 10 20 70", "1060 200 310 8010 410 12 28 80", 1))
-    host.disk(reads=110, written_sectors=3000, wait_ms=900, busy_ms=1700)
+    host.write("proc/stat", PI_STAT.replace("1000 200 300 8000 400 10 20 70", "1060 200 310 8010 410 12 28 80", 1))
+    host.set_disk_stats(reads=110, written_sectors=3000, wait_ms=900, busy_ms=1700)
     second = probe.read(102.0)
     assert second.cpu_user == pytest.approx(0.545, abs=0.001)
     assert second.cpu_system == pytest.approx(0.182, abs=0.001)
@@ -141,101 +141,103 @@ def test_probe_parses_metrics_of_a_pi_at_load_25(host: Host) -> None:
     assert disk.await_s == pytest.approx(0.04)
 
 
-def test_traffic_is_reported_for_physical_and_path_interfaces_only(host: Host) -> None:
-    host.put("sys/class/net/eth0/device/vendor", "0x1af4\n")
-    probe = SystemProbe(Report(), str(host.proc), str(host.sys), interfaces=("wg0",))
-    more = " veth12: 5 0 0 0 0 0 0 0 5 0 0 0 0 0 0 0\n   wg0: {} 0 0 0 0 0 0 0 1000 0 0 0 0 0 0 0\n"
-    host.put("proc/net/dev", NET_DEV + more.format(1000))
+def test_traffic_is_reported_for_physical_and_path_interfaces_only(host: FakeHost) -> None:
+    host.write("sys/class/net/eth0/device/vendor", "0x1af4\n")
+    probe = SystemProbe(ReportConfig(), str(host.proc), str(host.sys), interfaces=("wg0",))
+    extra_lines = " veth12: 5 0 0 0 0 0 0 0 5 0 0 0 0 0 0 0\n   wg0: {} 0 0 0 0 0 0 0 1000 0 0 0 0 0 0 0\n"
+    host.write("proc/net/dev", NET_DEV + extra_lines.format(1000))
     assert probe.read(100.0).net_io == ()
-    host.put("proc/net/dev", NET_DEV.replace("46982930", "46992930").replace("641949", "642149") + more.format(3000))
+    host.write(
+        "proc/net/dev", NET_DEV.replace("46982930", "46992930").replace("641949", "642149") + extra_lines.format(3000)
+    )
     assert probe.read(102.0).net_io == (
         NetIo(interface="eth0", received_bps=5000.0, sent_bps=100.0),
         NetIo(interface="wg0", received_bps=1000.0, sent_bps=0.0),
     )
-    host.put("proc/net/dev", NET_DEV + more.format(10))
+    host.write("proc/net/dev", NET_DEV + extra_lines.format(10))
     assert probe.read(104.0).net_io == (), "one that was made anew, and one that ran backwards"
 
 
-def counts(running: int, blocked: int) -> str:
+def stat_with_tasks(running: int, blocked: int) -> str:
     return PI_STAT.replace("procs_running 26", f"procs_running {running}").replace(
         "procs_blocked 3", f"procs_blocked {blocked}"
     )
 
 
-def test_mean_task_count_includes_samples_between_reports(host: Host) -> None:
-    probe = host.probe()
+def test_mean_task_count_includes_samples_between_reports(host: FakeHost) -> None:
+    probe = host.make_probe()
     assert probe.read(100.0).active_mean == 28.0
     for number, (running, blocked) in enumerate(((1, 0), (3, 2), (1, 0))):
-        host.put("proc/stat", counts(running, blocked))
+        host.write("proc/stat", stat_with_tasks(running, blocked))
         probe.sample(100.5 + number / 2)
-    host.put("proc/stat", counts(9, 4))
+    host.write("proc/stat", stat_with_tasks(9, 4))
     second = probe.read(102.0)
     # The agent does not count itself, so the samples are 0, 4, 0 and 12.
     assert (second.active_mean, second.runnable, second.blocked) == (4.0, 8, 4)
     assert probe.read(104.0).active_mean == 12.0
 
 
-def test_tasks_are_sampled_four_times_per_report_on_existing_wakeups(host: Host) -> None:
-    probe = host.probe()
+def test_tasks_are_sampled_four_times_per_report_on_existing_wakeups(host: FakeHost) -> None:
+    probe = host.make_probe()
     probe.read(100.0)
     for report in range(3):
-        began = 100.0 + 2 * report
-        probe.expect(began + 2, 2.0)
+        started_at = 100.0 + 2 * report
+        probe.schedule_samples(started_at + 2, 2.0)
         for wake in range(1, 20):
-            host.put("proc/stat", counts(1 + wake**2, 0))
-            probe.awake(began + wake / 10)
-        host.put("proc/stat", counts(401, 0))
+            host.write("proc/stat", stat_with_tasks(1 + wake**2, 0))
+            probe.sample_if_due(started_at + wake / 10)
+        host.write("proc/stat", stat_with_tasks(401, 0))
         # Samples are taken after 0.5, 1.0 and 1.5 s, and at the report itself.
-        assert probe.read(began + 2).active_mean == (5**2 + 10**2 + 15**2 + 20**2) / 4
+        assert probe.read(started_at + 2).active_mean == (5**2 + 10**2 + 15**2 + 20**2) / 4
 
 
-def test_tasks_are_sampled_at_report_time_without_earlier_wakeups(host: Host) -> None:
-    probe = host.probe()
+def test_tasks_are_sampled_at_report_time_without_earlier_wakeups(host: FakeHost) -> None:
+    probe = host.make_probe()
     probe.read(100.0)
-    probe.expect(102.0, 2.0)
-    host.put("proc/stat", counts(4, 0))
+    probe.schedule_samples(102.0, 2.0)
+    host.write("proc/stat", stat_with_tasks(4, 0))
     assert probe.read(102.0).active_mean == 3.0
 
 
 @pytest.mark.parametrize(
     "stat", ["", "procs_running", "procs_running x\nprocs_blocked y\n", "procs_running 5\nsoftirq 1 2\n"]
 )
-def test_unreadable_task_count_sample_is_skipped(host: Host, stat: str) -> None:
-    probe = host.probe()
+def test_unreadable_task_count_sample_is_skipped(host: FakeHost, stat: str) -> None:
+    probe = host.make_probe()
     probe.read(100.0)
-    host.put("proc/stat", stat)
+    host.write("proc/stat", stat)
     probe.sample(101.0)
-    host.put("proc/stat", counts(3, 0))
+    host.write("proc/stat", stat_with_tasks(3, 0))
     assert probe.read(102.0).active_mean == 2.0
 
 
-def test_busiest_processes_are_reported_only_under_high_load(host: Host) -> None:
+def test_busiest_processes_are_reported_only_under_high_load(host: FakeHost) -> None:
     hertz = os.sysconf("SC_CLK_TCK")
-    probe = host.probe()
+    probe = host.make_probe()
     hogs = {500: "python (x)", 501: "python (x)", 502: "sh"}
-    for turn in range(12):
+    for step in range(12):
         for pid, name in hogs.items():
-            host.process(pid, name, started=7, ticks=turn * hertz if name != "sh" else 0)
-        probe.sample(100.0 + turn)
+            host.set_process(pid, name, started=7, ticks=step * hertz if name != "sh" else 0)
+        probe.sample(100.0 + step)
     system = probe.read(112.0)
     (busiest,) = system.busiest
     assert (busiest.name, busiest.count, busiest.cpu) == ("python (x)", 2, pytest.approx(2.0, rel=0.1))
-    host.put("proc/stat", counts(2, 0))
+    host.write("proc/stat", stat_with_tasks(2, 0))
     assert probe.read(114.0).busiest == ()
 
 
-def test_processes_are_not_scanned_while_load_is_low(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
-    host.put("proc/stat", counts(8, 0))
-    host.process(500, "sh", started=7, ticks=0)
-    probe = host.probe()
-    monkeypatch.setattr(probe, "_look", lambda pid: pytest.fail(f"{pid} was looked at"))
-    for turn in range(9):
-        probe.sample(100.0 + turn)
+def test_processes_are_not_scanned_while_load_is_low(host: FakeHost, monkeypatch: pytest.MonkeyPatch) -> None:
+    host.write("proc/stat", stat_with_tasks(8, 0))
+    host.set_process(500, "sh", started=7, ticks=0)
+    probe = host.make_probe()
+    monkeypatch.setattr(probe, "_sample_process", lambda pid: pytest.fail(f"{pid} was looked at"))
+    for step in range(9):
+        probe.sample(100.0 + step)
 
 
 def test_unavailable_system_metrics_are_omitted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(psutil, "PROCFS_PATH", str(tmp_path))
-    probe = SystemProbe(Report(mounts=("/no/such/mount",)), str(tmp_path), str(tmp_path))
+    probe = SystemProbe(ReportConfig(mounts=("/no/such/mount",)), str(tmp_path), str(tmp_path))
     probe.read(0.0)
     system = probe.read(2.0)
     load = (system.load1, system.load5, system.load15)
@@ -250,33 +252,33 @@ def test_unavailable_system_metrics_are_omitted(tmp_path: Path, monkeypatch: pyt
     assert boot_id(str(tmp_path)) == ""
 
 
-def test_missing_swap_and_network_are_reported_as_none(host: Host) -> None:
-    host.put("proc/meminfo", MEMINFO.replace("102400 kB", "0 kB").replace("51200 kB", "0 kB"))
-    host.put("proc/net/dev", "".join(line for line in NET_DEV.splitlines(keepends=True) if "0:" not in line))
-    system = host.probe().read(0.0)
+def test_missing_swap_and_network_are_reported_as_none(host: FakeHost) -> None:
+    host.write("proc/meminfo", MEMINFO.replace("102400 kB", "0 kB").replace("51200 kB", "0 kB"))
+    host.write("proc/net/dev", "".join(line for line in NET_DEV.splitlines(keepends=True) if "0:" not in line))
+    system = host.make_probe().read(0.0)
     assert (system.swap_bytes, system.swap_used_bytes) == (None, None)
     assert (system.net_errors, system.net_drops) == (None, None)
     assert system.memory_bytes is not None
 
 
-def test_counter_that_decreased_yields_no_rate(host: Host) -> None:
-    probe = host.probe()
+def test_counter_that_decreased_yields_no_rate(host: FakeHost) -> None:
+    probe = host.make_probe()
     probe.read(0.0)
-    host.put("proc/stat", PI_STAT.replace("1000 200 300 8000 400", "1050 200 300 8050 390", 1))
-    host.disk(reads=5, written_sectors=0, wait_ms=1, busy_ms=1)
+    host.write("proc/stat", PI_STAT.replace("1000 200 300 8000 400", "1050 200 300 8050 390", 1))
+    host.set_disk_stats(reads=5, written_sectors=0, wait_ms=1, busy_ms=1)
     system = probe.read(2.0)
     assert (system.cpu_user, system.cpu_idle, system.cpu_iowait) == (0.5, 0.5, None)
     assert system.disk_io == ()
-    host.disk(reads=5, written_sectors=0, wait_ms=1, busy_ms=1)
+    host.set_disk_stats(reads=5, written_sectors=0, wait_ms=1, busy_ms=1)
     (disk,) = probe.read(4.0).disk_io
     assert (disk.busy, disk.await_s) == (0.0, None)
 
 
-def test_two_reads_at_the_same_time_yield_no_rates(host: Host) -> None:
-    host.process(7, "etcd", started=50, ticks=100)
-    probe = host.probe("etcd")
+def test_two_reads_at_the_same_time_yield_no_rates(host: FakeHost) -> None:
+    host.set_process(7, "etcd", started=50, ticks=100)
+    probe = host.make_probe("etcd")
     probe.read(1.0)
-    host.disk(reads=500, written_sectors=3000, wait_ms=900, busy_ms=1700)
+    host.set_disk_stats(reads=500, written_sectors=3000, wait_ms=900, busy_ms=1700)
     system = probe.read(1.0)
     assert (system.disk_io, system.processes, system.cpu_user) == ((), (), None)
 
@@ -293,31 +295,33 @@ def test_two_reads_at_the_same_time_yield_no_rates(host: Host) -> None:
         ("garbage\n", None),
     ],
 )
-def test_pressure_stall_file_is_parsed_or_ignored_if_invalid(host: Host, text: str, expected: Pressure | None) -> None:
-    host.put("proc/pressure/cpu", text)
-    system = host.probe().read(0.0)
+def test_pressure_stall_file_is_parsed_or_ignored_if_invalid(
+    host: FakeHost, text: str, expected: Pressure | None
+) -> None:
+    host.write("proc/pressure/cpu", text)
+    system = host.make_probe().read(0.0)
     assert system.psi_cpu == expected
     assert system.psi_io is None
 
 
-def test_temperature_is_the_hottest_cpu_sensor(host: Host) -> None:
-    host.put("sys/class/thermal/thermal_zone0/type", "cpu-thermal\n")
-    host.put("sys/class/thermal/thermal_zone0/temp", "61328\n")
-    host.put("sys/class/thermal/thermal_zone1/type", "iwlwifi_1\n")
-    host.put("sys/class/thermal/thermal_zone1/temp", "90000\n")
-    host.put("sys/class/hwmon/hwmon0/name", "coretemp\n")
-    host.put("sys/class/hwmon/hwmon0/temp1_input", "64500\n")
-    host.put("sys/class/hwmon/hwmon1/name", "nvme\n")
-    host.put("sys/class/hwmon/hwmon1/temp1_input", "80000\n")
-    system = host.probe().read(0.0)
+def test_temperature_is_the_hottest_cpu_sensor(host: FakeHost) -> None:
+    host.write("sys/class/thermal/thermal_zone0/type", "cpu-thermal\n")
+    host.write("sys/class/thermal/thermal_zone0/temp", "61328\n")
+    host.write("sys/class/thermal/thermal_zone1/type", "iwlwifi_1\n")
+    host.write("sys/class/thermal/thermal_zone1/temp", "90000\n")
+    host.write("sys/class/hwmon/hwmon0/name", "coretemp\n")
+    host.write("sys/class/hwmon/hwmon0/temp1_input", "64500\n")
+    host.write("sys/class/hwmon/hwmon1/name", "nvme\n")
+    host.write("sys/class/hwmon/hwmon1/temp1_input", "80000\n")
+    system = host.make_probe().read(0.0)
     assert (system.temperature_c, system.temperature_limit_c) == (64.5, 100.0)
 
 
-def test_sensors_that_appear_later_are_found(host: Host) -> None:
-    probe = host.probe()
+def test_sensors_that_appear_later_are_found(host: FakeHost) -> None:
+    probe = host.make_probe()
     assert probe.read(0.0).temperature_c is None
-    host.put("sys/class/thermal/thermal_zone0/type", "cpu-thermal\n")
-    host.put("sys/class/thermal/thermal_zone0/temp", "50000\n")
+    host.write("sys/class/thermal/thermal_zone0/type", "cpu-thermal\n")
+    host.write("sys/class/thermal/thermal_zone0/temp", "50000\n")
     system = probe.read(RESCAN_S)
     assert (system.temperature_c, system.temperature_limit_c) == (50.0, None)
 
@@ -341,78 +345,78 @@ def test_sensors_that_appear_later_are_found(host: Host) -> None:
     ],
 )
 def test_raspberry_pi_throttling_flags_and_voltage_alarm_are_decoded(
-    host: Host, flags: str | None, alarm: str | None, expected: Throttling | None
+    host: FakeHost, flags: str | None, alarm: str | None, expected: Throttling | None
 ) -> None:
     if flags is not None:
-        host.put("sys/devices/platform/soc/soc:firmware/get_throttled", flags)
+        host.write("sys/devices/platform/soc/soc:firmware/get_throttled", flags)
     if alarm is not None:
-        host.put("sys/class/hwmon/hwmon1/name", "rpi_volt\n")
-        host.put("sys/class/hwmon/hwmon1/in0_lcrit_alarm", alarm)
-    assert host.probe().read(0.0).throttling == expected
+        host.write("sys/class/hwmon/hwmon1/name", "rpi_volt\n")
+        host.write("sys/class/hwmon/hwmon1/in0_lcrit_alarm", alarm)
+    assert host.make_probe().read(0.0).throttling == expected
 
 
-def cooler(host: Host, number: int, kind: str, state: int) -> None:
-    host.put(f"sys/class/thermal/cooling_device{number}/type", f"{kind}\n")
-    host.put(f"sys/class/thermal/cooling_device{number}/cur_state", f"{state}\n")
+def write_cooling_device(host: FakeHost, number: int, kind: str, state: int) -> None:
+    host.write(f"sys/class/thermal/cooling_device{number}/type", f"{kind}\n")
+    host.write(f"sys/class/thermal/cooling_device{number}/cur_state", f"{state}\n")
 
 
-def test_a_pi_5_reports_its_hottest_nvme_drive_and_its_fan(host: Host) -> None:
-    assert host.probe().read(0.0).sensors == {}
+def test_a_pi_5_reports_its_hottest_nvme_drive_and_its_fan(host: FakeHost) -> None:
+    assert host.make_probe().read(0.0).sensors == {}
     for number, (chip, file, value) in enumerate(
         (("nvme", "temp1", "41850"), ("nvme", "temp1", "38850"), ("nvme", "temp1", ""), ("pwmfan", "fan1", "0"))
     ):
-        host.put(f"sys/class/hwmon/hwmon{number}/name", f"{chip}\n")
-        host.put(f"sys/class/hwmon/hwmon{number}/{file}_input", f"{value}\n")
-    host.put("sys/class/hwmon/hwmon0/temp2_input", "66000\n")
-    probe = host.probe()
+        host.write(f"sys/class/hwmon/hwmon{number}/name", f"{chip}\n")
+        host.write(f"sys/class/hwmon/hwmon{number}/{file}_input", f"{value}\n")
+    host.write("sys/class/hwmon/hwmon0/temp2_input", "66000\n")
+    probe = host.make_probe()
     assert probe.read(0.0).sensors == {"nvme_temperature": 41.85, "fan_speed": 0.0}
-    host.put("sys/class/hwmon/hwmon3/fan1_input", "2950\n")
+    host.write("sys/class/hwmon/hwmon3/fan1_input", "2950\n")
     assert [probe.read(now).sensors["fan_speed"] for now in (2.0, 10.0)] == [0.0, 2950.0]
 
 
-def test_pi_without_get_throttled_detects_throttling_from_cooling_devices(host: Host) -> None:
+def test_pi_without_get_throttled_detects_throttling_from_cooling_devices(host: FakeHost) -> None:
     """Raspberry Pi OS 13 provides only the voltage monitor's alarm and the cooling devices."""
-    host.put("sys/class/hwmon/hwmon3/name", "rpi_volt\n")
-    host.put("sys/class/hwmon/hwmon3/in0_lcrit_alarm", "0\n")
-    cooler(host, 0, "pwm-fan", 4)
-    cooler(host, 1, "cpufreq-cpu0", 4)
-    probe = host.probe()
+    host.write("sys/class/hwmon/hwmon3/name", "rpi_volt\n")
+    host.write("sys/class/hwmon/hwmon3/in0_lcrit_alarm", "0\n")
+    write_cooling_device(host, 0, "pwm-fan", 4)
+    write_cooling_device(host, 1, "cpufreq-cpu0", 4)
+    probe = host.make_probe()
     assert probe.read(0.0).throttling == Throttling(frequency_capped=True, throttled=True, throttled_since_boot=True)
-    cooler(host, 1, "cpufreq-cpu0", 0)
+    write_cooling_device(host, 1, "cpufreq-cpu0", 0)
     assert probe.read(2.0).throttling == Throttling(throttled_since_boot=True)
 
 
-def test_other_boards_report_thermal_throttling_but_not_voltage(host: Host) -> None:
-    cooler(host, 0, "cpufreq-cpu4", 0)
-    assert host.probe().read(0.0).throttling == Throttling(voltage_known=False)
+def test_other_boards_report_thermal_throttling_but_not_voltage(host: FakeHost) -> None:
+    write_cooling_device(host, 0, "cpufreq-cpu4", 0)
+    assert host.make_probe().read(0.0).throttling == Throttling(voltage_known=False)
 
 
-def test_unmounted_mount_point_does_not_report_the_parent_disk(host: Host, tmp_path: Path) -> None:
+def test_unmounted_mount_point_does_not_report_the_parent_disk(host: FakeHost, tmp_path: Path) -> None:
     (tmp_path / "my usb").mkdir()
     root = "23 1 179:2 / / rw - ext4 /dev/root rw\n"
-    host.put("proc/self/mountinfo", root)
-    probe = SystemProbe(Report(mounts=("/", f"{tmp_path}/my usb")), str(host.proc), str(host.sys))
+    host.write("proc/self/mountinfo", root)
+    probe = SystemProbe(ReportConfig(mounts=("/", f"{tmp_path}/my usb")), str(host.proc), str(host.sys))
     system = probe.read(0.0)
     assert [disk.mount for disk in system.disks] == ["/"]
     assert system.unread == (Unread(what=f"{tmp_path}/my usb", cause="not-mounted"),)
-    host.put("proc/self/mountinfo", root + f"99 23 8:1 / {tmp_path}/my\\040usb rw - ext4 /dev/sda1 rw\n")
+    host.write("proc/self/mountinfo", root + f"99 23 8:1 / {tmp_path}/my\\040usb rw - ext4 /dev/sda1 rw\n")
     system = probe.read(2.0)
     assert ([disk.mount for disk in system.disks], system.unread) == (["/", f"{tmp_path}/my usb"], ())
 
 
-def test_directory_hidden_by_systemd_is_reported_as_inaccessible(host: Host, tmp_path: Path) -> None:
+def test_directory_hidden_by_systemd_is_reported_as_inaccessible(host: FakeHost, tmp_path: Path) -> None:
     disk = f"98 23 8:1 / {tmp_path} rw - ext4 /dev/sda1 rw\n"
-    host.put("proc/self/mountinfo", f"{disk}99 98 0:22 /systemd/inaccessible/dir {tmp_path} ro - tmpfs tmpfs rw\n")
-    system = SystemProbe(Report(mounts=(str(tmp_path),)), str(host.proc), str(host.sys)).read(0.0)
-    assert (system.disks, [one.cause for one in system.unread]) == ((), ["EACCES"])
+    host.write("proc/self/mountinfo", f"{disk}99 98 0:22 /systemd/inaccessible/dir {tmp_path} ro - tmpfs tmpfs rw\n")
+    system = SystemProbe(ReportConfig(mounts=(str(tmp_path),)), str(host.proc), str(host.sys)).read(0.0)
+    assert (system.disks, [unread.cause for unread in system.unread]) == ((), ["EACCES"])
 
 
-def test_container_reports_its_own_load_instead_of_the_hosts(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_container_reports_its_own_load_instead_of_the_hosts(host: FakeHost, monkeypatch: pytest.MonkeyPatch) -> None:
     """lxcfs shows the container's CPU time, but the running task count of the whole host."""
     monkeypatch.setattr("vagus_agent.collectors.system._same_device", lambda _file, _directory: False)
-    probe = host.probe()
+    probe = host.make_probe()
     probe.read(0.0)
-    host.put("proc/stat", PI_STAT.replace("1000 200 300 8000 400 10 20 70", "1050 200 300 8750 400 10 20 70", 1))
+    host.write("proc/stat", PI_STAT.replace("1000 200 300 8000 400 10 20 70", "1050 200 300 8750 400 10 20 70", 1))
     probe.sample(1.0)
     system = probe.read(2.0)
     assert (system.runnable, system.blocked) == (None, None)
@@ -421,53 +425,53 @@ def test_container_reports_its_own_load_instead_of_the_hosts(host: Host, monkeyp
     assert system.load1 < 0.3
 
 
-def test_the_waiting_tasks_of_a_container_without_spare_cpu_are_counted(host: Host) -> None:
+def test_the_waiting_tasks_of_a_container_without_spare_cpu_are_counted(host: FakeHost) -> None:
     for pid, state in ((40, "R"), (41, "D"), (42, "S"), (43, "R")):
-        host.put(f"proc/{pid}/task/{pid}/stat", f"{pid} (a) b) {state} 1 1\n")
-    host.put("proc/40/task/50/stat", "50 (thread) R 1 1\n")
+        host.write(f"proc/{pid}/task/{pid}/stat", f"{pid} (a) b) {state} 1 1\n")
+    host.write("proc/40/task/50/stat", "50 (thread) R 1 1\n")
     load = ContainerLoad(str(host.proc))
-    assert load.take(2, 0.02, 2.0) == 4.0
+    assert load.update(2, 0.02, 2.0) == 4.0
     assert load.averages == (4.0, 4.0, 4.0)
-    assert load.take(2, 0.5, 60.0) == 1.0
+    assert load.update(2, 0.5, 60.0) == 1.0
     assert load.averages[0] == pytest.approx(2.1, abs=0.01)
 
 
-def test_named_processes_are_summed_by_name(host: Host) -> None:
+def test_named_processes_are_summed_by_name(host: FakeHost) -> None:
     hertz, page = os.sysconf("SC_CLK_TCK"), os.sysconf("SC_PAGE_SIZE")
-    host.process(10, "tailscaled", started=5, ticks=0, pages=10)
-    host.process(11, "k3s-server", started=6, ticks=0)
-    host.process(12, "k3s-agent", started=6, ticks=0)
-    host.process(13, "etcdctl", started=6, ticks=0)
-    host.process(14, "a (b) c", started=7, ticks=0)
-    probe = host.probe("tailscaled", "k3s", "etcd", "a (b) c")
+    host.set_process(10, "tailscaled", started=5, ticks=0, pages=10)
+    host.set_process(11, "k3s-server", started=6, ticks=0)
+    host.set_process(12, "k3s-agent", started=6, ticks=0)
+    host.set_process(13, "etcdctl", started=6, ticks=0)
+    host.set_process(14, "a (b) c", started=7, ticks=0)
+    probe = host.make_probe("tailscaled", "k3s", "etcd", "a (b) c")
     assert probe.read(0.0).processes == ()
-    host.process(10, "tailscaled", started=5, ticks=hertz, pages=20)
-    host.process(11, "k3s-server", started=6, ticks=2 * hertz)
-    host.process(12, "k3s-agent", started=6, ticks=hertz)
+    host.set_process(10, "tailscaled", started=5, ticks=hertz, pages=20)
+    host.set_process(11, "k3s-server", started=6, ticks=2 * hertz)
+    host.set_process(12, "k3s-agent", started=6, ticks=hertz)
     processes = {process.name: process for process in probe.read(2.0).processes}
     assert list(processes) == ["tailscaled", "k3s", "a (b) c"]
     assert (processes["tailscaled"].cpu, processes["tailscaled"].rss_bytes) == (0.5, 20 * page)
     assert (processes["k3s"].count, processes["k3s"].cpu) == (2, 1.5)
 
 
-def test_probe_handles_a_vanished_process_and_a_reused_pid(host: Host) -> None:
-    host.process(10, "etcd", started=5, ticks=100)
-    probe = host.probe("etcd")
+def test_probe_handles_a_vanished_process_and_a_reused_pid(host: FakeHost) -> None:
+    host.set_process(10, "etcd", started=5, ticks=100)
+    probe = host.make_probe("etcd")
     probe.read(0.0)
     assert probe.read(2.0).processes[0].count == 1
     host.kill(10)
     assert probe.read(4.0).processes == ()
 
-    host.process(10, "etcd", started=900, ticks=1)
-    times = [6.0 + 2 * turn for turn in range(PID_SLICES + 2)]
+    host.set_process(10, "etcd", started=900, ticks=1)
+    times = [6.0 + 2 * step for step in range(PID_SLICES + 2)]
     assert [bool(probe.read(now).processes) for now in times][-1], "found again within one turn of all slices"
-    host.process(10, "bash", started=2000, ticks=50_000)
-    assert [probe.read(40.0 + 2 * turn).processes for turn in range(PID_SLICES + 2)] == [()] * (PID_SLICES + 2)
+    host.set_process(10, "bash", started=2000, ticks=50_000)
+    assert [probe.read(40.0 + 2 * step).processes for step in range(PID_SLICES + 2)] == [()] * (PID_SLICES + 2)
 
 
-def test_zombie_process_is_not_reported(host: Host) -> None:
-    host.process(10, "etcd", started=5, ticks=100, state="Z")
-    probe = host.probe("etcd")
+def test_zombie_process_is_not_reported(host: FakeHost) -> None:
+    host.set_process(10, "etcd", started=5, ticks=100, state="Z")
+    probe = host.make_probe("etcd")
     probe.read(0.0)
     assert probe.read(2.0).processes == ()
 
@@ -479,13 +483,13 @@ def test_importing_the_probe_imports_nothing_heavy() -> None:
         "from vagus_agent.overlay import localapi;"
         "sys.exit(', '.join({'grpc', 'etcd3', 'google.protobuf', 'pyroute2', 'http.client'} & sys.modules.keys()) or 0)"
     )
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=60, check=False)
-    assert (done.returncode, done.stderr) == (0, "")
+    result = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=60, check=False)
+    assert (result.returncode, result.stderr) == (0, "")
 
 
 @pytest.mark.parametrize(
     ("line", "kills"), [("oom_kill 3\n", 3), ("oom_kill 0\n", 0), ("", None), ("oom_kill x\n", None)]
 )
-def test_oom_kills_are_read_from_vmstat(host: Host, line: str, kills: int | None) -> None:
-    host.put("proc/vmstat", f"pswpin 0\npswpout 0\n{line}")
-    assert host.probe().read(0.0).oom_kills == kills
+def test_oom_kills_are_read_from_vmstat(host: FakeHost, line: str, kills: int | None) -> None:
+    host.write("proc/vmstat", f"pswpin 0\npswpout 0\n{line}")
+    assert host.make_probe().read(0.0).oom_kills == kills

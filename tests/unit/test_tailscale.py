@@ -11,8 +11,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from vagus_agent.overlay.checks import Connection
-from vagus_agent.overlay.localapi import SESSION_S, interpret
+from vagus_agent.overlay.checks import TailscaleConnection
+from vagus_agent.overlay.localapi import SESSION_S, parse_status
 from vagus_protocol.codec import decode, encode
 from vagus_protocol.messages import Relay, Report, Tailscale
 
@@ -49,14 +49,14 @@ def status(*peers: dict[str, Any], **changes: Any) -> bytes:
             "Health": None,
             "TailscaleIPs": ["100.64.0.1"],
             "Self": {"ID": "n0", "HostName": "pi-1"},
-            "Peer": {f"nodekey:{index}": one for index, one in enumerate(peers)},
+            "Peer": {f"nodekey:{index}": entry for index, entry in enumerate(peers)},
             **changes,
         }
     ).encode()
 
 
 def relay(*peers: dict[str, Any], **changes: Any) -> Relay | None:
-    return interpret(status(*peers, **changes), PEERS, BACKUP, WALL)[1].get("pi-2", Connection()).relay
+    return parse_status(status(*peers, **changes), PEERS, BACKUP, WALL)[1].get("pi-2", TailscaleConnection()).relay
 
 
 @pytest.mark.parametrize(
@@ -102,28 +102,28 @@ def test_peer_connection_type_is_derived_from_tailscale_status(fields: dict[str,
 def test_transport_and_relay_name_are_derived_from_peer_endpoint(
     fields: dict[str, Any], transport: str, relayed_by: str
 ) -> None:
-    itself = {"Addrs": ["198.51.100.6:41641", "[2001:db8:1::6]:41641", "rubbish"]}
-    found = interpret(status(peer(**fields), Self=itself), PEERS, BACKUP, WALL)[1]["pi-2"]
-    assert (found.transport, found.relayed_by) == (transport, relayed_by)
+    own_status = {"Addrs": ["198.51.100.6:41641", "[2001:db8:1::6]:41641", "rubbish"]}
+    connection = parse_status(status(peer(**fields), Self=own_status), PEERS, BACKUP, WALL)[1]["pi-2"]
+    assert (connection.transport, connection.relayed_by) == (transport, relayed_by)
 
 
 def test_endpoint_inside_excluded_pod_network_does_not_count_as_direct() -> None:
     """If it counted as direct, losing it would look like a fallback to DERP: an incident, and no failback."""
     through_pods = status(peer(CurAddr="10.42.2.0:41641", Active=True, LastHandshake=JUST_NOW))
-    assert interpret(through_pods, PEERS, BACKUP, WALL, [ip_network("10.42.0.0/16")])[1]["pi-2"].relay is Relay.DERP
+    assert parse_status(through_pods, PEERS, BACKUP, WALL, [ip_network("10.42.0.0/16")])[1]["pi-2"].relay is Relay.DERP
 
 
 def test_peer_subnets_are_taken_from_its_allowed_ips() -> None:
     allowed = ["100.64.0.2/32", "10.118.0.2/32", "10.42.2.0/24", "0.0.0.0/0"]
-    assert interpret(status(peer(AllowedIPs=allowed)), PEERS, BACKUP, WALL)[1]["pi-2"].subnets == (
+    assert parse_status(status(peer(AllowedIPs=allowed)), PEERS, BACKUP, WALL)[1]["pi-2"].subnets == (
         ip_network("10.42.2.0/24"),
     )
 
 
 def test_derp_peer_counts_as_idle_once_wireguard_session_expires() -> None:
-    answer = status(peer(Active=True, LastHandshake="2026-11-21T12:00:00Z"))
-    assert interpret(answer, PEERS, (), WALL + SESSION_S - 1)[1]["pi-2"].relay is Relay.DERP
-    assert interpret(answer, PEERS, (), WALL + SESSION_S + 1)[1]["pi-2"].relay is Relay.IDLE
+    response = status(peer(Active=True, LastHandshake="2026-11-21T12:00:00Z"))
+    assert parse_status(response, PEERS, (), WALL + SESSION_S - 1)[1]["pi-2"].relay is Relay.DERP
+    assert parse_status(response, PEERS, (), WALL + SESSION_S + 1)[1]["pi-2"].relay is Relay.IDLE
 
 
 DIRECT = {"CurAddr": "198.51.100.7:41641"}
@@ -155,15 +155,15 @@ def test_exit_node_default_route_does_not_match_every_peer() -> None:
 
 @pytest.mark.parametrize(("status", "used"), [({}, False), ({"ExitNodeStatus": {"ID": "n1", "Online": True}}, True)])
 def test_use_of_an_exit_node_is_detected(status: dict[str, Any], used: bool) -> None:
-    told, _, _ = interpret(json.dumps({"BackendState": "Running", **status}).encode(), {}, (), WALL)
-    assert told.exit_node is used
+    reported, _, _ = parse_status(json.dumps({"BackendState": "Running", **status}).encode(), {}, (), WALL)
+    assert reported.exit_node is used
 
 
 def test_logged_out_tailscale_reports_no_peer_connections() -> None:
-    told, relays, _ = interpret(
+    reported, relays, _ = parse_status(
         status(peer(**DIRECT), BackendState="NeedsLogin", Health=["You are logged out."]), PEERS, BACKUP, WALL
     )
-    assert told == Tailscale(backend_state="NeedsLogin", health=("You are logged out.",))
+    assert reported == Tailscale(backend_state="NeedsLogin", health=("You are logged out.",))
     assert relays == {}
 
 
@@ -179,11 +179,11 @@ def test_logged_out_tailscale_reports_no_peer_connections() -> None:
     ],
 )
 def test_key_expiry_is_reported_as_seconds_remaining(own: dict[str, Any] | None, expected: float | None) -> None:
-    assert interpret(status(Self=own), PEERS, BACKUP, WALL)[0].key_expires_s == expected
+    assert parse_status(status(Self=own), PEERS, BACKUP, WALL)[0].key_expires_s == expected
 
 
 @pytest.mark.parametrize(
-    ("answer", "word"),
+    ("response", "expected_error"),
     [
         (b"", "cannot parse"),
         (b"[]", "object"),
@@ -194,10 +194,10 @@ def test_key_expiry_is_reported_as_seconds_remaining(own: dict[str, Any] | None,
         (b'"\xff\xfe"', "cannot parse"),
     ],
 )
-def test_malformed_tailscale_status_yields_a_readable_error(answer: bytes, word: str) -> None:
-    told, relays, _ = interpret(answer, PEERS, BACKUP, WALL)
-    assert told.backend_state == ""
-    assert word in told.error
+def test_malformed_tailscale_status_yields_a_readable_error(response: bytes, expected_error: str) -> None:
+    reported, relays, _ = parse_status(response, PEERS, BACKUP, WALL)
+    assert reported.backend_state == ""
+    assert expected_error in reported.error
     assert relays == {}
 
 
@@ -224,9 +224,9 @@ ANSWERS = (
 )
 
 
-@given(answer=ANSWERS)
-def test_any_tailscale_response_yields_a_valid_report(answer: bytes) -> None:
-    told, relays, _ = interpret(answer, PEERS, BACKUP, WALL)
+@given(response=ANSWERS)
+def test_any_tailscale_response_yields_a_valid_report(response: bytes) -> None:
+    reported, relays, _ = parse_status(response, PEERS, BACKUP, WALL)
     assert relays.keys() <= PEERS.keys()
-    report = Report(v=1, node="pi-1", session="s", seq=1, boot_id="b", interval_s=2.0, tailscale=told)
+    report = Report(v=1, node="pi-1", session="s", seq=1, boot_id="b", interval_s=2.0, tailscale=reported)
     assert decode(encode(report), Report) == report

@@ -15,7 +15,7 @@ from vagus_agent.__main__ import main
 from vagus_agent.settings import loader as agent_file
 from vagus_controller.accounts import access, passwords
 from vagus_controller.config import Channel
-from vagus_controller.notify.sender import url_of
+from vagus_controller.notify.sender import channel_url
 from vagus_controller.settings import loader as controller_file
 from vagus_runtime import settings, text
 from vagus_runtime.settings import ConfigError
@@ -26,7 +26,7 @@ EXAMPLES = {
     ROOT / "controller/vagus_controller/examples/controller.toml": controller_file.load,
 }
 # Ways in which an editor or another operating system may save the same text.
-SAVED = {
+ENCODINGS = {
     "UTF-8 with a mark": lambda data: b"\xef\xbb\xbf" + data,
     "UTF-16": lambda data: data.decode().encode("utf-16"),
     "UTF-16, big end first": lambda data: b"\xfe\xff" + data.decode().encode("utf-16-be"),
@@ -40,14 +40,14 @@ SAVED = {
     "blanks at the end of lines": lambda data: data.replace(b"\n", b" \t\n"),
     "an old editor's end": lambda data: data + b"\x1a",
 }
-SECRET_SAVED = SAVED | {
+SECRET_ENCODINGS = ENCODINGS | {
     "a non-breaking space": lambda data: data.replace(b"\n", b"\xc2\xa0\n"),
     "a blank before it": lambda data: b" " + data,
     "an unseen letter": lambda data: "\u200e".encode() + data,
 }
 
 
-def secret(file: Path, data: bytes) -> Path:
+def write_secret(file: Path, data: bytes) -> Path:
     file.unlink(missing_ok=True)
     file.touch(0o600)
     file.write_bytes(data)
@@ -55,34 +55,36 @@ def secret(file: Path, data: bytes) -> Path:
 
 
 @pytest.mark.parametrize("example", EXAMPLES, ids=lambda file: file.name)
-@pytest.mark.parametrize("saved", SAVED)
-def test_settings_load_identically_in_any_encoding_or_line_ending(example: Path, saved: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("encoding", ENCODINGS)
+def test_settings_load_identically_in_any_encoding_or_line_ending(example: Path, encoding: str, tmp_path: Path) -> None:
     other = tmp_path / example.name
-    other.write_bytes(SAVED[saved](example.read_bytes()))
+    other.write_bytes(ENCODINGS[encoding](example.read_bytes()))
     assert EXAMPLES[example](other) == EXAMPLES[example](example)
 
 
-@pytest.mark.parametrize("saved", SECRET_SAVED)
-def test_secrets_load_identically_in_any_encoding_or_line_ending(saved: str, tmp_path: Path) -> None:
-    def file(words: str) -> Path:
-        return secret(tmp_path / "secret", SECRET_SAVED[saved](words.encode() + b"\n"))
+@pytest.mark.parametrize("encoding", SECRET_ENCODINGS)
+def test_secrets_load_identically_in_any_encoding_or_line_ending(encoding: str, tmp_path: Path) -> None:
+    def file(content: str) -> Path:
+        return write_secret(tmp_path / "secret", SECRET_ENCODINGS[encoding](content.encode() + b"\n"))
 
     assert access.load_password(str(file("correct horse"))) == "correct horse"
     assert settings.read_line(file("a-broker's-password")) == "a-broker's-password"
     assert controller_file.read_fleet_key(file("ab" * 32)) == b"\xab" * 32
-    assert url_of(Channel(name="phone", url_file=str(file("json://10.0.0.1/x")))) == "json://10.0.0.1/x"
+    assert channel_url(Channel(name="phone", url_file=str(file("json://10.0.0.1/x")))) == "json://10.0.0.1/x"
 
 
-@pytest.mark.parametrize("saved", SAVED)
-def test_keys_load_identically_in_any_encoding_or_line_ending(saved: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("encoding", ENCODINGS)
+def test_keys_load_identically_in_any_encoding_or_line_ending(encoding: str, tmp_path: Path) -> None:
     class Named:
-        keys_file = str(secret(tmp_path / "k", SAVED[saved](f'node = "{"ab" * 32}"\nprobe = "{"cd" * 32}"\n'.encode())))
+        keys_file = str(
+            write_secret(tmp_path / "k", ENCODINGS[encoding](f'node = "{"ab" * 32}"\nprobe = "{"cd" * 32}"\n'.encode()))
+        )
 
     assert agent_file.load_keys(Named) == (b"\xab" * 32, b"\xcd" * 32)  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize(
-    ("data", "words"),
+    ("data", "message"),
     [
         (b'a = 1\nsite = "Z\xfcrich"\n', "line 2 is not valid UTF-8: save the file as UTF-8"),
         (b"a = 1\r\n\0\0\0\0\0", "line 2 contains NUL bytes: the file is corrupt"),
@@ -97,44 +99,44 @@ def test_keys_load_identically_in_any_encoding_or_line_ending(saved: str, tmp_pa
         (b"#" * text.MAX_BYTES + b"\n", "is larger than 1048576 bytes"),
     ],
 )
-def test_unreadable_settings_file_error_names_the_problem_and_fix(data: bytes, words: str, tmp_path: Path) -> None:
+def test_unreadable_settings_file_error_names_the_problem_and_fix(data: bytes, message: str, tmp_path: Path) -> None:
     file = tmp_path / "agent.toml"
     file.write_bytes(data)
     with pytest.raises(ConfigError) as error:
         settings.read_toml(file)
     assert str(error.value).startswith(f"{file}: ")
-    assert words in str(error.value)
+    assert message in str(error.value)
 
 
 def test_file_read_errors_never_contain_the_secret(tmp_path: Path) -> None:
-    word = "Tr0ub4dor"
-    for data in (f"{word}\xfc".encode("latin-1"), f"{word}\0".encode()):
+    password = "Tr0ub4dor"
+    for data in (f"{password}\xfc".encode("latin-1"), f"{password}\0".encode()):
         for read in (access.load_password, lambda file: controller_file.read_fleet_key(Path(file))):
             with pytest.raises(ConfigError) as error:
-                read(str(secret(tmp_path / "secret", data)))
-            assert word not in str(error.value)
-    assert word not in settings.show(f"mqtt://pi:{word}@10.0.0.1")
+                read(str(write_secret(tmp_path / "secret", data)))
+            assert password not in str(error.value)
+    assert password not in settings.format_value(f"mqtt://pi:{password}@10.0.0.1")
 
 
 def test_typographic_characters_in_a_password_file_produce_a_hint(tmp_path: Path) -> None:
-    assert settings.doubt_of(secret(tmp_path / "secret", b"it's right\n")) == ""
+    assert settings.typography_hint(write_secret(tmp_path / "secret", b"it's right\n")) == ""
     for data in ("it’s wrong\n", "it's\u00a0wrong\n", "its–wrong\n", "its\u200bwrong\n"):
-        told = settings.doubt_of(secret(tmp_path / "secret", data.encode()))
-        assert told == ": it contains a typographic quote, dash or space"
+        hint = settings.typography_hint(write_secret(tmp_path / "secret", data.encode()))
+        assert hint == ": it contains a typographic quote, dash or space"
 
 
 def test_invisible_characters_are_escaped_in_error_messages() -> None:
-    assert settings.show("home\u00a0") == r'"home\u00a0"'
+    assert settings.format_value("home\u00a0") == r'"home\u00a0"'
 
 
 def test_password_with_trailing_space_matches_old_and_new_hashes() -> None:
     # Release 0.1 included a trailing space from the password file in the hash.
     old = passwords._HASHER.hash(b"correct horse ")
-    assert passwords.is_password("correct horse ", old)
+    assert passwords.verify_password("correct horse ", old)
     new = passwords.hash_password("correct horse ")
-    assert passwords.is_password("correct horse", new)
-    assert passwords.is_password("correct horse ", new)
-    assert not passwords.is_password("correcthorse", new)
+    assert passwords.verify_password("correct horse", new)
+    assert passwords.verify_password("correct horse ", new)
+    assert not passwords.verify_password("correcthorse", new)
 
 
 def test_check_config_also_validates_referenced_files(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -145,15 +147,15 @@ def test_check_config_also_validates_referenced_files(tmp_path: Path, capsys: py
         .replace("/etc/vagus", str(tmp_path))
     )
     (tmp_path / "agent.toml").write_text(example)
-    secret(tmp_path / "keys.toml", f'node = "{"ab" * 32}"\nprobe = "{"cd" * 32}"\n'.encode())
-    secret(tmp_path / "mqtt-password", b"pass\xfcword\n")
+    write_secret(tmp_path / "keys.toml", f'node = "{"ab" * 32}"\nprobe = "{"cd" * 32}"\n'.encode())
+    write_secret(tmp_path / "mqtt-password", b"pass\xfcword\n")
     (tmp_path / "ca.pem").write_bytes(b"0\x82\x01")
     assert main(["check-config", "--config", str(tmp_path / "agent.toml")]) == 2
-    told = capsys.readouterr().err.splitlines()
-    start = f"vagus-agent: {tmp_path}/agent.toml: mqtt"
-    assert told[0].startswith(f"{start}.password_file: {tmp_path}/mqtt-password: line 1 is not valid UTF-8: save ")
-    assert told[1].startswith(f"{start}: {tmp_path}/ca.pem is not a PEM file")
-    assert len(told) == 2
+    errors = capsys.readouterr().err.splitlines()
+    prefix = f"vagus-agent: {tmp_path}/agent.toml: mqtt"
+    assert errors[0].startswith(f"{prefix}.password_file: {tmp_path}/mqtt-password: line 1 is not valid UTF-8: save ")
+    assert errors[1].startswith(f"{prefix}: {tmp_path}/ca.pem is not a PEM file")
+    assert len(errors) == 2
 
 
 # --- Paths that are not regular files --------------------------------------------------------------------------------
@@ -171,10 +173,10 @@ def test_non_regular_settings_file_fails_quickly_with_clear_error(tmp_path: Path
         tmp_path / "nothing": "does not exist",
         Path("/dev/zero"): "is a device, not a file",
     }
-    for file, words in expected.items():
+    for file, message in expected.items():
         with pytest.raises(ConfigError) as error:
             settings.read_toml(file)
-        assert str(error.value) == f"{file}: {words}"
+        assert str(error.value) == f"{file}: {message}"
 
 
 def test_a_pipe_is_read_to_its_end(tmp_path: Path) -> None:
@@ -196,11 +198,11 @@ def test_a_pipe_is_read_to_its_end(tmp_path: Path) -> None:
 
 def test_config_can_be_passed_by_shell_process_substitution() -> None:
     example = ROOT / "agent/vagus_agent/examples/agent.toml"
-    done = subprocess.run(
+    result = subprocess.run(
         ["bash", "-c", f"{sys.executable} -m vagus_agent check-config --no-files --config <(cat {example})"],
         capture_output=True,
         text=True,
         timeout=60,
         check=False,
     )
-    assert ": valid: " in done.stdout, done.stderr
+    assert ": valid: " in result.stdout, result.stderr

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 import pytest
 
 import wording
-from unit.pair_world import DEGRADED, DOWN, PAIR, UP, World
+from unit.pair_world import DEGRADED, DOWN, PAIR, UP, PolicyHarness
 from vagus_controller.core.failover.policy import Decision
 from vagus_controller.views.explain import explain
 from vagus_protocol.messages import Link, LinkState, PathOffer, PeerOffer, Presence, Report
@@ -16,17 +16,17 @@ PATHS = ("overlay", "backup", "lte")
 HOLD_S = 10.0
 
 
-class Three(World):
+class ThreePathHarness(PolicyHarness):
     def __init__(self) -> None:
         super().__init__(failback_hold_s=HOLD_S)
 
-    def present(self, node: str, *, automatic: bool = True) -> None:
+    def announce(self, node: str, *, automatic: bool = True) -> None:
         offers = tuple(PathOffer(name=path, metered=path == "lte", idle_interval_s=5.0) for path in PATHS)
         peer = PeerOffer(name="b" if node == "a" else "a", addresses=(), paths=PATHS)
-        birth = Presence(v=1, node=node, session="s", online=True, boot_id="1", paths=offers, peers=(peer,))
-        self.fleet.on_presence(birth, self.now)
+        presence = Presence(v=1, node=node, session="s", online=True, boot_id="1", paths=offers, peers=(peer,))
+        self.fleet.on_presence(presence, self.now)
 
-    def hear(self, states: Mapping[str, LinkState]) -> None:
+    def report_states(self, states: Mapping[str, LinkState]) -> None:
         """Send a report from both ends. Paths missing from `states` are up."""
         self.seq += 1
         for node, peer in (PAIR, PAIR[::-1]):
@@ -45,92 +45,92 @@ class Three(World):
             report = Report(v=1, node=node, session="s", seq=self.seq, boot_id="1", interval_s=2.0, links=links)
             self.fleet.on_report(report, self.now)
 
-    def live(self, seconds: int, **states: LinkState) -> list[Decision]:
-        decided = []
+    def run_with(self, seconds: int, **states: LinkState) -> list[Decision]:
+        decisions = []
         for _ in range(seconds):
             self.now += 1.0
-            self.hear(states)
-            decided += self.decide()
-        return decided
+            self.report_states(states)
+            decisions += self.decide()
+        return decisions
 
 
-def moves(decided: list[Decision]) -> list[tuple[str, str]]:
-    return [(one.kind, one.path) for one in decided]
+def moves(decisions: list[Decision]) -> list[tuple[str, str]]:
+    return [(decision.kind, decision.path) for decision in decisions]
 
 
 def test_failover_picks_the_first_working_path_in_order() -> None:
-    world = Three()
-    assert moves(world.live(2, overlay=DOWN)) == [("failover", "backup")]
-    world = Three()
-    assert moves(world.live(2, overlay=DOWN, backup=DOWN)) == [("failover", "lte")]
+    harness = ThreePathHarness()
+    assert moves(harness.run_with(2, overlay=DOWN)) == [("failover", "backup")]
+    harness = ThreePathHarness()
+    assert moves(harness.run_with(2, overlay=DOWN, backup=DOWN)) == [("failover", "lte")]
 
 
 def test_when_the_backup_dies_too_the_metered_path_is_next() -> None:
-    world = Three()
-    world.live(2, overlay=DOWN)
-    assert moves(world.live(2, overlay=DOWN, backup=DOWN)) == [("failover", "lte")]
+    harness = ThreePathHarness()
+    harness.run_with(2, overlay=DOWN)
+    assert moves(harness.run_with(2, overlay=DOWN, backup=DOWN)) == [("failover", "lte")]
 
 
 def test_pair_stays_and_explains_each_path_when_all_are_dead() -> None:
-    world = Three()
-    (decision,) = world.live(2, overlay=DOWN, backup=DOWN, lte=DOWN)
+    harness = ThreePathHarness()
+    (decision,) = harness.run_with(2, overlay=DOWN, backup=DOWN, lte=DOWN)
     assert decision.kind == "hold"
     assert f"backup {wording.NOT_PROVEN}" in decision.reason
     assert f"lte {wording.NOT_PROVEN}" in decision.reason
-    assert world.path == "overlay"
+    assert harness.path == "overlay"
 
 
 def test_pair_leaves_metered_path_for_recovered_backup_after_hold() -> None:
-    world = Three()
-    world.live(2, overlay=DOWN, backup=DOWN)
-    assert moves(world.live(int(HOLD_S), overlay=DOWN)) == []
-    (decision,) = world.live(2, overlay=DOWN)
+    harness = ThreePathHarness()
+    harness.run_with(2, overlay=DOWN, backup=DOWN)
+    assert moves(harness.run_with(int(HOLD_S), overlay=DOWN)) == []
+    (decision,) = harness.run_with(2, overlay=DOWN)
     assert (decision.kind, decision.path, decision.urgent) == ("failover", "backup", False)
     assert decision.reason == f"backup {wording.PROVEN_LONG_ENOUGH} for 10 s, {wording.PREFERRED_TO} lte"
-    assert moves(world.live(60, overlay=DOWN)) == [], "there it stays"
+    assert moves(harness.run_with(60, overlay=DOWN)) == [], "there it stays"
 
 
 def test_failback_prefers_primary_when_it_recovers_with_backup() -> None:
-    world = Three()
-    world.live(2, overlay=DOWN, backup=DOWN)
-    assert moves(world.live(int(HOLD_S) + 2)) == [("failback", "overlay")]
+    harness = ThreePathHarness()
+    harness.run_with(2, overlay=DOWN, backup=DOWN)
+    assert moves(harness.run_with(int(HOLD_S) + 2)) == [("failback", "overlay")]
 
 
 def test_pair_does_not_move_to_a_flapping_backup() -> None:
-    world = Three()
-    world.live(2, overlay=DOWN, backup=DOWN)
+    harness = ThreePathHarness()
+    harness.run_with(2, overlay=DOWN, backup=DOWN)
     for _ in range(5):
-        assert moves(world.live(int(HOLD_S) - 2, overlay=DOWN)) == []
-        assert moves(world.live(1, overlay=DOWN, backup=DOWN)) == []
-    assert world.path == "lte"
+        assert moves(harness.run_with(int(HOLD_S) - 2, overlay=DOWN)) == []
+        assert moves(harness.run_with(1, overlay=DOWN, backup=DOWN)) == []
+    assert harness.path == "lte"
 
 
 def test_pair_stays_on_healthy_metered_path_while_backup_is_degraded() -> None:
-    world = Three()
-    world.live(2, overlay=DOWN, backup=DOWN)
-    assert moves(world.live(60, overlay=DOWN, backup=DEGRADED)) == []
+    harness = ThreePathHarness()
+    harness.run_with(2, overlay=DOWN, backup=DOWN)
+    assert moves(harness.run_with(60, overlay=DOWN, backup=DEGRADED)) == []
 
 
 def test_manual_switchover_to_metered_path_holds_until_it_dies() -> None:
-    world = Three()
-    world.hear({})
-    world.failover.record(
-        Decision(kind="switchover", pair=PAIR, path="lte", origin="operator", reason="test", was="overlay"), world.now
+    harness = ThreePathHarness()
+    harness.report_states({})
+    harness.failover.record(
+        Decision(kind="switchover", pair=PAIR, path="lte", origin="operator", reason="test", was="overlay"), harness.now
     )
-    world.failover.confirmed(PAIR, world.now)
-    assert moves(world.live(60)) == []
-    assert moves(world.live(2, lte=DOWN)) == [("failback", "overlay")]
+    harness.failover.confirm(PAIR, harness.now)
+    assert moves(harness.run_with(60)) == []
+    assert moves(harness.run_with(2, lte=DOWN)) == [("failback", "overlay")]
 
 
-@pytest.mark.parametrize("away", ["overlay", "backup"])
-def test_explanation_shows_progress_towards_failback(away: str) -> None:
-    world = Three()
-    world.live(2, overlay=DOWN, backup=DOWN)
-    world.live(3, **{away: DOWN})
-    checks = explain(world.failover, world.fleet, world.situation, PAIR, world.now)
-    (words,) = (check.text for check in checks if check.what == "failback")
-    if away == "overlay":
-        assert "overlay is not good enough to fail back to" in words
-        assert f"backup {wording.GOOD_FOR} 2.0 s of 10 s" in words
+@pytest.mark.parametrize("dead_path", ["overlay", "backup"])
+def test_explanation_shows_progress_towards_failback(dead_path: str) -> None:
+    harness = ThreePathHarness()
+    harness.run_with(2, overlay=DOWN, backup=DOWN)
+    harness.run_with(3, **{dead_path: DOWN})
+    checks = explain(harness.failover, harness.fleet, harness.situation, PAIR, harness.now)
+    (text,) = (check.text for check in checks if check.what == "failback")
+    if dead_path == "overlay":
+        assert "overlay is not good enough to fail back to" in text
+        assert f"backup {wording.GOOD_FOR} 2.0 s of 10 s" in text
     else:
-        assert words == f"overlay {wording.GOOD_FOR} 2.0 s of 10 s"
+        assert text == f"overlay {wording.GOOD_FOR} 2.0 s of 10 s"

@@ -6,14 +6,16 @@ from ipaddress import ip_address, ip_network
 
 import pytest
 
-from vagus_agent.routing.nat_entries import Moved, Standing, Translation, whose
+from vagus_agent.routing.nat_entries import MovedPeer, MoveTracker, NatEntry, find_stale_peer
 
 # The peers moved from the overlay (100.64.0.1, fd7a::1) to the backup (10.88.0.1, fd88::1). This node's LAN is
 # 192.168.1.0/24.
-KEPT = frozenset(map(ip_address, ("127.0.0.1", "10.99.0.1", "fd99::1", "192.168.1.5", "10.88.0.1", "fd88::1")))
+VALID_SOURCES = frozenset(map(ip_address, ("127.0.0.1", "10.99.0.1", "fd99::1", "192.168.1.5", "10.88.0.1", "fd88::1")))
 MOVED = (
-    Moved("austin", (ip_network("10.99.0.2/32"), ip_network("fd99::2/128")), KEPT),
-    Moved("berlin", (ip_network("10.99.0.3/32"), ip_network("192.168.30.0/24"), ip_network("fd30::/48")), KEPT),
+    MovedPeer("austin", (ip_network("10.99.0.2/32"), ip_network("fd99::2/128")), VALID_SOURCES),
+    MovedPeer(
+        "berlin", (ip_network("10.99.0.3/32"), ip_network("192.168.30.0/24"), ip_network("fd30::/48")), VALID_SOURCES
+    ),
 )
 
 
@@ -43,33 +45,33 @@ MOVED = (
 def test_nat_entry_is_stale_only_if_translated_to_old_path_address(
     source: str, translated: str, target: str, expected: str
 ) -> None:
-    connection = Translation(ip_address(source), ip_address(translated), ip_address(target))
-    assert whose(connection, MOVED) == expected
+    entry = NatEntry(ip_address(source), ip_address(translated), ip_address(target))
+    assert find_stale_peer(entry, MOVED) == expected
 
 
 def test_each_path_change_is_reported_as_a_move_once() -> None:
-    standing = Standing()
-    here = {"austin": "overlay", "berlin": "overlay"}
-    assert standing.moved(here, ()) == {}, "the start moves nothing"
-    assert standing.moved(here, ()) == {}
-    assert standing.moved({**here, "austin": "backup"}, ()) == {"austin": "backup"}
-    assert standing.moved({**here, "austin": "backup"}, ()) == {}, "each move once"
-    assert standing.moved(here, ()) == {"austin": "overlay"}
+    tracker = MoveTracker()
+    paths = {"austin": "overlay", "berlin": "overlay"}
+    assert tracker.update(paths, ()) == {}, "the start moves nothing"
+    assert tracker.update(paths, ()) == {}
+    assert tracker.update({**paths, "austin": "backup"}, ()) == {"austin": "backup"}
+    assert tracker.update({**paths, "austin": "backup"}, ()) == {}, "each move once"
+    assert tracker.update(paths, ()) == {"austin": "overlay"}
 
 
 def test_trial_counts_as_a_move_only_once_confirmed() -> None:
-    standing = Standing()
-    standing.moved({"austin": "overlay"}, ())
-    assert standing.moved({"austin": "backup"}, {"austin"}) == {}
-    assert standing.moved({"austin": "overlay"}, ()) == {}, "rolled back: nothing has moved"
-    assert standing.moved({"austin": "backup"}, {"austin"}) == {}
-    assert standing.moved({"austin": "backup"}, ()) == {"austin": "backup"}
+    tracker = MoveTracker()
+    tracker.update({"austin": "overlay"}, ())
+    assert tracker.update({"austin": "backup"}, {"austin"}) == {}
+    assert tracker.update({"austin": "overlay"}, ()) == {}, "rolled back: nothing has moved"
+    assert tracker.update({"austin": "backup"}, {"austin"}) == {}
+    assert tracker.update({"austin": "backup"}, ()) == {"austin": "backup"}
 
 
 def test_temporarily_missing_route_does_not_count_as_a_move() -> None:
-    standing = Standing()
-    standing.moved({"austin": "overlay"}, ())
-    assert standing.moved({"austin": ""}, ()) == {}
-    assert standing.moved({"austin": "overlay"}, ()) == {}
-    assert standing.moved({"austin": ""}, ()) == {}
-    assert standing.moved({"austin": "backup"}, ()) == {"austin": "backup"}
+    tracker = MoveTracker()
+    tracker.update({"austin": "overlay"}, ())
+    assert tracker.update({"austin": ""}, ()) == {}
+    assert tracker.update({"austin": "overlay"}, ()) == {}
+    assert tracker.update({"austin": ""}, ()) == {}
+    assert tracker.update({"austin": "backup"}, ()) == {"austin": "backup"}

@@ -14,7 +14,7 @@ REPOSITORY = Path(__file__).parents[2]
 AGENT = REPOSITORY / "agent/vagus_agent/examples"
 CONTROLLER = REPOSITORY / "controller/vagus_controller/examples"
 # Maximum exposure level per unit, on the scale of `--threshold`: ten times the level that is printed.
-MOST = {"vagus-agent": 19, "vagus-controller": 13, "vagus-broker": 13}
+MAX_EXPOSURE = {"vagus-agent": 19, "vagus-controller": 13, "vagus-broker": 13}
 
 
 def unit_file(unit: str) -> Path:
@@ -29,13 +29,13 @@ def analyze(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 def exposure(unit: Path) -> float:
     """Return the overall exposure level that `systemd-analyze security` prints for the unit."""
-    done = analyze("security", "--offline=true", "--no-pager", str(unit))
-    found = re.search(r"Overall exposure level for \S+: ([\d.]+)", done.stdout)
-    assert found, done.stdout + done.stderr
-    return float(found[1])
+    result = analyze("security", "--offline=true", "--no-pager", str(unit))
+    match = re.search(r"Overall exposure level for \S+: ([\d.]+)", result.stdout)
+    assert match, result.stdout + result.stderr
+    return float(match[1])
 
 
-@pytest.fixture(params=MOST)
+@pytest.fixture(params=MAX_EXPOSURE)
 def unit(request: pytest.FixtureRequest) -> str:
     return str(request.param)
 
@@ -43,9 +43,9 @@ def unit(request: pytest.FixtureRequest) -> str:
 def test_unit_exposure_is_low_and_matches_the_docs(unit: str) -> None:
     file = unit_file(unit)
     level = exposure(file)
-    assert level * 10 <= MOST[unit]
-    done = analyze("security", "--offline=true", f"--threshold={MOST[unit]}", str(file))
-    assert done.returncode == 0, done.stdout
+    assert level * 10 <= MAX_EXPOSURE[unit]
+    result = analyze("security", "--offline=true", f"--threshold={MAX_EXPOSURE[unit]}", str(file))
+    assert result.returncode == 0, result.stdout
     assert f"| `{unit}` | {level} |" in (REPOSITORY / "docs/maintenance.md").read_text()
 
 
@@ -53,7 +53,7 @@ def test_systemd_analyze_rejects_an_unhardened_or_misspelled_unit(unit: str, tmp
     bare = tmp_path / f"{unit}.service"
     bare.write_text("[Service]\nExecStart=/bin/true\n")
     assert exposure(bare) > 9
-    assert analyze("security", "--offline=true", f"--threshold={MOST[unit]}", str(bare)).returncode != 0
+    assert analyze("security", "--offline=true", f"--threshold={MAX_EXPOSURE[unit]}", str(bare)).returncode != 0
     bare.write_text("[Service]\nExecStart=/bin/true\nMemoryMaxx=1\n")
     assert "MemoryMaxx" in analyze("verify", str(bare)).stderr
 
@@ -68,18 +68,18 @@ def test_unit_passes_systemd_verify_without_warnings(unit: str, tmp_path: Path) 
     text = unit_file(unit).read_text()
     copy = tmp_path / f"{unit}.service"
     copy.write_text(text.replace("/opt/vagus/current/bin", str(tmp_path)).replace("/usr/sbin", str(tmp_path)))
-    done = analyze("verify", "--man=no", str(copy))
-    assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
+    result = analyze("verify", "--man=no", str(copy))
+    assert (result.returncode, result.stdout, result.stderr) == (0, "", "")
 
 
 def settings(unit: str) -> dict[str, list[str]]:
     """Map each key in the unit file to all of its values."""
-    found: dict[str, list[str]] = {}
+    directives: dict[str, list[str]] = {}
     for line in unit_file(unit).read_text().splitlines():
         key, equals, value = line.partition("=")
         if equals and not line.startswith("#"):
-            found.setdefault(key, []).append(value)
-    return found
+            directives.setdefault(key, []).append(value)
+    return directives
 
 
 def test_units_have_dedicated_users_and_minimal_capabilities() -> None:
@@ -90,25 +90,25 @@ def test_units_have_dedicated_users_and_minimal_capabilities() -> None:
 
 
 def test_unit_starts_after_the_network_without_hard_dependencies(unit: str) -> None:
-    found = settings(unit)
-    assert not found.keys() & {"Requires", "BindsTo", "PartOf", "Requisite"}
-    assert found["Wants"] == ["network-online.target"]
-    assert "network-online.target" in found["After"][0]
+    directives = settings(unit)
+    assert not directives.keys() & {"Requires", "BindsTo", "PartOf", "Requisite"}
+    assert directives["Wants"] == ["network-online.target"]
+    assert "network-online.target" in directives["After"][0]
     if unit == "vagus-agent":
-        assert "tailscaled.service" in found["After"][0]
+        assert "tailscaled.service" in directives["After"][0]
 
 
 def test_unit_paths_match_the_example_configuration(unit: str) -> None:
-    found = settings(unit)
+    directives = settings(unit)
     program, example = {
         "vagus-agent": ("/opt/vagus/current/bin/vagus-agent run", "agent.toml"),
         "vagus-controller": ("/opt/vagus/current/bin/vagus-controller run", "controller.toml"),
         "vagus-broker": ("/usr/sbin/mosquitto -c /etc/vagus/broker/mosquitto.conf", "mosquitto.conf"),
     }[unit]
-    assert found["ExecStart"] == [program]
-    assert found["StateDirectory"] == [unit]
+    assert directives["ExecStart"] == [program]
+    assert directives["StateDirectory"] == [unit]
     assert f"/var/lib/{unit}" in unit_file(unit).with_name(example).read_text()
-    assert found["Type"] == ["notify"]
+    assert directives["Type"] == ["notify"]
 
 
 def test_backoff_drop_in_sets_growing_restart_delays() -> None:

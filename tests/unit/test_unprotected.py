@@ -7,15 +7,15 @@ from ipaddress import ip_network
 import msgspec
 import pytest
 
-from unit.brain_world import Floor
-from unit.survival_world import Homes
+from unit.brain_world import ControllerHarness
+from unit.survival_world import SurvivalHarness
 from vagus_agent import config
 from vagus_agent.unprotected import findings
 from vagus_agent.unprotected.peers import PeerExchange
 from vagus_controller.core.fleet import unprotected_text as text
 from vagus_controller.core.fleet.unprotected import UnprotectedAt
-from vagus_controller.models.records import DrillAsk, Severity
-from vagus_controller.views.snapshot import Snapshot
+from vagus_controller.models.records import DrillRequest, Severity
+from vagus_controller.views.snapshot import EngineSnapshot
 from vagus_protocol.messages import FirewallRule, Report, Unprotected
 from vagus_protocol.messages import UnprotectedCode as Code
 from vagus_protocol.ports import MAX_PORTS, MAX_PREFIXES, TrafficAnswer, TrafficQuery
@@ -70,15 +70,15 @@ def test_a_connection_to_a_port_inside_tailscaled_is_reported_while_it_is_open()
 
 
 def test_prefix_forwarding_is_unchecked_until_the_peer_answers():
-    asking, forwarding = PeerExchange(), PeerExchange()
-    forwarding.on_query(asking.next_query(LAN, NO_PORTS, 0), 0)
-    assert [each.code for each in asking.findings("b", LAN, NO_PORTS)] == [Code.FORWARDING_UNCHECKED]
-    asking.on_answer(TrafficAnswer())
-    assert list(asking.findings("b", LAN, NO_PORTS)) == []
+    querying, forwarding = PeerExchange(), PeerExchange()
+    forwarding.on_query(querying.next_query(LAN, NO_PORTS, 0), 0)
+    assert [entry.code for entry in querying.findings("b", LAN, NO_PORTS)] == [Code.FORWARDING_UNCHECKED]
+    querying.on_answer(TrafficAnswer())
+    assert list(querying.findings("b", LAN, NO_PORTS)) == []
 
     forwarding.on_query(TrafficQuery(prefixes=("not a network",)), 1)
     assert forwarding.own_prefixes(1) == tuple(LAN)
-    forwarding.on_query(asking.next_query([], NO_PORTS, 2), 2)
+    forwarding.on_query(querying.next_query([], NO_PORTS, 2), 2)
     assert forwarding.own_prefixes(2) == (), "a removed prefix is withdrawn"
 
 
@@ -92,7 +92,9 @@ def test_the_largest_messages_fit_into_the_smallest_mtu():
 
 
 def test_every_finding_code_has_text_in_doctor_and_controller():
-    settings = config.Config(fleet="f", node="a", addresses=(), paths=(), mqtt=config.Mqtt(brokers=()), keys_file="")
+    settings = config.Config(
+        fleet="f", node="a", addresses=(), paths=(), mqtt=config.MqttConfig(brokers=()), keys_file=""
+    )
     for code in (*Code, "from-a-later-release"):
         is_known = code in set(Code)
         assert (f"reports {code}" not in findings.describe(settings, finding(code)).text) is is_known
@@ -101,43 +103,43 @@ def test_every_finding_code_has_text_in_doctor_and_controller():
 
 @pytest.mark.parametrize(("code", "answer"), [*ANSWERS.items(), ("from-a-later-release", "partly")])
 def test_survival_names_unprotected_traffic_when_tailscale_fails(code, answer):
-    homes = Homes()
-    homes.reports["a2"] = {"unprotected": (finding(code),)}
-    scenario = homes.run().scenario("overlay")
-    [risk] = (each for each in scenario.risks if each.code == code)
+    harness = SurvivalHarness()
+    harness.reports["a2"] = {"unprotected": (finding(code),)}
+    scenario = harness.run().scenario("overlay")
+    [risk] = (entry for entry in scenario.risks if entry.code == code)
     assert scenario.answer == answer
     assert risk.pairs == ("a1--a2", "a2--b1", "a2--c1", "a2--vps")
     assert "a2" in risk.text
-    assert code not in [each.code for each in homes.scenario("c").risks], "no pair moves when another site fails"
+    assert code not in [entry.code for entry in harness.scenario("c").risks], "no pair moves when another site fails"
 
 
 def test_survival_lists_a_finding_that_all_nodes_share_once():
-    homes = Homes()
-    for name in homes.sites:
-        homes.reports.setdefault(name, {})["unprotected"] = (Unprotected(code=Code.TAILSCALE_SSH_ONLY),)
-    [risk] = (each for each in homes.run().scenario("overlay").risks if each.severity is Severity.WARNING)
-    assert all(name in risk.text for name in homes.sites)
+    harness = SurvivalHarness()
+    for name in harness.sites:
+        harness.reports.setdefault(name, {})["unprotected"] = (Unprotected(code=Code.TAILSCALE_SSH_ONLY),)
+    [risk] = (entry for entry in harness.run().scenario("overlay").risks if entry.severity is Severity.WARNING)
+    assert all(name in risk.text for name in harness.sites)
 
 
 def test_survival_notes_agents_that_do_not_check_unprotected_traffic():
-    homes = Homes()
-    homes.reports["a2"] = {"unprotected": None}
-    assert text.not_checked(["a2"]) in homes.run().survival().notes
+    harness = SurvivalHarness()
+    harness.reports["a2"] = {"unprotected": None}
+    assert text.not_checked(["a2"]) in harness.run().survival().notes
 
 
-class FleetWithSession(Floor):
+class FleetWithSession(ControllerHarness):
     """A fleet in which node a has an open Tailscale SSH session to node b."""
 
-    def say(self, node, leaf, message):
+    def receive(self, node, leaf, message):
         if isinstance(message, Report) and node == "a":
             message = msgspec.structs.replace(message, unprotected=(SESSION,))
-        super().say(node, leaf, message)
+        super().receive(node, leaf, message)
 
 
 def test_only_the_pair_with_an_ssh_session_has_a_move_warning():
     fleet = FleetWithSession()
-    pairs = Snapshot(fleet.brain, fleet.now).whole().pairs
-    assert {pair.name: [each.code for each in pair.move_warnings] for pair in pairs if pair.move_warnings} == {
+    pairs = EngineSnapshot(fleet.engine, fleet.now).full_view().pairs
+    assert {pair.name: [entry.code for entry in pair.move_warnings] for pair in pairs if pair.move_warnings} == {
         "a--b": [Code.TAILSCALE_SESSION]
     }
 
@@ -146,13 +148,13 @@ def test_a_scheduled_drill_skips_a_pair_with_an_open_session():
     fleet = FleetWithSession()
     fleet.commands.scheduled_drill(fleet.now)
     fleet.run(60)
-    states = {each.pair: each.state for each in fleet.brain.drills.views(fleet.now)[0].pairs}
+    states = {entry.pair: entry.state for entry in fleet.engine.drills.views(fleet.now)[0].pairs}
     assert states == {"a--b": "skipped", "a--c": "ok", "b--c": "ok"}
 
 
 def test_a_requested_drill_reports_the_session_that_it_reset():
     fleet = FleetWithSession()
-    fleet.commands.drill(DrillAsk(scope="pair", target="a--b"), fleet.now, who="ops")
+    fleet.commands.drill(DrillRequest(scope="pair", target="a--b"), fleet.now, who="ops")
     fleet.run(30)
     [entry] = fleet.entries("drill")
     assert text.session(UnprotectedAt("a", SESSION)) in entry.outcome

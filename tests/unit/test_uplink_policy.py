@@ -18,13 +18,13 @@ from vagus_protocol.brokers import (
     RETURN_S,
     SPREAD_S,
     STABLE_S,
+    LogRateLimiter,
     Rotation,
-    Said,
-    Silence,
+    SilenceDetector,
 )
 
 
-def seek(rotation: Rotation, now: float, answering: set[int], *, roll: float = 1.0, limit: int = 50) -> float:
+def connect_to_any(rotation: Rotation, now: float, answering: set[int], *, roll: float = 1.0, limit: int = 50) -> float:
     """Try brokers in the order of `rotation`, and return the time at which one of `answering` connects.
 
     Each dead broker costs the full connect timeout.
@@ -33,52 +33,52 @@ def seek(rotation: Rotation, now: float, answering: set[int], *, roll: float = 1
         broker, wait_s = rotation.next(now)
         now += max(wait_s, 0.0)
         if broker in answering:
-            rotation.connected(now, broker, roll)
+            rotation.on_connected(now, broker, roll)
             return now
         now += CONNECT_S
-        rotation.failed(now, broker, roll)
+        rotation.on_failed(now, broker, roll)
     raise AssertionError("no broker found")
 
 
 def test_brokers_are_tried_in_order() -> None:
     rotation = Rotation(3)
-    assert seek(rotation, 0.0, {1, 2}) == CONNECT_S
+    assert connect_to_any(rotation, 0.0, {1, 2}) == CONNECT_S
     assert rotation.current == 1
 
 
 def test_silent_broker_is_replaced_within_5_s_despite_second_dead_broker() -> None:
-    rotation, silence = Rotation(3), Silence(100.0)
-    seek(rotation, 100.0 - 2 * STABLE_S, {0})
-    cut = 100.0
-    asked_at = silence.deadline()
-    assert silence.check(asked_at) == "ping"
+    rotation, silence = Rotation(3), SilenceDetector(100.0)
+    connect_to_any(rotation, 100.0 - 2 * STABLE_S, {0})
+    cut_at = 100.0
+    ping_at = silence.deadline()
+    assert silence.check(ping_at) == "ping"
     silent_at = silence.deadline()
     assert silence.check(silent_at) == "silent"
-    assert silent_at - cut == pytest.approx(PING_AFTER_S + PING_WAIT_S)
-    rotation.lost(silent_at, roll=1.0)
-    assert seek(rotation, silent_at, {2}) - cut <= 5.0 - 0.25
+    assert silent_at - cut_at == pytest.approx(PING_AFTER_S + PING_WAIT_S)
+    rotation.on_lost(silent_at, roll=1.0)
+    assert connect_to_any(rotation, silent_at, {2}) - cut_at <= 5.0 - 0.25
     assert rotation.current == 2
 
 
 def test_after_disconnect_the_next_broker_is_tried_first() -> None:
     rotation = Rotation(3)
-    seek(rotation, 0.0, {1})
-    rotation.lost(100.0, 1.0)
+    connect_to_any(rotation, 0.0, {1})
+    rotation.on_lost(100.0, 1.0)
     tried = []
     now = 100.0
     for _ in range(3):
         broker, wait_s = rotation.next(now)
         now += max(wait_s, 0.0)
         tried.append(broker)
-        rotation.failed(now, broker, 0.0)
+        rotation.on_failed(now, broker, 0.0)
     assert tried == [2, 0, 1]
 
 
 def test_reconnect_is_immediate_with_a_hint_and_jittered_otherwise() -> None:
     for hinted, roll, wait in ((True, 1.0, 0.0), (False, 1.0, SPREAD_S), (False, 0.0, 0.0)):
         rotation = Rotation(2)
-        seek(rotation, 0.0, {0})
-        rotation.lost(100.0, roll, hinted=hinted)
+        connect_to_any(rotation, 0.0, {0})
+        rotation.on_lost(100.0, roll, hinted=hinted)
         broker, wait_s = rotation.next(100.0)
         assert broker == 1
         assert wait_s == pytest.approx(wait)
@@ -92,7 +92,7 @@ def test_retries_back_off_with_jitter_when_no_broker_works() -> None:
             for _ in range(2):
                 broker, wait_s = rotation.next(now)
                 now += max(wait_s, 0.0)
-                rotation.failed(now, broker, roll)
+                rotation.on_failed(now, broker, roll)
             row.append(rotation.next(now)[1])
         waits.append(row)
     assert waits[1] == pytest.approx([0.5, 1.0, 2.0, 4.0, 5.0, 5.0])
@@ -102,9 +102,9 @@ def test_retries_back_off_with_jitter_when_no_broker_works() -> None:
 
 def test_a_refusing_broker_waits_longer_and_does_not_hold_up_the_others() -> None:
     rotation = Rotation(2)
-    rotation.failed(0.0, 0, 1.0, refused=True)
+    rotation.on_failed(0.0, 0, 1.0, refused=True)
     assert rotation.next(0.0) == (1, 0.0)
-    rotation.failed(0.0, 1, 1.0)
+    rotation.on_failed(0.0, 1, 1.0)
     broker, wait_s = rotation.next(0.0)
     assert broker == 1
     assert wait_s == pytest.approx(0.5)
@@ -112,7 +112,7 @@ def test_a_refusing_broker_waits_longer_and_does_not_hold_up_the_others() -> Non
     waits = []
     now = 0.0
     for _ in range(4):
-        alone.failed(now, 0, 1.0, refused=True)
+        alone.on_failed(now, 0, 1.0, refused=True)
         _, wait_s = alone.next(now)
         waits.append(wait_s)
         now += wait_s
@@ -124,23 +124,23 @@ def test_broker_that_disconnects_immediately_still_triggers_backoff() -> None:
     while now < 60.0:
         broker, wait_s = rotation.next(now)
         now += max(wait_s, 0.0)
-        rotation.connected(now, broker, 1.0)
+        rotation.on_connected(now, broker, 1.0)
         now += 0.01
-        rotation.lost(now, 1.0)
+        rotation.on_lost(now, 1.0)
         attempts += 1
     assert attempts <= 60.0 / BACKOFF_CAP_S + 5
 
 
 def test_preferred_broker_is_retried_at_growing_intervals() -> None:
     rotation = Rotation(2)
-    seek(rotation, 0.0, {1}, roll=0.5)
-    looks, now = [], 0.0
+    connect_to_any(rotation, 0.0, {1}, roll=0.5)
+    retry_times, now = [], 0.0
     while now < 3600.0:
         now += 1.0
-        if rotation.earlier(now) is not None:
-            looks.append(now)
-            rotation.stayed(now, 0.5)
-    gaps = [after - before for before, after in pairwise(looks)]
+        if rotation.preferred_due(now) is not None:
+            retry_times.append(now)
+            rotation.on_return_failed(now, 0.5)
+    gaps = [after - before for before, after in pairwise(retry_times)]
     assert gaps[0] >= 2 * RETURN_S
     assert gaps == sorted(gaps)
     assert gaps[-1] == pytest.approx(RETURN_CAP_S, abs=1.0)
@@ -148,34 +148,34 @@ def test_preferred_broker_is_retried_at_growing_intervals() -> None:
 
 def test_all_preferred_brokers_are_retried_in_turn() -> None:
     rotation = Rotation(3)
-    seek(rotation, 0.0, {2}, roll=0.5)
+    connect_to_any(rotation, 0.0, {2}, roll=0.5)
     targets = []
     for now in range(1000):
-        if (target := rotation.earlier(float(now))) is not None:
+        if (target := rotation.preferred_due(float(now))) is not None:
             targets.append(target)
-            rotation.stayed(float(now), 0.5)
+            rotation.on_return_failed(float(now), 0.5)
     assert targets[:4] == [0, 1, 0, 1]
 
 
 def test_short_lived_return_to_preferred_broker_increases_retry_interval() -> None:
     rotation = Rotation(2)
-    now = seek(rotation, 0.0, {1}, roll=0.5)
+    now = connect_to_any(rotation, 0.0, {1}, roll=0.5)
     returns = []
     while now < 7200.0:
         now += 1.0
-        if (target := rotation.earlier(now)) is not None:
+        if (target := rotation.preferred_due(now)) is not None:
             returns.append(now)
-            rotation.connected(now, target, 0.5)
-            rotation.lost(now + 2.0, 0.5)
-            now = seek(rotation, now + 2.0, {1}, roll=0.5)
+            rotation.on_connected(now, target, 0.5)
+            rotation.on_lost(now + 2.0, 0.5)
+            now = connect_to_any(rotation, now + 2.0, {1}, roll=0.5)
     assert len(returns) <= 16
     assert returns[-1] - returns[-2] >= RETURN_CAP_S
 
 
 def test_agent_on_the_first_broker_never_tries_another() -> None:
     rotation = Rotation(2)
-    seek(rotation, 0.0, {0})
-    assert all(rotation.earlier(float(now)) is None for now in range(0, 10_000, 50))
+    connect_to_any(rotation, 0.0, {0})
+    assert all(rotation.preferred_due(float(now)) is None for now in range(0, 10_000, 50))
 
 
 @given(st.integers(1, 4), st.integers(0, 2**32), st.data())
@@ -188,41 +188,41 @@ def test_a_working_broker_is_always_found_again(count: int, seed: int, data: st.
         now += max(wait_s, 0.0)
         match data.draw(st.sampled_from(["failed", "refused", "short", "long"])):
             case "failed":
-                rotation.failed(now, broker, rng.random())
+                rotation.on_failed(now, broker, rng.random())
             case "refused":
-                rotation.failed(now, broker, rng.random(), refused=True)
+                rotation.on_failed(now, broker, rng.random(), refused=True)
             case "short":
-                rotation.connected(now, broker, rng.random())
-                rotation.lost(now + 0.5, rng.random())
+                rotation.on_connected(now, broker, rng.random())
+                rotation.on_lost(now + 0.5, rng.random())
             case "long":
-                rotation.connected(now, broker, rng.random())
-                rotation.lost(now + 100.0, rng.random())
+                rotation.on_connected(now, broker, rng.random())
+                rotation.on_lost(now + 100.0, rng.random())
                 now += 100.0
     working = data.draw(st.integers(0, count - 1))
-    found = seek(rotation, now, {working}, roll=rng.random())
-    assert found - now <= REFUSED_CAP_S + BACKOFF_CAP_S + count * CONNECT_S
+    connected_at = connect_to_any(rotation, now, {working}, roll=rng.random())
+    assert connected_at - now <= REFUSED_CAP_S + BACKOFF_CAP_S + count * CONNECT_S
 
 
 def test_agent_stall_is_not_mistaken_for_broker_silence() -> None:
-    silence = Silence(0.0)
+    silence = SilenceDetector(0.0)
     assert silence.check(60.0) == "ping"
     assert silence.check(60.0 + PING_WAIT_S - 0.1) is None
-    silence.heard(60.0 + PING_WAIT_S - 0.1)
+    silence.on_received(60.0 + PING_WAIT_S - 0.1)
     assert silence.check(60.0 + PING_WAIT_S) is None
 
 
 def test_any_data_from_the_broker_resets_the_silence_timer() -> None:
-    silence = Silence(0.0)
+    silence = SilenceDetector(0.0)
     assert silence.check(PING_AFTER_S - 0.1) is None
     assert silence.check(PING_AFTER_S) == "ping"
-    silence.heard(2.0)
+    silence.on_received(2.0)
     assert silence.deadline() == 2.0 + PING_AFTER_S
 
 
 def test_a_log_line_repeats_once_a_minute_and_at_once_when_it_changes() -> None:
-    said = Said()
-    assert said.due(0.0, "broker", "refused")
-    assert not said.due(59.0, "broker", "refused")
-    assert said.due(59.5, "broker", "timed out")
-    assert said.due(59.6, "other", "timed out")
-    assert said.due(120.0, "broker", "timed out")
+    limiter = LogRateLimiter()
+    assert limiter.due(0.0, "broker", "refused")
+    assert not limiter.due(59.0, "broker", "refused")
+    assert limiter.due(59.5, "broker", "timed out")
+    assert limiter.due(59.6, "other", "timed out")
+    assert limiter.due(120.0, "broker", "timed out")

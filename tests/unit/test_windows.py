@@ -9,8 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from unit.pair_world import BLIND, DEGRADED, DOWN, PAIR, SUSPECT, UP, World
-from vagus_controller.config import Quality, Window
+from unit.pair_world import BLIND, DEGRADED, DOWN, PAIR, SUSPECT, UP, PolicyHarness
+from vagus_controller.config import QualityConfig, Window
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.models import hours
 from vagus_controller.models.hours import parse
@@ -20,8 +20,8 @@ DAYS = ("mon", "tue", "wed", "thu", "fri", "sat", "sun")
 SUNDAY = datetime(2026, 11, 22, tzinfo=UTC)
 
 
-def over(at: str, moment: datetime) -> Window | None:
-    return Windows((Window(at=at, reason="works"),)).over("a", "tokyo", moment.timestamp())
+def open_window(at: str, moment: datetime) -> Window | None:
+    return Windows((Window(at=at, reason="works"),)).covering("a", "tokyo", moment.timestamp())
 
 
 @pytest.mark.parametrize(
@@ -45,7 +45,7 @@ def test_window_covers_exactly_its_days_and_hours(at: str, inside: list[str], ou
             day, clock = moment.split()
             hours, minutes = map(int, clock.split(":"))
             when = SUNDAY + timedelta(days=(DAYS.index(day) + 1) % 7, hours=hours, minutes=minutes)
-            assert bool(over(at, when)) == covered, (at, moment)
+            assert bool(open_window(at, when)) == covered, (at, moment)
 
 
 @given(
@@ -62,13 +62,13 @@ def test_window_is_open_from_its_start_for_its_full_duration(
     at = f"{','.join(days)} {first // 60:02}:{first % 60:02}-{last // 60:02}:{last % 60:02}"
     moment = SUNDAY + timedelta(minutes=minute)
     length = last - first if last > first else last - first + 1440
-    begun = [moment - timedelta(minutes=back) for back in range(length)]
-    expected = any(DAYS[begin.weekday()] in days and begin.hour * 60 + begin.minute == first for begin in begun)
-    assert bool(over(at, moment)) == expected
+    starts = [moment - timedelta(minutes=minutes_ago) for minutes_ago in range(length)]
+    expected = any(DAYS[start.weekday()] in days and start.hour * 60 + start.minute == first for start in starts)
+    assert bool(open_window(at, moment)) == expected
 
 
 @pytest.mark.parametrize(
-    ("at", "told"),
+    ("at", "message"),
     [
         ("", "days and hours such as"),
         ("sunny 02:00-04:00", "'sunny' is not a valid day"),
@@ -94,8 +94,8 @@ def test_window_is_open_from_its_start_for_its_full_duration(
         ("2026-11-23,sun 02:00-04:00", "is not a valid day"),
     ],
 )
-def test_invalid_window_time_is_rejected_with_a_reason(at: str, told: str) -> None:
-    with pytest.raises(ValueError, match=told):
+def test_invalid_window_time_is_rejected_with_a_reason(at: str, message: str) -> None:
+    with pytest.raises(ValueError, match=message):
         parse(at, needs_days=True)
 
 
@@ -125,60 +125,60 @@ def test_a_window_covers_its_node_or_site_in_any_spelling() -> None:
     site = Window(at="* 00:00-24:00", scope="site", target="são  paulo ", reason="new router")
     node = Window(at="* 00:00-24:00", scope="node", target="B", reason="new disk")
     windows, wall = Windows((site, node)), SUNDAY.timestamp()
-    assert windows.over("a", "Sa\u0303o Paulo", wall) == site
-    assert windows.over("b", "austin", wall) == node
-    assert windows.over("c", "austin", wall) is None
+    assert windows.covering("a", "Sa\u0303o Paulo", wall) == site
+    assert windows.covering("b", "austin", wall) == node
+    assert windows.covering("c", "austin", wall) is None
 
 
 def test_a_window_with_a_date_is_open_once() -> None:
     once = "2026-11-22 02:00-04:00"
-    assert over(once, SUNDAY + timedelta(hours=3))
-    assert not over(once, SUNDAY + timedelta(days=7, hours=3))
-    assert not over(once, SUNDAY - timedelta(days=7) + timedelta(hours=3))
+    assert open_window(once, SUNDAY + timedelta(hours=3))
+    assert not open_window(once, SUNDAY + timedelta(days=7, hours=3))
+    assert not open_window(once, SUNDAY - timedelta(days=7) + timedelta(hours=3))
 
 
 def test_no_window_opens_while_the_wall_clock_is_unset() -> None:
     always = Windows((Window(at="* 00:00-24:00", reason="works"),))
-    assert always.over("a", "", SUNDAY.timestamp())
-    assert always.over("a", "", None) is None
-    assert always.over("a", "", 0.0) is None
-    assert always.over("a", "", 1000.0) is None
+    assert always.covering("a", "", SUNDAY.timestamp())
+    assert always.covering("a", "", None) is None
+    assert always.covering("a", "", 0.0) is None
+    assert always.covering("a", "", 1000.0) is None
 
 
 def test_failover_is_held_until_the_maintenance_window_ends() -> None:
-    world = World(windows=(Window(at="sun 02:00-04:00", scope="site", target="site-b", reason="new router"),))
-    world.both(DOWN)
-    world.wall = (SUNDAY + timedelta(hours=3)).timestamp()
-    (hold,) = world.wishes()
+    harness = PolicyHarness(windows=(Window(at="sun 02:00-04:00", scope="site", target="site-b", reason="new router"),))
+    harness.report_both(DOWN)
+    harness.wall = (SUNDAY + timedelta(hours=3)).timestamp()
+    (hold,) = harness.proposals()
     assert hold.kind == "hold"
     assert hold.guard == "maintenance window"
     assert "new router" in hold.reason
-    world.wall += 3600
-    assert world.kinds() == ["failover"]
+    harness.wall += 3600
+    assert harness.decision_kinds() == ["failover"]
 
 
 @pytest.mark.parametrize("node", PAIR)
 def test_failover_is_held_for_a_node_with_automatic_moves_off(node: str) -> None:
-    world = World()
-    world.present(node, automatic=False)
-    world.both(DOWN)
-    (hold,) = world.wishes()
+    harness = PolicyHarness()
+    harness.announce(node, automatic=False)
+    harness.report_both(DOWN)
+    (hold,) = harness.proposals()
     assert hold.kind == "hold"
     assert f"{node}'s own configuration forbids automatic moves" in hold.reason
-    assert world.failover.forbidden(world.fleet, world.situation, PAIR, world.now)
+    assert harness.failover.blocking_guard(harness.fleet, harness.situation, PAIR, harness.now)
 
 
-@pytest.mark.parametrize("alone", PAIR)
+@pytest.mark.parametrize("mover", PAIR)
 @pytest.mark.parametrize("node", PAIR)
-def test_reflex_move_is_adopted_and_failed_back_despite_opt_out(node: str, alone: str) -> None:
-    world = World(failback_hold_s=60.0)
-    world.present(node, automatic=False)
-    world.both(DOWN)
-    assert [wish.kind for wish in world.wishes()] == ["hold"]
-    peer = "b" if alone == "a" else "a"
-    by_itself = Observed(
+def test_reflex_move_is_adopted_and_failed_back_despite_opt_out(node: str, mover: str) -> None:
+    harness = PolicyHarness(failback_hold_s=60.0)
+    harness.announce(node, automatic=False)
+    harness.report_both(DOWN)
+    assert [proposal.kind for proposal in harness.proposals()] == ["hold"]
+    peer = "b" if mover == "a" else "a"
+    reflex_move = Observed(
         v=1,
-        node=alone,
+        node=mover,
         session="s",
         epoch=1,
         generation=1,
@@ -186,18 +186,18 @@ def test_reflex_move_is_adopted_and_failed_back_despite_opt_out(node: str, alone
         paths={peer: "backup"},
         reflex={peer: "backup"},
     )
-    world.fleet.on_observed(by_itself, world.now)
-    assert [(each.kind, each.path) for each in world.decide()] == [("adopt", "backup")]
-    world.fleet.on_observed(replace(by_itself, generation=2, reflex={}), world.now)
-    told: list[str] = []
+    harness.fleet.on_observed(reflex_move, harness.now)
+    assert [(decision.kind, decision.path) for decision in harness.decide()] == [("adopt", "backup")]
+    harness.fleet.on_observed(replace(reflex_move, generation=2, reflex={}), harness.now)
+    kinds: list[str] = []
     for _ in range(40):
-        world.now += 2.0
-        world.both()
-        told += [each.kind for each in world.decide()]
-    assert told == ["failback"]
+        harness.now += 2.0
+        harness.report_both()
+        kinds += [decision.kind for decision in harness.decide()]
+    assert kinds == ["failback"]
     # After the failback, the opt-out blocks automatic moves again.
-    world.both(DOWN)
-    (hold,) = world.wishes()
+    harness.report_both(DOWN)
+    (hold,) = harness.proposals()
     assert hold.guard == "opt-out"
 
 
@@ -214,24 +214,24 @@ STATES = st.sampled_from([UP, DOWN, DEGRADED, SUSPECT, LinkState.UNKNOWN])
     st.booleans(),
 )
 def test_pause_blindness_window_and_opt_out_each_block_automatic_moves(
-    story: list[tuple[str, LinkState, LinkState, LinkState | None, int]], why: str, quorum_lost: bool, reflex: bool
+    steps: list[tuple[str, LinkState, LinkState, LinkState | None, int]], blocker: str, quorum_lost: bool, reflex: bool
 ) -> None:
-    quality = Quality(mode="auto", members="auto", for_s=5.0)
-    world = World(
+    quality = QualityConfig(mode="auto", members="auto", for_s=5.0)
+    harness = PolicyHarness(
         failback_hold_s=0.0, quality=quality, windows=(Window(at="sun 00:00-24:00", reason="works"),), max_moves=100_000
     )
-    if why == "paused":
-        world.paused = "works"
-    elif why == "blind":
-        world.controller = BLIND
-    elif why == "in a window":
-        world.wall = SUNDAY.timestamp() + 3600
+    if blocker == "paused":
+        harness.paused = "works"
+    elif blocker == "blind":
+        harness.controller = BLIND
+    elif blocker == "in a window":
+        harness.wall = SUNDAY.timestamp() + 3600
     else:
-        world.present("b", automatic=False)
+        harness.announce("b", automatic=False)
     if quorum_lost:
-        world.quorum_lost_since = world.now
+        harness.quorum_lost_since = harness.now
     if reflex:
-        alone = Observed(
+        reflex_move = Observed(
             v=1,
             node="a",
             session="s",
@@ -241,12 +241,12 @@ def test_pause_blindness_window_and_opt_out_each_block_automatic_moves(
             paths={"b": "backup"},
             reflex={"b": "backup"},
         )
-        world.fleet.on_observed(alone, world.now)
-    for node, overlay, backup, heard, wait in story:
-        world.now += wait
-        world.say(node, overlay, backup, peer_overlay=heard)
-        moves = {decision.kind for decision in world.wishes() if decision.moves}
-        assert moves <= ({"adopt", "revert"} if why == "opted out" and reflex else set())
+        harness.fleet.on_observed(reflex_move, harness.now)
+    for node, overlay, backup, peer_state, wait in steps:
+        harness.now += wait
+        harness.report(node, overlay, backup, peer_overlay=peer_state)
+        moves = {decision.kind for decision in harness.proposals() if decision.moves}
+        assert moves <= ({"adopt", "revert"} if blocker == "opted out" and reflex else set())
 
 
 @pytest.mark.parametrize(
@@ -266,7 +266,7 @@ def test_pause_blindness_window_and_opt_out_each_block_automatic_moves(
 )
 def test_window_in_a_time_zone_follows_daylight_saving_time(at, utc, inside) -> None:
     minute = int(datetime.fromisoformat(utc).replace(tzinfo=UTC).timestamp()) // 60
-    assert hours.parse(at).has(minute) is inside
+    assert hours.parse(at).contains(minute) is inside
 
 
 def test_time_zone_names_are_parsed_in_informal_spellings() -> None:

@@ -31,51 +31,53 @@ def read_rulesets(config: Config, host: HostNetworks) -> dict[int, Ruleset]:
     return {version: ruleset.read(version) for version in sorted(host.forwarded) if layout.own_address(config, version)}
 
 
-def masqueraded(
+def find_masquerades(
     config: Config, host: HostNetworks, rulesets: Mapping[int, Ruleset], pod_networks: Sequence[Network]
 ) -> list[Masquerade]:
     """Return the networks that the host masquerades towards its peers, except pods (see `cluster.snat_pods`)."""
-    found = []
+    masquerades = []
     for version, rules in rulesets.items():
-        destinations = [each for peer in config.peers for each in layout.destinations(peer) if each.version == version]
+        destinations = [
+            prefix for peer in config.peers for prefix in layout.destinations(peer) if prefix.version == version
+        ]
         local = {network: interface for network, interface in host.local.items() if network.version == version}
-        ignored = [each for each in pod_networks if each.version == version]
-        found += masquerade.find(rules.source_nat, host.paths[config.paths[0].name], destinations, local, ignored)
-    return found
+        ignored = [prefix for prefix in pod_networks if prefix.version == version]
+        masquerades += masquerade.find(rules.source_nat, host.paths[config.paths[0].name], destinations, local, ignored)
+    return masquerades
 
 
-def installed() -> list[str]:
+def installed_rules() -> list[str]:
     """Return the descriptions of the rules that are in the kernel."""
     return sorted(rule.comment for rule in nft.rules(nft.INET, TABLE))
 
 
-def described(config: Config, masquerades: Sequence[Masquerade]) -> list[str]:
-    """Return what `installed` would return after `reconcile`."""
+def describe_rules(config: Config, masquerades: Sequence[Masquerade]) -> list[str]:
+    """Return what `installed_rules` would return after `reconcile`."""
     return sorted(comment for _, _, comment in _rules(config, masquerades))
 
 
 def reconcile(config: Config, masquerades: Sequence[Masquerade], *, adopt: bool) -> None:
     """Update the table to match `masquerades`. Adopt open connections if the table changes or `adopt` is set."""
-    differs = installed() != described(config, masquerades)
+    differs = installed_rules() != describe_rules(config, masquerades)
     if differs and not masquerades:
         nft.remove_table(nft.INET, TABLE)
     elif differs:
-        if sum(len(each.sources) for each in masquerades) > _MAX_SOURCES:
+        if sum(len(group.sources) for group in masquerades) > _MAX_SOURCES:
             raise OSError(0, f"the firewall masquerades more than {_MAX_SOURCES} separate networks")
         rules = list(_rules(config, masquerades))
         chains = sorted({chain for chain, _, _ in rules} - {"postrouting"})
         nft.commit(
             nft.INET,
-            *nft.emptied(TABLE),
+            *nft.recreate_table(TABLE),
             snat.nat_chain(TABLE),
             *((nft.NEW_CHAIN, attribute(1, TABLE) + attribute(3, chain)) for chain in chains),
             *((nft.NEW_RULE, nft.rule(TABLE, *rule)) for rule in rules),
         )
     if differs or adopt:
-        snat.adopt([rule for each in masquerades for rule in _translations(config, each)], TABLE)
+        snat.adopt([rule for group in masquerades for rule in _snat_rules(config, group)], TABLE)
 
 
-def _translations(config: Config, group: Masquerade) -> Iterator[SnatRule]:
+def _snat_rules(config: Config, group: Masquerade) -> Iterator[SnatRule]:
     for destination in group.destinations:
         if (own := layout.own_address(config, destination.version)) is not None:
             yield SnatRule("to", destination, own)
@@ -86,8 +88,8 @@ def _rules(config: Config, masquerades: Sequence[Masquerade]) -> Iterator[tuple[
     for number, group in enumerate(masquerades, 1):
         chain = f"peers-{number}"
         for source in group.sources:
-            match = snat.is_family(source.version) + nft.address_in(source, source=True)
+            match = snat.match_family(source.version) + nft.address_in(source, source=True)
             yield "postrouting", match + nft.verdict(nft.JUMP, chain), f"from {source} to {chain}"
-        for rule in _translations(config, group):
-            match = snat.is_family(rule.own.version) + nft.address_in(rule.network, source=False)
-            yield chain, match + snat.translate_to(rule.own), f"{chain}: {rule}"
+        for rule in _snat_rules(config, group):
+            match = snat.match_family(rule.own_address.version) + nft.address_in(rule.network, source=False)
+            yield chain, match + snat.translate_to(rule.own_address), f"{chain}: {rule}"

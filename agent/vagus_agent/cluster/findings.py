@@ -22,7 +22,7 @@ _RISKS: Final = {
 _RESTART: Final = "restart k3s (or flannel) on this node"
 
 
-def problems(config: Config, network: PodNetwork) -> Iterator[Obstacle]:
+def find_problems(config: Config, network: PodNetwork) -> Iterator[Obstacle]:
     subject = f"pods {network.network}"
     for code in network.risks:
         if code in _RISKS:
@@ -43,7 +43,7 @@ def problems(config: Config, network: PodNetwork) -> Iterator[Obstacle]:
             yield Obstacle("pods-down", subject, f"{link.subnet} on {link.peer} no longer answers", remedy)
 
 
-def notes(network: PodNetwork) -> Iterator[Obstacle]:
+def find_notes(network: PodNetwork) -> Iterator[Obstacle]:
     subject = f"pods {network.network}"
     if network.backend == "unknown":
         text = "no flannel device, and no peer's subnet is routed by Tailscale: pod traffic is not protected"

@@ -25,39 +25,41 @@ _META_IIFNAME: Final = 6
 _HANDLE, _POSITION = 3, 6
 
 
-class Chains(NamedTuple):
+class TailscaleChains(NamedTuple):
     """The relevant rules in Tailscale's chains.
 
-    `drops` maps each chain to the handle of Tailscale's drop rule. `ours` maps the chain and handle of each vagus rule
-    to what it admits, or to None if the rule is a duplicate or comes after the drop.
+    `drops` maps each chain to the handle of Tailscale's drop rule. `own_rules` maps the chain and handle of each vagus
+    rule to what it admits, or to None if the rule is a duplicate or comes after the drop.
     """
 
     drops: dict[str, bytes]
-    ours: dict[tuple[str, bytes], Admission | None]
+    own_rules: dict[tuple[str, bytes], Admission | None]
 
     @property
     def admitted(self) -> frozenset[Admission]:
-        return frozenset(filter(None, self.ours.values()))
+        return frozenset(filter(None, self.own_rules.values()))
 
 
-def read() -> Chains:
-    found = Chains({}, {})
+def read() -> TailscaleChains:
+    chains = TailscaleChains({}, {})
     for chain in (INPUT, FORWARD):
         for rule in nft.rules(nft.IPV4, _TABLE, chain):
             # iptables-restore, as Kubernetes' network policies run it, turns the comment into an expression.
             if rule.comment == _COMMENT or _COMMENT.encode() in rule.expressions:
                 names = (
-                    each.rstrip(b"\0").decode(errors="replace") for each in _compared(rule) if each != CGNAT[0].packed
+                    value.rstrip(b"\0").decode(errors="replace")
+                    for value in _compared_values(rule)
+                    if value != CGNAT[0].packed
                 )
                 admission = Admission(chain, next(names, ""))
-                useless = chain in found.drops or admission in found.ours.values()
-                found.ours[chain, rule.handle] = None if useless else admission
-            elif CGNAT[0].packed in _compared(rule) and _drops(rule):
-                found.drops.setdefault(chain, rule.handle)
-    return found
+                useless = chain in chains.drops or admission in chains.own_rules.values()
+                chains.own_rules[chain, rule.handle] = None if useless else admission
+            elif CGNAT[0].packed in _compared_values(rule) and _is_drop_rule(rule):
+                chains.drops.setdefault(chain, rule.handle)
+    return chains
 
 
-def reconcile(chains: Chains, wanted: Collection[Admission]) -> None:
+def reconcile(chains: TailscaleChains, wanted: Collection[Admission]) -> None:
     steps = []
     for chain, interface in set(wanted) - chains.admitted:
         match = nft.meta(_META_IIFNAME) + nft.equals(interface.encode() + b"\0") + nft.address_in(CGNAT, source=True)
@@ -65,7 +67,7 @@ def reconcile(chains: Chains, wanted: Collection[Admission]) -> None:
         # Insert relative to the drop rule, so that the insert fails if Tailscale has just emptied the chain in order to
         # delete it.
         steps.append((nft.INSERT_RULE, rule + attribute(_POSITION, chains.drops[chain])))
-    for (chain, handle), admission in chains.ours.items():
+    for (chain, handle), admission in chains.own_rules.items():
         if admission not in wanted:
             steps.append((nft.DELETE_RULE, attribute(1, _TABLE) + attribute(2, chain) + attribute(_HANDLE, handle)))
     if steps:
@@ -74,10 +76,10 @@ def reconcile(chains: Chains, wanted: Collection[Admission]) -> None:
             nft.commit(nft.IPV4, *steps)
 
 
-def _compared(rule: nft.Rule) -> list[bytes]:
-    return [value for each in nft.parts(rule, "cmp") for _, value in attributes(each[3])]
+def _compared_values(rule: nft.RawRule) -> list[bytes]:
+    return [value for comparison in nft.parts(rule, "cmp") for _, value in attributes(comparison[3])]
 
 
-def _drops(rule: nft.Rule) -> bool:
-    data = (dict(attributes(each[2])) for each in nft.parts(rule, "immediate"))
-    return any(each.get(2) == nft.u32(1, nft.DROP) for each in data)
+def _is_drop_rule(rule: nft.RawRule) -> bool:
+    data = (dict(attributes(part[2])) for part in nft.parts(rule, "immediate"))
+    return any(part.get(2) == nft.u32(1, nft.DROP) for part in data)

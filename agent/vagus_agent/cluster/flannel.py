@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from vagus_agent.cluster import masquerading, pods
-from vagus_agent.cluster.pods import Device, PodNetwork
+from vagus_agent.cluster.pods import FlannelDevice, FlannelNetwork
 from vagus_agent.config import Address, Network
 from vagus_agent.diagnostics import facts
 from vagus_agent.kernel import interfaces, netlink
@@ -33,58 +33,58 @@ _NEIGHBOUR_HEAD: Final = struct.Struct("=B3xi4x")
 _U32: Final = struct.Struct("=I")
 # The alias prefix of a device that vagus has bound to lo. The name of the original interface follows, so undoing the
 # change needs no state file.
-_REBOUND: Final = "vagus moved it from "
-_DEVICES: Final = "flannel"
-_MOST_BYTES: Final = 4096
+_REBOUND_ALIAS_PREFIX: Final = "vagus moved it from "
+_DEVICE_PREFIX: Final = "flannel"
+_MAX_FILE_BYTES: Final = 4096
 
 
 class _Vxlan(NamedTuple):
-    number: int
+    ifindex: int
     lower: int
     local: Address | None
     alias: str
 
 
-def networks(directory: str) -> tuple[PodNetwork, ...]:
+def read_networks(directory: str) -> tuple[FlannelNetwork, ...]:
     """Return the pod networks from all of flannel's subnet files in `directory`."""
-    found: dict[Network, PodNetwork] = {}
+    networks: dict[Network, FlannelNetwork] = {}
     for file in sorted(Path(directory).glob("*.env")) if directory else ():
         if file.is_file():
             with suppress(FileNotFoundError), file.open(errors="replace") as text:
-                found |= {each.network: each for each in pods.parse(text.read(_MOST_BYTES))}
-    for network, each in found.items():
-        if network.version == 6 and each.masquerades:
-            found[network] = replace(each, masquerades=masquerading.masquerades_ipv6(network, found))
-    places = {own.ip: name for name, own in facts.interfaces(())} if found else {}
-    return tuple(_with_device(each, places) for each in found.values())
+                networks |= {pod_network.network: pod_network for pod_network in pods.parse(text.read(_MAX_FILE_BYTES))}
+    for network, pod_network in networks.items():
+        if network.version == 6 and pod_network.masquerades:
+            networks[network] = replace(pod_network, masquerades=masquerading.masquerades_ipv6(network, networks))
+    device_by_address = {own.ip: name for name, own in facts.interfaces(())} if networks else {}
+    return tuple(_with_device(pod_network, device_by_address) for pod_network in networks.values())
 
 
-def _with_device(network: PodNetwork, places: dict[Address, str]) -> PodNetwork:
+def _with_device(network: FlannelNetwork, device_by_address: dict[Address, str]) -> FlannelNetwork:
     """Return `network` with its flannel device and this node's address filled in.
 
     flannel's device has the subnet's first address, and the pods' bridge has the second.
     """
     first, second = network.subnet[0], network.subnet[1]
-    if (name := places.get(first, "")).startswith(_DEVICES):
-        if (vxlan := _vxlan(name)) is not None:
+    if (name := device_by_address.get(first, "")).startswith(_DEVICE_PREFIX):
+        if (vxlan := _read_vxlan(name)) is not None:
             lower = socket.if_indextoname(vxlan.lower) if vxlan.lower else ""
-            device = Device(name, "vxlan", dict(_vxlan_remotes(vxlan, network.subnet)), vxlan.local, lower)
+            device = FlannelDevice(name, "vxlan", dict(_vxlan_remotes(vxlan, network.subnet)), vxlan.local, lower)
             return replace(network, device=device, address=first)
         if (tunnel := wireguard.read(name)) is not None:
             remotes = {
                 peer.endpoint.address: subnet
                 for peer in tunnel.peers.values()
                 for subnet in peer.allowed
-                if peer.endpoint is not None and pods.inside(subnet, network.network)
+                if peer.endpoint is not None and pods.is_subnet_of(subnet, network.network)
             }
-            return replace(network, device=Device(name, "wireguard", remotes), address=first)
-    return replace(network, address=second if second in places else None)
+            return replace(network, device=FlannelDevice(name, "wireguard", remotes), address=first)
+    return replace(network, address=second if second in device_by_address else None)
 
 
-def _vxlan(name: str) -> _Vxlan | None:
-    if interfaces.link(name) is None:
+def _read_vxlan(name: str) -> _Vxlan | None:
+    if interfaces.read_link(name) is None:
         return None
-    [reply] = _ask(_GET_LINK, ACK, _LINK_HEAD.pack(0), attribute(_NAME, name))
+    [reply] = _request(_GET_LINK, ACK, _LINK_HEAD.pack(0), attribute(_NAME, name))
     link = dict(attributes(reply[_LINK_HEAD.size :]))
     info = dict(attributes(link.get(_LINK_INFO, b"")))
     if info.get(_KIND) != b"vxlan\0":
@@ -92,7 +92,7 @@ def _vxlan(name: str) -> _Vxlan | None:
     data = dict(attributes(info[_DATA]))
     local = data.get(_VXLAN_LOCAL) or data.get(_VXLAN_LOCAL6)
     return _Vxlan(
-        number=_LINK_HEAD.unpack_from(reply)[0],
+        ifindex=_LINK_HEAD.unpack_from(reply)[0],
         lower=_U32.unpack(data.get(_VXLAN_LINK, bytes(4)))[0],
         local=ip_address(local) if local else None,
         alias=link.get(_ALIAS, b"").rstrip(b"\0").decode(errors="replace"),
@@ -106,8 +106,8 @@ def _vxlan_remotes(vxlan: _Vxlan, own: Network) -> Iterator[tuple[Address, Netwo
     """
 
     def by_mac(family: int) -> Iterator[tuple[bytes, Address]]:
-        for reply in _ask(_GET_NEIGHBOUR, DUMP, _NEIGHBOUR_HEAD.pack(family, 0)):
-            if _NEIGHBOUR_HEAD.unpack_from(reply)[1] == vxlan.number:
+        for reply in _request(_GET_NEIGHBOUR, DUMP, _NEIGHBOUR_HEAD.pack(family, 0)):
+            if _NEIGHBOUR_HEAD.unpack_from(reply)[1] == vxlan.ifindex:
                 entry = dict(attributes(reply[_NEIGHBOUR_HEAD.size :]))
                 if _MAC in entry and _DESTINATION in entry:
                     yield entry[_MAC], ip_address(entry[_DESTINATION])
@@ -118,32 +118,32 @@ def _vxlan_remotes(vxlan: _Vxlan, own: Network) -> Iterator[tuple[Address, Netwo
             yield nodes[mac], ip_network((address, own.prefixlen), strict=False)
 
 
-def rebound() -> frozenset[str]:
+def rebound_devices() -> frozenset[str]:
     """Return the names of the flannel devices that vagus has bound to lo."""
-    devices = ((name, _vxlan(name)) for _, name in socket.if_nameindex() if name.startswith(_DEVICES))
-    return frozenset(name for name, each in devices if each and each.alias.startswith(_REBOUND))
+    devices = ((name, _read_vxlan(name)) for _, name in socket.if_nameindex() if name.startswith(_DEVICE_PREFIX))
+    return frozenset(name for name, vxlan in devices if vxlan and vxlan.alias.startswith(_REBOUND_ALIAS_PREFIX))
 
 
 def rebind(name: str) -> None:
     """Bind the vxlan device `name` to lo. The device keeps its MTU, routes and forwarding entries."""
-    if (vxlan := _vxlan(name)) is not None and vxlan.lower != interfaces.LOOPBACK:
-        _bind(vxlan, interfaces.LOOPBACK, _REBOUND + socket.if_indextoname(vxlan.lower))
+    if (vxlan := _read_vxlan(name)) is not None and vxlan.lower != interfaces.LOOPBACK:
+        _bind(vxlan, interfaces.LOOPBACK, _REBOUND_ALIAS_PREFIX + socket.if_indextoname(vxlan.lower))
 
 
-def bind_back(name: str) -> None:
+def restore_binding(name: str) -> None:
     """Bind the vxlan device `name` back to its original interface.
 
     If that interface is missing, the device stays on lo until flannel's next start replaces it.
     """
-    if (vxlan := _vxlan(name)) is not None:
-        before = interfaces.link(vxlan.alias.removeprefix(_REBOUND))
-        _bind(vxlan, before.number if before else vxlan.lower, "")
+    if (vxlan := _read_vxlan(name)) is not None:
+        original = interfaces.read_link(vxlan.alias.removeprefix(_REBOUND_ALIAS_PREFIX))
+        _bind(vxlan, original.ifindex if original else vxlan.lower, "")
 
 
 def _bind(vxlan: _Vxlan, lower: int, alias: str) -> None:
     info = nested(_LINK_INFO, attribute(_KIND, "vxlan"), nested(_DATA, attribute(_VXLAN_LINK, _U32.pack(lower))))
-    _ask(_NEW_LINK, ACK, _LINK_HEAD.pack(vxlan.number), info, attribute(_ALIAS, alias.encode()))
+    _request(_NEW_LINK, ACK, _LINK_HEAD.pack(vxlan.ifindex), info, attribute(_ALIAS, alias.encode()))
 
 
-def _ask(command: int, flags: int, *parts: bytes) -> list[bytes]:
+def _request(command: int, flags: int, *parts: bytes) -> list[bytes]:
     return netlink.request(netlink.ROUTE, netlink.message(command, flags, *parts))

@@ -43,10 +43,10 @@ def _has_masquerade_rule(network: Network) -> bool:
     # flannel's masquerade chains: with iptables-nft, before flannel 0.20, and in nftables mode.
     chains = ("nat", "FLANNEL-POSTRTG"), ("nat", "POSTROUTING"), (f"flannel-ipv{network.version}", "postrtg")
     rules = (rule for table, chain in chains for rule in nft.rules(_FAMILIES[network.version], table, chain))
-    return any(_masquerades(rule, network) for rule in rules)
+    return any(_rule_masquerades(rule, network) for rule in rules)
 
 
-def _masquerades(rule: nft.Rule, network: Network) -> bool:
+def _rule_masquerades(rule: nft.RawRule, network: Network) -> bool:
     targets = [target.get(1) for target in nft.parts(rule, "target")]
     if not nft.parts(rule, "masq") and b"MASQUERADE\0" not in targets:
         return False

@@ -35,10 +35,10 @@ class Pinger:
             raise
         asyncio.get_running_loop().add_reader(self._socket, self._read)
 
-    def send(self, to: Address) -> None:
+    def send(self, target: Address) -> None:
         # A ping that cannot be sent counts as unanswered.
         with suppress(OSError):
-            self._socket.sendto(self._request, (str(to), 0))
+            self._socket.sendto(self._request, (str(target), 0))
 
     def close(self) -> None:
         asyncio.get_running_loop().remove_reader(self._socket)

@@ -8,7 +8,7 @@ snat_pods           Masquerading depends on the outgoing interface, so a move re
                     this node's address gives the same result on every path.
 snat_containers     Does the same for all other masqueraded connections; see `containers.py`.
 keep_tailscale_out  Stops Tailscale from reaching peers through the pod network, which runs over the backup.
-route_pods          Adds the peers' pod subnets to the agent's own routing table; see `pods.join`.
+route_pods          Adds the peers' pod subnets to the agent's own routing table; see `pods.add_pod_prefixes`.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ from ipaddress import ip_network
 from typing import Final, Literal, NamedTuple
 
 from vagus_agent.cluster import pods
-from vagus_agent.cluster.pods import Owners, PodNetwork
-from vagus_agent.config import Address, Cluster, Config, Network
-from vagus_agent.overlay.checks import is_tailscales
+from vagus_agent.cluster.pods import FlannelNetwork, SubnetOwners
+from vagus_agent.config import Address, ClusterConfig, Config, Network
+from vagus_agent.overlay.checks import in_tailscale_range
 from vagus_agent.routing import layout
 
 INPUT, FORWARD = "ts-input", "ts-forward"
-EVERYTHING: Final = Cluster(
+ALL_ENABLED: Final = ClusterConfig(
     admit_backup=True, rebind_vxlan=True, snat_pods=True, snat_containers=True, keep_tailscale_out=True, route_pods=True
 )
 
@@ -39,20 +39,20 @@ class SnatRule(NamedTuple):
     """One rule of the SNAT table for pods.
 
     A "to" rule selects connections to a peer's `network`, and only those reach the other rules. The other rules
-    translate the source to `own` for connections that kube-proxy has "marked" for masquerading, and for connections
-    "leaving" or "entering" the pod `network`.
+    translate the source to `own_address` for connections that kube-proxy has "marked" for masquerading, and for
+    connections "leaving" or "entering" the pod `network`.
     """
 
     match: Literal["to", "marked", "leaving", "entering"]
     network: Network
-    own: Address
+    own_address: Address
 
     def __str__(self) -> str:
-        return f"{self.match} {self.network} as {self.own}"
+        return f"{self.match} {self.network} as {self.own_address}"
 
 
 @dataclass(frozen=True, slots=True)
-class Changes:
+class HostChanges:
     """A set of host changes, either wanted or installed.
 
     `rebound` holds device names, and `snat` holds the SNAT table's rules as text.
@@ -64,78 +64,84 @@ class Changes:
     kept_out: frozenset[Network] = frozenset()
 
 
-def switches(config: Config) -> Cluster:
+def effective_settings(config: Config) -> ClusterConfig:
     """Return the `[cluster]` settings in effect. All changes are off on a node that only monitors."""
-    return config.cluster if config.steering.enabled else Cluster()
+    return config.cluster if config.steering.enabled else ClusterConfig()
 
 
-def wanted(config: Config, on: Cluster, networks: Sequence[PodNetwork], dropping: Collection[str]) -> Changes:
-    """Return the changes that the settings `on` call for.
+def wanted_changes(
+    config: Config, enabled: ClusterConfig, networks: Sequence[FlannelNetwork], dropping_chains: Collection[str]
+) -> HostChanges:
+    """Return the changes that the settings `enabled` call for.
 
-    `dropping` names Tailscale's chains that currently have the drop rule.
+    `dropping_chains` names Tailscale's chains that currently have the drop rule.
     """
     interfaces = {"lo", *(path.interface for path in config.paths)}
-    devices = (each.device for each in networks if each.device is not None and on.rebind_vxlan)
-    return Changes(
-        admitted=admissions(config, on, bool(networks), dropping),
-        rebound=frozenset(each.name for each in devices if each.local in config.addresses and each.lower in interfaces),
-        snat=tuple(map(str, snat_rules(config, on, networks))),
-        kept_out=frozenset(each.network for each in networks if on.keep_tailscale_out),
+    devices = (item.device for item in networks if item.device is not None and enabled.rebind_vxlan)
+    return HostChanges(
+        admitted=admissions(config, enabled, bool(networks), dropping_chains),
+        rebound=frozenset(item.name for item in devices if item.local in config.addresses and item.lower in interfaces),
+        snat=tuple(map(str, snat_rules(config, enabled, networks))),
+        kept_out=frozenset(item.network for item in networks if enabled.keep_tailscale_out),
     )
 
 
-def admissions(config: Config, on: Cluster, has_pods: bool, dropping: Collection[str]) -> frozenset[Admission]:
+def admissions(
+    config: Config, enabled: ClusterConfig, has_pods: bool, dropping_chains: Collection[str]
+) -> frozenset[Admission]:
     """Return the rules that admit the backup's packets in Tailscale's chains.
 
     ts-forward needs a rule only on a node with pods, where a NodePort's client may arrive over the backup while its pod
     is reached over the overlay.
     """
-    if not on.admit_backup or not any(own.version == 4 and is_tailscales(ip_network(own)) for own in config.addresses):
+    if not enabled.admit_backup or not any(
+        own.version == 4 and in_tailscale_range(ip_network(own)) for own in config.addresses
+    ):
         return frozenset()
     overlay = config.tailscale.path if config.tailscale is not None else config.paths[0].name
     return frozenset(
         Admission(chain, path.interface)
         for chain in ((INPUT, FORWARD) if has_pods else (INPUT,))
         for path in config.paths
-        if chain in dropping and path.name != overlay
+        if chain in dropping_chains and path.name != overlay
     )
 
 
-def snat_rules(config: Config, on: Cluster, networks: Sequence[PodNetwork]) -> Iterator[SnatRule]:
+def snat_rules(config: Config, enabled: ClusterConfig, networks: Sequence[FlannelNetwork]) -> Iterator[SnatRule]:
     """Yield SNAT rules for exactly the connections to peers that flannel and kube-proxy would masquerade."""
-    for version in (4, 6) if on.snat_pods else ():
+    for version in (4, 6) if enabled.snat_pods else ():
         own, family = layout.own_address(config, version), [n for n in networks if n.network.version == version]
         if own is None or not family:
             continue
         for peer in config.peers:
-            subnets = (prefix for prefix in peer.prefixes if any(pods.inside(prefix, n.network) for n in family))
-            for network in (*(ip_network(each) for each in peer.addresses if each.version == version), *subnets):
+            subnets = (prefix for prefix in peer.prefixes if any(pods.is_subnet_of(prefix, n.network) for n in family))
+            for network in (*(ip_network(item) for item in peer.addresses if item.version == version), *subnets):
                 yield SnatRule("to", network, own)
         yield SnatRule("marked", ip_network((own, 0), strict=False), own)
-        for each in family:
-            if each.masquerades:
-                yield from (SnatRule("leaving", each.network, own), SnatRule("entering", each.network, own))
+        for item in family:
+            if item.masquerades:
+                yield from (SnatRule("leaving", item.network, own), SnatRule("entering", item.network, own))
 
 
-def risks(config: Config, network: PodNetwork, owners: Owners, standing: Changes) -> Iterator[str]:
+def find_risks(config: Config, network: FlannelNetwork, owners: SubnetOwners, installed: HostChanges) -> Iterator[str]:
     """Yield the risk codes that apply to a pod network; see `messages.PodNetwork`."""
-    needed, device = wanted(config, EVERYTHING, [network], ()), network.device
+    needed, device = wanted_changes(config, ALL_ENABLED, [network], ()), network.device
     if device is not None and device.name in needed.rebound and device.lower != "lo":
         yield "vxlan-bound"
-    if not set(needed.snat) <= set(standing.snat):
+    if not set(needed.snat) <= set(installed.snat):
         yield "pods-masqueraded"
     prefixes = {peer.name: peer.prefixes for peer in config.peers}
     for subnet, peer in pods.routed_by_tailscale([network], owners).items():
-        if not any(pods.inside(subnet, prefix) for prefix in prefixes.get(peer, (subnet,))):
+        if not any(pods.is_subnet_of(subnet, prefix) for prefix in prefixes.get(peer, (subnet,))):
             yield "pods-not-routed"
             break
     if device is not None and not _is_steered(config, device):
         yield "pods-not-steered"
-    if device is not None and config.tailscale is not None and network.network not in standing.kept_out:
+    if device is not None and config.tailscale is not None and network.network not in installed.kept_out:
         yield "tailscale-in-pods"
 
 
-def _is_steered(config: Config, device: pods.Device) -> bool:
+def _is_steered(config: Config, device: pods.FlannelDevice) -> bool:
     if device.local is not None:
         return device.local in config.addresses
     addresses = {address for peer in config.peers for address in peer.addresses}

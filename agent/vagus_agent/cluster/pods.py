@@ -17,7 +17,7 @@ Backend = Literal["vxlan", "wireguard", "tailscale", "unknown"]
 
 
 @dataclass(frozen=True, slots=True)
-class Device:
+class FlannelDevice:
     """flannel's network interface.
 
     `remotes` maps each other node's address to its subnet. For vxlan only, `local` is the source address and `lower` is
@@ -32,7 +32,7 @@ class Device:
 
 
 @dataclass(frozen=True, slots=True)
-class PodNetwork:
+class FlannelNetwork:
     """A flannel pod network.
 
     `subnet` is this node's part of `network`. `address` is this node's address in the subnet, or None if it has none
@@ -42,38 +42,41 @@ class PodNetwork:
     network: Network
     subnet: Network
     masquerades: bool = True
-    device: Device | None = None
+    device: FlannelDevice | None = None
     address: Address | None = None
 
 
-class Owner(NamedTuple):
+class SubnetOwner(NamedTuple):
     """The peer that owns a pod subnet, and the backend that routes to it."""
 
     peer: str
     backend: Backend
 
 
-Owners = Mapping[Network, Owner]
+SubnetOwners = Mapping[Network, SubnetOwner]
 
 
-def parse(subnet_env: str) -> Iterator[PodNetwork]:
+def parse(subnet_env: str) -> Iterator[FlannelNetwork]:
     """Parse flannel's subnet.env and yield its pod network for each address family."""
     values = {key: value for key, _, value in (line.strip().partition("=") for line in subnet_env.splitlines())}
     for prefix in ("FLANNEL_", "FLANNEL_IPV6_"):
         with suppress(KeyError, ValueError):
             subnet = ip_network(values[f"{prefix}SUBNET"], strict=False)
             for network in map(ip_network, values[f"{prefix}NETWORK"].split(",")):
-                if 0 < network.prefixlen < subnet.prefixlen < subnet.max_prefixlen and inside(subnet, network):
-                    yield PodNetwork(network, subnet, values.get("FLANNEL_IPMASQ") == "true")
+                if 0 < network.prefixlen < subnet.prefixlen < subnet.max_prefixlen and is_subnet_of(subnet, network):
+                    yield FlannelNetwork(network, subnet, values.get("FLANNEL_IPMASQ") == "true")
 
 
-def inside(part: Network, whole: Network) -> bool:
+def is_subnet_of(part: Network, whole: Network) -> bool:
     return part.prefixlen >= whole.prefixlen and part.network_address in whole
 
 
-def learn(
-    known: Owners, networks: Iterable[PodNetwork], peers: Sequence[Peer], advertised: Mapping[str, Iterable[Network]]
-) -> dict[Network, Owner]:
+def update_owners(
+    previous: SubnetOwners,
+    networks: Iterable[FlannelNetwork],
+    peers: Sequence[Peer],
+    advertised: Mapping[str, Iterable[Network]],
+) -> dict[Network, SubnetOwner]:
     """Return the updated owner of each pod subnet.
 
     `advertised` maps each peer to the subnets that Tailscale routes to it.
@@ -82,44 +85,48 @@ def learn(
     exactly when a failover needs them.
     """
     names = {address: peer.name for peer in peers for address in peer.addresses}
-    owners = {subnet: owner for subnet, owner in known.items() if owner.peer in names.values()}
+    owners = {subnet: owner for subnet, owner in previous.items() if owner.peer in names.values()}
     for pods in networks:
         device = pods.device
         if device is not None:
-            found = [(subnet, Owner(names[at], device.backend)) for at, subnet in device.remotes.items() if at in names]
+            found = [
+                (subnet, SubnetOwner(names[address], device.backend))
+                for address, subnet in device.remotes.items()
+                if address in names
+            ]
         else:
             offers = ((name, subnet) for name in dict.fromkeys(names.values()) for subnet in advertised.get(name, ()))
-            found = [(subnet, Owner(name, "tailscale")) for name, subnet in offers]
-        seen = {subnet: owner for subnet, owner in found if _is_another_nodes(subnet, pods)}
+            found = [(subnet, SubnetOwner(name, "tailscale")) for name, subnet in offers]
+        seen = {subnet: owner for subnet, owner in found if _is_remote_subnet(subnet, pods)}
         complete, renewed = bool(device and device.remotes), {owner.peer for owner in seen.values()}
         for subnet, owner in subnets_of(pods, owners).items():
-            if complete or owner.peer in renewed or not _is_another_nodes(subnet, pods):
+            if complete or owner.peer in renewed or not _is_remote_subnet(subnet, pods):
                 del owners[subnet]
         owners |= seen
     return owners
 
 
-def _is_another_nodes(subnet: Network, pods: PodNetwork) -> bool:
-    return inside(subnet, pods.network) and subnet.prefixlen == pods.subnet.prefixlen and subnet != pods.subnet
+def _is_remote_subnet(subnet: Network, pods: FlannelNetwork) -> bool:
+    return is_subnet_of(subnet, pods.network) and subnet.prefixlen == pods.subnet.prefixlen and subnet != pods.subnet
 
 
-def subnets_of(pods: PodNetwork, owners: Owners) -> dict[Network, Owner]:
-    return {subnet: owner for subnet, owner in owners.items() if inside(subnet, pods.network)}
+def subnets_of(pods: FlannelNetwork, owners: SubnetOwners) -> dict[Network, SubnetOwner]:
+    return {subnet: owner for subnet, owner in owners.items() if is_subnet_of(subnet, pods.network)}
 
 
-def other_subnets(pods: PodNetwork, owners: Owners) -> list[Network]:
+def other_subnets(pods: FlannelNetwork, owners: SubnetOwners) -> list[Network]:
     """Return up to 100 subnets that flannel routes to machines that are not peers."""
     routed = pods.device.remotes.values() if pods.device is not None else ()
     return sorted({subnet for subnet in routed if subnet not in owners and subnet != pods.subnet}, key=str)[:100]
 
 
-def backend(pods: PodNetwork, owners: Owners) -> Backend:
+def backend(pods: FlannelNetwork, owners: SubnetOwners) -> Backend:
     if pods.device is not None:
         return pods.device.backend
     return next((owner.backend for owner in subnets_of(pods, owners).values()), "unknown")
 
 
-def routed_by_tailscale(networks: Iterable[PodNetwork], owners: Owners) -> dict[Network, str]:
+def routed_by_tailscale(networks: Iterable[FlannelNetwork], owners: SubnetOwners) -> dict[Network, str]:
     """Map each subnet that Tailscale routes to its peer, in networks where flannel has no tunnel of its own."""
     return {
         subnet: owner.peer
@@ -129,18 +136,18 @@ def routed_by_tailscale(networks: Iterable[PodNetwork], owners: Owners) -> dict[
     }
 
 
-def join(config: Config, routed: Mapping[Network, str]) -> Config:
+def add_pod_prefixes(config: Config, routed: Mapping[Network, str]) -> Config:
     """Return `config` with the `routed` subnets added to its peers' prefixes.
 
     A subnet that overlaps a configured address or network is skipped.
     """
     if not (routed and config.cluster.route_pods and config.steering.enabled):
         return config
-    taken = [*map(ip_network, config.addresses), *(network for path in config.paths for network in path.networks)]
-    taken += [destination for peer in config.peers for destination in layout.destinations(peer)]
+    reserved = [*map(ip_network, config.addresses), *(network for path in config.paths for network in path.networks)]
+    reserved += [destination for peer in config.peers for destination in layout.destinations(peer)]
     added: dict[str, list[Network]] = {}
     for subnet in sorted(routed, key=str):
-        if layout.own_address(config, subnet.version) and not any(subnet.overlaps(other) for other in taken):
+        if layout.own_address(config, subnet.version) and not any(subnet.overlaps(other) for other in reserved):
             added.setdefault(routed[subnet], []).append(subnet)
     peers = (replace(peer, prefixes=(*peer.prefixes, *added.get(peer.name, ()))) for peer in config.peers)
     return replace(config, peers=tuple(peers))

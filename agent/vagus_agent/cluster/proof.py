@@ -8,14 +8,14 @@ from typing import Final, Literal
 
 # Seconds between pings. Link probes already detect a dead path. These pings detect a broken pod network on a working
 # path, which no move can repair.
-EVERY_S: Final = 30.0
+PING_INTERVAL_S: Final = 30.0
 _RETRY_S, _DOWN_RETRY_S = 1.0, 5.0
 # The number of consecutive unanswered pings to tolerate. They span longer than a failover or a restart of flannel.
-_MISSES: Final = 8
+_MAX_MISSES: Final = 8
 
 
 @dataclass(slots=True)
-class Proof:
+class PingState:
     # Whether the kernel routes the ping through the interface that pod traffic should use.
     routed: bool = True
     # The path that carried the pair at the last ping.
@@ -25,23 +25,23 @@ class Proof:
     unanswered: int = 0
 
     def is_due(self, path: str, now: float) -> bool:
-        if not self.routed or 0 < self.unanswered <= _MISSES:
+        if not self.routed or 0 < self.unanswered <= _MAX_MISSES:
             wait_s = _RETRY_S
         else:
-            wait_s = _DOWN_RETRY_S if self.state == "down" else EVERY_S
+            wait_s = _DOWN_RETRY_S if self.state == "down" else PING_INTERVAL_S
         return path != self.path or now - self.sent_at >= wait_s
 
-    def tried(self, path: str, now: float, *, routed: bool) -> None:
+    def record_attempt(self, path: str, now: float, *, routed: bool) -> None:
         self.routed, self.path, self.sent_at = routed, path, now
         self.unanswered += 1
 
-    def answered(self, now: float) -> None:
+    def record_reply(self, now: float) -> None:
         self.replied_at, self.unanswered = now, 0
 
     @property
     def state(self) -> Literal["up", "down", "no-route", "unknown"]:
-        if self.unanswered > _MISSES and not self.routed:
+        if self.unanswered > _MAX_MISSES and not self.routed:
             return "no-route"
         if self.replied_at is None:
             return "unknown"
-        return "down" if self.unanswered > _MISSES else "up"
+        return "down" if self.unanswered > _MAX_MISSES else "up"

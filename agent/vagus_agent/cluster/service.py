@@ -15,12 +15,12 @@ from typing import Final
 
 from vagus_agent.cluster import changes, flannel, plan, pods, snat
 from vagus_agent.cluster.ping import Pinger
-from vagus_agent.cluster.pods import Owner, Owners, PodNetwork
-from vagus_agent.cluster.proof import Proof
-from vagus_agent.config import Address, Cluster, Config, Network
+from vagus_agent.cluster.pods import FlannelNetwork, SubnetOwner, SubnetOwners
+from vagus_agent.cluster.proof import PingState
+from vagus_agent.config import Address, ClusterConfig, Config, Network
 from vagus_agent.failover.state_file import JsonFile
 from vagus_agent.kernel import netlink
-from vagus_agent.overlay.checks import is_tailscales
+from vagus_agent.overlay.checks import in_tailscale_range
 from vagus_agent.wireguard.sockets import source_for
 from vagus_protocol import messages
 from vagus_runtime import threads
@@ -28,7 +28,7 @@ from vagus_runtime import threads
 log = logging.getLogger("vagus")
 
 # Seconds between periodic checks. flannel changes its file and neighbour entries without a kernel notification.
-_SURVEY_EVERY_S: Final = 10.0
+_SURVEY_INTERVAL_S: Final = 10.0
 # Seconds to wait after a kernel notification, and the minimum between checks, since pods come and go all day.
 _SETTLE_S, _PAUSE_S = 0.2, 1.0
 # The minimum seconds between checks of Tailscale's chains. It is short because the backup is blocked as soon as a
@@ -36,25 +36,25 @@ _SETTLE_S, _PAUSE_S = 0.2, 1.0
 _FIREWALL_PAUSE_S: Final = 0.01
 _PING_TICK_S: Final = 1.0
 # The maximum seconds by which a hung disk can delay the start.
-_LOAD_S: Final = 10.0
+_LOAD_TIMEOUT_S: Final = 10.0
 # The multicast group NFNLGRP_NFTABLES from linux/netfilter/nfnetlink.h.
-_NFTABLES_NOTICES: Final = 1 << 6
+_NFTABLES_GROUP: Final = 1 << 6
 
 
 class _OwnersFile:
     """Stores the peers' pod subnets, in case the agent starts while Tailscale or flannel is down. All calls block."""
 
     def __init__(self, config: Config) -> None:
-        self._file = JsonFile(config.state_dir, "pod-subnets.json", dict[str, Owner])
+        self._file = JsonFile(config.state_dir, "pod-subnets.json", dict[str, SubnetOwner])
 
-    def load(self) -> Owners:
+    def load(self) -> SubnetOwners:
         try:
             return {ip_network(subnet): owner for subnet, owner in self._file.load().items()}
         except ValueError:
             return {}
 
-    def save(self, owners: Owners) -> None:
-        # Ignore write errors, because `Saver` already reports a disk that does not accept writes.
+    def save(self, owners: SubnetOwners) -> None:
+        # Ignore write errors, because `StateSaver` already reports a disk that does not accept writes.
         with suppress(OSError):
             self._file.save({str(subnet): owner for subnet, owner in owners.items()})
 
@@ -63,35 +63,35 @@ def with_pods(config: Config) -> Config:
     """Return `config` with the pod subnets that the running agent routes, for commands that run outside the daemon."""
     with suppress(OSError):
         if config.cluster.route_pods:
-            networks = flannel.networks(config.cluster.flannel_dir)
-            return pods.join(config, pods.routed_by_tailscale(networks, _OwnersFile(config).load()))
+            networks = flannel.read_networks(config.cluster.flannel_dir)
+            return pods.add_pod_prefixes(config, pods.routed_by_tailscale(networks, _OwnersFile(config).load()))
     return config
 
 
 class ClusterService:
-    def __init__(self, config: Config, on_routes: Callable[[], None], complain: Callable[[str], object]) -> None:
-        """`on_routes` is called when the set of pod subnets that `join` adds has changed."""
-        self._config, self._on_routes, self._complain = config, on_routes, complain
+    def __init__(self, config: Config, on_routes: Callable[[], None], warn: Callable[[str], object]) -> None:
+        """`on_routes` is called when the set of pod subnets that `add_pod_prefixes` adds has changed."""
+        self._config, self._on_routes, self._warn = config, on_routes, warn
         self._file = _OwnersFile(config)
-        self._networks: tuple[PodNetwork, ...] = ()
-        self._owners: Owners = {}
+        self._networks: tuple[FlannelNetwork, ...] = ()
+        self._owners: SubnetOwners = {}
         self._advertised: Mapping[str, Iterable[Network]] = {}
         self._risks: dict[Network, tuple[str, ...]] = {}
-        self._proofs: dict[Network, Proof] = {}
+        self._pings: dict[Network, PingState] = {}
         self._pingers: dict[Address, Pinger] = {}
         self._survey_due, self._firewall_due, self._save_due = asyncio.Event(), asyncio.Event(), asyncio.Event()
 
     async def start(self) -> None:
         """Load the pod networks and their saved owners, so that restarting the agent moves no traffic."""
         with suppress(OSError):
-            async with asyncio.timeout(_LOAD_S):
+            async with asyncio.timeout(_LOAD_TIMEOUT_S):
                 self._networks = await threads.run(
-                    "cluster", partial(flannel.networks, self._config.cluster.flannel_dir)
+                    "cluster", partial(flannel.read_networks, self._config.cluster.flannel_dir)
                 )
                 self._owners = await threads.run("cluster", self._file.load)
 
-    def join(self, config: Config) -> Config:
-        return pods.join(config, self._routed)
+    def add_pod_prefixes(self, config: Config) -> Config:
+        return pods.add_pod_prefixes(config, self._routed)
 
     def reconfigure(self, config: Config) -> None:
         """Apply a new `config`, which must include all peers and their prefixes."""
@@ -100,37 +100,39 @@ class ClusterService:
         self._firewall_due.set()
 
     def pod_networks(self) -> list[Network]:
-        return [each.network for each in self._networks]
+        return [network.network for network in self._networks]
 
     @property
     def kept_out(self) -> list[Network]:
         """Return the pod networks that Tailscale may not use."""
-        return [each.network for each in self._networks if plan.switches(self._config).keep_tailscale_out]
+        return [
+            network.network for network in self._networks if plan.effective_settings(self._config).keep_tailscale_out
+        ]
 
     def wake(self) -> None:
         self._survey_due.set()
 
-    def see_tailscale(self, advertised: Mapping[str, Iterable[Network]]) -> None:
+    def set_advertised_subnets(self, advertised: Mapping[str, Iterable[Network]]) -> None:
         if advertised != self._advertised:
             self._advertised = advertised
             self.wake()
 
     def report(self, now: float) -> tuple[messages.PodNetwork, ...]:
-        def link(subnet: Network, owner: Owner) -> messages.PodLink:
-            proof = self._proofs.get(subnet) or Proof()
-            age_s = None if proof.replied_at is None else round(max(now - proof.replied_at, 0.0), 1)
-            return messages.PodLink(peer=owner.peer, subnet=str(subnet), state=proof.state, proven_s=age_s)
+        def link(subnet: Network, owner: SubnetOwner) -> messages.PodLink:
+            ping = self._pings.get(subnet) or PingState()
+            age_s = None if ping.replied_at is None else round(max(now - ping.replied_at, 0.0), 1)
+            return messages.PodLink(peer=owner.peer, subnet=str(subnet), state=ping.state, proven_s=age_s)
 
         return tuple(
             messages.PodNetwork(
-                network=str(each.network),
-                subnet=str(each.subnet),
-                backend=pods.backend(each, self._owners),
-                risks=self._risks.get(each.network, ()),
-                links=tuple(link(*found) for found in pods.subnets_of(each, self._owners).items()),
-                other_subnets=tuple(map(str, pods.other_subnets(each, self._owners))),
+                network=str(network.network),
+                subnet=str(network.subnet),
+                backend=pods.backend(network, self._owners),
+                risks=self._risks.get(network.network, ()),
+                links=tuple(link(*item) for item in pods.subnets_of(network, self._owners).items()),
+                other_subnets=tuple(map(str, pods.other_subnets(network, self._owners))),
             )
-            for each in self._networks
+            for network in self._networks
         )
 
     async def run(self, carriers: Callable[[], Mapping[str, str]]) -> None:
@@ -141,7 +143,7 @@ class ClusterService:
             try:
                 while True:
                     self._ping(carriers() if self._networks else {}, monotonic())
-                    await asyncio.sleep(_PING_TICK_S if self._networks else _SURVEY_EVERY_S)
+                    await asyncio.sleep(_PING_TICK_S if self._networks else _SURVEY_INTERVAL_S)
             finally:
                 for pinger in self._pingers.values():
                     pinger.close()
@@ -155,24 +157,26 @@ class ClusterService:
     async def _firewall_loop(self) -> None:
         while True:
             self._firewall_due.clear()
-            on = plan.switches(self._config)
+            enabled = plan.effective_settings(self._config)
             try:
-                await threads.run("firewall", partial(changes.admit, self._config, on, bool(self._networks)))
+                await threads.run(
+                    "firewall", partial(changes.reconcile_admissions, self._config, enabled, bool(self._networks))
+                )
             except OSError as error:
-                self._failed(on, {"admit_backup": error.strerror or str(error)})
+                self._report_failures(enabled, {"admit_backup": error.strerror or str(error)})
             await asyncio.sleep(_FIREWALL_PAUSE_S)
-            await _wait(self._firewall_due, _SURVEY_EVERY_S if on.admit_backup else None)
+            await _wait_for_event(self._firewall_due, _SURVEY_INTERVAL_S if enabled.admit_backup else None)
 
     async def _listen(self) -> None:
         """Listen for nftables changes once a setting that needs nftables rules is enabled."""
         loop = asyncio.get_running_loop()
         while True:
-            on = plan.switches(self._config)
+            enabled = plan.effective_settings(self._config)
             try:
-                if on.admit_backup or on.snat_pods:
+                if enabled.admit_backup or enabled.snat_pods:
                     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, netlink.NETFILTER) as notices:
                         notices.setblocking(False)
-                        notices.bind((0, _NFTABLES_NOTICES))
+                        notices.bind((0, _NFTABLES_GROUP))
                         self._firewall_due.set()
                         while True:
                             notice = await loop.sock_recv(notices, 65536)
@@ -187,7 +191,7 @@ class ClusterService:
                 if error.errno == errno.ENOBUFS:
                     self._survey_due.set()
                     continue
-            await asyncio.sleep(_SURVEY_EVERY_S)
+            await asyncio.sleep(_SURVEY_INTERVAL_S)
 
     # --- pod networks ----------------------------------------------------------------------------------------------
 
@@ -201,17 +205,17 @@ class ClusterService:
             except OSError as error:
                 # A missing device is normal, because flannel replaces its device at every start.
                 if error.errno not in (errno.ENODEV, errno.ENXIO):
-                    self._complain(f"cannot read flannel's pod network: {error}")
+                    self._warn(f"cannot read flannel's pod network: {error}")
             await asyncio.sleep(_PAUSE_S)
-            await _wait(self._survey_due, _SURVEY_EVERY_S)
+            await _wait_for_event(self._survey_due, _SURVEY_INTERVAL_S)
             await asyncio.sleep(_SETTLE_S)
 
     async def _survey(self, unfinished: bool) -> bool:
         """Read the pod networks and apply the `[cluster]` settings. Return whether anything must be retried."""
         directory = self._config.cluster.flannel_dir
-        networks = await threads.run("cluster", partial(flannel.networks, directory))
+        networks = await threads.run("cluster", partial(flannel.read_networks, directory))
         config, before, routed = self._config, self._networks, self._routed
-        owners = pods.learn(self._owners, networks, config.peers, self._advertised)
+        owners = pods.update_owners(self._owners, networks, config.peers, self._advertised)
         if owners != self._owners:
             self._save_due.set()
         self._networks, self._owners = networks, owners
@@ -221,16 +225,20 @@ class ClusterService:
             self._firewall_due.set()
         if not (networks or before or unfinished):
             return False
-        on = plan.switches(config)
-        failed = await threads.run("cluster", partial(changes.protect_pods, config, on, networks, adopt=unfinished))
-        self._failed(on, failed)
+        enabled = plan.effective_settings(config)
+        failed = await threads.run(
+            "cluster", partial(changes.protect_pods, config, enabled, networks, adopt=unfinished)
+        )
+        self._report_failures(enabled, failed)
         if networks:
-            self._risks = await threads.run("cluster", partial(_risks, config, networks, owners))
-        return any(getattr(on, setting) for setting in failed)
+            self._risks = await threads.run("cluster", partial(_find_risks, config, networks, owners))
+        return any(getattr(enabled, setting) for setting in failed)
 
-    def _failed(self, on: Cluster, errors: Mapping[str, str]) -> None:
-        if failures := [f"cluster.{setting}: {why}" for setting, why in errors.items() if getattr(on, setting)]:
-            self._complain(f"cannot apply {'; '.join(failures)}. Run vagus-agent doctor on this node")
+    def _report_failures(self, enabled: ClusterConfig, errors: Mapping[str, str]) -> None:
+        if failures := [
+            f"cluster.{setting}: {reason}" for setting, reason in errors.items() if getattr(enabled, setting)
+        ]:
+            self._warn(f"cannot apply {'; '.join(failures)}. Run vagus-agent doctor on this node")
 
     async def _save_loop(self) -> None:
         while True:
@@ -241,26 +249,26 @@ class ClusterService:
     # --- pinging the peers' pod subnets ------------------------------------------------------------------------------
 
     def _ping(self, carriers: Mapping[str, str], now: float) -> None:
-        self._proofs = {subnet: self._proofs.get(subnet) or Proof() for subnet in self._owners}
-        for gone in self._pingers.keys() - {each.address for each in self._networks}:
-            self._pingers.pop(gone).close()
+        self._pings = {subnet: self._pings.get(subnet) or PingState() for subnet in self._owners}
+        for stale_address in self._pingers.keys() - {pod_network.address for pod_network in self._networks}:
+            self._pingers.pop(stale_address).close()
         for network in self._networks:
             for subnet, owner in pods.subnets_of(network, self._owners).items():
-                proof, path = self._proofs[subnet], carriers.get(owner.peer, "")
-                if not proof.is_due(path, now):
+                ping, path = self._pings[subnet], carriers.get(owner.peer, "")
+                if not ping.is_due(path, now):
                     continue
                 # Ping the other node's pod bridge, or its end of flannel's tunnel.
                 target = subnet[1] if owner.backend == "tailscale" else subnet[0]
                 routed = self._is_routed(network, owner, target)
                 if routed and network.address is None:
                     # This node has no pod yet, and therefore no address to ping from.
-                    self._proofs[subnet] = Proof(path=path, sent_at=now)
+                    self._pings[subnet] = PingState(path=path, sent_at=now)
                     continue
-                proof.tried(path, now, routed=routed)
+                ping.record_attempt(path, now, routed=routed)
                 if routed and network.address is not None:
                     self._send(network.address, target)
 
-    def _is_routed(self, network: PodNetwork, owner: Owner, target: Address) -> bool:
+    def _is_routed(self, network: FlannelNetwork, owner: SubnetOwner, target: Address) -> bool:
         """Return whether the kernel routes `target` through the expected interface.
 
         The source address that the kernel selects reveals the interface. If the route is lost, the default route
@@ -269,7 +277,7 @@ class ClusterService:
         source = source_for(target, 0)
         if source is None or owner.backend != "tailscale":
             return source == network.subnet[0]
-        return source in self._config.addresses or is_tailscales(ip_network(source))
+        return source in self._config.addresses or in_tailscale_range(ip_network(source))
 
     def _send(self, source: Address, target: Address) -> None:
         try:
@@ -280,17 +288,19 @@ class ClusterService:
             log.debug("cannot ping from %s: %s", source, error)
 
     def _on_reply(self, sender: Address) -> None:
-        for subnet, proof in self._proofs.items():
+        for subnet, ping in self._pings.items():
             if sender in subnet:
-                proof.answered(monotonic())
+                ping.record_reply(monotonic())
 
 
-def _risks(config: Config, networks: Iterable[PodNetwork], owners: Owners) -> dict[Network, tuple[str, ...]]:
-    standing = changes.standing(config)
-    return {each.network: tuple(plan.risks(config, each, owners, standing)) for each in networks}
+def _find_risks(
+    config: Config, networks: Iterable[FlannelNetwork], owners: SubnetOwners
+) -> dict[Network, tuple[str, ...]]:
+    installed = changes.read_installed(config)
+    return {network.network: tuple(plan.find_risks(config, network, owners, installed)) for network in networks}
 
 
-async def _wait(event: asyncio.Event, seconds: float | None) -> None:
+async def _wait_for_event(event: asyncio.Event, seconds: float | None) -> None:
     with suppress(TimeoutError):
         async with asyncio.timeout(seconds):
             await event.wait()

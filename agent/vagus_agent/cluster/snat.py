@@ -22,7 +22,7 @@ from vagus_agent.config import Address
 from vagus_agent.kernel import netlink
 from vagus_agent.kernel import nftables as nft
 from vagus_agent.kernel.netlink import ACK, CREATE, DUMP, EXCLUSIVE, attribute, attributes, nested
-from vagus_agent.routing.nat_entries import Translation
+from vagus_agent.routing.nat_entries import NatEntry
 
 TABLE: Final = "vagus-pods"
 
@@ -39,7 +39,7 @@ _CT_NEW: Final = struct.pack("=I", 8)
 _TCP_FLAGS, _SYN = 13, b"\x02"
 
 
-def standing() -> tuple[str, ...]:
+def installed_rules() -> tuple[str, ...]:
     return tuple(rule.comment for rule in nft.rules(nft.INET, TABLE))
 
 
@@ -52,19 +52,19 @@ def install(rules: Sequence[SnatRule]) -> None:
     """Replace the SNAT table with `rules` in one transaction."""
     nft.commit(
         nft.INET,
-        *nft.emptied(TABLE),
+        *nft.recreate_table(TABLE),
         nat_chain(TABLE),
         (nft.NEW_CHAIN, attribute(1, TABLE) + attribute(3, "translate")),
-        *((nft.NEW_RULE, _rule(rule)) for rule in rules),
+        *((nft.NEW_RULE, _encode_rule(rule)) for rule in rules),
     )
 
 
-def nat_chain(table: str) -> nft.Step:
+def nat_chain(table: str) -> nft.BatchStep:
     """Return the step that creates the chain "postrouting", which runs before the host's masquerading."""
     return _base_chain(table, "postrouting", "nat", _POSTROUTING, _SNAT_PRIORITY)
 
 
-def is_family(version: int) -> bytes:
+def match_family(version: int) -> bytes:
     """Return the expressions that match packets of an IP version."""
     return nft.meta(_META_FAMILY) + nft.equals(bytes([_FAMILIES[version]]))
 
@@ -75,13 +75,13 @@ def translate_to(own: Address) -> bytes:
     return nft.load(own.packed) + nft.expression("nat", nft.u32(1, 0), nft.u32(2, family), nft.u32(3, nft.REGISTER))
 
 
-def _base_chain(table: str, name: str, kind: str, hook: int, priority: int) -> nft.Step:
-    where = nested(4, nft.u32(1, hook), nft.u32(2, priority))
-    return nft.NEW_CHAIN, attribute(1, table) + attribute(3, name) + where + attribute(7, kind)
+def _base_chain(table: str, name: str, kind: str, hook: int, priority: int) -> nft.BatchStep:
+    hook_attribute = nested(4, nft.u32(1, hook), nft.u32(2, priority))
+    return nft.NEW_CHAIN, attribute(1, table) + attribute(3, name) + hook_attribute + attribute(7, kind)
 
 
-def _rule(rule: SnatRule) -> bytes:
-    match = is_family(rule.own.version)
+def _encode_rule(rule: SnatRule) -> bytes:
+    match = match_family(rule.own_address.version)
     if rule.match == "to":
         match += nft.address_in(rule.network, source=False)
         return nft.rule(TABLE, "postrouting", match + nft.verdict(nft.GOTO, "translate"), str(rule))
@@ -90,7 +90,7 @@ def _rule(rule: SnatRule) -> bytes:
     else:
         match += nft.address_in(rule.network, source=True, negated=rule.match == "entering")
         match += nft.address_in(rule.network, source=False, negated=rule.match == "leaving")
-    return nft.rule(TABLE, "translate", match + translate_to(rule.own), str(rule))
+    return nft.rule(TABLE, "translate", match + translate_to(rule.own_address), str(rule))
 
 
 # --- adoption: linux/netfilter/nfnetlink_conntrack.h, nf_conntrack_common.h, nf_conntrack_tcp.h ----------------------
@@ -107,7 +107,7 @@ _LIBERAL: Final = b"\x0a\x0a"
 # Read only about 2,000 conntrack entries. A busy proxy has too many to decode them all twice a minute.
 _SAMPLE_BYTES: Final = 512 * 1024
 
-_End = tuple[bytes, bytes]
+_AddressPort = tuple[bytes, bytes]
 
 
 def adopt(rules: Sequence[SnatRule], table: str = TABLE) -> int:
@@ -115,7 +115,11 @@ def adopt(rules: Sequence[SnatRule], table: str = TABLE) -> int:
 
     Return the number of connections adopted.
     """
-    swaps = [swap for version in (4, 6) for swap in _swaps([r for r in rules if r.own.version == version])]
+    swaps = [
+        swap
+        for version in (4, 6)
+        for swap in _replacement_requests([r for r in rules if r.own_address.version == version])
+    ]
     if not swaps:
         return 0
     # Drop packets that arrive between the deletion of an entry and its replacement. They would get another port or a
@@ -140,11 +144,11 @@ def adopt(rules: Sequence[SnatRule], table: str = TABLE) -> int:
     return adopted
 
 
-def translated_connections(version: int) -> Iterator[tuple[Translation, bool]]:
+def translated_connections(version: int) -> Iterator[tuple[NatEntry, bool]]:
     """Yield a sample of the open TCP connections with a translated source, and whether their target is translated."""
     for entry in _translated_entries(version, _SAMPLE_BYTES):
-        (client, service), (server, seen_as) = _ends(entry[_ORIGINAL]), _ends(entry[_REPLY])
-        yield Translation(*(ip_address(end[0]) for end in (client, seen_as, server))), server != service
+        (client, service), (server, seen_as) = _parse_tuple(entry[_ORIGINAL]), _parse_tuple(entry[_REPLY])
+        yield NatEntry(*(ip_address(end[0]) for end in (client, seen_as, server))), server != service
 
 
 def _translated_entries(version: int, max_bytes: float = inf) -> Iterator[dict[int, bytes]]:
@@ -157,22 +161,22 @@ def _translated_entries(version: int, max_bytes: float = inf) -> Iterator[dict[i
             yield entry
 
 
-def _swaps(rules: Sequence[SnatRule]) -> Iterator[tuple[bytes, bytes]]:
+def _replacement_requests(rules: Sequence[SnatRule]) -> Iterator[tuple[bytes, bytes]]:
     """Yield the requests that delete and recreate each connection's entry. `rules` must be of one IP version."""
     peers = [rule.network for rule in rules if rule.match == "to"]
     if not peers:
         return
-    own = rules[0].own
+    own = rules[0].own_address
     head = bytes([_FAMILIES[own.version], 0, 0, 0])
     for entry in _translated_entries(own.version):
-        (client, service), (server, seen_as) = _ends(entry[_ORIGINAL]), _ends(entry[_REPLY])
+        (client, service), (server, seen_as) = _parse_tuple(entry[_ORIGINAL]), _parse_tuple(entry[_REPLY])
         if seen_as[0] != own.packed or not any(ip_address(server[0]) in network for network in peers):
             continue
         key = nested(_ORIGINAL, entry[_ORIGINAL]) + (attribute(_ZONE, entry[_ZONE]) if _ZONE in entry else b"")
         successor = (
-            _tuple(_REPLY, service, client),
-            _translation(_NAT_SOURCE, seen_as),
-            _translation(_NAT_DESTINATION, server) if server != service else b"",
+            _encode_tuple(_REPLY, service, client),
+            _encode_nat(_NAT_SOURCE, seen_as),
+            _encode_nat(_NAT_DESTINATION, server) if server != service else b"",
             nft.u32(_STATUS, _CONFIRMED_AND_ASSURED),
             *(attribute(kind, entry[kind]) for kind in (_TIMEOUT, _MARK) if kind in entry),
             nested(
@@ -185,20 +189,20 @@ def _swaps(rules: Sequence[SnatRule]) -> Iterator[tuple[bytes, bytes]]:
         )
 
 
-def _ends(data: bytes) -> tuple[_End, _End]:
+def _parse_tuple(data: bytes) -> tuple[_AddressPort, _AddressPort]:
     """Return the (address, port) of the source and the destination in a conntrack tuple."""
     parts = dict(attributes(data))
     (source, destination), ports = (value for _, value in attributes(parts[1])), dict(attributes(parts[2]))
     return (source, ports[2]), (destination, ports[3])
 
 
-def _tuple(kind: int, source: _End, destination: _End) -> bytes:
+def _encode_tuple(kind: int, source: _AddressPort, destination: _AddressPort) -> bytes:
     first = 1 if len(source[0]) == 4 else 3
     addresses = nested(1, attribute(first, source[0]), attribute(first + 1, destination[0]))
     ports = attribute(2, source[1]) + attribute(3, destination[1])
     return nested(kind, addresses, nested(2, attribute(1, bytes([socket.IPPROTO_TCP])), ports))
 
 
-def _translation(kind: int, to: _End) -> bytes:
-    address, port = to
+def _encode_nat(kind: int, target: _AddressPort) -> bytes:
+    address, port = target
     return nested(kind, attribute(1 if len(address) == 4 else 4, address), nested(3, attribute(1, port)))

@@ -11,16 +11,16 @@ from vagus_protocol.messages import Certificate
 from vagus_runtime.certificates import Expiry
 
 
-def reported(expiry: Expiry, host: str = "", wanted: Sequence[str] = ()) -> Certificate:
+def to_report(expiry: Expiry, host: str = "", wanted: Sequence[str] = ()) -> Certificate:
     """Build the report for one certificate.
 
     A server certificate must name one of the addresses in `wanted`, or `host` if that is a DNS name.
     """
-    unnamed = missing(expiry.names, host, wanted) if expiry.role == "server" else ""
+    unnamed = missing_address(expiry.names, host, wanted) if expiry.role == "server" else ""
     return Certificate(role=expiry.role, where=expiry.where, expires_s=expiry.left_s, missing=unnamed)
 
 
-def missing(names: Iterable[Any], host: str, wanted: Sequence[str]) -> str:
+def missing_address(names: Iterable[Any], host: str, wanted: Sequence[str]) -> str:
     """Return the first address in `wanted` if a certificate names neither `host` nor any of them, otherwise "".
 
     `names` holds the subject alternative names in the format of Python's `ssl` module.
@@ -32,4 +32,4 @@ def missing(names: Iterable[Any], host: str, wanted: Sequence[str]) -> str:
         if kind == "IP Address":
             with suppress(ValueError):
                 addresses.add(ip_address(name.strip()))
-    return "" if not wanted or any(ip_address(each) in addresses for each in wanted) else wanted[0]
+    return "" if not wanted or any(ip_address(address) in addresses for address in wanted) else wanted[0]

@@ -12,8 +12,8 @@ from math import exp
 from typing import Final
 
 # When the idle share of the CPU falls below this value, tasks may be queuing.
-_SPARE: Final = 0.1
-_MINUTES: Final = (60.0, 300.0, 900.0)
+_MIN_IDLE_SHARE: Final = 0.1
+_PERIODS_S: Final = (60.0, 300.0, 900.0)
 
 
 class ContainerLoad:
@@ -22,32 +22,32 @@ class ContainerLoad:
     def __init__(self, proc: str) -> None:
         self.averages = (0.0, 0.0, 0.0)
         self._proc = proc
-        self._known = False
+        self._initialized = False
 
-    def take(self, cores: int, idle: float | None, elapsed: float) -> float:
+    def update(self, cores: int, idle: float | None, elapsed: float) -> float:
         """Update the averages and return the number of active tasks.
 
         `elapsed` is the number of seconds since the last call, and `idle` is the CPU's idle share during that time.
         """
-        tasks = (1.0 - idle) * cores if idle is not None and idle > _SPARE else float(self._count())
-        if not self._known:
-            self.averages, self._known = (tasks, tasks, tasks), True
+        tasks = (1.0 - idle) * cores if idle is not None and idle > _MIN_IDLE_SHARE else float(self._count_tasks())
+        if not self._initialized:
+            self.averages, self._initialized = (tasks, tasks, tasks), True
         one, five, fifteen = (
             before + (tasks - before) * (1.0 - exp(-elapsed / period))
-            for before, period in zip(self.averages, _MINUTES, strict=True)
+            for before, period in zip(self.averages, _PERIODS_S, strict=True)
         )
         self.averages = one, five, fifteen
         return tasks
 
-    def _count(self) -> int:
+    def _count_tasks(self) -> int:
         """Count the threads that are running or blocked on I/O, excluding the agent's own."""
-        found, own = 0, str(os.getpid())
+        count, own_pid = 0, str(os.getpid())
         for pid in _entries(self._proc):
-            if pid != own:
-                found += sum(
-                    _works(f"{self._proc}/{pid}/task/{tid}/stat") for tid in _entries(f"{self._proc}/{pid}/task")
+            if pid != own_pid:
+                count += sum(
+                    _is_active(f"{self._proc}/{pid}/task/{tid}/stat") for tid in _entries(f"{self._proc}/{pid}/task")
                 )
-        return found
+        return count
 
 
 def _entries(directory: str) -> list[str]:
@@ -57,7 +57,7 @@ def _entries(directory: str) -> list[str]:
         return []
 
 
-def _works(stat: str) -> bool:
+def _is_active(stat: str) -> bool:
     try:
         with open(stat, "rb", buffering=0) as file:
             return file.read().rpartition(b")")[2].lstrip()[:1] in (b"R", b"D")

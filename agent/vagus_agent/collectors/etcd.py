@@ -30,10 +30,10 @@ import msgspec
 
 from vagus_agent import config
 from vagus_agent.collectors import etcd_settings, etcd_timers
-from vagus_agent.collectors.certificates import reported
+from vagus_agent.collectors.certificates import to_report
 from vagus_protocol.messages import Certificate, Etcd, EtcdMember
 from vagus_runtime import certificates, extras, memory, settings, tls
-from vagus_runtime.text import Unusable
+from vagus_runtime.text import UnusableFile
 
 if TYPE_CHECKING:
     from etcd3 import Etcd3Client
@@ -53,7 +53,7 @@ _MEMBER_IS_LEARNER: Final = 5
 # Matches an alarm (the text of an AlarmMember) in the status's errors. Listing alarms with their own RPC would add an
 # entry to every member's log each time.
 _ALARM: Final = re.compile(rb"memberID:(\d+) alarm:(\w+)")
-_CHANNEL: Final = (
+_CHANNEL_OPTIONS: Final = (
     # Connect to the local member directly, even if the environment configures a proxy.
     ("grpc.enable_http_proxy", 0),
     # Without this option, a new channel may reuse the previous channel's dead connection.
@@ -69,30 +69,30 @@ _CHANNEL: Final = (
 _REASON_LENGTH: Final = 300
 # Fetch the member list only once in this many probes, or immediately after an election. Each RPC wakes grpc's threads
 # about ten times, and membership changes only when an operator changes it.
-_THOROUGH_EVERY: Final = 5
+_MEMBER_LIST_EVERY: Final = 5
 # A linearizable read involves all members, and the leader's read proves the quorum for everyone. A follower therefore
 # reads only once in `_READ_EVERY` probes, unless one of the last `_DOUBT_PROBES` probes raised doubt.
 _READ_EVERY, _DOUBT_PROBES = 5, 15
 # Seconds between certificate checks while one is faulty or unreadable, because an operator may be fixing it.
-_CERTIFICATES_AGAIN_S: Final = 60.0
+_CERTIFICATE_RETRY_S: Final = 60.0
 
 
-class _Unusable(Exception):
+class _ProbeSetupError(Exception):
     """The probe cannot send any request. The message gives the cause and the fix."""
 
 
-class _Fault(Enum):
+class _RpcFault(Enum):
     """The ways in which an RPC can fail."""
 
-    LATE = auto()
+    TIMEOUT = auto()
     REFUSED = auto()
     CERTIFICATE = auto()
     CLOSED = auto()
     # Any other error, usually one that etcd itself returned.
-    TOLD = auto()
+    OTHER = auto()
 
 
-def unimportable() -> str:
+def import_error() -> str:
     """Return why etcd3 cannot be imported and how to fix that, or "" if the import works."""
     try:
         import etcd3  # noqa: F401
@@ -112,7 +112,7 @@ class EtcdProbe:
 
     def __init__(
         self,
-        etcd: config.Etcd,
+        etcd: config.EtcdConfig,
         on_change: Callable[[Etcd], None] = lambda _: None,
         addresses: Sequence[str] = (),
         only_path: Callable[[str], str] = lambda _: "",
@@ -131,10 +131,10 @@ class EtcdProbe:
         # Always replaced as a whole, so that other threads never see a partial update.
         self._latest: tuple[float, Etcd] | None = None
         self._client: Etcd3Client | None = None
-        self._until_thorough = 0
+        self._probes_until_member_list = 0
         # Set by the caller: the number of other members to which this node has a working path and an active connection.
         self.reached = 0
-        self._calm_probes = 0
+        self._stable_probes = 0
         # The member's heartbeat interval and election timeout. None means that they must be read again, because the
         # member may have restarted.
         self._timers: tuple[float | None, float | None] | None = None
@@ -144,9 +144,9 @@ class EtcdProbe:
         # The latest member list, and this member's ID.
         self._membership: tuple[Sequence[EtcdMember], str] = (), ""
         # The error message from the last request for the member list, or "".
-        self._refusal = ""
+        self._member_list_error = ""
         # Whether the endpoint has ever answered. Silence indicates a failed member only if it has.
-        self._answered = False
+        self._ever_answered = False
 
     def start(self) -> None:
         self._thread.start()
@@ -159,7 +159,7 @@ class EtcdProbe:
         if self._thread.is_alive():
             self._thread.join(1.0)
 
-    def look(self) -> Etcd:
+    def probe_once(self) -> Etcd:
         """Probe the member once in the calling thread and return the result. This call blocks."""
         self._probe()
         self._close()
@@ -174,8 +174,8 @@ class EtcdProbe:
         latest = self._latest
         if latest is None:
             return None
-        at, etcd = latest
-        return msgspec.structs.replace(etcd, age_s=max(0.0, now - at))
+        observed_at, etcd = latest
+        return msgspec.structs.replace(etcd, age_s=max(0.0, now - observed_at))
 
     def _run(self) -> None:
         # Stop grpc from printing handshake errors to stderr. We report them in `reason`.
@@ -200,95 +200,104 @@ class EtcdProbe:
         """
         try:
             client = self._client = self._client or self._open()
-            trouble = self._authenticate(client)
+            problem = self._authenticate(client)
             status, refusal = self._status(client)
         except Exception as error:
             # Close the channel, so that the next probe loads renewed certificates and does not reuse a dead TCP
             # connection.
             self._close()
             self._timers = self._reads_failing_since = None
-            fault = None if isinstance(error, _Unusable) else _fault(error)
+            fault = None if isinstance(error, _ProbeSetupError) else _classify_error(error)
             absence = "unasked"
-            if fault in (_Fault.LATE, _Fault.REFUSED):
-                absence = "gone" if self._answered else "never"
+            if fault in (_RpcFault.TIMEOUT, _RpcFault.REFUSED):
+                absence = "gone" if self._ever_answered else "never"
             if not self._stop.is_set():
-                how = {_Fault.LATE: "late", _Fault.REFUSED: "refused"}.get(fault, "") if fault is not None else ""
-                silent = Etcd(answering=False, reason=self._words(error), absence=absence, fault=how)
+                fault_name = (
+                    {_RpcFault.TIMEOUT: "late", _RpcFault.REFUSED: "refused"}.get(fault, "")
+                    if fault is not None
+                    else ""
+                )
+                silent = Etcd(answering=False, reason=self._describe_error(error), absence=absence, fault=fault_name)
                 self._publish(silent)
-                if fault is not _Fault.REFUSED:
+                if fault is not _RpcFault.REFUSED:
                     # An expired certificate may have caused the failure.
-                    self._look_at_certificates()
+                    self._check_certificates()
                     self._publish(silent)
             return
-        self._answered = True
+        self._ever_answered = True
         last = self._latest[1] if self._latest is not None else Etcd(answering=False)
         untried = last.read_s is None and not last.read_error
         self._publish(
             msgspec.structs.replace(
                 status,
-                alarms=_named(status.alarms, last.members),
+                alarms=_with_member_names(status.alarms, last.members),
                 members=last.members,
                 read_s=last.read_s,
                 read_error="not tried yet" if untried else last.read_error,
             )
         )
         members = last.members
-        self._until_thorough -= 1
+        self._probes_until_member_list -= 1
         elected = (last.leader_id, last.term) != (status.leader_id, status.term)
-        if elected or not members or self._until_thorough <= 0:
+        if elected or not members or self._probes_until_member_list <= 0:
             try:
-                members = self._placed(self._members(client), members)
-                self._until_thorough = _THOROUGH_EVERY
-                self._refusal = ""
+                members = self._with_paths(self._members(client), members)
+                self._probes_until_member_list = _MEMBER_LIST_EVERY
+                self._member_list_error = ""
             except Exception as error:
-                self._refusal = f"members: {self._words(error)}"
+                self._member_list_error = f"members: {self._describe_error(error)}"
         if self._timers is None:
             name = next((member.name for member in members if member.id == status.member_id), "")
             self._timers = etcd_timers.read(member=name)
             self._quota_bytes = etcd_settings.find(name).get(etcd_settings.QUOTA_BYTES)
-        trouble = refusal or trouble or self._refusal
+        problem = refusal or problem or self._member_list_error
         follows = status.leader_id not in ("", status.member_id) and not elected
-        calm = follows and last.read_s is not None and self.reached >= len(members) - 1 > 0
-        self._calm_probes = self._calm_probes + 1 if calm else 0
-        skips = self._calm_probes > _DOUBT_PROBES and self._calm_probes % _READ_EVERY
+        stable = follows and last.read_s is not None and self.reached >= len(members) - 1 > 0
+        self._stable_probes = self._stable_probes + 1 if stable else 0
+        skips = self._stable_probes > _DOUBT_PROBES and self._stable_probes % _READ_EVERY
         read_s, read_error = (last.read_s, "") if skips else self._read(client)
         if members:
             if self._membership != (members, status.member_id):
                 self._membership, self._certificates_due = (members, status.member_id), 0.0
             urls = [url for member in members if member.id == status.member_id for url in member.peer_urls]
             self._peers = tuple(url.removeprefix("https://") for url in urls if url.startswith("https://"))
-            self._look_at_certificates()
+            self._check_certificates()
         if not self._stop.is_set():
             self._publish(
                 msgspec.structs.replace(
                     status,
-                    alarms=_named(status.alarms, members),
+                    alarms=_with_member_names(status.alarms, members),
                     members=members,
                     read_s=read_s,
                     read_error=read_error,
-                    reason=trouble[:_REASON_LENGTH],
+                    reason=problem[:_REASON_LENGTH],
                 )
             )
 
-    def _look_at_certificates(self) -> None:
+    def _check_certificates(self) -> None:
         """Check the member's client and peer certificates and our own client certificate, normally once an hour."""
         now, settings = time.monotonic(), self._config
         if now < self._certificates_due or not (settings.ca_file or self._peers):
             return
-        known, peers, complete = self._certificates, self._peers or (), self._peers is not None
-        self._certificates = {"": (now, [reported(each) for each in certificates.of_client(settings)])}
-        for where in dict.fromkeys((*[settings.endpoint] * bool(settings.ca_file), *peers)):
-            host, _, port = where.partition("/")[0].rpartition(":")
+        previous, peers, complete = self._certificates, self._peers or (), self._peers is not None
+        self._certificates = {"": (now, [to_report(expiry) for expiry in certificates.client_expiries(settings)])}
+        for endpoint in dict.fromkeys((*[settings.endpoint] * bool(settings.ca_file), *peers)):
+            host, _, port = endpoint.partition("/")[0].rpartition(":")
             host = host.strip("[]")
-            wanted = self._named_by(host) if where in peers else ()
-            found = certificates.of_server(host, int(port), settings, settings.timeout_s) if port.isdecimal() else []
-            complete = complete and bool(found)
-            if found:
-                self._certificates[where] = time.monotonic(), [reported(each, host, wanted) for each in found]
-            elif where in known:
-                self._certificates[where] = known[where]
-        well = complete and not any(map(_needs_attention, self._known_certificates(now)))
-        self._certificates_due = now + (certificates.CHECK_EVERY_S if well else _CERTIFICATES_AGAIN_S)
+            wanted = self._expected_addresses(host) if endpoint in peers else ()
+            expiries = (
+                certificates.server_expiries(host, int(port), settings, settings.timeout_s) if port.isdecimal() else []
+            )
+            complete = complete and bool(expiries)
+            if expiries:
+                self._certificates[endpoint] = (
+                    time.monotonic(),
+                    [to_report(expiry, host, wanted) for expiry in expiries],
+                )
+            elif endpoint in previous:
+                self._certificates[endpoint] = previous[endpoint]
+        healthy = complete and not any(map(_needs_attention, self._known_certificates(now)))
+        self._certificates_due = now + (certificates.CHECK_INTERVAL_S if healthy else _CERTIFICATE_RETRY_S)
 
     def _known_certificates(self, now: float) -> tuple[Certificate, ...]:
         """Return the certificates to report.
@@ -296,17 +305,25 @@ class EtcdProbe:
         The member's own are always included. To keep reports short, its CA and our client certificate are included only
         if they need attention.
         """
-        aged = (_aged(each, now - at) for at, found in self._certificates.values() for each in found)
-        kept = {(each.role, each.where): each for each in aged if each.role == "server" or _needs_attention(each)}
-        return tuple(kept.values())
+        aged = (
+            _aged(certificate, now - observed_at)
+            for observed_at, stored in self._certificates.values()
+            for certificate in stored
+        )
+        relevant = {
+            (certificate.role, certificate.where): certificate
+            for certificate in aged
+            if certificate.role == "server" or _needs_attention(certificate)
+        }
+        return tuple(relevant.values())
 
-    def _named_by(self, host: str) -> Sequence[str]:
+    def _expected_addresses(self, host: str) -> Sequence[str]:
         """Return the service addresses that the certificate at `host` should name. Naming one of them is enough."""
         try:
             dialled = ip_address(host)
         except ValueError:
             return self._addresses
-        same = [each for each in self._addresses if ip_address(each) == dialled]
+        same = [address for address in self._addresses if ip_address(address) == dialled]
         return same or (self._addresses if needs_service_address(*self._membership, self._addresses) else ())
 
     def _publish(self, etcd: Etcd) -> None:
@@ -328,36 +345,38 @@ class EtcdProbe:
             self._on_change(etcd)
 
     def _open(self) -> Etcd3Client:
-        """Create an etcd3 client without connecting yet. Raises `_Unusable`."""
-        its = self._config
-        if (its.cert_file or its.key_file) and not its.ca_file:
-            raise _Unusable("etcd.cert_file and etcd.key_file need etcd.ca_file: without it etcd3 does not use TLS")
-        if bool(its.cert_file) != bool(its.key_file):
-            raise _Unusable("etcd.cert_file and etcd.key_file: set both or neither")
+        """Create an etcd3 client without connecting yet. Raises `_ProbeSetupError`."""
+        etcd_config = self._config
+        if (etcd_config.cert_file or etcd_config.key_file) and not etcd_config.ca_file:
+            raise _ProbeSetupError(
+                "etcd.cert_file and etcd.key_file need etcd.ca_file: without it etcd3 does not use TLS"
+            )
+        if bool(etcd_config.cert_file) != bool(etcd_config.key_file):
+            raise _ProbeSetupError("etcd.cert_file and etcd.key_file: set both or neither")
         with ExitStack() as files:
-            named: dict[str, str | None] = {}
+            pem_paths: dict[str, str | None] = {}
             for key in ("ca_file", "cert_file", "key_file"):
-                path = getattr(its, key)
+                path = getattr(etcd_config, key)
                 try:
-                    named[key] = files.enter_context(tls.pem(path)) if path else None
-                except Unusable as error:
-                    raise _Unusable(f"etcd.{key}: {path} {error}") from None
-            first = "etcd3" not in sys.modules
-            if trouble := unimportable():
-                raise _Unusable(trouble)
+                    pem_paths[key] = files.enter_context(tls.pem(path)) if path else None
+                except UnusableFile as error:
+                    raise _ProbeSetupError(f"etcd.{key}: {path} {error}") from None
+            first_import = "etcd3" not in sys.modules
+            if problem := import_error():
+                raise _ProbeSetupError(problem)
             import etcd3
 
-            if first:
-                memory.settle()
-            host, _, port = its.endpoint.rpartition(":")
+            if first_import:
+                memory.freeze_objects()
+            host, _, port = etcd_config.endpoint.rpartition(":")
             return etcd3.client(
                 host,
                 port,
-                ca_cert=named["ca_file"],
-                cert_cert=named["cert_file"],
-                cert_key=named["key_file"],
-                timeout=its.timeout_s,
-                grpc_options=_CHANNEL,
+                ca_cert=pem_paths["ca_file"],
+                cert_cert=pem_paths["cert_file"],
+                cert_key=pem_paths["key_file"],
+                timeout=etcd_config.timeout_s,
+                grpc_options=_CHANNEL_OPTIONS,
             )
 
     def _close(self) -> None:
@@ -371,24 +390,24 @@ class EtcdProbe:
         etcd answers most requests without a token. A new token needs a quorum, so logging in through etcd3's
         constructor would make the whole client fail without one.
         """
-        its = self._config
-        if not its.username or client.metadata is not None:
+        etcd_config = self._config
+        if not etcd_config.username or client.metadata is not None:
             return ""
         import grpc
         from etcd3 import etcdrpc
 
         try:
-            password = settings.read_line(Path(its.password_file)) if its.password_file else ""
+            password = settings.read_line(Path(etcd_config.password_file)) if etcd_config.password_file else ""
         except settings.ConfigError as error:
-            raise _Unusable(f"etcd.password_file: {error}") from None
-        request = etcdrpc.AuthenticateRequest(name=its.username, password=password)
+            raise _ProbeSetupError(f"etcd.password_file: {error}") from None
+        request = etcdrpc.AuthenticateRequest(name=etcd_config.username, password=password)
         try:
-            token = etcdrpc.AuthStub(client.channel).Authenticate(request, its.timeout_s).token
+            token = etcdrpc.AuthStub(client.channel).Authenticate(request, etcd_config.timeout_s).token
         except grpc.RpcError as error:
             if error.code() is grpc.StatusCode.FAILED_PRECONDITION:
                 # etcd answered "authentication is not enabled", so no token is needed.
                 return ""
-            return f"queried without etcd.username {its.username!r}: {self._words(error)}"
+            return f"queried without etcd.username {etcd_config.username!r}: {self._describe_error(error)}"
         client.metadata = (("token", token),)
         return ""
 
@@ -406,12 +425,12 @@ class EtcdProbe:
                 etcdrpc.StatusRequest(), self._config.timeout_s, metadata=client.metadata
             )
         except grpc.RpcError as error:
-            if error.code() not in _refusals():
+            if error.code() not in _auth_error_codes():
                 raise
             if error.code() is not grpc.StatusCode.PERMISSION_DENIED:
                 client.metadata = None
             remedy = "set etcd.username; etcd 3.4.42, 3.5.28 to 3.5.31 and 3.6.0 to 3.6.11 require root"
-            return Etcd(answering=True), f"the status request was refused: {self._words(error)}: {remedy}"
+            return Etcd(answering=True), f"the status request was refused: {self._describe_error(error)}: {remedy}"
         etcd = Etcd(
             answering=True,
             version=status.version,
@@ -450,14 +469,14 @@ class EtcdProbe:
             for member in answer.members
         )
 
-    def _placed(self, members: Iterable[EtcdMember], before: Iterable[EtcdMember]) -> tuple[EtcdMember, ...]:
+    def _with_paths(self, members: Iterable[EtcdMember], before: Iterable[EtcdMember]) -> tuple[EtcdMember, ...]:
         """Return the members with `path` filled in. A member keeps its known path while that interface is missing."""
-        known = {(member.id, member.peer_urls): member.path for member in before}
+        previous_paths = {(member.id, member.peer_urls): member.path for member in before}
         return tuple(
             msgspec.structs.replace(
                 member,
                 path=next(filter(None, (self._only_path(_host(url)) for url in member.peer_urls)), "")
-                or known.get((member.id, member.peer_urls), ""),
+                or previous_paths.get((member.id, member.peer_urls), ""),
             )
             for member in members
         )
@@ -476,32 +495,32 @@ class EtcdProbe:
         except Exception as error:
             refusal = _rpc_error(error)
             code = refusal.code() if refusal is not None else None
-            if code not in _refusals():
+            if code not in _auth_error_codes():
                 if self._reads_failing_since is None:
                     self._reads_failing_since = started
-                return None, self._words(error)
+                return None, self._describe_error(error)
             if code is not grpc.StatusCode.PERMISSION_DENIED:
                 # The token has expired or predates a restart. Fetch a new one at the next probe.
                 client.metadata = None
         self._reads_failing_since = None
         return time.monotonic() - started, ""
 
-    def _words(self, error: Exception) -> str:
+    def _describe_error(self, error: Exception) -> str:
         """Return a readable error message that names the affected endpoint or file."""
         endpoint = self._config.endpoint
-        if isinstance(error, _Unusable):
+        if isinstance(error, _ProbeSetupError):
             return str(error)[:_REASON_LENGTH]
         rpc = _rpc_error(error)
         if rpc is None:
             return f"{endpoint}: {type(error).__name__}: {error}"[:_REASON_LENGTH]
-        details, fault = _details(rpc), _fault(rpc)
-        if fault is _Fault.LATE:
+        details, fault = _details(rpc), _classify_error(rpc)
+        if fault is _RpcFault.TIMEOUT:
             return f"no answer from {endpoint} in {self._config.timeout_s:g} s"
-        if fault is _Fault.REFUSED:
+        if fault is _RpcFault.REFUSED:
             return f"{endpoint} refused the connection"
-        if fault is _Fault.CERTIFICATE:
+        if fault is _RpcFault.CERTIFICATE:
             return f"{endpoint}: its certificate is not signed by etcd.ca_file, has expired, or is for another host"
-        if fault is _Fault.CLOSED:
+        if fault is _RpcFault.CLOSED:
             if self._latest is not None and self._latest[1].answering:
                 return f"{endpoint} closed the connection"
             if not self._config.ca_file:
@@ -540,41 +559,41 @@ def _host(url: str) -> str:
     return url.partition("//")[2].rpartition(":")[0].strip("[]")
 
 
-def _fault(error: BaseException) -> _Fault:
+def _classify_error(error: BaseException) -> _RpcFault:
     """Classify an RPC error. grpc uses one code for all connection failures, so this inspects the details text."""
     rpc = _rpc_error(error)
     details = _details(rpc) if rpc is not None else ""
     if rpc is not None and rpc.code().name == "DEADLINE_EXCEEDED":
-        return _Fault.LATE
+        return _RpcFault.TIMEOUT
     if "Connection refused" in details:
-        return _Fault.REFUSED
+        return _RpcFault.REFUSED
     if "CERTIFICATE_VERIFY_FAILED" in details:
-        return _Fault.CERTIFICATE
-    if any(sign in details for sign in ("Socket closed", "Connection reset", "TSI_", "handshake")):
-        return _Fault.CLOSED
-    return _Fault.TOLD
+        return _RpcFault.CERTIFICATE
+    if any(marker in details for marker in ("Socket closed", "Connection reset", "TSI_", "handshake")):
+        return _RpcFault.CLOSED
+    return _RpcFault.OTHER
 
 
 def _details(rpc: Any) -> str:
     return str(rpc.details() or rpc.code().name).removeprefix("etcdserver: ")
 
 
-def _refusals() -> tuple[Any, ...]:
+def _auth_error_codes() -> tuple[Any, ...]:
     """Return the gRPC codes with which etcd rejects a user: no permission, invalid or expired token, missing token."""
     from grpc import StatusCode
 
     return StatusCode.PERMISSION_DENIED, StatusCode.UNAUTHENTICATED, StatusCode.INVALID_ARGUMENT
 
 
-def _named(alarms: Sequence[str], members: Sequence[EtcdMember]) -> tuple[str, ...]:
+def _with_member_names(alarms: Sequence[str], members: Sequence[EtcdMember]) -> tuple[str, ...]:
     """Replace the member IDs in alarms with member names, as in "NOSPACE on pi-1"."""
     names = {member.id: member.name for member in members}
-    told = (alarm.rpartition(" ") for alarm in alarms)
-    return tuple(sorted(f"{kind} {names.get(member) or member}" for kind, _, member in told))
+    parsed = (alarm.rpartition(" ") for alarm in alarms)
+    return tuple(sorted(f"{kind} {names.get(member) or member}" for kind, _, member in parsed))
 
 
 def _needs_attention(certificate: Certificate) -> bool:
-    return bool(certificate.missing) or (certificate.expires_s or 0.0) < certificates.SOON_S
+    return bool(certificate.missing) or (certificate.expires_s or 0.0) < certificates.EXPIRES_SOON_S
 
 
 def _aged(certificate: Certificate, seconds: float) -> Certificate:

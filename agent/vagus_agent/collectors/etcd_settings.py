@@ -14,16 +14,16 @@ HEARTBEAT_MS: Final = "heartbeat-interval"
 ELECTION_MS: Final = "election-timeout"
 QUOTA_BYTES: Final = "quota-backend-bytes"
 
-_NUMBERS: Final = (HEARTBEAT_MS, ELECTION_MS, QUOTA_BYTES)
+_NUMERIC_SETTINGS: Final = (HEARTBEAT_MS, ELECTION_MS, QUOTA_BYTES)
 # Matches a flag, a YAML key, or an item of k3s' `etcd-arg`.
 _SETTING: Final = re.compile(
-    rf"""(?<![\w-])-{{0,2}}({"|".join(_NUMBERS)}|name|config-file)["']?(?:[=\0]|:[ \t]*)["']?([^\s\0"',\]}}]+)"""
+    rf"""(?<![\w-])-{{0,2}}({"|".join(_NUMERIC_SETTINGS)}|name|config-file)["']?(?:[=\0]|:[ \t]*)["']?([^\s\0"',\]}}]+)"""
 )
 _VARIABLE: Final = re.compile(r"\bETCD_([A-Z_]+)=")
 _COMMENT: Final = re.compile(r"(?:^|[ \t])#.*", re.MULTILINE)
 # Accept at most 15 digits, because longer numbers do not fit into a report.
 _NUMBER: Final = re.compile(r"[1-9][0-9]{0,14}")
-_MOST_CHARACTERS: Final = 256 * 1024
+_MAX_CHARACTERS: Final = 256 * 1024
 _K3S_DEFAULTS: Final = {HEARTBEAT_MS: "500", ELECTION_MS: "5000"}
 # Later files override earlier ones.
 _K3S_FILES: Final = (
@@ -53,12 +53,12 @@ def find(member: str = "", proc: str = "/proc", etc: str = "/etc") -> dict[str, 
             k3s.append(_k3s_settings(process, Path(etc)))
     # Pods may run other etcd processes on this machine, so the most certain match wins.
     best = next(iter(named + k3s + unnamed), {})
-    return {key: int(best[key]) for key in _NUMBERS if _NUMBER.fullmatch(best.get(key, ""))}
+    return {key: int(best[key]) for key in _NUMERIC_SETTINGS if _NUMBER.fullmatch(best.get(key, ""))}
 
 
 def _etcd_settings(process: Path, etc: Path) -> dict[str, str]:
     environment = _read(process / "environ") or "\n".join(_read(etc / name) for name in _ENVIRONMENT_FILES)
-    as_flags = _VARIABLE.sub(lambda found: f"{found[1].lower().replace('_', '-')}=", environment)
+    as_flags = _VARIABLE.sub(lambda match: f"{match[1].lower().replace('_', '-')}=", environment)
     settings = _parse(as_flags) | _parse(_read(process / "cmdline"))
     # With a configuration file, etcd ignores its flags and its environment.
     return _parse(_read(Path(settings["config-file"]))) if "config-file" in settings else settings
@@ -79,6 +79,6 @@ def _read(file: Path) -> str:
         if not file.is_file():
             return ""
         with file.open(errors="replace") as opened:
-            return opened.read(_MOST_CHARACTERS)
+            return opened.read(_MAX_CHARACTERS)
     except OSError:
         return ""

@@ -19,77 +19,77 @@ T = TypeVar("T")
 
 # Seconds before a call counts as hung. A disk that spins up takes longer, so it delays one report and is missing from
 # that report.
-_PATIENCE_S: Final = 0.5
+_TIMEOUT_S: Final = 0.5
 
 
-class _GivenUpError(Exception):
+class _AbandonedError(Exception):
     """Ends a worker thread that was abandoned and replaced because it hung."""
 
 
-class Asker:
+class HangGuard:
     """Runs blocking calls in a thread and skips the sources that hang.
 
     `hanging` maps each hung source to the monotonic time at which its call started.
     """
 
-    def __init__(self, patience_s: float = _PATIENCE_S) -> None:
+    def __init__(self, timeout_s: float = _TIMEOUT_S) -> None:
         self.hanging: dict[str, float] = {}
-        self._patience_s = patience_s
+        self._timeout_s = timeout_s
         self._lock = threading.Lock()
-        # `_turn` identifies the active worker thread, and `_asking` is the call that it is making now.
-        self._turn = 0
-        self._mine = threading.local()
-        self._asking: tuple[str, float] | None = None
+        # `_generation` identifies the active worker thread, and `_current_call` is the call that it is making now.
+        self._generation = 0
+        self._local = threading.local()
+        self._current_call: tuple[str, float] | None = None
 
-    async def run(self, questions: Callable[[], T]) -> T:
-        """Run `questions` in a worker thread and return its result.
+    async def run(self, collect: Callable[[], T]) -> T:
+        """Run `collect` in a worker thread and return its result.
 
-        `questions` must make its blocking calls through `ask`. If one hangs, `questions` is restarted without that
+        `collect` must make its blocking calls through `call`. If one hangs, `collect` is restarted without that
         source.
         """
         while True:
-            self._turn += 1
-            answers = asyncio.ensure_future(threads.run("machine", partial(self._take_turn, self._turn, questions)))
+            self._generation += 1
+            result = asyncio.ensure_future(threads.run("machine", partial(self._run_worker, self._generation, collect)))
             try:
-                while not answers.done() and not self._give_up():
-                    await asyncio.wait([answers], timeout=self._patience_s)
-                if answers.done():
-                    return answers.result()
+                while not result.done() and not self._abandon_if_hung():
+                    await asyncio.wait([result], timeout=self._timeout_s)
+                if result.done():
+                    return result.result()
             finally:
-                answers.cancel()
+                result.cancel()
 
-    def ask(self, what: str, question: Callable[[], T]) -> T | None:
-        """Return `question()`, or None if an earlier call for the source `what` is still hanging."""
-        turn = getattr(self._mine, "turn", None)
+    def call(self, source: str, func: Callable[[], T]) -> T | None:
+        """Return `func()`, or None if an earlier call for the source `source` is still hanging."""
+        generation = getattr(self._local, "turn", None)
         with self._lock:
-            if what in self.hanging:
+            if source in self.hanging:
                 return None
-            if turn == self._turn:
-                self._asking = (what, monotonic())
+            if generation == self._generation:
+                self._current_call = (source, monotonic())
         try:
-            return question()
+            return func()
         finally:
             with self._lock:
-                if turn == self._turn:
-                    self._asking = None
-                elif turn is not None:
-                    self.hanging.pop(what, None)
-                    raise _GivenUpError
+                if generation == self._generation:
+                    self._current_call = None
+                elif generation is not None:
+                    self.hanging.pop(source, None)
+                    raise _AbandonedError
 
-    def _take_turn(self, turn: int, questions: Callable[[], T]) -> T:
-        self._mine.turn = turn
-        return questions()
+    def _run_worker(self, generation: int, collect: Callable[[], T]) -> T:
+        self._local.turn = generation
+        return collect()
 
-    def _give_up(self) -> bool:
+    def _abandon_if_hung(self) -> bool:
         """Abandon the worker thread if its current call hangs, and return whether it was abandoned.
 
         A thread that is between two calls is kept, because the whole machine may just be slow.
         """
         with self._lock:
-            if self._asking is None or monotonic() - self._asking[1] < self._patience_s:
+            if self._current_call is None or monotonic() - self._current_call[1] < self._timeout_s:
                 return False
-            what, since = self._asking
-            self.hanging[what] = since
-            self._asking = None
-            self._turn += 1
+            source, since = self._current_call
+            self.hanging[source] = since
+            self._current_call = None
+            self._generation += 1
             return True

@@ -15,7 +15,7 @@ class HttpError(Exception):
 
 
 @contextmanager
-def dropped_after(writer: asyncio.StreamWriter) -> Iterator[None]:
+def aborting(writer: asyncio.StreamWriter) -> Iterator[None]:
     """Abort the connection on exit, even if cancelled. Nothing is left to send, so a graceful close is not needed."""
     try:
         yield
@@ -50,16 +50,16 @@ async def get(
     return status, {name.strip().lower(): value.strip() for name, _, value in fields}
 
 
-async def body(reader: asyncio.StreamReader, headers: dict[str, str], limit: int) -> bytes:
+async def read_body(reader: asyncio.StreamReader, headers: dict[str, str], limit: int) -> bytes:
     """Read the response body after `get`. Raises HttpError if it exceeds `limit` bytes.
 
     The body may have a Content-Length, be chunked, or end when the connection closes.
     """
     try:
         if headers.get("transfer-encoding", "").lower() == "chunked":
-            return await _chunks(reader, limit)
+            return await _read_chunks(reader, limit)
         if "content-length" in headers:
-            return await reader.readexactly(_size(headers["content-length"], 10, limit))
+            return await reader.readexactly(_parse_size(headers["content-length"], 10, limit))
     except asyncio.IncompleteReadError:
         raise HttpError("closed the connection during the response") from None
     except asyncio.LimitOverrunError:
@@ -67,20 +67,22 @@ async def body(reader: asyncio.StreamReader, headers: dict[str, str], limit: int
     data = bytearray()
     while part := await reader.read(1 << 16):
         data += part
-        _size(str(len(data)), 10, limit)
+        _parse_size(str(len(data)), 10, limit)
     return bytes(data)
 
 
-async def _chunks(reader: asyncio.StreamReader, limit: int) -> bytes:
+async def _read_chunks(reader: asyncio.StreamReader, limit: int) -> bytes:
     data = bytearray()
     # Trailers after the last chunk are not read, because the connection is closed anyway.
-    while size := _size((await reader.readuntil(b"\r\n")).partition(b";")[0].decode("latin-1"), 16, limit - len(data)):
+    while size := _parse_size(
+        (await reader.readuntil(b"\r\n")).partition(b";")[0].decode("latin-1"), 16, limit - len(data)
+    ):
         data += await reader.readexactly(size)
         await reader.readexactly(2)
     return bytes(data)
 
 
-def _size(text: str, base: int, limit: int) -> int:
+def _parse_size(text: str, base: int, limit: int) -> int:
     try:
         size = int(text, base)
     except ValueError:

@@ -15,17 +15,17 @@ from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
 from vagus_runtime import text, tls
-from vagus_runtime.text import Unusable
+from vagus_runtime.text import UnusableFile
 
-_PEM: Final = ("certificate-authority", "client-certificate", "client-key")
-_KEYS: Final = "|".join(("server", "tls-server-name", "token", *_PEM, *(f"{key}-data" for key in _PEM)))
+_PEM_KEYS: Final = ("certificate-authority", "client-certificate", "client-key")
+_KEYS: Final = "|".join(("server", "tls-server-name", "token", *_PEM_KEYS, *(f"{key}-data" for key in _PEM_KEYS)))
 _ENTRY: Final = re.compile(rf"""^[ \t-]*"?({_KEYS})"?:[ \t]+(?:"([^"\n]*)"|'([^'\n]*)'|(\S+))""", re.MULTILINE)
 # The placeholder content that examples/k3s.conf and kubeadm.conf pass when the kubeconfig does not exist.
 _MISSING: Final = "missing"
-_MINIFY: Final = "`kubectl config view --minify --flatten` writes a suitable file"
+_MINIFY_HINT: Final = "`kubectl config view --minify --flatten` writes a suitable file"
 
 
-class Access(NamedTuple):
+class ApiAccess(NamedTuple):
     """Connection details for the API server. `name` is the host name that its certificate must match."""
 
     host: str
@@ -35,56 +35,56 @@ class Access(NamedTuple):
     token: str
 
 
-def load(file: Path) -> Access:
+def load(file: Path) -> ApiAccess:
     """Load a kubeconfig. This call blocks, and raises Unusable with the file's name.
 
     Referenced files are first looked up next to the kubeconfig, because systemd puts all credentials into one
     directory.
     """
     try:
-        return _access(file, _entries(text.decode(text.read(file)[0])))
-    except Unusable as error:
-        raise Unusable(f"{file} {error}") from None
+        return _build_access(file, _parse_entries(text.decode(text.read(file)[0])))
+    except UnusableFile as error:
+        raise UnusableFile(f"{file} {error}") from None
 
 
-def _entries(content: str) -> dict[str, str]:
+def _parse_entries(content: str) -> dict[str, str]:
     if content == _MISSING:
-        raise Unusable(
+        raise UnusableFile(
             "did not exist when the agent started; restart the agent once the cluster runs on this node, or delete "
             "its drop-in from /etc/systemd/system/vagus-agent.service.d if the cluster was uninstalled"
         )
-    found: dict[str, str] = {}
+    entries: dict[str, str] = {}
     for key, *spellings in _ENTRY.findall(content):
-        if key in found:
-            raise Unusable(f"has more than one cluster or user; {_MINIFY}")
-        found[key] = "".join(spellings)
-    return found
+        if key in entries:
+            raise UnusableFile(f"has more than one cluster or user; {_MINIFY_HINT}")
+        entries[key] = "".join(spellings)
+    return entries
 
 
-def _access(file: Path, entries: dict[str, str]) -> Access:
+def _build_access(file: Path, entries: dict[str, str]) -> ApiAccess:
     if "server" not in entries:
-        raise Unusable(f"names no server; {_MINIFY}")
+        raise UnusableFile(f"names no server; {_MINIFY_HINT}")
     try:
         url = urlsplit(entries["server"])
         host, port = (url.hostname or "").encode("idna").decode(), url.port or 443
     except ValueError:
         host = ""
     if not host or url.scheme != "https" or url.path.strip("/"):
-        raise Unusable("has a server that is not of the form https://HOST:PORT")
+        raise UnusableFile("has a server that is not of the form https://HOST:PORT")
     token = entries.get("token", "")
     if not re.fullmatch("[!-~]*", token):
-        raise Unusable("has a token with spaces or non-ASCII characters")
+        raise UnusableFile("has a token with spaces or non-ASCII characters")
     with ExitStack() as stack:
-        authority, certificate, key = (_pem_file(file, entries, each, stack) for each in _PEM)
+        authority, certificate, key = (_pem_file(file, entries, pem_key, stack) for pem_key in _PEM_KEYS)
         if not certificate and not token:
-            raise Unusable("has neither a client certificate nor a token; credential plugins are not supported")
+            raise UnusableFile("has neither a client certificate nor a token; credential plugins are not supported")
         try:
             context = tls.context(authority, certificate, key)
-        except Unusable as error:
-            raise Unusable(f"has an unusable certificate or key: {error}") from None
+        except UnusableFile as error:
+            raise UnusableFile(f"has an unusable certificate or key: {error}") from None
     # Python 3.13 enables strict X.509 checks. kubectl does not apply them, so a cluster's CA may not pass them.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    return Access(host, port, entries.get("tls-server-name") or host, context, token)
+    return ApiAccess(host, port, entries.get("tls-server-name") or host, context, token)
 
 
 def _pem_file(file: Path, entries: dict[str, str], key: str, stack: ExitStack) -> str:
@@ -93,9 +93,9 @@ def _pem_file(file: Path, entries: dict[str, str], key: str, stack: ExitStack) -
         try:
             memory.write(base64.b64decode(data, validate=True))
         except ValueError:
-            raise Unusable(f"has a {key}-data that is not base64") from None
+            raise UnusableFile(f"has a {key}-data that is not base64") from None
         return f"/proc/self/fd/{memory.fileno()}"
     if not (named := entries.get(key)):
         return ""
-    beside = file.parent / os.path.basename(named)
-    return str(beside if os.path.exists(beside) else file.parent / named)
+    sibling = file.parent / os.path.basename(named)
+    return str(sibling if os.path.exists(sibling) else file.parent / named)

@@ -22,7 +22,7 @@ from vagus_agent import config
 from vagus_agent.collectors import http, kubeconfig
 from vagus_protocol.messages import KUBERNETES_REPEAT_S, MAX_KUBERNETES_NODES, Kubernetes, KubernetesNode
 from vagus_runtime import threads, tls
-from vagus_runtime.text import Unusable
+from vagus_runtime.text import UnusableFile
 
 # Nodes per page. One Node with its image list takes 10 to 50 kB.
 _PAGE_NODES: Final = 20
@@ -35,7 +35,7 @@ _REFUSALS: Final = {
 }
 
 
-class _Entry(Struct):
+class _StatusEntry(Struct):
     """An entry in a Node's list of addresses or conditions."""
 
     type: str
@@ -43,39 +43,39 @@ class _Entry(Struct):
     status: str = ""
 
 
-class _Metadata(Struct):
+class _ObjectMeta(Struct):
     name: str = ""
     labels: dict[str, str] = {}
     next_page: str = msgspec.field(name="continue", default="")
 
 
-class _Spec(Struct):
+class _NodeSpec(Struct):
     pod_networks: tuple[str, ...] = msgspec.field(name="podCIDRs", default=())
 
 
-class _Status(Struct):
-    addresses: tuple[_Entry, ...] = ()
-    conditions: tuple[_Entry, ...] = ()
+class _NodeStatus(Struct):
+    addresses: tuple[_StatusEntry, ...] = ()
+    conditions: tuple[_StatusEntry, ...] = ()
 
 
-class _Node(Struct):
-    metadata: _Metadata
-    spec: _Spec = msgspec.field(default_factory=_Spec)
-    status: _Status = msgspec.field(default_factory=_Status)
+class _ApiNode(Struct):
+    metadata: _ObjectMeta
+    spec: _NodeSpec = msgspec.field(default_factory=_NodeSpec)
+    status: _NodeStatus = msgspec.field(default_factory=_NodeStatus)
 
 
-class _Page(Struct):
-    metadata: _Metadata
-    items: list[_Node] | None
+class _NodeList(Struct):
+    metadata: _ObjectMeta
+    items: list[_ApiNode] | None
 
 
 class KubernetesProbe:
     """Polls the Node list, if a kubeconfig is configured or systemd passes a credential named `kubeconfig`."""
 
-    def __init__(self, settings: config.Kubernetes) -> None:
+    def __init__(self, settings: config.KubernetesConfig) -> None:
         self._interval_s = settings.interval_s
-        self._file = Path(settings.kubeconfig) if settings.kubeconfig else _credential()
-        self._access: kubeconfig.Access | None = None
+        self._file = Path(settings.kubeconfig) if settings.kubeconfig else _credential_path()
+        self._access: kubeconfig.ApiAccess | None = None
         self._latest: Kubernetes | None = None
         self._sent: Kubernetes | None = None
         self._sent_at = -inf
@@ -86,7 +86,7 @@ class KubernetesProbe:
             await asyncio.sleep(self._interval_s)
         await asyncio.Event().wait()
 
-    def take(self, now: float) -> Kubernetes | None:
+    def pop_update(self, now: float) -> Kubernetes | None:
         """Return the Node list for the next report, or None if it is unchanged and was sent recently."""
         if self._latest == self._sent and now - self._sent_at < KUBERNETES_REPEAT_S:
             return None
@@ -97,67 +97,67 @@ class KubernetesProbe:
         try:
             self._access = self._access or await threads.run("kubeconfig", partial(kubeconfig.load, file))
             return Kubernetes(nodes=await _list_nodes(self._access))
-        except Unusable as trouble:
+        except UnusableFile as error:
             # Reload the kubeconfig next time, because its credentials may have been renewed.
             self._access = None
-            return Kubernetes(error=str(trouble)[:1000])
+            return Kubernetes(error=str(error)[:1000])
 
 
-def _credential() -> Path | None:
+def _credential_path() -> Path | None:
     folder = os.environ.get("CREDENTIALS_DIRECTORY")
     return Path(folder, "kubeconfig") if folder and os.path.exists(f"{folder}/kubeconfig") else None
 
 
-async def _list_nodes(access: kubeconfig.Access) -> tuple[KubernetesNode, ...]:
+async def _list_nodes(access: kubeconfig.ApiAccess) -> tuple[KubernetesNode, ...]:
     """Fetch all Nodes, page by page. Raises Unusable."""
-    found: list[KubernetesNode] = []
-    after = ""
+    nodes: list[KubernetesNode] = []
+    continue_token = ""
     try:
         async with asyncio.timeout(_TIMEOUT_S):
             while True:
-                page = await _page(access, after)
-                found += map(_node, page.items or ())
-                if len(found) > MAX_KUBERNETES_NODES:
+                page = await _fetch_page(access, continue_token)
+                nodes += map(_to_message, page.items or ())
+                if len(nodes) > MAX_KUBERNETES_NODES:
                     raise http.HttpError(f"has more than {MAX_KUBERNETES_NODES} Nodes, the most that vagus compares")
-                if not (after := page.metadata.next_page):
-                    return tuple(found)
+                if not (continue_token := page.metadata.next_page):
+                    return tuple(nodes)
     except TimeoutError:
-        why = f"does not answer within {_TIMEOUT_S:.0f} s"
+        reason = f"does not answer within {_TIMEOUT_S:.0f} s"
     except ssl.SSLError as error:
-        why = f"fails TLS: {tls.clock_trouble(error) or tls.reason(error)}"
+        reason = f"fails TLS: {tls.clock_hint(error) or tls.reason(error)}"
     except OSError as error:
-        why = f"cannot be reached: {os.strerror(error.errno) if error.errno and error.errno > 0 else error}"
+        reason = f"cannot be reached: {os.strerror(error.errno) if error.errno and error.errno > 0 else error}"
     except (ValueError, RecursionError):
-        why = "does not answer with a list of Nodes"
+        reason = "does not answer with a list of Nodes"
     except http.HttpError as error:
-        why = str(error)
-    raise Unusable(f"the API server at {_authority(access)} {why}")
+        reason = str(error)
+    raise UnusableFile(f"the API server at {_authority(access)} {reason}")
 
 
-def _authority(access: kubeconfig.Access) -> str:
+def _authority(access: kubeconfig.ApiAccess) -> str:
     return f"[{access.host}]:{access.port}" if ":" in access.host else f"{access.host}:{access.port}"
 
 
-async def _page(access: kubeconfig.Access, after: str) -> _Page:
-    target = f"/api/v1/nodes?limit={_PAGE_NODES}&continue={quote(after, safe='')}"
+async def _fetch_page(access: kubeconfig.ApiAccess, continue_token: str) -> _NodeList:
+    target = f"/api/v1/nodes?limit={_PAGE_NODES}&continue={quote(continue_token, safe='')}"
     reader, writer = await asyncio.open_connection(
         access.host, access.port, ssl=access.context, server_hostname=access.name
     )
-    with http.dropped_after(writer):
+    with http.aborting(writer):
         status, headers = await http.get(reader, writer, _authority(access), target, access.token)
         if status != 200:
             raise http.HttpError(_REFUSALS.get(status, f"answers with HTTP status {status}"))
-        return msgspec.json.decode(await http.body(reader, headers, _PAGE_BYTES), type=_Page)
+        return msgspec.json.decode(await http.read_body(reader, headers, _PAGE_BYTES), type=_NodeList)
 
 
-def _node(node: _Node) -> KubernetesNode:
-    ready = next((each.status for each in node.status.conditions if each.type == "Ready"), "")
-    addresses = [each.address for each in node.status.addresses if each.type == "InternalIP"]
+def _to_message(node: _ApiNode) -> KubernetesNode:
+    ready = next((entry.status for entry in node.status.conditions if entry.type == "Ready"), "")
+    addresses = [entry.address for entry in node.status.addresses if entry.type == "InternalIP"]
     return KubernetesNode(
         name=node.metadata.name[:253],
         ready={"True": True, "False": False}.get(ready),
-        addresses=tuple(each[:50] for each in addresses[:2]),
-        pod_networks=tuple(each[:50] for each in node.spec.pod_networks[:2]),
+        addresses=tuple(entry[:50] for entry in addresses[:2]),
+        pod_networks=tuple(entry[:50] for entry in node.spec.pod_networks[:2]),
         control_plane=f"{_ROLE}control-plane" in node.metadata.labels,
         etcd=f"{_ROLE}etcd" in node.metadata.labels,
     )

@@ -18,94 +18,97 @@ _CPU_SENSORS: Final = ("cpu", "soc", *_X86_SENSORS)
 _X86_LIMIT_C: Final = 100.0
 # Seconds between sensor reads. Reading a drive's sensor may wake the drive, and the history keeps only one sample per
 # interval anyway.
-_READ_EVERY_S: Final = 10.0
+_READ_INTERVAL_S: Final = 10.0
 
 
 class Sensors:
     """Reads temperature and power sensors from sysfs.
 
-    `text` returns a file's content, or None if the file is missing or hangs.
+    `read_text` returns a file's content, or None if the file is missing or hangs.
 
     Raspberry Pi kernels since 6.12.17 (March 2025) have no get_throttled. They only expose the voltage monitor's alarm
     and the cooling devices, through which the kernel lowers the CPU clock at its trip point. The firmware's own
     frequency cap, which starts a little later, is visible only on older kernels.
     """
 
-    def __init__(self, sys: str, text: Callable[[str], str | None]) -> None:
+    def __init__(self, sys: str, read_text: Callable[[str], str | None]) -> None:
         self._sys = sys
-        self._text = text
-        self._temperatures: tuple[str, ...] = ()
-        self._coolers: tuple[str, ...] = ()
+        self._read_text = read_text
+        self._temperature_files: tuple[str, ...] = ()
+        self._cooler_files: tuple[str, ...] = ()
         self.limit_c: float | None = None
-        self._flags = ""
+        self._flags_file = ""
         self._files: list[tuple[Sensor, str]] = []
         self._readings: dict[str, float] = {}
         self._read_at = -math.inf
-        self._undervoltage = ""
+        self._undervoltage_file = ""
         # Track these flags here, because the voltage monitor's driver clears the firmware's "since boot" bits each time
         # it polls.
         self._undervoltage_seen = self._throttled_seen = False
 
-    def find(self) -> None:
+    def discover(self) -> None:
         """Discover the sensor files. Call this periodically, because some devices appear after boot."""
         names = {
-            zone: self._text(f"{zone}/type") or "" for zone in glob.glob(f"{self._sys}/class/thermal/thermal_zone*")
+            zone: self._read_text(f"{zone}/type") or ""
+            for zone in glob.glob(f"{self._sys}/class/thermal/thermal_zone*")
         }
         zones = [f"{zone}/temp" for zone, name in names.items() if name.startswith(_CPU_SENSORS)]
-        self._undervoltage, files = "", []
+        self._undervoltage_file, files = "", []
         for chip in glob.glob(f"{self._sys}/class/hwmon/hwmon*"):
-            name = names[chip] = (self._text(f"{chip}/name") or "").strip()
+            name = names[chip] = (self._read_text(f"{chip}/name") or "").strip()
             for sensor in SENSORS:
                 if sensor.source.chip == name:
                     files += [(sensor, file) for file in glob.glob(f"{chip}/{sensor.source.file}")]
             if name.startswith(_CPU_SENSORS):
                 zones += glob.glob(f"{chip}/temp*_input")
             elif name == "rpi_volt":
-                self._undervoltage = f"{chip}/in0_lcrit_alarm"
-        self._temperatures, self._files = tuple(zones), files
+                self._undervoltage_file = f"{chip}/in0_lcrit_alarm"
+        self._temperature_files, self._files = tuple(zones), files
         self.limit_c = _X86_LIMIT_C if any(name.startswith(_X86_SENSORS) for name in names.values()) else None
-        self._coolers = tuple(
+        self._cooler_files = tuple(
             f"{device}/cur_state"
             for device in glob.glob(f"{self._sys}/class/thermal/cooling_device*")
-            if (self._text(f"{device}/type") or "").startswith(("cpufreq", "thermal-cpufreq"))
+            if (self._read_text(f"{device}/type") or "").startswith(("cpufreq", "thermal-cpufreq"))
         )
         # The path is usually soc/soc:firmware. On a Pi 5, the name of the soc directory includes its address.
-        self._flags = next(iter(glob.glob(f"{self._sys}/devices/platform/soc*/*firmware/get_throttled")), "")
+        self._flags_file = next(iter(glob.glob(f"{self._sys}/devices/platform/soc*/*firmware/get_throttled")), "")
 
     def temperature(self) -> float | None:
         """Return the highest CPU temperature in °C, or None if there is no sensor. sysfs reports millidegrees."""
-        values = [value / 1000 for path in self._temperatures if (value := integer(self._text(path))) is not None]
+        values = [
+            value / 1000 for path in self._temperature_files if (value := parse_int(self._read_text(path))) is not None
+        ]
         return max(values, default=None)
 
     def readings(self, now: float) -> dict[str, float]:
         """Return the values of the registered sensors that this machine has, by name."""
-        if now - self._read_at >= _READ_EVERY_S:
-            found: dict[str, float] = {}
+        if now - self._read_at >= _READ_INTERVAL_S:
+            values: dict[str, float] = {}
             for sensor, file in self._files:
-                if (value := integer(self._text(file))) is not None:
-                    found[sensor.name] = max(value / sensor.source.per, found.get(sensor.name, -math.inf))
-            self._readings, self._read_at = found, now
+                if (value := parse_int(self._read_text(file))) is not None:
+                    values[sensor.name] = max(value / sensor.source.per, values.get(sensor.name, -math.inf))
+            self._readings, self._read_at = values, now
         return self._readings
 
     def throttling(self) -> Throttling | None:
         """Return the throttling and undervoltage state, or None if this machine exposes neither."""
-        flags = integer(self._text(self._flags), 16) if self._flags else None
-        alarm = integer(self._text(self._undervoltage)) if self._undervoltage else None
-        steps = [step for path in self._coolers if (step := integer(self._text(path))) is not None]
+        flags = parse_int(self._read_text(self._flags_file), 16) if self._flags_file else None
+        alarm = parse_int(self._read_text(self._undervoltage_file)) if self._undervoltage_file else None
+        steps = [step for path in self._cooler_files if (step := parse_int(self._read_text(path))) is not None]
         if flags is None and alarm is None and not steps:
             return None
         # In the firmware's GET_THROTTLED value, bits 0-3 are the current flags and bits 16-19 are the same flags since
         # boot.
-        told = flags or 0
+        bits = flags or 0
         cooled = any(steps)
-        undervoltage, throttled = bool(told & 1 << 0 or alarm), bool(told & 1 << 2 or cooled)
-        self._undervoltage_seen |= bool(undervoltage or told & 1 << 16)
-        self._throttled_seen |= bool(throttled or told & 1 << 18)
+        undervoltage, throttled = bool(bits & 1 << 0 or alarm), bool(bits & 1 << 2 or cooled)
+        self._undervoltage_seen |= bool(undervoltage or bits & 1 << 16)
+        self._throttled_seen |= bool(throttled or bits & 1 << 18)
         return Throttling(
             undervoltage=undervoltage,
-            frequency_capped=bool(told & 1 << 1 or cooled),
+            frequency_capped=bool(bits & 1 << 1 or cooled),
             throttled=throttled,
-            soft_temp_limit=bool(told & 1 << 3),
+            soft_temp_limit=bool(bits & 1 << 3),
             undervoltage_since_boot=self._undervoltage_seen,
             throttled_since_boot=self._throttled_seen,
             heat_known=flags is not None or bool(steps),
@@ -113,7 +116,7 @@ class Sensors:
         )
 
 
-def integer(text: str | None, base: int = 10) -> int | None:
+def parse_int(text: str | None, base: int = 10) -> int | None:
     try:
         return int(text or "", base)
     except ValueError:

@@ -23,11 +23,11 @@ from vagus_agent.collectors import http
 from vagus_agent.config import Address
 from vagus_protocol.messages import Service
 from vagus_runtime import names, tls
-from vagus_runtime.text import Unusable
+from vagus_runtime.text import UnusableFile
 
 _REASON_LENGTH: Final = 300
 # Maximum seconds for a check that verifies a move. The controller waits only 5 s for the verification.
-_VERIFY_S: Final = 3.0
+_VERIFY_TIMEOUT_S: Final = 3.0
 
 
 class ServiceChecks:
@@ -35,7 +35,7 @@ class ServiceChecks:
 
     def __init__(
         self,
-        checks: Sequence[config.Check],
+        checks: Sequence[config.CheckConfig],
         addresses: Sequence[Address],
         on_change: Callable[[str, Service], None] = lambda _name, _service: None,
     ) -> None:
@@ -43,7 +43,7 @@ class ServiceChecks:
         self._addresses = addresses
         self._on_change = on_change
         self._latest: dict[str, Service] = {}
-        self._other = asyncio.Event()
+        self._reconfigured = asyncio.Event()
         # The running verification task for each peer.
         self._verifying: dict[str, asyncio.Task[None]] = {}
 
@@ -63,80 +63,80 @@ class ServiceChecks:
         if checks:
             self._verifying[peer] = asyncio.get_running_loop().create_task(self._verify(checks, on_done))
 
-    async def _verify(self, checks: Sequence[config.Check], on_done: Callable[[tuple[str, ...]], None]) -> None:
-        before = {service.name for service in self.latest() if service.ok}
-        hasty = [replace(check, timeout_s=min(check.timeout_s, _VERIFY_S)) for check in checks]
-        services = await asyncio.gather(*(run_check(check, self._addresses) for check in hasty))
+    async def _verify(self, checks: Sequence[config.CheckConfig], on_done: Callable[[tuple[str, ...]], None]) -> None:
+        passed_before = {service.name for service in self.latest() if service.ok}
+        capped = [replace(check, timeout_s=min(check.timeout_s, _VERIFY_TIMEOUT_S)) for check in checks]
+        services = await asyncio.gather(*(run_check(check, self._addresses) for check in capped))
         for service in services:
-            self._note(service)
-        on_done(tuple(service.name for service in services if not service.ok and service.name in before))
+            self._record(service)
+        on_done(tuple(service.name for service in services if not service.ok and service.name in passed_before))
 
-    def reconfigure(self, checks: Sequence[config.Check]) -> None:
+    def reconfigure(self, checks: Sequence[config.CheckConfig]) -> None:
         """Replace the list of checks. Unchanged checks keep their latest result."""
         if checks == self._checks:
             return
-        kept = {check.name for check in checks if check in self._checks}
-        self._latest = {name: service for name, service in self._latest.items() if name in kept}
+        unchanged = {check.name for check in checks if check in self._checks}
+        self._latest = {name: service for name, service in self._latest.items() if name in unchanged}
         self._checks = checks
-        self._other.set()
+        self._reconfigured.set()
 
     async def run(self) -> None:
         """Run the checks until cancelled, even if none are configured."""
         while True:
-            self._other.clear()
+            self._reconfigured.clear()
             async with asyncio.TaskGroup() as group:
                 # Stagger the checks over the interval, so that they do not all start at once.
                 tasks = [
                     group.create_task(self._repeat(check, check.interval_s * index / len(self._checks)))
                     for index, check in enumerate(self._checks)
                 ]
-                await self._other.wait()
+                await self._reconfigured.wait()
                 for task in tasks:
                     task.cancel()
 
-    async def _repeat(self, check: config.Check, delay_s: float) -> None:
+    async def _repeat(self, check: config.CheckConfig, delay_s: float) -> None:
         clock = asyncio.get_running_loop().time
         await asyncio.sleep(delay_s)
         while True:
             started = clock()
-            self._note(await run_check(check, self._addresses))
+            self._record(await run_check(check, self._addresses))
             await asyncio.sleep(max(0.0, check.interval_s - (clock() - started)))
 
-    def _note(self, service: Service) -> None:
+    def _record(self, service: Service) -> None:
         before = self._latest.get(service.name)
         self._latest[service.name] = service
         if service.ok != (before is None or before.ok):
             self._on_change(service.name, service)
 
 
-class _Failed(Exception):
+class _CheckFailed(Exception):
     """A service check failed. The message gives the reason."""
 
 
-async def run_check(check: config.Check, source: Sequence[Address]) -> Service:
+async def run_check(check: config.CheckConfig, source: Sequence[Address]) -> Service:
     """Run one check from the address in `source` that matches the target's IP version.
 
     This never raises and returns within the check's timeout.
     """
-    target = _Target(check)
+    target = _CheckTarget(check)
     try:
         async with asyncio.timeout(check.timeout_s):
-            latency_s = await _ask(target, source, check)
-    except (_Failed, http.HttpError) as error:
-        reason = str(error) if isinstance(error, _Failed) else f"{target} {error}"
+            latency_s = await _measure_latency(target, source, check)
+    except (_CheckFailed, http.HttpError) as error:
+        reason = str(error) if isinstance(error, _CheckFailed) else f"{target} {error}"
     except TimeoutError:
         reason = f"no answer from {target} in {check.timeout_s:g} s"
     except (OSError, ValueError) as error:
-        reason = _words(error, target)
+        reason = _describe_error(error, target)
     else:
         return Service(name=check.name, peer=check.peer, ok=True, latency_s=latency_s)
     return Service(name=check.name, peer=check.peer, ok=False, reason=reason[:_REASON_LENGTH])
 
 
-class _Target:
+class _CheckTarget:
     """The destination of a check. It is formatted as "HOST:PORT" in error messages."""
 
-    def __init__(self, check: config.Check) -> None:
+    def __init__(self, check: config.CheckConfig) -> None:
         url = urlsplit(check.http or f"tcp://{check.tcp}")
         self.tls = url.scheme == "https"
         self.host = url.hostname or ""
@@ -148,13 +148,13 @@ class _Target:
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
 
-async def _ask(target: _Target, source: Sequence[Address], check: config.Check) -> float:
+async def _measure_latency(target: _CheckTarget, source: Sequence[Address], check: config.CheckConfig) -> float:
     """Run the check and return the seconds until the connection was established or the HTTP status arrived."""
     clock = asyncio.get_running_loop().time
     # Give the DNS lookup only half the timeout, so that a slow lookup is reported as the cause.
-    found = await names.look_up(target.host, check.timeout_s / 2)
-    address, local = _pair([ip_address(each) for each in found], source, target)
-    context = _context(check.ca_file) if target.tls else None
+    resolved = await names.resolve(target.host, check.timeout_s / 2)
+    address, local = _choose_addresses([ip_address(text) for text in resolved], source, target)
+    context = _tls_context(check.ca_file) if target.tls else None
     started = clock()
     reader, writer = await asyncio.open_connection(
         str(address),
@@ -164,16 +164,18 @@ async def _ask(target: _Target, source: Sequence[Address], check: config.Check) 
         server_hostname=target.host if context is not None else None,
     )
     latency_s = clock() - started
-    with http.dropped_after(writer):
+    with http.aborting(writer):
         if check.http:
             status, _ = await http.get(reader, writer, target.netloc, target.path)
             latency_s = clock() - started
             if status != check.status:
-                raise _Failed(f"{target} returned {status}, expected {check.status}")
+                raise _CheckFailed(f"{target} returned {status}, expected {check.status}")
     return latency_s
 
 
-def _pair(targets: Sequence[Address], source: Sequence[Address], target: _Target) -> tuple[Address, Address | None]:
+def _choose_addresses(
+    targets: Sequence[Address], source: Sequence[Address], target: _CheckTarget
+) -> tuple[Address, Address | None]:
     """Return the first usable target address and the local address to connect from (None lets the kernel choose).
 
     A loopback target is on this node, so it needs no particular source address.
@@ -184,19 +186,19 @@ def _pair(targets: Sequence[Address], source: Sequence[Address], target: _Target
             return address, own
         if address.is_loopback or not source:
             return address, None
-    raise _Failed(f"{target}: this node has no IPv{targets[0].version} service address to connect from")
+    raise _CheckFailed(f"{target}: this node has no IPv{targets[0].version} service address to connect from")
 
 
 @functools.cache
-def _context(ca_file: str) -> ssl.SSLContext:
+def _tls_context(ca_file: str) -> ssl.SSLContext:
     """Return a TLS context. It is cached, because loading the system's CA certificates takes about 10 ms."""
     try:
         return tls.context(ca_file)
-    except Unusable as error:
-        raise _Failed(f"ca_file: {error}") from None
+    except UnusableFile as error:
+        raise _CheckFailed(f"ca_file: {error}") from None
 
 
-def _words(error: OSError | ValueError, target: _Target) -> str:
+def _describe_error(error: OSError | ValueError, target: _CheckTarget) -> str:
     if isinstance(error, ConnectionRefusedError):
         return f"{target} refused the connection"
     if isinstance(error, ConnectionError):

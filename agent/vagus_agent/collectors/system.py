@@ -5,7 +5,7 @@ searches for PIDs and sensors are spread over many reads. A value that the machi
 reported as 0. Rates are also omitted on the first read and after a counter went backwards. psutil reads from
 `psutil.PROCFS_PATH`.
 
-Reads that may hang go through an `Asker` (collectors/hang_guard.py). Per-process files never hang.
+Reads that may hang go through an `HangGuard` (collectors/hang_guard.py). Per-process files never hang.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ import psutil
 
 from vagus_agent import config
 from vagus_agent.collectors.container import ContainerLoad
-from vagus_agent.collectors.hang_guard import Asker
-from vagus_agent.collectors.sensors import Sensors, integer
-from vagus_agent.collectors.top_processes import Busiest, Look
+from vagus_agent.collectors.hang_guard import HangGuard
+from vagus_agent.collectors.sensors import Sensors, parse_int
+from vagus_agent.collectors.top_processes import ProcessSample, TopProcesses
 from vagus_protocol.messages import Disk, DiskIo, NetIo, Pressure, Process, System, Unread
 
 # Each read checks the names of only 1 in this many PIDs, to spread the cost. A new process is therefore found within
@@ -43,8 +43,8 @@ _SAMPLES: Final = 4
 COMM_LENGTH: Final = 15
 _OCTAL: Final = re.compile(r"\\([0-7]{3})")
 _OOM_KILL: Final = re.compile(r"oom_kill +([0-9]{1,15})\b")
-_TICKS: Final = os.sysconf("SC_CLK_TCK")
-_PAGE: Final = os.sysconf("SC_PAGE_SIZE")
+_TICKS_PER_S: Final = os.sysconf("SC_CLK_TCK")
+_PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
 
 T = TypeVar("T")
 
@@ -54,13 +54,13 @@ def boot_id(proc: str = "/proc") -> str:
     return (_read(f"{proc}/sys/kernel/random/boot_id") or "").strip()
 
 
-def machine(path: str = "/etc/machine-id") -> str:
+def machine_hash(path: str = "/etc/machine-id") -> str:
     """Return a hash of the machine ID, or "" if there is none. machine-id(5) says not to expose the ID itself."""
-    found = (_read(path) or "").strip()
-    return hashlib.blake2b(found.encode(), key=b"vagus", digest_size=8).hexdigest() if found else ""
+    machine_id = (_read(path) or "").strip()
+    return hashlib.blake2b(machine_id.encode(), key=b"vagus", digest_size=8).hexdigest() if machine_id else ""
 
 
-class _Cpu(NamedTuple):
+class _CpuTimes(NamedTuple):
     """CPU times from the first line of /proc/stat, in ticks. iowait sometimes runs backwards; see proc(5)."""
 
     user: int
@@ -70,7 +70,7 @@ class _Cpu(NamedTuple):
     idle: int
 
 
-class _Ticks(NamedTuple):
+class _ProcessCounters(NamedTuple):
     """The counters of one process. `started` distinguishes processes that reuse a PID."""
 
     started: int
@@ -78,7 +78,7 @@ class _Ticks(NamedTuple):
     rss_bytes: int
 
 
-class _Device(NamedTuple):
+class _DiskCounters(NamedTuple):
     ops: int
     read_bytes: int
     written_bytes: int
@@ -89,93 +89,93 @@ class _Device(NamedTuple):
 class SystemProbe:
     """Collects this machine's metrics.
 
-    Call `answers` once per report. Rates cover the time since the previous call. A single count of tasks is noisy, so
-    call `sample` a few times between reports to get an average. `expect` and `awake` take those samples when the agent
-    is awake anyway, because an extra wake-up costs ten times as much as a sample.
+    Call `collect` once per report. Rates cover the time since the previous call. A single count of tasks is noisy, so
+    call `sample` a few times between reports to get an average. `schedule_samples` and `sample_if_due` take those
+    samples when the agent is awake anyway, because an extra wake-up costs ten times as much as a sample.
     """
 
     def __init__(
-        self, report: config.Report, proc: str = "/proc", sys: str = "/sys", interfaces: Iterable[str] = ()
+        self, report: config.ReportConfig, proc: str = "/proc", sys: str = "/sys", interfaces: Iterable[str] = ()
     ) -> None:
         """`interfaces` lists the interfaces whose traffic is reported in addition to the physical ones."""
         self._report = report
         self._paths = frozenset(interfaces)
         self._proc = proc
         self._sys = sys
-        self._asker = Asker()
-        self._sensors = Sensors(sys, self._text)
+        self._hang_guard = HangGuard()
+        self._sensors = Sensors(sys, self._read_text)
         self._container = ContainerLoad(proc)
         # False in a container whose /proc/stat comes from lxcfs and shows the host's task counts.
-        self._own_tasks = True
+        self._has_own_task_counts = True
         self._wifi = ""
         self._names = {name[:COMM_LENGTH]: name for name in report.processes}
         self._read_at: float | None = None
         self._scanned_at: float | None = None
-        self._turn = 0
+        self._scan_count = 0
         self._cores = os.cpu_count() or 1
-        self._cpu: _Cpu | None = None
+        self._cpu: _CpuTimes | None = None
         self._pids: dict[int, str] = {}
-        self._ticks: dict[int, _Ticks] = {}
-        self._devices: dict[str, _Device] = {}
+        self._ticks: dict[int, _ProcessCounters] = {}
+        self._devices: dict[str, _DiskCounters] = {}
         self._disks: frozenset[str] = frozenset()
         # The received and sent byte counters of each interface at the last read.
         self._traffic: dict[str, tuple[int, int]] = {}
         self._interfaces = self._paths
         # Guards the task counts: `sample` runs in the event loop while `read` runs in a worker thread.
-        self._counting = threading.Lock()
+        self._count_lock = threading.Lock()
         # The sum of all samples of running and blocked tasks since the last report.
         self._active = 0
         self._samples = 0
         # The times at which to sample before the next report, earliest last.
-        self._moments: list[float] = []
-        self._busiest = Busiest(proc, self._look)
+        self._sample_times: list[float] = []
+        self._top_processes = TopProcesses(proc, self._sample_process)
 
-    def expect(self, due: float, interval: float) -> None:
+    def schedule_samples(self, due: float, interval: float) -> None:
         """Spread samples evenly over the `interval` before `due`, when the next `read` takes the last sample."""
-        self._moments = [due - left * interval / _SAMPLES for left in range(1, _SAMPLES)]
+        self._sample_times = [due - remaining * interval / _SAMPLES for remaining in range(1, _SAMPLES)]
 
-    def awake(self, now: float) -> None:
+    def sample_if_due(self, now: float) -> None:
         """Take a sample if one is due. Call this whenever the agent is awake anyway."""
-        if self._moments and now >= self._moments[-1]:
-            self._moments.pop()
+        if self._sample_times and now >= self._sample_times[-1]:
+            self._sample_times.pop()
             self.sample(now)
 
     def sample(self, now: float) -> None:
         """Count the tasks that are running or blocked right now. Never raises."""
-        if not self._own_tasks:
+        if not self._has_own_task_counts:
             return
         stat = _read(f"{self._proc}/stat") or ""
         tail = stat[stat.rfind("procs_running") :].split(maxsplit=4) if "procs_running" in stat else []
         if len(tail) >= 4 and tail[2] == "procs_blocked":
-            self._count(integer(tail[1]), integer(tail[3]), max(1, self._cores), now)
+            self._record_tasks(parse_int(tail[1]), parse_int(tail[3]), max(1, self._cores), now)
 
-    def _count(self, running: int | None, blocked: int | None, cores: int, now: float) -> None:
+    def _record_tasks(self, running: int | None, blocked: int | None, cores: int, now: float) -> None:
         if running is None:
             return
         # Subtract the agent, which is itself running during this read.
         active = max(0, running - 1) + (blocked or 0)
-        with self._counting:
+        with self._count_lock:
             self._active += active
             self._samples += 1
-            self._busiest.step(now, active >= _BUSY_PER_CORE * cores)
+            self._top_processes.step(now, active >= _BUSY_PER_CORE * cores)
 
-    def _mean(self) -> float | None:
+    def _pop_mean(self) -> float | None:
         """Return the mean of the task samples since the last call, or None if there were none."""
-        with self._counting:
+        with self._count_lock:
             active = self._active / self._samples if self._samples else None
             self._active = self._samples = 0
             return active
 
-    def reconfigure(self, report: config.Report) -> None:
+    def reconfigure(self, report: config.ReportConfig) -> None:
         """Change which processes and mounts are monitored."""
         self._report = report
         self._names = {name[:COMM_LENGTH]: name for name in report.processes}
         # Make the next read scan all processes again.
-        self._pids, self._turn = {}, 0
+        self._pids, self._scan_count = {}, 0
 
-    async def answers(self, now: float) -> System:
+    async def collect(self, now: float) -> System:
         """Run `read` in a worker thread and return its result."""
-        return await self._asker.run(partial(self.read, now))
+        return await self._hang_guard.run(partial(self.read, now))
 
     def read(self, now: float) -> System:
         """Return the machine's metrics at `now` (monotonic seconds). Never raises; unreadable values are omitted."""
@@ -185,24 +185,24 @@ class SystemProbe:
         elapsed = now - self._read_at if self._read_at is not None else 0.0
         self._read_at = now
 
-        stat = _Stat.parse(self._text(f"{self._proc}/stat") or "")
-        cpu = _shares(self._cpu, stat.cpu)
+        stat = _ProcStat.parse(self._read_text(f"{self._proc}/stat") or "")
+        cpu = _cpu_shares(self._cpu, stat.cpu)
         self._cpu = stat.cpu
         self._cores = stat.cores or os.cpu_count() or 1
-        if self._own_tasks:
+        if self._has_own_task_counts:
             load1, load5, load15 = self._load()
-            self._count(stat.running, stat.blocked, self._cores, now)
-            active = self._mean()
+            self._record_tasks(stat.running, stat.blocked, self._cores, now)
+            active = self._pop_mean()
         else:
             stat = stat._replace(running=None, blocked=None)
-            active = self._container.take(self._cores, cpu[4], elapsed)
+            active = self._container.update(self._cores, cpu[4], elapsed)
             load1, load5, load15 = self._container.averages
-            self._busiest.step(now, active >= _BUSY_PER_CORE * self._cores)
-        segments = _tcp(self._text(f"{self._proc}/net/snmp"))
+            self._top_processes.step(now, active >= _BUSY_PER_CORE * self._cores)
+        segments = _parse_tcp_counters(self._read_text(f"{self._proc}/net/snmp"))
         net = self._net()
-        wrong = [nic for name, nic in net.items() if name != "lo"]
+        nics = [nic for name, nic in net.items() if name != "lo"]
         memory = self._memory()
-        disks, unread = self._usage()
+        disks, unread = self._disk_usage()
         return System(
             cores=self._cores,
             load1=load1,
@@ -218,20 +218,20 @@ class SystemProbe:
             cpu_iowait=cpu[2],
             cpu_steal=cpu[3],
             cpu_idle=cpu[4],
-            psi_cpu=_pressure(self._text(f"{self._proc}/pressure/cpu")),
-            psi_io=_pressure(self._text(f"{self._proc}/pressure/io")),
-            psi_memory=_pressure(self._text(f"{self._proc}/pressure/memory")),
+            psi_cpu=_parse_pressure(self._read_text(f"{self._proc}/pressure/cpu")),
+            psi_io=_parse_pressure(self._read_text(f"{self._proc}/pressure/io")),
+            psi_memory=_parse_pressure(self._read_text(f"{self._proc}/pressure/memory")),
             memory_bytes=memory.total,
             memory_available_bytes=memory.available,
             swap_bytes=memory.swap_total,
             swap_used_bytes=memory.swap_used,
-            oom_kills=_oom_kills(self._text(f"{self._proc}/vmstat")),
+            oom_kills=_parse_oom_kills(self._read_text(f"{self._proc}/vmstat")),
             disks=disks,
             disk_io=self._disk_io(elapsed),
             net_io=self._net_io(net, elapsed),
             # These are totals since boot, for both directions.
-            net_errors=sum(nic.errin + nic.errout for nic in wrong) if wrong else None,
-            net_drops=sum(nic.dropin + nic.dropout for nic in wrong) if wrong else None,
+            net_errors=sum(nic.errin + nic.errout for nic in nics) if nics else None,
+            net_drops=sum(nic.dropin + nic.dropout for nic in nics) if nics else None,
             tcp_retransmits=segments.get("RetransSegs"),
             tcp_segments=segments.get("OutSegs"),
             temperature_c=self._sensors.temperature(),
@@ -239,52 +239,52 @@ class SystemProbe:
             throttling=self._sensors.throttling(),
             sensors=self._sensors.readings(now),
             processes=self._processes(elapsed),
-            busiest=self._busiest.found,
+            busiest=self._top_processes.top,
             wifi=self._wifi,
-            unread=unread + self._hanging(),
+            unread=unread + self._hanging_sources(),
         )
 
-    def _text(self, path: str) -> str | None:
-        return self._asker.ask(path, partial(_read, path))
+    def _read_text(self, path: str) -> str | None:
+        return self._hang_guard.call(path, partial(_read, path))
 
-    def _hanging(self) -> tuple[Unread, ...]:
+    def _hanging_sources(self) -> tuple[Unread, ...]:
         now = monotonic()
-        found = sorted(self._asker.hanging.items())
-        return tuple(Unread(what=what, cause="hangs", since_s=max(0.0, now - since)) for what, since in found)
+        hanging = sorted(self._hang_guard.hanging.items())
+        return tuple(Unread(what=source, cause="hangs", since_s=max(0.0, now - since)) for source, since in hanging)
 
     def _load(self) -> tuple[float, float, float]:
         try:
-            one, five, fifteen = (self._text(f"{self._proc}/loadavg") or "").split()[:3]
+            one, five, fifteen = (self._read_text(f"{self._proc}/loadavg") or "").split()[:3]
             return float(one), float(five), float(fifteen)
         except ValueError:
             return os.getloadavg()
 
     def _uptime(self) -> float:
         try:
-            return float((self._text(f"{self._proc}/uptime") or "").split()[0])
+            return float((self._read_text(f"{self._proc}/uptime") or "").split()[0])
         except (IndexError, ValueError):
             return 0.0
 
-    def _memory(self) -> _Memory:
-        found = self._ask("meminfo", lambda: (psutil.virtual_memory(), psutil.swap_memory()))
+    def _memory(self) -> _MemoryUsage:
+        found = self._query_psutil("meminfo", lambda: (psutil.virtual_memory(), psutil.swap_memory()))
         if found is None:
-            return _Memory(None, None, None, None)
+            return _MemoryUsage(None, None, None, None)
         memory, swap = found
         # Report None rather than 0 bytes if the machine has no swap.
-        return _Memory(memory.total, memory.available, swap.total or None, swap.used if swap.total else None)
+        return _MemoryUsage(memory.total, memory.available, swap.total or None, swap.used if swap.total else None)
 
-    def _ask(self, file: str, question: Callable[[], T]) -> T | None:
+    def _query_psutil(self, file: str, query: Callable[[], T]) -> T | None:
         """Run a psutil query that reads `file` in /proc. Return None if it fails or hangs."""
 
-        def answer() -> T | None:
+        def run_query() -> T | None:
             try:
-                return question()
+                return query()
             except (OSError, ValueError, KeyError, NotImplementedError):
                 return None
 
-        return self._asker.ask(f"{self._proc}/{file}", answer)
+        return self._hang_guard.call(f"{self._proc}/{file}", run_query)
 
-    def _usage(self) -> tuple[tuple[Disk, ...], tuple[Unread, ...]]:
+    def _disk_usage(self) -> tuple[tuple[Disk, ...], tuple[Unread, ...]]:
         """Return the usage of each configured mount, and the mounts whose usage is unknown.
 
         A directory with nothing mounted on it counts as unknown, because it would show another disk's figures.
@@ -292,21 +292,21 @@ class SystemProbe:
         disks, unread = [], []
         mounted = _mount_points(_read(f"{self._proc}/self/mountinfo"))
         for mount in self._report.mounts:
-            found = self._asker.ask(mount, partial(_usage, mount, mounted))
-            if isinstance(found, Disk):
-                disks.append(found)
-            elif found is not None:
-                unread.append(Unread(what=mount, cause=found))
+            usage = self._hang_guard.call(mount, partial(_mount_usage, mount, mounted))
+            if isinstance(usage, Disk):
+                disks.append(usage)
+            elif usage is not None:
+                unread.append(Unread(what=mount, cause=usage))
         return tuple(disks), tuple(unread)
 
     def _disk_io(self, elapsed: float) -> tuple[DiskIo, ...]:
         last = self._devices
         self._devices = {}
-        counters = self._ask("diskstats", lambda: psutil.disk_io_counters(perdisk=True, nowrap=False)) or {}
+        counters = self._query_psutil("diskstats", lambda: psutil.disk_io_counters(perdisk=True, nowrap=False)) or {}
         rates = []
         for name in sorted(self._disks.intersection(counters)):
             io = counters[name]
-            device = self._devices[name] = _Device(
+            device = self._devices[name] = _DiskCounters(
                 io.read_count + io.write_count,
                 io.read_bytes,
                 io.write_bytes,
@@ -330,7 +330,7 @@ class SystemProbe:
 
     def _net(self) -> dict[str, Any]:
         """Return the cumulative counters of each network interface."""
-        return self._ask("net/dev", lambda: psutil.net_io_counters(pernic=True, nowrap=False)) or {}
+        return self._query_psutil("net/dev", lambda: psutil.net_io_counters(pernic=True, nowrap=False)) or {}
 
     def _net_io(self, counters: dict[str, Any], elapsed: float) -> tuple[NetIo, ...]:
         last, self._traffic = self._traffic, {}
@@ -358,7 +358,7 @@ class SystemProbe:
         self._find_pids()
         last = self._ticks
         self._ticks = {}
-        found: dict[str, Process] = {}
+        by_name: dict[str, Process] = {}
         for pid, name in list(self._pids.items()):
             ticks = _parse_ticks(_read(f"{self._proc}/{pid}/stat") or "")
             before = last.get(pid)
@@ -369,22 +369,22 @@ class SystemProbe:
             self._ticks[pid] = ticks
             if before is None or elapsed <= 0 or ticks.cpu < before.cpu:
                 continue
-            group = found.get(name)
-            found[name] = Process(
+            group = by_name.get(name)
+            by_name[name] = Process(
                 name=name,
                 count=1 + (group.count if group else 0),
-                cpu=(ticks.cpu - before.cpu) / _TICKS / elapsed + (group.cpu if group else 0.0),
+                cpu=(ticks.cpu - before.cpu) / _TICKS_PER_S / elapsed + (group.cpu if group else 0.0),
                 rss_bytes=ticks.rss_bytes + (group.rss_bytes if group else 0),
             )
-        return tuple(found[name] for name in self._report.processes if name in found)
+        return tuple(by_name[name] for name in self._report.processes if name in by_name)
 
-    def _look(self, pid: str) -> Look | None:
+    def _sample_process(self, pid: str) -> ProcessSample | None:
         stat = _read(f"{self._proc}/{pid}/stat") or ""
         ticks = _parse_ticks(stat)
         if ticks is None:
             return None
         name = stat[stat.find("(") + 1 : stat.rfind(")")]
-        return Look(name, ticks.started, ticks.cpu / _TICKS, ticks.rss_bytes)
+        return ProcessSample(name, ticks.started, ticks.cpu / _TICKS_PER_S, ticks.rss_bytes)
 
     def _find_pids(self) -> None:
         if not self._names:
@@ -393,9 +393,9 @@ class SystemProbe:
             entries = os.listdir(self._proc)
         except OSError:
             return
-        first = self._turn == 0
-        share = self._turn % PID_SLICES
-        self._turn += 1
+        first = self._scan_count == 0
+        share = self._scan_count % PID_SLICES
+        self._scan_count += 1
         for entry in entries:
             if not entry.isdecimal():
                 continue
@@ -414,13 +414,13 @@ class SystemProbe:
         """
         self._disks = self._with_device("block")
         self._interfaces = self._paths | self._with_device("class/net")
-        self._sensors.find()
+        self._sensors.discover()
         stat = f"{self._proc}/stat"
-        self._own_tasks = self._asker.ask(stat, partial(_same_device, stat, self._proc)) is not False
+        self._has_own_task_counts = self._hang_guard.call(stat, partial(_same_device, stat, self._proc)) is not False
         self._wifi = self._find_wifi()
 
     def _find_wifi(self) -> str:
-        routes = [line.split() for line in (self._text(f"{self._proc}/net/route") or "").splitlines()]
+        routes = [line.split() for line in (self._read_text(f"{self._proc}/net/route") or "").splitlines()]
         devices = [fields[0] for fields in routes if fields[1:2] == ["00000000"]]
         return next((name for name in devices if glob.glob(f"{self._sys}/class/net/{name}/phy80211")), "")
 
@@ -428,21 +428,21 @@ class SystemProbe:
         return frozenset(path.split("/")[-2] for path in glob.glob(f"{self._sys}/{kind}/*/device"))
 
 
-class _Memory(NamedTuple):
+class _MemoryUsage(NamedTuple):
     total: int | None
     available: int | None
     swap_total: int | None
     swap_used: int | None
 
 
-class _Stat(NamedTuple):
-    cpu: _Cpu | None
+class _ProcStat(NamedTuple):
+    cpu: _CpuTimes | None
     cores: int
     running: int | None
     blocked: int | None
 
     @classmethod
-    def parse(cls, text: str) -> _Stat:
+    def parse(cls, text: str) -> _ProcStat:
         """Parse /proc/stat. Missing values are None, except `cores`, which is 0."""
         cpu, cores, running, blocked = None, 0, None, None
         for line in text.splitlines():
@@ -452,29 +452,29 @@ class _Stat(NamedTuple):
                     user, nice, system, idle, iowait, irq, softirq, steal = ticks
                 except ValueError:
                     continue
-                cpu = _Cpu(user + nice, system + irq + softirq, iowait, steal, idle)
+                cpu = _CpuTimes(user + nice, system + irq + softirq, iowait, steal, idle)
             elif line.startswith("cpu"):
                 cores += 1
             elif line.startswith("procs_running"):
-                running = integer(line[13:])
+                running = parse_int(line[13:])
             elif line.startswith("procs_blocked"):
-                blocked = integer(line[13:])
+                blocked = parse_int(line[13:])
         return cls(cpu, cores, running, blocked)
 
 
-def _shares(before: _Cpu | None, after: _Cpu | None) -> tuple[float | None, ...]:
-    """Return each CPU state's share of the time between two readings, in the order of `_Cpu`.
+def _cpu_shares(before: _CpuTimes | None, after: _CpuTimes | None) -> tuple[float | None, ...]:
+    """Return each CPU state's share of the time between two readings, in the order of `_CpuTimes`.
 
     A state whose counter ran backwards is None.
     """
     if before is None or after is None:
-        return (None,) * len(_Cpu._fields)
+        return (None,) * len(_CpuTimes._fields)
     deltas = [new - old for new, old in zip(after, before, strict=True)]
     total = sum(delta for delta in deltas if delta > 0)
     return tuple(delta / total if total > 0 and delta >= 0 else None for delta in deltas)
 
 
-def _pressure(text: str | None) -> Pressure | None:
+def _parse_pressure(text: str | None) -> Pressure | None:
     """Parse a file in /proc/pressure, which holds percentages such as `some avg10=1.53`.
 
     The cpu file has no `full` line before kernel 5.13.
@@ -489,21 +489,21 @@ def _pressure(text: str | None) -> Pressure | None:
     return Pressure(some=shares["some"], full=shares.get("full")) if "some" in shares else None
 
 
-def _oom_kills(vmstat: str | None) -> int | None:
+def _parse_oom_kills(vmstat: str | None) -> int | None:
     """Return the `oom_kill` counter from /proc/vmstat, or None on kernels before 4.13."""
-    found = _OOM_KILL.search(vmstat or "")
-    return int(found[1]) if found else None
+    match = _OOM_KILL.search(vmstat or "")
+    return int(match[1]) if match else None
 
 
-def _tcp(text: str | None) -> dict[str, int]:
+def _parse_tcp_counters(text: str | None) -> dict[str, int]:
     """Parse the TCP counters in /proc/net/snmp, which has one line of names and one line of values."""
     rows = [line.split()[1:] for line in (text or "").splitlines() if line.startswith("Tcp:")]
     if len(rows) != 2:
         return {}
-    return {name: count for name, value in zip(*rows, strict=False) if (count := integer(value)) is not None}
+    return {name: count for name, value in zip(*rows, strict=False) if (count := parse_int(value)) is not None}
 
 
-def _parse_ticks(stat: str) -> _Ticks | None:
+def _parse_ticks(stat: str) -> _ProcessCounters | None:
     """Parse /proc/PID/stat. Return None for a zombie or dead process.
 
     The process name may contain any character, so fields are counted from the last closing parenthesis.
@@ -512,7 +512,7 @@ def _parse_ticks(stat: str) -> _Ticks | None:
     if len(fields) < 22 or fields[0] in "ZX":
         return None
     # In proc(5), which counts from 1 and includes pid and comm: utime is field 14, stime 15, starttime 22, rss 24.
-    return _Ticks(int(fields[19]), int(fields[11]) + int(fields[12]), int(fields[21]) * _PAGE)
+    return _ProcessCounters(int(fields[19]), int(fields[11]) + int(fields[12]), int(fields[21]) * _PAGE_BYTES)
 
 
 def _same_device(file: str, directory: str) -> bool | None:
@@ -528,10 +528,10 @@ def _mount_points(mountinfo: str | None) -> dict[str, str]:
     These are fields 5 and 4 of mountinfo; see proc(5). Whitespace and backslashes are escaped in octal.
     """
     lines = (line.split(" ", 5) for line in (mountinfo or "").split("\n"))
-    return {_OCTAL.sub(lambda found: chr(int(found[1], 8)), line[4]): line[3] for line in lines if len(line) > 4}
+    return {_OCTAL.sub(lambda match: chr(int(match[1], 8)), line[4]): line[3] for line in lines if len(line) > 4}
 
 
-def _usage(mount: str, mounted: dict[str, str]) -> Disk | str:
+def _mount_usage(mount: str, mounted: dict[str, str]) -> Disk | str:
     """Return a mount's usage, or the reason why it is unknown. This call may hang forever."""
     try:
         source = mounted.get(os.path.realpath(mount, strict=True), "")
@@ -554,7 +554,7 @@ def _read(path: str) -> str | None:
         return None
     try:
         # Read until EOF, because the kernel returns only one page at a time.
-        return b"".join(iter(partial(os.read, fd, _PAGE), b"")).decode("utf-8", "replace")
+        return b"".join(iter(partial(os.read, fd, _PAGE_BYTES), b"")).decode("utf-8", "replace")
     except OSError:
         return None
     finally:

@@ -14,13 +14,13 @@ from typing import Final, NamedTuple
 from vagus_protocol.messages import Process
 
 # Processes to read per call. A larger batch finishes a scan sooner but delays the event loop more.
-AT_ONCE: Final = 48
+BATCH_SIZE: Final = 48
 # Processes that use less than this fraction of a core are not reported, because they do not explain the load.
-_LEAST_CORES: Final = 0.3
-_MOST_NAMED: Final = 3
+_MIN_CORES: Final = 0.3
+_MAX_REPORTED: Final = 3
 
 
-class Look(NamedTuple):
+class ProcessSample(NamedTuple):
     """A sample of one process. `started` distinguishes processes that reuse a PID."""
 
     name: str
@@ -29,64 +29,68 @@ class Look(NamedTuple):
     rss_bytes: int
 
 
-class _Seen(NamedTuple):
-    look: Look
+class _ScanEntry(NamedTuple):
+    sample: ProcessSample
     at: float
     cores: float | None
 
 
-class Busiest:
+class TopProcesses:
     """Scans all processes in batches.
 
-    `found` holds the busiest processes of the latest scan. Processes with the same name are added together.
+    `top` holds the busiest processes of the latest scan. Processes with the same name are added together.
     """
 
-    def __init__(self, proc: str, look: Callable[[str], Look | None]) -> None:
-        """`look` samples the process with a given PID. `proc` is the path of /proc."""
-        self.found: tuple[Process, ...] = ()
+    def __init__(self, proc: str, sample: Callable[[str], ProcessSample | None]) -> None:
+        """`sample` samples the process with a given PID. `proc` is the path of /proc."""
+        self.top: tuple[Process, ...] = ()
         self._proc = proc
-        self._look = look
-        self._left: list[str] = []
-        self._before: dict[str, _Seen] = {}
-        self._round: dict[str, _Seen] = {}
+        self._sample = sample
+        self._pending: list[str] = []
+        self._previous_scan: dict[str, _ScanEntry] = {}
+        self._current_scan: dict[str, _ScanEntry] = {}
 
     def step(self, now: float, busy: bool) -> None:
         """Sample the next batch of processes. Call this often. If the machine is not `busy`, discard all results."""
         if not busy:
-            if self._before or self._round:
-                self.found, self._left, self._before, self._round = (), [], {}, {}
+            if self._previous_scan or self._current_scan:
+                self.top, self._pending, self._previous_scan, self._current_scan = (), [], {}, {}
             return
-        if not self._left:
-            self._turn()
-        for _ in range(min(AT_ONCE, len(self._left))):
-            pid = self._left.pop()
-            look = self._look(pid)
-            if look is None:
+        if not self._pending:
+            self._finish_scan()
+        for _ in range(min(BATCH_SIZE, len(self._pending))):
+            pid = self._pending.pop()
+            sample = self._sample(pid)
+            if sample is None:
                 continue
-            seen = self._before.get(pid)
-            known = seen is not None and seen.look.started == look.started and now > seen.at
-            cores = (look.cpu_s - seen.look.cpu_s) / (now - seen.at) if known and seen is not None else None
-            self._round[pid] = _Seen(look, now, cores)
+            previous = self._previous_scan.get(pid)
+            comparable = previous is not None and previous.sample.started == sample.started and now > previous.at
+            cores = (
+                (sample.cpu_s - previous.sample.cpu_s) / (now - previous.at)
+                if comparable and previous is not None
+                else None
+            )
+            self._current_scan[pid] = _ScanEntry(sample, now, cores)
 
-    def _turn(self) -> None:
+    def _finish_scan(self) -> None:
         """Compute the results of the finished scan and start the next one."""
         sums: dict[str, Process] = {}
-        for seen in self._round.values():
-            if seen.cores is None:
+        for scanned in self._current_scan.values():
+            if scanned.cores is None:
                 continue
-            name = seen.look.name
+            name = scanned.sample.name
             group = sums.get(name)
             sums[name] = Process(
                 name=name,
                 count=1 + (group.count if group else 0),
-                cpu=max(0.0, seen.cores) + (group.cpu if group else 0.0),
-                rss_bytes=seen.look.rss_bytes + (group.rss_bytes if group else 0),
+                cpu=max(0.0, scanned.cores) + (group.cpu if group else 0.0),
+                rss_bytes=scanned.sample.rss_bytes + (group.rss_bytes if group else 0),
             )
-        busiest = sorted(sums.values(), key=lambda each: -each.cpu)[:_MOST_NAMED]
-        if self._before:
-            self.found = tuple(each for each in busiest if each.cpu >= _LEAST_CORES)
-        self._before, self._round = self._round, {}
+        busiest = sorted(sums.values(), key=lambda process: -process.cpu)[:_MAX_REPORTED]
+        if self._previous_scan:
+            self.top = tuple(process for process in busiest if process.cpu >= _MIN_CORES)
+        self._previous_scan, self._current_scan = self._current_scan, {}
         try:
-            self._left = [entry for entry in os.listdir(self._proc) if entry.isdecimal()]
+            self._pending = [entry for entry in os.listdir(self._proc) if entry.isdecimal()]
         except OSError:
-            self._left = []
+            self._pending = []

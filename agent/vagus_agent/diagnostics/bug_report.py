@@ -9,7 +9,7 @@ from pathlib import Path
 from vagus_agent.config import Config
 from vagus_runtime import bug_report
 
-_NETWORK = (
+_NETWORK_COMMANDS = (
     "ip -brief address",
     "ip rule",
     "ip -6 rule",
@@ -20,10 +20,13 @@ _NETWORK = (
 )
 
 
-def collect(settings: Path, target: Path, say: Callable[[str], None]) -> None:
+def collect(settings: Path, target: Path, echo: Callable[[str], None]) -> None:
     """Write the bug report to `target`. This works even if the settings are invalid or the agent is down."""
     agent = str(Path(sys.executable).with_name("vagus-agent"))
-    own = ([agent, *words.split(), "--config", str(settings)] for words in ("check-config", "doctor", "routes show"))
-    commands = [[agent, "--version"], *own, *(command.split() for command in _NETWORK)]
+    agent_commands = (
+        [agent, *subcommand.split(), "--config", str(settings)]
+        for subcommand in ("check-config", "doctor", "routes show")
+    )
+    commands = [[agent, "--version"], *agent_commands, *(command.split() for command in _NETWORK_COMMANDS)]
     secrets = (settings.parent / "agent").glob("*")
-    bug_report.write(target, settings, Config, commands, ("vagus-agent", "vagus-tunnel"), secrets, say)
+    bug_report.write(target, settings, Config, commands, ("vagus-agent", "vagus-tunnel"), secrets, echo)

@@ -12,15 +12,15 @@ from vagus_protocol.json_text import from_json
 FILE: Final = Path("/etc/vagus/k3s-problem.json")
 
 
-class Problem(msgspec.Struct, frozen=True):
+class DiscoveryProblem(msgspec.Struct, frozen=True):
     code: str
     text: str
     remedy: str
 
 
-def read() -> Problem | None:
+def read() -> DiscoveryProblem | None:
     """Return the problem, or None if there is none or its file is unreadable."""
     try:
-        return from_json(FILE.read_bytes(), Problem)
+        return from_json(FILE.read_bytes(), DiscoveryProblem)
     except (OSError, ValueError, msgspec.MsgspecError):
         return None

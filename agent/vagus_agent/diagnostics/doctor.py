@@ -15,11 +15,11 @@ import msgspec
 
 from vagus_agent.cluster import findings as pod_findings
 from vagus_agent.collectors.etcd import EtcdProbe
-from vagus_agent.config import Config, Etcd, Peer
+from vagus_agent.config import Config, EtcdConfig, Peer
 from vagus_agent.diagnostics import broker_check, discovery_problem, obstacles, status, volume
 from vagus_agent.diagnostics import facts as read_facts
-from vagus_agent.diagnostics.obstacles import Facts, Obstacle, Status
-from vagus_agent.diagnostics.routes_command import wanted_now
+from vagus_agent.diagnostics.obstacles import AgentStatus, HostFacts, Obstacle
+from vagus_agent.diagnostics.routes_command import current_wanted_routes
 from vagus_agent.kernel.routes import Kernel, Netlink, SteeringError
 from vagus_agent.links import pace
 from vagus_agent.routing import layout
@@ -48,11 +48,11 @@ class Finding:
 
 def run(config: Config, *, json: bool = False) -> int:
     """Print all findings. Return 1 if any of them is a problem, otherwise 0."""
-    findings = asyncio.run(examine(config))
+    findings = asyncio.run(run_checks(config))
     problems = sum(finding.state == "problem" for finding in findings)
     if json:
-        told = {"node": config.node, "fit": not problems, "findings": findings}
-        sys.stdout.write(msgspec.json.encode(told).decode() + "\n")
+        output = {"node": config.node, "fit": not problems, "findings": findings}
+        sys.stdout.write(msgspec.json.encode(output).decode() + "\n")
         return 1 if problems else 0
     for finding in findings:
         sys.stdout.write(f"{finding.state:<8} {finding.subject:<18} {finding.text}\n")
@@ -67,18 +67,25 @@ def run(config: Config, *, json: bool = False) -> int:
     return 1 if problems else 0
 
 
-async def examine(config: Config) -> list[Finding]:
+async def run_checks(config: Config) -> list[Finding]:
     """Run all checks and return the findings without printing them."""
-    agent = await _ask_agent(config)
-    places = await threads.run("facts", partial(read_facts.places, config))
-    findings = [*_keys(config), *_addresses(config, places), *_privilege(), *_pressure(), *_networkd(), _volume(config)]
-    findings += await brokers(config)
+    agent = await _query_agent(config)
+    address_devices = await threads.run("facts", partial(read_facts.address_devices, config))
+    findings = [
+        *_check_keys(config),
+        *_check_addresses(config, address_devices),
+        *_check_privilege(),
+        *_check_pressure(),
+        *_check_networkd(),
+        _estimate_volume(config),
+    ]
+    findings += await check_brokers(config)
     if config.etcd is not None:
-        findings += await threads.run("etcd", partial(etcd, config, config.etcd))
+        findings += await threads.run("etcd", partial(check_etcd, config, config.etcd))
     if problem := discovery_problem.read():
         findings.append(Finding("note", "k3s", problem.text, problem.remedy, problem.code))
     if config.steering.flush_conntrack:
-        findings.append(await threads.run("conntrack", _conntrack))
+        findings.append(await threads.run("conntrack", _check_conntrack))
     kernel = Netlink(config.steering)
     try:
         await kernel.open()
@@ -87,10 +94,10 @@ async def examine(config: Config) -> list[Finding]:
         )
         if agent is not None:
             facts = replace(facts, agent=agent, answering=agent.answering)
-        findings += _interfaces(config, facts)
+        findings += _check_interfaces(config, facts)
         if config.steering.enabled:
-            findings += [finding async for finding in _routes(config, kernel, facts)]
-            findings += _reverse_paths(config, facts)
+            findings += [finding async for finding in _check_routes(config, kernel, facts)]
+            findings += _check_reverse_paths(config, facts)
         else:
             findings.append(Finding("note", "steering", "is disabled in the configuration: this node only monitors"))
     except SteeringError as error:
@@ -98,22 +105,31 @@ async def examine(config: Config) -> list[Finding]:
         return findings
     finally:
         await kernel.close()
-    findings += _traffic(config, facts)
-    findings += [*_tunnels(config, facts), *_tailscale(config, facts), *_apart(config, facts)]
-    findings += [*_cgnat(config, facts), *_managed(config, facts), *pods(config, agent), *unprotected(config, agent)]
-    return [*findings, *standbys(config, agent)]
+    findings += _check_traffic(config, facts)
+    findings += [
+        *_check_tunnels(config, facts),
+        *_check_tailscale(config, facts),
+        *_check_path_separation(config, facts),
+    ]
+    findings += [
+        *_check_cgnat(config, facts),
+        *_check_managed_peers(config, facts),
+        *check_pods(config, agent),
+        *check_unprotected(config, agent),
+    ]
+    return [*findings, *check_standbys(config, agent)]
 
 
-async def _ask_agent(config: Config) -> Status | None:
+async def _query_agent(config: Config) -> AgentStatus | None:
     for _ in range(_SETTLE_S):
-        agent = await threads.run("status", partial(status.ask, config))
+        agent = await threads.run("status", partial(status.query, config))
         if agent is None or not any(link.state in (LinkState.UNKNOWN, LinkState.SUSPECT) for link in agent.links):
             break
         await asyncio.sleep(1)
     return agent
 
 
-async def brokers(config: Config) -> list[Finding]:
+async def check_brokers(config: Config) -> list[Finding]:
     """Test the login to each broker.
 
     An unreachable broker is only a note, provided that another broker works without the primary path.
@@ -124,33 +140,41 @@ async def brokers(config: Config) -> list[Finding]:
         text = "not tested: only the service can read its systemd credentials"
         return [Finding("note", "broker", text, "systemctl status vagus-agent shows its broker")]
     results = await broker_check.check(config)
-    spare = any(failure is None and broker.path != config.paths[0].name for broker, failure in results.items())
+    has_spare = any(failure is None and broker.path != config.paths[0].name for broker, failure in results.items())
     return [
         Finding("ok", "broker", f"{broker.host}:{broker.port} accepts this node{' over TLS' if broker.tls else ''}")
-        if bad is None
-        else Finding("note" if spare and not bad.lasting else "problem", "broker", bad.cause, bad.remedy, bad.code)
-        for broker, bad in results.items()
+        if login_failure is None
+        else Finding(
+            "note" if has_spare and not login_failure.permanent else "problem",
+            "broker",
+            login_failure.cause,
+            login_failure.remedy,
+            login_failure.code,
+        )
+        for broker, login_failure in results.items()
     ]
 
 
-def pods(config: Config, agent: Status | None) -> Iterator[Finding]:
+def check_pods(config: Config, agent: AgentStatus | None) -> Iterator[Finding]:
     for network in agent.pods if agent is not None else ():
-        yield from _problems(pod_findings.problems(config, network))
-        for each in pod_findings.notes(network):
-            yield Finding("note", each.subject, each.text, each.remedy, each.code)
+        yield from _as_problems(pod_findings.find_problems(config, network))
+        for obstacle in pod_findings.find_notes(network):
+            yield Finding("note", obstacle.subject, obstacle.text, obstacle.remedy, obstacle.code)
         if proven := [link.peer for link in network.links if link.state == "up"]:
             yield Finding("ok", f"pods {network.network}", f"{network.backend}: proven to {', '.join(proven)}")
 
 
-def unprotected(config: Config, agent: Status | None) -> Iterator[Finding]:
+def check_unprotected(config: Config, agent: AgentStatus | None) -> Iterator[Finding]:
     """Yield a finding for each kind of traffic that would not survive a move."""
-    for found in agent.unprotected if agent is not None and config.steering.enabled else ():
-        each = unprotected_findings.describe(config, found)
-        is_problem = found.code in unprotected_findings.PROBLEMS
-        yield Finding("problem" if is_problem else "note", each.subject, each.text, each.remedy, each.code)
+    for traffic in agent.unprotected if agent is not None and config.steering.enabled else ():
+        obstacle = unprotected_findings.describe(config, traffic)
+        is_problem = traffic.code in unprotected_findings.PROBLEMS
+        yield Finding(
+            "problem" if is_problem else "note", obstacle.subject, obstacle.text, obstacle.remedy, obstacle.code
+        )
 
 
-def standbys(config: Config, agent: Status | None) -> Iterator[Finding]:
+def check_standbys(config: Config, agent: AgentStatus | None) -> Iterator[Finding]:
     """Check that each peer answers probes over two paths: one for its traffic and one to fail over to."""
     if agent is None:
         remedy = "run the doctor as root; systemctl restart vagus-agent if the agent is stopped, or was just upgraded"
@@ -162,19 +186,22 @@ def standbys(config: Config, agent: Status | None) -> Iterator[Finding]:
         yield Finding("problem", f"peer {name}", "is known to the running agent, but not in this node's files", remedy)
     if not peers:
         yield Finding("note", "standby", "this node has no peers yet")
-    yield from _problems(each for _, _, each in agent.blocked)
-    yield from (Finding("note", each.subject, each.text, each.remedy, each.code) for each in agent.port_notes)
+    yield from _as_problems(obstacle for _, _, obstacle in agent.blocked)
+    yield from (
+        Finding("note", obstacle.subject, obstacle.text, obstacle.remedy, obstacle.code)
+        for obstacle in agent.port_notes
+    )
     for peer in peers.values():
-        yield _standby(config, peer, agent)
+        yield _check_standby(config, peer, agent)
 
 
-def _standby(config: Config, peer: Peer, agent: Status) -> Finding:
+def _check_standby(config: Config, peer: Peer, agent: AgentStatus) -> Finding:
     links = [agent.link(peer, path) for path in config.paths_to(peer)]
-    answering = [link for link in links if link.state in obstacles.ANSWERS]
+    answering = [link for link in links if link.state in obstacles.ANSWERING_STATES]
     blocked = {path for name, path, _ in agent.blocked if name == peer.name}
-    shown = "; ".join(_link(link, link.path in blocked) for link in links)
+    summary = "; ".join(_format_link(link, link.path in blocked) for link in links)
     if sum(link.large_lost_s is None and link.path not in blocked for link in answering) > 1:
-        return Finding("ok", f"peer {peer.name}", f"standby proven: {shown}")
+        return Finding("ok", f"peer {peer.name}", f"standby proven: {summary}")
     if len(links) < 2:
         remedy = "add a second network to [[paths]] on both nodes"
     elif any(link not in agent.links for link in links):
@@ -195,11 +222,11 @@ def _standby(config: Config, peer: Peer, agent: Status) -> Finding:
             f"fix any problem above, then run vagus-agent doctor on {peer.name}; both firewalls must allow every "
             f"path's interface (probes use UDP port {config.probe.port})"
         )
-    return Finding("problem", f"peer {peer.name}", f"no proven standby: {shown}", remedy, "standby-unproven")
+    return Finding("problem", f"peer {peer.name}", f"no proven standby: {summary}", remedy, "standby-unproven")
 
 
-def _link(link: Link, blocked: bool) -> str:
-    if link.state not in obstacles.ANSWERS:
+def _format_link(link: Link, blocked: bool) -> str:
+    if link.state not in obstacles.ANSWERING_STATES:
         return f"{link.path} {'never answered' if link.proven_s is None else link.state}"
     transport = "LAN" if link.transport == Transport.LAN else link.transport
     details = [
@@ -211,7 +238,7 @@ def _link(link: Link, blocked: bool) -> str:
     return f"{link.path} {link.state} ({', '.join(filter(None, details))})"
 
 
-def _managed(config: Config, facts: Facts) -> Iterator[Finding]:
+def _check_managed_peers(config: Config, facts: HostFacts) -> Iterator[Finding]:
     """Check the WireGuard peers that the agent manages.
 
     A fault is only a note if it affects no peer, or only a peer that may simply be switched off.
@@ -219,20 +246,32 @@ def _managed(config: Config, facts: Facts) -> Iterator[Finding]:
     all_running = replace(facts, answering=frozenset(peer.name for peer in config.peers))
     for path in config.paths:
         certain: list[Obstacle] = []
-        possible = [*obstacles.faults(config, path, facts)]
+        possible = [*obstacles.check_wireguard_faults(config, path, facts)]
         for peer in config.peers:
-            certain += [*obstacles.faults(config, path, facts, peer), *obstacles.unreachable(config, peer, path, facts)]
-            possible += obstacles.unreachable(config, peer, path, all_running)
-        for each in dict.fromkeys(possible):
-            yield Finding("problem" if each in certain else "note", each.subject, each.text, each.remedy, each.code)
+            certain += [
+                *obstacles.check_wireguard_faults(config, path, facts, peer),
+                *obstacles.check_peer_unreachable(config, peer, path, facts),
+            ]
+            possible += obstacles.check_peer_unreachable(config, peer, path, all_running)
+        for obstacle in dict.fromkeys(possible):
+            yield Finding(
+                "problem" if obstacle in certain else "note",
+                obstacle.subject,
+                obstacle.text,
+                obstacle.remedy,
+                obstacle.code,
+            )
 
 
-def _problems(found: Iterable[Obstacle]) -> list[Finding]:
+def _as_problems(found: Iterable[Obstacle]) -> list[Finding]:
     """Convert obstacles to problem findings, without duplicates."""
-    return [Finding("problem", each.subject, each.text, each.remedy, each.code) for each in dict.fromkeys(found)]
+    return [
+        Finding("problem", obstacle.subject, obstacle.text, obstacle.remedy, obstacle.code)
+        for obstacle in dict.fromkeys(found)
+    ]
 
 
-def _keys(config: Config) -> Iterator[Finding]:
+def _check_keys(config: Config) -> Iterator[Finding]:
     try:
         loader.load_keys(config)
     except loader.ConfigError as error:
@@ -241,17 +280,19 @@ def _keys(config: Config) -> Iterator[Finding]:
         yield Finding("ok", "keys", f"{config.keys_file} has both keys, and only its owner can read it")
 
 
-def _addresses(config: Config, places: Mapping[str, frozenset[str]]) -> Iterator[Finding]:
+def _check_addresses(config: Config, address_devices: Mapping[str, frozenset[str]]) -> Iterator[Finding]:
     units = read_facts.address_units(config)
-    for own in config.addresses:
-        found = obstacles.misplaced(own, places[str(own)], units.get(str(own), ""))
-        if found is None:
-            yield Finding("ok", "service address", f"{own} is on lo")
+    for address in config.addresses:
+        obstacle = obstacles.check_address_placement(
+            address, address_devices[str(address)], units.get(str(address), "")
+        )
+        if obstacle is None:
+            yield Finding("ok", "service address", f"{address} is on lo")
         else:
-            yield from _problems([found])
+            yield from _as_problems([obstacle])
 
 
-def _privilege() -> Iterator[Finding]:
+def _check_privilege() -> Iterator[Finding]:
     status = Path("/proc/self/status").read_text()
     effective = next(int(line.split()[1], 16) for line in status.splitlines() if line.startswith("CapEff:"))
     if effective >> _CAP_NET_ADMIN & 1:
@@ -260,7 +301,7 @@ def _privilege() -> Iterator[Finding]:
         yield Finding("problem", "privilege", "CAP_NET_ADMIN is missing: routes cannot be changed", "run as root")
 
 
-def _pressure() -> Iterator[Finding]:
+def _check_pressure() -> Iterator[Finding]:
     try:
         Path("/proc/pressure/cpu").read_text()
     except OSError:
@@ -274,37 +315,45 @@ def _pressure() -> Iterator[Finding]:
         yield Finding("ok", "pressure", "the kernel reports pressure (PSI)")
 
 
-def _volume(config: Config) -> Finding:
-    quiet = volume.reports_mb(config) + sum(volume.probes_mb(config, peer, watched=False) for peer in config.peers)
-    more = max((volume.probes_mb(config, peer, watched=True) for peer in config.peers), default=0.0)
-    text = f"vagus sends and receives about {quiet:.0f} MB a day"
-    if more:
-        text += f", and {more:.0f} MB more for each peer with traffic"
-    if len(config.peers) > pace.MOST_WATCHED:
-        beyond = max(volume.probes_mb(config, peer, watched=False, busy=True) for peer in config.peers)
-        text += f" ({beyond:.0f} MB after the first {pace.MOST_WATCHED})"
+def _estimate_volume(config: Config) -> Finding:
+    quiet_mb = volume.reports_mb(config) + sum(volume.probes_mb(config, peer, watched=False) for peer in config.peers)
+    watched_mb = max((volume.probes_mb(config, peer, watched=True) for peer in config.peers), default=0.0)
+    text = f"vagus sends and receives about {quiet_mb:.0f} MB a day"
+    if watched_mb:
+        text += f", and {watched_mb:.0f} MB more for each peer with traffic"
+    if len(config.peers) > pace.MAX_WATCHED:
+        busy_mb = max(volume.probes_mb(config, peer, watched=False, busy=True) for peer in config.peers)
+        text += f" ({busy_mb:.0f} MB after the first {pace.MAX_WATCHED})"
     return Finding("ok", "volume", text)
 
 
-def _conntrack() -> Finding:
+def _check_conntrack() -> Finding:
     """Check that NAT entries can be flushed. This call blocks."""
-    found = _problems(obstacles.unflushed(read_facts.conntrack_error()))
-    return found[0] if found else Finding("ok", "conntrack", "NAT entries can be flushed after a move")
+    problems = _as_problems(obstacles.check_conntrack(read_facts.conntrack_error()))
+    return problems[0] if problems else Finding("ok", "conntrack", "NAT entries can be flushed after a move")
 
 
-def etcd(config: Config, settings: Etcd) -> list[Finding]:
+def check_etcd(config: Config, settings: EtcdConfig) -> list[Finding]:
     """Check the node's etcd member. This call blocks.
 
     A member that does not answer is only a note, because failover does not depend on etcd.
     """
-    found = EtcdProbe(settings, only_path=partial(read_facts.only_path, config)).look()
-    if not found.answering:
-        return [Finding("note", "etcd", f"cannot be monitored, and is reported as unknown: {found.reason}")]
-    if found.reason or found.read_error:
-        return [Finding("note", "etcd", f"its member answers, but {found.reason or f'reads fail: {found.read_error}'}")]
-    own = next((member for member in found.members if member.id == found.member_id), EtcdMember(id="", name=""))
-    if own.path and len(found.members) > 1:
-        text = f"its member's peer address {own.peer_urls[0]} is on path {own.path} only, and cannot fail over"
+    observation = EtcdProbe(settings, only_path=partial(read_facts.only_path, config)).probe_once()
+    if not observation.answering:
+        return [Finding("note", "etcd", f"cannot be monitored, and is reported as unknown: {observation.reason}")]
+    if observation.reason or observation.read_error:
+        return [
+            Finding(
+                "note",
+                "etcd",
+                f"its member answers, but {observation.reason or f'reads fail: {observation.read_error}'}",
+            )
+        ]
+    own_member = next(
+        (member for member in observation.members if member.id == observation.member_id), EtcdMember(id="", name="")
+    )
+    if own_member.path and len(observation.members) > 1:
+        text = f"its member's peer address {own_member.peer_urls[0]} is on path {own_member.path} only, and cannot fail over"
         return [
             Finding(
                 "problem",
@@ -316,7 +365,7 @@ def etcd(config: Config, settings: Etcd) -> list[Finding]:
     return [Finding("ok", "etcd", f"its member at {settings.endpoint} answers and serves reads")]
 
 
-def _networkd() -> Iterator[Finding]:
+def _check_networkd() -> Iterator[Finding]:
     if not Path("/run/systemd/netif/state").exists():
         return
     files = [Path("/etc/systemd/networkd.conf"), *sorted(Path("/etc/systemd/networkd.conf.d").glob("*.conf"))]
@@ -332,41 +381,41 @@ def _networkd() -> Iterator[Finding]:
             )
 
 
-def _interfaces(config: Config, facts: Facts) -> Iterator[Finding]:
+def _check_interfaces(config: Config, facts: HostFacts) -> Iterator[Finding]:
     for path in config.paths:
-        found = [*obstacles.interface(path, facts), *obstacles.small(config, path, facts)]
-        yield from _problems(found)
+        found = [*obstacles.check_interface(path, facts), *obstacles.check_mtu(config, path, facts)]
+        yield from _as_problems(found)
         if not found:
             yield Finding("ok", f"path {path.name}", f"interface {path.interface} is up")
 
 
-async def _routes(config: Config, kernel: Kernel, facts: Facts) -> AsyncIterator[Finding]:
+async def _check_routes(config: Config, kernel: Kernel, facts: HostFacts) -> AsyncIterator[Finding]:
     rules = await kernel.rules()
     table = await kernel.routes()
-    wanted = await wanted_now(config, kernel)
-    start = "systemctl start vagus-agent (a running agent repairs this automatically)"
+    wanted = await current_wanted_routes(config, kernel)
+    start_remedy = "systemctl start vagus-agent (a running agent repairs this automatically)"
     for rule in sorted(layout.wanted_rules(config, kernel.families), key=str):
         if rule in rules:
             yield Finding("ok", "rule", str(rule))
         else:
-            yield Finding("problem", "rule", f"is missing: {rule}", start)
+            yield Finding("problem", "rule", f"is missing: {rule}", start_remedy)
     ahead = await rules_ahead(kernel, config, rules)
     for rule in sorted(ahead & rules, key=str):
         yield Finding("ok", "rule", f"{rule}, before a full-tunnel VPN's rules")
-    clear = f"{start}, or vagus-agent routes clear if no agent should run here"
+    clear_remedy = f"{start_remedy}, or vagus-agent routes clear if no agent should run here"
     for rule in sorted(rules - ahead - layout.wanted_rules(config, kernel.families), key=str):
         if rule.protocol == config.steering.protocol:
-            yield Finding("problem", "rule", f"is left over: {rule}", clear)
+            yield Finding("problem", "rule", f"is left over: {rule}", clear_remedy)
     for stray in sorted(await kernel.strays(), key=str):
-        yield Finding("problem", "ladder", f"is left over: {stray}", clear)
-    add, remove = layout.diff(wanted.routes, table.ours)
+        yield Finding("problem", "ladder", f"is left over: {stray}", clear_remedy)
+    add, remove = layout.diff(wanted.routes, table.own)
     for route in add:
-        yield Finding("problem", "ladder", f"is missing: {route}", start)
+        yield Finding("problem", "ladder", f"is missing: {route}", start_remedy)
     for route in remove:
-        yield Finding("problem", "ladder", f"is unexpected: {route}", start)
-    places = {route.key for route in wanted.routes}
+        yield Finding("problem", "ladder", f"is unexpected: {route}", start_remedy)
+    wanted_keys = {route.key for route in wanted.routes}
     for route in sorted(table.foreign, key=str):
-        if route.key in places:
+        if route.key in wanted_keys:
             text = f"another protocol's route conflicts with ours: {route}"
             yield Finding("problem", "ladder", text, "remove it, or choose another steering.table")
     if not (add or remove):
@@ -377,105 +426,123 @@ async def _routes(config: Config, kernel: Kernel, facts: Facts) -> AsyncIterator
         text = f"{conditional} ({conditional.owner}) comes before our rule: traffic that matches it bypasses vagus"
         yield Finding("note", "rule", text)
     for peer in config.peers:
-        misrouted = [*obstacles.misrouted(config, peer, facts)]
-        for finding in _problems([*obstacles.shadowed(config, peer, facts), *misrouted]):
+        misrouted = [*obstacles.check_misrouted(config, peer, facts)]
+        for finding in _as_problems([*obstacles.check_shadowing_rules(config, peer, facts), *misrouted]):
             yield finding
         for address in peer.addresses:
-            way = facts.ways.get(str(address))
-            if way is None or way.table not in (0, config.steering.table):
+            lookup = facts.lookups.get(str(address))
+            if lookup is None or lookup.table not in (0, config.steering.table):
                 continue
-            if way.table and way.path:
-                yield Finding("ok", f"peer {peer.name}", f"{address} goes via {way.path}")
+            if lookup.table and lookup.path:
+                yield Finding("ok", f"peer {peer.name}", f"{address} goes via {lookup.path}")
             elif not misrouted:
-                yield Finding("problem", f"peer {peer.name}", f"{address}: {way.error or 'no path of ours'}", start)
+                yield Finding(
+                    "problem", f"peer {peer.name}", f"{address}: {lookup.error or 'no path of ours'}", start_remedy
+                )
 
 
-def _traffic(config: Config, facts: Facts) -> list[Finding]:
+def _check_traffic(config: Config, facts: HostFacts) -> list[Finding]:
     found: list[Obstacle] = []
     for peer in config.peers:
-        found += [*obstacles.overlapping(config, peer, facts), *obstacles.without_ipv6(config, peer, facts)]
+        found += [*obstacles.check_prefix_overlap(config, peer, facts), *obstacles.check_ipv6(config, peer, facts)]
         for path in config.paths_to(peer):
-            found += [*obstacles.diverted(config, peer, path, facts), *obstacles.behind_vpn(peer, path, facts)]
-    return _problems(found)
+            found += [
+                *obstacles.check_diverted(config, peer, path, facts),
+                *obstacles.check_behind_vpn(peer, path, facts),
+            ]
+    return _as_problems(found)
 
 
-def _reverse_paths(config: Config, facts: Facts) -> Iterator[Finding]:
+def _check_reverse_paths(config: Config, facts: HostFacts) -> Iterator[Finding]:
     dropped: dict[str, Obstacle] = {}
     for peer in config.peers:
         for path in config.paths_to(peer):
-            for found in obstacles.reverse_path(peer, path, facts):
-                dropped.setdefault(path.interface, found)
-    yield from _problems(dropped.values())
+            for obstacle in obstacles.check_reverse_path(peer, path, facts):
+                dropped.setdefault(path.interface, obstacle)
+    yield from _as_problems(dropped.values())
     if facts.drops and not dropped:
         yield Finding("ok", "rp_filter", "accepts peers' packets on every path")
 
 
-def _tunnels(config: Config, facts: Facts) -> Iterator[Finding]:
-    first = config.paths[0]
+def _check_tunnels(config: Config, facts: HostFacts) -> Iterator[Finding]:
+    primary = config.paths[0]
     for path in config.paths:
         peers = [peer for peer in config.peers if path in config.paths_to(peer)]
         if path.interface in facts.tunnels:
-            missing = _problems(each for peer in peers for each in obstacles.allowed(config, peer, path, facts))
+            missing = _as_problems(
+                obstacle for peer in peers for obstacle in obstacles.check_allowed_ips(config, peer, path, facts)
+            )
             yield from missing
             if peers and not missing:
                 yield Finding("ok", f"path {path.name}", "WireGuard's AllowedIPs include every peer's addresses")
-        if path is first:
+        if path is primary:
             continue
-        yield from _problems([each for peer in peers for each in obstacles.swallowed(config, peer, path, facts)][:1])
+        yield from _as_problems(
+            [obstacle for peer in peers for obstacle in obstacles.check_network_captured(config, peer, path, facts)][:1]
+        )
         # The doctor does not know here whether the peers are running, so it assumes that they are and reports only
         # notes.
-        asked = replace(facts, answering=frozenset(peer.name for peer in peers))
-        for silent in dict.fromkeys(each for peer in peers for each in obstacles.moved(peer, path, asked)):
+        assumed = replace(facts, answering=frozenset(peer.name for peer in peers))
+        for silent in dict.fromkeys(
+            obstacle for peer in peers for obstacle in obstacles.check_endpoint_moved(peer, path, assumed)
+        ):
             yield Finding("note", silent.subject, silent.text, silent.remedy)
         if facts.devices.get(path.name) is None:
             continue
         if path.interface not in facts.tunnels:
-            text = f"cannot tell whether {first.name} captures the packets of {path.interface}: it is not WireGuard"
+            text = f"cannot tell whether {primary.name} captures the packets of {path.interface}: it is not WireGuard"
             yield Finding("note", f"path {path.name}", text)
             continue
-        captured = _problems(obstacles.captured(config, path, facts))
+        captured = _as_problems(obstacles.check_endpoint_captured(config, path, facts))
         yield from captured
         if not captured:
-            yield Finding("ok", f"path {path.name}", f"its endpoints are reached outside {first.interface}")
+            yield Finding("ok", f"path {path.name}", f"its endpoints are reached outside {primary.interface}")
 
 
-def _tailscale(config: Config, facts: Facts) -> Iterator[Finding]:
+def _check_tailscale(config: Config, facts: HostFacts) -> Iterator[Finding]:
     if config.tailscale is None:
         return
     if facts.tailscale is None:
         text = f"tailscaled is not responding at {config.tailscale.socket}"
         yield Finding("note", "tailscale", text, "systemctl status tailscaled")
         return
-    found = _problems(each for path in config.paths for each in obstacles.overlaid(config, path, facts))
-    yield from found
-    if not found:
+    problems = _as_problems(
+        obstacle for path in config.paths for obstacle in obstacles.check_tailscale(config, path, facts)
+    )
+    yield from problems
+    if not problems:
         yield Finding(
             "ok", "tailscale", "it advertises this node's service addresses, and accepts the other nodes' routes"
         )
-    for soon in (each for path in config.paths for each in obstacles.expiring(config, path, facts)):
-        yield Finding("note", soon.subject, soon.text, soon.remedy, soon.code)
+    for expiry in (obstacle for path in config.paths for obstacle in obstacles.check_key_expiry(config, path, facts)):
+        yield Finding("note", expiry.subject, expiry.text, expiry.remedy, expiry.code)
 
 
-def _apart(config: Config, facts: Facts) -> Iterator[Finding]:
+def _check_path_separation(config: Config, facts: HostFacts) -> Iterator[Finding]:
     if not facts.tailscale_exits:
         return
-    ends = [(peer, path) for peer in config.peers for path in config.paths_to(peer)]
-    found = _problems(each for peer, path in ends for each in obstacles.shared(config, peer, path, facts))
-    yield from found
-    if not found:
+    links = [(peer, path) for peer in config.peers for path in config.paths_to(peer)]
+    problems = _as_problems(
+        obstacle for peer, path in links for obstacle in obstacles.check_shared_path(config, peer, path, facts)
+    )
+    yield from problems
+    if not problems:
         yield Finding("ok", "tailscale", "its own packets stay out of the other paths' tunnels")
 
 
-def _cgnat(config: Config, facts: Facts) -> Iterator[Finding]:
-    if not obstacles.inside_cgnat(config.peers):
+def _check_cgnat(config: Config, facts: HostFacts) -> Iterator[Finding]:
+    if not obstacles.any_in_cgnat(config.peers):
         return
     if facts.firewall is None:
         text = f"cannot read the firewall: does Tailscale drop {obstacles.CGNAT} on other interfaces?"
         yield Finding("problem", "cgnat", text, "install nftables, run as root")
         return
     found = [
-        each for path in config.paths for peer in config.peers for each in obstacles.cgnat(config, peer, path, facts)
+        obstacle
+        for path in config.paths
+        for peer in config.peers
+        for obstacle in obstacles.check_cgnat(config, peer, path, facts)
     ]
-    yield from _problems(found[:1])
+    yield from _as_problems(found[:1])
     if not found:
         yield Finding("ok", "cgnat", f"no firewall rule drops {obstacles.CGNAT} on other interfaces that vagus uses")

@@ -21,15 +21,15 @@ from typing import Final
 
 import psutil
 
-from vagus_agent.config import Address, Config, Network, Path, Peer
+from vagus_agent.config import Address, Config, Network, PathConfig, Peer
 from vagus_agent.diagnostics import obstacles
-from vagus_agent.diagnostics.obstacles import Device, Facts, Tunnel, TunnelPeer, Way
+from vagus_agent.diagnostics.obstacles import DeviceState, HostFacts, RouteLookup, TunnelPeer, TunnelState
 from vagus_agent.kernel import conntrack
 from vagus_agent.kernel.routes import Kernel
 from vagus_agent.overlay import localapi
-from vagus_agent.overlay.checks import is_tailscales
+from vagus_agent.overlay.checks import in_tailscale_range
 from vagus_agent.routing import layout
-from vagus_agent.routing.steering import rules_ahead, shadowing
+from vagus_agent.routing.steering import rules_ahead, shadowing_rules
 from vagus_agent.wireguard import device as wireguard
 from vagus_runtime import threads
 
@@ -39,73 +39,79 @@ _SESSION_S: Final = 180.0
 _IFF_POINTOPOINT: Final = 0x10
 # Seconds to wait for an external program. These programs either finish quickly or hang.
 _TIMEOUT_S: Final = 5.0
-_RUNNING: Final = "/run/systemd/units/invocation:"
+_RUNNING_UNIT_PREFIX: Final = "/run/systemd/units/invocation:"
 
-Ends = Sequence[tuple[Peer, Path]]
+PeerPaths = Sequence[tuple[Peer, PathConfig]]
 
 
-async def read(config: Config, kernel: Kernel, ends: Ends) -> Facts:
-    """Collect the facts that affect the links in `ends`. `kernel` must be open. Raises SteeringError."""
-    peers = {peer.name: peer for peer, _ in ends}
-    devices: dict[str, Device | None] = {}
+async def read(config: Config, kernel: Kernel, links: PeerPaths) -> HostFacts:
+    """Collect the facts that affect the links in `links`. `kernel` must be open. Raises SteeringError."""
+    peers = {peer.name: peer for peer, _ in links}
+    devices: dict[str, DeviceState | None] = {}
     for path in config.paths:
-        found = await kernel.interface(path.interface)
-        devices[path.name] = None if found is None else Device(found.up, _mtu(path.interface))
+        interface = await kernel.interface(path.interface)
+        devices[path.name] = None if interface is None else DeviceState(interface.up, _read_mtu(path.interface))
     present = {path.interface for path in config.paths if devices[path.name] is not None}
-    cgnat = obstacles.inside_cgnat(peers.values())
-    where, tunnels, firewall = await threads.run("facts", partial(_beside, config, present, cgnat))
+    cgnat = obstacles.any_in_cgnat(peers.values())
+    devices_by_address, tunnels, firewall = await threads.run(
+        "facts", partial(_read_blocking_facts, config, present, cgnat)
+    )
     rules = await kernel.rules()
-    before = {family: tuple(shadowing(config, rules, family)) for family in kernel.families}
-    return Facts(
+    earlier_rules = {family: tuple(shadowing_rules(config, rules, family)) for family in kernel.families}
+    return HostFacts(
         families=kernel.families,
         lans=await threads.run("facts", partial(_lans, config)),
-        marked=await _marked(kernel, before, peers.values()),
+        marked=await _marked_exits(kernel, earlier_rules, peers.values()),
         vpn_exits=await _vpn_exits(config, kernel, tunnels) if await rules_ahead(kernel, config, rules) else {},
         conntrack_error=await threads.run("facts", conntrack_error) if config.steering.flush_conntrack else "",
-        places=where,
+        address_devices=devices_by_address,
         devices=devices,
-        ways=await _ways(config, kernel, peers.values()),
-        rungs=await _rungs(config, kernel, peers.values()) if config.steering.enabled else {},
-        shadowing=before,
-        drops=await _drops(config, kernel, [(peer, path) for peer, path in ends if _up(devices[path.name])]),
+        lookups=await _lookup_routes(config, kernel, peers.values()),
+        routed_paths=await _routed_paths(config, kernel, peers.values()) if config.steering.enabled else {},
+        shadowing=earlier_rules,
+        drops=await _reverse_path_drops(
+            config, kernel, [(peer, path) for peer, path in links if _is_up(devices[path.name])]
+        ),
         tunnels=tunnels,
         exits=await _exits(kernel, tunnels, peers.values()),
         tailscale_exits=await _tailscale_exits(config, kernel, peers.values()),
-        tailscale=await localapi.own(config.tailscale) if config.tailscale is not None else None,
+        tailscale=await localapi.read_self(config.tailscale) if config.tailscale is not None else None,
         firewall=firewall,
-        wg_quick=await threads.run("facts", partial(_wg_quick, config)),
+        wg_quick=await threads.run("facts", partial(_wg_quick_interfaces, config)),
         address_units=await threads.run("facts", partial(address_units, config)),
     )
 
 
-def _up(device: Device | None) -> bool:
+def _is_up(device: DeviceState | None) -> bool:
     return device is not None and device.up
 
 
-async def _ways(config: Config, kernel: Kernel, peers: Iterable[Peer]) -> dict[str, Way]:
-    ways = {}
+async def _lookup_routes(config: Config, kernel: Kernel, peers: Iterable[Peer]) -> dict[str, RouteLookup]:
+    lookups = {}
     for peer in peers:
         for destination in layout.destinations(peer):
             family = destination.version
             source = layout.own_address(config, family)
             if source is None or family not in kernel.families:
                 continue
-            found = await kernel.lookup(str(layout.address_in(destination)), str(source))
-            path = layout.path_of(config, peer, family, found.device, found.gateway)
-            ways[layout.shown(destination)] = Way(path, found.device or "", found.table, found.error)
-    return ways
+            lookup = await kernel.lookup(str(layout.address_in(destination)), str(source))
+            path = layout.path_of(config, peer, family, lookup.device, lookup.gateway)
+            lookups[layout.format_destination(destination)] = RouteLookup(
+                path, lookup.device or "", lookup.table, lookup.error
+            )
+    return lookups
 
 
-async def _rungs(config: Config, kernel: Kernel, peers: Iterable[Peer]) -> dict[str, frozenset[str]]:
-    standing: dict[str, set[tuple[str | None, str | None]]] = {}
-    for route in (await kernel.routes()).ours:
-        standing.setdefault(route.destination, set()).add((route.device, route.gateway))
+async def _routed_paths(config: Config, kernel: Kernel, peers: Iterable[Peer]) -> dict[str, frozenset[str]]:
+    installed: dict[str, set[tuple[str | None, str | None]]] = {}
+    for route in (await kernel.routes()).own:
+        installed.setdefault(route.destination, set()).add((route.device, route.gateway))
     return {
         str(address): frozenset(
             path.name
             for path in config.paths_to(peer)
             if (path.interface, layout.gateway(peer, path, address.version))
-            in standing.get(str(ip_network(address)), ())
+            in installed.get(str(ip_network(address)), ())
         )
         for peer in peers
         for address in peer.addresses
@@ -113,41 +119,41 @@ async def _rungs(config: Config, kernel: Kernel, peers: Iterable[Peer]) -> dict[
     }
 
 
-async def _marked(
-    kernel: Kernel, before: Mapping[int, Sequence[layout.Rule]], peers: Iterable[Peer]
+async def _marked_exits(
+    kernel: Kernel, earlier_rules: Mapping[int, Sequence[layout.Rule]], peers: Iterable[Peer]
 ) -> dict[tuple[str, layout.Rule], str]:
     marked = {}
     for address in (address for peer in peers for address in peer.addresses):
-        for rule in before.get(address.version, ()):
+        for rule in earlier_rules.get(address.version, ()):
             if rule.mark and not rule.inverted and rule.table != layout.MAIN_TABLE:
-                found = await kernel.lookup(str(address), mark=rule.mark)
-                if found.device and found.table == rule.table:
-                    marked[str(address), rule] = found.device
+                lookup = await kernel.lookup(str(address), mark=rule.mark)
+                if lookup.device and lookup.table == rule.table:
+                    marked[str(address), rule] = lookup.device
     return marked
 
 
-async def _vpn_exits(config: Config, kernel: Kernel, tunnels: Mapping[str, Tunnel]) -> dict[str, str]:
+async def _vpn_exits(config: Config, kernel: Kernel, tunnels: Mapping[str, TunnelState]) -> dict[str, str]:
     exits = {}
     for tunnel in tunnels.values():
         for host in (peer.endpoint for peer in tunnel.peers if peer.endpoint):
             if ip_address(host).version in kernel.families:
-                found = await kernel.lookup(host, mark=tunnel.mark)
-                if found.device and found.table not in (layout.MAIN_TABLE, config.steering.table):
-                    exits[host] = found.device
+                lookup = await kernel.lookup(host, mark=tunnel.mark)
+                if lookup.device and lookup.table not in (layout.MAIN_TABLE, config.steering.table):
+                    exits[host] = lookup.device
     return exits
 
 
-async def _drops(config: Config, kernel: Kernel, ends: Ends) -> dict[tuple[str, str], str]:
+async def _reverse_path_drops(config: Config, kernel: Kernel, links: PeerPaths) -> dict[tuple[str, str], str]:
     own = layout.own_address(config, 4)
     return {
-        (str(address), path.interface): await kernel.drops_from(str(address), str(own), path.interface)
-        for peer, path in ends
+        (str(address), path.interface): await kernel.drop_reason(str(address), str(own), path.interface)
+        for peer, path in links
         for address in peer.addresses
         if own is not None and address.version == 4
     }
 
 
-async def _exits(kernel: Kernel, tunnels: Mapping[str, Tunnel], peers: Iterable[Peer]) -> dict[str, str]:
+async def _exits(kernel: Kernel, tunnels: Mapping[str, TunnelState], peers: Iterable[Peer]) -> dict[str, str]:
     """Return the outgoing interface for each tunnel endpoint and each peer's `via` address.
 
     Endpoints of tunnels that mark their packets are omitted, because marked packets bypass our rules and Tailscale's.
@@ -181,12 +187,12 @@ async def _tailscale_exits(config: Config, kernel: Kernel, peers: Iterable[Peer]
 # --- blocking calls, run in a worker thread --------------------------------------------------------------------------
 
 
-def _beside(
+def _read_blocking_facts(
     config: Config, interfaces: Iterable[str], cgnat: bool
-) -> tuple[dict[str, frozenset[str]], dict[str, Tunnel], tuple[str, ...] | None]:
+) -> tuple[dict[str, frozenset[str]], dict[str, TunnelState], tuple[str, ...] | None]:
     """Return the interfaces of our service addresses, the WireGuard tunnels and, if `cgnat`, the CGNAT drop rules."""
-    tunnels = {name: tunnel for name in interfaces if (tunnel := _tunnel(name)) is not None}
-    return places(config), tunnels, _firewall() if cgnat else None
+    tunnels = {name: tunnel for name in interfaces if (tunnel := _read_tunnel(name)) is not None}
+    return address_devices(config), tunnels, _read_cgnat_rules() if cgnat else None
 
 
 def _lans(config: Config) -> dict[Network, str]:
@@ -201,15 +207,15 @@ def conntrack_error() -> str:
     return ""
 
 
-def places(config: Config) -> dict[str, frozenset[str]]:
+def address_devices(config: Config) -> dict[str, frozenset[str]]:
     """Map each of this node's service addresses to the interfaces that have it."""
-    found: dict[str, set[str]] = {str(own): set() for own in config.addresses}
+    devices_by_address: dict[str, set[str]] = {str(own): set() for own in config.addresses}
     for device, addresses in psutil.net_if_addrs().items():
         for address in addresses:
             plain = address.address.partition("%")[0]
-            if plain in found:
-                found[plain].add(device)
-    return {address: frozenset(devices) for address, devices in found.items()}
+            if plain in devices_by_address:
+                devices_by_address[plain].add(device)
+    return {address: frozenset(devices) for address, devices in devices_by_address.items()}
 
 
 def address_units(config: Config) -> dict[str, str]:
@@ -217,24 +223,24 @@ def address_units(config: Config) -> dict[str, str]:
 
     The join line and manual installs use `vagus-address@`. Ansible uses `vagus-addresses`.
     """
-    return {str(own): unit for own in config.addresses for unit in _address_units(own) if _in_use(unit)}
+    return {str(own): unit for own in config.addresses for unit in _address_units(own) if _is_unit_in_use(unit)}
 
 
-def address_unit_runs(own: Address) -> bool:
-    return any(os.path.lexists(f"{_RUNNING}{unit}.service") for unit in _address_units(own))
+def is_address_unit_running(own: Address) -> bool:
+    return any(os.path.lexists(f"{_RUNNING_UNIT_PREFIX}{unit}.service") for unit in _address_units(own))
 
 
 def _address_units(own: Address) -> tuple[str, ...]:
     return f"vagus-address@{own}", "vagus-addresses"
 
 
-def _wg_quick(config: Config) -> frozenset[str]:
-    return frozenset(path.interface for path in config.paths if _in_use(f"wg-quick@{path.interface}"))
+def _wg_quick_interfaces(config: Config) -> frozenset[str]:
+    return frozenset(path.interface for path in config.paths if _is_unit_in_use(f"wg-quick@{path.interface}"))
 
 
-def _in_use(unit: str) -> bool:
+def _is_unit_in_use(unit: str) -> bool:
     """Return whether a systemd service is enabled or running. Checks symlinks, so it needs no privileges."""
-    links = ("/etc/systemd/system/multi-user.target.wants/", _RUNNING)
+    links = ("/etc/systemd/system/multi-user.target.wants/", _RUNNING_UNIT_PREFIX)
     return any(os.path.lexists(f"{link}{unit}.service") for link in links)
 
 
@@ -246,87 +252,93 @@ def only_path(config: Config, host: str) -> str:
     try:
         address = ip_address(host)
         steered = [ip_network(own) for own in config.addresses]
-        steered += [each for peer in config.peers for each in layout.destinations(peer)]
+        steered += [entries for peer in config.peers for entries in layout.destinations(peer)]
         if any(address in network for network in steered):
             return ""
-        if config.tailscale is not None and is_tailscales(ip_network(address)):
+        if config.tailscale is not None and in_tailscale_range(ip_network(address)):
             return config.tailscale.path
-        with socket.socket(socket.AF_INET6 if address.version == 6 else socket.AF_INET, socket.SOCK_DGRAM) as asking:
+        with socket.socket(socket.AF_INET6 if address.version == 6 else socket.AF_INET, socket.SOCK_DGRAM) as sock:
             # A UDP connect() sends nothing. It makes the kernel choose a route and thus our source address.
-            asking.connect((host, 9))
-            own = asking.getsockname()[0]
+            sock.connect((host, 9))
+            own = sock.getsockname()[0]
     except (OSError, ValueError):
         return ""
-    devices = {device for device, each in psutil.net_if_addrs().items() if own in (one.address for one in each)}
+    devices = {
+        device for device, entries in psutil.net_if_addrs().items() if own in (entry.address for entry in entries)
+    }
     return next((path.name for path in config.paths if devices == {path.interface}), "")
 
 
-def interfaces(without: Container[str]) -> list[tuple[str, IPv4Interface | IPv6Interface]]:
-    """Return (device, address with prefix length) for each local address, skipping the devices in `without`."""
+def interfaces(excluded: Container[str]) -> list[tuple[str, IPv4Interface | IPv6Interface]]:
+    """Return (device, address with prefix length) for each local address, skipping the devices in `excluded`."""
     found = []
     for device, addresses in psutil.net_if_addrs().items():
-        for one in addresses:
-            if one.family in (socket.AF_INET, socket.AF_INET6) and device not in without:
-                length = int(ip_address(one.netmask)).bit_count() if one.netmask else ""
-                found.append((device, ip_interface(f"{one.address.partition('%')[0]}/{length}".rstrip("/"))))
+        for entry in addresses:
+            if entry.family in (socket.AF_INET, socket.AF_INET6) and device not in excluded:
+                length = int(ip_address(entry.netmask)).bit_count() if entry.netmask else ""
+                found.append((device, ip_interface(f"{entry.address.partition('%')[0]}/{length}".rstrip("/"))))
     return found
 
 
-def _mtu(interface: str) -> int | None:
-    answer = _ask(interface, _SIOCGIFMTU)
+def _read_mtu(interface: str) -> int | None:
+    answer = _ioctl(interface, _SIOCGIFMTU)
     return None if answer is None else int(struct.unpack_from("i", answer, 16)[0])
 
 
 def is_tunnel(interface: str) -> bool:
     """Return whether the interface is a point-to-point tunnel, such as WireGuard or Nebula."""
-    answer = _ask(interface, _SIOCGIFFLAGS)
+    answer = _ioctl(interface, _SIOCGIFFLAGS)
     return answer is not None and bool(struct.unpack_from("H", answer, 16)[0] & _IFF_POINTOPOINT)
 
 
-def _ask(interface: str, question: int) -> bytes | None:
+def _ioctl(interface: str, command: int) -> bytes | None:
     request = struct.pack("16s16x8x", interface.encode())
     try:
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as control:
-            return fcntl.ioctl(control, question, request)
+            return fcntl.ioctl(control, command, request)
     except OSError:
         return None
 
 
-def _tunnel(interface: str) -> Tunnel | None:
+def _read_tunnel(interface: str) -> TunnelState | None:
     """Read a WireGuard interface. Return None if it is not WireGuard or cannot be queried."""
     try:
-        found = wireguard.read(interface)
+        device = wireguard.read(interface)
     except OSError:
         return None
-    return None if found is None else tunnel_of(found)
+    return None if device is None else to_tunnel_state(device)
 
 
-def tunnel_of(device: wireguard.Device) -> Tunnel:
+def to_tunnel_state(device: wireguard.WireGuardDevice) -> TunnelState:
     peers = []
     for key, peer in device.peers.items():
         host = str(peer.endpoint.address) if peer.endpoint is not None else ""
         allowed = tuple(sorted(peer.allowed, key=lambda network: (network.version, network)))
-        peers.append(TunnelPeer(key, host, allowed, _silent(host, peer.handshake), peer.received))
-    return Tunnel(device.mark, tuple(peers))
+        peers.append(TunnelPeer(key, host, allowed, _is_silent(host, peer.handshake), peer.received))
+    return TunnelState(device.mark, tuple(peers))
 
 
-def _silent(endpoint: str, answered: int) -> bool:
+def _is_silent(endpoint: str, last_handshake: int) -> bool:
     """Return whether a WireGuard peer has an endpoint but no recent handshake.
 
-    `answered` is the Unix time of the last handshake, or 0 if there was none. A handshake dated before this boot means
-    that the clock has jumped, so the peer does not count as silent.
+    `last_handshake` is the Unix time of the last handshake, or 0 if there was none. A handshake dated before this boot
+    means that the clock has jumped, so the peer does not count as silent.
     """
-    return bool(endpoint) and (answered == 0 or _SESSION_S < time.time() - answered < time.monotonic())
+    return bool(endpoint) and (last_handshake == 0 or _SESSION_S < time.time() - last_handshake < time.monotonic())
 
 
-def _firewall() -> tuple[str, ...] | None:
+def _read_cgnat_rules() -> tuple[str, ...] | None:
     """Return the iptables and nftables rules that drop CGNAT addresses, or None if neither tool works."""
     commands = (("iptables-save", "-t", "filter"), ("nft", "-st", "list", "ruleset"))
-    found = [lines for command in commands if (lines := output(*command, keep=obstacles.bears_on_cgnat)) is not None]
-    return tuple(line for lines in found for line in obstacles.standing_drops(lines)) if found else None
+    found = [
+        lines
+        for command in commands
+        if (lines := command_output(*command, keep=obstacles.is_cgnat_relevant)) is not None
+    ]
+    return tuple(line for lines in found for line in obstacles.active_drop_rules(lines)) if found else None
 
 
-def output(*command: str, keep: Callable[[str], bool] = bool) -> list[str] | None:
+def command_output(*command: str, keep: Callable[[str], bool] = bool) -> list[str] | None:
     """Run a program and return the output lines that `keep` accepts.
 
     Return None if the program is missing, fails or times out. The output is read line by line, because the firewall

@@ -14,9 +14,9 @@ from dataclasses import dataclass, field, replace
 from ipaddress import IPv4Network, ip_network
 from typing import Final
 
-from vagus_agent.config import Address, Config, Network, Path, Peer
-from vagus_agent.links.link import Link
-from vagus_agent.overlay.checks import Own, is_tailscales, not_given, unadvertised, unapproved
+from vagus_agent.config import Address, Config, Network, PathConfig, Peer
+from vagus_agent.links.link import LinkMonitor
+from vagus_agent.overlay.checks import TailscaleSelf, in_tailscale_range, unadvertised, unapproved, unassigned
 from vagus_agent.routing import layout
 from vagus_agent.routing.layout import Rule
 from vagus_protocol import messages
@@ -25,18 +25,18 @@ from vagus_protocol.messages import LinkState, Transport
 # Tailscale's ts-input chain drops packets from this range on every interface but its own, including replies.
 CGNAT: Final = IPv4Network("100.64.0.0/10")
 # The smallest MTU that IPv6 allows. It is also Tailscale's MTU, so connections that began over the overlay rely on it.
-LEAST_MTU: Final = 1280
+MIN_MTU: Final = 1280
 # Warn this many seconds before Tailscale's key expires and removes the node from the overlay. As with certificates,
 # this leaves an operator time to act.
 _EXPIRES_SOON_S: Final = 14 * 86_400.0
 _DAY_S: Final = 86_400.0
 # Seconds without received bytes before a WireGuard peer counts as silent. A dead link is probed every 4 s, and
 # WireGuard retries its handshake every 5 s.
-_UNHEARD_S: Final = 15.0
+_SILENT_AFTER_S: Final = 15.0
 # The maximum length of the obstacle text. The report's field holds 1024 characters, and the controller adds text around
 # it.
-_MOST_TEXT: Final = 900
-ANSWERS: Final = (LinkState.UP, LinkState.DEGRADED)
+_MAX_TEXT_LENGTH: Final = 900
+ANSWERING_STATES: Final = (LinkState.UP, LinkState.DEGRADED)
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +58,7 @@ class Obstacle:
 
 
 @dataclass(frozen=True, slots=True)
-class Device:
+class DeviceState:
     """The state of a path's interface. `mtu` is None if it could not be read."""
 
     up: bool
@@ -66,7 +66,7 @@ class Device:
 
 
 @dataclass(frozen=True, slots=True)
-class Way:
+class RouteLookup:
     """The result of a kernel route lookup. `path` is "" if the route is not one of vagus's paths."""
 
     path: str = ""
@@ -91,7 +91,7 @@ class TunnelPeer:
 
 
 @dataclass(frozen=True, slots=True)
-class Tunnel:
+class TunnelState:
     """A WireGuard interface. A `mark` of 0 means that the tunnel's own packets carry no firewall mark."""
 
     mark: int
@@ -99,13 +99,13 @@ class Tunnel:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Status:
+class AgentStatus:
     """The facts that only the running agent knows."""
 
     links: tuple[messages.Link, ...] = ()
     # Maps each path to its failing WireGuard components (device, discovery, relay, route) and their error messages.
     faults: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
-    # The keys of the WireGuard peers that `Hearing` found to be silent.
+    # The keys of the WireGuard peers that `SilenceDetector` found to be silent.
     silent: frozenset[str] = frozenset()
     # A (peer, path, obstacle) entry for each link with TCP ports blocked in either direction.
     blocked: tuple[tuple[str, str, Obstacle], ...] = ()
@@ -117,38 +117,38 @@ class Status:
 
     @property
     def answering(self) -> frozenset[str]:
-        return frozenset(link.peer for link in self.links if link.state in ANSWERS)
+        return frozenset(link.peer for link in self.links if link.state in ANSWERING_STATES)
 
-    def link(self, peer: Peer, path: Path) -> messages.Link:
+    def link(self, peer: Peer, path: PathConfig) -> messages.Link:
         found = next((link for link in self.links if (link.peer, link.path) == (peer.name, path.name)), None)
         return found or messages.Link(peer=peer.name, path=path.name, state=LinkState.UNKNOWN)
 
 
 @dataclass(frozen=True, kw_only=True)
-class Facts:
+class HostFacts:
     """A snapshot of this host's network state. A key missing from a mapping was not queried or was unreadable."""
 
     # Maps each of this node's service addresses to the interfaces that have it.
-    places: Mapping[str, frozenset[str]] = field(default_factory=dict)
+    address_devices: Mapping[str, frozenset[str]] = field(default_factory=dict)
     # Maps each path to its interface, or to None while the interface is missing.
-    devices: Mapping[str, Device | None] = field(default_factory=dict)
+    devices: Mapping[str, DeviceState | None] = field(default_factory=dict)
     # Maps each peer's service addresses and prefixes to the kernel's current route.
-    ways: Mapping[str, Way] = field(default_factory=dict)
+    lookups: Mapping[str, RouteLookup] = field(default_factory=dict)
     # Maps each peer's service address to the paths that have a route to it in vagus's table.
-    rungs: Mapping[str, frozenset[str]] = field(default_factory=dict)
+    routed_paths: Mapping[str, frozenset[str]] = field(default_factory=dict)
     # Maps each address family to other programs' rules that come before vagus's rule.
     shadowing: Mapping[int, tuple[Rule, ...]] = field(default_factory=dict)
     # Maps (a peer's service address, interface) to the reason why the kernel would drop such packets, or to "" if it
     # would accept them.
     drops: Mapping[tuple[str, str], str] = field(default_factory=dict)
     # Maps each WireGuard interface to its settings.
-    tunnels: Mapping[str, Tunnel] = field(default_factory=dict)
+    tunnels: Mapping[str, TunnelState] = field(default_factory=dict)
     # Maps each tunnel endpoint, and each peer's address in a path's network, to the outgoing interface.
     exits: Mapping[str, str] = field(default_factory=dict)
     # Maps each peer's tunnel address to the interface that Tailscale's own packets to it would use.
     tailscale_exits: Mapping[str, str] = field(default_factory=dict)
     # Tailscale's status for this node. None if the node does not use Tailscale, or tailscaled does not answer.
-    tailscale: Own | None = None
+    tailscale: TailscaleSelf | None = None
     # The peers that answer over at least one path.
     answering: frozenset[str] = frozenset()
     # The firewall rules that drop the CGNAT range on any interface. None if no tool could read the firewall.
@@ -167,58 +167,58 @@ class Facts:
     vpn_exits: Mapping[str, str] = field(default_factory=dict)
     # The reason why `flush_conntrack` cannot work, if that setting is on.
     conntrack_error: str = ""
-    agent: Status = field(default_factory=Status)
+    agent: AgentStatus = field(default_factory=AgentStatus)
 
 
-def of_link(config: Config, peer: Peer, path: Path, facts: Facts) -> list[Obstacle]:
+def find_for_link(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> list[Obstacle]:
     """Return the obstacles that keep `path` from carrying traffic to `peer`, the most likely first."""
-    lost = [*diverted(config, peer, path, facts)]
+    lost = [*check_diverted(config, peer, path, facts)]
     return [
         *lost,
-        *interface(path, facts),
-        *overlaid(config, path, facts),
-        *expiring(config, path, facts),
-        *address(config, path, facts),
-        *cgnat(config, peer, path, facts),
-        *reverse_path(peer, path, facts),
-        *faults(config, path, facts, peer),
-        *allowed(config, peer, path, facts),
-        *captured(config, path, facts, _tunnel_peers(peer, path, facts)),
-        *swallowed(config, peer, path, facts),
-        *behind_vpn(peer, path, facts),
-        *moved(peer, path, facts),
-        *unreachable(config, peer, path, facts),
-        *shared(config, peer, path, facts),
-        *small(config, path, facts),
-        *(() if lost else shadowed(config, peer, facts, path)),
-        *(() if lost else misrouted(config, peer, facts)),
-        *overlapping(config, peer, facts),
-        *without_ipv6(config, peer, facts),
-        *(() if path == config.paths[0] else unflushed(facts.conntrack_error)),
-        *unrouted(config, peer, path, facts),
+        *check_interface(path, facts),
+        *check_tailscale(config, path, facts),
+        *check_key_expiry(config, path, facts),
+        *check_service_addresses(config, path, facts),
+        *check_cgnat(config, peer, path, facts),
+        *check_reverse_path(peer, path, facts),
+        *check_wireguard_faults(config, path, facts, peer),
+        *check_allowed_ips(config, peer, path, facts),
+        *check_endpoint_captured(config, path, facts, _tunnel_peers(peer, path, facts)),
+        *check_network_captured(config, peer, path, facts),
+        *check_behind_vpn(peer, path, facts),
+        *check_endpoint_moved(peer, path, facts),
+        *check_peer_unreachable(config, peer, path, facts),
+        *check_shared_path(config, peer, path, facts),
+        *check_mtu(config, path, facts),
+        *(() if lost else check_shadowing_rules(config, peer, facts, path)),
+        *(() if lost else check_misrouted(config, peer, facts)),
+        *check_prefix_overlap(config, peer, facts),
+        *check_ipv6(config, peer, facts),
+        *(() if path == config.paths[0] else check_conntrack(facts.conntrack_error)),
+        *check_route_installed(config, peer, path, facts),
     ]
 
 
 # Obstacle codes that explain a dead link. The link's first reply disproves them.
-_SILENCE: Final = frozenset(
+_SILENCE_CODES: Final = frozenset(
     {"endpoint-silent", "own-endpoint-unreached", "relay-silent", "relayed-peer-silent"}
     | {"no-reachable-node", "no-relay", "peer-not-relayable", "behind-vpn"}
 )
 
 
 # Obstacle codes that block all packets, so any reply disproves them.
-_FATAL: Final = frozenset(
+_FATAL_CODES: Final = frozenset(
     {"interface-missing", "interface-down"}
     | {"tailscale-logged-out", "tailscale-not-approved", "tailscale-stopped", "tailscale-key-expired"}
 )
 # Obstacle codes that do not take a link down, so they still apply after the link recovers.
-_LASTING: Final = frozenset(
+_PERSISTENT_CODES: Final = frozenset(
     {"tailscale-key-expires", "shared-path", "prefix-overlap", "family-missing", "conntrack-refused"}
 )
 
 
-def current(
-    found: Iterable[Obstacle], state: LinkState, *, replied: bool = False, was_dead: bool = False
+def still_applicable(
+    obstacles: Iterable[Obstacle], state: LinkState, *, replied: bool = False, was_dead: bool = False
 ) -> list[Obstacle]:
     """Return the obstacles from an earlier check that still apply to a link that is now in `state`.
 
@@ -226,16 +226,20 @@ def current(
     time of the check or later.
     """
     if state is LinkState.DOWN:
-        return list(found)
+        return list(obstacles)
     if replied and was_dead:
-        return [each for each in found if each.code in _LASTING]
-    return [each for each in found if each.code not in _SILENCE and not (replied and each.code in _FATAL)]
+        return [obstacle for obstacle in obstacles if obstacle.code in _PERSISTENT_CODES]
+    return [
+        obstacle
+        for obstacle in obstacles
+        if obstacle.code not in _SILENCE_CODES and not (replied and obstacle.code in _FATAL_CODES)
+    ]
 
 
-def told(obstacles: Sequence[Obstacle]) -> str:
+def format_obstacles(obstacles: Sequence[Obstacle]) -> str:
     """Join the obstacles into one text for the report. Return "" if there are none."""
     text = ". Also: ".join(str(obstacle) for obstacle in obstacles)
-    return text if len(text) <= _MOST_TEXT else text[: _MOST_TEXT - 1] + "…"
+    return text if len(text) <= _MAX_TEXT_LENGTH else text[: _MAX_TEXT_LENGTH - 1] + "…"
 
 
 # --- remedies, depending on whether vagus-tunnel, wg-quick or the user creates the interface -------------------------
@@ -245,7 +249,7 @@ def told(obstacles: Sequence[Obstacle]) -> str:
 _RELOAD_TUNNEL: Final = "systemctl reload-or-restart vagus-tunnel"
 
 
-def _start(path: Path, facts: Facts) -> str:
+def _start_command(path: PathConfig, facts: HostFacts) -> str:
     if path.tunnel is not None:
         return "systemctl restart vagus-tunnel"
     if path.interface in facts.wg_quick:
@@ -253,27 +257,30 @@ def _start(path: Path, facts: Facts) -> str:
     return "systemctl restart tailscaled" if path.interface.startswith("tailscale") else "start its tunnel"
 
 
-def _lasting(command: str, setting: str, path: Path, facts: Facts) -> str:
+def _with_persistence_hint(command: str, setting: str, path: PathConfig, facts: HostFacts) -> str:
     """Return `command` with a hint on making it permanent. `setting` is wg-quick's name for the option."""
     if path.interface in facts.wg_quick:
         return f"{command} (and as {setting} in /etc/wireguard/{path.interface}.conf)"
     return f"{command} (and in its tunnel's configuration)"
 
 
-def _set_on_interface(command: str, setting: str, path: Path, facts: Facts) -> str:
-    return _RELOAD_TUNNEL if path.tunnel is not None else _lasting(command, setting, path, facts)
+def _interface_remedy(command: str, setting: str, path: PathConfig, facts: HostFacts) -> str:
+    return _RELOAD_TUNNEL if path.tunnel is not None else _with_persistence_hint(command, setting, path, facts)
 
 
 # --- one check for each kind of obstacle -----------------------------------------------------------------------------
 
 
-def interface(path: Path, facts: Facts) -> Iterator[Obstacle]:
+def check_interface(path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
     if path.name not in facts.devices:
         return
     device = facts.devices[path.name]
     if device is None:
         yield Obstacle(
-            "interface-missing", f"path {path.name}", f"interface {path.interface} is missing", _start(path, facts)
+            "interface-missing",
+            f"path {path.name}",
+            f"interface {path.interface} is missing",
+            _start_command(path, facts),
         )
     elif not device.up:
         remedy = _RELOAD_TUNNEL if path.tunnel is not None else f"ip link set {path.interface} up"
@@ -281,7 +288,7 @@ def interface(path: Path, facts: Facts) -> Iterator[Obstacle]:
 
 
 # The values of Tailscale's ipn.State that need action from an operator.
-_STOPPED: Final = {
+_STOPPED_STATES: Final = {
     "NeedsLogin": (
         "tailscale-logged-out",
         "Tailscale is logged out",
@@ -296,55 +303,60 @@ _STOPPED: Final = {
 }
 
 
-def overlaid(config: Config, path: Path, facts: Facts) -> Iterator[Obstacle]:
+def check_tailscale(config: Config, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
     """Yield the reasons why Tailscale does not carry this node's service addresses or accept other nodes' routes."""
-    own = _own(config, path, facts)
-    if own is None:
+    status = _tailscale_status(config, path, facts)
+    if status is None:
         return
-    if own.state != "Running":
+    if status.state != "Running":
         unknown = (
             "tailscale-stopped",
-            f"Tailscale is not running: its state is {own.state}",
+            f"Tailscale is not running: its state is {status.state}",
             "systemctl status tailscaled",
         )
-        code, text, remedy = _STOPPED.get(own.state, unknown)
-        if own.state == "NeedsLogin" and own.key_left_s is not None and own.key_left_s <= 0:
+        code, text, remedy = _STOPPED_STATES.get(status.state, unknown)
+        if status.state == "NeedsLogin" and status.key_left_s is not None and status.key_left_s <= 0:
             code, text = "tailscale-key-expired", "Tailscale's key has expired"
         yield Obstacle(code, "tailscale", text, remedy)
         return
     networks = [ip_network(address) for address in config.addresses]
-    if lacking := unadvertised(own, networks):
-        routes = ",".join(map(str, (*own.advertised, *lacking)))
-        text = f"Tailscale does not advertise {' and '.join(map(str, lacking))}"
+    if missing := unadvertised(status, networks):
+        routes = ",".join(map(str, (*status.advertised, *missing)))
+        text = f"Tailscale does not advertise {' and '.join(map(str, missing))}"
         remedy = (
             f"tailscale set --advertise-routes={routes}, and approve it; "
             "k3s withdraws advertised routes in k3s-killall.sh, and at each start with --vpn-auth"
         )
         yield Obstacle("route-not-advertised", "tailscale", text, remedy)
-    if waiting := unapproved(own, networks):
-        text = f"Tailscale does not carry {' and '.join(map(str, waiting))}: advertised, but not approved"
+    if pending := unapproved(status, networks):
+        text = f"Tailscale does not carry {' and '.join(map(str, pending))}: advertised, but not approved"
         yield Obstacle(
             "route-not-approved",
             "tailscale",
             text,
             "approve it in the admin console (Edit route settings) or in headscale",
         )
-    if foreign := not_given(own, networks):
-        text = f"{' and '.join(map(layout.shown, foreign))} is not this node's address in Tailscale: see tailscale ip"
+    if foreign := unassigned(status, networks):
+        text = f"{' and '.join(map(layout.format_destination, foreign))} is not this node's address in Tailscale: see tailscale ip"
         remedy = "correct `addresses` here and at its peers, or add the node again (vagusctl nodes add --again)"
         yield Obstacle("tailscale-address-differs", "tailscale", text, remedy)
     # Addresses that Tailscale assigns work without accepting routes.
-    routed = [*networks, *(each for peer in config.peers for each in layout.destinations(peer))]
-    if not own.accepts and not all(map(is_tailscales, routed)):
+    routed = [*networks, *(destination for peer in config.peers for destination in layout.destinations(peer))]
+    if not status.accepts_routes and not all(map(in_tailscale_range, routed)):
         text = "Tailscale ignores the routes to other nodes' service addresses"
         yield Obstacle("routes-not-accepted", "tailscale", text, "tailscale set --accept-routes")
 
 
-def expiring(config: Config, path: Path, facts: Facts) -> Iterator[Obstacle]:
-    own = _own(config, path, facts)
-    if own is not None and own.state == "Running" and own.key_left_s is not None and own.key_left_s < _EXPIRES_SOON_S:
+def check_key_expiry(config: Config, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
+    status = _tailscale_status(config, path, facts)
+    if (
+        status is not None
+        and status.state == "Running"
+        and status.key_left_s is not None
+        and status.key_left_s < _EXPIRES_SOON_S
+    ):
         # Use whole days, so that the text changes only once a day.
-        days = int(own.key_left_s / _DAY_S)
+        days = int(status.key_left_s / _DAY_S)
         when = "in less than a day" if days < 1 else f"in {days} day{'s' if days > 1 else ''}"
         remedy = (
             "disable key expiry in the admin console, or run tailscale up --force-reauth, then the command that it "
@@ -353,15 +365,17 @@ def expiring(config: Config, path: Path, facts: Facts) -> Iterator[Obstacle]:
         yield Obstacle("tailscale-key-expires", "tailscale", f"Tailscale's key expires {when}", remedy)
 
 
-def _own(config: Config, path: Path, facts: Facts) -> Own | None:
+def _tailscale_status(config: Config, path: PathConfig, facts: HostFacts) -> TailscaleSelf | None:
     return facts.tailscale if config.tailscale is not None and path.name == config.tailscale.path else None
 
 
-def misplaced(own: Address, devices: Iterable[str], unit: str) -> Obstacle | None:
+def check_address_placement(address: Address, devices: Iterable[str], unit: str) -> Obstacle | None:
     """Return an obstacle if a service address is not on lo. `unit` is the unit that should add it, or ""."""
     if "lo" in devices:
         return None
-    remedy = f"ip addr add {own}/{own.max_prefixlen} dev lo (and in the network configuration, for the next boot)"
+    remedy = (
+        f"ip addr add {address}/{address.max_prefixlen} dev lo (and in the network configuration, for the next boot)"
+    )
     if unit:
         remedy = f"systemctl restart {unit}"
     names = ", ".join(sorted(devices))
@@ -369,46 +383,46 @@ def misplaced(own: Address, devices: Iterable[str], unit: str) -> Obstacle | Non
         return Obstacle(
             "address-misplaced",
             "service address",
-            f"{own} is only on {names}: its connections break if that interface goes away",
+            f"{address} is only on {names}: its connections break if that interface goes away",
             remedy,
         )
-    return Obstacle("address-missing", "service address", f"{own} is not on any interface", remedy)
+    return Obstacle("address-missing", "service address", f"{address} is not on any interface", remedy)
 
 
-def address(config: Config, path: Path, facts: Facts) -> Iterator[Obstacle]:
+def check_service_addresses(config: Config, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
     """Yield an obstacle if a service address is missing, or exists only on another path's interface.
 
     In the second case, the address disappears when that other path fails.
     """
     others = {other.interface for other in config.paths if other.interface != path.interface}
-    for own in config.addresses:
-        devices = facts.places.get(str(own))
+    for address in config.addresses:
+        devices = facts.address_devices.get(str(address))
         if devices is not None and devices <= others:
-            found = misplaced(own, devices, facts.address_units.get(str(own), ""))
-            if found is not None:
-                yield found
+            obstacle = check_address_placement(address, devices, facts.address_units.get(str(address), ""))
+            if obstacle is not None:
+                yield obstacle
 
 
-def inside_cgnat(peers: Iterable[Peer]) -> bool:
+def any_in_cgnat(peers: Iterable[Peer]) -> bool:
     """Return whether any peer has a service address that Tailscale's firewall may drop."""
     return any(_cgnat_address(peer) is not None for peer in peers)
 
 
 def _cgnat_address(peer: Peer) -> Address | None:
-    return next((one for one in peer.addresses if one.version == 4 and one in CGNAT), None)
+    return next((candidate for candidate in peer.addresses if candidate.version == 4 and candidate in CGNAT), None)
 
 
-def cgnat(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterator[Obstacle]:
-    theirs = _cgnat_address(peer)
-    first = next((line for line in facts.firewall or () if drops_on(line, path.interface)), None)
-    if theirs is not None and first is not None and not _PASSES.search(first):
+def check_cgnat(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
+    peer_address = _cgnat_address(peer)
+    first_rule = next((line for line in facts.firewall or () if applies_to_device(line, path.interface)), None)
+    if peer_address is not None and first_rule is not None and not _PASSES.search(first_rule):
         remedy = "set admit_backup = true under [cluster] and reload vagus-agent, or "
         if config.cluster.admit_backup:
             remedy = "cluster.admit_backup needs a running agent and iptables-nft; with iptables-legacy "
         yield Obstacle(
             "cgnat-dropped",
             "cgnat",
-            f"Tailscale's firewall drops {theirs} (and all of {CGNAT}) on every interface but its own",
+            f"Tailscale's firewall drops {peer_address} (and all of {CGNAT}) on every interface but its own",
             f"{remedy}set node attribute disable-linux-cgnat-drop-rule (Tailscale 1.98)",
         )
 
@@ -425,50 +439,53 @@ _CHAIN: Final = "ts-input"
 _PASSES: Final = re.compile(r"\b(return|accept)\b", re.IGNORECASE)
 
 
-def bears_on_cgnat(line: str) -> bool:
-    """Return whether `standing_drops` needs this line of iptables-save or nft output. Few lines qualify."""
+def is_cgnat_relevant(line: str) -> bool:
+    """Return whether `active_drop_rules` needs this line of iptables-save or nft output. Few lines qualify."""
     return str(CGNAT) in line or _CHAIN in line or line.lstrip().startswith("chain ")
 
 
-def standing_drops(lines: Iterable[str]) -> tuple[str, ...]:
+def active_drop_rules(lines: Iterable[str]) -> tuple[str, ...]:
     """Return the rules in one tool's output that drop the CGNAT range, and the exceptions before Tailscale's drop.
 
     Tailscale's chain counts only if some rule jumps to it, which is not the case with --netfilter-mode=nodivert.
     """
-    inside: list[str] = []
+    in_chain: list[str] = []
     others: list[str] = []
     passing: list[str] = []
-    diverted, chain = False, ""
+    chain_is_used, chain = False, ""
     for line in lines:
-        words = line.split()
-        if len(words) > 1 and words[0] in ("chain", "-A"):  # nft names the chain per block, iptables-save per line
-            chain = words[1]
-        if any(verb in words and _CHAIN in words[words.index(verb) :] for verb in ("-j", "-g", "jump", "goto")):
-            diverted = True
+        tokens = line.split()
+        if len(tokens) > 1 and tokens[0] in ("chain", "-A"):  # nft names the chain per block, iptables-save per line
+            chain = tokens[1]
+        if any(verb in tokens and _CHAIN in tokens[tokens.index(verb) :] for verb in ("-j", "-g", "jump", "goto")):
+            chain_is_used = True
         elif str(CGNAT) in line and "drop" in line.lower() and not _OUTGOING.search(line):
-            inside += passing if chain == _CHAIN else ()
-            (inside if chain == _CHAIN else others).append(line)
+            in_chain += passing if chain == _CHAIN else ()
+            (in_chain if chain == _CHAIN else others).append(line)
         elif str(CGNAT) in line and chain == _CHAIN and _PASSES.search(line):
             passing.append(line)
-    return (*others, *(inside if diverted else ()))
+    return (*others, *(in_chain if chain_is_used else ()))
 
 
-def drops_on(line: str, device: str) -> bool:
+def applies_to_device(line: str, device: str) -> bool:
     """Return whether the firewall rule in `line` applies to packets that arrive on `device`."""
-    found = _INCOMING.search(line)
-    if found is None:
+    match = _INCOMING.search(line)
+    if match is None:
         return True
-    name = found["legacy"] or found["name"]
+    name = match["legacy"] or match["name"]
     matches = device.startswith(name[:-1]) if name[-1] in "*+" else name == device
-    return not matches if found["not"] or found["unlike"] else matches
+    return not matches if match["not"] or match["unlike"] else matches
 
 
-def reverse_path(peer: Peer, path: Path, facts: Facts) -> Iterator[Obstacle]:
+def check_reverse_path(peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
     """Yield an obstacle if strict rp_filter drops the peer's packets because the route back uses another path."""
-    for each in peer.addresses:
-        reason = facts.drops.get((str(each), path.interface))
-        # Without any route back, loose mode drops the packets too. `misrouted` or `address` reports that cause.
-        if reason and not (facts.rungs.get(str(each)) and facts.ways.get(str(each), Way()).error):
+    for address in peer.addresses:
+        reason = facts.drops.get((str(address), path.interface))
+        # Without any route back, loose mode drops the packets too. `check_misrouted` or `check_service_addresses`
+        # reports that cause.
+        if reason and not (
+            facts.routed_paths.get(str(address)) and facts.lookups.get(str(address), RouteLookup()).error
+        ):
             remedy = f"sysctl -w net.ipv4.conf.{path.interface}.rp_filter=2 (and in /etc/sysctl.d)"
             if "rp_filter" not in reason:
                 remedy = f"is our service address on lo, and {path.interface} up?"
@@ -476,7 +493,7 @@ def reverse_path(peer: Peer, path: Path, facts: Facts) -> Iterator[Obstacle]:
             return
 
 
-def allowed(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterator[Obstacle]:
+def check_allowed_ips(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
     """Yield an obstacle if the peer's addresses are missing from its WireGuard AllowedIPs.
 
     WireGuard exchanges an address's packets only with the one peer whose AllowedIPs contain it. Address families for
@@ -485,27 +502,27 @@ def allowed(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterator[Ob
     tunnel = facts.tunnels.get(path.interface)
     if tunnel is None:
         return
-    theirs = _tunnel_peers(peer, path, facts)
-    expected = theirs[0] if path.name in peer.via and len(theirs) == 1 else None
-    nowhere, elsewhere = [], []
+    tunnel_peers = _tunnel_peers(peer, path, facts)
+    expected = tunnel_peers[0] if path.name in peer.via and len(tunnel_peers) == 1 else None
+    unassigned, misassigned = [], []
     for destination in layout.destinations(peer):
         if layout.own_address(config, destination.version) is None:
             continue
-        holder = _holder(tunnel, destination)
+        holder = _peer_covering(tunnel, destination)
         if holder is None:
-            nowhere.append(str(destination))
+            unassigned.append(str(destination))
         elif expected is not None and holder.key != expected.key:
-            elsewhere.append((str(destination), holder.key))
-    if not nowhere and not elsewhere:
+            misassigned.append((str(destination), holder.key))
+    if not unassigned and not misassigned:
         return
-    words = [
-        f"AllowedIPs on {path.interface} assign {each} of {peer.name} to WireGuard peer {key}"
-        for each, key in elsewhere
+    problems = [
+        f"AllowedIPs on {path.interface} assign {prefix} of {peer.name} to WireGuard peer {key}"
+        for prefix, key in misassigned
     ]
-    if nowhere:
-        verb = "is" if len(nowhere) == 1 else "are"
-        words.append(
-            f"{' and '.join(nowhere)} of {peer.name} {verb} in no WireGuard peer's AllowedIPs on {path.interface}"
+    if unassigned:
+        verb = "is" if len(unassigned) == 1 else "are"
+        problems.append(
+            f"{' and '.join(unassigned)} of {peer.name} {verb} in no WireGuard peer's AllowedIPs on {path.interface}"
         )
     remedy = f"add the missing addresses to the AllowedIPs of {peer.name} (with wg set, and in the configuration file)"
     if path.name in peer.tunnels:
@@ -519,13 +536,13 @@ def allowed(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterator[Ob
             f"that peer, add its tunnels.{path.name}"
         )
     elif expected is not None:
-        wanted = [*(str(network) for network in expected.allowed), *nowhere, *(each for each, _ in elsewhere)]
+        wanted = [*(str(network) for network in expected.allowed), *unassigned, *(prefix for prefix, _ in misassigned)]
         command = f"wg set {path.interface} peer {expected.key} allowed-ips {','.join(wanted)}"
-        remedy = _lasting(command, "AllowedIPs", path, facts)
-    yield Obstacle("allowed-ips", f"path {path.name}", ", and ".join(words), remedy)
+        remedy = _with_persistence_hint(command, "AllowedIPs", path, facts)
+    yield Obstacle("allowed-ips", f"path {path.name}", ", and ".join(problems), remedy)
 
 
-def _holder(tunnel: Tunnel, destination: Network) -> TunnelPeer | None:
+def _peer_covering(tunnel: TunnelState, destination: Network) -> TunnelPeer | None:
     """Return the WireGuard peer with the longest prefix that covers `destination`, or None."""
     covering = [
         (network.prefixlen, peer)
@@ -536,7 +553,7 @@ def _holder(tunnel: Tunnel, destination: Network) -> TunnelPeer | None:
     return max(covering, key=lambda found: found[0])[1] if covering else None
 
 
-def _tunnel_peers(peer: Peer, path: Path, facts: Facts) -> list[TunnelPeer]:
+def _tunnel_peers(peer: Peer, path: PathConfig, facts: HostFacts) -> list[TunnelPeer]:
     """Return the WireGuard peers that correspond to `peer` on this path, matched by its tunnel addresses.
 
     If the configuration has no tunnel address for the peer, return all of the interface's peers.
@@ -545,73 +562,79 @@ def _tunnel_peers(peer: Peer, path: Path, facts: Facts) -> list[TunnelPeer]:
     if tunnel is None:
         return []
     inner = peer.via.get(path.name, ())
-    found = [holder for via in inner if (holder := _holder(tunnel, ip_network(via))) is not None]
-    return list({one.key: one for one in found}.values()) if inner else list(tunnel.peers)
+    found = [holder for via in inner if (holder := _peer_covering(tunnel, ip_network(via))) is not None]
+    return list({candidate.key: candidate for candidate in found}.values()) if inner else list(tunnel.peers)
 
 
-def captured(config: Config, path: Path, facts: Facts, ends: Iterable[TunnelPeer] | None = None) -> Iterator[Obstacle]:
+def check_endpoint_captured(
+    config: Config, path: PathConfig, facts: HostFacts, tunnel_peers: Iterable[TunnelPeer] | None = None
+) -> Iterator[Obstacle]:
     """Yield an obstacle if an exit node or accepted subnet routes the backup's endpoint through the overlay."""
-    first, tunnel = config.paths[0], facts.tunnels.get(path.interface)
-    if tunnel is None or tunnel.mark or path.name == first.name:
+    primary, tunnel = config.paths[0], facts.tunnels.get(path.interface)
+    if tunnel is None or tunnel.mark or path.name == primary.name:
         return
-    for end in tunnel.peers if ends is None else ends:
-        if facts.exits.get(end.endpoint) == first.interface:
+    for tunnel_peer in tunnel.peers if tunnel_peers is None else tunnel_peers:
+        if facts.exits.get(tunnel_peer.endpoint) == primary.interface:
             yield Obstacle(
                 "tunnel-captured",
                 f"path {path.name}",
-                f"the route to its endpoint {end.endpoint} goes through {first.interface}",
-                _set_on_interface(f"wg set {path.interface} fwmark {config.steering.mark:#x}", "FwMark", path, facts),
+                f"the route to its endpoint {tunnel_peer.endpoint} goes through {primary.interface}",
+                _interface_remedy(f"wg set {path.interface} fwmark {config.steering.mark:#x}", "FwMark", path, facts),
             )
 
 
-def swallowed(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterator[Obstacle]:
+def check_network_captured(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
     """Yield an obstacle if an exit node or accepted subnet captures the path's own network.
 
     Brokers in that network are then unreachable.
     """
-    first = config.paths[0]
+    primary = config.paths[0]
     for address in peer.via.get(path.name, ()):
-        if path.name != first.name and facts.exits.get(str(address)) == first.interface:
+        if path.name != primary.name and facts.exits.get(str(address)) == primary.interface:
             yield Obstacle(
                 "network-captured",
                 f"path {path.name}",
-                f"the route to {address}, {peer.name}'s address on {path.interface}, goes through {first.interface}",
+                f"the route to {address}, {peer.name}'s address on {path.interface}, goes through {primary.interface}",
                 "with an exit node: tailscale set --exit-node-allow-lan-access; otherwise do not accept a subnet "
                 "route that covers it",
             )
             return
 
 
-def moved(peer: Peer, path: Path, facts: Facts) -> Iterator[Obstacle]:
+def check_endpoint_moved(peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
     """Yield an obstacle if a running peer is silent at its endpoint, which may have a new address.
 
     WireGuard resolves a host name only once. A peer that answers on no path is simply down, and gets no obstacle.
     """
     if peer.name not in facts.answering or path.name not in peer.via or path.name in peer.tunnels:
         return
-    for end in _tunnel_peers(peer, path, facts):
-        if end.silent:
-            update = f"wg set {path.interface} peer {end.key} endpoint HOST:PORT"
+    for tunnel_peer in _tunnel_peers(peer, path, facts):
+        if tunnel_peer.silent:
+            update = f"wg set {path.interface} peer {tunnel_peer.key} endpoint HOST:PORT"
             if path.interface in facts.wg_quick:
                 update = f"systemctl reload wg-quick@{path.interface} (resolves its name again)"
             yield Obstacle(
                 "endpoint-silent",
                 f"path {path.name}",
-                f"{peer.name} does not answer at {end.endpoint}, its endpoint on {path.interface}",
+                f"{peer.name} does not answer at {tunnel_peer.endpoint}, its endpoint on {path.interface}",
                 f"if it has a new address: {update}; otherwise a firewall is blocking it",
             )
 
 
-def faults(config: Config, path: Path, facts: Facts, peer: Peer | None = None) -> Iterator[Obstacle]:
+def check_wireguard_faults(
+    config: Config, path: PathConfig, facts: HostFacts, peer: Peer | None = None
+) -> Iterator[Obstacle]:
     """Yield the agent's failures to manage the path's WireGuard. With `peer`, yield only those that affect it."""
     errors, subject = facts.agent.faults.get(path.name, {}), f"path {path.name}"
     parts = errors.keys() & (errors if peer is None else _needed_parts(config, peer, path, facts))
     if "device" in parts:
         text = f"the agent cannot manage the WireGuard peers of {path.interface}: {errors['device']}"
-        yield Obstacle("wireguard-refused", subject, text, f"with wireguard-go: {_grant('CAP_DAC_OVERRIDE')}")
+        yield Obstacle(
+            "wireguard-refused", subject, text, f"with wireguard-go: {_capability_remedy('CAP_DAC_OVERRIDE')}"
+        )
     if "discovery" in parts:
         text = f"the agent cannot find LAN or direct endpoints without CAP_NET_RAW: {errors['discovery']}"
-        yield Obstacle("discovery-refused", subject, text, _grant("CAP_NET_RAW"))
+        yield Obstacle("discovery-refused", subject, text, _capability_remedy("CAP_NET_RAW"))
     if "relay" in parts:
         text = f"this relay cannot write its nftables table: {errors['relay']}"
         remedy = (
@@ -621,10 +644,10 @@ def faults(config: Config, path: Path, facts: Facts, peer: Peer | None = None) -
         yield Obstacle("relay-refused", subject, text, remedy)
     if "route" in parts:
         text = f"the agent cannot add the route to a relay on {path.interface}: {errors['route']}"
-        yield Obstacle("route-refused", subject, text, _start(path, facts))
+        yield Obstacle("route-refused", subject, text, _start_command(path, facts))
 
 
-def _needed_parts(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterator[str]:
+def _needed_parts(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[str]:
     tunnel, link = peer.tunnels.get(path.name), facts.agent.link(peer, path)
     if tunnel is None:
         return
@@ -632,49 +655,53 @@ def _needed_parts(config: Config, peer: Peer, path: Path, facts: Facts) -> Itera
         yield "device"
     if tunnel.endpoint or not tunnel.port:
         return
-    if sum(not each.tunnels[path.name].endpoint for each in config.peers if path.name in each.tunnels) > 1:
+    if sum(not other.tunnels[path.name].endpoint for other in config.peers if path.name in other.tunnels) > 1:
         yield "relay"
     if not path.endpoint and (link.state is LinkState.DOWN or link.transport == Transport.RELAYED):
         yield from ("discovery", "route")
 
 
-def _grant(capability: str) -> str:
+def _capability_remedy(capability: str) -> str:
     return (
         f"systemctl edit vagus-agent, add AmbientCapabilities={capability} and CapabilityBoundingSet={capability} under"
         " [Service], and restart it"
     )
 
 
-def unreachable(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterator[Obstacle]:
+def check_peer_unreachable(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
     """Yield the reason why WireGuard receives nothing from a peer that the agent manages.
 
     A peer that answers on no path is simply down, and gets no obstacle.
     """
-    tunnel, ends = peer.tunnels.get(path.name), _tunnel_peers(peer, path, facts)
+    tunnel, tunnel_peers = peer.tunnels.get(path.name), _tunnel_peers(peer, path, facts)
     if tunnel is None or facts.agent.link(peer, path).state is not LinkState.DOWN:
         return
     if peer.name not in facts.answering and len(config.paths_to(peer)) > 1:
         return
     if not any(
-        end.key == tunnel.key and (not end.endpoint or end.silent or end.key in facts.agent.silent) for end in ends
+        tunnel_peer.key == tunnel.key
+        and (not tunnel_peer.endpoint or tunnel_peer.silent or tunnel_peer.key in facts.agent.silent)
+        for tunnel_peer in tunnel_peers
     ):
         return
     if tunnel.endpoint:
         yield _silent_endpoint(peer, path)
     elif path.endpoint:
         text = f"{peer.name} cannot reach this node at {path.endpoint}"
-        remedy = f"{_open_port(config.node, path.endpoint)}; if it is open, run vagus-agent doctor on {peer.name}"
+        remedy = (
+            f"{_open_port_remedy(config.node, path.endpoint)}; if it is open, run vagus-agent doctor on {peer.name}"
+        )
         yield Obstacle("own-endpoint-unreached", f"path {path.name}", text, remedy)
     else:
-        yield from _not_relayed(config, peer, path, facts)
+        yield from _check_relaying(config, peer, path, facts)
 
 
-def _not_relayed(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterator[Obstacle]:
+def _check_relaying(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
     """Yield the reason why a peer cannot be reached through a relay when both ends are behind NAT."""
     subject = f"path {path.name}"
-    reachable = [each for each in config.peers if path.name in each.tunnels and each.tunnels[path.name].endpoint]
-    relays = [each for each in reachable if each.tunnels[path.name].relay]
-    working = [each for each in relays if facts.agent.link(each, path).state is not LinkState.DOWN]
+    reachable = [other for other in config.peers if path.name in other.tunnels and other.tunnels[path.name].endpoint]
+    relays = [other for other in reachable if other.tunnels[path.name].relay]
+    working = [other for other in relays if facts.agent.link(other, path).state is not LinkState.DOWN]
     if not peer.tunnels[path.name].port:
         text = f"{peer.name} cannot be relayed: it runs release 0.2, or its agent does not manage its WireGuard peers"
         yield Obstacle("peer-not-relayable", subject, text, f"upgrade {peer.name}, or give either node an endpoint")
@@ -691,7 +718,7 @@ def _not_relayed(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterat
         text = f"{peer.name} cannot be relayed: it has no IPv4 address on {path.interface}"
         yield Obstacle("peer-not-relayable", subject, text, "give every node an IPv4 address in this path's networks")
     elif not working:
-        yield from (_silent_endpoint(each, path) for each in relays)
+        yield from (_silent_endpoint(other, path) for other in relays)
     else:
         text = f"relay {working[0].name} answers, but {peer.name} does not answer through it"
         yield Obstacle(
@@ -699,21 +726,21 @@ def _not_relayed(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterat
         )
 
 
-def _silent_endpoint(peer: Peer, path: Path) -> Obstacle:
+def _silent_endpoint(peer: Peer, path: PathConfig) -> Obstacle:
     tunnel = peer.tunnels[path.name]
     text = f"{peer.name} does not answer at {tunnel.endpoint}, its endpoint on {path.interface}"
-    remedy = _open_port(peer.name, tunnel.endpoint)
+    remedy = _open_port_remedy(peer.name, tunnel.endpoint)
     if tunnel.relay:
         return Obstacle("relay-silent", f"path {path.name}", f"relay {text}", remedy)
     return Obstacle("endpoint-silent", f"path {path.name}", text, remedy)
 
 
-def _open_port(node: str, endpoint: str) -> str:
+def _open_port_remedy(node: str, endpoint: str) -> str:
     host, _, port = endpoint.rpartition(":")
     return f"check that {node} is up at {host}, and open UDP port {port} in its firewall and at its provider or router"
 
 
-def shared(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterator[Obstacle]:
+def check_shared_path(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
     """Yield an obstacle if Tailscale may send its own packets through another path's tunnel.
 
     Tailscale tries any of a peer's addresses, private ones first, including its address in the backup's tunnel.
@@ -737,34 +764,40 @@ def shared(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterator[Obs
                 "shared-path",
                 f"path {other.name}",
                 f"Tailscale may send its own packets through {other.interface}, so both paths would fail together",
-                _set_on_interface(" and ".join(commands), "PostUp", other, facts),
+                _interface_remedy(" and ".join(commands), "PostUp", other, facts),
             )
 
 
-def small(config: Config, path: Path, facts: Facts) -> Iterator[Obstacle]:
+def check_mtu(config: Config, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
     device = facts.devices.get(path.name)
-    if device is not None and device.mtu is not None and device.mtu < LEAST_MTU:
-        lost = (
+    if device is not None and device.mtu is not None and device.mtu < MIN_MTU:
+        consequence = (
             "no IPv6 passes" if layout.own_address(config, 6) is not None else "larger packets are fragmented or lost"
         )
         yield Obstacle(
             "small-mtu",
             f"path {path.name}",
-            f"the MTU of {path.interface} is {device.mtu}, below the {LEAST_MTU} that traffic needs: {lost}",
-            _set_on_interface(f"ip link set {path.interface} mtu {LEAST_MTU}", "MTU", path, facts),
+            f"the MTU of {path.interface} is {device.mtu}, below the {MIN_MTU} that traffic needs: {consequence}",
+            _interface_remedy(f"ip link set {path.interface} mtu {MIN_MTU}", "MTU", path, facts),
         )
 
 
-def shadowed(config: Config, peer: Peer, facts: Facts, path: Path | None = None) -> Iterator[Obstacle]:
+def check_shadowing_rules(
+    config: Config, peer: Peer, facts: HostFacts, path: PathConfig | None = None
+) -> Iterator[Obstacle]:
     """Yield an obstacle if another program's earlier rule routes the peer's traffic away from `path`.
 
     If `path` is None, check whether the traffic bypasses vagus's table.
     """
     for destination in layout.destinations(peer):
-        each = layout.shown(destination)
-        way = facts.ways.get(each)
+        label = layout.format_destination(destination)
+        lookup = facts.lookups.get(label)
         rules = facts.shadowing.get(destination.version)
-        if way is None or way.table in (0, config.steering.table) or (path is not None and way.path == path.name):
+        if (
+            lookup is None
+            or lookup.table in (0, config.steering.table)
+            or (path is not None and lookup.path == path.name)
+        ):
             continue
         if not rules or not config.steering.enabled:
             continue  # vagus's own rule is missing; the routing code restores and reports it
@@ -772,38 +805,45 @@ def shadowed(config: Config, peer: Peer, facts: Facts, path: Path | None = None)
         yield Obstacle(
             "rule-before-ours",
             f"peer {peer.name}",
-            f"{each} matches a rule before ours, and goes via dev {way.device}, table {way.table}",
+            f"{label} matches a rule before ours, and goes via dev {lookup.device}, table {lookup.table}",
             f"remove, or choose a lower priority than: {culprits}",
         )
 
 
-def astray(peer: Peer, facts: Facts) -> Address | None:
+def first_misrouted_address(peer: Peer, facts: HostFacts) -> Address | None:
     """Return the peer's first service address that the kernel routes over none of vagus's paths, or None."""
-    return next((each for each in peer.addresses if str(each) in facts.ways and not facts.ways[str(each)].path), None)
+    return next(
+        (
+            address
+            for address in peer.addresses
+            if str(address) in facts.lookups and not facts.lookups[str(address)].path
+        ),
+        None,
+    )
 
 
-def diverted(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterator[Obstacle]:
+def check_diverted(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
     """Yield an obstacle if the path's probes pass but packets on the kernel's route do not.
 
     See links/route_check.py.
     """
     if facts.agent.lost.get(peer.name) != path.name:
         return
-    address = astray(peer, facts) or peer.addresses[0]
-    way, before = facts.ways.get(str(address), Way()), facts.shadowing.get(address.version, ())
-    marked = {rule: device for (to, rule), device in facts.marked.items() if to == str(address)}
+    address = first_misrouted_address(peer, facts) or peer.addresses[0]
+    lookup, earlier_rules = facts.lookups.get(str(address), RouteLookup()), facts.shadowing.get(address.version, ())
+    marked = {rule: device for (target, rule), device in facts.marked.items() if target == str(address)}
     remedy = f"see ip route get {address}, and remove that route or exclude {address} from the VPN"
-    if way.error:
-        device, rules = "", [rule for rule in before if rule.action != "lookup"] or list(before)
+    if lookup.error:
+        device, rules = "", [rule for rule in earlier_rules if rule.action != "lookup"] or list(earlier_rules)
         cause = "the kernel has no route for it"
-    elif way.device and way.path != path.name:
-        device, rules = way.device, [rule for rule in before if rule.table == way.table]
-        cause = f"table {way.table} sends it into {device}"
+    elif lookup.device and lookup.path != path.name:
+        device, rules = lookup.device, [rule for rule in earlier_rules if rule.table == lookup.table]
+        cause = f"table {lookup.table} sends it into {device}"
     elif marked:
         device, rules = next(iter(marked.values())), list(marked)
         cause = f"a firewall mark probably sends it into {device}"
     else:
-        device, rules = "", [rule for rule in before if rule.selector and not rule.suppresses]
+        device, rules = "", [rule for rule in earlier_rules if rule.selector and not rule.suppresses]
         cause = "a firewall or a conditional rule intercepts it"
         remedy = f"allow {address} in the VPN's kill switch or the firewall: see nft list ruleset"
     if rules:
@@ -815,18 +855,18 @@ def diverted(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterator[O
     yield Obstacle("traffic-diverted", f"peer {peer.name}", text, remedy, device or "unreachable")
 
 
-def behind_vpn(peer: Peer, path: Path, facts: Facts) -> Iterator[Obstacle]:
+def check_behind_vpn(peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
     """Yield an obstacle if a VPN captures the probes or the tunnel's own packets.
 
     The VPN counts as harmless while any peer answers over this path.
     """
-    alive = any(link.path == path.name and link.state in ANSWERS for link in facts.agent.links)
+    alive = any(link.path == path.name and link.state in ANSWERING_STATES for link in facts.agent.links)
     if alive or facts.agent.link(peer, path).state is not LinkState.DOWN:
         return
     subject = f"path {path.name}"
-    for end in _tunnel_peers(peer, path, facts):
-        if device := facts.vpn_exits.get(end.endpoint):
-            text = f"the packets of {path.interface} to {end.endpoint} go through the full-tunnel VPN {device}"
+    for tunnel_peer in _tunnel_peers(peer, path, facts):
+        if device := facts.vpn_exits.get(tunnel_peer.endpoint):
+            text = f"the packets of {path.interface} to {tunnel_peer.endpoint} go through the full-tunnel VPN {device}"
             yield Obstacle("behind-vpn", subject, text, f"check that {device} works, or exclude that address from it")
             return
     for (address, rule), device in facts.marked.items():
@@ -841,17 +881,21 @@ def behind_vpn(peer: Peer, path: Path, facts: Facts) -> Iterator[Obstacle]:
             return
 
 
-def misrouted(config: Config, peer: Peer, facts: Facts) -> Iterator[Obstacle]:
+def check_misrouted(config: Config, peer: Peer, facts: HostFacts) -> Iterator[Obstacle]:
     """Yield an obstacle if vagus's routes exist, but a rule rejects the traffic or a foreign route wins."""
     for destination in layout.destinations(peer):
-        each, table = layout.shown(destination), config.steering.table
-        way, own = facts.ways.get(each), layout.own_address(config, destination.version)
-        routed = any(facts.rungs.get(str(one)) for one in peer.addresses if one.version == destination.version)
-        if way and not way.path and way.table in (0, table) and routed and facts.places.get(str(own)):
+        label, table = layout.format_destination(destination), config.steering.table
+        lookup, own = facts.lookups.get(label), layout.own_address(config, destination.version)
+        routed = any(
+            facts.routed_paths.get(str(candidate))
+            for candidate in peer.addresses
+            if candidate.version == destination.version
+        )
+        if lookup and not lookup.path and lookup.table in (0, table) and routed and facts.address_devices.get(str(own)):
             ip = f"ip -{destination.version}"
-            text = f"another program's rule or route sends {each} {f'into {way.device}' if way.device else 'nowhere'}"
+            text = f"another program's rule or route sends {label} {f'into {lookup.device}' if lookup.device else 'nowhere'}"
             if refusing := [
-                r for r in facts.shadowing.get(destination.version, ()) if way.error and r.action != "lookup"
+                r for r in facts.shadowing.get(destination.version, ()) if lookup.error and r.action != "lookup"
             ]:
                 text += f" ({'; '.join(map(str, refusing[:3]))})"
             yield Obstacle(
@@ -859,7 +903,7 @@ def misrouted(config: Config, peer: Peer, facts: Facts) -> Iterator[Obstacle]:
             )
 
 
-def overlapping(config: Config, peer: Peer, facts: Facts) -> Iterator[Obstacle]:
+def check_prefix_overlap(config: Config, peer: Peer, facts: HostFacts) -> Iterator[Obstacle]:
     """Yield an obstacle if a peer's prefix overlaps a local network, since vagus's rule takes precedence."""
     for prefix in peer.prefixes if config.steering.enabled else ():
         for network, device in facts.lans.items():
@@ -876,13 +920,17 @@ def overlapping(config: Config, peer: Peer, facts: Facts) -> Iterator[Obstacle]:
                 )
 
 
-def without_ipv6(config: Config, peer: Peer, facts: Facts) -> Iterator[Obstacle]:
-    if 6 not in facts.families and layout.own_address(config, 6) and any(one.version == 6 for one in peer.addresses):
+def check_ipv6(config: Config, peer: Peer, facts: HostFacts) -> Iterator[Obstacle]:
+    if (
+        6 not in facts.families
+        and layout.own_address(config, 6)
+        and any(candidate.version == 6 for candidate in peer.addresses)
+    ):
         remedy = "remove ipv6.disable=1 from the kernel command line, or the IPv6 service address from the settings"
         yield Obstacle("family-missing", "IPv6", "this host has no IPv6: only IPv4 is steered", remedy)
 
 
-def unflushed(error: str) -> Iterator[Obstacle]:
+def check_conntrack(error: str) -> Iterator[Obstacle]:
     if error:
         text = f"flush_conntrack is on, but NAT entries cannot be flushed here: {error}"
         yield Obstacle(
@@ -893,41 +941,41 @@ def unflushed(error: str) -> Iterator[Obstacle]:
         )
 
 
-def unrouted(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterator[Obstacle]:
+def check_route_installed(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
     """Yield an obstacle if the path's route could not be installed, since a failover to it would fail too."""
     device = facts.devices.get(path.name)
-    for each in peer.addresses:
-        rungs = facts.rungs.get(str(each))
-        if device is not None and device.up and rungs is not None and path.name not in rungs:
+    for address in peer.addresses:
+        routed_paths = facts.routed_paths.get(str(address))
+        if device is not None and device.up and routed_paths is not None and path.name not in routed_paths:
             yield Obstacle(
                 "route-refused",
                 f"peer {peer.name}",
-                f"table {config.steering.table} has no route to {each} via {path.interface}",
+                f"table {config.steering.table} has no route to {address} via {path.interface}",
                 "see the vagus-agent log for the kernel's error",
             )
 
 
-class Hearing:
+class SilenceDetector:
     """Detects WireGuard peers that stay silent while being probed. WireGuard itself needs 3 minutes to notice."""
 
     def __init__(self) -> None:
         # Maps each peer's key to its received byte count and the time when that count last changed.
         self._received: dict[str, tuple[int, float]] = {}
 
-    def judge(self, facts: Facts, dead: Iterable[tuple[Peer, Path]], now: float) -> Facts:
+    def mark_silent(self, facts: HostFacts, dead: Iterable[tuple[Peer, PathConfig]], now: float) -> HostFacts:
         """Return `facts` with the WireGuard peers marked as silent that have sent nothing since an earlier check.
 
         Only the links in `dead`, which are probed but do not answer, are considered.
         """
-        ends = {end.key for peer, path in dead for end in _tunnel_peers(peer, path, facts)}
+        dead_keys = {tunnel_peer.key for peer, path in dead for tunnel_peer in _tunnel_peers(peer, path, facts)}
         tunnels = {}
         for name, tunnel in facts.tunnels.items():
             peers = []
             for peer in tunnel.peers:
-                before, since = self._received.get(peer.key, (-1, now))
-                if peer.received != before:
-                    before, since = self._received[peer.key] = peer.received, now
-                silent = bool(peer.endpoint) and peer.key in ends and now - since >= _UNHEARD_S
+                last_received, since = self._received.get(peer.key, (-1, now))
+                if peer.received != last_received:
+                    last_received, since = self._received[peer.key] = peer.received, now
+                silent = bool(peer.endpoint) and peer.key in dead_keys and now - since >= _SILENT_AFTER_S
                 peers.append(replace(peer, silent=peer.silent or silent))
             tunnels[name] = replace(tunnel, peers=tuple(peers))
         return replace(facts, tunnels=tunnels)
@@ -937,14 +985,14 @@ class Hearing:
 
 
 # Seconds to wait before diagnosing a dead link, so that the failover goes first.
-UNPROVEN_FOR_S: Final = 3.0
-AT_MOST_EVERY_S: Final = 30.0
-AT_LEAST_EVERY_S: Final = 600.0
+DIAGNOSE_AFTER_S: Final = 3.0
+MIN_CHECK_INTERVAL_S: Final = 30.0
+MAX_CHECK_INTERVAL_S: Final = 600.0
 # The maximum number of links to examine at once, since each costs a few kernel queries.
-MOST_AT_ONCE: Final = 50
+MAX_LINKS_PER_CHECK: Final = 50
 
 
-class Rounds:
+class CheckSchedule:
     """Decides which links to examine for obstacles.
 
     A link that is unproven, was unproven at its last check, or has an obstacle is examined at most every 30 s. Any
@@ -953,35 +1001,37 @@ class Rounds:
 
     def __init__(self) -> None:
         # Maps each (peer, path) to the time of its last check and whether it was proven then.
-        self._examined: dict[tuple[str, str], tuple[float, bool]] = {}
+        self._last_checked: dict[tuple[str, str], tuple[float, bool]] = {}
 
-    def forget(self, keys: Iterable[tuple[str, str]]) -> None:
+    def reset(self, keys: Iterable[tuple[str, str]]) -> None:
         """Make the links in `keys` due for a check at once."""
         for key in keys:
-            self._examined.pop(key, None)
+            self._last_checked.pop(key, None)
 
-    def due(self, links: Iterable[Link], hindered: Container[tuple[str, str]], now: float) -> list[tuple[str, str]]:
+    def pop_due(
+        self, links: Iterable[LinkMonitor], obstructed: Container[tuple[str, str]], now: float
+    ) -> list[tuple[str, str]]:
         """Return the (peer, path) of each link that is due, and mark it as examined.
 
-        `hindered` contains the links that have an obstacle.
+        `obstructed` contains the links that have an obstacle.
         """
-        found = []
+        due_links = []
         for link in links:
             key = (link.peer, link.path)
             proven = link.state not in (LinkState.UNKNOWN, LinkState.DOWN)
-            if not proven and now - link.since < UNPROVEN_FOR_S:
+            if not proven and now - link.since < DIAGNOSE_AFTER_S:
                 continue
-            before = self._examined.get(key)
-            if before is not None:
-                at, was_proven = before
-                quiet = proven and was_proven and key not in hindered
+            previous = self._last_checked.get(key)
+            if previous is not None:
+                checked_at, was_proven = previous
+                quiet = proven and was_proven and key not in obstructed
                 # Recheck at once if the link has come up since. Its obstacle is probably gone, and would otherwise
                 # raise an incident.
-                outdated = proven and not was_proven and key in hindered
-                if not outdated and now - at < (AT_LEAST_EVERY_S if quiet else AT_MOST_EVERY_S):
+                outdated = proven and not was_proven and key in obstructed
+                if not outdated and now - checked_at < (MAX_CHECK_INTERVAL_S if quiet else MIN_CHECK_INTERVAL_S):
                     continue
-            self._examined[key] = (now, proven)
-            found.append(key)
-            if len(found) == MOST_AT_ONCE:
+            self._last_checked[key] = (now, proven)
+            due_links.append(key)
+            if len(due_links) == MAX_LINKS_PER_CHECK:
                 break
-        return found
+        return due_links

@@ -16,7 +16,7 @@ from vagus_agent.kernel.routes import Kernel, Netlink, SteeringError
 from vagus_agent.routing import layout
 from vagus_agent.routing.layout import OVERRIDE_METRIC, Route
 from vagus_agent.routing.steering import clear as clear_kernel
-from vagus_agent.routing.steering import rules_ahead, standing_overrides
+from vagus_agent.routing.steering import installed_overrides, rules_ahead
 
 _HEADINGS = ("PEER", "DESTINATION", "PATH", "VIA", "METRIC", "NOTE")
 
@@ -44,12 +44,12 @@ class RouteLine:
     @property
     def note(self) -> str:
         """Return the text for the NOTE column."""
-        where = f"in table {self.table}" if self.table is not None else "no such peer"
+        location = f"in table {self.table}" if self.table is not None else "no such peer"
         states = {
             "ok": "",
             "missing": "MISSING",
             "unwanted": "not wanted",
-            "left-over": f"left over{' ' if self.table is not None else ': '}{where}",
+            "left-over": f"left over{' ' if self.table is not None else ': '}{location}",
             "foreign": "another protocol's",
         }
         notes = ("override" if self.override else "", states[self.state], "in use" if self.in_use else "")
@@ -72,52 +72,52 @@ def clear(config: Config, overrides_only: bool, *, json: bool = False) -> int:
     return _with_kernel(config, lambda kernel: _clear(config, kernel, overrides_only, json))
 
 
-async def wanted_now(config: Config, kernel: Kernel) -> layout.Wanted:
+async def current_wanted_routes(config: Config, kernel: Kernel) -> layout.WantedRoutes:
     """Return the routes that should exist, given the current interfaces and the installed overrides."""
     interfaces = {path.name: await kernel.interface(path.interface) for path in config.paths}
-    indexes = {name: found.index if found and found.up else None for name, found in interfaces.items()}
-    wanted = layout.wanted(config, indexes, standing_overrides(config, (await kernel.routes()).ours))
+    indexes = {name: interface.index if interface and interface.up else None for name, interface in interfaces.items()}
+    wanted = layout.wanted_routes(config, indexes, installed_overrides(config, (await kernel.routes()).own))
     families = kernel.families
-    return layout.Wanted(frozenset(route for route in wanted.routes if route.family in families), wanted.missing)
+    return layout.WantedRoutes(frozenset(route for route in wanted.routes if route.family in families), wanted.missing)
 
 
 async def _show(config: Config, kernel: Kernel, json: bool) -> None:
-    routes = await _routes(config, kernel)
-    rules = await _rules(config, kernel)
-    outside, unread = [], ""
+    routes = await _route_lines(config, kernel)
+    rules = await _rule_lines(config, kernel)
+    host_changes, read_error = [], ""
     try:
-        outside = changes.listed(config)
+        host_changes = changes.list_changes(config)
     except OSError as error:
-        unread = f"changes outside the table cannot be read ({error.strerror}): run it with sudo"
+        read_error = f"changes outside the table cannot be read ({error.strerror}): run it with sudo"
     if json:
-        shown = {"node": config.node, "rules": rules, "routes": routes, "host": None if unread else outside}
-        _say(msgspec.json.encode(shown).decode())
+        output = {"node": config.node, "rules": rules, "routes": routes, "host": None if read_error else host_changes}
+        _echo(msgspec.json.encode(output).decode())
         return
     for rule in rules:
         note = {"ok": "", "missing": "   MISSING", "left-over": "   left over"}[rule.state]
-        _say(f"{rule.rule}{note}")
-    _say("")
-    _table(_HEADINGS, [_row(route) for route in routes])
-    _say("")
-    if unread:
-        _say(unread)
+        _echo(f"{rule.rule}{note}")
+    _echo("")
+    _print_table(_HEADINGS, [_row(route) for route in routes])
+    _echo("")
+    if read_error:
+        _echo(read_error)
     else:
         notes = {"ok": "", "missing": "MISSING", "left-over": "left over"}
         headings = f"OUTSIDE TABLE {config.steering.table}", "SETTING", "NOTE"
-        _table(headings, [(line.change, line.setting, notes[line.state]) for line in outside])
+        _print_table(headings, [(line.change, line.setting, notes[line.state]) for line in host_changes])
 
 
-def _table(headings: tuple[str, ...], rows: list[tuple[str, ...]]) -> None:
+def _print_table(headings: tuple[str, ...], rows: list[tuple[str, ...]]) -> None:
     widths = [max(map(len, column)) for column in zip(headings, *rows, strict=True)]
     for row in (headings, *rows):
-        _say("  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip())
+        _echo("  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip())
 
 
-async def _routes(config: Config, kernel: Kernel) -> list[RouteLine]:
+async def _route_lines(config: Config, kernel: Kernel) -> list[RouteLine]:
     table = await kernel.routes()
-    wanted = (await wanted_now(config, kernel)).routes
-    found: list[RouteLine] = []
-    rest = set(table.ours)
+    wanted = (await current_wanted_routes(config, kernel)).routes
+    lines: list[RouteLine] = []
+    unmatched = set(table.own)
     for peer in config.peers:
         for destination in layout.destinations(peer):
             source = layout.own_address(config, destination.version)
@@ -125,27 +125,29 @@ async def _routes(config: Config, kernel: Kernel) -> list[RouteLine]:
             if source and destination.num_addresses == 1 and destination.version in kernel.families:
                 lookup = await kernel.lookup(str(destination.network_address), str(source))
             used = False
-            routes = [route for route in table.ours | wanted if route.destination == str(destination)]
+            routes = [route for route in table.own | wanted if route.destination == str(destination)]
             for route in sorted(routes, key=lambda route: route.metric):
-                rest.discard(route)
-                line = _line(peer.name, route, layout.path_of(config, peer, route.family, route.device, route.gateway))
-                if route not in table.ours:
+                unmatched.discard(route)
+                line = _route_line(
+                    peer.name, route, layout.path_of(config, peer, route.family, route.device, route.gateway)
+                )
+                if route not in table.own:
                     line = replace(line, state="missing")
                 elif route not in wanted:
                     line = replace(line, state="unwanted")
                 elif lookup and not used and not lookup.error and lookup.table == config.steering.table:
                     used = (route.device, route.gateway) == (lookup.device, lookup.gateway)
                     line = replace(line, in_use=used)
-                found.append(line)
-    found += [replace(_line("", route), state="left-over") for route in sorted(rest, key=str)]
-    found += [
-        replace(_line("", stray.route), state="left-over", table=stray.table)
+                lines.append(line)
+    lines += [replace(_route_line("", route), state="left-over") for route in sorted(unmatched, key=str)]
+    lines += [
+        replace(_route_line("", stray.route), state="left-over", table=stray.table)
         for stray in sorted(await kernel.strays(), key=str)
     ]
-    return found + [replace(_line("", route), state="foreign") for route in sorted(table.foreign, key=str)]
+    return lines + [replace(_route_line("", route), state="foreign") for route in sorted(table.foreign, key=str)]
 
 
-async def _rules(config: Config, kernel: Kernel) -> list[RuleLine]:
+async def _rule_lines(config: Config, kernel: Kernel) -> list[RuleLine]:
     rules = await kernel.rules()
     wanted = layout.wanted_rules(config, kernel.families) | await rules_ahead(kernel, config, rules)
     return [
@@ -158,7 +160,7 @@ async def _rules(config: Config, kernel: Kernel) -> list[RuleLine]:
     ]
 
 
-def _line(peer: str, route: Route, path: str | None = None) -> RouteLine:
+def _route_line(peer: str, route: Route, path: str | None = None) -> RouteLine:
     return RouteLine(
         peer=peer,
         destination=route.destination,
@@ -183,15 +185,15 @@ async def _clear(config: Config, kernel: Kernel, overrides_only: bool, json: boo
     except OSError as error:
         raise SteeringError(f"cannot undo the changes of [cluster]: {error.strerror}") from error
     if json:
-        _say(msgspec.json.encode({"node": config.node, "removed": [str(each) for each in removed]}).decode())
+        _echo(msgspec.json.encode({"node": config.node, "removed": [str(item) for item in removed]}).decode())
         return
     for line in removed:
-        _say(f"removed {line}")
-    what = "override" if overrides_only else "rule or route"
+        _echo(f"removed {line}")
+    noun = "override" if overrides_only else "rule or route"
     if not removed:
-        _say(f"nothing to remove: no vagus {what} is installed")
+        _echo(f"nothing to remove: no vagus {noun} is installed")
     elif not overrides_only:
-        _say("a running vagus-agent restores them: stop it first to remove them for good")
+        _echo("a running vagus-agent restores them: stop it first to remove them for good")
 
 
 def _with_kernel(config: Config, work: Callable[[Kernel], Awaitable[None]]) -> int:
@@ -211,5 +213,5 @@ def _with_kernel(config: Config, work: Callable[[Kernel], Awaitable[None]]) -> i
     return 0
 
 
-def _say(line: str) -> None:
+def _echo(line: str) -> None:
     sys.stdout.write(line + "\n")

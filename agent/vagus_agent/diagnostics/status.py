@@ -19,7 +19,7 @@ from typing import Final
 import msgspec
 
 from vagus_agent.config import Config
-from vagus_agent.diagnostics.obstacles import Status
+from vagus_agent.diagnostics.obstacles import AgentStatus
 
 log = logging.getLogger("vagus")
 
@@ -28,7 +28,7 @@ _RETRY_S: Final = 60.0
 _CREDENTIALS: Final = struct.Struct("iII")
 
 
-async def serve(config: Config, status: Callable[[], Status]) -> None:
+async def serve(config: Config, status: Callable[[], AgentStatus]) -> None:
     """Serve the agent's status until cancelled. Socket errors are logged and do not stop the agent."""
     loop = asyncio.get_running_loop()
     while True:
@@ -40,7 +40,7 @@ async def serve(config: Config, status: Callable[[], Status]) -> None:
                 while True:
                     client, _ = await loop.sock_accept(server)
                     with client, suppress(OSError):
-                        if _user(client) in (0, os.geteuid()):
+                        if _peer_uid(client) in (0, os.geteuid()):
                             async with asyncio.timeout(_TIMEOUT_S):
                                 await loop.sock_sendall(client, msgspec.json.encode(status()))
                     # Rate-limit clients, because any local user can connect and must not be able to delay the probes.
@@ -50,14 +50,14 @@ async def serve(config: Config, status: Callable[[], Status]) -> None:
             await asyncio.sleep(_RETRY_S)
 
 
-def ask(config: Config) -> Status | None:
+def query(config: Config) -> AgentStatus | None:
     """Return the running agent's status, or None if no agent answers this user. This call blocks."""
     with socket.socket(socket.AF_UNIX) as agent, suppress(OSError, msgspec.MsgspecError):
         agent.settimeout(_TIMEOUT_S)
         agent.connect(_address(config))
-        if (user := _user(agent)) in (0, os.geteuid()) or user == Path(config.state_dir).stat().st_uid:
+        if (user := _peer_uid(agent)) in (0, os.geteuid()) or user == Path(config.state_dir).stat().st_uid:
             with agent.makefile("rb") as answer:
-                return msgspec.json.decode(answer.read(), type=Status)
+                return msgspec.json.decode(answer.read(), type=AgentStatus)
     return None
 
 
@@ -65,5 +65,5 @@ def _address(config: Config) -> str:
     return f"\0vagus-agent/{config.node}/{config.probe.port}"
 
 
-def _user(connection: socket.socket) -> int:
+def _peer_uid(connection: socket.socket) -> int:
     return int(_CREDENTIALS.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size))[1])

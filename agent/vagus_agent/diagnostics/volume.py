@@ -10,32 +10,33 @@ _DAY_S = 86400.0
 _MB = 1e6
 # The size in bytes of a probe or echo, including WireGuard's overhead.
 _PROBE_BYTES = 176
-# A report's size in bytes: a base for the machine, plus an amount per link. TLS and TCP add the factor `_GROWS`.
+# A report's size in bytes: a base for the machine, plus an amount per link. TLS and TCP add the factor
+# `_OVERHEAD_FACTOR`.
 _REPORT_BYTES, _LINK_BYTES = 900, 230
-_GROWS = 1.15
+_OVERHEAD_FACTOR = 1.15
 # The share of a report's size that remains after compression, including the MQTT pings between reports.
-_COMPRESSED = 0.4
+_COMPRESSION_RATIO = 0.4
 
 
 def reports_mb(config: Config) -> float:
     links = sum(len(config.paths_to(peer)) for peer in config.peers)
     size = _REPORT_BYTES + _LINK_BYTES * links
-    share = _COMPRESSED if links > report.FEW_LINKS and config.mqtt.protocol == "5" else 1.0
-    return size * share * _GROWS / report.interval(config.report.interval_s, size) * _DAY_S / _MB
+    share = _COMPRESSION_RATIO if links > report.FEW_LINKS and config.mqtt.protocol == "5" else 1.0
+    return size * share * _OVERHEAD_FACTOR / report.report_interval(config.report.interval_s, size) * _DAY_S / _MB
 
 
 def probes_mb(config: Config, peer: Peer, *, watched: bool, busy: bool = False) -> float:
     """Return the MB per day of both ends' probes and echoes to `peer`, over all paths."""
     total = 0.0
-    for place, path in enumerate(config.paths_to(peer)):
-        every_s = pace.interval(
+    for index, path in enumerate(config.paths_to(peer)):
+        interval_s = pace.probe_interval(
             path.idle_interval_s,
             config.probe.quiet_interval_s,
             watched=watched,
-            carries=place == 0,
+            carries=index == 0,
             down=False,
             busy=busy,
         )
-        echoes = 1 / (1 + pace.BEATS) if every_s <= pace.BUSY_S else 1
-        total += 2 * (1 + echoes) * _PROBE_BYTES * _DAY_S / every_s
+        echoes = 1 / (1 + pace.BEATS) if interval_s <= pace.BUSY_S else 1
+        total += 2 * (1 + echoes) * _PROBE_BYTES * _DAY_S / interval_s
     return total / _MB

@@ -10,7 +10,7 @@ from vagus_protocol.messages import Desired
 
 
 @dataclass(frozen=True, slots=True)
-class Accepted:
+class AcceptedDesired:
     """The newest `Desired` message that the agent has accepted.
 
     `assignments` maps each peer to its last confirmed path, and `trials` maps each peer on trial to the path being
@@ -33,7 +33,7 @@ class Refusal:
     reason: str
 
 
-def judge(desired: Desired, last: Accepted, config: Config) -> Accepted | Refusal:
+def evaluate(desired: Desired, last: AcceptedDesired, config: Config) -> AcceptedDesired | Refusal:
     """Return the newly accepted state, `last` itself if the message is a repeat, or a `Refusal`.
 
     A message is accepted only if its (epoch, generation) is greater than the last one, its epoch does not belong to
@@ -45,7 +45,7 @@ def judge(desired: Desired, last: Accepted, config: Config) -> Accepted | Refusa
     trials = {peer: assignment.path for peer, assignment in desired.assignments.items() if assignment.trial}
     foreign = desired.epoch == last.epoch and last.author != "" and author != last.author
     if term == last.term and not foreign:
-        if (confirmed, trials) == (_without(last.assignments, last.trials), dict(last.trials)):
+        if (confirmed, trials) == (_without_peers(last.assignments, last.trials), dict(last.trials)):
             return last
         return Refusal(
             f"epoch {term[0]} generation {term[1]} arrived twice with different content: two controllers share one "
@@ -69,8 +69,8 @@ def judge(desired: Desired, last: Accepted, config: Config) -> Accepted | Refusa
             return Refusal(f"path {path!r} to {peer} is not configured here; available: {', '.join(offered[peer])}")
     # Keep the previously confirmed path of each peer on trial, so that the trial can revert to it.
     confirmed |= {peer: path for peer, path in last.assignments.items() if peer in trials}
-    return Accepted(desired.epoch, desired.generation, confirmed, trials, author)
+    return AcceptedDesired(desired.epoch, desired.generation, confirmed, trials, author)
 
 
-def _without(paths: Mapping[str, str], peers: Mapping[str, str]) -> dict[str, str]:
+def _without_peers(paths: Mapping[str, str], peers: Mapping[str, str]) -> dict[str, str]:
     return {peer: path for peer, path in paths.items() if peer not in peers}

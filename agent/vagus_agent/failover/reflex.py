@@ -17,16 +17,16 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Literal
 
-from vagus_agent.links.link import Link
+from vagus_agent.links.link import LinkMonitor
 from vagus_agent.links.pace import BUSY_S
 from vagus_protocol.messages import LinkState
 from vagus_protocol.usability import ALIVE, Usability
 
-Mode = Literal["orphaned", "always", "off"]
+ReflexMode = Literal["orphaned", "always", "off"]
 
 
 @dataclass(frozen=True, slots=True)
-class Step:
+class ReflexMove:
     """A reflex move. A `path` of None releases the peer, so that it uses its assigned path again."""
 
     peer: str
@@ -35,14 +35,14 @@ class Step:
 
 
 def decide(
-    mode: Mode,
+    mode: ReflexMode,
     orphaned: bool,
     peer: str,
-    links: Sequence[Link],
+    links: Sequence[LinkMonitor],
     assigned: str,
     held: str | None,
     permitted: bool = False,
-) -> Step | None:
+) -> ReflexMove | None:
     """Return the move that the agent should make on its own for `peer`, or None.
 
     `links` are the peer's links in path order. `assigned` is the path that the controller or the configuration gives
@@ -54,7 +54,7 @@ def decide(
     if current is None or not current.usability.unusable:
         return None
     if held is not None and assigned in by_path and by_path[assigned].can_replace(current):
-        return Step(peer, None, f"{failure(current)} and {assigned} answers")
+        return ReflexMove(peer, None, f"{describe_failure(current)} and {assigned} answers")
     if mode == "off":
         return None
     dead = current.usability is Usability.DEAD
@@ -65,17 +65,17 @@ def decide(
     if best is None:
         return None
     if mode == "always":
-        right = "reflex is set to always"
+        authority = "reflex is set to always"
     elif orphaned:
-        right = "no controller is reachable"
+        authority = "no controller is reachable"
     elif permitted and held is None and _is_urgent(current) and best.usability is Usability.PROVEN:
-        right = "the controller has permitted the move"
+        authority = "the controller has permitted the move"
     else:
         return None
-    return Step(peer, best.path, f"{failure(current)}, {best.path} answers, and {right}")
+    return ReflexMove(peer, best.path, f"{describe_failure(current)}, {best.path} answers, and {authority}")
 
 
-def _is_urgent(link: Link) -> bool:
+def _is_urgent(link: LinkMonitor) -> bool:
     """Return whether the link is certainly dead and in use.
 
     A link that is down here is certainly dead if the peer also reports it down, or if it was flawless before. On a
@@ -86,7 +86,7 @@ def _is_urgent(link: Link) -> bool:
     return certain and (link.in_use or link.peer_every_s <= BUSY_S)
 
 
-def failure(link: Link) -> str:
+def describe_failure(link: LinkMonitor) -> str:
     """Describe why the link is unusable, for use in events."""
     match link.usability:
         case Usability.BLACK_HOLE:
@@ -96,7 +96,9 @@ def failure(link: Link) -> str:
     return f"{link.path} is down ({link.reason})"
 
 
-def heed(accepted: Mapping[str, str], held: Mapping[str, str], links: Mapping[str, Sequence[Link]]) -> dict[str, str]:
+def remaining_moves(
+    accepted: Mapping[str, str], held: Mapping[str, str], links: Mapping[str, Sequence[LinkMonitor]]
+) -> dict[str, str]:
     """Return the reflex moves in `held` that remain in effect after the controller's `accepted` assignments.
 
     An assignment ends a reflex move, unless it would put traffic on an unusable link while the reflex's link is better.
@@ -104,14 +106,14 @@ def heed(accepted: Mapping[str, str], held: Mapping[str, str], links: Mapping[st
     remaining = {}
     for peer, path in held.items():
         by_path = {link.path: link for link in links.get(peer, ())}
-        word = accepted.get(peer)
-        doomed = word in by_path and path in by_path and by_path[path].can_replace(by_path[word])
-        if word is None or doomed:
+        assigned = accepted.get(peer)
+        assigned_is_worse = assigned in by_path and path in by_path and by_path[path].can_replace(by_path[assigned])
+        if assigned is None or assigned_is_worse:
             remaining[peer] = path
     return remaining
 
 
-def _answered_since(link: Link, dead: Link) -> bool:
+def _answered_since(link: LinkMonitor, dead: LinkMonitor) -> bool:
     """Return whether the peer was heard on `link` after it was last heard on `dead`, and so is still alive."""
     if link.last_reply is None or dead.last_reply is None:
         return link.last_reply is not None

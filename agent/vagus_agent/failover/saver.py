@@ -16,86 +16,86 @@ from math import inf
 from time import monotonic
 from typing import Final
 
-from vagus_agent.failover.selector import State
+from vagus_agent.failover.selector import SelectorState
 from vagus_agent.failover.state_file import StateFile
 from vagus_protocol.messages import Unwritten
 from vagus_runtime import threads
 
 # Seconds between read-only disk checks, and between test writes. Only a write proves that writing works, and 20 KB at
 # this rate does not wear out an SD card.
-_LOOK_EVERY_S: Final = 15.0
-_WRITE_EVERY_S: Final = 600.0
+_CHECK_INTERVAL_S: Final = 15.0
+_TEST_WRITE_INTERVAL_S: Final = 600.0
 # A write that takes more seconds than this counts as hung.
-_PATIENCE_S: Final = 20.0
+_HUNG_AFTER_S: Final = 20.0
 # The maximum seconds to wait for the disk when the agent starts and when it stops.
-_START_S: Final = 10.0
-_LAST_S: Final = 3.0
+_LOAD_TIMEOUT_S: Final = 10.0
+_FINAL_SAVE_TIMEOUT_S: Final = 3.0
 
 
-class Saver:
+class StateSaver:
     """Writes the state file in the background. The `state` callback returns the newest state."""
 
-    def __init__(self, file: StateFile, state: Callable[[], State]) -> None:
+    def __init__(self, file: StateFile, state: Callable[[], SelectorState]) -> None:
         self._file = file
         self._state = state
         self._unsaved = asyncio.Event()
         self._written_at = -inf
         # When the current write or disk check began, or None if none is running.
-        self._began: float | None = None
+        self._started_at: float | None = None
         # The errno name and the time of the first failure, while writes are failing.
-        self._failing: tuple[str, float] | None = None
+        self._failure: tuple[str, float] | None = None
 
-    async def load(self) -> tuple[State, str]:
+    async def load(self) -> tuple[SelectorState, str]:
         """Load the state like `StateFile.load`, with a timeout so that a hung disk cannot block the start."""
         try:
-            return await asyncio.wait_for(threads.run("load", self._file.load), _START_S)
+            return await asyncio.wait_for(threads.run("load", self._file.load), _LOAD_TIMEOUT_S)
         except TimeoutError:
-            return State(), f"cannot read {self._file}: the disk is not responding; starting without it"
+            return SelectorState(), f"cannot read {self._file}: the disk is not responding; starting without it"
 
     def save(self) -> None:
         """Request a save in the background, without waiting for the disk."""
         self._unsaved.set()
 
-    def trouble(self, now: float) -> Unwritten | None:
+    def write_problem(self, now: float) -> Unwritten | None:
         """Return the current write problem, or None if the disk accepts writes. This never blocks."""
-        cause, since = self._failing or ("", now)
-        if self._began is not None and now - self._began > _PATIENCE_S:
-            cause, since = "hangs", min(since, self._began)
+        cause, since = self._failure or ("", now)
+        if self._started_at is not None and now - self._started_at > _HUNG_AFTER_S:
+            cause, since = "hangs", min(since, self._started_at)
         return Unwritten(what=str(self._file), cause=cause, since_s=now - since) if cause else None
 
     async def run(self) -> None:
         while True:
-            due = self._unsaved.is_set() or monotonic() - self._written_at >= _WRITE_EVERY_S
+            due = self._unsaved.is_set() or monotonic() - self._written_at >= _TEST_WRITE_INTERVAL_S
             self._unsaved.clear()
-            self._began = monotonic()
+            self._started_at = monotonic()
             try:
                 if await threads.run("save", partial(self._save, self._state(), due)):
                     self._written_at = monotonic()
-                self._failing = None
+                self._failure = None
             except OSError as error:
-                since = self._failing[1] if self._failing is not None else self._began
-                self._failing = (errno.errorcode.get(error.errno or 0, "EIO"), since)
-            self._began = None
+                since = self._failure[1] if self._failure is not None else self._started_at
+                self._failure = (errno.errorcode.get(error.errno or 0, "EIO"), since)
+            self._started_at = None
             with suppress(TimeoutError):
-                await asyncio.wait_for(self._unsaved.wait(), _LOOK_EVERY_S)
+                await asyncio.wait_for(self._unsaved.wait(), _CHECK_INTERVAL_S)
 
     async def finish(self) -> None:
         """Save the state one last time before exit, and give up if the disk hangs."""
         with suppress(TimeoutError, OSError):
-            await asyncio.wait_for(threads.run("save", partial(self._file.save, self._state())), _LAST_S)
+            await asyncio.wait_for(threads.run("save", partial(self._file.save, self._state())), _FINAL_SAVE_TIMEOUT_S)
 
-    def _save(self, state: State, due: bool) -> bool:
+    def _save(self, state: SelectorState, due: bool) -> bool:
         """Write the state if a write is due or the disk is suspect, and return whether it was written.
 
         Runs in a thread.
         """
-        if not due and self._failing is None and not self._file.is_doubtful():
+        if not due and self._failure is None and not self._file.is_likely_unwritable():
             return False
         self._file.save(state)
         return True
 
 
-def why(cause: str) -> str:
+def describe_cause(cause: str) -> str:
     """Return a readable description of an `Unwritten.cause`."""
     number = getattr(errno, cause, None)
     return os.strerror(number) if isinstance(number, int) else "its disk is not responding"

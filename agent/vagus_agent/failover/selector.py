@@ -13,8 +13,8 @@ A driver (the daemon, or a simulation in virtual time) feeds in events:
 After each event, the driver handles these outputs in order:
 
     overrides        each peer's path; install any that differ from the last request, then call `on_kernel`
-    take_measure()   call `Prober.measure` for each, and pass the `Gap` to `on_gap`
-    take_verify()    call `Prober.verify` for each, and pass the `Proof` to `on_proof`; also run the peer's
+    take_measure()   call `Prober.measure` for each, and pass the `TrafficGap` to `on_gap`
+    take_verify()    call `Prober.verify` for each, and pass the `VerificationResult` to `on_proof`; also run the peer's
                      service checks, if it has any, and pass the result to `on_checks`
     take_notes()     events to publish
     take_observed()  the message to publish; None if unchanged, or while routes still have to be written
@@ -34,9 +34,9 @@ from msgspec import Struct
 
 from vagus_agent.config import Config
 from vagus_agent.failover import fencing, reflex
-from vagus_agent.failover.trial import Kept, Trial
-from vagus_agent.links.link import Link
-from vagus_agent.links.prober import Gap, Proof
+from vagus_agent.failover.trial import SavedTrial, Trial
+from vagus_agent.links.link import LinkMonitor
+from vagus_agent.links.prober import TrafficGap, VerificationResult
 from vagus_protocol.messages import (
     ControllerPresence,
     Desired,
@@ -44,10 +44,10 @@ from vagus_protocol.messages import (
     Observed,
     ObservedState,
 )
-from vagus_runtime.rate_limit import Complaints
+from vagus_runtime.rate_limit import RateLimiter
 
 
-class State(Struct, frozen=True):
+class SelectorState(Struct, frozen=True):
     """The state that survives a restart: the last accepted `Desired` message and the agent's own moves.
 
     `assignments` maps each peer to its last confirmed path. `trials` holds the trials of that message. `reflex` maps
@@ -59,10 +59,10 @@ class State(Struct, frozen=True):
     author: str = ""
     assignments: dict[str, str] = {}
     reflex: dict[str, str] = {}
-    trials: dict[str, Kept] = {}
+    trials: dict[str, SavedTrial] = {}
 
 
-class Note(NamedTuple):
+class SelectorEvent(NamedTuple):
     """An event for the driver to log and publish."""
 
     kind: EventKind
@@ -71,7 +71,7 @@ class Note(NamedTuple):
     peer: str = ""
 
 
-class Verify(NamedTuple):
+class VerifyRequest(NamedTuple):
     """A request to verify that packets to `peer` use `path` and are answered.
 
     It replaces any earlier request for the same peer.
@@ -81,52 +81,52 @@ class Verify(NamedTuple):
     path: str
 
 
-class Measure(NamedTuple):
+class MeasureRequest(NamedTuple):
     """A request to measure the interruption of traffic when `peer` moves to `path`, starting before the move."""
 
     peer: str
     path: str
 
 
-class Conduct:
-    def __init__(self, config: Config, links: Mapping[str, Sequence[Link]], session: str, now: float) -> None:
+class PathSelector:
+    def __init__(self, config: Config, links: Mapping[str, Sequence[LinkMonitor]], session: str, now: float) -> None:
         self._config = config
         self._links = links
         self._session = session
-        self._accepted = fencing.Accepted()
+        self._accepted = fencing.AcceptedDesired()
         self._trials: dict[str, Trial] = {}
         # Maps each peer that this agent moved by reflex to the path that it chose.
-        self._held: dict[str, str] = {}
+        self._reflex_paths: dict[str, str] = {}
         self._permits: set[str] = set()
         self._reasons: dict[str, str] = {}
         self._refusal: tuple[int, int, str] | None = None
         self._connected = False
         self._leaders: dict[str, bool] = {}
-        self._alone_since: float | None = now
-        self._orphan = False
-        self._asked: dict[str, str] = {}
+        self._leaderless_since: float | None = now
+        self._was_orphaned = False
+        self._requested: dict[str, str] = {}
         self._paths: dict[str, str] = {}
-        self._failed = ""
+        self._kernel_error = ""
         self._drift: tuple[str, ...] = ()
-        self._complaints = Complaints()
+        self._rate_limiter = RateLimiter()
         self._checked_peers = _checked_peers(config)
-        self._notes: list[Note] = []
-        self._verify: list[Verify] = []
-        self._measure: list[Measure] = []
-        self._told: Observed | None = None
-        self._unsaved = False
+        self._events: list[SelectorEvent] = []
+        self._verify_requests: list[VerifyRequest] = []
+        self._measure_requests: list[MeasureRequest] = []
+        self._published: Observed | None = None
+        self._dirty = False
 
     # --- outputs -----------------------------------------------------------------------------------------------------
 
     @property
     def overrides(self) -> dict[str, str]:
         """Map every peer to the path that it should use now."""
-        return {peer: self._held.get(peer) or self._assigned(peer) for peer in self._links}
+        return {peer: self._reflex_paths.get(peer) or self._assigned_path(peer) for peer in self._links}
 
     @property
     def moved(self) -> dict[str, str]:
         """Return the entries of `overrides` for the peers that are not on their primary path."""
-        return {peer: path for peer, path in self.overrides.items() if path != self._first_path(peer)}
+        return {peer: path for peer, path in self.overrides.items() if path != self._primary_path(peer)}
 
     @property
     def paths(self) -> Mapping[str, str]:
@@ -144,14 +144,14 @@ class Conduct:
         return self._accepted.term
 
     @property
-    def state(self) -> State:
-        return State(
+    def state(self) -> SelectorState:
+        return SelectorState(
             epoch=self._accepted.epoch,
             generation=self._accepted.generation,
             author=self._accepted.author,
             assignments=dict(self._accepted.assignments),
-            reflex=dict(self._held),
-            trials={peer: trial.kept() for peer, trial in self._trials.items()},
+            reflex=dict(self._reflex_paths),
+            trials={peer: trial.to_saved() for peer, trial in self._trials.items()},
         )
 
     @property
@@ -160,7 +160,7 @@ class Conduct:
         state = ObservedState.APPLIED
         if refusal is not None:
             state = ObservedState.REFUSED
-        elif self._failed:
+        elif self._kernel_error:
             state = ObservedState.FAILED
         return Observed(
             v=1,
@@ -170,9 +170,9 @@ class Conduct:
             generation=self._accepted.generation,
             state=state,
             paths=dict(self._paths),
-            reflex=dict(self._held),
-            verifications={peer: trial.wire() for peer, trial in self._trials.items()},
-            reason=refusal[2] if refusal is not None else self._failed,
+            reflex=dict(self._reflex_paths),
+            verifications={peer: trial.to_message() for peer, trial in self._trials.items()},
+            reason=refusal[2] if refusal is not None else self._kernel_error,
             drift=self._drift,
             refused_epoch=refusal[0] if refusal is not None else 0,
             refused_generation=refusal[1] if refusal is not None else 0,
@@ -182,77 +182,81 @@ class Conduct:
     def deadline(self) -> float:
         """Return the time at which `tick` must be called next, or infinity if no timer is pending."""
         due = min((trial.deadline for trial in self._trials.values() if trial.running), default=math.inf)
-        return due if self._orphan else min(due, self._orphaned_from)
+        return due if self._was_orphaned else min(due, self._orphaned_at)
 
     @property
-    def _orphaned_from(self) -> float:
-        return math.inf if self._alone_since is None else self._alone_since + self._config.orphaned_after_s
+    def _orphaned_at(self) -> float:
+        return math.inf if self._leaderless_since is None else self._leaderless_since + self._config.orphaned_after_s
 
-    def orphaned(self, now: float) -> bool:
+    def is_orphaned(self, now: float) -> bool:
         """Return whether the agent has been without a leading controller long enough to act on its own."""
-        return now >= self._orphaned_from
+        return now >= self._orphaned_at
 
     def reason(self, peer: str) -> str:
         """Return the reason that was given for the peer's current path, or "" if there is none."""
         return self._reasons.get(peer, "")
 
-    def take_verify(self) -> list[Verify]:
-        taken, self._verify = self._verify, []
-        return taken
+    def pop_verify_requests(self) -> list[VerifyRequest]:
+        pending, self._verify_requests = self._verify_requests, []
+        return pending
 
-    def take_measure(self) -> list[Measure]:
-        taken, self._measure = self._measure, []
-        return taken
+    def pop_measure_requests(self) -> list[MeasureRequest]:
+        pending, self._measure_requests = self._measure_requests, []
+        return pending
 
-    def take_notes(self) -> list[Note]:
-        taken, self._notes = self._notes, []
-        return taken
+    def pop_events(self) -> list[SelectorEvent]:
+        pending, self._events = self._events, []
+        return pending
 
-    def take_observed(self) -> Observed | None:
-        if self.overrides != self._asked:
+    def pop_observed(self) -> Observed | None:
+        if self.overrides != self._requested:
             return None
         observed = self.observed
-        if observed == self._told:
+        if observed == self._published:
             return None
-        self._told = observed
+        self._published = observed
         return observed
 
-    def take_state(self) -> State | None:
-        if not self._unsaved:
+    def pop_state(self) -> SelectorState | None:
+        if not self._dirty:
             return None
-        self._unsaved = False
+        self._dirty = False
         return self.state
 
     # --- inputs ------------------------------------------------------------------------------------------------------
 
-    def restore(self, state: State, standing: Mapping[str, str] | None, now: float) -> None:
+    def restore(self, state: SelectorState, installed: Mapping[str, str] | None, now: float) -> None:
         """Adopt the kernel's current routes, so that a restart moves no traffic.
 
-        `standing` holds the overrides found in the kernel. It is None if the kernel has no vagus routes, as after a
+        `installed` holds the overrides found in the kernel. It is None if the kernel has no vagus routes, as after a
         reboot, and then the saved `state` decides.
         """
-        on_trial = {peer: kept.path for peer, kept in state.trials.items()}
-        self._accepted = fencing.Accepted(state.epoch, state.generation, state.assignments, on_trial, state.author)
-        self._trials = {peer: Trial.resumed(kept, now) for peer, kept in state.trials.items()}
-        for peer, kept in self._trials.items():
-            if kept.running and not self._offers(peer, kept.path):
-                kept.revert(f"{kept.path} to {peer} is no longer in the configuration")
-        if standing is None:
-            self._held = {peer: path for peer, path in state.reflex.items() if self._offers(peer, path)}
+        on_trial = {peer: saved.path for peer, saved in state.trials.items()}
+        self._accepted = fencing.AcceptedDesired(
+            state.epoch, state.generation, state.assignments, on_trial, state.author
+        )
+        self._trials = {peer: Trial.from_saved(saved, now) for peer, saved in state.trials.items()}
+        for peer, saved in self._trials.items():
+            if saved.running and not self._has_path(peer, saved.path):
+                saved.revert(f"{saved.path} to {peer} is no longer in the configuration")
+        if installed is None:
+            self._reflex_paths = {peer: path for peer, path in state.reflex.items() if self._has_path(peer, path)}
         else:
-            self._held = {}
+            self._reflex_paths = {}
             for peer in self._links:
                 # Without an override in the kernel, a peer is on its primary path. That may be a saved reflex move, or
                 # no decision at all.
-                uses = standing.get(peer, self._first_path(peer))
+                current_path = installed.get(peer, self._primary_path(peer))
                 trial = self._trials.get(peer)
-                if trial is not None and trial.running and uses != trial.path:
+                if trial is not None and trial.running and current_path != trial.path:
                     trial.revert(f"{peer} was no longer routed via {trial.path} when the agent started")
-                if uses != self._assigned(peer) and (peer in standing or state.reflex.get(peer) == uses):
-                    self._held[peer] = uses
-        for peer in self._held.keys() & self._trials.keys():
+                if current_path != self._assigned_path(peer) and (
+                    peer in installed or state.reflex.get(peer) == current_path
+                ):
+                    self._reflex_paths[peer] = current_path
+        for peer in self._reflex_paths.keys() & self._trials.keys():
             self._trials[peer].running = False
-        self._asked = self.overrides
+        self._requested = self.overrides
 
     def reconfigure(self, config: Config, now: float) -> None:
         """Apply new settings. The caller must have updated `links` to match.
@@ -262,18 +266,18 @@ class Conduct:
         self._config = config
         self._checked_peers = _checked_peers(config)
         for peer, trial in self._trials.items():
-            if trial.running and not self._offers(peer, trial.path):
+            if trial.running and not self._has_path(peer, trial.path):
                 trial.revert(f"{trial.path} to {peer} is no longer in the configuration")
-        self._held = {peer: path for peer, path in self._held.items() if self._offers(peer, path)}
-        self._unsaved = True
-        self._react(now)
+        self._reflex_paths = {peer: path for peer, path in self._reflex_paths.items() if self._has_path(peer, path)}
+        self._dirty = True
+        self._evaluate_reflexes(now)
 
     def on_session(self, connected: bool, now: float) -> None:
         """Record that a broker session started or ended."""
         self._connected = connected
         if not connected:
             self._leaders.clear()
-        self._company_changed(now)
+        self._on_leader_change(now)
 
     def on_controller(
         self, controller: str, presence: ControllerPresence | None, now: float, *, retained: bool = False
@@ -285,49 +289,51 @@ class Conduct:
         """
         leads = presence is not None and presence.online and presence.leader
         if leads and retained and not self._leaders.get(controller):
-            self._alone_since = now
+            self._leaderless_since = now
             leads = False
         self._leaders[controller] = leads
-        self._company_changed(now)
+        self._on_leader_change(now)
 
     def on_desired(self, message: Desired, now: float) -> None:
         """Process a `Desired` message whose signature has been verified."""
-        verdict = fencing.judge(message, self._accepted, self._config)
+        verdict = fencing.evaluate(message, self._accepted, self._config)
         if isinstance(verdict, fencing.Refusal):
             self._refuse(message.epoch, message.generation, verdict.reason, now)
             return
         self._refusal = None
         # Permits are not saved to disk, because the same `Desired` message delivers them again after a restart.
-        self._permits = {peer for peer, word in message.assignments.items() if word.permit}
+        self._permits = {peer for peer, assignment in message.assignments.items() if assignment.permit}
         if verdict is self._accepted:
             return
         self._accepted = verdict
-        self._unsaved = True
+        self._dirty = True
         self._reasons = {
-            peer: f"on trial: {word.reason}" if word.trial else word.reason
-            for peer, word in message.assignments.items()
+            peer: f"on trial: {assignment.reason}" if assignment.trial else assignment.reason
+            for peer, assignment in message.assignments.items()
         }
-        again = {
+        repeated = {
             peer: trial
             for peer, trial in self._trials.items()
             if verdict.trials.get(peer) == trial.path and trial.epoch == message.epoch
         }
         # A repeated trial is not a new assignment, so it does not end a reflex move, even one that the trial caused.
-        words = {peer: path for peer, path in {**verdict.assignments, **verdict.trials}.items() if peer not in again}
-        self._held = reflex.heed(words, self._held, self._links)
-        self._trials = again
+        new_paths = {
+            peer: path for peer, path in {**verdict.assignments, **verdict.trials}.items() if peer not in repeated
+        }
+        self._reflex_paths = reflex.remaining_moves(new_paths, self._reflex_paths, self._links)
+        self._trials = repeated
         for peer, path in verdict.trials.items():
-            if peer in again:
+            if peer in repeated:
                 continue
             within_s = message.confirm_within_s
             trial = self._trials[peer] = Trial(path, message.epoch, message.generation, within_s, now + within_s)
-            if peer in self._held:
+            if peer in self._reflex_paths:
                 trial.running = False
-                failure = reflex.failure(next(link for link in self._links[peer] if link.path == path))
-                self._trial_failed(peer, trial, f"{failure}, and {self._held[peer]} answers: staying on it")
+                failure = reflex.describe_failure(next(link for link in self._links[peer] if link.path == path))
+                self._fail_trial(peer, trial, f"{failure}, and {self._reflex_paths[peer]} answers: staying on it")
             elif message.assignments[peer].drill:
-                self._measure.append(Measure(peer, path))
-        self._begin()
+                self._measure_requests.append(MeasureRequest(peer, path))
+        self._start_verifications()
 
     def on_rejected(self, reason: str, now: float) -> None:
         """Record that a message on the `desired` topic was malformed or not signed for this node."""
@@ -335,45 +341,45 @@ class Conduct:
 
     def on_links(self, now: float) -> None:
         """Re-evaluate the paths after a link's state, or the peer's view of it, has changed."""
-        self._react(now)
+        self._evaluate_reflexes(now)
 
     def on_kernel(
         self,
-        asked: Mapping[str, str],
+        requested: Mapping[str, str],
         paths: Mapping[str, str],
         failed: str = "",
         drift: tuple[str, ...] = (),
     ) -> None:
         """Record the result of writing or checking the kernel's routes.
 
-        `asked` holds the `overrides` that were last requested for all peers, and `paths` the path that the kernel
+        `requested` holds the `overrides` that were last requested for all peers, and `paths` the path that the kernel
         reports for each peer. `failed` describes an error, and `drift` describes the changes that other programs had
         made.
         """
-        before, self._asked = self._asked, dict(asked)
+        before, self._requested = self._requested, dict(requested)
         self._paths, self._drift = dict(paths), drift
-        self._notes += [Note(EventKind.DRIFT, f"drift: {line}", "warning") for line in drift]
-        if failed and failed != self._failed:
-            self._notes.append(Note(EventKind.STEERING, failed, "error"))
-        elif self._failed and not failed:
-            self._notes.append(Note(EventKind.STEERING, "routes and rules are correct again"))
-        self._failed = failed
-        for peer, path in self._asked.items():
+        self._events += [SelectorEvent(EventKind.DRIFT, f"drift: {line}", "warning") for line in drift]
+        if failed and failed != self._kernel_error:
+            self._events.append(SelectorEvent(EventKind.STEERING, failed, "error"))
+        elif self._kernel_error and not failed:
+            self._events.append(SelectorEvent(EventKind.STEERING, "routes and rules are correct again"))
+        self._kernel_error = failed
+        for peer, path in self._requested.items():
             if peer in self._links and before.get(peer) != path:
                 text = f"{peer} goes via {paths.get(peer) or 'none of our paths'} ({self.reason(peer)})"
-                self._notes.append(Note(EventKind.STEERING, text, peer=peer))
-        self._begin()
+                self._events.append(SelectorEvent(EventKind.STEERING, text, peer=peer))
+        self._start_verifications()
 
-    def on_proof(self, proof: Proof) -> None:
+    def on_proof(self, proof: VerificationResult) -> None:
         trial = self._trials.get(proof.peer)
-        if trial is None or not trial.begun or trial.state != "pending" or trial.path != proof.path:
+        if trial is None or not trial.started or trial.state != "pending" or trial.path != proof.path:
             return
         if proof.ok:
-            trial.proven(proof.reason)
+            trial.record_proof(proof.reason)
         else:
-            self._trial_failed(proof.peer, trial, proof.reason)
+            self._fail_trial(proof.peer, trial, proof.reason)
 
-    def on_gap(self, gap: Gap) -> None:
+    def on_gap(self, gap: TrafficGap) -> None:
         trial = self._trials.get(gap.peer)
         if trial is not None and trial.path == gap.path:
             trial.gap_s = gap.seconds
@@ -384,120 +390,124 @@ class Conduct:
         `failed` lists those that passed before the move but fail now.
         """
         trial = self._trials.get(peer)
-        if trial is None or not trial.begun or trial.checked or trial.path != path:
+        if trial is None or not trial.started or trial.checked or trial.path != path:
             return
-        trial.tried(failed)
+        trial.record_checks(failed)
         if failed:
             text = f"{peer} via {trial.path}: {', '.join(failed)} passed before the move, but not now"
-            self._notes.append(Note(EventKind.TRIAL, text, "warning", peer))
+            self._events.append(SelectorEvent(EventKind.TRIAL, text, "warning", peer))
 
     def tick(self, now: float) -> None:
         for peer, trial in self._trials.items():
             if trial.running and now >= trial.deadline:
-                self._time_is_over(peer, trial)
-        self._react(now)
+                self._expire_trial(peer, trial)
+        self._evaluate_reflexes(now)
 
     # --- trials ------------------------------------------------------------------------------------------------------
 
-    def _begin(self) -> None:
+    def _start_verifications(self) -> None:
         """Start verifying each trial whose route is installed, and fail each trial whose route is not."""
         for peer, trial in self._trials.items():
-            if not trial.running or self._asked.get(peer) != trial.path or trial.state == "failed":
+            if not trial.running or self._requested.get(peer) != trial.path or trial.state == "failed":
                 continue
-            goes_by = self._paths.get(peer)
-            if goes_by is None:
+            actual_path = self._paths.get(peer)
+            if actual_path is None:
                 continue
-            if goes_by != trial.path:
-                says = self._failed or f"the kernel routes it via {goes_by or 'none of our paths'}"
-                self._trial_failed(peer, trial, f"{trial.path} cannot carry {peer}: {says}")
-            elif not trial.begun:
-                trial.begin()
+            if actual_path != trial.path:
+                cause = self._kernel_error or f"the kernel routes it via {actual_path or 'none of our paths'}"
+                self._fail_trial(peer, trial, f"{trial.path} cannot carry {peer}: {cause}")
+            elif not trial.started:
+                trial.start()
                 trial.checked = peer not in self._checked_peers
-                self._verify.append(Verify(peer, trial.path))
+                self._verify_requests.append(VerifyRequest(peer, trial.path))
 
-    def _trial_failed(self, peer: str, trial: Trial, reason: str) -> None:
+    def _fail_trial(self, peer: str, trial: Trial, reason: str) -> None:
         trial.fail(reason)
-        self._notes.append(
-            Note(EventKind.TRIAL, f"{peer} via {trial.path} failed its trial: {reason}", "warning", peer)
+        self._events.append(
+            SelectorEvent(EventKind.TRIAL, f"{peer} via {trial.path} failed its trial: {reason}", "warning", peer)
         )
 
-    def _time_is_over(self, peer: str, trial: Trial) -> None:
+    def _expire_trial(self, peer: str, trial: Trial) -> None:
         """Revert an unconfirmed trial, unless the confirmed path is unusable and the trial's path is better."""
-        self._unsaved = True
-        home = self._confirmed(peer)
-        if trial.path == home:
+        self._dirty = True
+        confirmed_path = self._confirmed_path(peer)
+        if trial.path == confirmed_path:
             trial.running = False
             return
         links = {link.path: link for link in self._links[peer]}
-        late = f"not confirmed within {trial.within_s:g} s"
-        dead = links.get(home)
-        if dead is not None and links[trial.path].can_replace(dead):
+        timeout_text = f"not confirmed within {trial.within_s:g} s"
+        confirmed_link = links.get(confirmed_path)
+        if confirmed_link is not None and links[trial.path].can_replace(confirmed_link):
             trial.running = False
-            trial.reason = f"{late}, but {reflex.failure(dead)}: staying on it"
-            self._held[peer] = trial.path
+            trial.reason = f"{timeout_text}, but {reflex.describe_failure(confirmed_link)}: staying on it"
+            self._reflex_paths[peer] = trial.path
             self._reasons[peer] = f"reflex: {trial.reason}"
-            self._notes.append(Note(EventKind.TRIAL, f"{peer} by {trial.path}: {trial.reason}", "warning", peer))
+            self._events.append(
+                SelectorEvent(EventKind.TRIAL, f"{peer} by {trial.path}: {trial.reason}", "warning", peer)
+            )
             return
-        why = late if trial.state != "failed" else f"{late}, and it failed: {trial.reason}"
-        trial.revert(why)
-        self._reasons[peer] = f"the trial of {trial.path} was {late}"
-        self._notes.append(
-            Note(EventKind.TRIAL, f"{peer} rolls back from {trial.path} to {home}: {why}", "warning", peer)
+        reason = timeout_text if trial.state != "failed" else f"{timeout_text}, and it failed: {trial.reason}"
+        trial.revert(reason)
+        self._reasons[peer] = f"the trial of {trial.path} was {timeout_text}"
+        self._events.append(
+            SelectorEvent(
+                EventKind.TRIAL, f"{peer} rolls back from {trial.path} to {confirmed_path}: {reason}", "warning", peer
+            )
         )
 
     # --- acting without the controller -------------------------------------------------------------------------------
 
-    def _company_changed(self, now: float) -> None:
+    def _on_leader_change(self, now: float) -> None:
         """Track how long the agent has been without a leading controller, and re-evaluate the paths."""
         if self._connected and any(self._leaders.values()):
-            self._alone_since = None
-        elif self._alone_since is None:
-            self._alone_since = now
-        self._react(now)
+            self._leaderless_since = None
+        elif self._leaderless_since is None:
+            self._leaderless_since = now
+        self._evaluate_reflexes(now)
 
-    def _react(self, now: float) -> None:
+    def _evaluate_reflexes(self, now: float) -> None:
         """Evaluate the reflex for every peer, and apply its moves."""
-        self._orphan = self.orphaned(now)
+        self._was_orphaned = self.is_orphaned(now)
         for peer, links in self._links.items():
-            assigned = self._assigned(peer)
-            held, permitted = self._held.get(peer), peer in self._permits and self._config.automatic
-            step = reflex.decide(self._config.reflex, self._orphan, peer, links, assigned, held, permitted)
-            if step is None:
+            assigned = self._assigned_path(peer)
+            held, permitted = self._reflex_paths.get(peer), peer in self._permits and self._config.automatic
+            move = reflex.decide(self._config.reflex, self._was_orphaned, peer, links, assigned, held, permitted)
+            if move is None:
                 continue
             trial = self._trials.get(peer)
             if trial is not None and trial.running:
                 # The trial's path has failed. Revert the trial, so that the confirmed path is the assigned one again.
-                trial.revert(step.reason)
-            if step.path is None or step.path == self._assigned(peer):
-                self._held.pop(peer, None)
+                trial.revert(move.reason)
+            if move.path is None or move.path == self._assigned_path(peer):
+                self._reflex_paths.pop(peer, None)
             else:
-                self._held[peer] = step.path
-            self._reasons[peer] = f"reflex: {step.reason}"
-            text = f"{peer} → {step.path or assigned}: {step.reason}"
-            self._notes.append(Note(EventKind.REFLEX, text, "warning", peer))
-            self._unsaved = True
+                self._reflex_paths[peer] = move.path
+            self._reasons[peer] = f"reflex: {move.reason}"
+            text = f"{peer} → {move.path or assigned}: {move.reason}"
+            self._events.append(SelectorEvent(EventKind.REFLEX, text, "warning", peer))
+            self._dirty = True
 
     def _refuse(self, epoch: int, generation: int, reason: str, now: float) -> None:
         text = f"desired refused: {reason}"
-        prefix = self._complaints.worth("desired", text, now)
+        prefix = self._rate_limiter.admit("desired", text, now)
         if prefix is not None:
-            self._notes.append(Note(EventKind.REFUSED, prefix + text, "warning"))
+            self._events.append(SelectorEvent(EventKind.REFUSED, prefix + text, "warning"))
             self._refusal = (epoch, generation, reason)
 
     # --- helpers -----------------------------------------------------------------------------------------------------
 
-    def _assigned(self, peer: str) -> str:
+    def _assigned_path(self, peer: str) -> str:
         """Return the path that the controller has assigned to `peer`, ignoring any reflex move."""
         trial = self._trials.get(peer)
-        return trial.path if trial is not None and trial.running else self._confirmed(peer)
+        return trial.path if trial is not None and trial.running else self._confirmed_path(peer)
 
-    def _confirmed(self, peer: str) -> str:
-        return self._accepted.assignments.get(peer) or self._first_path(peer)
+    def _confirmed_path(self, peer: str) -> str:
+        return self._accepted.assignments.get(peer) or self._primary_path(peer)
 
-    def _first_path(self, peer: str) -> str:
+    def _primary_path(self, peer: str) -> str:
         return self._links[peer][0].path
 
-    def _offers(self, peer: str, path: str) -> bool:
+    def _has_path(self, peer: str, path: str) -> bool:
         return any(link.path == path for link in self._links.get(peer, ()))
 
 

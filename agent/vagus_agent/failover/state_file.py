@@ -10,16 +10,16 @@ from typing import Final, Generic, TypeVar
 
 import msgspec
 
-from vagus_agent.failover.selector import State
+from vagus_agent.failover.selector import SelectorState
 from vagus_protocol.json_text import from_json
 from vagus_runtime import text
 
-__all__ = ["JsonFile", "RosterFile", "State", "StateFile"]
+__all__ = ["JsonFile", "RosterFile", "SelectorState", "StateFile"]
 
 T = TypeVar("T")
 
 # A disk with fewer free bytes than this counts as full.
-_ROOM: Final = 1 << 16
+_MIN_FREE_BYTES: Final = 1 << 16
 
 
 class _Term(msgspec.Struct):
@@ -32,39 +32,42 @@ class StateFile:
     def __init__(self, directory: str) -> None:
         self._path = Path(directory) / "state.json"
         # A lock is needed because a write keeps running after its caller has timed out.
-        self._writing = threading.Lock()
+        self._write_lock = threading.Lock()
 
     def __str__(self) -> str:
         return str(self._path)
 
-    def load(self) -> tuple[State, str]:
+    def load(self) -> tuple[SelectorState, str]:
         """Return the saved state and an error message, which is "" on success.
 
         A damaged file is moved aside rather than overwritten, and its epoch and generation are recovered if possible.
         """
         try:
             data, _ = text.read(self._path)
-        except text.Missing:
-            return State(), ""
-        except text.Unusable as error:
-            return State(), f"{self._path} {error}"
+        except text.MissingFile:
+            return SelectorState(), ""
+        except text.UnusableFile as error:
+            return SelectorState(), f"{self._path} {error}"
         try:
-            return from_json(text.decode(data), State), ""
-        except (msgspec.MsgspecError, text.Unusable) as error:
-            left, aside = _left_of(data), self._path.with_suffix(".damaged")
+            return from_json(text.decode(data), SelectorState), ""
+        except (msgspec.MsgspecError, text.UnusableFile) as error:
+            salvaged, aside = _salvage(data), self._path.with_suffix(".damaged")
             try:
                 self._path.replace(aside)
-            except OSError as failed:
-                return left, f"{self._path} is damaged ({error}) and could not be moved aside: {failed.strerror}"
-            why = f"{self._path} was damaged, or written by a newer release ({error})"
-            return left, f"{why}; moved it to {aside.name} and started with fresh state"
+            except OSError as move_error:
+                return (
+                    salvaged,
+                    f"{self._path} is damaged ({error}) and could not be moved aside: {move_error.strerror}",
+                )
+            reason = f"{self._path} was damaged, or written by a newer release ({error})"
+            return salvaged, f"{reason}; moved it to {aside.name} and started with fresh state"
 
-    def save(self, state: State) -> None:
+    def save(self, state: SelectorState) -> None:
         """Write the state and sync it to disk. Raises OSError."""
-        with self._writing:
-            _write(self._path, msgspec.json.encode(state))
+        with self._write_lock:
+            _write_atomically(self._path, msgspec.json.encode(state))
 
-    def is_doubtful(self) -> bool:
+    def is_likely_unwritable(self) -> bool:
         """Return whether writes to the disk are likely to fail, without writing anything."""
         folder = self._path.parent
         try:
@@ -76,7 +79,7 @@ class StateFile:
             _sync(self._path)
         except OSError:
             return True
-        return disk.f_bavail * disk.f_frsize < _ROOM or (disk.f_files > 0 and disk.f_favail == 0)
+        return disk.f_bavail * disk.f_frsize < _MIN_FREE_BYTES or (disk.f_files > 0 and disk.f_favail == 0)
 
 
 class RosterFile:
@@ -92,12 +95,12 @@ class RosterFile:
         """Return the saved roster, or empty bytes if it is missing or unreadable."""
         try:
             return text.read(self._path)[0]
-        except text.Unusable:
+        except text.UnusableFile:
             return b""
 
     def save(self, payload: bytes) -> None:
         """Write the roster and sync it to disk. Raises OSError."""
-        _write(self._path, payload)
+        _write_atomically(self._path, payload)
 
 
 class JsonFile(Generic[T]):
@@ -110,18 +113,18 @@ class JsonFile(Generic[T]):
 
     def load(self) -> dict[str, T]:
         """Return the saved mapping, or an empty one if the file cannot be read."""
-        with suppress(text.Unusable, msgspec.MsgspecError):
+        with suppress(text.UnusableFile, msgspec.MsgspecError):
             self._stored = from_json(text.read(self._path)[0], self._kind)
         return dict(self._stored)
 
     def save(self, content: dict[str, T]) -> None:
         """Write `content` and sync it to disk, unless it is unchanged. Raises OSError."""
         if content != self._stored:
-            _write(self._path, msgspec.json.encode(content))
+            _write_atomically(self._path, msgspec.json.encode(content))
             self._stored = content
 
 
-def _write(path: Path, data: bytes) -> None:
+def _write_atomically(path: Path, data: bytes) -> None:
     """Replace `path` atomically, syncing first the file and then its directory."""
     temporary = path.with_suffix(".new")
     path.parent.mkdir(parents=True, exist_ok=True)
@@ -141,7 +144,7 @@ def _sync(path: Path) -> None:
         os.close(descriptor)
 
 
-def _left_of(data: bytes) -> State:
+def _salvage(data: bytes) -> SelectorState:
     """Recover the epoch and generation from a state file that cannot be fully decoded, as after a rollback.
 
     This keeps the agent refusing older decisions. The generation is lowered by one, so that the last decision is
@@ -150,5 +153,5 @@ def _left_of(data: bytes) -> State:
     try:
         term = from_json(data, _Term)
     except msgspec.MsgspecError:
-        return State()
-    return State(epoch=term.epoch, generation=max(term.generation - 1, 0), author=term.author)
+        return SelectorState()
+    return SelectorState(epoch=term.epoch, generation=max(term.generation - 1, 0), author=term.author)

@@ -13,10 +13,10 @@ from msgspec import Struct
 
 from vagus_protocol.messages import Verification
 
-State = Literal["pending", "verified", "failed", "reverted"]
+TrialState = Literal["pending", "verified", "failed", "reverted"]
 
 
-class Kept(Struct, frozen=True, omit_defaults=True):
+class SavedTrial(Struct, frozen=True, omit_defaults=True):
     """A trial as saved on disk. `state` and `reason` are meaningful only after the trial has stopped running."""
 
     path: str
@@ -24,7 +24,7 @@ class Kept(Struct, frozen=True, omit_defaults=True):
     generation: int
     within_s: float
     running: bool = True
-    state: State = "pending"
+    state: TrialState = "pending"
     reason: str = ""
 
 
@@ -42,31 +42,31 @@ class Trial:
     within_s: float
     deadline: float
     running: bool = True
-    state: State = "pending"
+    state: TrialState = "pending"
     reason: str = "not applied yet"
     failed_checks: tuple[str, ...] = ()
     # The verification's progress: whether it has begun, the result of the packet test, and whether the service checks
     # have run.
-    begun: bool = False
+    started: bool = False
     proof: str = ""
     checked: bool = False
     # The interruption of traffic in seconds, measured only in a drill.
     gap_s: float | None = None
 
     @classmethod
-    def resumed(cls, kept: Kept, now: float) -> Trial:
+    def from_saved(cls, saved: SavedTrial, now: float) -> Trial:
         """Restore a saved trial after a restart. A running trial gets its full time again and is verified again."""
-        trial = cls(kept.path, kept.epoch, kept.generation, kept.within_s, now + kept.within_s)
-        if not kept.running:
-            trial.running, trial.state, trial.reason = False, kept.state, kept.reason
+        trial = cls(saved.path, saved.epoch, saved.generation, saved.within_s, now + saved.within_s)
+        if not saved.running:
+            trial.running, trial.state, trial.reason = False, saved.state, saved.reason
         return trial
 
-    def kept(self) -> Kept:
+    def to_saved(self) -> SavedTrial:
         if self.running:
-            return Kept(self.path, self.epoch, self.generation, self.within_s)
-        return Kept(self.path, self.epoch, self.generation, self.within_s, False, self.state, self.reason)
+            return SavedTrial(self.path, self.epoch, self.generation, self.within_s)
+        return SavedTrial(self.path, self.epoch, self.generation, self.within_s, False, self.state, self.reason)
 
-    def wire(self) -> Verification:
+    def to_message(self) -> Verification:
         return Verification(
             path=self.path,
             epoch=self.epoch,
@@ -79,16 +79,16 @@ class Trial:
 
     # --- verification ------------------------------------------------------------------------------------------------
 
-    def begin(self) -> None:
+    def start(self) -> None:
         """Record that the kernel uses the trial's path, and that the packet test and service checks have started."""
-        self.begun = True
+        self.started = True
         self.reason = "testing the kernel's route"
 
-    def proven(self, how: str) -> None:
-        self.proof = how
+    def record_proof(self, proof: str) -> None:
+        self.proof = proof
         self._conclude()
 
-    def tried(self, failed_checks: tuple[str, ...]) -> None:
+    def record_checks(self, failed_checks: tuple[str, ...]) -> None:
         """Record that the service checks have run. `failed_checks` passed before the move but fail now."""
         self.checked, self.failed_checks = True, failed_checks
         self._conclude()

@@ -14,12 +14,12 @@ from vagus_agent.config import Address
 _RTMGRP_IFADDR: Final = 0x10 | 0x100
 
 
-def absent(addresses: Sequence[Address]) -> list[Address]:
+def missing_addresses(addresses: Sequence[Address]) -> list[Address]:
     """Return the addresses that cannot be used yet, because they are missing or still tentative (IPv6)."""
-    return [address for address in addresses if _is_absent(address)]
+    return [address for address in addresses if _is_missing(address)]
 
 
-def _is_absent(address: Address) -> bool:
+def _is_missing(address: Address) -> bool:
     family = socket.AF_INET if address.version == 4 else socket.AF_INET6
     try:
         with socket.socket(family, socket.SOCK_DGRAM) as probe:
@@ -29,22 +29,22 @@ def _is_absent(address: Address) -> bool:
     return False
 
 
-async def until_there(addresses: Sequence[Address], say: Callable[[Sequence[Address]], None]) -> None:
-    """Wait until all `addresses` exist. `say` receives the missing ones at the start and whenever they change.
+async def wait_for_addresses(addresses: Sequence[Address], on_missing: Callable[[Sequence[Address]], None]) -> None:
+    """Wait until all `addresses` exist. `on_missing` receives the missing ones at the start and whenever they change.
 
     Raises OSError if the kernel does not provide address notifications.
     """
     loop = asyncio.get_running_loop()
-    said: list[Address] = []
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE) as news:
-        news.setblocking(False)
-        news.bind((0, _RTMGRP_IFADDR))
-        while missing := absent(addresses):
-            if missing != said:
-                said = missing
-                say(missing)
+    reported: list[Address] = []
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE) as notifications:
+        notifications.setblocking(False)
+        notifications.bind((0, _RTMGRP_IFADDR))
+        while missing := missing_addresses(addresses):
+            if missing != reported:
+                reported = missing
+                on_missing(missing)
             try:
-                await loop.sock_recv(news, 65536)
+                await loop.sock_recv(notifications, 65536)
             except OSError as error:
                 if error.errno != errno.ENOBUFS:  # ENOBUFS means lost notifications, so just check again
                     raise

@@ -24,9 +24,9 @@ _REQUEST: Final = struct.Struct("=BBBxI48x")
 # Socket state bits. A UDP socket counts as established once it is connected.
 _ESTABLISHED, _SYN_SENT = 1 << 1, 1 << 2
 # Half-open incoming connections are excluded, so that a peer's port probe does not count as traffic.
-_TALKING: Final = _ESTABLISHED | _SYN_SENT
+_ACTIVE_STATES: Final = _ESTABLISHED | _SYN_SENT
 # Offset of the remote address in inet_diag_msg. It follows four status bytes, two ports and the local address.
-_FAR: Final = 24
+_REMOTE_OFFSET: Final = 24
 # The idiag_timer value for retransmission. With other timers, idiag_retrans counts keepalives and window probes, which
 # do not indicate loss.
 _RETRANSMIT_TIMER: Final = 1
@@ -40,7 +40,7 @@ _UNSUPPORTED: Final = (errno.ENOENT, errno.EINVAL, errno.EOPNOTSUPP, errno.EPROT
 _unsupported_protocols: set[int] = set()
 
 
-def flows() -> dict[str, int]:
+def interface_totals() -> dict[str, int]:
     """Return the total bytes that each interface has received and sent.
 
     Raises OSError, ValueError or IndexError if /proc/net/dev is unreadable or malformed.
@@ -51,19 +51,19 @@ def flows() -> dict[str, int]:
     return {name.strip(): int(counts.split()[0]) + int(counts.split()[8]) for name, _, counts in lines}
 
 
-def connected() -> dict[bytes, bool]:
+def remote_addresses() -> dict[bytes, bool]:
     """Map the packed remote address of each connection to whether TCP is retransmitting to that address.
 
     Raises OSError if the kernel cannot list sockets.
     """
-    found: dict[bytes, bool] = {}
+    retransmitting: dict[bytes, bool] = {}
     for protocol in (socket.IPPROTO_TCP, socket.IPPROTO_UDP):
-        for message in sockets(protocol, _TALKING):
+        for message in sockets(protocol, _ACTIVE_STATES):
             family, _, timer, timeouts = message[:4]
             # A dual-stack server's IPv4 connections appear as IPv4-mapped IPv6 addresses.
-            far = message[_FAR : _FAR + _FAMILIES[family]].removeprefix(_MAPPED)
-            found[far] = found.get(far, False) or (timer == _RETRANSMIT_TIMER and timeouts > 0)
-    return found
+            remote = message[_REMOTE_OFFSET : _REMOTE_OFFSET + _FAMILIES[family]].removeprefix(_MAPPED)
+            retransmitting[remote] = retransmitting.get(remote, False) or (timer == _RETRANSMIT_TIMER and timeouts > 0)
+    return retransmitting
 
 
 def sockets(protocol: int, states: int) -> Iterator[bytes]:
@@ -86,10 +86,10 @@ def _query(protocol: int, states: int) -> Iterator[bytes]:
         for family in _FAMILIES:
             request = _REQUEST.pack(family, protocol, 0, states)
             kernel.send(_HEADER.pack(_HEADER.size + len(request), _SOCK_DIAG_BY_FAMILY, _REQUEST_DUMP, 1, 0) + request)
-            yield from _answers(kernel)
+            yield from _read_replies(kernel)
 
 
-def _answers(kernel: socket.socket) -> Iterator[bytes]:
+def _read_replies(kernel: socket.socket) -> Iterator[bytes]:
     while True:
         data = kernel.recv(65536)
         while len(data) >= _HEADER.size:

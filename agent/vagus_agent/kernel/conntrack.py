@@ -11,7 +11,7 @@ from ipaddress import ip_address
 from typing import Any, Final
 
 from vagus_agent.config import Address
-from vagus_agent.routing.nat_entries import Translation
+from vagus_agent.routing.nat_entries import NatEntry
 
 
 class ConntrackError(Exception):
@@ -33,35 +33,37 @@ _REASONS: Final = {
 
 def check() -> None:
     """Raise ConntrackError if conntrack entries cannot be deleted on this machine."""
-    with _table(socket.AF_INET) as table:
+    with _open_table(socket.AF_INET) as table:
         table.count()
 
 
-def forget(whose: Callable[[Translation], str]) -> Counter[str]:
-    """Delete the source-translated connections for which `whose` returns a peer. Raises ConntrackError.
+def flush(peer_of: Callable[[NatEntry], str]) -> Counter[str]:
+    """Delete the source-translated connections for which `peer_of` returns a peer. Raises ConntrackError.
 
     Return the number of deleted connections for each peer.
     """
-    forgotten: Counter[str] = Counter()
+    deleted: Counter[str] = Counter()
     for family, prefix in _FAMILIES:
-        with _table(family) as table:
+        with _open_table(family) as table:
             # Check the status again, because kernels older than 5.15 ignore the dump's filter.
-            found = [
+            stale = [
                 (owner, entry)
                 for entry in table.dump(status=_IPS_SRC_NAT, status_mask=_IPS_SRC_NAT)
-                if entry.get_attr("CTA_STATUS") & _IPS_SRC_NAT and (owner := whose(_translation(entry, prefix)))
+                if entry.get_attr("CTA_STATUS") & _IPS_SRC_NAT and (owner := peer_of(_to_nat_entry(entry, prefix)))
             ]
-            for owner, entry in found:
-                forgotten[owner] += _delete(table, entry)
-    return forgotten
+            for owner, entry in stale:
+                deleted[owner] += _delete(table, entry)
+    return deleted
 
 
-def _translation(entry: Any, prefix: str) -> Translation:
-    def end(direction: str, which: str) -> Address:
+def _to_nat_entry(entry: Any, prefix: str) -> NatEntry:
+    def address_of(direction: str, which: str) -> Address:
         addresses = entry.get_attr(f"CTA_TUPLE_{direction}").get_attr("CTA_TUPLE_IP")
         return ip_address(addresses.get_attr(f"{prefix}_{which}"))
 
-    return Translation(source=end("ORIG", "SRC"), translated=end("REPLY", "DST"), target=end("REPLY", "SRC"))
+    return NatEntry(
+        source=address_of("ORIG", "SRC"), translated=address_of("REPLY", "DST"), target=address_of("REPLY", "SRC")
+    )
 
 
 def _delete(table: Any, entry: Any) -> int:
@@ -69,9 +71,9 @@ def _delete(table: Any, entry: Any) -> int:
     from pyroute2.netlink.exceptions import NetlinkError
 
     zone = entry.get_attr("CTA_ZONE")
-    where = {} if zone is None else {"zone": zone}
+    zone_filter = {} if zone is None else {"zone": zone}
     try:
-        table.entry("del", tuple_orig=entry.get_attr("CTA_TUPLE_ORIG"), id=entry.get_attr("CTA_ID"), **where)
+        table.entry("del", tuple_orig=entry.get_attr("CTA_TUPLE_ORIG"), id=entry.get_attr("CTA_ID"), **zone_filter)
     except NetlinkError as error:
         if error.code != errno.ENOENT:
             raise
@@ -80,7 +82,7 @@ def _delete(table: Any, entry: Any) -> int:
 
 
 @contextmanager
-def _table(family: int) -> Iterator[Any]:
+def _open_table(family: int) -> Iterator[Any]:
     from pyroute2 import NFCTSocket
     from pyroute2.netlink.exceptions import NetlinkError
 

@@ -19,7 +19,7 @@ from vagus_agent.kernel import netlink
 from vagus_agent.kernel.netlink import ACK, CREATE, DUMP, EXCLUSIVE, REPLACE, attribute, attributes, nested
 from vagus_agent.routing.layout import KEEP_OUT_PRIORITY
 
-Assigned = IPv4Interface | IPv6Interface
+InterfaceAddress = IPv4Interface | IPv6Interface
 LOOPBACK: Final = 1
 
 # Constants from linux/rtnetlink.h, if_link.h, if_addr.h and fib_rules.h.
@@ -38,102 +38,102 @@ _TAILSCALE_MARK, _TAILSCALE_MASK = 0x80000, 0xFF0000
 
 
 class Repair(NamedTuple):
-    what: str
+    description: str
     apply: Callable[[], None]
 
 
-class Link(NamedTuple):
-    number: int
+class NetworkLink(NamedTuple):
+    ifindex: int
     up: bool
     mtu: int
 
 
-def link(name: str) -> Link | None:
+def read_link(name: str) -> NetworkLink | None:
     try:
-        [reply] = _ask(_GET_LINK, ACK, _LINK_HEAD.pack(0, 0, 0), attribute(_NAME, name))
+        [reply] = _request(_GET_LINK, ACK, _LINK_HEAD.pack(0, 0, 0), attribute(_NAME, name))
     except OSError as error:
         if error.errno == errno.ENODEV:
             return None
         raise
     index, flags, _ = _LINK_HEAD.unpack_from(reply)
-    return Link(index, bool(flags & _UP), *_U32.unpack(dict(attributes(reply[_LINK_HEAD.size :]))[_MTU]))
+    return NetworkLink(index, bool(flags & _UP), *_U32.unpack(dict(attributes(reply[_LINK_HEAD.size :]))[_MTU]))
 
 
 def add_link(name: str, kind: str) -> None:
     info = nested(_LINK_INFO, attribute(_KIND, kind))
-    _ask(_NEW_LINK, ACK | CREATE | EXCLUSIVE, _LINK_HEAD.pack(0, 0, 0), attribute(_NAME, name), info)
+    _request(_NEW_LINK, ACK | CREATE | EXCLUSIVE, _LINK_HEAD.pack(0, 0, 0), attribute(_NAME, name), info)
 
 
 def remove_link(index: int) -> None:
-    _ask(_DELETE_LINK, ACK, _LINK_HEAD.pack(index, 0, 0))
+    _request(_DELETE_LINK, ACK, _LINK_HEAD.pack(index, 0, 0))
 
 
-def set_up(index: int) -> None:
-    _ask(_NEW_LINK, ACK, _LINK_HEAD.pack(index, _UP, _UP))
+def bring_up(index: int) -> None:
+    _request(_NEW_LINK, ACK, _LINK_HEAD.pack(index, _UP, _UP))
 
 
 def set_mtu(index: int, mtu: int) -> None:
-    _ask(_NEW_LINK, ACK, _LINK_HEAD.pack(index, 0, 0), attribute(_MTU, _U32.pack(mtu)))
+    _request(_NEW_LINK, ACK, _LINK_HEAD.pack(index, 0, 0), attribute(_MTU, _U32.pack(mtu)))
 
 
-def addresses(index: int) -> list[Assigned]:
+def addresses(index: int) -> list[InterfaceAddress]:
     found = []
-    for reply in _ask(_GET_ADDRESS, DUMP, bytes(_ADDRESS_HEAD.size)):
+    for reply in _request(_GET_ADDRESS, DUMP, bytes(_ADDRESS_HEAD.size)):
         family, length, _, owner = _ADDRESS_HEAD.unpack_from(reply)
         if owner == index and family in _FAMILIES.values():
-            its = dict(attributes(reply[_ADDRESS_HEAD.size :]))
-            found.append(ip_interface(f"{ip_address(its.get(_LOCAL) or its[_ADDRESS])}/{length}"))
+            fields = dict(attributes(reply[_ADDRESS_HEAD.size :]))
+            found.append(ip_interface(f"{ip_address(fields.get(_LOCAL) or fields[_ADDRESS])}/{length}"))
     return found
 
 
-def add_address(index: int, address: Assigned) -> None:
-    _address(_NEW_ADDRESS, CREATE | REPLACE, index, address)
+def add_address(index: int, address: InterfaceAddress) -> None:
+    _change_address(_NEW_ADDRESS, CREATE | REPLACE, index, address)
 
 
-def remove_address(index: int, address: Assigned) -> None:
-    _address(_DELETE_ADDRESS, 0, index, address)
+def remove_address(index: int, address: InterfaceAddress) -> None:
+    _change_address(_DELETE_ADDRESS, 0, index, address)
 
 
-def _address(command: int, flags: int, index: int, address: Assigned) -> None:
+def _change_address(command: int, flags: int, index: int, address: InterfaceAddress) -> None:
     head = _ADDRESS_HEAD.pack(
         _FAMILIES[address.version], address.network.prefixlen, _NO_DAD * (address.version == 6), index
     )
-    _ask(command, ACK | flags, head, attribute(_LOCAL, address.packed), attribute(_ADDRESS, address.packed))
+    _request(command, ACK | flags, head, attribute(_LOCAL, address.packed), attribute(_ADDRESS, address.packed))
 
 
 def has_keep_out(network: Network, protocol: int = 0) -> bool:
     """Return whether the rule that keeps Tailscale's own packets out of `network` is installed."""
-    head, wanted = _keep_out(network, protocol)
+    head, wanted = _encode_keep_out(network, protocol)
     return any(
         _RULE_HEAD.unpack_from(reply) == _RULE_HEAD.unpack(head)
         and set(attributes(wanted)) <= set(attributes(reply[_RULE_HEAD.size :]))
-        for reply in _ask(_GET_RULE, DUMP, bytes(_RULE_HEAD.size))
+        for reply in _request(_GET_RULE, DUMP, bytes(_RULE_HEAD.size))
     )
 
 
 def keep_outs(protocol: int) -> frozenset[Network]:
     """Return the networks of the keep-out rules that were added with this protocol number."""
-    found = set()
-    for reply in _ask(_GET_RULE, DUMP, bytes(_RULE_HEAD.size)):
+    networks = set()
+    for reply in _request(_GET_RULE, DUMP, bytes(_RULE_HEAD.size)):
         _, length, action = _RULE_HEAD.unpack_from(reply)
         rule = dict(attributes(reply[_RULE_HEAD.size :]))
-        ours = action, rule.get(_PRIORITY), rule.get(_PROTOCOL)
-        if ours == (_PROHIBIT, _U32.pack(KEEP_OUT_PRIORITY), bytes([protocol])) and _TO in rule:
-            found.add(ip_network((rule[_TO], length), strict=False))
-    return frozenset(found)
+        identity = action, rule.get(_PRIORITY), rule.get(_PROTOCOL)
+        if identity == (_PROHIBIT, _U32.pack(KEEP_OUT_PRIORITY), bytes([protocol])) and _TO in rule:
+            networks.add(ip_network((rule[_TO], length), strict=False))
+    return frozenset(networks)
 
 
 def add_keep_out(network: Network, protocol: int = 0) -> None:
     with suppress(FileExistsError):
-        _ask(_NEW_RULE, ACK | CREATE | EXCLUSIVE, *_keep_out(network, protocol))
+        _request(_NEW_RULE, ACK | CREATE | EXCLUSIVE, *_encode_keep_out(network, protocol))
 
 
 def remove_keep_out(network: Network, protocol: int = 0) -> None:
     while has_keep_out(network, protocol):
-        _ask(_DELETE_RULE, ACK, *_keep_out(network, protocol))
+        _request(_DELETE_RULE, ACK, *_encode_keep_out(network, protocol))
 
 
-def _keep_out(network: Network, protocol: int) -> tuple[bytes, bytes]:
+def _encode_keep_out(network: Network, protocol: int) -> tuple[bytes, bytes]:
     numbers = {_PRIORITY: KEEP_OUT_PRIORITY, _MARK: _TAILSCALE_MARK, _MASK: _TAILSCALE_MASK}
     body = b"".join(attribute(kind, _U32.pack(value)) for kind, value in numbers.items())
     head = _RULE_HEAD.pack(_FAMILIES[network.version], network.prefixlen, _PROHIBIT)
@@ -144,5 +144,5 @@ def _keep_out(network: Network, protocol: int) -> tuple[bytes, bytes]:
     return head, body + attribute(_TO, network.network_address.packed)
 
 
-def _ask(command: int, flags: int, *parts: bytes) -> list[bytes]:
+def _request(command: int, flags: int, *parts: bytes) -> list[bytes]:
     return netlink.request(netlink.ROUTE, netlink.message(command, flags, *parts))

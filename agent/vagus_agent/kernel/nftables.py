@@ -27,28 +27,28 @@ _SUBSYSTEM, _BEGIN, _END = 10, 16, 17
 _GET_RULE, _GET_GENERATION = 7, 16
 _FLAGS: Final = {DELETE_TABLE: 0, DELETE_CHAIN: 0, DELETE_RULE: 0, INSERT_RULE: CREATE}
 # These errors mean that the object does not exist, or that this kernel does not support it.
-_ABSENT: Final = (errno.ENOENT, errno.EINVAL, errno.EOPNOTSUPP, errno.EPROTONOSUPPORT, errno.EAFNOSUPPORT)
+_ABSENT_ERRNOS: Final = (errno.ENOENT, errno.EINVAL, errno.EOPNOTSUPP, errno.EPROTONOSUPPORT, errno.EAFNOSUPPORT)
 
-Step = tuple[int, bytes]
+BatchStep = tuple[int, bytes]
 
 
-class Rule(NamedTuple):
+class RawRule(NamedTuple):
     handle: bytes
     expressions: bytes
     comment: str
 
 
-def commit(family: int, *steps: Step) -> None:
+def commit(family: int, *steps: BatchStep) -> None:
     """Apply the steps as one atomic transaction."""
     begin, end = (netlink.message(kind, 0, _SUBSYSTEM.to_bytes(4)) for kind in (_BEGIN, _END))
     messages = (
-        _message(family, abs(command), _FLAGS.get(command, CREATE | APPEND) | ACK * (turn == len(steps)), body)
-        for turn, (command, body) in enumerate(steps, 1)
+        _message(family, abs(command), _FLAGS.get(command, CREATE | APPEND) | ACK * (position == len(steps)), body)
+        for position, (command, body) in enumerate(steps, 1)
     )
     netlink.request(netlink.NETFILTER, begin, *messages, end)
 
 
-def emptied(table: str) -> list[Step]:
+def recreate_table(table: str) -> list[BatchStep]:
     return [(command, attribute(1, table)) for command in (NEW_TABLE, DELETE_TABLE, NEW_TABLE)]
 
 
@@ -56,25 +56,27 @@ def remove_table(family: int, table: str) -> None:
     try:
         commit(family, (DELETE_TABLE, attribute(1, table)))
     except OSError as error:
-        if error.errno not in _ABSENT:
+        if error.errno not in _ABSENT_ERRNOS:
             raise
 
 
-def rules(family: int, table: str, chain: str = "") -> list[Rule]:
+def rules(family: int, table: str, chain: str = "") -> list[RawRule]:
     """Return the rules in evaluation order, or an empty list if the table or chain does not exist."""
-    where = attribute(1, table) + (attribute(2, chain) if chain else b"")
-    found = dump(family, _GET_RULE, where)
-    return [Rule(each[3], each.get(4, b""), each.get(7, b"")[2:-1].decode(errors="replace")) for each in found]
+    selector = attribute(1, table) + (attribute(2, chain) if chain else b"")
+    dumped = dump(family, _GET_RULE, selector)
+    return [
+        RawRule(fields[3], fields.get(4, b""), fields.get(7, b"")[2:-1].decode(errors="replace")) for fields in dumped
+    ]
 
 
-def dump(family: int, command: int, where: bytes = b"", *, max_bytes: float = inf) -> list[dict[int, bytes]]:
+def dump(family: int, command: int, selector: bytes = b"", *, max_bytes: float = inf) -> list[dict[int, bytes]]:
     """Return the attributes of each object that a GET command lists, or nothing if the table does not exist."""
     try:
         replies = netlink.request(
-            netlink.NETFILTER, _message(family, command, netlink.DUMP, where), max_bytes=max_bytes
+            netlink.NETFILTER, _message(family, command, netlink.DUMP, selector), max_bytes=max_bytes
         )
     except OSError as error:
-        if error.errno not in _ABSENT:
+        if error.errno not in _ABSENT_ERRNOS:
             raise
         return []
     return [dict(attributes(reply[4:])) for reply in replies]
@@ -85,15 +87,15 @@ def generation() -> int:
     try:
         [reply] = netlink.request(netlink.NETFILTER, _message(0, _GET_GENERATION, ACK, b""))
     except OSError as error:
-        if error.errno not in _ABSENT:
+        if error.errno not in _ABSENT_ERRNOS:
             raise
         return 0
     return int.from_bytes(dict(attributes(reply[4:]))[1])
 
 
 def rule(table: str, chain: str, expressions: bytes, comment: str = "") -> bytes:
-    note = attribute(7, bytes([0, len(comment) + 1]) + comment.encode() + b"\0") if comment else b""
-    return attribute(1, table) + attribute(2, chain) + nested(4, expressions) + note
+    userdata = attribute(7, bytes([0, len(comment) + 1]) + comment.encode() + b"\0") if comment else b""
+    return attribute(1, table) + attribute(2, chain) + nested(4, expressions) + userdata
 
 
 def meta(key: int) -> bytes:
@@ -136,15 +138,15 @@ def expression(name: str, *parts: bytes) -> bytes:
     return nested(1, attribute(1, name), nested(2, *parts))
 
 
-def parts(rule: Rule, name: str) -> list[dict[int, bytes]]:
+def parts(rule: RawRule, name: str) -> list[dict[int, bytes]]:
     """Return the attributes of each expression in `rule` that has this name."""
-    return [data for found, data in expressions(rule) if found == name]
+    return [data for expression_name, data in expressions(rule) if expression_name == name]
 
 
-def expressions(rule: Rule) -> Iterator[tuple[str, dict[int, bytes]]]:
+def expressions(rule: RawRule) -> Iterator[tuple[str, dict[int, bytes]]]:
     """Yield the name and the attributes of each of the rule's expressions."""
-    for _, each in attributes(rule.expressions):
-        expression = dict(attributes(each))
+    for _, raw in attributes(rule.expressions):
+        expression = dict(attributes(raw))
         yield expression[1].rstrip(b"\0").decode(), dict(attributes(expression.get(2, b"")))
 
 

@@ -42,5 +42,5 @@ def _read_table(path: str, family: int, states: int) -> Iterator[bytes]:
 def _endpoint(text: str) -> tuple[bytes, bytes]:
     """Return the address and port in network byte order. The kernel prints an address as native 32-bit words."""
     address, _, port = text.partition(":")
-    words = [int(address[start : start + 8], 16) for start in range(0, len(address), 8)]
-    return struct.pack(f"={len(words)}I", *words), bytes.fromhex(port)
+    chunks = [int(address[start : start + 8], 16) for start in range(0, len(address), 8)]
+    return struct.pack(f"={len(chunks)}I", *chunks), bytes.fromhex(port)

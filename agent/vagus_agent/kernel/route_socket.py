@@ -15,7 +15,7 @@ from contextlib import suppress
 from ipaddress import ip_address
 from typing import Final, NamedTuple
 
-from vagus_agent.routing.layout import Kind, Route
+from vagus_agent.routing.layout import Route, RouteKind
 
 # Constants from linux/netlink.h and linux/rtnetlink.h.
 _HEADER: Final = struct.Struct("=IHHII")
@@ -35,10 +35,10 @@ _SOL_NETLINK, _CAP_ACK, _EXT_ACK, _STRICT_CHECK = 270, 10, 11, 12
 _ACK_TLVS, _EXPLANATION = 0x200, 1
 _FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
 UNICAST, _UNREACHABLE = 1, 7
-_KINDS: Final[dict[int, Kind]] = {UNICAST: "unicast", _UNREACHABLE: "unreachable"}
+_KINDS: Final[dict[int, RouteKind]] = {UNICAST: "unicast", _UNREACHABLE: "unreachable"}
 
 
-class Answer(NamedTuple):
+class LookupReply(NamedTuple):
     """The result of a route lookup.
 
     `kind` is the route type (RTN_*). `interface` is the index of the outgoing interface, or 0 if there is none.
@@ -50,7 +50,7 @@ class Answer(NamedTuple):
     gateway: str | None
 
 
-class Entry(NamedTuple):
+class RouteEntry(NamedTuple):
     table: int
     protocol: int
     route: Route
@@ -74,18 +74,18 @@ def interface_index(kernel: socket.socket, name: str) -> int:
     Unlike the ioctl SIOCGIFINDEX, this does not make the kernel run modprobe for a missing interface.
     """
     padded = struct.pack("16s", name.encode())
-    answer = _ask(kernel, _RTM_GETLINK, 0, _IFINFOMSG.pack(0) + _pack({_IFLA_IFNAME: padded}))
-    return int(_IFINFOMSG.unpack_from(answer)[0])
+    reply = _request(kernel, _RTM_GETLINK, 0, _IFINFOMSG.pack(0) + _pack({_IFLA_IFNAME: padded}))
+    return int(_IFINFOMSG.unpack_from(reply)[0])
 
 
-def get(kernel: socket.socket, address: str, source: str = "", mark: int = 0, incoming: int = 0) -> Answer:
+def get(kernel: socket.socket, address: str, source: str = "", mark: int = 0, incoming: int = 0) -> LookupReply:
     """Look up the route of a packet to `address`. Raises OSError.
 
     `incoming` is the index of the interface that the packet arrives on, or 0 for a packet sent by this host.
     """
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     bits = 128 if family == socket.AF_INET6 else 32
-    asked = {
+    query = {
         _DST: socket.inet_pton(family, address),
         _SRC: source and socket.inet_pton(family, source),
         _MARK: mark and _U32.pack(mark),
@@ -94,20 +94,20 @@ def get(kernel: socket.socket, address: str, source: str = "", mark: int = 0, in
     # Without RTM_F_LOOKUP_TABLE, IPv4 always reports table main. IPv6 reports the real table and rejects the flag.
     flags = _RTM_F_LOOKUP_TABLE if family == socket.AF_INET else 0
     head = _RTMSG.pack(family, bits, bits if source else 0, 0, 0, 0, 0, 0, flags)
-    answer = _ask(kernel, _RTM_GETROUTE, 0, head + _pack(asked))
-    *_, table, _, _, kind, _ = _RTMSG.unpack_from(answer)
-    found = _unpack(answer[_RTMSG.size :])
-    return Answer(
+    reply = _request(kernel, _RTM_GETROUTE, 0, head + _pack(query))
+    *_, table, _, _, kind, _ = _RTMSG.unpack_from(reply)
+    fields = _unpack(reply[_RTMSG.size :])
+    return LookupReply(
         kind,
-        _U32.unpack(found[_TABLE])[0] if _TABLE in found else table,
-        _U32.unpack(found[_OIF])[0] if _OIF in found else 0,
-        socket.inet_ntop(family, found[_GATEWAY]) if _GATEWAY in found else None,
+        _U32.unpack(fields[_TABLE])[0] if _TABLE in fields else table,
+        _U32.unpack(fields[_OIF])[0] if _OIF in fields else 0,
+        socket.inet_ntop(family, fields[_GATEWAY]) if _GATEWAY in fields else None,
     )
 
 
 def show(
     kernel: socket.socket, family: int, name_of: Callable[[int], str], table: int = 0, protocol: int = 0
-) -> list[Entry]:
+) -> list[RouteEntry]:
     """List the routes with this table and protocol, where 0 means any. Raises OSError.
 
     The result may include other routes if the kernel does not filter dumps. `name_of` maps an interface index to its
@@ -115,27 +115,27 @@ def show(
     """
     head = _RTMSG.pack(_FAMILIES[family], 0, 0, 0, 0, protocol, 0, 0, 0)
     _send(kernel, _RTM_GETROUTE, _DUMP, head + _pack({_TABLE: table and _U32.pack(table)}))
-    found: list[Entry] = []
+    entries: list[RouteEntry] = []
     while True:
         data = kernel.recv(65536)
         while data:
             length, kind, *_ = _HEADER.unpack_from(data)
             body, data = data[_HEADER.size : length], data[length + 3 & ~3 :]
             if kind not in (_NLMSG_DONE, _NLMSG_ERROR):
-                found.append(_entry(body, family, name_of))
+                entries.append(_parse_entry(body, family, name_of))
             # ENOENT is expected here, because the kernel treats an empty table as nonexistent.
             elif (code := -struct.unpack_from("=i", body)[0]) not in (0, errno.ENOENT):
                 raise OSError(code, os.strerror(code))
             else:
-                return found
+                return entries
 
 
-def _entry(body: bytes, family: int, name_of: Callable[[int], str]) -> Entry:
+def _parse_entry(body: bytes, family: int, name_of: Callable[[int], str]) -> RouteEntry:
     _, bits, _, _, table, protocol, _, kind, _ = _RTMSG.unpack_from(body)
-    found = _unpack(body[_RTMSG.size :])
-    numbers = {key: _U32.unpack(found[key])[0] for key in (_TABLE, _PRIORITY, _OIF) if key in found}
-    texts = {key: str(ip_address(found[key])) for key in (_DST, _GATEWAY, _PREFSRC) if key in found}
-    metrics = _unpack(found.get(_METRICS, b""))
+    fields = _unpack(body[_RTMSG.size :])
+    numbers = {key: _U32.unpack(fields[key])[0] for key in (_TABLE, _PRIORITY, _OIF) if key in fields}
+    texts = {key: str(ip_address(fields[key])) for key in (_DST, _GATEWAY, _PREFSRC) if key in fields}
+    metrics = _unpack(fields.get(_METRICS, b""))
     route = Route(
         family=family,
         destination=f"{texts.get(_DST, '0.0.0.0' if family == 4 else '::')}/{bits}",
@@ -147,7 +147,7 @@ def _entry(body: bytes, family: int, name_of: Callable[[int], str]) -> Entry:
         source=texts.get(_PREFSRC),
         mtu=_U32.unpack(metrics[_MTU])[0] if _MTU in metrics else 0,
     )
-    return Entry(numbers.get(_TABLE, table), protocol, route)
+    return RouteEntry(numbers.get(_TABLE, table), protocol, route)
 
 
 def replace(kernel: socket.socket, route: Route, interface: int, table: int, protocol: int) -> None:
@@ -155,16 +155,16 @@ def replace(kernel: socket.socket, route: Route, interface: int, table: int, pro
     kind = _UNREACHABLE if route.kind == "unreachable" else UNICAST
     scope = _SCOPE_LINK if kind == UNICAST and route.gateway is None else _SCOPE_UNIVERSE
     metrics = _pack({_MTU: route.mtu and _U32.pack(route.mtu), _ADVMSS: route.mss and _U32.pack(route.mss)})
-    body = _describe(route, interface, table, protocol, scope, kind) + _pack({_METRICS: metrics or None})
-    _ask(kernel, _RTM_NEWROUTE, _ACK | _REPLACE | _CREATE, body)
+    body = _encode_route(route, interface, table, protocol, scope, kind) + _pack({_METRICS: metrics or None})
+    _request(kernel, _RTM_NEWROUTE, _ACK | _REPLACE | _CREATE, body)
 
 
 def delete(kernel: socket.socket, route: Route, interface: int, table: int, protocol: int) -> None:
     """Delete a route, regardless of its scope and type. Raises OSError."""
-    _ask(kernel, _RTM_DELROUTE, _ACK, _describe(route, interface, table, protocol, _SCOPE_NOWHERE, 0))
+    _request(kernel, _RTM_DELROUTE, _ACK, _encode_route(route, interface, table, protocol, _SCOPE_NOWHERE, 0))
 
 
-def _describe(route: Route, interface: int, table: int, protocol: int, scope: int, kind: int) -> bytes:
+def _encode_route(route: Route, interface: int, table: int, protocol: int, scope: int, kind: int) -> bytes:
     family = _FAMILIES[route.family]
     address, _, bits = route.destination.partition("/")
     head = _RTMSG.pack(family, int(bits), 0, 0, 0, protocol, scope, kind, _RTNH_F_ONLINK if route.gateway else 0)
@@ -184,16 +184,18 @@ def _send(kernel: socket.socket, kind: int, flags: int, body: bytes) -> None:
     kernel.sendto(_HEADER.pack(_HEADER.size + len(body), kind, _REQUEST | flags, 1, 0) + body, (0, 0))
 
 
-def _ask(kernel: socket.socket, kind: int, flags: int, body: bytes) -> bytes:
+def _request(kernel: socket.socket, kind: int, flags: int, body: bytes) -> bytes:
     _send(kernel, kind, flags, body)
     data = kernel.recv(8192)
     length, kind, flags, *_ = _HEADER.unpack_from(data)
-    answer = data[_HEADER.size : length]
-    if kind == _NLMSG_ERROR and (code := -struct.unpack_from("=i", answer)[0]):
+    reply = data[_HEADER.size : length]
+    if kind == _NLMSG_ERROR and (code := -struct.unpack_from("=i", reply)[0]):
         # The error code is followed by the request's header, and then by the attributes.
-        more = _unpack(answer[_U32.size + _HEADER.size :]) if flags & _ACK_TLVS else {}
-        raise OSError(code, more.get(_EXPLANATION, b"").rstrip(b"\0").decode(errors="replace") or os.strerror(code))
-    return answer
+        extended_ack = _unpack(reply[_U32.size + _HEADER.size :]) if flags & _ACK_TLVS else {}
+        raise OSError(
+            code, extended_ack.get(_EXPLANATION, b"").rstrip(b"\0").decode(errors="replace") or os.strerror(code)
+        )
+    return reply
 
 
 def _pack(attributes: Mapping[int, object]) -> bytes:
@@ -203,9 +205,9 @@ def _pack(attributes: Mapping[int, object]) -> bytes:
 
 
 def _unpack(data: bytes) -> dict[int, bytes]:
-    found, offset = {}, 0
+    fields, offset = {}, 0
     while offset < len(data):
         size, kind = _ATTRIBUTE.unpack_from(data, offset)
-        found[kind] = data[offset + _ATTRIBUTE.size : offset + size]
+        fields[kind] = data[offset + _ATTRIBUTE.size : offset + size]
         offset += max(size + 3 & ~3, _ATTRIBUTE.size)
-    return found
+    return fields

@@ -17,9 +17,9 @@ from functools import cache, partial
 from ipaddress import ip_address
 from typing import Any, Final, Protocol, cast
 
-from vagus_agent.config import Steering as Settings
+from vagus_agent.config import SteeringConfig as Settings
 from vagus_agent.kernel import route_socket
-from vagus_agent.routing.layout import Route, Rule, Stray
+from vagus_agent.routing.layout import Route, Rule, StrayRoute
 
 
 class SteeringError(Exception):
@@ -32,7 +32,7 @@ EVENTS_LOST: Final = "events were lost"
 
 
 @dataclass(frozen=True, slots=True)
-class Interface:
+class InterfaceState:
     """The state of a network interface.
 
     `addressed` is whether it has an IPv4 address. When the last one is removed, the kernel deletes every IPv4 route
@@ -45,10 +45,10 @@ class Interface:
 
 
 @dataclass(frozen=True, slots=True)
-class Table:
+class RouteTable:
     """The contents of vagus's routing table. `foreign` holds other protocols' routes, which vagus never changes."""
 
-    ours: frozenset[Route]
+    own: frozenset[Route]
     foreign: frozenset[Route]
 
 
@@ -76,11 +76,11 @@ class Kernel(Protocol):
 
     async def close(self) -> None: ...
 
-    async def interface(self, name: str) -> Interface | None: ...
+    async def interface(self, name: str) -> InterfaceState | None: ...
 
-    async def routes(self) -> Table: ...
+    async def routes(self) -> RouteTable: ...
 
-    async def strays(self) -> frozenset[Stray]:
+    async def strays(self) -> frozenset[StrayRoute]:
         """Return our protocol's routes in other tables. This scans every table, so do not call it on every check."""
 
     async def rules(self) -> frozenset[Rule]:
@@ -91,7 +91,7 @@ class Kernel(Protocol):
     async def remove(self, route: Route) -> None:
         """Remove a route from our table. A route that does not exist is ignored."""
 
-    async def remove_stray(self, stray: Stray) -> None:
+    async def remove_stray(self, stray: StrayRoute) -> None:
         """Remove one of our routes from another table. A route that does not exist is ignored."""
 
     async def add_rule(self, rule: Rule) -> None:
@@ -103,7 +103,7 @@ class Kernel(Protocol):
     async def lookup(self, address: str, source: str = "", mark: int = 0) -> Lookup:
         """Return the current route from `source` to `address`. If `source` is empty, the kernel chooses it."""
 
-    async def drops_from(self, peer: str, own: str, device: str) -> str:
+    async def drop_reason(self, peer: str, own: str, device: str) -> str:
         """Return why the kernel would drop a packet from `peer` to `own` that arrives on `device`, or "" if it would
         not.
 
@@ -130,7 +130,7 @@ _RULE_ACTIONS: Final = {1: "lookup", 2: "goto", 3: "nop", 6: "blackhole", 7: "un
 _FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
 # Seconds to wait for a netlink reply. A reply normally takes under a millisecond.
 _TIMEOUT_S: Final = 5.0
-_NO_WAY: Final = (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EACCES, errno.EINVAL)
+_NO_ROUTE_ERRNOS: Final = (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EACCES, errno.EINVAL)
 # Rule conditions other than the mark, named as in `ip rule`.
 _SELECTORS: Final = {
     "FRA_SRC": "from",
@@ -197,21 +197,21 @@ class Netlink:
                 control.close()
         self._events = self._control = self._routes = None
 
-    async def interface(self, name: str) -> Interface | None:
+    async def interface(self, name: str) -> InterfaceState | None:
         """Return the state of an interface, or None if it does not exist.
 
         This uses ioctls, which take microseconds. Dumping all links takes about 0.1 s on a Pi with many containers.
         """
         try:
-            index = self._index(name)
+            index = self._interface_index(name)
             (flags,) = struct.unpack_from("H", self._ioctl(_SIOCGIFFLAGS, struct.pack("16s16x8x", name.encode())), 16)
         except OSError as error:
             if error.errno in (errno.ENODEV, errno.ENXIO):
                 return None
             raise SteeringError(f"cannot query interface {name}: {error.strerror}") from error
-        return Interface(index, bool(flags & _IFF_UP), self._addressed(name))
+        return InterfaceState(index, bool(flags & _IFF_UP), self._has_ipv4_address(name))
 
-    def _addressed(self, name: str) -> bool:
+    def _has_ipv4_address(self, name: str) -> bool:
         try:
             self._ioctl(_SIOCGIFADDR, struct.pack("16sH14x8x", name.encode(), socket.AF_INET))
         except OSError as error:
@@ -223,70 +223,78 @@ class Netlink:
             raise SteeringError("netlink is not open")
         return fcntl.ioctl(self._control, request, argument)
 
-    def _index(self, name: str) -> int:
+    def _interface_index(self, name: str) -> int:
         """Return an interface's index. Raises OSError with ENODEV if it does not exist."""
         if self._routes is None:
             raise SteeringError("netlink is not open")
         return route_socket.interface_index(self._routes, name)
 
-    def _name(self, index: int) -> str:
+    def _interface_name(self, index: int) -> str:
         try:
             found = self._ioctl(_SIOCGIFNAME, struct.pack("16xi12x8x", index))
         except OSError:
             return f"#{index}"
         return found[:16].partition(b"\0")[0].decode(errors="replace")
 
-    async def routes(self) -> Table:
+    async def routes(self) -> RouteTable:
         table, protocol = self._settings.table, self._settings.protocol
-        found = [each for each in await self._show(f"read table {table}", table=table) if each.table == table]
-        ours = frozenset(each.route for each in found if each.protocol == protocol)
-        return Table(ours, frozenset(each.route for each in found if each.protocol != protocol))
+        entries = [
+            entry for entry in await self._list_routes(f"read table {table}", table=table) if entry.table == table
+        ]
+        own = frozenset(entry.route for entry in entries if entry.protocol == protocol)
+        return RouteTable(own, frozenset(entry.route for entry in entries if entry.protocol != protocol))
 
-    async def strays(self) -> frozenset[Stray]:
+    async def strays(self) -> frozenset[StrayRoute]:
         table, protocol = self._settings.table, self._settings.protocol
-        found = await self._show("search other tables for our routes", protocol=protocol)
+        entries = await self._list_routes("search other tables for our routes", protocol=protocol)
         return frozenset(
-            Stray(one.table, one.route) for one in found if one.table != table and one.protocol == protocol
+            StrayRoute(entry.table, entry.route)
+            for entry in entries
+            if entry.table != table and entry.protocol == protocol
         )
 
     async def rules(self) -> frozenset[Rule]:
         found: set[Rule] = set()
         for family in self.families:
             messages = await self._dump("read the rules", partial(_dump_rules, family=_FAMILIES[family]))
-            found.update(_rule(message, family) for message in messages)
+            found.update(_parse_rule(message, family) for message in messages)
         return frozenset(found)
 
     async def replace(self, route: Route) -> None:
         await self._write(f"set route {route}", route_socket.replace, route, self._settings.table)
 
     async def remove(self, route: Route) -> None:
-        await self.remove_stray(Stray(self._settings.table, route))
+        await self.remove_stray(StrayRoute(self._settings.table, route))
 
-    async def remove_stray(self, stray: Stray) -> None:
+    async def remove_stray(self, stray: StrayRoute) -> None:
         # ENODEV counts as success, because the kernel deletes a route together with its interface.
-        gone = (errno.ESRCH, errno.ENODEV)
-        await self._write(f"remove route {stray}", route_socket.delete, stray.route, stray.table, gone)
+        ignored_errnos = (errno.ESRCH, errno.ENODEV)
+        await self._write(f"remove route {stray}", route_socket.delete, stray.route, stray.table, ignored_errnos)
 
     async def add_rule(self, rule: Rule) -> None:
-        await self._ask(f"add {rule}", lambda ipr: ipr.rule("add", **_rule_request(rule)), gone=(errno.EEXIST,))
+        await self._request(
+            f"add {rule}", lambda ipr: ipr.rule("add", **_rule_request(rule)), ignored_errnos=(errno.EEXIST,)
+        )
 
     async def remove_rule(self, rule: Rule) -> None:
         request = _rule_request(rule)
-        await self._ask(f"remove {rule}", lambda ipr: ipr.rule("del", **request), gone=(errno.ENOENT,))
+        await self._request(f"remove {rule}", lambda ipr: ipr.rule("del", **request), ignored_errnos=(errno.ENOENT,))
 
     async def lookup(self, address: str, source: str = "", mark: int = 0) -> Lookup:
-        what = f"cannot look up the route to {address}{f' from {source}' if source else ''}"
+        error_prefix = f"cannot look up the route to {address}{f' from {source}' if source else ''}"
         try:
-            found = route_socket.get(await self._route_socket(), address, source, mark)
+            reply = route_socket.get(await self._route_socket(), address, source, mark)
         except OSError as error:
-            if error.errno in _NO_WAY:
-                return Lookup(error=f"{what}: {error.strerror}")
-            raise SteeringError(f"{what}: {_reason(error.errno or 0, error.strerror or str(error))}") from error
-        if found.kind != route_socket.UNICAST:
-            return Lookup(table=found.table, error=f"{what}: type {found.kind}")
-        return Lookup(self._name(found.interface) if found.interface else None, found.gateway, found.table)
+            if error.errno in _NO_ROUTE_ERRNOS:
+                return Lookup(error=f"{error_prefix}: {error.strerror}")
+            raise SteeringError(
+                f"{error_prefix}: {_explain_errno(error.errno or 0, error.strerror or str(error))}"
+            ) from error
+        if reply.kind != route_socket.UNICAST:
+            return Lookup(table=reply.table, error=f"{error_prefix}: type {reply.kind}")
+        return Lookup(self._interface_name(reply.interface) if reply.interface else None, reply.gateway, reply.table)
 
-    async def drops_from(self, peer: str, own: str, device: str) -> str:
+    async def drop_reason(self, peer: str, own: str, device: str) -> str:
         if ip_address(own).version == 6:
             return ""
         interface = await self.interface(device)
@@ -298,7 +306,7 @@ class Netlink:
             if error.errno in (errno.EINVAL, errno.EXDEV):
                 return f"strict rp_filter drops {peer} → {own} when it arrives on {device}"
             refusal = f"cannot accept {peer} → {own} on {device}: {error.strerror}"
-            if error.errno in _NO_WAY:
+            if error.errno in _NO_ROUTE_ERRNOS:
                 return refusal
             raise SteeringError(refusal) from error
         return ""
@@ -321,11 +329,11 @@ class Netlink:
                     raise SteeringError(f"cannot read netlink events: {error}") from error
                 yield EVENTS_LOST
                 continue
-            for word in _words(data, self._settings, self._ports):
-                yield word
+            for description in _describe_notifications(data, self._settings, self._ports):
+                yield description
 
-    async def _show(self, what: str, table: int = 0, protocol: int = 0) -> list[route_socket.Entry]:
-        kernel, name_of = await self._route_socket(), cache(self._name)
+    async def _list_routes(self, action: str, table: int = 0, protocol: int = 0) -> list[route_socket.RouteEntry]:
+        kernel, name_of = await self._route_socket(), cache(self._interface_name)
         try:
             return [
                 entry
@@ -333,32 +341,42 @@ class Netlink:
                 for entry in route_socket.show(kernel, family, name_of, table, protocol)
             ]
         except OSError as error:
-            raise SteeringError(f"cannot {what}: {_reason(error.errno or 0, error.strerror or str(error))}") from error
+            raise SteeringError(
+                f"cannot {action}: {_explain_errno(error.errno or 0, error.strerror or str(error))}"
+            ) from error
 
     async def _write(
-        self, what: str, write: Callable[..., None], route: Route, table: int, gone: tuple[int, ...] = ()
+        self, action: str, write: Callable[..., None], route: Route, table: int, ignored_errnos: tuple[int, ...] = ()
     ) -> None:
-        """Add or delete a route with `write`. An errno in `gone` means that there was nothing to do, and is ignored."""
+        """Add or delete a route with `write`. An errno in `ignored_errnos` means that there was nothing to do, and is ignored."""
         kernel = await self._route_socket()
         try:
-            write(kernel, route, self._index(route.device) if route.device else 0, table, self._settings.protocol)
+            write(
+                kernel,
+                route,
+                self._interface_index(route.device) if route.device else 0,
+                table,
+                self._settings.protocol,
+            )
         except OSError as error:
-            if error.errno not in gone:
+            if error.errno not in ignored_errnos:
                 text = f"there is no interface {route.device}" if error.errno == errno.ENODEV else error.strerror
-                raise SteeringError(f"cannot {what}: {_reason(error.errno or 0, text or str(error))}") from error
+                raise SteeringError(
+                    f"cannot {action}: {_explain_errno(error.errno or 0, text or str(error))}"
+                ) from error
 
-    async def _dump(self, what: str, start: Callable[[Any], Awaitable[Any]]) -> list[Any]:
+    async def _dump(self, action: str, start: Callable[[Any], Awaitable[Any]]) -> list[Any]:
         async def collect(ipr: Any) -> list[Any]:
             return [message async for message in await start(ipr)]
 
-        return await self._ask(what, collect)
+        return await self._request(action, collect)
 
-    async def _ask(
-        self, what: str, send: Callable[[Any], Awaitable[list[Any]]], gone: tuple[int, ...] = ()
+    async def _request(
+        self, action: str, send: Callable[[Any], Awaitable[list[Any]]], ignored_errnos: tuple[int, ...] = ()
     ) -> list[Any]:
         """Send a pyroute2 request and convert failures to SteeringError.
 
-        An errno in `gone` means that there was nothing to do, and is ignored.
+        An errno in `ignored_errnos` means that there was nothing to do, and is ignored.
         """
         if self._requests is None:
             await self.open()
@@ -368,21 +386,21 @@ class Netlink:
             async with asyncio.timeout(_TIMEOUT_S):
                 return await send(self._requests)
         except NetlinkError as error:
-            if error.code in gone:
+            if error.code in ignored_errnos:
                 return []
-            raise SteeringError(f"cannot {what}: {_reason(error.code, str(error.args[-1]))}") from error
+            raise SteeringError(f"cannot {action}: {_explain_errno(error.code, str(error.args[-1]))}") from error
         except OSError as error:  # includes TimeoutError; the socket may be broken, so reopen it later
             self._requests.close()
             self._requests = None
             reason = f"no answer within {_TIMEOUT_S:.0f} s" if isinstance(error, TimeoutError) else str(error)
-            raise SteeringError(f"cannot {what}: {reason}") from error
+            raise SteeringError(f"cannot {action}: {reason}") from error
 
 
 def _dump_rules(ipr: Any, family: int) -> Awaitable[Any]:
     return cast("Awaitable[Any]", ipr.rule("dump", family=family))
 
 
-def _reason(code: int, text: str) -> str:
+def _explain_errno(code: int, text: str) -> str:
     """Return the kernel's error message, with a suggested fix if one is known."""
     remedies = {
         errno.EPERM: "not permitted: needs CAP_NET_ADMIN (run as root, or AmbientCapabilities=CAP_NET_ADMIN)",
@@ -394,12 +412,12 @@ def _reason(code: int, text: str) -> str:
     return remedies.get(code, text)
 
 
-def _rule(message: Any, family: int) -> Rule:
+def _parse_rule(message: Any, family: int) -> Rule:
     attributes = dict(message["attrs"])
     lengths = {"FRA_SRC": message["src_len"], "FRA_DST": message["dst_len"]}
     selector = [
-        f"{word} {attributes[name]}{f'/{lengths[name]}' if name in lengths else ''}"
-        for name, word in _SELECTORS.items()
+        f"{keyword} {attributes[name]}{f'/{lengths[name]}' if name in lengths else ''}"
+        for name, keyword in _SELECTORS.items()
         if name in attributes
     ]
     if message["tos"]:
@@ -443,9 +461,9 @@ def _rule_request(rule: Rule) -> dict[str, Any]:
     return request
 
 
-def _words(data: bytes, settings: Settings, own_ports: tuple[int, ...]) -> list[str]:
+def _describe_notifications(data: bytes, settings: Settings, own_ports: tuple[int, ...]) -> list[str]:
     """Return a description of each relevant netlink notification in `data`, skipping those that we caused."""
-    words = []
+    descriptions = []
     offset = 0
     while offset + 16 <= len(data):
         length, kind, flags, _, port = struct.unpack_from("=IHHII", data, offset)
@@ -453,28 +471,28 @@ def _words(data: bytes, settings: Settings, own_ports: tuple[int, ...]) -> list[
             break
         if port not in own_ports or kind in (_RTM_NEWLINK, _RTM_DELLINK):
             if kind in (_RTM_NEWLINK, _RTM_DELLINK):
-                words.append("an interface changed")
+                descriptions.append("an interface changed")
             elif kind == _RTM_DELADDR:
-                words.append("an address was removed")
+                descriptions.append("an address was removed")
             elif kind == _RTM_NEWADDR:
                 # struct ifaddrmsg starts with the family and the prefix length. Report only /32 and /128 addresses:
                 # service addresses normally have that length, and routers re-announce other prefixes every few seconds.
                 if offset + 18 <= len(data) and data[offset + 17] in (32, 128):
-                    words.append("an address was added")
+                    descriptions.append("an address was added")
             elif kind == _RTM_DELRULE:
-                words.append("a rule was removed")
+                descriptions.append("a rule was removed")
             elif kind == _RTM_NEWRULE:
-                words.append("a rule was added")
+                descriptions.append("a rule was added")
             elif kind in (_RTM_NEWROUTE, _RTM_DELROUTE) and offset + 28 <= len(data):
                 # struct rtmsg holds family, two lengths, tos, table and protocol. Tables above 255 appear as
                 # RT_TABLE_COMPAT.
                 table, protocol = data[offset + 20], data[offset + 21]
                 in_our_table = table == (settings.table if settings.table < 256 else _RT_TABLE_COMPAT)
-                ours = protocol == settings.protocol
-                if ours or (in_our_table and kind == _RTM_NEWROUTE and flags & _NLM_F_REPLACE):
-                    words.append(ROUTE_CHANGED)
+                is_own = protocol == settings.protocol
+                if is_own or (in_our_table and kind == _RTM_NEWROUTE and flags & _NLM_F_REPLACE):
+                    descriptions.append(ROUTE_CHANGED)
                 elif data[offset + 17] <= 1:
                     # A VPN may add its default route after its rule. Some VPNs use two /1 routes instead of a /0.
-                    words.append("a default route changed")
+                    descriptions.append("a default route changed")
         offset += (length + 3) & ~3
-    return words
+    return descriptions

@@ -26,14 +26,14 @@ from typing import Final
 
 from msgspec import Struct
 
-from vagus_agent.config import Probe
+from vagus_agent.config import ProbeConfig
 from vagus_protocol.messages import LinkState
 from vagus_protocol.usability import ALIVE, Usability, ceiling, is_black_hole
 
 UNKNOWN, UP, DEGRADED, SUSPECT, DOWN = LinkState
 
 
-class Signal(StrEnum):
+class LinkSignal(StrEnum):
     STREAK = "streak"  # enough consecutive probes were answered
     REPLY = "reply"  # a single probe was answered
     MISS = "miss"  # a probe was not answered in time
@@ -46,25 +46,25 @@ class Signal(StrEnum):
     UNSENDABLE = "unsendable"  # the kernel refuses to send on this path
 
 
-# On REPLY, a SUSPECT link returns to its previous state (UP or DEGRADED); see `Link._apply`.
-TRANSITIONS: Final[dict[tuple[LinkState, Signal], LinkState]] = {
-    (UNKNOWN, Signal.STREAK): UP,
-    (UNKNOWN, Signal.LOST): DOWN,
-    (UNKNOWN, Signal.UNSENDABLE): DOWN,
-    (UP, Signal.MISS): SUSPECT,
-    (UP, Signal.ALARM): SUSPECT,
-    (UP, Signal.LOSSY): DEGRADED,
-    (UP, Signal.UNSENDABLE): DOWN,
-    (DEGRADED, Signal.MISS): SUSPECT,
-    (DEGRADED, Signal.ALARM): SUSPECT,
-    (DEGRADED, Signal.CLEAN): UP,
-    (DEGRADED, Signal.UNSENDABLE): DOWN,
-    (SUSPECT, Signal.REPLY): UP,
-    (SUSPECT, Signal.LOST): DOWN,
-    (SUSPECT, Signal.SILENCE): DOWN,
-    (SUSPECT, Signal.UNSENDABLE): DOWN,
-    (DOWN, Signal.STREAK): UP,
-    (DOWN, Signal.BACK): SUSPECT,
+# On REPLY, a SUSPECT link returns to its previous state (UP or DEGRADED); see `LinkMonitor._apply`.
+TRANSITIONS: Final[dict[tuple[LinkState, LinkSignal], LinkState]] = {
+    (UNKNOWN, LinkSignal.STREAK): UP,
+    (UNKNOWN, LinkSignal.LOST): DOWN,
+    (UNKNOWN, LinkSignal.UNSENDABLE): DOWN,
+    (UP, LinkSignal.MISS): SUSPECT,
+    (UP, LinkSignal.ALARM): SUSPECT,
+    (UP, LinkSignal.LOSSY): DEGRADED,
+    (UP, LinkSignal.UNSENDABLE): DOWN,
+    (DEGRADED, LinkSignal.MISS): SUSPECT,
+    (DEGRADED, LinkSignal.ALARM): SUSPECT,
+    (DEGRADED, LinkSignal.CLEAN): UP,
+    (DEGRADED, LinkSignal.UNSENDABLE): DOWN,
+    (SUSPECT, LinkSignal.REPLY): UP,
+    (SUSPECT, LinkSignal.LOST): DOWN,
+    (SUSPECT, LinkSignal.SILENCE): DOWN,
+    (SUSPECT, LinkSignal.UNSENDABLE): DOWN,
+    (DOWN, LinkSignal.STREAK): UP,
+    (DOWN, LinkSignal.BACK): SUSPECT,
 }
 
 # The gains and variance factor of the smoothed RTT, and the initial timeout, from RFC 6298.
@@ -86,8 +86,8 @@ _FIRST_STREAK: Final = 2
 # The maximum seconds until a link's first probe, and until the next probe of a link that answers but is not up yet.
 # They apply even if idle probes are rare, so a metered path is known soon after a start and does not stay down for
 # minutes after an outage.
-FIRST_WITHIN_S: Final = 1.0
-_AGAIN_WITHIN_S: Final = 0.25
+FIRST_PROBE_WITHIN_S: Final = 1.0
+_REPROBE_WITHIN_S: Final = 0.25
 # The jitter estimate decays per probe, not with time. On a rarely probed link, one stall (or the probes that a relay
 # held during an outage) would block the failback for minutes. A link with more jitter than this is therefore probed
 # every 2 s for 32 probes, and then once every 20 s.
@@ -97,47 +97,45 @@ _SETTLE_S, _SETTLE_PROBES, _SETTLE_COST_S = 2.0, 32, 20.0
 # to 2 s.
 _SILENCE_S: Final = 3.0
 # A reply that arrives this many seconds later than usual counts as held up. Anything less is ordinary jitter.
-HELD_S: Final = 0.1
+DELAYED_S: Final = 0.1
 # The minimum number of probes needed to judge packet loss.
-_LOSS_EVIDENCE: Final = 50
+_MIN_LOSS_SAMPLES: Final = 50
 _WINDOW_S: Final = 60
 # A node's links share `_SLOTS` send times per idle interval, at most `_SLOT_S` apart. A probe keeps its slot while that
-# is within `_STAY` slots of the ideal time. `_STAY` is a little over half, so that a probe does not oscillate between
-# two slots.
+# is within `_SLOT_TOLERANCE` slots of the ideal time. `_SLOT_TOLERANCE` is a little over half, so that a probe does not
+# oscillate between two slots.
 _SLOTS: Final = 4
 _SLOT_S: Final = 1.0
-_STAY: Final = 0.6
+_SLOT_TOLERANCE: Final = 0.6
 # A wide (full-size) probe accompanies the first idle probe after a link comes up, and then every `_WIDE_EVERY`-th one.
-# An unanswered wide probe is repeated after `_WIDE_SOON_S`, until `_WIDE_LOST` consecutive losses rule out chance. (20%
-# packet loss causes such a run once an hour, and is reported as loss.) After that it is retried every `_WIDE_AGAIN_S`,
-# since an operator may be fixing the problem.
+# An unanswered wide probe is repeated after `_WIDE_RETRY_S`, until `_WIDE_LOSS_THRESHOLD` consecutive losses rule out
+# chance. (20% packet loss causes such a run once an hour, and is reported as loss.) After that it is retried every
+# `_WIDE_SLOW_RETRY_S`, since an operator may be fixing the problem.
 _WIDE_EVERY: Final = 50
-_WIDE_SOON_S: Final = 1.0
-_WIDE_LOST: Final = 5
-_WIDE_AGAIN_S: Final = 10.0
+_WIDE_RETRY_S: Final = 1.0
+_WIDE_LOSS_THRESHOLD: Final = 5
+_WIDE_SLOW_RETRY_S: Final = 10.0
 _WIDE_RECENT_S: Final = 3.0
 
 
-class Change(Struct, frozen=True):
-    link: Link
+class LinkChange(Struct, frozen=True):
+    link: LinkMonitor
     old: LinkState
     new: LinkState
     reason: str
     at: float
 
 
-class Link:
+class LinkMonitor:
     """The state of one link. Times are monotonic seconds, and state transitions are appended to `changes`."""
 
     __slots__ = (
         "_alarmed",
         "_all_beats",
-        "_before",
-        "_before_reason",
         "_buckets",
-        "_burst_began",
         "_burst_deadline",
         "_burst_left",
+        "_burst_started_at",
         "_counts_from",
         "_endpoint",
         "_endpoint_since",
@@ -148,6 +146,8 @@ class Link:
         "_peer_seen",
         "_peer_sent",
         "_phase",
+        "_previous_reason",
+        "_previous_state",
         "_relearn_from",
         "_sendable",
         "_settings",
@@ -161,6 +161,7 @@ class Link:
         "beats",
         "black_hole",
         "blocked_ports",
+        "burst_budget_charged",
         "carries",
         "changes",
         "heard",
@@ -173,7 +174,6 @@ class Link:
         "next_send",
         "on_time",
         "own_lag",
-        "paid",
         "path",
         "peer",
         "peer_every_s",
@@ -199,7 +199,7 @@ class Link:
     )
 
     def __init__(
-        self, peer: str, path: str, idle_interval: float, settings: Probe, start: float, changes: list[Change]
+        self, peer: str, path: str, idle_interval: float, settings: ProbeConfig, start: float, changes: list[LinkChange]
     ) -> None:
         self.peer = peer
         self.path = path
@@ -242,15 +242,15 @@ class Link:
         # True if the peer's last probe arrived out of order.
         self._overtaken = False
         # True if the next burst probe has already been charged to the node's burst budget.
-        self.paid = False
+        self.burst_budget_charged = False
         self._settings = settings
-        self._before = UP
-        self._before_reason = ""
+        self._previous_state = UP
+        self._previous_reason = ""
         self._alarmed = False
         self._streak = 0
         self._settling, self._settle_paid_at = False, start
         self._burst_left = 0
-        self._burst_began = start
+        self._burst_started_at = start
         self._burst_deadline: float | None = None
         # The time from which an unanswered burst counts as lost. It is set once another path answers a probe sent
         # during the burst.
@@ -291,7 +291,7 @@ class Link:
         # Maps each second to [probes, lost]. Only idle probes count, because bursts would bias the loss rate.
         self._buckets: dict[int, list[int]] = {}
 
-    def introduce(self, now: float, *, second: bool) -> None:
+    def mark_new(self, now: float, *, second: bool) -> None:
         """Mark the peer as new to this node, so that silence is not taken for an outage.
 
         With `second`, this node delays its first probe and lets the peer probe first.
@@ -307,25 +307,29 @@ class Link:
         """Return the time at which `poll` must be called next. The `Prober` tracks probe timeouts separately."""
         if self._burst_deadline is None or self._burst_left:
             return self.next_send if self.next_send < self.promised_at else self.promised_at
-        return min(self.next_send, self._decided_at)
+        return min(self.next_send, self._verdict_at)
 
     def poll(self, now: float, early: float = 0.0) -> bool:
         """Return whether a probe should be sent now, and end a burst whose time is up.
 
         An idle probe may be sent up to `early` seconds ahead of schedule.
         """
-        if self._burst_deadline is not None and not self._burst_left and now >= self._decided_at:
+        if self._burst_deadline is not None and not self._burst_left and now >= self._verdict_at:
             overdue = now >= self._overdue_at
             self._end_burst()
             if overdue:
-                why = f"({self.reason}){self._patience_words()}"
-                self._apply(Signal.LOST, now, f"none of the peer's burst probes arrived {why}")
+                detail = f"({self.reason}){self._lag_allowance_text()}"
+                self._apply(LinkSignal.LOST, now, f"none of the peer's burst probes arrived {detail}")
             elif self.state is SUSPECT and self._counts_from is None:
-                self._apply(Signal.SILENCE, now, f"{self.peer} answers on no path")
+                self._apply(LinkSignal.SILENCE, now, f"{self.peer} answers on no path")
             elif self.state in (SUSPECT, UNKNOWN):
                 unanswered = f"{self._settings.burst} of {self._settings.burst} burst probes lost"
-                why = f" ({self.reason}){self._patience_words()}" if self.state is SUSPECT or not self._sendable else ""
-                self._apply(Signal.LOST, now, unanswered + why)
+                detail = (
+                    f" ({self.reason}){self._lag_allowance_text()}"
+                    if self.state is SUSPECT or not self._sendable
+                    else ""
+                )
+                self._apply(LinkSignal.LOST, now, unanswered + detail)
         if now < (self.next_send if self._burst_left else self.next_send - early):
             # Send anyway if the peer was promised a probe by now and the schedule has changed since.
             return now >= self.promised_at - early
@@ -338,20 +342,20 @@ class Link:
             # Keep the probe schedule's phase, unless this probe is badly late.
             self.next_send = max(self.next_send + self.idle_interval, now + self.idle_interval / 2)
         if self.state is UNKNOWN:
-            self.next_send = min(self.next_send, now + FIRST_WITHIN_S)
+            self.next_send = min(self.next_send, now + FIRST_PROBE_WITHIN_S)
         return True
 
     @property
-    def _decided_at(self) -> float:
+    def _verdict_at(self) -> float:
         """Return the time at which an unanswered burst is judged."""
         assert self._burst_deadline is not None
-        enough = self._burst_deadline
+        deadline = self._burst_deadline
         if self.state is SUSPECT:
-            enough = max(enough, self.since + _SILENCE_S if self._counts_from is None else self._counts_from)
+            deadline = max(deadline, self.since + _SILENCE_S if self._counts_from is None else self._counts_from)
         elif self.state is UNKNOWN and self.peer_state is not DOWN:
             wait = _INITIAL_TIMEOUT_S + self._handshakes * _FIRST_WAIT_S if self._delays_failover else _STARTUP_S
-            enough = max(enough, (self.since if self._peer_seen is None else self._peer_seen) + wait)
-        return min(enough, self._overdue_at) + self._patience
+            deadline = max(deadline, (self.since if self._peer_seen is None else self._peer_seen) + wait)
+        return min(deadline, self._overdue_at) + self._lag_allowance
 
     @property
     def _delays_failover(self) -> bool:
@@ -359,13 +363,13 @@ class Link:
         return self.carries and self._peer_seen is not None
 
     @property
-    def told(self) -> LinkState:
+    def reported_state(self) -> LinkState:
         """Return the link state to report to the peer.
 
         A suspicion that came from the peer is not reported back. It would alarm the peer in turn, endlessly if a round
         trip takes longer than a burst.
         """
-        return self._before if self.state is SUSPECT and self._alarmed else self.state
+        return self._previous_state if self.state is SUSPECT and self._alarmed else self.state
 
     @property
     def all_silent(self) -> bool:
@@ -382,7 +386,7 @@ class Link:
         return self._burst_left > 0
 
     @property
-    def began_burst(self) -> bool:
+    def burst_just_started(self) -> bool:
         """Return whether the probe that `poll` just requested is the first of a suspect link's burst."""
         return self.state is SUSPECT and self._burst_left == self._settings.burst - 1
 
@@ -400,7 +404,7 @@ class Link:
 
     @property
     def _confirm_wait(self) -> float:
-        """Return the seconds to wait for a reply to a burst's first probe, not counting `_patience`.
+        """Return the seconds to wait for a reply to a burst's first probe, not counting `_lag_allowance`.
 
         The wait is 2.5 round trips. Together with the probe that was missed this makes nearly four, so that a jump in
         RTT is not mistaken for an outage.
@@ -408,19 +412,19 @@ class Link:
         if self.rtt is None:
             return _FIRST_WAIT_S
         settings = self._settings
-        enough = 2.5 * self.rtt + _K * self.rttvar
-        return min(max(enough, settings.confirm_floor_s), settings.timeout_cap_s)
+        wait_s = 2.5 * self.rtt + _K * self.rttvar
+        return min(max(wait_s, settings.confirm_floor_s), settings.timeout_cap_s)
 
     @property
-    def _patient_until(self) -> float:
-        return self._burst_began + self._confirm_wait - self._head_start
+    def _confirm_deadline(self) -> float:
+        return self._burst_started_at + self._confirm_wait - self._head_start
 
     @property
     def _first_overdue(self) -> float:
         """Return when the burst's first probes are overdue. On a flawless link, the usual timeout is enough."""
         if self.state is not SUSPECT or not self.was_flawless:
-            return self._patient_until
-        return min(self._patient_until, self._burst_began + 2 * self._settings.burst_interval_s + self.timeout)
+            return self._confirm_deadline
+        return min(self._confirm_deadline, self._burst_started_at + 2 * self._settings.burst_interval_s + self.timeout)
 
     @property
     def _last_wait(self) -> float:
@@ -442,7 +446,7 @@ class Link:
         return (self.rtt or 0.0) / 2 if self._alarmed and self.state is SUSPECT else 0.0
 
     @property
-    def _patience(self) -> float:
+    def _lag_allowance(self) -> float:
         """Return the extra seconds to wait for the last burst probe: the current lag of the slower end.
 
         Using the current lag covers a stall in the middle of the burst, while an event loop that is always late cannot
@@ -450,13 +454,13 @@ class Link:
         """
         return 0.0 if self.rtt is None else max(self.own_lag, self.peer_lag)
 
-    def ask(self, now: float) -> None:
+    def probe_soon(self, now: float) -> None:
         """Probe at once because the link may have changed, unless a probe is due soon anyway."""
-        free = self.heard and not self._burst_left if self.state is UNKNOWN else not self.in_burst
-        if free and self.next_send > now + _AGAIN_WITHIN_S:
+        can_send = self.heard and not self._burst_left if self.state is UNKNOWN else not self.in_burst
+        if can_send and self.next_send > now + _REPROBE_WITHIN_S:
             self.next_send = now
 
-    def retune(self, idle_interval: float, settings: Probe, now: float, *, odd: bool = False) -> None:
+    def retune(self, idle_interval: float, settings: ProbeConfig, now: float, *, odd: bool = False) -> None:
         """Apply a new probe interval and settings, keeping the link's state and any running burst.
 
         When the interval grows, the `odd` end sends its next probe after half an interval, so that the two ends
@@ -474,16 +478,16 @@ class Link:
             self.next_send = min(self.next_send, max(self.last_sent + idle_interval, now))
         self._settle(now)
 
-    def meeting(self, heard: float) -> float:
+    def next_midpoint(self, heard_at: float) -> float:
         """Return when to send the next idle probe: about midway between the peer's probes.
 
         Alternating probes test the link twice as often at no extra cost. The time is rounded to one of the slots that
         all links share, because a wake-up costs more than a probe.
         """
         # The peer sent its probe half a round trip before it arrived here.
-        midway = heard + (self.idle_interval - (self.rtt or 0.0)) / 2 % self.idle_interval
+        midway = heard_at + (self.idle_interval - (self.rtt or 0.0)) / 2 % self.idle_interval
         slot = min(self.idle_interval / _SLOTS, _SLOT_S)
-        if abs(self.next_send - midway) <= _STAY * slot:
+        if abs(self.next_send - midway) <= _SLOT_TOLERANCE * slot:
             return self.next_send
         return self._phase + round((midway - self._phase) / slot) * slot
 
@@ -498,9 +502,9 @@ class Link:
 
     # --- events ------------------------------------------------------------------------------------------------------
 
-    def replied(self, rtt: float, sent: float, now: float, *, idle: bool) -> None:
+    def on_reply(self, rtt: float, sent: float, now: float, *, idle: bool) -> None:
         """Record a reply that took `rtt` seconds, excluding the time that the responder held the probe."""
-        if self.rtt is not None and rtt - self.rtt >= HELD_S:
+        if self.rtt is not None and rtt - self.rtt >= DELAYED_S:
             self._flawed_at = now
         if self.rtt is None or rtt < self.rtt / 2:
             # Initialize the estimate as in RFC 6298. Also restart it when the RTT drops sharply, since the old value
@@ -516,18 +520,18 @@ class Link:
         self.last_reply = now if self.last_reply is None else max(self.last_reply, now)
         self._sendable = True
         if idle:
-            self._count(sent, lost=False)
+            self._count_probe(sent, lost=False)
         self._streak += 1
         if self._silent:
-            self._apply(Signal.BACK, now, f"{self.peer} answers again")
+            self._apply(LinkSignal.BACK, now, f"{self.peer} answers again")
         if self.state is SUSPECT:
             self._end_burst()
-            self._apply(Signal.REPLY, now, f"answered in {_ms(rtt)}")
+            self._apply(LinkSignal.REPLY, now, f"answered in {_format_ms(rtt)}")
         elif self._streak >= (_FIRST_STREAK if self.state is UNKNOWN else self._settings.up_after):
             self._end_burst_if_unknown()
-            self._apply(Signal.STREAK, now, f"{self._streak} replies in a row, the last in {_ms(rtt)}")
+            self._apply(LinkSignal.STREAK, now, f"{self._streak} replies in a row, the last in {_format_ms(rtt)}")
         elif self.state in (UNKNOWN, DOWN):
-            self.next_send = min(self.next_send, now + _AGAIN_WITHIN_S)
+            self.next_send = min(self.next_send, now + _REPROBE_WITHIN_S)
         self._settle(now)
 
     def set_transport(self, transport: tuple[str, str], now: float) -> bool:
@@ -538,10 +542,10 @@ class Link:
         if not transport[0] or transport == self._transport:
             return False
         self._transport, self._relearn_from = transport, now
-        self.ask(now)
+        self.probe_soon(now)
         return True
 
-    def missed(self, now: float, *, idle: bool = True, alarm: bool = False, promised: bool = False) -> bool:
+    def on_timeout(self, now: float, *, idle: bool = True, alarm: bool = False, promised: bool = False) -> bool:
         """Record that a probe timed out, or that a probe that the peer `promised` is overdue.
 
         Return whether the peer should be notified at once, because this node has now confirmed the peer's alarm.
@@ -555,13 +559,13 @@ class Link:
             self._alarmed = False
             return True
         if self.state in (UP, DEGRADED) and (idle or alarm):
-            overdue = f"the peer's probe is {_ms(self.margin)} overdue"
-            self._suspect(Signal.MISS, now, overdue if promised else f"no reply within {_ms(self.timeout)}")
+            overdue = f"the peer's probe is {_format_ms(self.margin)} overdue"
+            self._suspect(LinkSignal.MISS, now, overdue if promised else f"no reply within {_format_ms(self.timeout)}")
         elif self.state is UNKNOWN and self._burst_deadline is None:
             self._start_burst(now)
         return False
 
-    def other_answered(self, other: Link, sent: float, now: float) -> bool:
+    def on_other_path_reply(self, other: LinkMonitor, sent: float, now: float) -> bool:
         """Record that another path to the peer answered a probe that was sent at the time `sent`.
 
         Return whether this changes the time at which this link is judged.
@@ -570,47 +574,47 @@ class Link:
             self._peer_seen = sent
             return True
         if self._silent:
-            self._apply(Signal.BACK, now, f"{self.peer} answers on another path")
+            self._apply(LinkSignal.BACK, now, f"{self.peer} answers on another path")
             self._start_burst(now)
-        elif self.state is not SUSPECT or self._counts_from is not None or sent < self._burst_began:
+        elif self.state is not SUSPECT or self._counts_from is not None or sent < self._burst_started_at:
             return False
-        elif sent > self._burst_began + self._settings.burst * self._settings.burst_interval_s:
+        elif sent > self._burst_started_at + self._settings.burst * self._settings.burst_interval_s:
             # The whole burst may have fallen into the silence on all paths, so start a new one.
             self._start_burst(now)
         # If the other path's packets were delayed, allow this path's replies to be a little later too.
         if self._is_outlived_by(other, now) and other.rtt is not None:
-            held, longer = max(now - sent - other.rtt, 0.0), max(self.timeout - other.rtt, 0.0)
-            self._counts_from = now + min(2 * held + longer + self._settings.timeout_floor_s, self._confirm_wait)
+            delay, longer = max(now - sent - other.rtt, 0.0), max(self.timeout - other.rtt, 0.0)
+            self._counts_from = now + min(2 * delay + longer + self._settings.timeout_floor_s, self._confirm_wait)
         else:
-            self._counts_from = max(now + min(now - sent, self._confirm_wait), self._patient_until)
+            self._counts_from = max(now + min(now - sent, self._confirm_wait), self._confirm_deadline)
         return True
 
-    def beat_sent(self, now: float) -> None:
+    def on_beat_sent(self, now: float) -> None:
         """Count a sent beat as delivered.
 
         If it were lost, the peer would raise an alarm, and all probes would then get echoes for a while.
         """
-        self._count(now, lost=False)
+        self._count_probe(now, lost=False)
         self._all_beats += 1
 
-    def beat_heard(self, now: float) -> None:
+    def on_beat_received(self, now: float) -> None:
         """Count a received beat as a reply, because the peer sends beats only while it misses no probes."""
         self._all_beats += 1
         if self.state is UP:
             self.last_reply = now
 
-    def lost(self, sent: float) -> None:
+    def on_lost(self, sent: float) -> None:
         """Record that an idle probe was never answered."""
-        self._count(sent, lost=True)
+        self._count_probe(sent, lost=True)
         if self.state is not DOWN and sent >= self._up_since:
             self._flawed_at = max(self._flawed_at, sent)
 
-    def alarmed(self, now: float) -> None:
+    def on_alarm(self, now: float) -> None:
         """Start a confirmation burst at once, because the peer suspects this link."""
         if self.state in (UP, DEGRADED):
-            self._suspect(Signal.ALARM, now, "the peer had no reply")
+            self._suspect(LinkSignal.ALARM, now, "the peer had no reply")
 
-    def expect_burst(self, other: Link, now: float) -> None:
+    def expect_burst(self, other: LinkMonitor, now: float) -> None:
         """Set a deadline for the peer's burst on this link, after the peer's alarm has arrived over `other`.
 
         The alarm was sent together with the burst's first probe. The burst gets the time that the peer allows for it,
@@ -621,32 +625,32 @@ class Link:
         # The last condition means that everything received on this link left the peer before this node sent the packet
         # that the peer is missing.
         if self._is_outlived_by(other, now) and other.on_time and self._peer_sent < other._peer_sent - self.rtt / 2:
-            whole = (self._settings.burst - 1) * self._settings.burst_interval_s + self._last_wait
-            self._overdue_at = min(self._overdue_at, now + whole - min(other.rtt, self.rtt))
+            burst_duration = (self._settings.burst - 1) * self._settings.burst_interval_s + self._last_wait
+            self._overdue_at = min(self._overdue_at, now + burst_duration - min(other.rtt, self.rtt))
 
-    def refused(self, why: str, now: float, *, unconfigured: bool = False) -> None:
+    def on_send_refused(self, reason: str, now: float, *, unconfigured: bool = False) -> None:
         """Record that the kernel refused to send a probe on this path.
 
         `unconfigured` means that the tunnel has no key or endpoint for the peer, which is normal while a link starts.
         """
         self._streak = 0
         if unconfigured and self.state is UNKNOWN and not self._delays_failover:
-            self._sendable, self.reason = False, why
+            self._sendable, self.reason = False, reason
         elif self._sendable or self.state is not DOWN:
             self._sendable = False
             self._end_burst()
-            self._apply(Signal.UNSENDABLE, now, why)
+            self._apply(LinkSignal.UNSENDABLE, now, reason)
 
-    def judge_loss(self, now: float) -> None:
+    def evaluate_loss(self, now: float) -> None:
         """Enter or leave the `degraded` state according to the packet loss in the last minute."""
-        total, lost = self._loss(now, _WINDOW_S)
-        if total < _LOSS_EVIDENCE:
+        total, lost = self._loss_counts(now, _WINDOW_S)
+        if total < _MIN_LOSS_SAMPLES:
             return
         share = lost / total
         if share >= self._settings.degraded_enter_loss:
-            self._apply(Signal.LOSSY, now, f"{share:.0%} of the last minute's probes lost")
+            self._apply(LinkSignal.LOSSY, now, f"{share:.0%} of the last minute's probes lost")
         elif share <= self._settings.degraded_exit_loss:
-            self._apply(Signal.CLEAN, now, f"{share:.1%} of the last minute's probes lost")
+            self._apply(LinkSignal.CLEAN, now, f"{share:.1%} of the last minute's probes lost")
 
     @property
     def packets(self) -> int:
@@ -662,18 +666,18 @@ class Link:
 
         For a working link, only probes since it came up count.
         """
-        total, lost = self._loss(now, window)
+        total, lost = self._loss_counts(now, window)
         return lost / total if total else None
 
     # --- peer probes, wide probes and usability ----------------------------------------------------------------------
 
-    def time_probe(self, sent: float, arrived: float) -> None:
+    def record_transit(self, sent: float, arrived: float) -> None:
         """Record the transit time of a probe from the peer that is not a replay. `sent` is on the peer's clock."""
         transit, self._transit = self._transit, arrived - sent
         self.on_time = abs(self._transit - transit) < self._settings.timeout_floor_s
         self.heard_at, self._peer_sent = arrived, sent
 
-    def take_probe(self, *, late: bool, seq: int | None) -> None:
+    def on_peer_probe(self, *, late: bool, seq: int | None) -> None:
         """Count a probe from the peer on this path.
 
         `late` means that it arrived out of order. `seq` is the newest sequence number received.
@@ -688,13 +692,13 @@ class Link:
             self.reordered += 1
         self._overtaken = late
 
-    def wide_sent(self, now: float, *, before_lost: bool) -> None:
+    def on_wide_sent(self, now: float, *, previous_lost: bool) -> None:
         """Record that a wide probe is being sent.
 
-        `before_lost` means that the previous wide probe was never answered. That loss counts only if a small probe has
-        been answered since.
+        `previous_lost` means that the previous wide probe was never answered. That loss counts only if a small probe
+        has been answered since.
         """
-        if before_lost and self.last_reply is not None and self.last_reply >= self.wide_sent_at:
+        if previous_lost and self.last_reply is not None and self.last_reply >= self.wide_sent_at:
             if not self.wide_lost:
                 self.wide_since = now
             self.wide_lost += 1
@@ -702,14 +706,14 @@ class Link:
                 self.wide_lost_at_endpoint += 1
         self.wide_sent_at = now
         self.black_hole = is_black_hole(self.large_lost_s(now), self.loss(now, 10))
-        soon = max(_WIDE_SOON_S, 3 * (self.rtt or 0.0))
-        if self.wide_lost < _WIDE_LOST:
-            self.wide_due = now + soon
+        retry_s = max(_WIDE_RETRY_S, 3 * (self.rtt or 0.0))
+        if self.wide_lost < _WIDE_LOSS_THRESHOLD:
+            self.wide_due = now + retry_s
             self.next_send = min(self.next_send, self.wide_due)
         else:
-            self.wide_due = now + _WIDE_AGAIN_S
+            self.wide_due = now + _WIDE_SLOW_RETRY_S
 
-    def wide_answered(self, now: float) -> None:
+    def on_wide_reply(self, now: float) -> None:
         self.wide_lost, self.wide_lost_at_endpoint, self.black_hole = 0, 0, False
         # An answer from the previous endpoint must not postpone the test of the new one.
         if self.wide_sent_at >= self._endpoint_since:
@@ -722,7 +726,7 @@ class Link:
         self._endpoint, self._endpoint_since, self.wide_lost_at_endpoint = endpoint, now, 0
         self.wide_due = now
         if self.state in ALIVE:
-            self.ask(now)
+            self.probe_soon(now)
         return True
 
     def lost_by_size(self, now: float) -> int:
@@ -731,21 +735,21 @@ class Link:
             return self.wide_lost_at_endpoint
         return 0
 
-    def ask_wide(self, now: float) -> None:
+    def probe_wide_soon(self, now: float) -> None:
         """Send a wide probe at once unless one was sent recently, because an old result is about to matter."""
         if self.state in ALIVE and now - self.wide_sent_at >= _WIDE_RECENT_S and not self.wide_lost:
             self.wide_due = now
-            self.ask(now)
+            self.probe_soon(now)
 
     @property
     def usability(self) -> Usability:
         """Return how usable the link is, based on what this end knows."""
         if self.state is DOWN:
             return Usability.DEAD
-        most = ceiling(self.black_hole, self.blocked_ports)
-        return most if self.state in ALIVE or most.unusable else Usability.UNPROVEN
+        best_possible = ceiling(self.black_hole, self.blocked_ports)
+        return best_possible if self.state in ALIVE or best_possible.unusable else Usability.UNPROVEN
 
-    def can_replace(self, other: Link) -> bool:
+    def can_replace(self, other: LinkMonitor) -> bool:
         """Return whether `other` is unusable while this link answers and rates higher."""
         return other.usability.unusable and self.state in ALIVE and self.usability > other.usability
 
@@ -754,55 +758,57 @@ class Link:
 
         Return None unless enough wide probes were lost to rule out chance.
         """
-        if self.wide_lost < _WIDE_LOST or self.state not in (UP, DEGRADED, SUSPECT):
+        if self.wide_lost < _WIDE_LOSS_THRESHOLD or self.state not in (UP, DEGRADED, SUSPECT):
             return None
         return max(now - self.wide_since, 0.0)
 
     # --- internals ---------------------------------------------------------------------------------------------------
 
     def _settle(self, now: float) -> None:
-        may = self.idle_interval > _SETTLE_S and self._settle_paid_at - now < _SETTLE_PROBES * _SETTLE_COST_S
-        self._settling = may and self.state in (UP, DEGRADED) and self.rttvar > _JITTER_S
+        allowed = self.idle_interval > _SETTLE_S and self._settle_paid_at - now < _SETTLE_PROBES * _SETTLE_COST_S
+        self._settling = allowed and self.state in (UP, DEGRADED) and self.rttvar > _JITTER_S
         if self._settling and self.next_send > now + _SETTLE_S:
             self.next_send = now + _SETTLE_S
             self._settle_paid_at = max(self._settle_paid_at, now) + _SETTLE_COST_S
 
-    def _is_outlived_by(self, other: Link, now: float) -> bool:
+    def _is_outlived_by(self, other: LinkMonitor, now: float) -> bool:
         """Return whether both links were flawless when this one became suspect, and `other` has stayed up since."""
         return self.was_flawless and other.is_flawless(now) and other.state is UP and other.since < self.since
 
-    def _patience_words(self) -> str:
+    def _lag_allowance_text(self) -> str:
         late = "this node" if self.own_lag >= self.peer_lag else "the peer"
-        return f", waited {_ms(self._patience)} longer because {late} was late" if self._patience else ""
+        return (
+            f", waited {_format_ms(self._lag_allowance)} longer because {late} was late" if self._lag_allowance else ""
+        )
 
-    def _apply(self, signal: Signal, now: float, reason: str) -> None:
+    def _apply(self, signal: LinkSignal, now: float, reason: str) -> None:
         new = TRANSITIONS.get((self.state, signal))
         if new is None:
             return
-        if signal is Signal.REPLY:
-            new = self._before
+        if signal is LinkSignal.REPLY:
+            new = self._previous_state
             if new is DEGRADED:
-                reason = self._before_reason
+                reason = self._previous_reason
         old, self.state, self.since, self.reason = self.state, new, now, reason
         if old in (DOWN, UNKNOWN):
             self._up_since = self.wide_due = now
             if new is UP:
-                self.next_send = min(self.next_send, now + _AGAIN_WITHIN_S)
-        self._silent = signal is Signal.SILENCE
+                self.next_send = min(self.next_send, now + _REPROBE_WITHIN_S)
+        self._silent = signal is LinkSignal.SILENCE
         if new is not SUSPECT:
-            self._before = new if new in (UP, DEGRADED) else UP
-        self.changes.append(Change(self, old, new, reason, now))
+            self._previous_state = new if new in (UP, DEGRADED) else UP
+        self.changes.append(LinkChange(self, old, new, reason, now))
 
-    def _suspect(self, signal: Signal, now: float, reason: str) -> None:
-        self._before, self._before_reason = self.state, self.reason
-        self._alarmed = signal is Signal.ALARM
+    def _suspect(self, signal: LinkSignal, now: float, reason: str) -> None:
+        self._previous_state, self._previous_reason = self.state, self.reason
+        self._alarmed = signal is LinkSignal.ALARM
         self.was_flawless = self.state is UP and self.is_flawless(now)
         self._apply(signal, now, reason)
         self._start_burst(now)
 
     def _start_burst(self, now: float) -> None:
         self._burst_left = self._settings.burst
-        self._burst_began, self._counts_from, self._overdue_at = now, None, inf
+        self._burst_started_at, self._counts_from, self._overdue_at = now, None, inf
         self._burst_deadline = now + self._settings.burst * self._settings.burst_interval_s + self._confirm_wait
         self.next_send = now
 
@@ -822,7 +828,7 @@ class Link:
         if self.state is UNKNOWN:
             self._end_burst()
 
-    def _count(self, sent: float, *, lost: bool) -> None:
+    def _count_probe(self, sent: float, *, lost: bool) -> None:
         """Count a probe in the second in which it was sent, although its result may be known seconds later."""
         second = int(sent)
         bucket = self._buckets.get(second)
@@ -833,18 +839,18 @@ class Link:
         bucket[0] += 1
         bucket[1] += lost
 
-    def _loss(self, now: float, window: int) -> tuple[int, int]:
+    def _loss_counts(self, now: float, window: int) -> tuple[int, int]:
         start = int(now) - window
         if self.state not in (DOWN, UNKNOWN):
             # Count only probes since the link came up, so that a past outage does not appear as loss.
             start = max(start, int(self._up_since))
         total = lost = 0
-        for second, (probes, gone) in self._buckets.items():
+        for second, (probes, bucket_lost) in self._buckets.items():
             if second > start:
                 total += probes
-                lost += gone
+                lost += bucket_lost
         return total, lost
 
 
-def _ms(seconds: float) -> str:
+def _format_ms(seconds: float) -> str:
     return f"{seconds * 1000:.0f} ms" if seconds >= 0.01 else f"{seconds * 1000:.1f} ms"

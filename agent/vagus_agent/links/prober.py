@@ -1,9 +1,9 @@
 """Schedules the probes for all of a node's links and interprets the replies. It uses no sockets.
 
-The two ends' idle probes alternate (see `Link.meeting`), so one of them meets a silent failure within about half an
-idle interval, or at worst 0.65 of it because a node's probes share time slots. After its timeout, that end suspects the
-link and notifies the other end over every other path. The other end starts its own burst at once, and both bursts end
-together. The detection time is:
+The two ends' idle probes alternate (see `LinkMonitor.next_midpoint`), so one of them meets a silent failure within
+about half an idle interval, or at worst 0.65 of it because a node's probes share time slots. After its timeout, that
+end suspects the link and notifies the other end over every other path. The other end starts its own burst at once, and
+both bursts end together. The detection time is:
 
     worst = 0.65 × idle + timeout + (burst - 1) × burst_interval + confirm floor
 
@@ -21,9 +21,9 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
-from vagus_agent.config import Config, Path, Peer
+from vagus_agent.config import Config, PathConfig, Peer
 from vagus_agent.links import pace
-from vagus_agent.links.link import DOWN, FIRST_WITHIN_S, HELD_S, SUSPECT, UNKNOWN, Change, Link
+from vagus_agent.links.link import DELAYED_S, DOWN, FIRST_PROBE_WITHIN_S, SUSPECT, UNKNOWN, LinkChange, LinkMonitor
 from vagus_agent.links.route_check import RouteChecks
 from vagus_protocol.codec import Rejected
 from vagus_protocol.messages import Stalls, System
@@ -34,11 +34,11 @@ from vagus_protocol.probe import (
     Packet,
     Views,
     enclose,
-    knows_beats,
+    make_boot,
     name_hash,
-    own_boot,
     pack,
     path_hash,
+    supports_beats,
     unpack,
 )
 from vagus_protocol.usability import ALIVE
@@ -48,7 +48,7 @@ _ORDINARY_LAG_S: Final = 0.01
 _NO_LAG_S: Final = 0.001
 # Idle probes that are due within this many seconds are sent early with the others, because a wake-up costs more than a
 # probe.
-_TOGETHER_S: Final = 0.002
+_COALESCE_S: Final = 0.002
 # The half-life in seconds of the remembered event loop lag.
 _LAG_HALF_LIFE_S: Final = 2.0
 # The maximum seconds by which lag may extend a timeout, so that a peer that claims to be slow cannot hide a dead path.
@@ -57,16 +57,16 @@ _LAG_CAP_S: Final = 0.5
 # tunnel daemon was silent for 0.46 s while the agent's own loop was only 0.03 s late (docs/decisions/0003).
 _STARVED_LAG_S: Final = 0.4
 _STARVED_PSI: Final = 0.7
-# PSI averages over 10 s and reacts slowly, so with this many runnable tasks per core the lower `_PRESSED_PSI` is
+# PSI averages over 10 s and reacts slowly, so with this many runnable tasks per core the lower `_QUEUED_PSI` is
 # enough. Without PSI, the mean since the last report must be this high too, because tasks that wake up together finish
 # in a moment.
 _STARVED_PER_CORE: Final = 6
-_PRESSED_PSI: Final = 0.3
+_QUEUED_PSI: Final = 0.3
 # After this many lost wide probes, also send one on the links that may share the cause or take over the traffic.
-_WIDE_DOUBT: Final = 3
+_WIDE_LOSSES_BEFORE_SPREAD: Final = 3
 # An IPv4 header is this many bytes shorter than an IPv6 header.
 _IPV4_EXTRA_BYTES: Final = 20
-_STALLS_S: Final = 60.0
+_STALL_WINDOW_S: Final = 60.0
 # The budget for burst probes to peers that are not watched: an initial allowance, and a refill rate per second. The
 # allowance covers all peers of a node in a fleet of 18 whose overlay fails. Without a limit, bursts on every link would
 # make a fleet-wide CPU overload worse.
@@ -80,26 +80,26 @@ _VERIFY_PROBES: Final = 5
 _VERIFY_S: Final = 1.0
 # A verification allows for this many times the lag, because a packet waits for both agents and both tunnels.
 _VERIFY_LAGS: Final = 4
-# To measure a move's interruption of traffic, send a probe every `_GAUGE_EVERY_S` (the resolution) for `_GAUGE_S`. Then
-# wait for the last replies, within the bounds of `_GAUGE_WAIT_S`.
-_GAUGE_EVERY_S: Final = 0.02
-_GAUGE_S: Final = 3.0
-_GAUGE_WAIT_S: Final = (0.5, 1.0)
+# To measure a move's interruption of traffic, send a probe every `_GAP_PROBE_INTERVAL_S` (the resolution) for
+# `_GAP_DURATION_S`. Then wait for the last replies, within the bounds of `_GAP_WAIT_S`.
+_GAP_PROBE_INTERVAL_S: Final = 0.02
+_GAP_DURATION_S: Final = 3.0
+_GAP_WAIT_S: Final = (0.5, 1.0)
 
 
-def starved(system: System) -> bool:
+def is_cpu_starved(system: System) -> bool:
     """Return whether tasks are queuing for the CPU, judged by the runnable count and by PSI if available."""
     many = _STARVED_PER_CORE * system.cores
     queued = (system.runnable or 0) >= many
     if system.psi_cpu is None:
         return queued and (system.active_mean is None or system.active_mean >= many)
-    return system.psi_cpu.some >= (_PRESSED_PSI if queued else _STARVED_PSI)
+    return system.psi_cpu.some >= (_QUEUED_PSI if queued else _STARVED_PSI)
 
 
 class _Outstanding(Struct):
     """An expected packet: the echo to a probe, or a probe that the peer has `promised`."""
 
-    link: Link
+    link: LinkMonitor
     sent: float
     sent_us: int
     deadline: float
@@ -107,11 +107,11 @@ class _Outstanding(Struct):
     alarm: bool
     missed: bool = False
     # True once the timeout has been extended because this node's event loop was late.
-    excused: bool = False
+    extended: bool = msgspec.field(name="excused", default=False)
     promised: bool = False
 
 
-class Send(Struct, frozen=True):
+class ProbeDatagram(Struct, frozen=True):
     """A datagram to send to `peer` over `path`. If it is not `pinned`, the kernel routes it like traffic."""
 
     peer: str
@@ -122,7 +122,7 @@ class Send(Struct, frozen=True):
     family: int = 0
 
 
-class Proof(Struct, frozen=True):
+class VerificationResult(Struct, frozen=True):
     """The result of a verification: whether packets sent over the kernel's route came back on `path`.
 
     `reason` describes the success or the failure.
@@ -134,25 +134,25 @@ class Proof(Struct, frozen=True):
     reason: str
 
 
-class _Verification(Struct):
-    link: Link
+class _RunningVerification(Struct):
+    link: LinkMonitor
     next_send: float
     interval: float
     until: float
     # The latest time to which this node's own stalls may postpone `until`.
     latest: float
-    left: int = _VERIFY_PROBES
+    remaining: int = msgspec.field(name="left", default=_VERIFY_PROBES)
     # Maps each probe's sequence number to its send time, in seconds and in microseconds.
     sent: dict[int, tuple[float, int]] = {}
     # A description of what went wrong, or "".
-    trouble: str = ""
+    error: str = msgspec.field(name="trouble", default="")
 
     @property
     def deadline(self) -> float:
-        return min(self.next_send, self.until) if self.left else self.until
+        return min(self.next_send, self.until) if self.remaining else self.until
 
 
-class Gap(Struct, frozen=True):
+class TrafficGap(Struct, frozen=True):
     """The interruption of traffic to `peer` that was measured during a move.
 
     A packet is sent over the kernel's route every 20 ms. `seconds` is the longest wait for an answer beyond the usual
@@ -164,7 +164,7 @@ class Gap(Struct, frozen=True):
     seconds: float
 
 
-class _Gauge(Struct):
+class _GapMeasurement(Struct):
     """A running measurement of the interruption during a move.
 
     `sent` maps each sequence number to (sent, sent_us), in sending order. `answered` maps it to the echo's arrival
@@ -175,15 +175,15 @@ class _Gauge(Struct):
     path: str
     next_send: float
     until: float
-    over: float
+    ends_at: float = msgspec.field(name="over")
     sent: dict[int, tuple[float, int]] = {}
     answered: dict[int, float] = {}
 
     @property
     def deadline(self) -> float:
-        return self.next_send if self.next_send < self.until else self.over
+        return self.next_send if self.next_send < self.until else self.ends_at
 
-    def gap(self, usual_s: float) -> float:
+    def longest_gap(self, usual_s: float) -> float:
         """Return the longest wait for an answer beyond `usual_s`, the round trip of the slower path."""
         longest, soonest = 0.0, inf
         for seq, (sent, _) in reversed(self.sent.items()):
@@ -191,13 +191,13 @@ class _Gauge(Struct):
             # If no later probe was answered either, the wait lasted at least until the last probe was sent.
             until = soonest if soonest < inf else self.until + usual_s
             longest = max(longest, until - sent - usual_s)
-        return longest if longest >= _GAUGE_EVERY_S else 0.0
+        return longest if longest >= _GAP_PROBE_INTERVAL_S else 0.0
 
 
-class _Peer(Struct):
+class _ProbedPeer(Struct):
     name: str
     hash: int
-    links: dict[str, Link]
+    links: dict[str, LinkMonitor]
     # The peer's boot id is learned only from echoes. An echo answers a fresh probe, so it cannot be a replay.
     boot: int | None = None
     last_seq: int | None = None
@@ -210,16 +210,16 @@ class _Peer(Struct):
 class Prober:
     """The probing engine.
 
-    Call `received` for every datagram, and `poll` when `due` is reached or `stale` is set. Collect `changes` and
+    Call `on_datagram` for every datagram, and `poll` when `due` is reached or `stale` is set. Collect `changes` and
     `proofs` after either call.
     """
 
     def __init__(self, config: Config, key: bytes, boot: int, now: float, phase: float) -> None:
         """`boot` is 64 random bits that identify this process. `phase` (0 to 1) spreads the nodes' idle probes."""
-        self.changes: list[Change] = []
-        self.proofs: list[Proof] = []
-        self.gaps: list[Gap] = []
-        self.links: list[Link] = []
+        self.changes: list[LinkChange] = []
+        self.proofs: list[VerificationResult] = []
+        self.gaps: list[TrafficGap] = []
+        self.links: list[LinkMonitor] = []
         self.routes = RouteChecks()
         # Set when a peer's view of a link changes. The caller resets it.
         self.peer_changed = False
@@ -229,15 +229,15 @@ class Prober:
         # Set when an event has changed the schedule, so that `poll` must recompute `due`.
         self.stale = False
         self._key = key
-        self._boot = own_boot(boot)
-        self._self = name_hash(config.node)
+        self._boot = make_boot(boot)
+        self._own_hash = name_hash(config.node)
         self._settings = config.probe
-        self._peers: dict[str, _Peer] = {}
-        self._by_hash: dict[int, _Peer] = {}
+        self._peers: dict[str, _ProbedPeer] = {}
+        self._by_hash: dict[int, _ProbedPeer] = {}
         # Expected echoes are keyed by the probe's sequence number, and the peer's promised probes by their link.
-        self._outstanding: dict[int | Link, _Outstanding] = {}
-        self._verifications: dict[str, _Verification] = {}
-        self._gauges: dict[str, _Gauge] = {}
+        self._outstanding: dict[int | LinkMonitor, _Outstanding] = {}
+        self._verifications: dict[str, _RunningVerification] = {}
+        self._measurements: dict[str, _GapMeasurement] = {}
         # Maps each path to the payload size that fills an IPv6 packet. Probes to `ipv4_peers` need more to reach the
         # same size.
         self.wide_bytes: dict[str, int] = {}
@@ -255,24 +255,26 @@ class Prober:
         # The time until which the burst budget is used up.
         self._bursts_until = now
         # Maps each path to its configured `idle_interval_s`.
-        self._usual = {path.name: path.idle_interval_s for path in config.paths}
+        self._base_intervals = {path.name: path.idle_interval_s for path in config.paths}
         self._path_hashes = {path.name: path_hash(path.name) for path in config.paths}
         self._path_names = {digest: name for name, digest in self._path_hashes.items()}
         for peer in config.peers:
             self.add_peer(peer, config.paths_to(peer), now, phase)
 
-    def add_peer(self, peer: Peer, paths: Sequence[Path], now: float, phase: float, known: _Peer | None = None) -> None:
-        """Add a peer and its links. `known` is the peer's previous entry, whose state is carried over."""
-        entry = _Peer(peer.name, name_hash(peer.name), {})
-        if known is not None:
+    def add_peer(
+        self, peer: Peer, paths: Sequence[PathConfig], now: float, phase: float, previous: _ProbedPeer | None = None
+    ) -> None:
+        """Add a peer and its links. `previous` is the peer's previous entry, whose state is carried over."""
+        entry = _ProbedPeer(peer.name, name_hash(peer.name), {})
+        if previous is not None:
             # Do not carry over the peer's views. They must be processed again for links that this node has only just
             # added.
-            entry.boot, entry.last_seq, entry.answers_wide = known.boot, known.last_seq, known.answers_wide
+            entry.boot, entry.last_seq, entry.answers_wide = previous.boot, previous.last_seq, previous.answers_wide
         for path in paths:
-            link = known.links.get(path.name) if known is not None else None
+            link = previous.links.get(path.name) if previous is not None else None
             if link is None:
-                start = now + phase * min(path.idle_interval_s, FIRST_WITHIN_S)
-                link = Link(peer.name, path.name, path.idle_interval_s, self._settings, start, self.changes)
+                start = now + phase * min(path.idle_interval_s, FIRST_PROBE_WITHIN_S)
+                link = LinkMonitor(peer.name, path.name, path.idle_interval_s, self._settings, start, self.changes)
                 link.carries = path is paths[0]
             else:
                 link.retune(path.idle_interval_s, self._settings, now)
@@ -286,27 +288,29 @@ class Prober:
         A link that remains keeps its state and its probes in flight. `phase` applies to new links.
         """
         self._settings = config.probe
-        self._usual = {path.name: path.idle_interval_s for path in config.paths}
-        before, self._peers, self._by_hash = self._peers, {}, {}
+        self._base_intervals = {path.name: path.idle_interval_s for path in config.paths}
+        previous_peers, self._peers, self._by_hash = self._peers, {}, {}
         old = set(self.links)
         self.links.clear()
         for peer in config.peers:
-            self.add_peer(peer, config.paths_to(peer), now, phase, before.get(peer.name))
-        self.introduce([link for link in self.links if link not in old], now)
-        self._be_patient()
-        self._outstanding = {seq: probe for seq, probe in self._outstanding.items() if self._has(probe.link)}
-        self._verifications = {peer: one for peer, one in self._verifications.items() if self._has(one.link)}
-        self._gauges = {peer: one for peer, one in self._gauges.items() if self._offers(peer, one.path)}
-        self._wide = {where: one for where, one in self._wide.items() if self._offers(*where)}
-        self.changes[:] = [change for change in self.changes if self._has(change.link)]
+            self.add_peer(peer, config.paths_to(peer), now, phase, previous_peers.get(peer.name))
+        self.mark_new([link for link in self.links if link not in old], now)
+        self._apply_lag_allowance()
+        self._outstanding = {seq: probe for seq, probe in self._outstanding.items() if self._has_link(probe.link)}
+        self._verifications = {peer: entry for peer, entry in self._verifications.items() if self._has_link(entry.link)}
+        self._measurements = {
+            peer: entry for peer, entry in self._measurements.items() if self._has_path(peer, entry.path)
+        }
+        self._wide = {key: entry for key, entry in self._wide.items() if self._has_path(*key)}
+        self.changes[:] = [change for change in self.changes if self._has_link(change.link)]
         self.stale = True
 
-    def introduce(self, links: Sequence[Link], now: float) -> None:
+    def mark_new(self, links: Sequence[LinkMonitor], now: float) -> None:
         """Mark `links` as new, rather than merely unknown after a restart. Call this before their first probe."""
         for link in links:
-            link.introduce(now, second=self._self > self._peers[link.peer].hash)
+            link.mark_new(now, second=self._own_hash > self._peers[link.peer].hash)
 
-    def set_transports(self, transport_of: Callable[[Link], tuple[str, str]], now: float) -> None:
+    def set_transports(self, transport_of: Callable[[LinkMonitor], tuple[str, str]], now: float) -> None:
         for link in self.links:
             self.stale |= link.set_transport(transport_of(link), now)
 
@@ -323,34 +327,34 @@ class Prober:
             if link.peer in carriers and link.carries != (carriers[link.peer] == link.path):
                 link.carries = not link.carries
                 if link.carries:
-                    link.ask_wide(now)
+                    link.probe_wide_soon(now)
                 self.stale = True
             link.in_use = watched is None or link.peer in watched or link.peer in busy
-            interval, link.wants_s = self._usual[link.path], None
+            interval, link.wants_s = self._base_intervals[link.path], None
             if watched is not None:
                 carrier = self._peers[link.peer].links.get(carriers.get(link.peer, ""), link)
                 interval = link.wants_s = self._interval(link, carrier, link.peer in watched, link.peer in busy)
                 quiet = self._settings.quiet_interval_s
-                if link.peer in watched and pace.is_busy_at_peer(carrier, self._usual[carrier.path], quiet):
+                if link.peer in watched and pace.is_busy_at_peer(carrier, self._base_intervals[carrier.path], quiet):
                     interval = self._interval(link, carrier, watched=False, busy=True)
             if interval != link.idle_interval:
-                link.retune(interval, self._settings, now, odd=self._self < self._peers[link.peer].hash)
+                link.retune(interval, self._settings, now, odd=self._own_hash < self._peers[link.peer].hash)
                 self.stale = True
 
-    def _interval(self, link: Link, carrier: Link, watched: bool, busy: bool) -> float:
-        return pace.interval(
-            self._usual[link.path],
+    def _interval(self, link: LinkMonitor, carrier: LinkMonitor, watched: bool, busy: bool) -> float:
+        return pace.probe_interval(
+            self._base_intervals[link.path],
             self._settings.quiet_interval_s,
             watched=watched,
-            carries=carrier is link or (watched and pace.is_compared(link, carrier)),
+            carries=carrier is link or (watched and pace.needs_comparison(link, carrier)),
             down=link.state is DOWN,
             busy=busy,
         )
 
-    def _has(self, link: Link) -> bool:
-        return self._offers(link.peer, link.path)
+    def _has_link(self, link: LinkMonitor) -> bool:
+        return self._has_path(link.peer, link.path)
 
-    def _offers(self, peer: str, path: str) -> bool:
+    def _has_path(self, peer: str, path: str) -> bool:
         return peer in self._peers and path in self._peers[peer].links
 
     # --- timers ------------------------------------------------------------------------------------------------------
@@ -358,7 +362,7 @@ class Prober:
     @property
     def awaits_echoes(self) -> bool:
         """Return whether echoes are expected, so that `poll` could mistake an unread echo for a lost one."""
-        return bool(self._outstanding or self._verifications or self._gauges)
+        return bool(self._outstanding or self._verifications or self._measurements)
 
     @property
     def due(self) -> float:
@@ -372,80 +376,91 @@ class Prober:
         This is a linear scan, because a node has only tens of links and a heap proved slower.
         """
         self.stale = False
-        first = self._loss_check
-        for waiting in (self.links, self._outstanding.values(), self._verifications.values(), self._gauges.values()):
-            for one in waiting:
-                due = one.deadline
-                if due < first:
-                    first = due
-        self._due = first
-        return first
+        earliest = self._loss_check
+        for waiting in (
+            self.links,
+            self._outstanding.values(),
+            self._verifications.values(),
+            self._measurements.values(),
+        ):
+            for timer in waiting:
+                due = timer.deadline
+                if due < earliest:
+                    earliest = due
+        self._due = earliest
+        return earliest
 
-    def poll(self, now: float) -> list[Send]:
+    def poll(self, now: float) -> list[ProbeDatagram]:
         """Return the probes that are due.
 
-        Pass all waiting datagrams to `received` first, because any echo that is still missing counts as late.
+        Pass all waiting datagrams to `on_datagram` first, because any echo that is still missing counts as late.
         """
         # Skip the lag check if the last computed deadline was met. No datagram since then can have moved a deadline
         # into the past.
         if self._lag or now - self._due > _ORDINARY_LAG_S:
-            self._notice_lag(now)
-        sends: list[Send] = []
-        if self.deadline > now + _TOGETHER_S:
+            self._track_lag(now)
+        sends: list[ProbeDatagram] = []
+        if self.deadline > now + _COALESCE_S:
             return sends
         for seq in [seq for seq, probe in self._outstanding.items() if probe.deadline <= now]:
             sends += self._expire(seq, now)
         for link in self.links:
-            if link.deadline <= now + _TOGETHER_S and self._affords(link, now) and link.poll(now, _TOGETHER_S):
+            if (
+                link.deadline <= now + _COALESCE_S
+                and self._within_burst_budget(link, now)
+                and link.poll(now, _COALESCE_S)
+            ):
                 sends.append(self._scheduled_probe(link, now))
-                if link.began_burst:
-                    sends += self._tell(link, now)
+                if link.burst_just_started:
+                    sends += self._notify_peer(link, now)
                 if now >= link.wide_due and link.state in ALIVE:
                     sends += self._wide_probe(link, now)
         for verification in tuple(self._verifications.values()):
-            sends += self._verify(verification, now)
-        for gauge in tuple(self._gauges.values()):
-            sends += self._measure(gauge, now)
+            sends += self._poll_verification(verification, now)
+        for measurement in tuple(self._measurements.values()):
+            sends += self._poll_measurement(measurement, now)
         if now >= self._loss_check:
             self._loss_check = now + _LOSS_CHECK_S
             for link in self.links:
-                link.judge_loss(now)
+                link.evaluate_loss(now)
         for change in self.changes:
             if change.new is DOWN and change.at == now:
-                sends += self._tell(change.link, now)
+                sends += self._notify_peer(change.link, now)
                 if change.new is DOWN:
-                    self._ask_others(change.link, now)
+                    self._probe_same_path(change.link, now)
         return sends
 
-    def _affords(self, link: Link, now: float) -> bool:
+    def _within_burst_budget(self, link: LinkMonitor, now: float) -> bool:
         """Return whether the burst budget lets the link send now. If not, reschedule its probe for its turn."""
         if self._watched is None or link.peer in self._watched or not link.wants_burst_probe or now < link.next_send:
             return True
-        if link.paid:
-            link.paid = False
+        if link.burst_budget_charged:
+            link.burst_budget_charged = False
             return True
-        turn = self._bursts_until - _BURST_PROBES / _BURST_PROBES_PER_S
+        next_slot = self._bursts_until - _BURST_PROBES / _BURST_PROBES_PER_S
         self._bursts_until = max(self._bursts_until, now) + 1 / _BURST_PROBES_PER_S
-        if turn <= now:
+        if next_slot <= now:
             return True
-        link.paid, link.next_send = True, turn
+        link.burst_budget_charged, link.next_send = True, next_slot
         return False
 
-    def _expire(self, seq: int | Link, now: float) -> list[Send]:
+    def _expire(self, seq: int | LinkMonitor, now: float) -> list[ProbeDatagram]:
         probe = self._outstanding[seq]
         if probe.promised:
             del self._outstanding[seq]
-            return self._tell(probe.link, now) if probe.link.missed(now, promised=True) else []
+            return self._notify_peer(probe.link, now) if probe.link.on_timeout(now, promised=True) else []
         if probe.missed:
             del self._outstanding[seq]
             if probe.idle:
-                probe.link.lost(probe.sent)
+                probe.link.on_lost(probe.sent)
             return []
         probe.missed = True
         probe.deadline = probe.sent + _FORGET_S
-        return self._tell(probe.link, now) if probe.link.missed(now, idle=probe.idle, alarm=probe.alarm) else []
+        return (
+            self._notify_peer(probe.link, now) if probe.link.on_timeout(now, idle=probe.idle, alarm=probe.alarm) else []
+        )
 
-    def _notice_lag(self, now: float) -> None:
+    def _track_lag(self, now: float) -> None:
         # When remembered lag decays, the end of a burst may move into the past. That is not lag, since no timer was set
         # for that time.
         late = now - max(self._due, self.deadline)
@@ -454,36 +469,36 @@ class Prober:
         if late <= _ORDINARY_LAG_S:
             if self._lag < _NO_LAG_S:
                 self._lag = 0.0
-            self._be_patient()
+            self._apply_lag_allowance()
             return
         self._lag = max(self._lag, min(late, _LAG_CAP_S))
         self._worst_lag = max(self._worst_lag, late)
         grace = min(late, _LAG_CAP_S)
         for probe in self._outstanding.values():
             # Extend each timeout only once, so that an event loop that is always late cannot hide a dead path forever.
-            if not (probe.missed or probe.excused):
-                probe.deadline, probe.excused = max(probe.deadline, now + probe.link.timeout), True
+            if not (probe.missed or probe.extended):
+                probe.deadline, probe.extended = max(probe.deadline, now + probe.link.timeout), True
         for verification in self._verifications.values():
             verification.until = min(verification.until + grace, verification.latest)
-        self._be_patient()
+        self._apply_lag_allowance()
 
-    def starve(self, starved: bool) -> None:
+    def set_starved(self, starved: bool) -> None:
         """Record whether this machine is starved of CPU. If it is, both this node and its peers extend timeouts."""
         if starved != self._starved:
             self._starved = starved
-            self._be_patient()
+            self._apply_lag_allowance()
 
     @property
-    def _patience(self) -> float:
+    def _lag_allowance(self) -> float:
         lag = self._lag if self._lag > _ORDINARY_LAG_S else 0.0
         return max(lag, _STARVED_LAG_S) if self._starved else lag
 
-    def _be_patient(self) -> None:
-        patience = self._patience
+    def _apply_lag_allowance(self) -> None:
+        allowance = self._lag_allowance
         for link in self.links:
-            link.own_lag = patience
+            link.own_lag = allowance
 
-    def take_worst_lag(self) -> float:
+    def pop_worst_lag(self) -> float:
         """Return the longest event loop lag in seconds since the last call, and reset it."""
         worst, self._worst_lag = self._worst_lag, 0.0
         return worst
@@ -497,25 +512,25 @@ class Prober:
         starts first. These probes affect neither the link's loss nor its state.
         """
         link = self._peers[peer].links[path]
-        whole = max(_VERIFY_S, 3 * link.timeout) + _VERIFY_LAGS * max(link.own_lag, link.peer_lag)
-        self._verifications[peer] = _Verification(
-            link, now, whole / (2 * _VERIFY_PROBES), now + whole, now + whole + _LAG_CAP_S
+        duration = max(_VERIFY_S, 3 * link.timeout) + _VERIFY_LAGS * max(link.own_lag, link.peer_lag)
+        self._verifications[peer] = _RunningVerification(
+            link, now, duration / (2 * _VERIFY_PROBES), now + duration, now + duration + _LAG_CAP_S
         )
 
-    def _verify(self, verification: _Verification, now: float) -> list[Send]:
+    def _poll_verification(self, verification: _RunningVerification, now: float) -> list[ProbeDatagram]:
         link = verification.link
         if now >= verification.until:
             count = len(verification.sent)
             missed = f"none of {count} packets on the kernel's route came back via {link.path}"
-            self._conclude(link, False, verification.trouble or missed)
+            self._finish_verification(link, False, verification.error or missed)
             return []
-        if not verification.left or now < verification.next_send:
+        if not verification.remaining or now < verification.next_send:
             return []
-        verification.left -= 1
+        verification.remaining -= 1
         verification.next_send = now + verification.interval
-        return [self._unpinned(link.peer, link.path, verification.sent, now)]
+        return [self._unpinned_probe(link.peer, link.path, verification.sent, now)]
 
-    def _unpinned(self, peer: str, path: str, sent: dict[int, tuple[float, int]], now: float) -> Send:
+    def _unpinned_probe(self, peer: str, path: str, sent: dict[int, tuple[float, int]], now: float) -> ProbeDatagram:
         self._seq = (self._seq + 1) & 0xFFFFFFFF
         sent_us = int(now * 1e6)
         sent[self._seq] = now, sent_us
@@ -523,51 +538,55 @@ class Prober:
         data = self._packet(Kind.PROBE, peer, path, self._seq, sent_us, 0, 0.0)
         return msgspec.structs.replace(data, pinned=False)
 
-    def _verified(self, verification: _Verification, path: str, packet: Packet, arrived: float) -> None:
+    def _on_verification_echo(
+        self, verification: _RunningVerification, path: str, packet: Packet, arrived: float
+    ) -> None:
         """Process an echo of a verification probe. The peer replies on the `path` on which the probe arrived."""
         link = verification.link
         if path != link.path:
-            verification.trouble = f"packets on the kernel's route went via {path}, not via {link.path}"
+            verification.error = f"packets on the kernel's route went via {path}, not via {link.path}"
             return
         rtt = max(arrived - verification.sent[packet.seq][0] - packet.hold_us / 1e6, 0.0)
-        self._conclude(link, True, f"packets on the kernel's route came back via {path} in {rtt * 1000:.1f} ms")
+        self._finish_verification(
+            link, True, f"packets on the kernel's route came back via {path} in {rtt * 1000:.1f} ms"
+        )
 
-    def _conclude(self, link: Link, ok: bool, reason: str) -> None:
+    def _finish_verification(self, link: LinkMonitor, ok: bool, reason: str) -> None:
         del self._verifications[link.peer]
-        self.proofs.append(Proof(link.peer, link.path, ok, reason))
+        self.proofs.append(VerificationResult(link.peer, link.path, ok, reason))
 
     def measure(self, peer: str, path: str, now: float) -> None:
         """Start measuring how long the move of `peer` to `path` interrupts traffic. The result appears in `gaps`.
 
         This replaces any earlier measurement for the same peer. Its probes do not affect the link's statistics.
         """
-        least, most = _GAUGE_WAIT_S
-        until = now + _GAUGE_S
-        wait = min(max(3 * self._peers[peer].links[path].timeout, least), most)
-        self._gauges[peer] = _Gauge(peer, path, now, until, until + wait)
+        min_wait, max_wait = _GAP_WAIT_S
+        until = now + _GAP_DURATION_S
+        wait = min(max(3 * self._peers[peer].links[path].timeout, min_wait), max_wait)
+        self._measurements[peer] = _GapMeasurement(peer, path, now, until, until + wait)
 
-    def _measure(self, gauge: _Gauge, now: float) -> list[Send]:
-        if now >= gauge.over:
-            del self._gauges[gauge.peer]
-            usual_s = max(link.rtt or 0.0 for link in self._peers[gauge.peer].links.values())
-            self.gaps.append(Gap(gauge.peer, gauge.path, gauge.gap(usual_s)))
+    def _poll_measurement(self, measurement: _GapMeasurement, now: float) -> list[ProbeDatagram]:
+        if now >= measurement.ends_at:
+            del self._measurements[measurement.peer]
+            usual_s = max(link.rtt or 0.0 for link in self._peers[measurement.peer].links.values())
+            self.gaps.append(TrafficGap(measurement.peer, measurement.path, measurement.longest_gap(usual_s)))
             return []
-        if now < gauge.next_send or gauge.next_send >= gauge.until:
+        if now < measurement.next_send or measurement.next_send >= measurement.until:
             return []
-        gauge.next_send = now + _GAUGE_EVERY_S
-        return [self._unpinned(gauge.peer, gauge.path, gauge.sent, now)]
+        measurement.next_send = now + _GAP_PROBE_INTERVAL_S
+        return [self._unpinned_probe(measurement.peer, measurement.path, measurement.sent, now)]
 
-    def check_routes(self, carriers: Mapping[str, Link], now: float) -> list[Send]:
+    def check_routes(self, carriers: Mapping[str, LinkMonitor], now: float) -> list[ProbeDatagram]:
         """Return the probes that `RouteChecks.poll` requests. They do not affect the links' statistics."""
         sends, sent_us = [], int(now * 1e6)
         for check in self.routes.poll(carriers, now):
             self._seq = (self._seq + 1) & 0xFFFFFFFF
-            self.routes.sent(check, (self._seq, sent_us))
+            self.routes.record_sent(check, (self._seq, sent_us))
             send = self._packet(Kind.PROBE, check.link.peer, check.link.path, self._seq, sent_us, ANSWERS_WIDE, 0.0)
             sends.append(msgspec.structs.replace(send, pinned=check.pinned, family=check.family))
         return sends
 
-    def received_elsewhere(self, data: bytes, source_peer: str | None) -> list[Send]:
+    def on_foreign_datagram(self, data: bytes, source_peer: str | None) -> list[ProbeDatagram]:
         """Process a datagram that arrived on an interface that belongs to no path.
 
         Only a route check is answered, because it shows that the peer's traffic does arrive.
@@ -576,23 +595,23 @@ class Prober:
         if (
             isinstance(packet, Rejected)
             or peer is None
-            or (packet.sender, packet.receiver) != (peer.hash, self._self)
+            or (packet.sender, packet.receiver) != (peer.hash, self._own_hash)
             or (packet.kind, packet.interval_ms, packet.hold_us) != (Kind.PROBE, 0, ANSWERS_WIDE)
         ):
             self.rejected += 1
             return []
         return [self._echo(peer, path, packet, 0.0) for path, link in peer.links.items() if link.state in ALIVE][:1]
 
-    def unroutable(self, peer: str, why: str) -> None:
-        """Record that the kernel refused to route an unpinned packet to `peer`, for the reason `why`."""
+    def on_unroutable(self, peer: str, reason: str) -> None:
+        """Record that the kernel refused to route an unpinned packet to `peer`, for the reason `reason`."""
         if peer in self._verifications:
-            self._verifications[peer].trouble = why
+            self._verifications[peer].error = reason
 
     # --- datagrams ---------------------------------------------------------------------------------------------
 
-    def received(
+    def on_datagram(
         self, data: bytes, source_peer: str | None, path: str, arrived: float, now: float, hold: float
-    ) -> list[Send]:
+    ) -> list[ProbeDatagram]:
         """Process one datagram and return the packets to send in reply.
 
         `source_peer` is the peer that owns the source address, and `path` is the path of the receiving interface.
@@ -603,7 +622,7 @@ class Prober:
             self.rejected += 1
             return []
         peer = self._by_hash.get(packet.sender)
-        if peer is None or peer.name != source_peer or packet.receiver != self._self or path not in peer.links:
+        if peer is None or peer.name != source_peer or packet.receiver != self._own_hash or path not in peer.links:
             self.rejected += 1
             return []
         if packet.kind is Kind.WIDE:
@@ -612,40 +631,40 @@ class Prober:
         if packet.kind is not Kind.ECHO:
             sends = [self._echo(peer, path, packet, hold)] if packet.kind is Kind.PROBE else []
             # Sequence numbers can be ordered only within the known run of the peer's agent.
-            known = packet.boot == peer.boot
+            same_boot = packet.boot == peer.boot
             if packet.interval_ms:
                 # This is a scheduled probe. Probes that follow the kernel's route have an interval of 0.
                 link = peer.links[path]
-                late = known and not _newer(packet.seq, link.heard_seq)
-                link.take_probe(late=late, seq=packet.seq if known else link.heard_seq)
-                if known and not late:
-                    link.time_probe(packet.sent_us / 1e6, arrived)
+                late = same_boot and not _is_newer(packet.seq, link.heard_seq)
+                link.on_peer_probe(late=late, seq=packet.seq if same_boot else link.heard_seq)
+                if same_boot and not late:
+                    link.record_transit(packet.sent_us / 1e6, arrived)
                     self._expect_next(link, packet, arrived)
                 if link.state in (DOWN, UNKNOWN):
-                    link.ask(now)
+                    link.probe_soon(now)
                     self.stale |= link.state is UNKNOWN
             answers_wide = packet.hold_us >= ANSWERS_WIDE
             if answers_wide and not peer.answers_wide:
                 peer.answers_wide = True
                 for link in peer.links.values():
-                    link.ask(now)
-            if known and _newer(packet.seq, peer.last_seq):
+                    link.probe_soon(now)
+            if same_boot and _is_newer(packet.seq, peer.last_seq):
                 peer.answers_wide, peer.last_seq = answers_wide, packet.seq
                 self._align(peer, packet.interval_ms, arrived, now)
-                for alarmed in self._learn(peer, packet, now):
+                for alarmed in self._apply_peer_views(peer, packet, now):
                     if packet.interval_ms and alarmed.path != path:
                         alarmed.expect_burst(peer.links[path], arrived)
             return sends
-        self._answered(peer, path, packet, arrived, now)
+        self._on_echo(peer, path, packet, arrived, now)
         # While other probes that were sent at the same time are outstanding, `due` is still valid for them.
         settled = self._outstanding and peer.links[path].state in ALIVE and not (self.changes or self.proofs)
         self.stale |= not settled
         return []
 
-    def _expect_next(self, link: Link, packet: Packet, arrived: float) -> None:
+    def _expect_next(self, link: LinkMonitor, packet: Packet, arrived: float) -> None:
         link.peer_every_s = packet.interval_ms / 1000
         if packet.kind is Kind.BEAT:
-            link.beat_heard(arrived)
+            link.on_beat_received(arrived)
         if packet.hold_us > ANSWERS_WIDE:
             deadline = arrived + packet.hold_us / 1e6 + link.margin
             self._outstanding[link] = _Outstanding(link, arrived, 0, deadline, True, False, promised=True)
@@ -653,51 +672,53 @@ class Prober:
         elif self._outstanding.pop(link, None) is not None:
             self.stale = True
 
-    def enclose(self, peer: str, path: str, message: bytes) -> list[Send]:
+    def enclose(self, peer: str, path: str, message: bytes) -> list[ProbeDatagram]:
         """Return a packet that carries `message` to the peer's agent.
 
         Return nothing for an agent of release 0.1, which would reject the packet.
         """
         if peer not in self._peers or not self._peers[peer].answers_wide:
             return []
-        return [Send(peer, path, enclose(self._self, name_hash(peer), message, self._key))]
+        return [ProbeDatagram(peer, path, enclose(self._own_hash, name_hash(peer), message, self._key))]
 
-    def ask(self, peer: str, path: str, now: float) -> None:
+    def probe_soon(self, peer: str, path: str, now: float) -> None:
         """Probe this link ahead of its schedule."""
-        self._peers[peer].links[path].ask(now)
+        self._peers[peer].links[path].probe_soon(now)
         self.stale = True
 
-    def refused(self, peer: str, path: str, why: str, now: float, *, unconfigured: bool = False) -> list[Send]:
-        """Record that the kernel refused to send a probe, as in `Link.refused`.
+    def on_send_refused(
+        self, peer: str, path: str, reason: str, now: float, *, unconfigured: bool = False
+    ) -> list[ProbeDatagram]:
+        """Record that the kernel refused to send a probe, as in `LinkMonitor.on_send_refused`.
 
         Return the probes that notify the peer over the other paths.
         """
         link = self._peers[peer].links[path]
         count = len(self.changes)
-        link.refused(why, now, unconfigured=unconfigured)
+        link.on_send_refused(reason, now, unconfigured=unconfigured)
         if len(self.changes) == count:
             return []
-        self._ask_others(link, now)
-        return self._tell(link, now)
+        self._probe_same_path(link, now)
+        return self._notify_peer(link, now)
 
-    def _answered(self, peer: _Peer, path: str, packet: Packet, arrived: float, now: float) -> None:
-        if self.routes.answered(peer.name, (packet.seq, packet.sent_us)):
+    def _on_echo(self, peer: _ProbedPeer, path: str, packet: Packet, arrived: float, now: float) -> None:
+        if self.routes.record_echo(peer.name, (packet.seq, packet.sent_us)):
             return
         verification = self._verifications.get(peer.name)
         if verification is not None and packet.seq in verification.sent:
             if verification.sent[packet.seq][1] == packet.sent_us:
-                self._verified(verification, path, packet, arrived)
-                self._learn(peer, packet, now)
+                self._on_verification_echo(verification, path, packet, arrived)
+                self._apply_peer_views(peer, packet, now)
             return
-        gauge = self._gauges.get(peer.name)
-        if gauge is not None and packet.seq in gauge.sent:
+        measurement = self._measurements.get(peer.name)
+        if measurement is not None and packet.seq in measurement.sent:
             # Accept the echo on any path, because the old path carries it before the move.
-            if gauge.sent[packet.seq][1] == packet.sent_us:
-                gauge.answered[packet.seq] = arrived - packet.hold_us / 1e6
+            if measurement.sent[packet.seq][1] == packet.sent_us:
+                measurement.answered[packet.seq] = arrived - packet.hold_us / 1e6
             return
         if self._wide.get((peer.name, path)) == (packet.seq, packet.sent_us):
             del self._wide[peer.name, path]
-            peer.links[path].wide_answered(now)
+            peer.links[path].on_wide_reply(now)
             return
         probe = self._outstanding.get(packet.seq)
         if probe is None or probe.link is not peer.links[path] or probe.sent_us != packet.sent_us:
@@ -709,43 +730,45 @@ class Prober:
             for link in peer.links.values():
                 link.heard_seq = None
         rtt = max(arrived - probe.sent - packet.hold_us / 1e6, 0.0)
-        self._notice_stall(peer, probe.link, rtt, packet.lag_ms / 1000, now)
+        self._record_stall(peer, probe.link, rtt, packet.lag_ms / 1000, now)
         probe.link.peer_wants_s = packet.interval_ms / 1000
-        probe.link.replied(rtt, probe.sent, now, idle=probe.idle)
+        probe.link.on_reply(rtt, probe.sent, now, idle=probe.idle)
         for link in peer.links.values():
             if link is not probe.link:
-                self.stale |= link.other_answered(probe.link, probe.sent, now)
-        self._learn(peer, packet, now)
+                self.stale |= link.on_other_path_reply(probe.link, probe.sent, now)
+        self._apply_peer_views(peer, packet, now)
 
-    def _notice_stall(self, peer: _Peer, link: Link, rtt: float, peer_lag: float, now: float) -> None:
+    def _record_stall(self, peer: _ProbedPeer, link: LinkMonitor, rtt: float, peer_lag: float, now: float) -> None:
         """Record a stall if this reply was delayed while all paths to the peer were silent.
 
         Delays caused by lag on either machine do not count.
         """
-        held = rtt - (link.rtt or rtt)
-        alone = not any(other is not link and other.state not in (DOWN, UNKNOWN) for other in peer.links.values())
+        delay = rtt - (link.rtt or rtt)
+        only_path = not any(other is not link and other.state not in (DOWN, UNKNOWN) for other in peer.links.values())
         if link.all_silent:
             peer.silence = link.since, now
         # The reply that ends the silence may itself have been delayed very little, so later replies count too.
-        began, ended = peer.silence
-        if held < HELD_S or now - ended > HELD_S or alone or link.own_lag or peer_lag:
+        started, ended = peer.silence
+        if delay < DELAYED_S or now - ended > DELAYED_S or only_path or link.own_lag or peer_lag:
             return
         # The probe may have been sent in the middle of the silence, so use the longer of the two durations.
-        held = max(held, now - began)
+        delay = max(delay, now - started)
         # Record each stall only once, however many replies it delayed.
-        if not any(name == peer.name and at > now - held for at, name, _ in self._stalls):
-            self._stalls.append((now, peer.name, held))
+        if not any(name == peer.name and ended_at > now - delay for ended_at, name, _ in self._stalls):
+            self._stalls.append((now, peer.name, delay))
 
     def stalls(self, now: float) -> tuple[Stalls, ...]:
         """Return the stalls of the last minute, summarized for each peer."""
-        while self._stalls and self._stalls[0][0] < now - _STALLS_S:
+        while self._stalls and self._stalls[0][0] < now - _STALL_WINDOW_S:
             self._stalls.popleft()
-        held: dict[str, list[float]] = {}
+        delays_by_peer: dict[str, list[float]] = {}
         for _, peer, seconds in self._stalls:
-            held.setdefault(peer, []).append(seconds)
-        return tuple(Stalls(peer=peer, count=len(each), longest_s=max(each)) for peer, each in held.items())
+            delays_by_peer.setdefault(peer, []).append(seconds)
+        return tuple(
+            Stalls(peer=peer, count=len(delays), longest_s=max(delays)) for peer, delays in delays_by_peer.items()
+        )
 
-    def _learn(self, peer: _Peer, packet: Packet, now: float) -> Sequence[Link]:
+    def _apply_peer_views(self, peer: _ProbedPeer, packet: Packet, now: float) -> Sequence[LinkMonitor]:
         """Record the peer's view of every link, and start a burst on each link that it reports as failing.
 
         Return the links that the peer has just begun to suspect.
@@ -757,40 +780,42 @@ class Prober:
             return ()
         peer.views, alarmed = packet.views, []
         for digest, state in packet.views:
-            known = peer.links.get(self._path_names.get(digest, ""))
-            if known is None or known.peer_state is state:
+            viewed_link = peer.links.get(self._path_names.get(digest, ""))
+            if viewed_link is None or viewed_link.peer_state is state:
                 continue
-            if state in (SUSPECT, DOWN) and known.peer_state not in (SUSPECT, DOWN):
-                known.alarmed(now)
+            if state in (SUSPECT, DOWN) and viewed_link.peer_state not in (SUSPECT, DOWN):
+                viewed_link.on_alarm(now)
                 if state is SUSPECT:
-                    alarmed.append(known)
-            known.peer_state = state
+                    alarmed.append(viewed_link)
+            viewed_link.peer_state = state
             self.peer_changed = self.stale = True
         return alarmed
 
-    def _align(self, peer: _Peer, interval_ms: int, heard: float, now: float) -> None:
+    def _align(self, peer: _ProbedPeer, interval_ms: int, heard: float, now: float) -> None:
         """Schedule all probes to the peer midway between the peer's own. Only the end with the higher hash does so."""
-        alike = [link for link in peer.links.values() if interval_ms == round(link.idle_interval * 1000)]
-        if alike and self._self > peer.hash:
-            moment = alike[0].meeting(heard)
-            for link in alike:
+        same_rate = [link for link in peer.links.values() if interval_ms == round(link.idle_interval * 1000)]
+        if same_rate and self._own_hash > peer.hash:
+            moment = same_rate[0].next_midpoint(heard)
+            for link in same_rate:
                 if link.next_send != moment:
                     link.align(moment, now)
                     self.stale = True
 
-    def _scheduled_probe(self, link: Link, now: float) -> Send:
-        if not (pace.may_beat(link, now) and knows_beats(self._peers[link.peer].boot)):
+    def _scheduled_probe(self, link: LinkMonitor, now: float) -> ProbeDatagram:
+        if not (pace.can_use_beats(link, now) and supports_beats(self._peers[link.peer].boot)):
             return self._probe(link, now)
         # Send a beat only if it was promised, because the peer cannot notice the loss of any other. The peer must be
         # promising its probes too; otherwise this node needs the echoes to detect a failure.
         beat = link.promised_at < inf and link in self._outstanding and link.beats < pace.BEATS
         return self._probe(link, now, promise=True, beat=beat)
 
-    def _probe(self, link: Link, now: float, *, alarm: bool = False, promise: bool = False, beat: bool = False) -> Send:
+    def _probe(
+        self, link: LinkMonitor, now: float, *, alarm: bool = False, promise: bool = False, beat: bool = False
+    ) -> ProbeDatagram:
         self._seq = (self._seq + 1) & 0xFFFFFFFF
         sent_us = int(now * 1e6)
         if beat:
-            link.beat_sent(now)
+            link.on_beat_sent(now)
         else:
             idle = not link.in_burst
             self._outstanding[self._seq] = _Outstanding(link, now, sent_us, now + link.timeout, idle, alarm)
@@ -800,27 +825,27 @@ class Prober:
         kind = Kind.BEAT if beat else Kind.PROBE
         return self._packet(kind, link.peer, link.path, self._seq, sent_us, hold_us, link.idle_interval)
 
-    def _wide_probe(self, link: Link, now: float) -> list[Send]:
+    def _wide_probe(self, link: LinkMonitor, now: float) -> list[ProbeDatagram]:
         """Return a full-size probe to send along with an ordinary probe.
 
         Sending them together avoids an extra wake-up. A lost wide probe does not count towards the link's loss.
         """
-        size, where = self.wide_bytes.get(link.path, 0), (link.peer, link.path)
+        size, key = self.wide_bytes.get(link.path, 0), (link.peer, link.path)
         if not size or not self._peers[link.peer].answers_wide:
             return []
         size = min(size + (_IPV4_EXTRA_BYTES if link.peer in self.ipv4_peers else 0), MAX_WIDE)
-        link.wide_sent(now, before_lost=self._wide.pop(where, None) is not None)
-        if link.wide_lost == _WIDE_DOUBT:
+        link.on_wide_sent(now, previous_lost=self._wide.pop(key, None) is not None)
+        if link.wide_lost == _WIDE_LOSSES_BEFORE_SPREAD:
             for other in self.links:
                 if other.path == link.path or other.peer == link.peer:
-                    other.ask_wide(now)
+                    other.probe_wide_soon(now)
         self._seq = (self._seq + 1) & 0xFFFFFFFF
         sent_us = int(now * 1e6)
-        self._wide[where] = self._seq, sent_us
+        self._wide[key] = self._seq, sent_us
         link.wide_bytes += size
         return [self._packet(Kind.WIDE, link.peer, link.path, self._seq, sent_us, 0, link.idle_interval, 8, size)]
 
-    def _echo(self, peer: _Peer, path: str, probe: Packet, hold: float) -> Send:
+    def _echo(self, peer: _ProbedPeer, path: str, probe: Packet, hold: float) -> ProbeDatagram:
         hold_us = min(int(max(hold, 0.0) * 1e6), 0xFFFFFFFF)
         views = len(probe.views)
         interval = peer.links[path].wants_s or peer.links[path].idle_interval
@@ -837,25 +862,29 @@ class Prober:
         interval: float,
         views: int = 8,
         size: int = 0,
-    ) -> Send:
+    ) -> ProbeDatagram:
         entry = self._peers[peer]
-        told = tuple([(self._path_hashes[name], link.told) for name, link in entry.links.items()])[:views]
-        lag_ms, interval_ms = int(self._patience * 1000), min(round(interval * 1000), 0xFFFF)
-        packet = Packet(kind, self._self, entry.hash, self._boot, seq, sent_us, hold_us, lag_ms, interval_ms, told)
-        return Send(peer, path, pack(packet, self._key, size))
+        link_states = tuple([(self._path_hashes[name], link.reported_state) for name, link in entry.links.items()])[
+            :views
+        ]
+        lag_ms, interval_ms = int(self._lag_allowance * 1000), min(round(interval * 1000), 0xFFFF)
+        packet = Packet(
+            kind, self._own_hash, entry.hash, self._boot, seq, sent_us, hold_us, lag_ms, interval_ms, link_states
+        )
+        return ProbeDatagram(peer, path, pack(packet, self._key, size))
 
-    def _ask_others(self, link: Link, now: float) -> None:
+    def _probe_same_path(self, link: LinkMonitor, now: float) -> None:
         """Probe all other links on the same path at once, because the failure of `link` may affect every peer."""
         for other in self.links:
             if other.path == link.path and other.state in ALIVE:
-                other.ask(now)
+                other.probe_soon(now)
 
-    def _tell(self, link: Link, now: float) -> list[Send]:
+    def _notify_peer(self, link: LinkMonitor, now: float) -> list[ProbeDatagram]:
         """Return a probe for every other path to the peer, to report this link's state and prove those paths."""
         others = self._peers[link.peer].links.values()
         return [self._probe(other, now, alarm=True) for other in others if other is not link]
 
 
-def _newer(seq: int, last: int | None) -> bool:
+def _is_newer(seq: int, last: int | None) -> bool:
     """Return whether `seq` comes after `last` in 32-bit serial arithmetic (RFC 1982)."""
     return last is None or 0 < (seq - last) & 0xFFFFFFFF < 2**31

@@ -13,30 +13,30 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import Final, NamedTuple
 
-from vagus_agent.links.link import Link
+from vagus_agent.links.link import LinkMonitor
 
 _TWINS: Final = 24
 _RETRY_S: Final = 0.25
 # Retry at the slower interval after this many attempts without a result, and while the route is known to fail.
 _FAST_ATTEMPTS, _SLOW_RETRY_S = 40, 2.0
 # Check the route once per this many link probes, with the interval clamped to this range of seconds.
-_EVERY_PROBES, _LEAST_S, _MOST_S = 40, 10.0, 300.0
+_PROBES_PER_CHECK, _MIN_INTERVAL_S, _MAX_INTERVAL_S = 40, 10.0, 300.0
 
 
-def interval(probe_interval_s: float) -> float:
-    return min(max(_EVERY_PROBES * probe_interval_s, _LEAST_S), _MOST_S)
+def check_interval(probe_interval_s: float) -> float:
+    return min(max(_PROBES_PER_CHECK * probe_interval_s, _MIN_INTERVAL_S), _MAX_INTERVAL_S)
 
 
-class Check(NamedTuple):
+class RouteProbe(NamedTuple):
     """A route check probe to send. `family` is 4 or 6, or 0 for the family of the link's own probes."""
 
-    link: Link
+    link: LinkMonitor
     pinned: bool
     family: int = 0
 
 
 @dataclass(slots=True)
-class _Route:
+class _RouteCheckState:
     family: int = 0
     sent_at: float = -inf
     path: str = ""
@@ -50,15 +50,15 @@ class _Route:
     def lost(self) -> bool:
         return self.twins >= _TWINS
 
-    def due(self, link: Link) -> float:
+    def due(self, link: LinkMonitor) -> float:
         if not self.attempts:
-            return self.sent_at + interval(link.idle_interval)
+            return self.sent_at + check_interval(link.idle_interval)
         return self.sent_at + (_SLOW_RETRY_S if self.lost or self.attempts > _FAST_ATTEMPTS else _RETRY_S)
 
 
 class RouteChecks:
     def __init__(self) -> None:
-        self._routes: dict[str, _Route] = {}
+        self._routes: dict[str, _RouteCheckState] = {}
         self.deadline = inf
 
     @property
@@ -68,34 +68,34 @@ class RouteChecks:
 
     def request(self, peer: str, family: int) -> None:
         """Check the route to `peer` at the next poll, and use the address `family` from now on."""
-        route = self._routes.setdefault(peer, _Route())
+        route = self._routes.setdefault(peer, _RouteCheckState())
         route.family, route.sent_at = family, -inf
 
-    def poll(self, carriers: Mapping[str, Link], now: float) -> Iterator[Check]:
-        """Yield the probes that are due. Pass each one to `sent` after sending it.
+    def poll(self, carriers: Mapping[str, LinkMonitor], now: float) -> Iterator[RouteProbe]:
+        """Yield the probes that are due. Pass each one to `record_sent` after sending it.
 
         `carriers` maps each peer to the link that should carry its traffic, if that link is alive.
         """
-        self._routes = {peer: self._routes.get(peer) or _Route() for peer in carriers}
+        self._routes = {peer: self._routes.get(peer) or _RouteCheckState() for peer in carriers}
         self.deadline = inf
         for peer, link in carriers.items():
             route = self._routes[peer]
             route.path = link.path
             if now >= route.due(link):
                 # Send the unpinned probe first, because a full queue drops the later packet.
-                yield Check(link, False, route.family)
+                yield RouteProbe(link, False, route.family)
                 if route.attempts and not route.lost:
-                    yield Check(link, True)
+                    yield RouteProbe(link, True)
                 route.attempts, route.sent_at = route.attempts + 1, now
             self.deadline = min(self.deadline, route.due(link))
 
-    def sent(self, check: Check, token: tuple[int, int]) -> None:
+    def record_sent(self, check: RouteProbe, token: tuple[int, int]) -> None:
         waiting = self._routes[check.link.peer].waiting
         waiting[token] = check.pinned
         if len(waiting) > 2 * _TWINS:
             del waiting[next(iter(waiting))]
 
-    def answered(self, peer: str, token: tuple[int, int]) -> bool:
+    def record_echo(self, peer: str, token: tuple[int, int]) -> bool:
         """Record an echo, and return whether it belongs to a route check.
 
         The echo may arrive on any path, because traffic may be moving.
@@ -106,5 +106,5 @@ class RouteChecks:
         if route.waiting.pop(token):
             route.twins += 1
         else:
-            self._routes[peer] = _Route(route.family, route.sent_at)
+            self._routes[peer] = _RouteCheckState(route.family, route.sent_at)
         return True

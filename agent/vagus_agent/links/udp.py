@@ -24,8 +24,8 @@ from typing import Final
 from vagus_agent.config import Address, Config
 from vagus_agent.kernel import route_socket
 from vagus_agent.kernel.routes import has_ipv6
-from vagus_agent.links.link import Change, Link
-from vagus_agent.links.prober import Gap, Prober, Proof, Send
+from vagus_agent.links.link import LinkChange, LinkMonitor
+from vagus_agent.links.prober import ProbeDatagram, Prober, TrafficGap, VerificationResult
 from vagus_agent.routing import layout
 from vagus_protocol.probe import MAX_WIDE, enclosed
 
@@ -44,9 +44,9 @@ _BATCH: Final = 256
 _SIOCGIFMTU: Final = 0x8921
 _IFREQ: Final = struct.Struct("@16si20x")
 # Bytes of the IPv6 and UDP headers. The prober adds the difference for a peer that is probed over IPv4.
-_HEADERS: Final = 48
+_HEADER_BYTES: Final = 48
 # Maximum plausible age of a kernel timestamp, in seconds. An older one means that the wall clock has jumped.
-_CREDIBLE_HOLD_S: Final = 5.0
+_MAX_HOLD_S: Final = 5.0
 _REFUSALS: Final = {
     errno.ENODEV: "interface {interface} is gone",
     errno.ENXIO: "interface {interface} is gone",
@@ -69,10 +69,10 @@ class ProbeSockets:
         self,
         config: Config,
         prober: Prober,
-        on_changes: Callable[[Sequence[Change]], None],
-        on_proof: Callable[[Proof], None],
+        on_changes: Callable[[Sequence[LinkChange]], None],
+        on_proof: Callable[[VerificationResult], None],
         now: Callable[[], float],
-        on_gap: Callable[[Gap], None] = lambda _: None,
+        on_gap: Callable[[TrafficGap], None] = lambda _: None,
         on_wake: Callable[[float], None] = lambda _: None,
     ) -> None:
         """`on_wake` is called with the current time whenever probes are due, just before they are sent."""
@@ -89,10 +89,10 @@ class ProbeSockets:
         self.on_redirect: Callable[[bytes], bool] = lambda _: False
         self._sockets: dict[int, socket.socket] = {}
         # A send-only IPv6 socket for each path, bound to the path's interface.
-        self._tied: dict[str, socket.socket] = {}
+        self._bound_sockets: dict[str, socket.socket] = {}
         self._targets: dict[str, tuple[socket.socket, tuple[str, int], bytes]] = {}
         # For each (peer, path): the socket, the destination, and the control message that pins a packet to the path.
-        self._ways: dict[tuple[str, str], tuple[socket.socket, tuple[str, int], tuple[int, int, bytes]]] = {}
+        self._send_params: dict[tuple[str, str], tuple[socket.socket, tuple[str, int], tuple[int, int, bytes]]] = {}
         self._peer_of: dict[str, str] = {}
         self._interface_of = {path.name: path.interface for path in config.paths}
         self._index_of: dict[str, int] = {}
@@ -107,11 +107,11 @@ class ProbeSockets:
             return
         for address in self._config.addresses:
             if address.version not in self._sockets and (address.version == 4 or has_ipv6()):
-                self._sockets[address.version] = _socket(address, self._config.probe.port)
-        self._meet()
+                self._sockets[address.version] = _open_socket(address, self._config.probe.port)
+        self._index_peers()
         self._loop = asyncio.get_running_loop()
         for version, sock in self._sockets.items():
-            self._loop.add_reader(sock, self._readable, version, sock)
+            self._loop.add_reader(sock, self._on_readable, version, sock)
         self._poll()
 
     def reconfigure(self, config: Config) -> None:
@@ -121,12 +121,12 @@ class ProbeSockets:
         """
         self._config = config
         if self._sockets:
-            self._meet()
+            self._index_peers()
             self._poll()
         else:
             self.open()
 
-    def _meet(self) -> None:
+    def _index_peers(self) -> None:
         """Rebuild the tables that map each peer to its socket and addresses."""
         self._peer_of.clear()
         self._targets.clear()
@@ -137,8 +137,8 @@ class ProbeSockets:
             target = next((address for address in peer.addresses if address.version in self._sockets), None)
             if target is not None:
                 source = own[target.version].packed
-                where = (str(target), self._config.probe.port)
-                self._targets[peer.name] = (self._sockets[target.version], where, source)
+                destination = (str(target), self._config.probe.port)
+                self._targets[peer.name] = (self._sockets[target.version], destination, source)
         self._prober.ipv4_peers = {name for name, (sock, *_) in self._targets.items() if sock.family == socket.AF_INET}
         self.interfaces_changed()
 
@@ -149,18 +149,18 @@ class ProbeSockets:
             self._loop.remove_reader(sock)
             sock.close()
         self._sockets.clear()
-        self._untie()
+        self._close_bound_sockets()
 
-    def _untie(self) -> None:
-        for sock in self._tied.values():
+    def _close_bound_sockets(self) -> None:
+        for sock in self._bound_sockets.values():
             sock.close()
-        self._tied.clear()
+        self._bound_sockets.clear()
 
     def interfaces_changed(self, _: Mapping[str, int] | None = None) -> None:
         """Look up the interface indexes again, because a recreated tunnel gets a new index."""
         self._index_of.clear()
-        self._ways.clear()
-        self._untie()
+        self._send_params.clear()
+        self._close_bound_sockets()
         for path, interface in self._interface_of.items():
             try:
                 with route_socket.open_socket() as kernel:
@@ -172,7 +172,7 @@ class ProbeSockets:
 
     def read_mtus(self) -> None:
         """Size each path's full-size probes like the largest packet that its interface and its routes allow."""
-        limits = layout.packet_limits(self._config)
+        limits = layout.route_mtus(self._config)
         self._prober.wide_bytes = {
             path: self._wide_bytes(self._interface_of[path], limits.get(path, 0)) for path in self._index_of
         }
@@ -180,11 +180,11 @@ class ProbeSockets:
     def _wide_bytes(self, interface: str, limit: int) -> int:
         """Return the UDP payload of a full IPv6 packet, or 0 if it is unknown. `limit` is the routes' MTU, or 0."""
         try:
-            asked = fcntl.ioctl(next(iter(self._sockets.values())), _SIOCGIFMTU, _IFREQ.pack(interface.encode(), 0))
+            reply = fcntl.ioctl(next(iter(self._sockets.values())), _SIOCGIFMTU, _IFREQ.pack(interface.encode(), 0))
         except (OSError, StopIteration):
             return 0
-        mtu: int = _IFREQ.unpack(asked)[1]
-        return max(0, min(mtu, limit or mtu) - _HEADERS)
+        mtu: int = _IFREQ.unpack(reply)[1]
+        return max(0, min(mtu, limit or mtu) - _HEADER_BYTES)
 
     def set_pace(self, watched: Collection[str] | None, carriers: Mapping[str, str], busy: Collection[str]) -> None:
         """Call `Prober.set_pace` and apply the new probe intervals immediately."""
@@ -202,25 +202,25 @@ class ProbeSockets:
         self._prober.measure(peer, path, self._now())
         self._poll()
 
-    def ask(self, peer: str, path: str) -> None:
-        """Call `Prober.ask` and send the resulting probes immediately."""
-        self._prober.ask(peer, path, self._now())
+    def probe_soon(self, peer: str, path: str) -> None:
+        """Call `Prober.probe_soon` and send the resulting probes immediately."""
+        self._prober.probe_soon(peer, path, self._now())
         self._drain_all()
         self._poll()
 
     def enclose(self, peer: str, path: str, message: bytes) -> None:
-        for send in self._prober.enclose(peer, path, message):
-            self._transmit(send)
+        for datagram in self._prober.enclose(peer, path, message):
+            self._transmit(datagram)
 
-    def check_routes(self, carriers: Mapping[str, Link]) -> None:
+    def check_routes(self, carriers: Mapping[str, LinkMonitor]) -> None:
         """Send the probes that `Prober.check_routes` returns."""
-        for send in self._prober.check_routes(carriers, self._now()):
-            if send.pinned:
-                self._transmit(send)
+        for datagram in self._prober.check_routes(carriers, self._now()):
+            if datagram.pinned:
+                self._transmit(datagram)
             else:
-                self._transmit_unpinned(send)
+                self._transmit_unpinned(datagram)
 
-    def _readable(self, version: int, sock: socket.socket) -> None:
+    def _on_readable(self, version: int, sock: socket.socket) -> None:
         if self._now() < self._due:
             self._drain(version, sock)
             if not self._prober.stale:
@@ -230,7 +230,7 @@ class ProbeSockets:
             self._drain_all()
         self._poll()
 
-    def _fired(self) -> None:
+    def _on_timer(self) -> None:
         self._timer = None
         self._on_wake(self._now())
         if self._prober.awaits_echoes:
@@ -244,10 +244,10 @@ class ProbeSockets:
 
     def _poll(self) -> None:
         prober = self._prober
-        sends = prober.poll(self._now())
-        if sends or prober.changes or prober.peer_changed or prober.proofs or prober.gaps:
-            self._send(sends)
-            self._tell()
+        datagrams = prober.poll(self._now())
+        if datagrams or prober.changes or prober.peer_changed or prober.proofs or prober.gaps:
+            self._send(datagrams)
+            self._dispatch_results()
             due = prober.deadline
         else:
             due = prober.due
@@ -257,9 +257,9 @@ class ProbeSockets:
             self._timer.cancel()
         if self._sockets:
             self._due = due
-            self._timer = self._loop.call_at(due, self._fired)
+            self._timer = self._loop.call_at(due, self._on_timer)
 
-    def _tell(self) -> None:
+    def _dispatch_results(self) -> None:
         if self._prober.changes or self._prober.peer_changed:
             changes, self._prober.changes[:] = tuple(self._prober.changes), []
             self._prober.peer_changed = False
@@ -282,40 +282,44 @@ class ProbeSockets:
                 continue
             if data[:1] == b"{" and self.on_redirect(data):
                 continue
-            index, hold = _ancillary(version, ancillary)
+            index, hold = _parse_ancillary(version, ancillary)
             path = self._path_of.get(index)
             if path is None:
-                for reply in self._prober.received_elsewhere(data, self._peer_of.get(source[0])):
+                for reply in self._prober.on_foreign_datagram(data, self._peer_of.get(source[0])):
                     self._transmit(reply)
                 continue
             now = self._now()
             peer = self._peer_of.get(source[0])
-            for reply in self._prober.received(data, peer, path, now - hold, now, hold):
+            for reply in self._prober.on_datagram(data, peer, path, now - hold, now, hold):
                 self._transmit(reply)
                 if self.on_enclosed is not None and (message := enclosed(data)):
                     self.on_enclosed(reply.peer, path, message)
 
-    def _send(self, sends: Sequence[Send]) -> None:
-        for send in sends:
-            if not send.pinned:
-                self._transmit_unpinned(send)
-            elif (refused := self._transmit(send)) is not None:
-                why, unconfigured = refused
-                for news in self._prober.refused(send.peer, send.path, why, self._now(), unconfigured=unconfigured):
-                    self._transmit(news)
+    def _send(self, datagrams: Sequence[ProbeDatagram]) -> None:
+        for datagram in datagrams:
+            if not datagram.pinned:
+                self._transmit_unpinned(datagram)
+            elif (refused := self._transmit(datagram)) is not None:
+                reason, unconfigured = refused
+                for alarm in self._prober.on_send_refused(
+                    datagram.peer, datagram.path, reason, self._now(), unconfigured=unconfigured
+                ):
+                    self._transmit(alarm)
 
-    def _transmit(self, send: Send) -> tuple[str, bool] | None:
+    def _transmit(self, datagram: ProbeDatagram) -> tuple[str, bool] | None:
         """Send one datagram pinned to its path.
 
         If the kernel refuses, return the reason and whether WireGuard merely lacks the peer's key or endpoint.
         Otherwise return None.
         """
-        way = self._ways.get((send.peer, send.path)) or self._way(send.peer, send.path)
-        if isinstance(way, str):
-            return way, False
-        sock, where, control = way
+        params = self._send_params.get((datagram.peer, datagram.path)) or self._build_send_params(
+            datagram.peer, datagram.path
+        )
+        if isinstance(params, str):
+            return params, False
+        sock, destination, control = params
         try:
-            sock.sendmsg((send.data,), (control,), 0, where)
+            sock.sendmsg((datagram.data,), (control,), 0, destination)
         except OSError as error:
             if error.errno in (errno.EAGAIN, errno.ENOBUFS, errno.ECONNREFUSED, errno.EMSGSIZE):
                 # The queue is full, an earlier probe caused an ICMP error, or a full-size probe exceeds the path MTU.
@@ -323,30 +327,38 @@ class ProbeSockets:
                 return None
             unconfigured = error.errno in (errno.ENOKEY, errno.EDESTADDRREQ)
             if not unconfigured:
-                self._index_of.pop(send.path, None)
-                self._ways.clear()
-            return _refusal(error, self._interface_of[send.path], send.peer), unconfigured
+                self._index_of.pop(datagram.path, None)
+                self._send_params.clear()
+            return _describe_refusal(error, self._interface_of[datagram.path], datagram.peer), unconfigured
         return None
 
-    def _transmit_unpinned(self, send: Send) -> None:
+    def _transmit_unpinned(self, datagram: ProbeDatagram) -> None:
         """Send one datagram like normal traffic: from our service address, over the route that the kernel chooses."""
-        target = self._targets.get(send.peer)
+        target = self._targets.get(datagram.peer)
         if target is None:
-            self._prober.unroutable(send.peer, f"{send.peer} has no service address in this node's address families")
+            self._prober.on_unroutable(
+                datagram.peer, f"{datagram.peer} has no service address in this node's address families"
+            )
             return
-        sock, where, _source = target
-        if send.family in self._sockets:
-            theirs = (each for peer in self._config.peers if peer.name == send.peer for each in peer.addresses)
-            if address := next((each for each in theirs if each.version == send.family), None):
-                sock, where = self._sockets[send.family], (str(address), where[1])
+        sock, destination, _source = target
+        if datagram.family in self._sockets:
+            peer_addresses = (
+                candidate for peer in self._config.peers if peer.name == datagram.peer for candidate in peer.addresses
+            )
+            if address := next(
+                (candidate for candidate in peer_addresses if candidate.version == datagram.family), None
+            ):
+                sock, destination = self._sockets[datagram.family], (str(address), destination[1])
         try:
-            sock.sendto(send.data, where)
+            sock.sendto(datagram.data, destination)
         except OSError as error:
             if error.errno not in (errno.EAGAIN, errno.ENOBUFS, errno.ECONNREFUSED):
                 text = os.strerror(error.errno or 0)
-                self._prober.unroutable(send.peer, f"the kernel cannot send to {send.peer}: {text}")
+                self._prober.on_unroutable(datagram.peer, f"the kernel cannot send to {datagram.peer}: {text}")
 
-    def _way(self, peer: str, path: str) -> tuple[socket.socket, tuple[str, int], tuple[int, int, bytes]] | str:
+    def _build_send_params(
+        self, peer: str, path: str
+    ) -> tuple[socket.socket, tuple[str, int], tuple[int, int, bytes]] | str:
         """Return the socket, destination and control message for sending to `peer` over `path`, or an error message."""
         target = self._targets.get(peer)
         if target is None:
@@ -356,31 +368,33 @@ class ProbeSockets:
         index = self._index_of.get(path)
         if index is None:
             return f"interface {self._interface_of[path]} is gone"
-        sock, where, source = target
+        sock, destination, source = target
         if sock.family == socket.AF_INET:
             control = (socket.IPPROTO_IP, _IP_PKTINFO, _PKTINFO4.pack(index, source, b"\0\0\0\0"))
         else:
             try:
-                sock = self._tied.get(path) or _tied(source, self._interface_of[path])
+                sock = self._bound_sockets.get(path) or _open_bound_socket(source, self._interface_of[path])
             except OSError as error:
-                return _refusal(error, self._interface_of[path], peer)
-            self._tied[path] = sock
+                return _describe_refusal(error, self._interface_of[path], peer)
+            self._bound_sockets[path] = sock
             control = (socket.IPPROTO_IPV6, socket.IPV6_PKTINFO, _PKTINFO6.pack(source, index))
-        way = self._ways[peer, path] = sock, where, control
-        return way
+        params = self._send_params[peer, path] = sock, destination, control
+        return params
 
 
-def _refusal(error: OSError, interface: str, peer: str) -> str:
-    words = _REFUSALS.get(error.errno or 0)
-    return words.format(interface=interface, peer=peer) if words else f"{interface}: {os.strerror(error.errno or 0)}"
+def _describe_refusal(error: OSError, interface: str, peer: str) -> str:
+    template = _REFUSALS.get(error.errno or 0)
+    return (
+        template.format(interface=interface, peer=peer) if template else f"{interface}: {os.strerror(error.errno or 0)}"
+    )
 
 
-def _socket(address: Address, port: int) -> socket.socket:
+def _open_socket(address: Address, port: int) -> socket.socket:
     """Open a non-blocking socket on `address` that reports each datagram's interface and receive time."""
     family = socket.AF_INET if address.version == 4 else socket.AF_INET6
     sock = socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
     try:
-        _ask_for_times(sock)
+        _enable_timestamps(sock)
         if family == socket.AF_INET:
             sock.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, 1)
         else:
@@ -396,7 +410,7 @@ def _socket(address: Address, port: int) -> socket.socket:
     return sock
 
 
-def _ask_for_times(sock: socket.socket) -> None:
+def _enable_timestamps(sock: socket.socket) -> None:
     try:
         sock.setsockopt(socket.SOL_SOCKET, _SO_TIMESTAMPNS, 1)
     except OSError as error:
@@ -407,7 +421,7 @@ def _ask_for_times(sock: socket.socket) -> None:
         )
 
 
-def _tied(source: bytes, interface: str) -> socket.socket:
+def _open_bound_socket(source: bytes, interface: str) -> socket.socket:
     """Open an IPv6 socket that sends only through `interface`. Raises OSError.
 
     Once the source address is set, IPv6 treats the interface in IPV6_PKTINFO as a hint: a route with a lower metric
@@ -424,14 +438,14 @@ def _tied(source: bytes, interface: str) -> socket.socket:
     return sock
 
 
-def _ancillary(version: int, ancillary: Sequence[tuple[int, int, bytes]]) -> tuple[int, float]:
+def _parse_ancillary(version: int, ancillary: Sequence[tuple[int, int, bytes]]) -> tuple[int, float]:
     """Return a datagram's interface index and the seconds since the kernel received it. Unknown values are 0."""
     index, hold = 0, 0.0
     for level, kind, data in ancillary:
         if level == socket.SOL_SOCKET and kind == _SO_TIMESTAMPNS and (timespec := _TIMESPECS.get(len(data))):
             seconds, nanoseconds = timespec.unpack(data)
             age = time.clock_gettime(time.CLOCK_REALTIME) - seconds - nanoseconds / 1e9
-            hold = age if 0 <= age <= _CREDIBLE_HOLD_S else 0.0
+            hold = age if 0 <= age <= _MAX_HOLD_S else 0.0
         elif version == 4 and level == socket.IPPROTO_IP and kind == _IP_PKTINFO:
             index = _PKTINFO4.unpack_from(data)[0]
         elif version == 6 and level == socket.IPPROTO_IPV6 and kind == socket.IPV6_PKTINFO:

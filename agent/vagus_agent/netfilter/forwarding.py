@@ -6,20 +6,36 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from vagus_agent.config import Network
-from vagus_agent.netfilter.trace import TCP, UDP, Action, Hook, Interface, Packet, Trace, Verdict, address_range, trace
+from vagus_agent.netfilter.trace import (
+    TCP,
+    UDP,
+    Action,
+    FirewallInterface,
+    FirewallVerdict,
+    Hook,
+    Trace,
+    TracedPacket,
+    address_range,
+    trace,
+)
 
 
-class Flow(NamedTuple):
+class ForwardedFlow(NamedTuple):
     """Traffic between a `local` network behind `interface` and a `remote` one on or behind a peer."""
 
     local: Network
-    interface: Interface
+    interface: FirewallInterface
     remote: Network
 
 
 def blocking_rule(
-    hooks: tuple[Hook, ...], flow: Flow, primary: Interface, backup: Interface, *, inbound: bool
-) -> Verdict | None:
+    hooks: tuple[Hook, ...],
+    flow: ForwardedFlow,
+    primary: FirewallInterface,
+    backup: FirewallInterface,
+    *,
+    inbound: bool,
+) -> FirewallVerdict | None:
     """Return the rule that drops connections on the backup although the primary path carries them."""
     for on_primary, on_backup in zip(
         _traces(hooks, flow, primary, inbound), _traces(hooks, flow, backup, inbound), strict=True
@@ -32,34 +48,43 @@ def blocking_rule(
     return None
 
 
-def closed_by(hooks: tuple[Hook, ...], flow: Flow, path: Interface) -> Verdict | None:
+def closing_rule(hooks: tuple[Hook, ...], flow: ForwardedFlow, path: FirewallInterface) -> FirewallVerdict | None:
     """Return the rule that drops new inbound connections, if the path admits none in either direction."""
     inbound, outbound = (next(_traces(hooks, flow, path, direction)) for direction in (True, False))
     return inbound.verdict if _drops_everything(inbound) and _drops_everything(outbound) else None
 
 
-def _traces(hooks: tuple[Hook, ...], flow: Flow, path: Interface, inbound: bool) -> Iterator[Trace]:
+def _traces(hooks: tuple[Hook, ...], flow: ForwardedFlow, path: FirewallInterface, inbound: bool) -> Iterator[Trace]:
     """Yield the traces of a connection's first packet and of its reply, for TCP and then for UDP."""
     local, remote = address_range(flow.local), address_range(flow.remote)
-    entering = Packet(remote, local, flow.local.version, path, flow.interface)
-    leaving = Packet(local, remote, flow.local.version, flow.interface, path)
+    entering = TracedPacket(remote, local, flow.local.version, path, flow.interface)
+    leaving = TracedPacket(local, remote, flow.local.version, flow.interface, path)
     request, reply = (entering, leaving) if inbound else (leaving, entering)
     for protocol in (TCP, UDP):
         yield trace(hooks, request._replace(protocol=protocol))
         yield trace(hooks, reply._replace(protocol=protocol, is_reply=True))
 
 
-def _difference(primary: Trace, backup: Trace) -> Verdict | None:
+def _difference(primary: Trace, backup: Trace) -> FirewallVerdict | None:
     if backup.verdict.action is Action.DROP:
         # If both paths admit only some ports, we cannot compare the ports and assume that they are the same.
         if primary.verdict.action is not Action.DROP or (_drops_everything(backup) and not _drops_everything(primary)):
             return backup.verdict
-    elif not any(each.action is Action.DROP and each.names_interface for each in primary.exceptions):
-        return next((each for each in backup.exceptions if each.action is Action.DROP and each.names_interface), None)
+    elif not any(exception.action is Action.DROP and exception.names_interface for exception in primary.exceptions):
+        return next(
+            (
+                exception
+                for exception in backup.exceptions
+                if exception.action is Action.DROP and exception.names_interface
+            ),
+            None,
+        )
     return None
 
 
 def _drops_everything(result: Trace) -> bool:
     # An exception in another table, or in an earlier base chain, cannot override the drop.
-    accepted = any(each.action is Action.ACCEPT and each.table == result.verdict.table for each in result.exceptions)
+    accepted = any(
+        exception.action is Action.ACCEPT and exception.table == result.verdict.table for exception in result.exceptions
+    )
     return result.verdict.action is Action.DROP and not accepted

@@ -12,16 +12,16 @@ from typing import NamedTuple
 
 from vagus_agent.config import Config, Network
 from vagus_agent.diagnostics import facts
-from vagus_agent.netfilter.trace import Interface
+from vagus_agent.netfilter.trace import FirewallInterface
 
 
 class HostNetworks(NamedTuple):
     """The host's interfaces, local networks and forwarding settings."""
 
     # The interface of each path, by path name.
-    paths: Mapping[str, Interface]
+    paths: Mapping[str, FirewallInterface]
     # Networks on all other interfaces: LANs and container bridges. Empty if the host forwards nothing.
-    local: Mapping[Network, Interface]
+    local: Mapping[Network, FirewallInterface]
     # The IP versions that the host forwards.
     forwarded: frozenset[int]
 
@@ -29,10 +29,10 @@ class HostNetworks(NamedTuple):
 def read(config: Config) -> HostNetworks:
     forwarded = frozenset(version for version in (4, 6) if _forwards(version))
     numbers = {name: number for number, name in socket.if_nameindex()}
-    paths = {path.name: Interface(path.interface, numbers.get(path.interface, 0)) for path in config.paths}
-    addresses = facts.interfaces(without={"lo", *(path.interface for path in config.paths)}) if forwarded else []
+    paths = {path.name: FirewallInterface(path.interface, numbers.get(path.interface, 0)) for path in config.paths}
+    addresses = facts.interfaces(excluded={"lo", *(path.interface for path in config.paths)}) if forwarded else []
     local = {
-        address.network: Interface(name, numbers.get(name, 0))
+        address.network: FirewallInterface(name, numbers.get(name, 0))
         for name, address in addresses
         if not address.is_link_local
     }

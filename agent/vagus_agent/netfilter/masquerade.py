@@ -7,7 +7,16 @@ from ipaddress import collapse_addresses, ip_network
 from typing import Final, NamedTuple
 
 from vagus_agent.config import Network
-from vagus_agent.netfilter.trace import Action, Field, Hook, Interface, Packet, Trace, address_range, trace
+from vagus_agent.netfilter.trace import (
+    Action,
+    Field,
+    FirewallInterface,
+    Hook,
+    Trace,
+    TracedPacket,
+    address_range,
+    trace,
+)
 
 # Bounds the search on a host whose NAT rules name very many addresses. One container network takes about 40 traces.
 MAX_TRACES: Final = 4000
@@ -22,9 +31,9 @@ class Masquerade(NamedTuple):
 
 def find(
     hooks: tuple[Hook, ...],
-    primary: Interface,
+    primary: FirewallInterface,
     destinations: Iterable[Network],
-    local_networks: Mapping[Network, Interface],
+    local_networks: Mapping[Network, FirewallInterface],
     ignored: Sequence[Network] = (),
 ) -> list[Masquerade]:
     """Return the traffic that the rules masquerade on the primary path. All networks must have the same IP version.
@@ -33,20 +42,20 @@ def find(
     of them. Local networks are searched again with their interface, for rules that match on the interface. Traffic from
     and to `ignored` networks is left out.
     """
-    targets = tuple(sorted(each for each in destinations if not any(map(each.overlaps, ignored))))
+    targets = tuple(sorted(network for network in destinations if not any(map(network.overlaps, ignored))))
     if not targets or not hooks:
         return []
     version = targets[0].version
     everything = ip_network("0.0.0.0/0" if version == 4 else "::/0")
-    roots: list[tuple[Network, Interface | None]] = [(everything, None), *local_networks.items()]
+    roots: list[tuple[Network, FirewallInterface | None]] = [(everything, None), *local_networks.items()]
     pending = [(part, interface, targets) for root, interface in roots for part in _without(root, ignored)]
     sources: dict[Network, set[Network]] = {}
     for _ in range(MAX_TRACES):
         if not pending:
             break
         source, interface, group = pending.pop()
-        span = address_range(group[0])[0], max(address_range(each)[1] for each in group)
-        result = trace(hooks, Packet(address_range(source), span, version, interface, primary))
+        span = address_range(group[0])[0], max(address_range(network)[1] for network in group)
+        result = trace(hooks, TracedPacket(address_range(source), span, version, interface, primary))
         if Field.DESTINATION in result.splits and len(group) > 1:
             middle = len(group) // 2
             pending += [(source, interface, group[:middle]), (source, interface, group[middle:])]
@@ -68,15 +77,16 @@ def _always_masquerades(hooks: tuple[Hook, ...], result: Trace) -> bool:
     # A RETURN in any other chain does not skip the masquerading rule.
     bypassing = {(verdict.table, verdict.chain), *((hook.table, hook.chain) for hook in hooks)}
     return verdict.action is Action.MASQUERADE and all(
-        each.action is Action.MASQUERADE or (each.action is Action.RETURN and (each.table, each.chain) not in bypassing)
-        for each in result.exceptions
+        exception.action is Action.MASQUERADE
+        or (exception.action is Action.RETURN and (exception.table, exception.chain) not in bypassing)
+        for exception in result.exceptions
     )
 
 
 def _without(network: Network, ignored: Sequence[Network]) -> Iterator[Network]:
-    overlapping = [each for each in ignored if each.overlaps(network)]
+    overlapping = [other for other in ignored if other.overlaps(network)]
     if not overlapping:
         yield network
-    elif all(each.prefixlen > network.prefixlen for each in overlapping):
+    elif all(other.prefixlen > network.prefixlen for other in overlapping):
         for half in network.subnets():
             yield from _without(half, overlapping)

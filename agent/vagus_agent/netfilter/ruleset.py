@@ -16,16 +16,16 @@ from vagus_agent.netfilter.trace import (
     Action,
     Condition,
     Field,
+    FirewallRule,
     Hook,
     Range,
-    Rule,
     host_order,
 )
 
 _GET_CHAIN, _GET_SET_ELEMENTS = 4, 13
 _FORWARD, _POSTROUTING = 2, 4
 _FAMILY_NAMES: Final = {nft.INET: "inet", nft.IPV4: "ip", nft.IPV6: "ip6"}
-_OWN_TABLES: Final = "vagus-"
+_OWN_TABLE_PREFIX: Final = "vagus-"
 # Larger sets are usually block lists. Reading one would exceed the agent's memory limit, so it is treated as unknown.
 _MAX_SET_BYTES: Final = 64 * 1024
 _INTERVAL_END: Final = 1
@@ -90,35 +90,40 @@ class _Register(NamedTuple):
 
 def read(version: int) -> Ruleset:
     """Read the forward and source NAT chains for one IP version, skipping vagus's own tables."""
-    found: dict[tuple[int, bytes], list[tuple[int, Hook]]] = {(_FORWARD, b"filter\0"): [], (_POSTROUTING, b"nat\0"): []}
+    hooks_by_type: dict[tuple[int, bytes], list[tuple[int, Hook]]] = {
+        (_FORWARD, b"filter\0"): [],
+        (_POSTROUTING, b"nat\0"): [],
+    }
     for family in (nft.INET, nft.IPV4 if version == 4 else nft.IPV6):
         for chain in nft.dump(family, _GET_CHAIN):
             hook, table, name = dict(attributes(chain.get(4, b""))), _text(chain[1]), _text(chain[3])
-            hooks = found.get((_number(hook, 1), chain.get(7, b"")))
-            if hooks is not None and not table.startswith(_OWN_TABLES):
-                chains = _Table(family, table, version).reachable_from(name)
+            hooks = hooks_by_type.get((_number(hook, 1), chain.get(7, b"")))
+            if hooks is not None and not table.startswith(_OWN_TABLE_PREFIX):
+                chains = _TableDecoder(family, table, version).reachable_from(name)
                 policy = _VERDICTS[_number(chain, 5)]
                 hooks.append((_number(hook, 2), Hook(f"{_FAMILY_NAMES[family]} {table}", name, policy, chains)))
-    return Ruleset(*(tuple(hook for _, hook in sorted(hooks, key=lambda each: each[0])) for hooks in found.values()))
+    return Ruleset(
+        *(tuple(hook for _, hook in sorted(hooks, key=lambda entry: entry[0])) for hooks in hooks_by_type.values())
+    )
 
 
-class _Table:
+class _TableDecoder:
     def __init__(self, family: int, name: str, version: int) -> None:
         self._family, self._name, self._version = family, name, version
 
-    def reachable_from(self, chain: str) -> dict[str, tuple[Rule, ...]]:
-        chains: dict[str, tuple[Rule, ...]] = {}
+    def reachable_from(self, chain: str) -> dict[str, tuple[FirewallRule, ...]]:
+        chains: dict[str, tuple[FirewallRule, ...]] = {}
         pending = [chain]
         while pending:
             if (name := pending.pop()) not in chains:
                 raw = enumerate(nft.rules(self._family, self._name, name), 1)
-                chains[name] = tuple(rule for number, each in raw for rule in self._decode(number, each))
+                chains[name] = tuple(rule for number, raw_rule in raw for rule in self._decode(number, raw_rule))
                 pending += (rule.target for rule in chains[name] if rule.target)
         return chains
 
-    def _decode(self, number: int, raw: nft.Rule) -> Iterator[Rule]:
+    def _decode(self, number: int, raw: nft.RawRule) -> Iterator[FirewallRule]:
         """Yield the rule, or one rule for each entry of its verdict map."""
-        rule = Rule(number, ())
+        rule = FirewallRule(number, ())
         registers: dict[int, _Register] = {}
         constants: dict[int, bytes] = {}
         for name, data in nft.expressions(raw):
@@ -180,7 +185,7 @@ class _Table:
         length = entries[0][0] if entries else 0
         return register.condition(length, tuple(bounds for _, bounds, _ in entries), _number(data, 5) == 1)
 
-    def _verdict_map(self, rule: Rule, register: _Register, name: str) -> Iterator[Rule]:
+    def _verdict_map(self, rule: FirewallRule, register: _Register, name: str) -> Iterator[FirewallRule]:
         for length, bounds, verdict in self._entries(register, name) or ():
             condition = register.condition(length, (bounds,), False)
             yield _with_verdict(rule._replace(conditions=(*rule.conditions, condition)), verdict)
@@ -202,14 +207,14 @@ class _Table:
         return entries
 
     def _elements(self, name: str) -> list[tuple[bytes, bool, bytes]] | None:
-        where = attribute(1, self._name) + attribute(2, name)
-        batches = nft.dump(self._family, _GET_SET_ELEMENTS, where, max_bytes=_MAX_SET_BYTES)
+        selector = attribute(1, self._name) + attribute(2, name)
+        batches = nft.dump(self._family, _GET_SET_ELEMENTS, selector, max_bytes=_MAX_SET_BYTES)
         lists = [batch.get(3, b"") for batch in batches]
         if sum(map(len, lists)) > _MAX_SET_BYTES // 2:
             return None
-        elements = (dict(attributes(element)) for each in lists for _, element in attributes(each))
+        elements = (dict(attributes(element)) for item in lists for _, element in attributes(item))
         return [
-            (_value(each[1]), _number(each, 3) == _INTERVAL_END, each.get(2, b"")) for each in elements if 1 in each
+            (_value(item[1]), _number(item, 3) == _INTERVAL_END, item.get(2, b"")) for item in elements if 1 in item
         ]
 
 
@@ -228,12 +233,14 @@ def _masked(register: _Register, data: _Attributes) -> _Register:
     return register._replace(mask=register.mask & mask, xor=register.xor & mask ^ xor)
 
 
-def _with_verdict(rule: Rule, data: bytes) -> Rule:
+def _with_verdict(rule: FirewallRule, data: bytes) -> FirewallRule:
     verdict = dict(attributes(dict(attributes(data)).get(2, b"")))
     return rule._replace(action=_VERDICTS.get(_number(verdict, 1)), target=_text(verdict.get(2, b"")))
 
 
-def _with_meta(rule: Rule, data: _Attributes, registers: dict[int, _Register], constants: dict[int, bytes]) -> Rule:
+def _with_meta(
+    rule: FirewallRule, data: _Attributes, registers: dict[int, _Register], constants: dict[int, bytes]
+) -> FirewallRule:
     """Decode `meta mark set`. Other keys do not affect the verdict."""
     source = _number(data, 3)
     if _META.get(_number(data, 2)) != (Field.MARK, 4):
@@ -258,7 +265,7 @@ def _iptables_match(name: str, revision: int, info: bytes) -> Condition | None:
     return _UNKNOWN
 
 
-def _iptables_target(rule: Rule, name: str, revision: int, info: bytes) -> Rule:
+def _iptables_target(rule: FirewallRule, name: str, revision: int, info: bytes) -> FirewallRule:
     if name == "MARK" and revision == 2:
         return rule._replace(set_mark=(~int.from_bytes(info[4:8]), int.from_bytes(info[:4])))
     return rule._replace(action=_IPTABLES_TARGETS.get(name))

@@ -61,7 +61,7 @@ class Condition(NamedTuple):
     negated: bool = False
 
 
-class Rule(NamedTuple):
+class FirewallRule(NamedTuple):
     # Position in the chain, from 1, as `iptables --line-numbers` counts.
     number: int
     conditions: tuple[Condition, ...]
@@ -78,27 +78,27 @@ class Hook(NamedTuple):
     table: str
     chain: str
     policy: Action
-    chains: Mapping[str, tuple[Rule, ...]]
+    chains: Mapping[str, tuple[FirewallRule, ...]]
 
 
-class Interface(NamedTuple):
+class FirewallInterface(NamedTuple):
     name: str
     # 0 while the interface does not exist.
     number: int = 0
 
 
-class Packet(NamedTuple):
+class TracedPacket(NamedTuple):
     source: Range
     destination: Range
     version: int
     # None means any interface.
-    in_interface: Interface | None
-    out_interface: Interface
+    in_interface: FirewallInterface | None
+    out_interface: FirewallInterface
     protocol: int = TCP
     is_reply: bool = False
 
 
-class Verdict(NamedTuple):
+class FirewallVerdict(NamedTuple):
     """A firewall action and the rule that triggers it. Rule 0 is the chain's policy."""
 
     action: Action
@@ -111,9 +111,9 @@ class Verdict(NamedTuple):
 
 @dataclass(slots=True)
 class Trace:
-    verdict: Verdict = field(default_factory=lambda: Verdict(Action.ACCEPT))
+    verdict: FirewallVerdict = field(default_factory=lambda: FirewallVerdict(Action.ACCEPT))
     # Verdicts of rules that may match some packets of this kind.
-    exceptions: list[Verdict] = field(default_factory=list)
+    exceptions: list[FirewallVerdict] = field(default_factory=list)
     # Address fields whose range some rule matched only in part.
     splits: set[Field] = field(default_factory=set)
 
@@ -131,11 +131,11 @@ def host_order(number: int) -> int:
     return int.from_bytes(struct.pack("=I", number))
 
 
-def trace(hooks: tuple[Hook, ...], packet: Packet) -> Trace:
+def trace(hooks: tuple[Hook, ...], packet: TracedPacket) -> Trace:
     """Pass the packet through the base chains in order, until one drops or translates it."""
     tracer = _Tracer(packet)
     for hook in hooks:
-        verdict = tracer.walk(hook, hook.chain, certain=True) or Verdict(hook.policy, hook.table, hook.chain)
+        verdict = tracer.walk(hook, hook.chain, certain=True) or FirewallVerdict(hook.policy, hook.table, hook.chain)
         if verdict.action is not Action.ACCEPT:
             tracer.result.verdict = verdict
             break
@@ -143,7 +143,7 @@ def trace(hooks: tuple[Hook, ...], packet: Packet) -> Trace:
 
 
 class _Tracer:
-    def __init__(self, packet: Packet) -> None:
+    def __init__(self, packet: TracedPacket) -> None:
         self.result = Trace()
         self._explored: set[tuple[str, str]] = set()
         exact = {
@@ -160,7 +160,7 @@ class _Tracer:
         self._values = {name: (value, value) for name, value in exact.items()}
         self._values |= {Field.SOURCE: packet.source, Field.DESTINATION: packet.destination}
 
-    def walk(self, hook: Hook, chain: str, *, certain: bool) -> Verdict | None:
+    def walk(self, hook: Hook, chain: str, *, certain: bool) -> FirewallVerdict | None:
         """Return the chain's verdict, or None if the packet returns from it. The kernel refuses rules that loop."""
         for rule in hook.chains.get(chain, ()):
             matches = self._matches(rule)
@@ -179,10 +179,10 @@ class _Tracer:
                 return _verdict(hook, chain, rule)
         return None
 
-    def _add_exception(self, hook: Hook, chain: str, rule: Rule) -> None:
+    def _add_exception(self, hook: Hook, chain: str, rule: FirewallRule) -> None:
         verdict = None
         if rule.action is Action.RETURN:
-            verdict = Verdict(Action.RETURN, hook.table, chain, rule.number)
+            verdict = FirewallVerdict(Action.RETURN, hook.table, chain, rule.number)
         elif rule.action not in (Action.JUMP, Action.GOTO):
             verdict = _verdict(hook, chain, rule)
         elif (hook.table, rule.target) not in self._explored:
@@ -191,7 +191,7 @@ class _Tracer:
         if verdict is not None:
             self.result.exceptions.append(verdict)
 
-    def _matches(self, rule: Rule) -> bool | None:
+    def _matches(self, rule: FirewallRule) -> bool | None:
         """Return whether the rule matches the packet, or None if it may match only some such packets."""
         undecided = set()
         for condition in rule.conditions:
@@ -205,11 +205,11 @@ class _Tracer:
         return None if undecided else True
 
 
-def _verdict(hook: Hook, chain: str, rule: Rule) -> Verdict | None:
+def _verdict(hook: Hook, chain: str, rule: FirewallRule) -> FirewallVerdict | None:
     if rule.action is None or rule.action is Action.RETURN:
         return None
-    names_interface = any(each.field in _INTERFACE_FIELDS for each in rule.conditions)
-    return Verdict(rule.action, hook.table, chain, rule.number, names_interface)
+    names_interface = any(condition.field in _INTERFACE_FIELDS for condition in rule.conditions)
+    return FirewallVerdict(rule.action, hook.table, chain, rule.number, names_interface)
 
 
 def _holds(condition: Condition, value: Range | None) -> bool | None:

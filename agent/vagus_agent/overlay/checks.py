@@ -11,27 +11,27 @@ from vagus_agent.config import Network
 from vagus_protocol.messages import Relay
 
 # Tailscale assigns each node one address from each of these networks.
-_OWN: Final = (ip_network("100.64.0.0/10"), ip_network("fd7a:115c:a1e0::/48"))
+_TAILSCALE_RANGES: Final = (ip_network("100.64.0.0/10"), ip_network("fd7a:115c:a1e0::/48"))
 
 
 @dataclass(frozen=True, slots=True)
-class Own:
+class TailscaleSelf:
     """Tailscale's status for this node.
 
     `key_left_s` is the time until the node's key expires, or None if it never does. `advertised` are the routes that
-    the node offers, and `allowed` are those that the tailnet has approved. `accepts` is whether the node uses other
-    nodes' routes.
+    the node offers, and `allowed` are those that the tailnet has approved. `accepts_routes` is whether the node uses
+    other nodes' routes.
     """
 
     state: str
     key_left_s: float | None = None
     advertised: tuple[Network, ...] = ()
     allowed: tuple[Network, ...] = ()
-    accepts: bool = True
+    accepts_routes: bool = True
 
 
 @dataclass(frozen=True, slots=True)
-class Services:
+class TailscaleServices:
     """The traffic that tailscaled handles itself, instead of passing it to the kernel unchanged."""
 
     ssh: bool = False
@@ -42,7 +42,7 @@ class Services:
 
 
 @dataclass(frozen=True, slots=True)
-class Connection:
+class TailscaleConnection:
     """How Tailscale reaches a peer. The fields have the same meaning as in `messages.Link`."""
 
     relay: Relay | None = None
@@ -52,31 +52,35 @@ class Connection:
     subnets: tuple[Network, ...] = field(default=(), compare=False)
 
 
-def is_tailscales(network: Network) -> bool:
+def in_tailscale_range(network: Network) -> bool:
     """Return whether `network` lies in the ranges that Tailscale assigns, which need no advertised route."""
-    return _covered(network, _OWN)
+    return _is_covered(network, _TAILSCALE_RANGES)
 
 
-def not_given(own: Own, networks: Iterable[Network]) -> list[Network]:
+def unassigned(status: TailscaleSelf, networks: Iterable[Network]) -> list[Network]:
     """Return the `networks` that lie in Tailscale's ranges but were not assigned to this node."""
-    known = any(map(is_tailscales, own.allowed))
-    return [each for each in networks if known and is_tailscales(each) and not _covered(each, own.allowed)]
+    has_addresses = any(map(in_tailscale_range, status.allowed))
+    return [
+        network
+        for network in networks
+        if has_addresses and in_tailscale_range(network) and not _is_covered(network, status.allowed)
+    ]
 
 
-def unadvertised(own: Own, networks: Iterable[Network]) -> list[Network]:
+def unadvertised(status: TailscaleSelf, networks: Iterable[Network]) -> list[Network]:
     """Return the `networks` that this node needs to advertise but does not."""
-    return [each for each in networks if not _covered(each, (*_OWN, *own.advertised))]
+    return [network for network in networks if not _is_covered(network, (*_TAILSCALE_RANGES, *status.advertised))]
 
 
-def unapproved(own: Own, networks: Iterable[Network]) -> list[Network]:
+def unapproved(status: TailscaleSelf, networks: Iterable[Network]) -> list[Network]:
     """Return the advertised routes that cover some of `networks` but have not been approved."""
-    waiting = [each for each in networks if not _covered(each, (*_OWN, *own.allowed))]
-    return [route for route in own.advertised if any(_covered(each, (route,)) for each in waiting)]
+    waiting = [network for network in networks if not _is_covered(network, (*_TAILSCALE_RANGES, *status.allowed))]
+    return [route for route in status.advertised if any(_is_covered(network, (route,)) for network in waiting)]
 
 
-def _covered(network: Network, by: Sequence[Network]) -> bool:
-    """Return whether a route in `by` covers `network`. A /0 route belongs to an exit node and does not count."""
+def _is_covered(network: Network, routes: Sequence[Network]) -> bool:
+    """Return whether a route in `routes` covers `network`. A /0 route belongs to an exit node and does not count."""
     return any(
-        each.prefixlen and each.version == network.version and network.subnet_of(each)  # type: ignore[arg-type]
-        for each in by
+        route.prefixlen and route.version == network.version and network.subnet_of(route)  # type: ignore[arg-type]
+        for route in routes
     )

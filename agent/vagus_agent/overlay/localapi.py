@@ -21,23 +21,23 @@ from msgspec import Struct
 from vagus_agent import config
 from vagus_agent.collectors import http
 from vagus_agent.config import Address, Network
-from vagus_agent.overlay.checks import Connection, Own, Services
+from vagus_agent.overlay.checks import TailscaleConnection, TailscaleSelf, TailscaleServices
 from vagus_protocol.messages import Relay, Tailscale, Transport
 
 # Maximum response size in bytes. The status of a tailnet with thousands of nodes takes several MB.
-MAX_ANSWER: Final = 8 << 20
+MAX_RESPONSE_BYTES: Final = 8 << 20
 # WireGuard drops a session 180 s after its handshake (Reject-After-Time), so an older session carries no traffic.
 SESSION_S: Final = 180.0
 _WEB_CLIENT_PORT: Final = 5252
 _MAX_HEALTH: Final = 16
-_TEXT: Final = 1024
+_MAX_TEXT: Final = 1024
 _MAX_REGION: Final = 32
 _PRIVATE: Final = tuple(
     map(ip_network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "169.254.0.0/16", "fc00::/7", "fe80::/10"))
 )
 
 
-class _Peer(Struct, rename="pascal"):
+class _PeerStatus(Struct, rename="pascal"):
     """The fields that we use from PeerStatus in Tailscale's ipn/ipnstate. Go encodes an empty list as null."""
 
     tailscale_ips: list[str] | None = msgspec.field(name="TailscaleIPs", default=None)
@@ -56,11 +56,11 @@ class _Peer(Struct, rename="pascal"):
     key_expiry: str | None = None
 
 
-class _Status(Struct, rename="pascal"):
+class _LocalApiStatus(Struct, rename="pascal"):
     backend_state: str
     health: list[str] | None = None
-    self: _Peer | None = None
-    peer: dict[str, _Peer] | None = None
+    self: _PeerStatus | None = None
+    peer: dict[str, _PeerStatus] | None = None
     exit_node_status: dict[str, object] | None = None
 
 
@@ -81,19 +81,19 @@ class _ServeConfig(Struct, rename="pascal"):
     foreground: dict[str, _ServeConfig] | None = None
 
 
-_decoder = msgspec.json.Decoder(_Status)
+_decoder = msgspec.json.Decoder(_LocalApiStatus)
 
 
 class TailscaleProbe:
     """Queries tailscaled. `other_networks` maps every path except Tailscale's to its networks."""
 
-    def __init__(self, tailscale: config.Tailscale, other_networks: Mapping[str, Sequence[Network]]) -> None:
+    def __init__(self, tailscale: config.TailscaleConfig, other_networks: Mapping[str, Sequence[Network]]) -> None:
         self._config = tailscale
         self._other_networks = [network for networks in other_networks.values() for network in networks]
 
     async def read(
         self, peers: Mapping[str, Sequence[Address]], blocked: Sequence[Network] = ()
-    ) -> tuple[Tailscale, dict[str, Connection], dict[str, int]]:
+    ) -> tuple[Tailscale, dict[str, TailscaleConnection], dict[str, int]]:
         """Return Tailscale's state, how it reaches each known peer, and the bytes exchanged with each.
 
         `peers` maps names to service addresses. This never raises: on failure, the result holds only `error`.
@@ -101,37 +101,37 @@ class TailscaleProbe:
         path = self._config.socket
         try:
             async with asyncio.timeout(self._config.timeout_s):
-                answer = await _get(path, "status")
+                response = await _get(path, "status")
         except TimeoutError:
-            return _failed(f"{path}: tailscaled did not answer in {self._config.timeout_s:g} s")
+            return _error_result(f"{path}: tailscaled did not answer in {self._config.timeout_s:g} s")
         except (FileNotFoundError, ConnectionRefusedError):
-            return _failed(f"{path}: connection refused: is tailscaled running?")
+            return _error_result(f"{path}: connection refused: is tailscaled running?")
         except OSError as error:
-            return _failed(f"{path}: {error.strerror or error}")
+            return _error_result(f"{path}: {error.strerror or error}")
         except http.HttpError as error:
-            return _failed(f"{path} {error}")
-        return interpret(answer, peers, self._other_networks, time.time(), blocked)
+            return _error_result(f"{path} {error}")
+        return parse_status(response, peers, self._other_networks, time.time(), blocked)
 
 
-async def own(tailscale: config.Tailscale) -> Own | None:
+async def read_self(tailscale: config.TailscaleConfig) -> TailscaleSelf | None:
     """Return Tailscale's view of this node, or None if tailscaled does not answer or the answer cannot be parsed."""
     try:
         async with asyncio.timeout(tailscale.timeout_s):
             status = _decoder.decode(await _get(tailscale.socket, "status?peers=false"))
             prefs = msgspec.json.decode(await _get(tailscale.socket, "prefs"), type=_Prefs)
-        itself = status.self or _Peer()
-        return Own(
-            state=status.backend_state[:_TEXT],
-            key_left_s=_left(itself, time.time()),
+        own_status = status.self or _PeerStatus()
+        return TailscaleSelf(
+            state=status.backend_state[:_MAX_TEXT],
+            key_left_s=_key_seconds_left(own_status, time.time()),
             advertised=_networks(prefs.advertise_routes),
-            allowed=_networks(itself.allowed_ips),
-            accepts=prefs.route_all,
+            allowed=_networks(own_status.allowed_ips),
+            accepts_routes=prefs.route_all,
         )
     except (OSError, http.HttpError, msgspec.MsgspecError, ValueError, RecursionError):
         return None
 
 
-async def services(tailscale: config.Tailscale) -> Services | None:
+async def read_services(tailscale: config.TailscaleConfig) -> TailscaleServices | None:
     """Return the services that tailscaled provides itself, such as SSH, or None if it does not answer."""
     try:
         async with asyncio.timeout(tailscale.timeout_s):
@@ -143,28 +143,28 @@ async def services(tailscale: config.Tailscale) -> Services | None:
     except (OSError, http.HttpError, msgspec.MsgspecError, ValueError, RecursionError):
         return None
     configs = (serve, *(serve.foreground or {}).values()) if serve is not None else ()
-    ports = {port for each in configs for port in each.tcp or () if 0 < port < 1 << 16}
+    ports = {port for serve_config in configs for port in serve_config.tcp or () if 0 < port < 1 << 16}
     if prefs.run_web_client:
         ports.add(_WEB_CLIENT_PORT)
-    return Services(prefs.run_ssh, frozenset(ports), translates_subnets=not prefs.no_snat)
+    return TailscaleServices(prefs.run_ssh, frozenset(ports), translates_subnets=not prefs.no_snat)
 
 
-async def _get(path: str, what: str) -> bytes:
+async def _get(path: str, resource: str) -> bytes:
     reader, writer = await asyncio.open_unix_connection(path)
-    with http.dropped_after(writer):
-        status, headers = await http.get(reader, writer, "local-tailscaled.sock", f"/localapi/v0/{what}")
+    with http.aborting(writer):
+        status, headers = await http.get(reader, writer, "local-tailscaled.sock", f"/localapi/v0/{resource}")
         if status != 200:
             raise http.HttpError(f"returned {status}, expected 200")
-        return await http.body(reader, headers, MAX_ANSWER)
+        return await http.read_body(reader, headers, MAX_RESPONSE_BYTES)
 
 
-def interpret(
+def parse_status(
     status_json: bytes,
     peers: Mapping[str, Sequence[Address]],
     other_networks: Sequence[Network],
     wall: float,
     blocked: Sequence[Network] = (),
-) -> tuple[Tailscale, dict[str, Connection], dict[str, int]]:
+) -> tuple[Tailscale, dict[str, TailscaleConnection], dict[str, int]]:
     """Parse Tailscale's status into its state, how it reaches each known peer, and the bytes exchanged with each.
 
     `wall` is this node's Unix time, which converts tailscaled's dates into durations. `blocked` lists the networks that
@@ -174,37 +174,39 @@ def interpret(
     try:
         status = _decoder.decode(status_json)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        return _failed(f"cannot parse tailscaled's status: {error}")
-    told = Tailscale(
-        backend_state=status.backend_state[:_TEXT],
-        health=tuple(text[:_TEXT] for text in (status.health or [])[:_MAX_HEALTH]),
-        key_expires_s=_left(status.self, wall) if status.self is not None else None,
+        return _error_result(f"cannot parse tailscaled's status: {error}")
+    state = Tailscale(
+        backend_state=status.backend_state[:_MAX_TEXT],
+        health=tuple(text[:_MAX_TEXT] for text in (status.health or [])[:_MAX_HEALTH]),
+        key_expires_s=_key_seconds_left(status.self, wall) if status.self is not None else None,
         exit_node=status.exit_node_status is not None,
     )
-    connections: dict[str, Connection] = {}
+    connections: dict[str, TailscaleConnection] = {}
     carried: dict[str, int] = {}
     # A backend that is not running still lists its peers, but with stale data.
     if status.backend_state == "Running" and status.peer:
-        routes, lans = _Routes(status.peer.values()), _lans(status.self or _Peer())
+        routes, lans = _PeerRoutes(status.peer.values()), _lans(status.self or _PeerStatus())
         for name, addresses in peers.items():
-            carrier = next((peer for address in addresses if (peer := routes.to(address)) is not None), None)
+            carrier = next((peer for address in addresses if (peer := routes.peer_for(address)) is not None), None)
             if carrier is not None:
-                if (endpoint := _address(carrier.cur_addr)) and any(endpoint in network for network in blocked):
+                if (endpoint := _endpoint_address(carrier.cur_addr)) and any(
+                    endpoint in network for network in blocked
+                ):
                     carrier.cur_addr = ""
                 connections[name] = replace(
                     _connection(carrier, other_networks, lans, wall), subnets=routes.subnets(carrier)
                 )
                 carried[name] = carrier.rx_bytes + carrier.tx_bytes
-    return told, connections, carried
+    return state, connections, carried
 
 
-def _failed(error: str) -> tuple[Tailscale, dict[str, Connection], dict[str, int]]:
-    return Tailscale(backend_state="", error=error[:_TEXT]), {}, {}
+def _error_result(error: str) -> tuple[Tailscale, dict[str, TailscaleConnection], dict[str, int]]:
+    return Tailscale(backend_state="", error=error[:_MAX_TEXT]), {}, {}
 
 
-def _left(peer: _Peer, wall: float) -> float | None:
+def _key_seconds_left(peer: _PeerStatus, wall: float) -> float | None:
     """Return the seconds until the node's key expires, or None if it never expires."""
-    expiry = _seconds(peer.key_expiry or "")
+    expiry = _parse_timestamp(peer.key_expiry or "")
     return None if expiry is None else expiry - wall
 
 
@@ -212,42 +214,49 @@ def _networks(texts: Iterable[str] | None) -> tuple[Network, ...]:
     return tuple(ip_network(text, strict=False) for text in texts or ())
 
 
-def _lans(itself: _Peer) -> list[Network]:
+def _lans(own_status: _PeerStatus) -> list[Network]:
     """Return the networks that count as LAN: the private ranges and this node's own IPv6 subnets.
 
     The subnets are included because neighbours may use their global IPv6 addresses.
     """
-    addresses = filter(None, map(_address, itself.addrs or ()))
-    return [*_PRIVATE, *(ip_network((each.packed, 64), strict=False) for each in addresses if each.version == 6)]
+    addresses = filter(None, map(_endpoint_address, own_status.addrs or ()))
+    return [
+        *_PRIVATE,
+        *(ip_network((address.packed, 64), strict=False) for address in addresses if address.version == 6),
+    ]
 
 
-def _connection(peer: _Peer, other_networks: Sequence[Network], lans: Sequence[Network], wall: float) -> Connection:
+def _connection(
+    peer: _PeerStatus, other_networks: Sequence[Network], lans: Sequence[Network], wall: float
+) -> TailscaleConnection:
     if peer.cur_addr:
-        endpoint = _address(peer.cur_addr)
+        endpoint = _endpoint_address(peer.cur_addr)
         if endpoint is not None and any(endpoint in network for network in other_networks):
-            return Connection(Relay.RIDING_BACKUP)
+            return TailscaleConnection(Relay.RIDING_BACKUP)
         on_lan = endpoint is not None and any(endpoint in network for network in lans)
-        return Connection(Relay.DIRECT, Transport.LAN if on_lan else Transport.DIRECT)
+        return TailscaleConnection(Relay.DIRECT, Transport.LAN if on_lan else Transport.DIRECT)
     if peer.peer_relay:
-        address = _address(peer.peer_relay.partition(":vni:")[0])
-        return Connection(Relay.PEER_RELAY, Transport.RELAYED, f"peer relay {address or ''}"[:_TEXT].strip())
+        address = _endpoint_address(peer.peer_relay.partition(":vni:")[0])
+        return TailscaleConnection(
+            Relay.PEER_RELAY, Transport.RELAYED, f"peer relay {address or ''}"[:_MAX_TEXT].strip()
+        )
     # `Active` only means that we are sending. A recent handshake shows that the peer answered.
-    handshake = _seconds(peer.last_handshake)
+    handshake = _parse_timestamp(peer.last_handshake)
     answered = handshake is not None and wall - handshake < SESSION_S
     if peer.active and answered:
-        return Connection(Relay.DERP, Transport.RELAYED, f"DERP {peer.relay[:_MAX_REGION]}".strip())
-    return Connection(Relay.IDLE)
+        return TailscaleConnection(Relay.DERP, Transport.RELAYED, f"DERP {peer.relay[:_MAX_REGION]}".strip())
+    return TailscaleConnection(Relay.IDLE)
 
 
-class _Routes:
+class _PeerRoutes:
     """Finds the Tailscale peer that handles an address.
 
     Host routes are compared as text, because parsing thousands of them takes too long.
     """
 
-    def __init__(self, peers: Iterable[_Peer]) -> None:
-        self._hosts: dict[str, _Peer] = {}
-        self._networks: list[tuple[Network, _Peer]] = []
+    def __init__(self, peers: Iterable[_PeerStatus]) -> None:
+        self._hosts: dict[str, _PeerStatus] = {}
+        self._networks: list[tuple[Network, _PeerStatus]] = []
         for peer in peers:
             for text in (*(peer.primary_routes or ()), *(peer.allowed_ips or ()), *(peer.tailscale_ips or ())):
                 address, _, length = text.partition("/")
@@ -259,15 +268,15 @@ class _Routes:
                         self._networks.append((ip_network(text, strict=False), peer))
         self._networks.sort(key=lambda route: -route[0].prefixlen)
 
-    def subnets(self, peer: _Peer) -> tuple[Network, ...]:
+    def subnets(self, peer: _PeerStatus) -> tuple[Network, ...]:
         return tuple(network for network, owner in self._networks if owner is peer)
 
-    def to(self, address: Address) -> _Peer | None:
+    def peer_for(self, address: Address) -> _PeerStatus | None:
         host = self._hosts.get(str(address))
         return host or next((peer for network, peer in self._networks if address in network), None)
 
 
-def _address(endpoint: str) -> Address | None:
+def _endpoint_address(endpoint: str) -> Address | None:
     """Return the address of an endpoint such as "192.0.2.1:41641" or "[2001:db8::1]:41641", or None if invalid."""
     try:
         return ip_address(endpoint.rpartition(":")[0].strip("[]"))
@@ -275,7 +284,7 @@ def _address(endpoint: str) -> Address | None:
         return None
 
 
-def _seconds(date: str) -> float | None:
+def _parse_timestamp(date: str) -> float | None:
     """Convert an RFC 3339 date to Unix time. Return None if it is invalid or is Go's zero time."""
     try:
         when = datetime.fromisoformat(date)

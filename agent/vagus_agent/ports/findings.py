@@ -8,10 +8,10 @@ from typing import Final, NamedTuple
 from vagus_agent.diagnostics.obstacles import Obstacle
 from vagus_protocol.ports import Firewall
 
-_KNOWN: Final = ("ufw", "firewalld", "nftables", "iptables")
+_KNOWN_FIREWALLS: Final = ("ufw", "firewalld", "nftables", "iptables")
 
 
-class Block(NamedTuple):
+class PortBlock(NamedTuple):
     client: str
     server: str
     path: str
@@ -23,26 +23,26 @@ class Block(NamedTuple):
     outgoing: bool = False
 
 
-def blocked(block: Block) -> Obstacle:
+def blocked(block: PortBlock) -> Obstacle:
     node, kind = block.client if block.outgoing else block.server, block.firewall.kind
-    what = f"new connections from {block.client} to {_ports(block.ports)} of {block.server} over {block.path}"
-    if kind in _KNOWN:
-        text, remedy = f"the firewall of {node} ({kind}) blocks {what}", f"on {node}: {command(block)}"
+    traffic = f"new connections from {block.client} to {_format_ports(block.ports)} of {block.server} over {block.path}"
+    if kind in _KNOWN_FIREWALLS:
+        text, remedy = f"the firewall of {node} ({kind}) blocks {traffic}", f"on {node}: {open_command(block)}"
         if kind == "nftables":
             remedy += " (and in /etc/nftables.conf)"
         elif kind == "iptables":
             remedy += " (and in /etc/iptables)"
     else:
-        text = f"a firewall blocks {what}"
+        text = f"a firewall blocks {traffic}"
         remedy = (
-            f"allow them on {block.firewall.interface} on both nodes (with ufw on {node}: {command(block)}), and in"
+            f"allow them on {block.firewall.interface} on both nodes (with ufw on {node}: {open_command(block)}), and in"
             " that network's own access rules"
         )
     return Obstacle("ports-blocked", "firewall", text, remedy)
 
 
 def unreachable(peer: str, ports: Sequence[int]) -> Obstacle:
-    text = f"no path accepts new connections to {_ports(ports)} of {peer}"
+    text = f"no path accepts new connections to {_format_ports(ports)} of {peer}"
     return Obstacle("ports-unreachable", f"peer {peer}", text, "check both nodes' firewalls, and the service")
 
 
@@ -51,33 +51,37 @@ def unprivileged() -> Obstacle:
     return Obstacle("ports-untested", "firewall", text, "use the unit from: vagus-agent example vagus-agent.service")
 
 
-def command(block: Block) -> str:
-    return " && ".join(dict.fromkeys(_command(block.firewall, each, block.outgoing) for each in block.addresses))
+def open_command(block: PortBlock) -> str:
+    return " && ".join(
+        dict.fromkeys(_open_command_for(block.firewall, address, block.outgoing) for address in block.addresses)
+    )
 
 
-def _command(firewall: Firewall, address: str, outgoing: bool) -> str:
+def _open_command_for(firewall: Firewall, address: str, outgoing: bool) -> str:
     """Return the command that opens the firewall.
 
     A tunnel is opened completely, which also allows UDP and future ports. Any other interface is opened only for the
     peer.
     """
-    interface, six = firewall.interface, "6" if ":" in address else ""
-    way, end = ("out", "d") if outgoing else ("in", "s")
+    interface, suffix = firewall.interface, "6" if ":" in address else ""
+    direction, side = ("out", "d") if outgoing else ("in", "s")
     match firewall.kind:
         case "firewalld":
-            what = f"--change-interface={interface}" if firewall.tunnel else f"--add-source={address}"
-            return f"firewall-cmd --permanent --zone=trusted {what} && firewall-cmd --reload"
+            option = f"--change-interface={interface}" if firewall.tunnel else f"--add-source={address}"
+            return f"firewall-cmd --permanent --zone=trusted {option} && firewall-cmd --reload"
         case "nftables":
-            only = "" if firewall.tunnel else f" ip{six} {end}addr {address}"
-            return f"nft insert rule {firewall.chain} {way[0]}ifname {interface}{only} accept"
+            restriction = "" if firewall.tunnel else f" ip{suffix} {side}addr {address}"
+            return f"nft insert rule {firewall.chain} {direction[0]}ifname {interface}{restriction} accept"
         case "iptables":
-            only = "" if firewall.tunnel else f" -{end} {address}"
-            return f"ip{six}tables -I {way.upper()}PUT -{way[0]} {interface}{only} -j ACCEPT"
+            restriction = "" if firewall.tunnel else f" -{side} {address}"
+            return f"ip{suffix}tables -I {direction.upper()}PUT -{direction[0]} {interface}{restriction} -j ACCEPT"
         case _:
             # ufw refuses to prepend a rule that already exists, and a rule for the whole interface may exist.
-            only = "" if firewall.tunnel and not firewall.explicit else f" {'to' if outgoing else 'from'} {address}"
-            return f"ufw {'prepend ' if firewall.explicit else ''}allow {way} on {interface}{only}"
+            restriction = (
+                "" if firewall.tunnel and not firewall.explicit else f" {'to' if outgoing else 'from'} {address}"
+            )
+            return f"ufw {'prepend ' if firewall.explicit else ''}allow {direction} on {interface}{restriction}"
 
 
-def _ports(ports: Sequence[int]) -> str:
+def _format_ports(ports: Sequence[int]) -> str:
     return f"TCP port{'s' if len(ports) > 1 else ''} {', '.join(map(str, ports))}"

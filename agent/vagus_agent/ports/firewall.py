@@ -23,7 +23,7 @@ _NOISE: Final = re.compile(
 _INTERFACE: Final = re.compile(r"(! )?(?:(?<!\S)-[io]|\b[io]if(?:name)?) (!= )?(\{[^}]*\}|\S+)")
 _PORTS: Final = re.compile(r"(?:(?:-m multiport )?--dports?|(?:tcp|th) dport) (\{[^}]*\}|[\d,:-]+)")
 _VERDICT: Final = re.compile(r"(?:-[jg]|jump|goto) (\S+)|\b(accept|drop|reject)\b")
-_MOST_DEPTH: Final = 8
+_MAX_DEPTH: Final = 8
 
 
 @dataclass(slots=True)
@@ -33,7 +33,7 @@ class _Chain:
     rules: list[str] = field(default_factory=list)
 
 
-_Table = dict[str, _Chain]
+_ChainsByName = dict[str, _Chain]
 
 
 def is_relevant(line: str) -> bool:
@@ -44,13 +44,15 @@ def identify(
     nft: Iterable[str], iptables: Iterable[str], interface: str, ports: Collection[int], hook: str, *, ipv6: bool
 ) -> Firewall:
     """Return the firewall that most likely blocks `ports` on `interface`. `hook` is "input" or "output"."""
-    found = []
-    for name, table in (("", _iptables(iptables)), *_nftables(nft).items()):
+    candidates = []
+    for name, table in (("", _parse_iptables(iptables)), *_parse_nftables(nft).items()):
         if name.startswith("ip " if ipv6 else "ip6 "):
             continue
         for chain in (chain for chain in table if table[chain].hook == hook):
             start, drops = chain, table[chain].drops
-            if ufw := next((one for one in (f"ufw-user-{hook}", f"ufw6-user-{hook}") if one in table), ""):
+            if ufw := next(
+                (candidate for candidate in (f"ufw-user-{hook}", f"ufw6-user-{hook}") if candidate in table), ""
+            ):
                 kind, start = "ufw", ufw
             elif name == "inet firewalld" or "INPUT_ZONES" in table:
                 kind, start, drops = "firewalld", "", hook == "input"
@@ -58,45 +60,53 @@ def identify(
                 kind = "nftables" if name else "iptables"
             blocks, explicit = next(_verdicts(table, start, interface, ports), (drops, False))
             if blocks:
-                where = f"{name} {chain}" if kind == "nftables" else ""
-                found.append(Firewall(kind=kind, interface=interface, chain=where, explicit=explicit))
-    return max(found, key=lambda one: one.explicit, default=Firewall(interface=interface))
+                location = f"{name} {chain}" if kind == "nftables" else ""
+                candidates.append(Firewall(kind=kind, interface=interface, chain=location, explicit=explicit))
+    return max(candidates, key=lambda candidate: candidate.explicit, default=Firewall(interface=interface))
 
 
 def _verdicts(
-    table: _Table, chain: str, interface: str, ports: Collection[int], depth: int = 0
+    table: _ChainsByName, chain: str, interface: str, ports: Collection[int], depth: int = 0
 ) -> Iterator[tuple[bool, bool]]:
     """Yield two flags for each matching rule: whether it blocks, and whether it names the interface or a port."""
     for line in table.get(chain, _Chain()).rules:
         rule = _NOISE.sub("", line)
-        on, to, verdict = _INTERFACE.search(rule), _PORTS.search(rule), _VERDICT.search(rule)
-        hit = _among(ports, to[1]) if to else ports
-        if not verdict or not hit or (on and _names(on[3], interface) == bool(on[1] or on[2])) or "udp" in rule:
+        interface_match, port_match, verdict = _INTERFACE.search(rule), _PORTS.search(rule), _VERDICT.search(rule)
+        matched_ports = _ports_in_ranges(ports, port_match[1]) if port_match else ports
+        if (
+            not verdict
+            or not matched_ports
+            or (
+                interface_match
+                and _matches_interface(interface_match[3], interface) == bool(interface_match[1] or interface_match[2])
+            )
+            or "udp" in rule
+        ):
             continue
         conditional = bool(_VERDICT.sub("", _PORTS.sub("", _INTERFACE.sub("", rule))).strip())
         action = verdict[1] or verdict[2]
         if action.lower() == "accept":
-            if not conditional and len(hit) == len(ports):
+            if not conditional and len(matched_ports) == len(ports):
                 yield False, False
-        elif on or to or not conditional:
+        elif interface_match or port_match or not conditional:
             if action.lower() in ("drop", "reject"):
-                yield True, bool(on or to)
-            elif depth < _MOST_DEPTH:
+                yield True, bool(interface_match or port_match)
+            elif depth < _MAX_DEPTH:
                 yield from _verdicts(table, action, interface, ports, depth + 1)
 
 
-def _names(patterns: str, interface: str) -> bool:
+def _matches_interface(patterns: str, interface: str) -> bool:
     names = re.findall(r'[^\s{},"]+', patterns)
     return any(interface.startswith(name[:-1]) if name[-1] in "*+" else name == interface for name in names)
 
 
-def _among(ports: Collection[int], ranges: str) -> list[int]:
+def _ports_in_ranges(ports: Collection[int], ranges: str) -> list[int]:
     bounds = re.findall(r"(\d+)(?:[-:](\d+))?", ranges)
     return [port for port in ports if any(int(low) <= port <= int(high or low) for low, high in bounds)]
 
 
-def _iptables(lines: Iterable[str]) -> _Table:
-    table: _Table = {}
+def _parse_iptables(lines: Iterable[str]) -> _ChainsByName:
+    table: _ChainsByName = {}
     for line in lines:
         if declared := re.match(r":(\S+) (\S+)", line):
             table[declared[1]] = _Chain(declared[1].lower(), declared[2] == "DROP")
@@ -105,17 +115,17 @@ def _iptables(lines: Iterable[str]) -> _Table:
     return table
 
 
-def _nftables(lines: Iterable[str]) -> dict[str, _Table]:
-    tables: dict[str, _Table] = {}
-    table: _Table = {}
+def _parse_nftables(lines: Iterable[str]) -> dict[str, _ChainsByName]:
+    tables: dict[str, _ChainsByName] = {}
+    table: _ChainsByName = {}
     chain = _Chain()
     for line in map(str.strip, lines):
-        if found := re.match(r"table (\S+ \S+)", line):
-            table, chain = tables.setdefault(found[1], {}), _Chain()
-        elif found := re.match(r"chain (\S+)", line):
-            chain = table[found[1]] = _Chain()
-        elif found := re.match(r"type filter hook (\w+)", line):
-            chain.hook, chain.drops = found[1], "policy drop" in line
+        if match := re.match(r"table (\S+ \S+)", line):
+            table, chain = tables.setdefault(match[1], {}), _Chain()
+        elif match := re.match(r"chain (\S+)", line):
+            chain = table[match[1]] = _Chain()
+        elif match := re.match(r"type filter hook (\w+)", line):
+            chain.hook, chain.drops = match[1], "policy drop" in line
         else:
             chain.rules.append(line)
     return tables

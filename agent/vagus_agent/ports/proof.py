@@ -26,25 +26,25 @@ from typing import Final, NamedTuple
 
 from vagus_protocol.ports import Answer
 
-EVERY_S: Final = 60.0
+INTERVAL_S: Final = 60.0
 # Seconds between probes on metered paths and of the SSH port, which often has a strict rate limit.
-RARELY_S: Final = 300.0
-_SSH: Final = 22
+SLOW_INTERVAL_S: Final = 300.0
+_SSH_PORT: Final = 22
 # A blocked port is probed this many times more often, so that a firewall fix is noticed quickly.
-_SOONER: Final = 3
+_BLOCKED_SPEEDUP: Final = 3
 # Seconds between SYNs to one peer. `ufw limit` refuses the sixth connection in 30 s, counted over all limited ports.
 SPACING_S: Final = 10.0
 # Seconds to keep probing a port after its last use. This exceeds a day in order to cover nightly jobs.
 REMEMBER_S: Final = 25 * 3600.0
 # Seconds to keep probing a port after its service stopped listening.
 _REMEMBER_CLOSED_S: Final = 600.0
-MOST_PORTS: Final = 32
+MAX_PORTS: Final = 32
 # Consecutive failures needed to declare a port blocked. At 15 % loss, 8 SYNs go unanswered by chance once in 4 million
 # tries. At 50 % loss, 24 do so once in 17 million.
 _UNANSWERED, _UNANSWERED_WITH_LOSS, _REFUSED = 8, 24, 3
 
 
-class Outcome(StrEnum):
+class SynOutcome(StrEnum):
     OPEN = "open"
     # The service is stopped, or a firewall uses REJECT with tcp-reset.
     RESET = "reset"
@@ -55,18 +55,18 @@ class Outcome(StrEnum):
     DENIED = "denied"
 
 
-class Target(NamedTuple):
+class PortTarget(NamedTuple):
     source: str
     address: str
     port: int
 
 
 class Syn(NamedTuple):
-    target: Target
+    target: PortTarget
     path: str
 
 
-class Health(NamedTuple):
+class PathHealth(NamedTuple):
     """The health of a link, as measured by its UDP probes."""
 
     alive: bool
@@ -75,34 +75,34 @@ class Health(NamedTuple):
     metered: bool = False
 
 
-class Paths(NamedTuple):
+class PeerPathHealth(NamedTuple):
     """The health of all paths to a peer. `current` is the path that carries the traffic."""
 
-    health: Mapping[str, Health]
+    health: Mapping[str, PathHealth]
     current: str
 
-    def alive(self, path: str) -> bool:
+    def is_alive(self, path: str) -> bool:
         return path in self.health and self.health[path].alive
 
-    def testable(self, path: str) -> bool:
-        return self.alive(path) and self.alive(self.current)
+    def is_testable(self, path: str) -> bool:
+        return self.is_alive(path) and self.is_alive(self.current)
 
 
-class Remembered(NamedTuple):
+class SavedPort(NamedTuple):
     """The state of a port that is saved across restarts."""
 
-    target: Target
+    target: PortTarget
     was_open: bool
     unreachable: bool
-    blocked: dict[str, Outcome]
+    blocked: dict[str, SynOutcome]
 
 
 @dataclass(slots=True)
-class _Port:
+class _PortState:
     used: float
     was_open: bool = False
     unreachable: bool = False
-    blocked: dict[str, Outcome] = field(default_factory=dict)
+    blocked: dict[str, SynOutcome] = field(default_factory=dict)
     probed: dict[str, float] = field(default_factory=dict)
     closed_since: float = inf
     # True once it is confirmed that no path reaches the port although the service is listening.
@@ -113,21 +113,23 @@ class _Port:
 @dataclass(slots=True)
 class _Inquiry:
     syn: Syn
-    failures: Counter[Outcome] = field(default_factory=Counter)
-    others: dict[str, Outcome] = field(default_factory=dict)
+    failures: Counter[SynOutcome] = field(default_factory=Counter)
+    others: dict[str, SynOutcome] = field(default_factory=dict)
     # The inquiry pauses until both links have received a probe reply after this time.
     checkpoint: float = -inf
     listening: bool = False
 
 
-class PortProof:
+class PortVerifier:
     """Tracks which of one peer's ports are blocked on which paths.
 
-    Send the SYN that `next` returns, and pass the result to `record` before calling `next` again.
+    Send the SYN that `next_syn` returns, and pass the result to `record` before calling `next_syn` again.
     """
 
-    def __init__(self, remembered: Iterable[Remembered], now: float) -> None:
-        self._ports = {one.target: _Port(now, one.was_open, one.unreachable, dict(one.blocked)) for one in remembered}
+    def __init__(self, saved: Iterable[SavedPort], now: float) -> None:
+        self._ports = {
+            port.target: _PortState(now, port.was_open, port.unreachable, dict(port.blocked)) for port in saved
+        }
         self._inquiry: _Inquiry | None = None
         self._not_before = now
 
@@ -135,20 +137,20 @@ class PortProof:
     def in_use(self) -> bool:
         return bool(self._ports)
 
-    def remembered(self) -> list[Remembered]:
+    def to_saved(self) -> list[SavedPort]:
         ports = sorted(self._ports.items())
-        return [Remembered(key, one.was_open, one.unreachable, dict(one.blocked)) for key, one in ports]
+        return [SavedPort(target, port.was_open, port.unreachable, dict(port.blocked)) for target, port in ports]
 
-    def blocked(self, path: str) -> dict[Target, Outcome]:
+    def blocked(self, path: str) -> dict[PortTarget, SynOutcome]:
         return {target: port.blocked[path] for target, port in self._ports.items() if path in port.blocked}
 
-    def filtered(self) -> list[Target]:
+    def filtered(self) -> list[PortTarget]:
         """Return the ports that are in use but accept new connections over no path."""
         return [target for target, port in self._ports.items() if port.filtered and port.active]
 
-    def use(self, targets: Iterable[Target], current: str, now: float) -> None:
+    def set_targets(self, targets: Iterable[PortTarget], current: str, now: float) -> None:
         """Update the ports to probe. `targets` lists the ports in use now, most important first."""
-        in_use = {target: self._ports.get(target) or _Port(now) for target in targets}
+        in_use = {target: self._ports.get(target) or _PortState(now) for target in targets}
         for port in self._ports.values():
             port.active = False
         for port in in_use.values():
@@ -162,38 +164,44 @@ class PortProof:
             and (now - port.used < REMEMBER_S or current in port.blocked)
         ]
         earlier.sort(key=lambda item: (not item[1].blocked, -item[1].used))
-        self._ports = dict([*in_use.items(), *earlier][:MOST_PORTS])
+        self._ports = dict([*in_use.items(), *earlier][:MAX_PORTS])
 
-    def reprove(self, path: str) -> None:
+    def retest(self, path: str) -> None:
         for port in self._ports.values():
             port.probed.pop(path, None)
 
-    def awaits(self, paths: Paths) -> set[str]:
+    def awaited_paths(self, paths: PeerPathHealth) -> set[str]:
         """Return the paths that need a fresh UDP reply before the inquiry can continue."""
         inquiry = self._inquiry
-        if inquiry is None or not paths.testable(inquiry.syn.path):
+        if inquiry is None or not paths.is_testable(inquiry.syn.path):
             return set()
-        return {one for one in (inquiry.syn.path, paths.current) if paths.health[one].last_reply <= inquiry.checkpoint}
+        return {
+            path for path in (inquiry.syn.path, paths.current) if paths.health[path].last_reply <= inquiry.checkpoint
+        }
 
-    def next(self, paths: Paths, now: float) -> Syn | None:
-        if self._inquiry and not (self._inquiry.syn.target in self._ports and paths.testable(self._inquiry.syn.path)):
+    def next_syn(self, paths: PeerPathHealth, now: float) -> Syn | None:
+        if self._inquiry and not (
+            self._inquiry.syn.target in self._ports and paths.is_testable(self._inquiry.syn.path)
+        ):
             self._inquiry = None
-        if now < self._not_before or self.awaits(paths):
+        if now < self._not_before or self.awaited_paths(paths):
             return None
-        testable = sorted(filter(paths.testable, paths.health), key=lambda path: path == paths.current)
+        testable = sorted(filter(paths.is_testable, paths.health), key=lambda path: path == paths.current)
         if (inquiry := self._inquiry) is not None:
             untried = [path for path in testable if path != inquiry.syn.path and path not in inquiry.others]
             return Syn(inquiry.syn.target, untried[0]) if untried else inquiry.syn
         candidates = (Syn(target, path) for path in testable for target in self._ports)
-        first = min(candidates, key=lambda syn: self._due(syn, paths), default=None)
-        return first if first is not None and self._due(first, paths) <= now else None
+        first = min(candidates, key=lambda syn: self._due_at(syn, paths), default=None)
+        return first if first is not None and self._due_at(first, paths) <= now else None
 
-    def _due(self, syn: Syn, paths: Paths) -> float:
+    def _due_at(self, syn: Syn, paths: PeerPathHealth) -> float:
         port = self._ports[syn.target]
-        interval = RARELY_S if paths.health[syn.path].metered or syn.target.port == _SSH else EVERY_S
-        return port.probed.get(syn.path, -inf) + (interval / _SOONER if syn.path in port.blocked else interval)
+        interval = SLOW_INTERVAL_S if paths.health[syn.path].metered or syn.target.port == _SSH_PORT else INTERVAL_S
+        return port.probed.get(syn.path, -inf) + (interval / _BLOCKED_SPEEDUP if syn.path in port.blocked else interval)
 
-    def record(self, syn: Syn, outcome: Outcome | None, answer: Answer | None, paths: Paths, now: float) -> None:
+    def record(
+        self, syn: Syn, outcome: SynOutcome | None, answer: Answer | None, paths: PeerPathHealth, now: float
+    ) -> None:
         """Record the result of a SYN.
 
         `outcome` is None if the SYN could not be sent. `answer` is the peer agent's reply to our query after a failure,
@@ -204,37 +212,37 @@ class PortProof:
         if (port := self._ports.get(syn.target)) is None:
             return
         port.probed[syn.path] = now
-        excused = answer is not None and (answer.overloaded or not paths.alive(answer.route))
-        if outcome is None or excused or not paths.testable(syn.path):
+        excused = answer is not None and (answer.overloaded or not paths.is_alive(answer.route))
+        if outcome is None or excused or not paths.is_testable(syn.path):
             return
         stopped = answer is not None and not answer.listening
-        if stopped or outcome is Outcome.OPEN:
+        if stopped or outcome is SynOutcome.OPEN:
             port.filtered = False
-        if stopped and outcome is Outcome.RESET:
+        if stopped and outcome is SynOutcome.RESET:
             port.blocked.pop(syn.path, None)
             port.closed_since = min(port.closed_since, now)
             return
-        if outcome is Outcome.OPEN:
+        if outcome is SynOutcome.OPEN:
             port.blocked.pop(syn.path, None)
             port.was_open, port.unreachable, port.closed_since = True, False, inf
         inquiry.listening |= answer is not None and answer.listening
         if syn != inquiry.syn:
             inquiry.others[syn.path] = outcome
-            self._compare(inquiry, port, paths, now)
-        elif outcome not in (Outcome.OPEN, port.blocked.get(syn.path)):
-            self._count(inquiry, port, outcome, paths, now)
-        if self._inquiry is not None and Outcome.RESET not in inquiry.failures and not port.unreachable:
+            self._compare_paths(inquiry, port, paths, now)
+        elif outcome not in (SynOutcome.OPEN, port.blocked.get(syn.path)):
+            self._count_failure(inquiry, port, outcome, paths, now)
+        if self._inquiry is not None and SynOutcome.RESET not in inquiry.failures and not port.unreachable:
             # Continue without the usual pause, because SYNs that one path drops count towards no rate limit. A port
             # that fails on all paths may have hit a rate limit, so it keeps the pause.
             self._not_before = now
 
-    def _compare(self, inquiry: _Inquiry, port: _Port, paths: Paths, now: float) -> None:
+    def _compare_paths(self, inquiry: _Inquiry, port: _PortState, paths: PeerPathHealth, now: float) -> None:
         others = inquiry.others.values()
-        if Outcome.OPEN in others or len(others) + 1 < sum(map(paths.alive, paths.health)):
+        if SynOutcome.OPEN in others or len(others) + 1 < sum(map(paths.is_alive, paths.health)):
             self._inquiry = inquiry
-        elif not inquiry.listening and Outcome.RESET in (*others, *inquiry.failures):
+        elif not inquiry.listening and SynOutcome.RESET in (*others, *inquiry.failures):
             port.closed_since = min(port.closed_since, now)
-            port.blocked = {path: how for path, how in port.blocked.items() if how is not Outcome.RESET}
+            port.blocked = {path: outcome for path, outcome in port.blocked.items() if outcome is not SynOutcome.RESET}
         elif port.blocked:
             # Withdrawing a "blocked" finding needs as much evidence as making one.
             self._inquiry = inquiry
@@ -243,16 +251,18 @@ class PortProof:
             if inquiry.listening and not port.filtered:
                 self._inquiry = inquiry
 
-    def _count(self, inquiry: _Inquiry, port: _Port, outcome: Outcome, paths: Paths, now: float) -> None:
+    def _count_failure(
+        self, inquiry: _Inquiry, port: _PortState, outcome: SynOutcome, paths: PeerPathHealth, now: float
+    ) -> None:
         path = inquiry.syn.path
-        if sum(map(paths.alive, paths.health)) == 1:
-            exists = inquiry.listening or (port.was_open and outcome is not Outcome.RESET)
+        if sum(map(paths.is_alive, paths.health)) == 1:
+            exists = inquiry.listening or (port.was_open and outcome is not SynOutcome.RESET)
             if not exists or port.unreachable or len(paths.health) == 1:
-                if outcome is Outcome.RESET:
+                if outcome is SynOutcome.RESET:
                     port.blocked.pop(path, None)
                 return
         lossy = paths.health[path].lossy or paths.health[paths.current].lossy
-        needed = _REFUSED if outcome is not Outcome.UNANSWERED else _UNANSWERED_WITH_LOSS if lossy else _UNANSWERED
+        needed = _REFUSED if outcome is not SynOutcome.UNANSWERED else _UNANSWERED_WITH_LOSS if lossy else _UNANSWERED
         inquiry.failures[outcome] += 1
         if inquiry.failures[outcome] < needed:
             self._inquiry = inquiry
@@ -261,7 +271,7 @@ class PortProof:
             if inquiry.failures[outcome] == needed - 1:
                 # Test the other paths again, because the service may have hung or stopped since the first comparison.
                 inquiry.others.clear()
-        elif not inquiry.others or Outcome.OPEN in inquiry.others.values():
+        elif not inquiry.others or SynOutcome.OPEN in inquiry.others.values():
             port.blocked[path] = outcome
         else:
             port.blocked, port.unreachable, port.filtered = {}, True, inquiry.listening

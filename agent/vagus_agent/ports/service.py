@@ -17,13 +17,13 @@ import msgspec
 
 from vagus_agent.config import Config, Peer
 from vagus_agent.diagnostics import facts
-from vagus_agent.diagnostics.obstacles import Obstacle, Status
+from vagus_agent.diagnostics.obstacles import AgentStatus, Obstacle
 from vagus_agent.failover.state_file import JsonFile
-from vagus_agent.links.link import Link
+from vagus_agent.links.link import LinkMonitor
 from vagus_agent.links.udp import ProbeSockets
 from vagus_agent.ports import findings, firewall, syn, usage
-from vagus_agent.ports.findings import Block
-from vagus_agent.ports.proof import Health, Outcome, Paths, PortProof, Remembered, Syn, Target
+from vagus_agent.ports.findings import PortBlock
+from vagus_agent.ports.proof import PathHealth, PeerPathHealth, PortTarget, PortVerifier, SavedPort, Syn, SynOutcome
 from vagus_protocol.messages import Etcd, LinkState
 from vagus_protocol.ports import Answer, Firewall, Query, TrafficAnswer, TrafficQuery
 from vagus_runtime import threads
@@ -40,23 +40,23 @@ _REPORT_TIMEOUT_S: Final = 2.0
 _REPORT_TRIES: Final = 3
 # Seconds between reports of blocked ports to the affected peer. The peer forgets them after three missed reports.
 _REPORT_S: Final = 60.0
-_RULES_S: Final = 50.0
+_RULES_CACHE_S: Final = 50.0
 
 
 @dataclass(slots=True)
-class _Peer:
+class _PeerPorts:
     """The port test state for one peer. All mappings are keyed by path."""
 
     settings: Peer
-    proof: PortProof
+    verifier: PortVerifier
     # The blocked ports that we found, and when we last reported them to the peer.
-    blocks: dict[str, list[Block]] = field(default_factory=dict)
-    reported: dict[str, tuple[dict[Target, Outcome], float]] = field(default_factory=dict)
+    blocks: dict[str, list[PortBlock]] = field(default_factory=dict)
+    reported: dict[str, tuple[dict[PortTarget, SynOutcome], float]] = field(default_factory=dict)
     # The blocked ports that the peer found on this node, and when each finding expires.
-    inbound: dict[str, tuple[Block, float]] = field(default_factory=dict)
+    inbound: dict[str, tuple[PortBlock, float]] = field(default_factory=dict)
 
 
-class Ports:
+class PortService:
     """Runs the port tests for all peers.
 
     `links` maps each peer to its links. `carriers()` maps each peer to the path that carries its traffic.
@@ -65,7 +65,7 @@ class Ports:
     def __init__(
         self,
         config: Config,
-        links: Mapping[str, Sequence[Link]],
+        links: Mapping[str, Sequence[LinkMonitor]],
         carriers: Callable[[], Mapping[str, str]],
         sockets: ProbeSockets,
     ) -> None:
@@ -73,51 +73,51 @@ class Ports:
         self._links = links
         self._carriers = carriers
         self._sockets = sockets
-        self._peers: dict[str, _Peer] = {}
-        self._file = JsonFile(config.state_dir, "ports.json", dict[str, list[Remembered]])
+        self._peers: dict[str, _PeerPorts] = {}
+        self._file = JsonFile(config.state_dir, "ports.json", dict[str, list[SavedPort]])
         self._permitted = True
         self._tasks: dict[tuple[str, str], asyncio.Task[None]] = {}
         self._queries: dict[tuple[str, int], asyncio.Future[Answer]] = {}
-        self._firewalls = _Firewalls()
-        self._one_scan = asyncio.Lock()
-        self.open_connections: set[Target] = set()
+        self._firewalls = _FirewallCache()
+        self._scan_lock = asyncio.Lock()
+        self.open_connections: set[PortTarget] = set()
         # Receives the peers' messages that are not about a port.
         self.on_traffic_message: Callable[[str, TrafficQuery | TrafficAnswer], None] = lambda _peer, _message: None
 
     def reconfigure(self, config: Config) -> None:
         self._config = config
-        known, self._peers = self._peers, {}
+        previous, self._peers = self._peers, {}
         for settings in config.peers:
-            peer = known.get(settings.name)
+            peer = previous.get(settings.name)
             if peer is None or peer.settings.addresses != settings.addresses:
-                peer = _Peer(settings, PortProof((), monotonic()))
+                peer = _PeerPorts(settings, PortVerifier((), monotonic()))
             self._peers[settings.name] = peer
             self._mark_links(settings.name)
 
     def _mark_links(self, name: str) -> None:
         for link in self._links.get(name, ()):
-            link.blocked_ports = _numbers(self._peers[name].proof.blocked(link.path))
+            link.blocked_ports = _port_numbers(self._peers[name].verifier.blocked(link.path))
 
-    def reprove(self, peer: str, path: str) -> None:
+    def retest(self, peer: str, path: str) -> None:
         if peer in self._peers:
-            self._peers[peer].proof.reprove(path)
+            self._peers[peer].verifier.retest(path)
 
-    def obstacles(self, link: Link) -> list[Obstacle]:
+    def obstacles(self, link: LinkMonitor) -> list[Obstacle]:
         peer = self._peers.get(link.peer)
-        if peer is None or not _alive(link):
+        if peer is None or not _is_alive(link):
             return []
         found = [findings.blocked(block) for block in peer.blocks.get(link.path, ())]
-        if filtered := peer.proof.filtered():
-            found.append(findings.unreachable(link.peer, _numbers(filtered)))
+        if filtered := peer.verifier.filtered():
+            found.append(findings.unreachable(link.peer, _port_numbers(filtered)))
         return found
 
-    def add_to(self, status: Status) -> Status:
+    def add_to(self, status: AgentStatus) -> AgentStatus:
         """Return `status` with the blocked ports in both directions added, for `vagus-agent doctor`."""
         blocked: list[tuple[str, str, Obstacle]] = []
         notes = [] if self._permitted else [findings.unprivileged()]
         for name, peer in self._peers.items():
-            for link in filter(_alive, self._links[name]):
-                blocked += [(name, link.path, each) for each in self.obstacles(link)]
+            for link in filter(_is_alive, self._links[name]):
+                blocked += [(name, link.path, obstacle) for obstacle in self.obstacles(link)]
                 if (inbound := peer.inbound.get(link.path)) and monotonic() < inbound[1]:
                     blocked.append((name, link.path, findings.blocked(inbound[0])))
         return replace(status, blocked=tuple(blocked), port_notes=tuple(notes))
@@ -126,15 +126,15 @@ class Ports:
 
     async def run(self, etcd: Callable[[], Etcd | None]) -> None:
         """Run the port tests until cancelled."""
-        self._permitted = syn.permitted()
+        self._permitted = syn.is_permitted()
         stored = await threads.run("ports", self._file.load) if self._permitted else {}
         self.reconfigure(self._config)
         for name, peer in self._peers.items():
-            kept = [one for one in stored.get(name, ()) if self._steered(peer, [one.target])]
-            peer.proof = PortProof(kept, monotonic())
+            valid = [saved for saved in stored.get(name, ()) if self._steered_targets(peer, [saved.target])]
+            peer.verifier = PortVerifier(valid, monotonic())
             self._mark_links(name)
         async with asyncio.TaskGroup() as self._group:
-            self._sockets.on_enclosed = self._received
+            self._sockets.on_enclosed = self._on_message
             try:
                 if not self._permitted:
                     log.info("%s", findings.unprivileged())
@@ -143,13 +143,13 @@ class Ports:
                 self._group.create_task(self._save_loop())
                 while True:
                     for name, peer in self._peers.items():
-                        if peer.proof.in_use or peer.reported:
-                            self._start(name, "prove", partial(self._prove, peer))
+                        if peer.verifier.in_use or peer.reported:
+                            self._start_job(name, "prove", partial(self._test_ports, peer))
                     await asyncio.sleep(_TICK_S)
             finally:
                 self._sockets.on_enclosed = None
 
-    def _start(self, peer: str, job: str, work: Callable[[], Coroutine[None, None, None]]) -> None:
+    def _start_job(self, peer: str, job: str, work: Callable[[], Coroutine[None, None, None]]) -> None:
         """Start a background job for a peer, unless the same job is still running."""
         if (peer, job) not in self._tasks:
             task = self._tasks[peer, job] = self._group.create_task(work())
@@ -157,8 +157,8 @@ class Ports:
 
     async def _scan_loop(self, etcd: Callable[[], Etcd | None]) -> None:
         while True:
-            wanted = await usage.configured(self._config, etcd())
-            tried: set[Target] = set()
+            wanted = await usage.configured_targets(self._config, etcd())
+            tried: set[PortTarget] = set()
             try:
                 made, tried, self.open_connections = await threads.run("ports", usage.connections)
                 wanted += sorted(made)
@@ -169,75 +169,100 @@ class Ports:
                 # and a failover must not bypass those rules.
                 attempts = sorted(tried) if current != self._links[name][0].path else []
                 peer = self._peers[name]
-                peer.proof.use(self._steered(peer, wanted + attempts), current, monotonic())
+                peer.verifier.set_targets(self._steered_targets(peer, wanted + attempts), current, monotonic())
             await asyncio.sleep(_SCAN_S)
 
-    def _steered(self, peer: _Peer, targets: Iterable[Target]) -> list[Target]:
+    def _steered_targets(self, peer: _PeerPorts, targets: Iterable[PortTarget]) -> list[PortTarget]:
         """Return the targets between our service addresses and the peer's, because only that traffic fails over."""
-        ours, theirs = set(map(str, self._config.addresses)), set(map(str, peer.settings.addresses))
-        return [one for one in targets if one.address in theirs and one.source in ours and 0 < one.port < 1 << 16]
+        own_addresses, peer_addresses = set(map(str, self._config.addresses)), set(map(str, peer.settings.addresses))
+        return [
+            target
+            for target in targets
+            if target.address in peer_addresses and target.source in own_addresses and 0 < target.port < 1 << 16
+        ]
 
     async def _save_loop(self) -> None:
         while True:
             await asyncio.sleep(_SAVE_S)
-            content = {name: peer.proof.remembered() for name, peer in self._peers.items() if peer.proof.in_use}
+            content = {name: peer.verifier.to_saved() for name, peer in self._peers.items() if peer.verifier.in_use}
             # Ignore write errors here. The code that saves state.json already reports an unwritable disk.
             with suppress(OSError):
                 await threads.run("ports", partial(self._file.save, content))
 
     # --- probing -----------------------------------------------------------------------------------------------------
 
-    async def _prove(self, peer: _Peer) -> None:
+    async def _test_ports(self, peer: _PeerPorts) -> None:
         name = peer.settings.name
         paths = self._paths(name)
-        for path in peer.proof.awaits(paths):
-            self._sockets.ask(name, path)
-        if (probe := peer.proof.next(paths, monotonic())) is not None:
+        for path in peer.verifier.awaited_paths(paths):
+            self._sockets.probe_soon(name, path)
+        if (probe := peer.verifier.next_syn(paths, monotonic())) is not None:
             timeout_s = _TIMEOUT_S + 2 * max(link.rtt or 0.0 for link in self._links[name])
             outcome = answer = None
             with suppress(OSError):
                 outcome = await syn.probe(probe.target, self._interface(probe.path), timeout_s)
-            if outcome not in (None, Outcome.OPEN):
+            if outcome not in (None, SynOutcome.OPEN):
                 answer = await self._query(name, probe, None, timeout_s)
-            peer.proof.record(probe, outcome, answer, self._paths(name), monotonic())
-        for path in filter(paths.alive, paths.health):
-            before, at = peer.reported.get(path, ({}, inf))
-            if (blocked := peer.proof.blocked(path)) != before or monotonic() - at >= _REPORT_S:
+            peer.verifier.record(probe, outcome, answer, self._paths(name), monotonic())
+        for path in filter(paths.is_alive, paths.health):
+            before, reported_at = peer.reported.get(path, ({}, inf))
+            if (blocked := peer.verifier.blocked(path)) != before or monotonic() - reported_at >= _REPORT_S:
                 await self._report(peer, path, blocked, next(iter(blocked or before)))
 
-    def _paths(self, peer: str) -> Paths:
+    def _paths(self, peer: str) -> PeerPathHealth:
         metered, now = {path.name: path.metered for path in self._config.paths}, monotonic()
         health = {
-            link.path: Health(_alive(link), link.last_reply or 0.0, bool(link.loss(now, 60)), metered[link.path])
+            link.path: PathHealth(_is_alive(link), link.last_reply or 0.0, bool(link.loss(now, 60)), metered[link.path])
             for link in self._links.get(peer, ())
         }
-        return Paths(health, self._carriers().get(peer, ""))
+        return PeerPathHealth(health, self._carriers().get(peer, ""))
 
     def _interface(self, path: str) -> str:
-        return next(each.interface for each in self._config.paths if each.name == path)
+        return next(candidate.interface for candidate in self._config.paths if candidate.name == path)
 
-    async def _report(self, peer: _Peer, path: str, blocked: dict[Target, Outcome], example: Target) -> None:
+    async def _report(
+        self, peer: _PeerPorts, path: str, blocked: dict[PortTarget, SynOutcome], example: PortTarget
+    ) -> None:
         """Report blocked ports to the peer, then record and log them.
 
         The peer comes first because its answer identifies the firewall, which the first notification should name.
         """
         name, interface, before = peer.settings.name, self._interface(path), peer.blocks.get(path, [])
-        here = [target for target, outcome in blocked.items() if outcome is Outcome.DENIED]
-        there = [target for target in blocked if target not in here]
+        blocked_locally = [target for target, outcome in blocked.items() if outcome is SynOutcome.DENIED]
+        blocked_remotely = [target for target in blocked if target not in blocked_locally]
         for _ in range(_REPORT_TRIES):
-            if answer := await self._query(name, Syn(example, path), _numbers(there), _REPORT_TIMEOUT_S):
+            if answer := await self._query(
+                name, Syn(example, path), _port_numbers(blocked_remotely), _REPORT_TIMEOUT_S
+            ):
                 break
-        block, blocks = partial(Block, self._config.node, name, path), []
-        if there:
+        block, blocks = partial(PortBlock, self._config.node, name, path), []
+        if blocked_remotely:
             unknown = Firewall(interface=interface, tunnel=facts.is_tunnel(interface))
-            theirs = answer.firewall if answer else next((one.firewall for one in before if not one.outgoing), None)
-            blocks.append(block(_numbers(there), sorted({one.source for one in there}), theirs or unknown))
-        if here:
-            ours = await self._firewalls.find(interface, here[0].address, _numbers(here), "output")
-            blocks.append(block(_numbers(here), sorted({one.address for one in here}), ours, outgoing=True))
-        for each in blocks:
-            if each not in before:
-                log.warning("%s", findings.blocked(each))
+            peer_firewall = (
+                answer.firewall if answer else next((item.firewall for item in before if not item.outgoing), None)
+            )
+            blocks.append(
+                block(
+                    _port_numbers(blocked_remotely),
+                    sorted({item.source for item in blocked_remotely}),
+                    peer_firewall or unknown,
+                )
+            )
+        if blocked_locally:
+            own_firewall = await self._firewalls.find(
+                interface, blocked_locally[0].address, _port_numbers(blocked_locally), "output"
+            )
+            blocks.append(
+                block(
+                    _port_numbers(blocked_locally),
+                    sorted({item.address for item in blocked_locally}),
+                    own_firewall,
+                    outgoing=True,
+                )
+            )
+        for new_block in blocks:
+            if new_block not in before:
+                log.warning("%s", findings.blocked(new_block))
         peer.blocks[path], peer.reported[path] = blocks, (blocked, monotonic())
         self._mark_links(name)
         if not blocked:
@@ -246,11 +271,11 @@ class Ports:
 
     # --- messages between agents -------------------------------------------------------------------------------------
 
-    async def _query(self, peer: str, about: Syn, blocked: tuple[int, ...] | None, timeout_s: float) -> Answer | None:
-        query = Query(id=secrets.randbits(48), address=about.target.address, port=about.target.port, blocked=blocked)
+    async def _query(self, peer: str, probe: Syn, blocked: tuple[int, ...] | None, timeout_s: float) -> Answer | None:
+        query = Query(id=secrets.randbits(48), address=probe.target.address, port=probe.target.port, blocked=blocked)
         answer = self._queries[peer, query.id] = asyncio.Future[Answer]()
         try:
-            self._sockets.enclose(peer, about.path, msgspec.json.encode(query))
+            self._sockets.enclose(peer, probe.path, msgspec.json.encode(query))
             async with asyncio.timeout(timeout_s):
                 return await answer
         except TimeoutError:
@@ -258,7 +283,7 @@ class Ports:
         finally:
             del self._queries[peer, query.id]
 
-    def _received(self, peer: str, path: str, payload: bytes) -> None:
+    def _on_message(self, peer: str, path: str, payload: bytes) -> None:
         try:
             message = msgspec.json.decode(payload, type=Query | Answer | TrafficQuery | TrafficAnswer)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
@@ -266,62 +291,64 @@ class Ports:
         if isinstance(message, TrafficQuery | TrafficAnswer):
             self.on_traffic_message(peer, message)
         elif isinstance(message, Query):
-            self._start(peer, "answer", partial(self._answer, self._peers[peer], path, message))
+            self._start_job(peer, "answer", partial(self._answer_query, self._peers[peer], path, message))
         elif (waiting := self._queries.get((peer, message.id))) is not None and not waiting.done():
             waiting.set_result(message)
 
-    async def _answer(self, peer: _Peer, path: str, query: Query) -> None:
-        name, ours = peer.settings.name, None
+    async def _answer_query(self, peer: _PeerPorts, path: str, query: Query) -> None:
+        name, own_firewall = peer.settings.name, None
         if query.blocked:
-            ours = await self._firewalls.find(self._interface(path), query.address, query.blocked, "input")
-            sources = [str(one) for one in peer.settings.addresses if (one.version == 6) == (":" in query.address)]
-            block = Block(name, self._config.node, path, query.blocked, sources, ours)
+            own_firewall = await self._firewalls.find(self._interface(path), query.address, query.blocked, "input")
+            sources = [str(item) for item in peer.settings.addresses if (item.version == 6) == (":" in query.address)]
+            block = PortBlock(name, self._config.node, path, query.blocked, sources, own_firewall)
             peer.inbound[path] = block, monotonic() + 3 * _REPORT_S
         elif query.blocked is not None:
             peer.inbound.pop(path, None)
         with suppress(OSError):
             # Scan one at a time: all peers may ask at once, and the systemd unit limits the number of threads.
-            async with self._one_scan:
+            async with self._scan_lock:
                 listeners = await threads.run("ports", partial(usage.listeners, query.address, query.port))
             answer = Answer(
                 id=query.id,
                 listening=bool(listeners),
-                overloaded=any(one.overloaded for one in listeners),
+                overloaded=any(item.overloaded for item in listeners),
                 route=self._carriers().get(name, ""),
-                firewall=ours,
+                firewall=own_firewall,
             )
             self._sockets.enclose(name, path, msgspec.json.encode(answer))
 
 
-class _Firewalls:
+class _FirewallCache:
     """Caches this node's firewall analysis. Rules are read only while a port is blocked, once for all peers."""
 
     def __init__(self) -> None:
         self._lock = asyncio.Lock()
-        self._found: dict[tuple[object, ...], Firewall] = {}
+        self._cache: dict[tuple[object, ...], Firewall] = {}
         self._expires = -inf
 
     async def find(self, interface: str, address: str, ports: tuple[int, ...], hook: str) -> Firewall:
         key = interface, ":" in address, ports, hook
         async with self._lock:
             if monotonic() >= self._expires:
-                self._found, self._expires = {}, monotonic() + _RULES_S
-            if key not in self._found:
-                self._found[key] = await threads.run("firewall", partial(read_firewall, *key))
-            return self._found[key]
+                self._cache, self._expires = {}, monotonic() + _RULES_CACHE_S
+            if key not in self._cache:
+                self._cache[key] = await threads.run("firewall", partial(read_firewall, *key))
+            return self._cache[key]
 
 
 def read_firewall(interface: str, ipv6: bool, ports: Collection[int], hook: str) -> Firewall:
     """Read this node's firewall rules and identify the firewall that blocks `ports`. This call blocks."""
-    nft = facts.output("nft", "-st", "list", "ruleset", keep=firewall.is_relevant)
-    iptables = facts.output("ip6tables-save" if ipv6 else "iptables-save", "-t", "filter", keep=firewall.is_relevant)
+    nft = facts.command_output("nft", "-st", "list", "ruleset", keep=firewall.is_relevant)
+    iptables = facts.command_output(
+        "ip6tables-save" if ipv6 else "iptables-save", "-t", "filter", keep=firewall.is_relevant
+    )
     found = firewall.identify(nft or (), iptables or (), interface, ports, hook, ipv6=ipv6)
     return msgspec.structs.replace(found, tunnel=facts.is_tunnel(interface))
 
 
-def _alive(link: Link) -> bool:
+def _is_alive(link: LinkMonitor) -> bool:
     return link.state not in (LinkState.UNKNOWN, LinkState.DOWN)
 
 
-def _numbers(targets: Iterable[Target]) -> tuple[int, ...]:
+def _port_numbers(targets: Iterable[PortTarget]) -> tuple[int, ...]:
     return tuple(sorted({target.port for target in targets}))

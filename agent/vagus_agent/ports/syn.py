@@ -14,7 +14,7 @@ import struct
 from array import array
 from typing import Final
 
-from vagus_agent.ports.proof import Outcome, Target
+from vagus_agent.ports.proof import PortTarget, SynOutcome
 
 _SO_ATTACH_FILTER: Final = 26
 _SYN, _RST, _ACK = 0x02, 0x04, 0x10
@@ -24,24 +24,24 @@ _TCP: Final = struct.Struct("!HHIIBBHHH")
 _MSS: Final = struct.pack("!BBH", 2, 4, 1220)
 
 
-def permitted() -> bool:
+def is_permitted() -> bool:
     """Return whether this process has CAP_NET_RAW."""
     try:
-        _raw(socket.AF_INET).close()
+        _raw_socket(socket.AF_INET).close()
     except PermissionError:
         return False
     return True
 
 
-async def probe(target: Target, interface: str, timeout_s: float) -> Outcome:
+async def probe(target: PortTarget, interface: str, timeout_s: float) -> SynOutcome:
     """Send a SYN through `interface` and return the outcome. Raises OSError, for example if the interface is gone."""
     family = socket.AF_INET6 if ":" in target.address else socket.AF_INET
-    with socket.socket(family) as reserved, _raw(family) as receiver:
+    with socket.socket(family) as reserved, _raw_socket(family) as receiver:
         reserved.bind((target.source, 0))
         own_port, sequence = reserved.getsockname()[1], secrets.randbits(31)
-        _only(receiver, target.port, own_port)
+        _attach_port_filter(receiver, target.port, own_port)
         receiver.bind((target.source, 0))
-        with _raw(family) as sender:
+        with _raw_socket(family) as sender:
             sender.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, interface.encode())
             sender.bind((target.source, 0))
             try:
@@ -49,19 +49,19 @@ async def probe(target: Target, interface: str, timeout_s: float) -> Outcome:
             except PermissionError as error:
                 if error.errno != errno.EPERM:
                     raise  # EACCES comes from a prohibit route, not from the firewall
-                return Outcome.DENIED
+                return SynOutcome.DENIED
         try:
             async with asyncio.timeout(timeout_s):
-                return await _reply(receiver, sequence)
+                return await _wait_for_reply(receiver, sequence)
         except TimeoutError:
-            return Outcome.UNANSWERED
+            return SynOutcome.UNANSWERED
 
 
-def _raw(family: int) -> socket.socket:
+def _raw_socket(family: int) -> socket.socket:
     return socket.socket(family, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.IPPROTO_TCP)
 
 
-def _only(receiver: socket.socket, from_port: int, to_port: int) -> None:
+def _attach_port_filter(receiver: socket.socket, from_port: int, to_port: int) -> None:
     """Attach a BPF filter for these ports. Without one, a raw socket receives all of the node's TCP traffic."""
     instructions = (
         (0xB1 if receiver.family == socket.AF_INET else 0x01, 0, 0, 0),  # X = IP header length, or 0 for IPv6
@@ -70,12 +70,12 @@ def _only(receiver: socket.socket, from_port: int, to_port: int) -> None:
         (0x06, 0, 0, 128),  # accept the first 128 bytes
         (0x06, 0, 0, 0),
     )
-    program = array("B", b"".join(struct.pack("HBBI", *one) for one in instructions))
+    program = array("B", b"".join(struct.pack("HBBI", *instruction) for instruction in instructions))
     pointer = struct.pack("HP", len(instructions), program.buffer_info()[0])
     receiver.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, pointer)
 
 
-def _segment(family: int, target: Target, own_port: int, sequence: int) -> bytes:
+def _segment(family: int, target: PortTarget, own_port: int, sequence: int) -> bytes:
     length = _TCP.size + len(_MSS)
 
     def packed(checksum: int) -> bytes:
@@ -86,7 +86,7 @@ def _segment(family: int, target: Target, own_port: int, sequence: int) -> bytes
     return packed(-(int.from_bytes(addresses + packed(0)) + socket.IPPROTO_TCP + length) % 0xFFFF)
 
 
-async def _reply(receiver: socket.socket, sequence: int) -> Outcome:
+async def _wait_for_reply(receiver: socket.socket, sequence: int) -> SynOutcome:
     while True:
         data = await asyncio.get_running_loop().sock_recv(receiver, 128)
         if receiver.family == socket.AF_INET:
@@ -94,6 +94,6 @@ async def _reply(receiver: socket.socket, sequence: int) -> Outcome:
         if len(data) >= _TCP.size:
             _, _, _, acknowledged, _, flags, *_ = _TCP.unpack_from(data)
             if flags & _ACK and flags & (_SYN | _RST) and acknowledged == sequence + 1:
-                return Outcome.RESET if flags & _RST else Outcome.OPEN
+                return SynOutcome.RESET if flags & _RST else SynOutcome.OPEN
         # Let other tasks run, because sock_recv does not yield while data is queued.
         await asyncio.sleep(0)

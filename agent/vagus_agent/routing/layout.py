@@ -18,10 +18,10 @@ from dataclasses import dataclass, field, replace
 from ipaddress import ip_address, ip_network
 from typing import Final, Literal
 
-from vagus_agent.config import Address, Config, Network, Path, Peer, Steering
+from vagus_agent.config import Address, Config, Network, PathConfig, Peer, SteeringConfig
 
 OVERRIDE_METRIC: Final = 10
-FIRST_METRIC: Final = 100
+PRIMARY_METRIC: Final = 100
 FALLBACK_METRIC: Final = 500
 FALLBACK_STEP: Final = 100
 UNREACHABLE_METRIC: Final = 9999
@@ -32,12 +32,12 @@ MAIN_TABLE, LOCAL_TABLE = 254, 255
 # The MTU of tailscale0 in bytes, which is also the smallest that IPv6 allows.
 TAILSCALE_MTU: Final = 1280
 # Documentation addresses, used only for route lookups and never contacted. Only a default route matches them.
-_ANYWHERE: Final = {4: ("203.0.113.201", "198.51.100.201"), 6: ("2001:db8:ffff::1", "3fff::1")}
+_INTERNET_ADDRESSES: Final = {4: ("203.0.113.201", "198.51.100.201"), 6: ("2001:db8:ffff::1", "3fff::1")}
 
-Kind = Literal["unicast", "unreachable", "other"]
+RouteKind = Literal["unicast", "unreachable", "other"]
 
 # The owners of route protocol numbers, from linux/rtnetlink.h and iproute2's rt_protos.
-_OWNERS: Final = {
+_PROTOCOL_OWNERS: Final = {
     2: "kernel",
     3: "boot",
     4: "static",
@@ -59,7 +59,7 @@ class Route:
     family: int
     destination: str
     metric: int
-    kind: Kind = "unicast"
+    kind: RouteKind = "unicast"
     device: str | None = None
     gateway: str | None = None
     source: str | None = None
@@ -76,10 +76,10 @@ class Route:
         return self.destination, self.metric
 
     def __str__(self) -> str:
-        how = f"unreachable {self.destination}" if self.kind == "unreachable" else self.destination
+        target = f"unreachable {self.destination}" if self.kind == "unreachable" else self.destination
         via = f" via {self.gateway}" if self.gateway else ""
         device = f" dev {self.device}" if self.device else ""
-        return f"{how}{via}{device} metric {self.metric}"
+        return f"{target}{via}{device} metric {self.metric}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,7 +106,7 @@ class Rule:
 
         For example, "protocol 4, static" means systemd-networkd or an operator.
         """
-        name = _OWNERS.get(self.protocol)
+        name = _PROTOCOL_OWNERS.get(self.protocol)
         return f"protocol {self.protocol}, {name}" if name else f"protocol {self.protocol}"
 
     def __str__(self) -> str:
@@ -118,7 +118,7 @@ class Rule:
 
 
 @dataclass(frozen=True, slots=True)
-class Stray:
+class StrayRoute:
     """A route with vagus's protocol number outside vagus's table, left over from an earlier configuration."""
 
     table: int
@@ -129,7 +129,7 @@ class Stray:
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
+class WantedRoutes:
     """The routes that should be installed. `missing` explains each route that cannot be installed now."""
 
     routes: frozenset[Route]
@@ -160,12 +160,12 @@ def covers(route: Route, destination: Network) -> bool:
     return network.version == destination.version and network.overlaps(destination)
 
 
-def shown(destination: Network) -> str:
+def format_destination(destination: Network) -> str:
     """Format a destination for display, omitting the prefix length of a single address."""
     return str(destination.network_address if destination.num_addresses == 1 else destination)
 
 
-def gateway(peer: Peer, path: Path, family: int) -> str | None:
+def gateway(peer: Peer, path: PathConfig, family: int) -> str | None:
     """Return the peer's configured address of `family` in the network of `path`, or None."""
     return next((str(address) for address in peer.via.get(path.name, ()) if address.version == family), None)
 
@@ -178,7 +178,7 @@ def path_of(config: Config, peer: Peer, family: int, device: str | None, via: st
     return ""
 
 
-def wanted(config: Config, interfaces: Mapping[str, int | None], overrides: Mapping[str, str]) -> Wanted:
+def wanted_routes(config: Config, interfaces: Mapping[str, int | None], overrides: Mapping[str, str]) -> WantedRoutes:
     """Return the routes that should exist for all peers.
 
     `interfaces` maps each path to its interface index, or to None while the interface is missing or down. `overrides`
@@ -187,7 +187,7 @@ def wanted(config: Config, interfaces: Mapping[str, int | None], overrides: Mapp
     """
     routes: set[Route] = set()
     missing: list[str] = []
-    limits = packet_limits(config)
+    limits = route_mtus(config)
     names = {peer.name for peer in config.peers}
     missing += [f"{name} is not a peer of this node" for name in overrides if name not in names]
     for peer in config.peers:
@@ -196,15 +196,17 @@ def wanted(config: Config, interfaces: Mapping[str, int | None], overrides: Mapp
         if assigned is not None and assigned not in {path.name for path in paths}:
             missing.append(f"there is no path {assigned} to {peer.name} in the configuration")
             assigned = None
-        rungs = [
-            (FIRST_METRIC if place == 0 else FALLBACK_METRIC + (place - 1) * FALLBACK_STEP, path)
-            for place, path in enumerate(paths)
+        path_metrics = [
+            (PRIMARY_METRIC if index == 0 else FALLBACK_METRIC + (index - 1) * FALLBACK_STEP, path)
+            for index, path in enumerate(paths)
         ]
-        rungs += [(OVERRIDE_METRIC, path) for place, path in enumerate(paths) if path.name == assigned and place > 0]
-        for metric, path in rungs:
+        path_metrics += [
+            (OVERRIDE_METRIC, path) for index, path in enumerate(paths) if path.name == assigned and index > 0
+        ]
+        for metric, path in path_metrics:
             if interfaces.get(path.name) is None:
-                rung = "override" if metric == OVERRIDE_METRIC else "rung"
-                missing.append(f"no {rung} {path.name} to {peer.name}: interface {path.interface} is missing or down")
+                label = "override" if metric == OVERRIDE_METRIC else "rung"
+                missing.append(f"no {label} {path.name} to {peer.name}: interface {path.interface} is missing or down")
         for destination in destinations(peer):
             source = own_address(config, destination.version)
             if source is None:
@@ -212,7 +214,7 @@ def wanted(config: Config, interfaces: Mapping[str, int | None], overrides: Mapp
                     f"{destination} of {peer.name} is not routed: this node has no service address of that family"
                 )
                 continue
-            for metric, path in rungs:
+            for metric, path in path_metrics:
                 if interfaces.get(path.name) is not None:
                     routes.add(
                         Route(
@@ -227,30 +229,30 @@ def wanted(config: Config, interfaces: Mapping[str, int | None], overrides: Mapp
                         )
                     )
             routes.add(Route(destination.version, str(destination), UNREACHABLE_METRIC, "unreachable"))
-    return Wanted(frozenset(routes), tuple(missing))
+    return WantedRoutes(frozenset(routes), tuple(missing))
 
 
-def packet_limits(config: Config) -> dict[str, int]:
+def route_mtus(config: Config) -> dict[str, int]:
     """Return the route MTU of each path that has one.
 
     A standby for Tailscale never needs to carry larger packets than Tailscale does. Limiting it to that size leaves
     room for the tunnel's headers on PPPoE, DS-Lite and LTE lines, without any need for ICMP.
     """
     tailscale = config.tailscale.path if config.tailscale is not None else ""
-    for place, path in enumerate(config.paths if config.steering.enabled else ()):
+    for index, path in enumerate(config.paths if config.steering.enabled else ()):
         if path.name == tailscale or path.interface.startswith("tailscale"):
-            return {standby.name: TAILSCALE_MTU for standby in config.paths[place + 1 :]}
+            return {standby.name: TAILSCALE_MTU for standby in config.paths[index + 1 :]}
     return {}
 
 
-def _relayed_mss(peer: Peer, path: Path, family: int, limit: int) -> int:
+def _relayed_mss(peer: Peer, path: PathConfig, family: int, limit: int) -> int:
     """Return the TCP segment size for a route that may be relayed, or 0 if no limit is needed.
 
     Two nodes behind NAT may be relayed at any time. Their packets are then encapsulated twice, and full-size segments
     would be fragmented.
     """
-    theirs = peer.tunnels.get(path.name)
-    if path.tunnel is None or theirs is None or path.endpoint or theirs.endpoint:
+    peer_tunnel = peer.tunnels.get(path.name)
+    if path.tunnel is None or peer_tunnel is None or path.endpoint or peer_tunnel.endpoint:
         return 0
     # Subtract the IPv4, UDP and WireGuard headers, and round down because WireGuard pads to 16 bytes. Then subtract the
     # segment's own IP and TCP headers.
@@ -260,10 +262,10 @@ def _relayed_mss(peer: Peer, path: Path, family: int, limit: int) -> int:
 
 def wanted_rules(config: Config, families: Iterable[int]) -> frozenset[Rule]:
     """Return one rule for each address family that the kernel supports and this node has a service address for."""
-    return frozenset(our_rule(config.steering, family) for family in families if own_address(config, family))
+    return frozenset(own_rule(config.steering, family) for family in families if own_address(config, family))
 
 
-def our_rule(steering: Steering, family: int) -> Rule:
+def own_rule(steering: SteeringConfig, family: int) -> Rule:
     return Rule(
         family=family,
         priority=steering.priority,
@@ -275,17 +277,24 @@ def our_rule(steering: Steering, family: int) -> Rule:
     )
 
 
-def anywhere(config: Config, family: int) -> str | None:
+def internet_address(config: Config, family: int) -> str | None:
     """Return an address that represents the internet in a route lookup, or None if a peer's prefixes cover it."""
     prefixes = [prefix for peer in config.peers for prefix in peer.prefixes]
-    return next((each for each in _ANYWHERE[family] if not any(ip_address(each) in one for one in prefixes)), None)
+    return next(
+        (
+            address
+            for address in _INTERNET_ADDRESSES[family]
+            if not any(ip_address(address) in network for network in prefixes)
+        ),
+        None,
+    )
 
 
-def ahead_of_vpn(own: Rule, others: Iterable[Rule], internet_table: int) -> frozenset[Rule]:
+def rules_ahead_of_vpn(own: Rule, others: Iterable[Rule], internet_table: int) -> frozenset[Rule]:
     """Return copies of vagus's rule and the keep-out rules, placed just before the rules of a full-tunnel VPN.
 
-    `others` are other programs' rules of the same family. `internet_table` is the table that resolves the `anywhere`
-    address. A rule for specific destinations is a deliberate choice, and keeps its precedence.
+    `others` are other programs' rules of the same family. `internet_table` is the table that resolves the
+    `internet_address` address. A rule for specific destinations is a deliberate choice, and keeps its precedence.
 
     wg-quick inserts its rules before the first rule that it finds. The copies are removed when the VPN stops, so a
     reconnect finds the same rules as the first start and the priorities do not keep dropping.
@@ -320,10 +329,10 @@ def diff(wanted: Iterable[Route], actual: Iterable[Route]) -> tuple[list[Route],
     `actual` must hold only vagus's own routes. Adds are sorted by rising metric, so that a working route is installed
     before `unreachable`. Removes are sorted by falling metric, so that traffic moves only once.
     """
-    goal, standing = frozenset(wanted), frozenset(actual)
-    mtus = {route: route.mtu for route in standing}
-    outdated = (route for route in goal if mtus.get(route) != route.mtu)
+    target, installed = frozenset(wanted), frozenset(actual)
+    mtus = {route: route.mtu for route in installed}
+    outdated = (route for route in target if mtus.get(route) != route.mtu)
     add = sorted(outdated, key=lambda route: (route.metric, route.destination))
     replaced = {route.key for route in add}
-    gone = [route for route in standing - goal if route.key not in replaced]
-    return add, sorted(gone, key=lambda route: (-route.metric, route.destination))
+    obsolete = [route for route in installed - target if route.key not in replaced]
+    return add, sorted(obsolete, key=lambda route: (-route.metric, route.destination))

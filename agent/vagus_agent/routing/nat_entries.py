@@ -14,7 +14,7 @@ from typing import NamedTuple
 from vagus_agent.config import Address, Network
 
 
-class Translation(NamedTuple):
+class NatEntry(NamedTuple):
     """A tracked connection from `source` to `target` (after any DNAT), with its source changed to `translated`."""
 
     source: Address
@@ -22,41 +22,41 @@ class Translation(NamedTuple):
     target: Address
 
 
-class Moved(NamedTuple):
+class MovedPeer(NamedTuple):
     """A peer whose traffic has moved to another path.
 
-    `kept` holds this machine's addresses, except those on the other paths' interfaces.
+    `valid_sources` holds this machine's addresses, except those on the other paths' interfaces.
     """
 
     peer: str
     destinations: tuple[Network, ...]
-    kept: frozenset[Address]
+    valid_sources: frozenset[Address]
 
 
-def whose(connection: Translation, moved: Iterable[Moved]) -> str:
+def find_stale_peer(connection: NatEntry, moved: Iterable[MovedPeer]) -> str:
     """Return the peer whose move left `connection` with another path's source address, or "" if it is fine."""
     if connection.translated == connection.source:
         return ""  # only the port was translated
-    for peer, destinations, kept in moved:
-        if connection.translated not in kept and any(connection.target in network for network in destinations):
+    for peer, destinations, valid_sources in moved:
+        if connection.translated not in valid_sources and any(connection.target in network for network in destinations):
             return peer
     return ""
 
 
-class Standing:
+class MoveTracker:
     """Tracks each peer's last confirmed path, in order to detect moves."""
 
     def __init__(self) -> None:
-        self._stood: dict[str, str] = {}
+        self._confirmed: dict[str, str] = {}
 
-    def moved(self, paths: Mapping[str, str], on_trial: Container[str]) -> dict[str, str]:
+    def update(self, paths: Mapping[str, str], on_trial: Container[str]) -> dict[str, str]:
         """Return the new path of each peer that has moved since the last call.
 
         `paths` holds the path that the kernel reports for each peer, or "" if that is not a vagus path. A peer on trial
         may still revert, so it counts as moved only once the trial is confirmed.
         """
-        found: dict[str, str] = {}
+        moved: dict[str, str] = {}
         for peer, path in paths.items():
-            if path and peer not in on_trial and self._stood.setdefault(peer, path) != path:
-                self._stood[peer] = found[peer] = path
-        return found
+            if path and peer not in on_trial and self._confirmed.setdefault(peer, path) != path:
+                self._confirmed[peer] = moved[peer] = path
+        return moved

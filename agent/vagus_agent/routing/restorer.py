@@ -17,7 +17,7 @@ from math import inf
 from time import monotonic
 from typing import Final
 
-from vagus_agent.config import Address, Config, Path, Tunnel
+from vagus_agent.config import Address, Config, PathConfig, TunnelConfig
 from vagus_agent.diagnostics import facts
 from vagus_agent.kernel import interfaces
 from vagus_agent.kernel.interfaces import Repair
@@ -32,20 +32,20 @@ log = logging.getLogger("vagus")
 _SETTLE_S: Final = 0.2
 # Seconds between periodic checks. They retry failed repairs and catch changes to WireGuard's settings, which send no
 # notification.
-_EVERY_S: Final = 10.0
+_INTERVAL_S: Final = 10.0
 # A systemd unit counts as running until its ExecStop has finished, so an address may be restored by mistake during the
 # stop. If the unit has stopped within this many seconds of a restore, the address is removed again.
-_UNDO_S: Final = 2 * _EVERY_S
+_UNDO_S: Final = 2 * _INTERVAL_S
 _DEVICE_TIMEOUT_S: Final = 1.0
 
 
 class Restorer:
-    def __init__(self, config: Config, on_disk: Callable[[], Config]) -> None:
-        """`on_disk` loads the current settings from the file, and raises ConfigError if they are invalid."""
-        self._config, self._on_disk = config, on_disk
-        self._woken = asyncio.Event()
+    def __init__(self, config: Config, load_config: Callable[[], Config]) -> None:
+        """`load_config` loads the current settings from the file, and raises ConfigError if they are invalid."""
+        self._config, self._load_config = config, load_config
+        self._wakeup = asyncio.Event()
         # Each service address as it was last seen on lo, and the addresses that a systemd unit has added.
-        self._seen: dict[Address, interfaces.Assigned] = {}
+        self._seen: dict[Address, interfaces.InterfaceAddress] = {}
         self._by_unit: set[Address] = set()
         self._restored_at: dict[Address, float] = {}
         # Maps each interface to its private key. The keys are cached because only root can read the key file.
@@ -53,20 +53,20 @@ class Restorer:
         self._failed: set[str] = set()
 
     def wake(self) -> None:
-        self._woken.set()
+        self._wakeup.set()
 
     async def run(self, on_restored: Callable[[list[str]], None]) -> None:
         settle_s = _SETTLE_S
         self.wake()
         while True:
             with suppress(TimeoutError):
-                async with asyncio.timeout(_EVERY_S):
-                    await self._woken.wait()
+                async with asyncio.timeout(_INTERVAL_S):
+                    await self._wakeup.wait()
             await asyncio.sleep(settle_s)
-            self._woken.clear()
+            self._wakeup.clear()
             if restored := await threads.run("restorer", self.restore):
                 on_restored(restored)
-            settle_s = min(2 * settle_s, _EVERY_S) if restored else _SETTLE_S
+            settle_s = min(2 * settle_s, _INTERVAL_S) if restored else _SETTLE_S
 
     def restore(self) -> list[str]:
         """Apply all needed repairs and return descriptions of what was restored. This call blocks."""
@@ -77,27 +77,27 @@ class Restorer:
             for repair in repairs:
                 try:
                     repair.apply()
-                    restored.append(repair.what)
+                    restored.append(repair.description)
                 except (OSError, ConfigError) as error:
-                    failed[repair.what] = getattr(error, "strerror", None) or str(error)
+                    failed[repair.description] = getattr(error, "strerror", None) or str(error)
 
         try:
-            apply(self._addresses())
+            apply(self._address_repairs())
             for path in self._config.paths:
                 if path.tunnel is not None:
                     with interface.locked(path.interface):
-                        apply(self._tunnel(path, path.tunnel))
+                        apply(self._repairs_if_unchanged(path, path.tunnel))
         except OSError as error:
             failed["addresses and interfaces"] = error.strerror or str(error)
-        for what in failed.keys() - self._failed:
-            log.warning("cannot restore %s: %s", what, failed[what])
+        for description in failed.keys() - self._failed:
+            log.warning("cannot restore %s: %s", description, failed[description])
         self._failed = set(failed)
         return restored
 
-    def _addresses(self) -> Iterator[Repair]:
-        on_lo = {each.ip: each for each in interfaces.addresses(interfaces.LOOPBACK)}
+    def _address_repairs(self) -> Iterator[Repair]:
+        on_lo = {assigned.ip: assigned for assigned in interfaces.addresses(interfaces.LOOPBACK)}
         for address in self._config.addresses:
-            if running := facts.address_unit_runs(address):
+            if running := facts.is_address_unit_running(address):
                 self._by_unit.add(address)
             stopped = not running and address in self._by_unit
             if address in on_lo:
@@ -108,7 +108,7 @@ class Restorer:
                 self._by_unit.discard(address)
                 self._seen.pop(address, None)
             elif (running or (address in self._seen and self._config.steering.enabled)) and (
-                address in self._settings().addresses
+                address in self._current_config().addresses
             ):
                 self._restored_at[address] = monotonic()
                 add = partial(
@@ -116,15 +116,18 @@ class Restorer:
                 )
                 yield Repair(f"service address {address} on lo", add)
 
-    def _tunnel(self, path: Path, tunnel: Tunnel) -> Iterator[Repair]:
+    def _repairs_if_unchanged(self, path: PathConfig, tunnel: TunnelConfig) -> Iterator[Repair]:
         for repair in self._tunnel_repairs(path, tunnel):
-            now = self._settings()
-            tunnels = [(each.interface, each.networks, each.tunnel, now.steering.mark) for each in now.paths]
+            current = self._current_config()
+            tunnels = [
+                (current_path.interface, current_path.networks, current_path.tunnel, current.steering.mark)
+                for current_path in current.paths
+            ]
             if (path.interface, path.networks, tunnel, self._config.steering.mark) not in tunnels:
                 return
             yield repair
 
-    def _tunnel_repairs(self, path: Path, tunnel: Tunnel) -> Iterator[Repair]:
+    def _tunnel_repairs(self, path: PathConfig, tunnel: TunnelConfig) -> Iterator[Repair]:
         name, mark = path.interface, self._config.steering.mark
 
         def configure() -> None:
@@ -135,14 +138,14 @@ class Restorer:
         yield from interface.repairs(path, tunnel)
         # Ignore a device that cannot be read, because wireguard/service.py reports it.
         with suppress(OSError):
-            if (found := device.read(name, _DEVICE_TIMEOUT_S)) is not None:
-                if found.key:
+            if (state := device.read(name, _DEVICE_TIMEOUT_S)) is not None:
+                if state.key:
                     self._keys[name] = device.private_key(name)
-                if not found.key or (found.port, found.mark) != (tunnel.port, mark):
+                if not state.key or (state.port, state.mark) != (tunnel.port, mark):
                     yield Repair(f"key, port and mark of {name}", configure)
 
-    def _settings(self) -> Config:
+    def _current_config(self) -> Config:
         try:
-            return self._on_disk()
+            return self._load_config()
         except ConfigError:
             return self._config

@@ -1,4 +1,4 @@
-"""Loads and validates the agent's TOML file (`Config`) and its keys file (`Keys`).
+"""Loads and validates the agent's TOML file (`Config`) and its keys file (`AgentKeys`).
 
 Checks on a single table run for every table that could be read. Checks across tables, such as matching names and
 overlapping addresses, run only if all tables could be read.
@@ -17,23 +17,23 @@ import msgspec
 from vagus_agent.config import (
     METERED_IDLE_INTERVAL_S,
     Address,
-    Broker,
-    Check,
-    Cluster,
+    BrokerConfig,
+    CheckConfig,
+    ClusterConfig,
     Config,
-    Etcd,
-    Kubernetes,
-    Mqtt,
+    EtcdConfig,
+    KubernetesConfig,
+    MqttConfig,
     Network,
-    Path,
+    PathConfig,
     Peer,
     PeerTunnel,
-    Probe,
-    Report,
-    Roster,
-    Steering,
-    Tailscale,
-    Tunnel,
+    ProbeConfig,
+    ReportConfig,
+    RosterConfig,
+    SteeringConfig,
+    TailscaleConfig,
+    TunnelConfig,
 )
 from vagus_agent.wireguard.peers import is_key
 from vagus_protocol.codec import MAX_LINKS, Rejected
@@ -42,20 +42,20 @@ from vagus_protocol.signing import parse_key
 from vagus_runtime import checks, settings
 from vagus_runtime.checks import check_host_port, check_name
 from vagus_runtime.service_user import acting_as
-from vagus_runtime.settings import ConfigError, Mistakes, Say, element, show, within
+from vagus_runtime.settings import ConfigError, ErrorCollector, ErrorSink, element, format_value, within
 
-__all__ = ["ConfigError", "Keys", "check_contents", "load", "load_keys", "report_keys"]
+__all__ = ["AgentKeys", "ConfigError", "check_contents", "load", "load_keys", "report_keys"]
 
 
 # Routing tables that are reserved by the kernel (see rtnetlink(7)) or used by Tailscale.
-_TAKEN_TABLES = {0: "unspecified", 52: "Tailscale's", 253: "default", 254: "main", 255: "local"}
+_RESERVED_TABLES = {0: "unspecified", 52: "Tailscale's", 253: "default", 254: "main", 255: "local"}
 # Tailscale keeps its rules in this priority range, and re-adds them when any rule in the range is deleted.
 _TAILSCALE_PRIORITIES = range(5200, 5300)
 # Route protocol numbers that the kernel or routing daemons use; see /etc/iproute2/rt_protos and RTPROT_*.
-_TAKEN_PROTOCOLS = frozenset({*range(5), *range(8, 19), 42, 84, 99, *range(186, 199)})
+_RESERVED_PROTOCOLS = frozenset({*range(5), *range(8, 19), 42, 84, 99, *range(186, 199)})
 
 
-class Keys(NamedTuple):
+class AgentKeys(NamedTuple):
     """This node's two 32-byte keys: `node` verifies its `Desired` messages, and `probe` signs the fleet's probes."""
 
     node: bytes
@@ -72,24 +72,24 @@ def load(path: File, *, files: bool = False, reader: str = "") -> Config:
     """
     raw = settings.read_toml(path)
     # Fall back to the etcd settings that `vagus-agent discover` wrote.
-    if "etcd" not in raw and (found := path.parent / "etcd.toml").is_file():
-        raw |= {key: table for key, table in settings.read_toml(found).items() if key == "etcd"}
+    if "etcd" not in raw and (etcd_file := path.parent / "etcd.toml").is_file():
+        raw |= {key: table for key, table in settings.read_toml(etcd_file).items() if key == "etcd"}
     _fill_metered(raw)
     _fill_username(raw)
-    mistakes = Mistakes(path)
-    config = settings.build(Config, raw, mistakes, _CHECKS)
+    errors = ErrorCollector(path)
+    config = settings.build(Config, raw, errors, _CHECKS)
     if config is not None:
-        say = mistakes.within("")
-        _check_names(config, say)
-        _check_paths(config, say)
-        _check_addresses(config, say)
+        report_error = errors.sink_for("")
+        _check_names(config, report_error)
+        _check_paths(config, report_error)
+        _check_addresses(config, report_error)
         for index, peer in enumerate(config.peers):
-            _check_peer_in(config, peer, mistakes.within(element("peers", index, peer.name)))
-        _check_references(config, mistakes)
+            _check_peer_references(config, peer, errors.sink_for(element("peers", index, peer.name)))
+        _check_references(config, errors)
         if files:
             with acting_as(reader):
-                _check_files(config, mistakes)
-    mistakes.raise_if_any()
+                _check_files(config, errors)
+    errors.raise_if_any()
     assert config is not None
     return config
 
@@ -100,23 +100,23 @@ def report_keys(path: File) -> frozenset[str]:
     return frozenset(table if isinstance(table, dict) else ())
 
 
-def load_keys(config: Config) -> Keys:
+def load_keys(config: Config) -> AgentKeys:
     """Load the keys from `config.keys_file`. Raises ConfigError, whose message never shows a key."""
     file = File(config.keys_file)
     raw = settings.parse_toml(file, settings.read_text(file, secret=True))
-    mistakes = Mistakes(file)
-    table = settings.build(_KeysTable, raw, mistakes, {})
+    errors = ErrorCollector(file)
+    table = settings.build(_KeysTable, raw, errors, {})
     keys: dict[str, bytes] = {}
     for name, text in () if table is None else (("node", table.node), ("probe", table.probe)):
         key = parse_key(text)
         if isinstance(key, Rejected):
-            mistakes.add(name, key.reason)
+            errors.add(name, key.reason)
         else:
             keys[name] = key
     if len(keys) == 2 and keys["node"] == keys["probe"]:
-        mistakes.add("probe", "is the same key as node; `vagus-controller node-keys NODE` prints both")
-    mistakes.raise_if_any()
-    return Keys(**keys)
+        errors.add("probe", "is the same key as node; `vagus-controller node-keys NODE` prints both")
+    errors.raise_if_any()
+    return AgentKeys(**keys)
 
 
 class _KeysTable(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -142,62 +142,62 @@ def _fill_username(raw: dict[str, Any]) -> None:
 # --- checks of single tables -----------------------------------------------------------------------------------------
 
 
-def _check_config(config: Config, say: Say) -> None:
-    check_name(config.fleet, "fleet", say)
-    check_name(config.node, "node", say)
+def _check_config(config: Config, report_error: ErrorSink) -> None:
+    check_name(config.fleet, "fleet", report_error)
+    check_name(config.node, "node", report_error)
     if len(config.site) > 64 or not config.site.isprintable():
-        say("site", "must be at most 64 printable characters")
+        report_error("site", "must be at most 64 printable characters")
     for key in ("keys_file", "state_dir"):
         if not getattr(config, key):
-            say(key, "must not be empty")
-        checks.check_absolute(getattr(config, key), key, say)
+            report_error(key, "must not be empty")
+        checks.check_absolute(getattr(config, key), key, report_error)
     if not config.addresses and (config.peers or config.checks or config.roster is not None):
-        say("addresses", "must list at least one service address: probes and checks are sent from it")
+        report_error("addresses", "must list at least one service address: probes and checks are sent from it")
     if not config.paths:
-        say("paths", "needs at least one [[paths]] table")
-    within({"orphaned_after_s": (1, 3600)})(config, say)
+        report_error("paths", "needs at least one [[paths]] table")
+    within({"orphaned_after_s": (1, 3600)})(config, report_error)
 
 
-def _check_path(path: Path, say: Say) -> None:
-    check_name(path.name, "name", say)
+def _check_path(path: PathConfig, report_error: ErrorSink) -> None:
+    check_name(path.name, "name", report_error)
     if not _is_interface(path.interface):
-        say(
+        report_error(
             "interface",
-            f"{show(path.interface)} is not a valid interface name: use 1 to 15 characters, without spaces, / or :",
+            f"{format_value(path.interface)} is not a valid interface name: use 1 to 15 characters, without spaces, / or :",
         )
     elif path.interface == "lo":
-        say("interface", "lo cannot reach any peer: use the network's interface, such as tailscale0 or wg0")
+        report_error("interface", "lo cannot reach any peer: use the network's interface, such as tailscale0 or wg0")
     if path.endpoint:
-        check_host_port(path.endpoint, "endpoint", say)
+        check_host_port(path.endpoint, "endpoint", report_error)
     for index, address in enumerate(path.tunnel.addresses if path.tunnel is not None else ()):
         if not any(address in network for network in path.networks):
-            say(f"tunnel.{element('addresses', index)}", f"{address} is outside this path's networks")
+            report_error(f"tunnel.{element('addresses', index)}", f"{address} is outside this path's networks")
     # More than 20 probes per second gains nothing, since the burst confirms a failure anyway. The packet's interval
     # field holds at most 65 s.
-    within({"idle_interval_s": (0.05, 60)})(path, say)
+    within({"idle_interval_s": (0.05, 60)})(path, report_error)
 
 
-def _check_tunnel(tunnel: Tunnel, say: Say) -> None:
+def _check_tunnel(tunnel: TunnelConfig, report_error: ErrorSink) -> None:
     if not tunnel.addresses:
-        say("addresses", "must list at least one tunnel address for this node")
+        report_error("addresses", "must list at least one tunnel address for this node")
     for index, address in enumerate(tunnel.addresses):
-        _check_unicast(address, element("addresses", index), say)
+        _check_unicast(address, element("addresses", index), report_error)
     if not tunnel.key_file:
-        say("key_file", "must not be empty")
-    checks.check_absolute(tunnel.key_file, "key_file", say)
-    within({"port": checks.PORT, "mtu": (1280, 9000), "keepalive_s": (0, 65535)})(tunnel, say)
+        report_error("key_file", "must not be empty")
+    checks.check_absolute(tunnel.key_file, "key_file", report_error)
+    within({"port": checks.PORT_RANGE, "mtu": (1280, 9000), "keepalive_s": (0, 65535)})(tunnel, report_error)
 
 
-def _check_peer_tunnel(tunnel: PeerTunnel, say: Say) -> None:
+def _check_peer_tunnel(tunnel: PeerTunnel, report_error: ErrorSink) -> None:
     if not is_key(tunnel.key):
-        say("key", "must be a WireGuard public key: 44 characters, as `wg pubkey` prints it")
+        report_error("key", "must be a WireGuard public key: 44 characters, as `wg pubkey` prints it")
     if tunnel.endpoint:
-        check_host_port(tunnel.endpoint, "endpoint", say)
+        check_host_port(tunnel.endpoint, "endpoint", report_error)
     elif tunnel.relay:
-        say("relay", "needs an endpoint: other nodes must be able to reach a relay")
+        report_error("relay", "needs an endpoint: other nodes must be able to reach a relay")
     for index, address in enumerate(tunnel.lan):
-        _check_unicast(address, element("lan", index), say)
-    within({"port": (0, 65535)})(tunnel, say)
+        _check_unicast(address, element("lan", index), report_error)
+    within({"port": (0, 65535)})(tunnel, report_error)
 
 
 def _is_interface(name: str) -> bool:
@@ -205,29 +205,29 @@ def _is_interface(name: str) -> bool:
     return 1 <= len(name.encode()) <= 15 and name.isprintable() and not any(c in "/:" or c.isspace() for c in name)
 
 
-def _check_peer(peer: Peer, say: Say) -> None:
-    check_name(peer.name, "name", say)
+def _check_peer(peer: Peer, report_error: ErrorSink) -> None:
+    check_name(peer.name, "name", report_error)
     if not peer.addresses:
-        say("addresses", "must list at least one service address of this peer")
+        report_error("addresses", "must list at least one service address of this peer")
     for index, prefix in enumerate(peer.prefixes):
         key = element("prefixes", index)
         if prefix.prefixlen == 0:
-            say(key, f"{prefix} is a default route, which vagus cannot fail over")
+            report_error(key, f"{prefix} is a default route, which vagus cannot fail over")
         elif prefix.is_loopback or prefix.is_multicast or prefix.is_link_local:
-            say(key, f"{prefix} is loopback, multicast or link-local, and cannot be routed to a peer")
+            report_error(key, f"{prefix} is loopback, multicast or link-local, and cannot be routed to a peer")
     for path, vias in peer.via.items():
         for version, count in Counter(via.version for via in vias).items():
             if count > 1:
-                say(f"via.{path}", f"has {count} IPv{version} addresses; at most one per family is allowed")
+                report_error(f"via.{path}", f"has {count} IPv{version} addresses; at most one per family is allowed")
         for via in vias:
-            _check_unicast(via, f"via.{path}", say)
+            _check_unicast(via, f"via.{path}", report_error)
             if via in peer.addresses:
-                say(f"via.{path}", f"{via} is the service address; use the peer's address in {path}")
-    for path in checks.twice(peer.paths):
-        say("paths", f"lists {show(path)} twice")
+                report_error(f"via.{path}", f"{via} is the service address; use the peer's address in {path}")
+    for path in checks.duplicates(peer.paths):
+        report_error("paths", f"lists {format_value(path)} twice")
 
 
-def _check_unicast(address: Address, key: str, say: Say) -> None:
+def _check_unicast(address: Address, key: str, report_error: ErrorSink) -> None:
     kinds = {
         "the unspecified address": address.is_unspecified,
         "a loopback address": address.is_loopback,
@@ -237,30 +237,30 @@ def _check_unicast(address: Address, key: str, say: Say) -> None:
         "an IPv4-mapped IPv6 address": address.version == 6 and address.ipv4_mapped is not None,
         "an address with an interface (%)": address.version == 6 and address.scope_id is not None,
     }
-    for kind, is_it in kinds.items():
-        if is_it:
-            say(key, f"{address} is {kind}; expected a unicast address")
+    for kind, matches in kinds.items():
+        if matches:
+            report_error(key, f"{address} is {kind}; expected a unicast address")
             return
 
 
-def _check_broker(broker: Broker, say: Say) -> None:
-    checks.check_broker(broker, say)
+def _check_broker(broker: BrokerConfig, report_error: ErrorSink) -> None:
+    checks.check_broker(broker, report_error)
     if bool(broker.peer) != bool(broker.path):
-        say(
+        report_error(
             "peer" if broker.path else "path",
             "set both peer and path: the peer that hosts the broker, and the path to it",
         )
 
 
-def _check_mqtt(mqtt: Mqtt, say: Say) -> None:
-    checks.check_mqtt(mqtt, say)
-    within({"backlog": (1, 100_000)})(mqtt, say)
+def _check_mqtt(mqtt: MqttConfig, report_error: ErrorSink) -> None:
+    checks.check_mqtt(mqtt, report_error)
+    within({"backlog": (1, 100_000)})(mqtt, report_error)
 
 
-def _check_probe(probe: Probe, say: Say) -> None:
+def _check_probe(probe: ProbeConfig, report_error: ErrorSink) -> None:
     within(
         {
-            "port": checks.PORT,
+            "port": checks.PORT_RANGE,
             "timeout_floor_s": (0.001, 10),
             "timeout_cap_s": (0.01, 60),
             "burst": (2, 100),
@@ -271,77 +271,82 @@ def _check_probe(probe: Probe, say: Say) -> None:
             "degraded_enter_loss": (0, 1),
             "degraded_exit_loss": (0, 1),
         }
-    )(probe, say)
+    )(probe, report_error)
     for floor in ("timeout_floor_s", "confirm_floor_s"):
         if getattr(probe, floor) > probe.timeout_cap_s:
-            say(floor, f"must not be above timeout_cap_s ({probe.timeout_cap_s:g})")
+            report_error(floor, f"must not be above timeout_cap_s ({probe.timeout_cap_s:g})")
     if probe.degraded_exit_loss >= probe.degraded_enter_loss:
-        say(
+        report_error(
             "degraded_exit_loss",
             f"must be below degraded_enter_loss ({probe.degraded_enter_loss:g}), or links would flap",
         )
 
 
-def _check_steering(steering: Steering, say: Say) -> None:
-    within({"table": (1, 2**32 - 1), "priority": (1, 32765), "protocol": (1, 255)})(steering, say)
-    within({"mark": (0, 2**32 - 1), "mask": (0, 2**32 - 1), "recheck_s": (1, 3600)})(steering, say)
-    if steering.table in _TAKEN_TABLES:
-        say("table", f"{steering.table} is the table {_TAKEN_TABLES[steering.table]}: choose an unused one")
+def _check_steering(steering: SteeringConfig, report_error: ErrorSink) -> None:
+    within({"table": (1, 2**32 - 1), "priority": (1, 32765), "protocol": (1, 255)})(steering, report_error)
+    within({"mark": (0, 2**32 - 1), "mask": (0, 2**32 - 1), "recheck_s": (1, 3600)})(steering, report_error)
+    if steering.table in _RESERVED_TABLES:
+        report_error("table", f"{steering.table} is the table {_RESERVED_TABLES[steering.table]}: choose an unused one")
     if steering.priority in _TAILSCALE_PRIORITIES:
-        say(
+        report_error(
             "priority",
             "must not be in 5200-5299: Tailscale uses that range, and re-adds its rules on every change there",
         )
-    if steering.protocol in _TAKEN_PROTOCOLS:
-        say("protocol", f"{steering.protocol} belongs to the kernel or a routing daemon; 118 is free")
+    if steering.protocol in _RESERVED_PROTOCOLS:
+        report_error("protocol", f"{steering.protocol} belongs to the kernel or a routing daemon; 118 is free")
     if steering.mark & ~steering.mask:
-        say("mark", f"{steering.mark:#x} has bits outside mask {steering.mask:#x}: no packet would match")
+        report_error("mark", f"{steering.mark:#x} has bits outside mask {steering.mask:#x}: no packet would match")
     if steering.mark == 0:
-        say("mark", "must not be 0: every unmarked packet would skip the rule")
+        report_error("mark", "must not be 0: every unmarked packet would skip the rule")
     if steering.flush_conntrack and not steering.enabled:
-        say("flush_conntrack", "applies to the agent's own moves, so it requires enabled = true")
+        report_error("flush_conntrack", "applies to the agent's own moves, so it requires enabled = true")
 
 
-def _check_cluster(cluster: Cluster, say: Say) -> None:
-    checks.check_absolute(cluster.flannel_dir, "flannel_dir", say)
+def _check_cluster(cluster: ClusterConfig, report_error: ErrorSink) -> None:
+    checks.check_absolute(cluster.flannel_dir, "flannel_dir", report_error)
 
 
-def _check_etcd(etcd: Etcd, say: Say) -> None:
-    check_host_port(etcd.endpoint, "endpoint", say)
-    checks.check_certificate_pair(etcd.cert_file, etcd.key_file, say)
+def _check_etcd(etcd: EtcdConfig, report_error: ErrorSink) -> None:
+    check_host_port(etcd.endpoint, "endpoint", report_error)
+    checks.check_certificate_pair(etcd.cert_file, etcd.key_file, report_error)
     if bool(etcd.username) != bool(etcd.password_file):
-        say("password_file" if etcd.username else "username", "is missing: set both username and password_file")
+        report_error(
+            "password_file" if etcd.username else "username", "is missing: set both username and password_file"
+        )
     for key in ("ca_file", "cert_file", "key_file", "password_file"):
-        checks.check_absolute(getattr(etcd, key), key, say)
-    within({"interval_s": (0.5, 300), "timeout_s": (0.1, 60)})(etcd, say)
+        checks.check_absolute(getattr(etcd, key), key, report_error)
+    within({"interval_s": (0.5, 300), "timeout_s": (0.1, 60)})(etcd, report_error)
 
 
-def _check_tailscale(tailscale: Tailscale, say: Say) -> None:
+def _check_tailscale(tailscale: TailscaleConfig, report_error: ErrorSink) -> None:
     if not tailscale.socket:
-        say("socket", "must not be empty")
-    checks.check_absolute(tailscale.socket, "socket", say)
-    within({"interval_s": (0.5, 300), "timeout_s": (0.1, 60)})(tailscale, say)
+        report_error("socket", "must not be empty")
+    checks.check_absolute(tailscale.socket, "socket", report_error)
+    within({"interval_s": (0.5, 300), "timeout_s": (0.1, 60)})(tailscale, report_error)
 
 
-def _check_kubernetes(kubernetes: Kubernetes, say: Say) -> None:
-    checks.check_absolute(kubernetes.kubeconfig, "kubeconfig", say)
-    within({"interval_s": (1, 300)})(kubernetes, say)
+def _check_kubernetes(kubernetes: KubernetesConfig, report_error: ErrorSink) -> None:
+    checks.check_absolute(kubernetes.kubeconfig, "kubeconfig", report_error)
+    within({"interval_s": (1, 300)})(kubernetes, report_error)
 
 
-def _check_check(check: Check, say: Say) -> None:
-    check_name(check.name, "name", say)
+def _check_service_check(check: CheckConfig, report_error: ErrorSink) -> None:
+    check_name(check.name, "name", report_error)
     if bool(check.tcp) == bool(check.http):
-        say("", 'needs exactly one of tcp = "host:port" and http = "http://…"')
+        report_error("", 'needs exactly one of tcp = "host:port" and http = "http://…"')
     if check.tcp:
-        check_host_port(check.tcp, "tcp", say)
+        check_host_port(check.tcp, "tcp", report_error)
     if check.http and not _is_url(check.http):
-        say("http", f'{show(check.http)} must be a URL such as "http://10.77.0.2:8080/healthz", without user or spaces')
-    checks.check_absolute(check.ca_file, "ca_file", say)
+        report_error(
+            "http",
+            f'{format_value(check.http)} must be a URL such as "http://10.77.0.2:8080/healthz", without user or spaces',
+        )
+    checks.check_absolute(check.ca_file, "ca_file", report_error)
     if check.ca_file and not check.http.startswith("https:"):
-        say("ca_file", "is for https only")
-    within({"status": (100, 599), "interval_s": (0.5, 3600), "timeout_s": (0.1, 60)})(check, say)
+        report_error("ca_file", "is for https only")
+    within({"status": (100, 599), "interval_s": (0.5, 3600), "timeout_s": (0.1, 60)})(check, report_error)
     if check.timeout_s > check.interval_s:
-        say("timeout_s", f"must not be above interval_s, {check.interval_s:g}")
+        report_error("timeout_s", f"must not be above interval_s, {check.interval_s:g}")
 
 
 def _is_url(text: str) -> bool:
@@ -349,89 +354,93 @@ def _is_url(text: str) -> bool:
 
     try:
         url = urlsplit(text)
-        sound = url.scheme in ("http", "https") and bool(url.hostname) and url.port != 0 and "@" not in url.netloc
+        valid = url.scheme in ("http", "https") and bool(url.hostname) and url.port != 0 and "@" not in url.netloc
     except ValueError:  # a non-numeric port or a malformed IPv6 literal
         return False
     # The URL is sent as it is, so any other character must already be percent-encoded.
-    return sound and text.isascii() and text.isprintable() and " " not in text
+    return valid and text.isascii() and text.isprintable() and " " not in text
 
 
-def _check_report(report: Report, say: Say) -> None:
-    within({"interval_s": (0.5, 3600)})(report, say)
+def _check_report(report: ReportConfig, report_error: ErrorSink) -> None:
+    within({"interval_s": (0.5, 3600)})(report, report_error)
     if len(report.processes) > 32:
-        say("processes", f"has {len(report.processes)} names; the limit is 32")
-    checks.check_reported(report.mounts, report.processes, say)
+        report_error("processes", f"has {len(report.processes)} names; the limit is 32")
+    checks.check_reported(report.mounts, report.processes, report_error)
 
 
-def _check_roster(roster: Roster, say: Say) -> None:
+def _check_roster(roster: RosterConfig, report_error: ErrorSink) -> None:
     if not roster.networks:
-        say("networks", "must list the network of the fleet's service addresses: peers outside it are rejected")
+        report_error(
+            "networks", "must list the network of the fleet's service addresses: peers outside it are rejected"
+        )
     for index, network in enumerate(roster.networks):
         if network.prefixlen == 0:
-            say(
+            report_error(
                 element("networks", index), f"{network} matches every address: use the network of the service addresses"
             )
 
 
 _CHECKS: dict[type, settings.Check] = {
     Config: _check_config,
-    Path: _check_path,
+    PathConfig: _check_path,
     Peer: _check_peer,
     PeerTunnel: _check_peer_tunnel,
-    Tunnel: _check_tunnel,
-    Broker: _check_broker,
-    Mqtt: _check_mqtt,
-    Probe: _check_probe,
-    Steering: _check_steering,
-    Cluster: _check_cluster,
-    Etcd: _check_etcd,
-    Tailscale: _check_tailscale,
-    Kubernetes: _check_kubernetes,
-    Check: _check_check,
-    Report: _check_report,
-    Roster: _check_roster,
+    TunnelConfig: _check_tunnel,
+    BrokerConfig: _check_broker,
+    MqttConfig: _check_mqtt,
+    ProbeConfig: _check_probe,
+    SteeringConfig: _check_steering,
+    ClusterConfig: _check_cluster,
+    EtcdConfig: _check_etcd,
+    TailscaleConfig: _check_tailscale,
+    KubernetesConfig: _check_kubernetes,
+    CheckConfig: _check_service_check,
+    ReportConfig: _check_report,
+    RosterConfig: _check_roster,
 }
 
 
 # --- checks across tables --------------------------------------------------------------------------------------------
 
 
-def _check_names(config: Config, say: Say) -> None:
+def _check_names(config: Config, report_error: ErrorSink) -> None:
     for key, names in {
         "paths": [path.name for path in config.paths],
         "peers": [peer.name for peer in config.peers],
         "checks": [check.name for check in config.checks],
     }.items():
-        for name in checks.twice(names):
-            say(key, f"{show(name)} is listed twice")
-    for path, key in checks.twice((path, each.key) for peer in config.peers for path, each in peer.tunnels.items()):
-        say("peers", f"two peers have the WireGuard key {key} on path {path}: each node needs its own")
+        for name in checks.duplicates(names):
+            report_error(key, f"{format_value(name)} is listed twice")
+    for path, key in checks.duplicates(
+        (path, tunnel.key) for peer in config.peers for path, tunnel in peer.tunnels.items()
+    ):
+        report_error("peers", f"two peers have the WireGuard key {key} on path {path}: each node needs its own")
     if config.node in {peer.name for peer in config.peers}:
-        say("peers", f"{show(config.node)} is this node itself")
+        report_error("peers", f"{format_value(config.node)} is this node itself")
     nodes = {config.node, *(peer.name for peer in config.peers)}
     for first, second in combinations(sorted(nodes), 2) if len({*map(name_hash, nodes)}) < len(nodes) else ():
         if name_hash(first) == name_hash(second):
-            say("peers", f"{first} and {second} have the same hash in probes: rename one of them")
+            report_error("peers", f"{first} and {second} have the same hash in probes: rename one of them")
 
 
-def _check_paths(config: Config, say: Say) -> None:
+def _check_paths(config: Config, report_error: ErrorSink) -> None:
     if len(config.paths) > MAX_VIEWS:
-        say("paths", f"has {len(config.paths)} paths; the limit is {MAX_VIEWS}")
+        report_error("paths", f"has {len(config.paths)} paths; the limit is {MAX_VIEWS}")
     links = sum(len(config.paths_to(peer)) for peer in config.peers)
     if links > MAX_LINKS:
-        say("peers", f"make {links} links over all paths; the limit is {MAX_LINKS}: list fewer peers or paths")
-    for interface in checks.twice(path.interface for path in config.paths):
-        say("paths", f"interface {interface} is used by two paths, which would fail together")
+        report_error("peers", f"make {links} links over all paths; the limit is {MAX_LINKS}: list fewer peers or paths")
+    for interface in checks.duplicates(path.interface for path in config.paths):
+        report_error("paths", f"interface {interface} is used by two paths, which would fail together")
     for first, second in combinations(config.paths, 2):
         if first.name != second.name and path_hash(first.name) == path_hash(second.name):
-            say("paths", f"{first.name} and {second.name} have the same hash in probes: rename one of them")
+            report_error("paths", f"{first.name} and {second.name} have the same hash in probes: rename one of them")
         for a in first.networks:
             for b in second.networks:
                 if a.version == b.version and a.overlaps(b):
-                    say("paths", f"network {a} of {first.name} overlaps {b} of {second.name}")
+                    report_error("paths", f"network {a} of {first.name} overlaps {b} of {second.name}")
 
 
-class _Owned(NamedTuple):
+class _OwnedNetwork(NamedTuple):
     """A service address or prefix, with the node that owns it and its key in the file."""
 
     network: Network
@@ -440,65 +449,69 @@ class _Owned(NamedTuple):
     is_prefix: bool
 
 
-def _owned(config: Config) -> Iterator[_Owned]:
+def _owned_networks(config: Config) -> Iterator[_OwnedNetwork]:
     from ipaddress import ip_network
 
     for index, address in enumerate(config.addresses):
-        yield _Owned(ip_network(address), config.node, element("addresses", index), False)
+        yield _OwnedNetwork(ip_network(address), config.node, element("addresses", index), False)
     for position, peer in enumerate(config.peers):
         key = element("peers", position, peer.name)
         for index, address in enumerate(peer.addresses):
-            yield _Owned(ip_network(address), peer.name, f"{key}.{element('addresses', index)}", False)
+            yield _OwnedNetwork(ip_network(address), peer.name, f"{key}.{element('addresses', index)}", False)
         for index, prefix in enumerate(peer.prefixes):
-            yield _Owned(prefix, peer.name, f"{key}.{element('prefixes', index)}", True)
+            yield _OwnedNetwork(prefix, peer.name, f"{key}.{element('prefixes', index)}", True)
 
 
-def _check_addresses(config: Config, say: Say) -> None:
+def _check_addresses(config: Config, report_error: ErrorSink) -> None:
     tunnels = [(path.name, network) for path in config.paths for network in path.networks]
     # Networks are either nested or disjoint, so in sorted order the networks that contain the current one form a stack.
-    around: list[_Owned] = []
+    enclosing: list[_OwnedNetwork] = []
     for owned in sorted(
-        _owned(config), key=lambda o: (o.network.version, o.network.network_address, o.network.prefixlen)
+        _owned_networks(config), key=lambda o: (o.network.version, o.network.network_address, o.network.prefixlen)
     ):
         network = owned.network
         if owned.is_prefix:
             for path, tunnel in tunnels:
                 if tunnel.version == network.version and tunnel.overlaps(network):
-                    say(owned.key, f"{network} overlaps {tunnel}, the network of path {path}")
+                    report_error(owned.key, f"{network} overlaps {tunnel}, the network of path {path}")
         else:
-            _check_unicast(network.network_address, owned.key, say)
-        while around and not (around[-1].network.version == network.version and around[-1].network.overlaps(network)):
-            around.pop()
-        for other in around:
+            _check_unicast(network.network_address, owned.key, report_error)
+        while enclosing and not (
+            enclosing[-1].network.version == network.version and enclosing[-1].network.overlaps(network)
+        ):
+            enclosing.pop()
+        for other in enclosing:
             if other.owner != owned.owner:
-                say(
+                report_error(
                     owned.key,
                     f"{network} overlaps {other.network} of {other.owner}: traffic would reach the wrong node",
                 )
             elif other.network == network or owned.is_prefix:
                 # A service address inside its own node's prefix is allowed, as for a Pi in the LAN that it serves.
-                say(owned.key, f"{network} overlaps {other.network} of the same node: list it only once")
-        around.append(owned)
+                report_error(owned.key, f"{network} overlaps {other.network} of the same node: list it only once")
+        enclosing.append(owned)
 
 
-def _check_peer_in(config: Config, peer: Peer, say: Say) -> None:
+def _check_peer_references(config: Config, peer: Peer, report_error: ErrorSink) -> None:
     paths = {path.name: path for path in config.paths}
     for name in peer.paths:
         if name not in paths:
-            say("paths", _unknown("path", name, paths))
+            report_error("paths", _unknown_name_error("path", name, paths))
     offered = [path.name for path in config.paths_to(peer)]
     for name in peer.tunnels:
         if name not in offered:
-            say(f"tunnels.{name}", _unknown("path", name, offered))
+            report_error(f"tunnels.{name}", _unknown_name_error("path", name, offered))
         elif config.tailscale is not None and name == config.tailscale.path:
-            say(f"tunnels.{name}", "Tailscale manages the peers of this path: remove the table")
-    own = {address.version for address in config.addresses}
+            report_error(f"tunnels.{name}", "Tailscale manages the peers of this path: remove the table")
+    own_families = {address.version for address in config.addresses}
     families = {address.version for address in peer.addresses}
-    if not own & families:
-        say("addresses", f"has no address of this node's family ({', '.join(f'IPv{v}' for v in sorted(own))})")
+    if not own_families & families:
+        report_error(
+            "addresses", f"has no address of this node's family ({', '.join(f'IPv{v}' for v in sorted(own_families))})"
+        )
     for index, prefix in enumerate(peer.prefixes):
-        if prefix.version not in own:
-            say(
+        if prefix.version not in own_families:
+            report_error(
                 element("prefixes", index),
                 f"{prefix}: this node has no IPv{prefix.version} service address to send from",
             )
@@ -506,41 +519,41 @@ def _check_peer_in(config: Config, peer: Peer, say: Say) -> None:
     for name, vias in peer.via.items():
         key = f"via.{name}"
         if name not in paths:
-            say(key, _unknown("path", name, paths))
+            report_error(key, _unknown_name_error("path", name, paths))
             continue
         if peer.paths and name not in peer.paths:
-            say(key, f"{name} is not among this peer's paths ({', '.join(peer.paths)})")
+            report_error(key, f"{name} is not among this peer's paths ({', '.join(peer.paths)})")
         for via in vias:
             if via.version not in carried and name not in peer.tunnels:
-                say(key, f"the peer has no address or prefix in the address family of {via}")
+                report_error(key, f"the peer has no address or prefix in the address family of {via}")
             networks = [network for network in paths[name].networks if network.version == via.version]
             if networks and not any(via in network for network in networks):
-                say(key, f"{via} is outside the networks of {name} ({', '.join(map(str, networks))})")
+                report_error(key, f"{via} is outside the networks of {name} ({', '.join(map(str, networks))})")
 
 
-def _check_references(config: Config, mistakes: Mistakes) -> None:
+def _check_references(config: Config, errors: ErrorCollector) -> None:
     peers = {peer.name: peer for peer in config.peers}
     paths = {path.name: path for path in config.paths}
     for index, broker in enumerate(config.mqtt.brokers):
-        say = mistakes.within(element("mqtt.brokers", index))
+        report_error = errors.sink_for(element("mqtt.brokers", index))
         if broker.peer and broker.peer not in peers and config.roster is None:
-            say("peer", _unknown("peer", broker.peer, peers))
+            report_error("peer", _unknown_name_error("peer", broker.peer, peers))
         if broker.path and broker.path not in paths:
-            say("path", _unknown("path", broker.path, paths))
+            report_error("path", _unknown_name_error("path", broker.path, paths))
         elif broker.peer in peers and broker.path not in {path.name for path in config.paths_to(peers[broker.peer])}:
-            say("path", f"{broker.path} does not lead to {broker.peer}")
+            report_error("path", f"{broker.path} does not lead to {broker.peer}")
     for index, check in enumerate(config.checks):
         if check.peer and check.peer not in peers and config.roster is None:
-            mistakes.add(f"{element('checks', index, check.name)}.peer", _unknown("peer", check.peer, peers))
+            errors.add(f"{element('checks', index, check.name)}.peer", _unknown_name_error("peer", check.peer, peers))
     if config.tailscale is not None:
         if config.tailscale.path not in paths:
-            mistakes.add("tailscale.path", _unknown("path", config.tailscale.path, paths))
+            errors.add("tailscale.path", _unknown_name_error("path", config.tailscale.path, paths))
         if config.steering.priority >= _TAILSCALE_PRIORITIES.stop:
-            mistakes.add("steering.priority", "must be below 5200: Tailscale's rules would come first and win")
+            errors.add("steering.priority", "must be below 5200: Tailscale's rules would come first and win")
 
 
-def _unknown(what: str, name: str, known: Iterable[str]) -> str:
-    return f"there is no {what} {show(name)}; configured: {', '.join(known) or 'none'}"
+def _unknown_name_error(kind: str, name: str, configured: Iterable[str]) -> str:
+    return f"there is no {kind} {format_value(name)}; configured: {', '.join(configured) or 'none'}"
 
 
 def check_contents(path: File, config: Config) -> None:
@@ -548,20 +561,20 @@ def check_contents(path: File, config: Config) -> None:
 
     The daemon does not run this check.
     """
-    mistakes = Mistakes(path)
+    errors = ErrorCollector(path)
     for name, table in _tables_with_files(config):
-        checks.check_contents(table, mistakes.within(name))
-    mistakes.raise_if_any()
+        checks.check_contents(table, errors.sink_for(name))
+    errors.raise_if_any()
 
 
-def _tables_with_files(config: Config) -> list[tuple[str, Mqtt | Etcd]]:
+def _tables_with_files(config: Config) -> list[tuple[str, MqttConfig | EtcdConfig]]:
     return [("mqtt", config.mqtt), *([("etcd", config.etcd)] if config.etcd is not None else [])]
 
 
-def _check_files(config: Config, mistakes: Mistakes) -> None:
+def _check_files(config: Config, errors: ErrorCollector) -> None:
     for name, table in _tables_with_files(config):
         for key in checks.MQTT_FILES:
-            checks.check_readable(getattr(table, key), key, mistakes.within(name))
+            checks.check_readable(getattr(table, key), key, errors.sink_for(name))
     for index, check in enumerate(config.checks):
-        checks.check_readable(check.ca_file, "ca_file", mistakes.within(element("checks", index, check.name)))
-    checks.check_readable(config.keys_file, "keys_file", mistakes.within(""))
+        checks.check_readable(check.ca_file, "ca_file", errors.sink_for(element("checks", index, check.name)))
+    checks.check_readable(config.keys_file, "keys_file", errors.sink_for(""))

@@ -12,72 +12,74 @@ from vagus_agent.config import Config
 S = TypeVar("S", bound=Struct)
 
 # The settings that can change at run time. All others were used to open sockets, tables or sessions.
-_LIVE: Final = frozenset(
+_LIVE_KEYS: Final = frozenset(
     {"site", "peers", "reflex", "orphaned_after_s", "automatic", "on_stop", "report", "checks", "log_level"}
     | {"cluster"}
 )
-_LIVE_OF_PROBE: Final = frozenset(
+_LIVE_PROBE_KEYS: Final = frozenset(
     {
         *("timeout_floor_s", "timeout_cap_s", "burst", "burst_interval_s", "confirm_floor_s", "up_after"),
         *("quiet_interval_s", "degraded_enter_loss", "degraded_exit_loss"),
     }
 )
-_LIVE_OF_STEERING: Final = frozenset({"recheck_s"})
-_LIVE_OF_PATH: Final = frozenset({"idle_interval_s", "metered"})
+_LIVE_STEERING_KEYS: Final = frozenset({"recheck_s"})
+_LIVE_PATH_KEYS: Final = frozenset({"idle_interval_s", "metered"})
 
 
-class Reload(NamedTuple):
+class ReloadPlan(NamedTuple):
     """The result of a reload.
 
-    `config` is the configuration to run with. `changed` names the settings that were applied, and `waiting` names the
-    changed settings that need a restart.
+    `config` is the configuration to run with. `changed` names the settings that were applied, and `needs_restart` names
+    the changed settings that need a restart.
     """
 
     config: Config
     changed: tuple[str, ...]
-    waiting: tuple[str, ...]
+    needs_restart: tuple[str, ...]
 
 
-def plan(running: Config, read: Config) -> Reload:
-    """Compare the `running` configuration with the valid one just `read`, and return what can be applied."""
-    changed = _changed(running, read)
-    live = [key for key in changed if key in _LIVE]
-    waiting = [key for key in changed if key not in _LIVE]
-    now: dict[str, object] = {key: getattr(read, key) for key in live}
-    for table, settings in (("probe", _LIVE_OF_PROBE), ("steering", _LIVE_OF_STEERING)):
-        if table in waiting:
-            waiting.remove(table)
-            now[table], at_once, later = _part(getattr(running, table), getattr(read, table), settings, f"{table}.")
-            live += at_once
-            waiting += later
-    if "paths" in waiting and [path.name for path in running.paths] == [path.name for path in read.paths]:
-        waiting.remove("paths")
+def plan(running: Config, loaded: Config) -> ReloadPlan:
+    """Compare the `running` configuration with the valid one just `loaded`, and return what can be applied."""
+    changed = _changed_keys(running, loaded)
+    live = [key for key in changed if key in _LIVE_KEYS]
+    needs_restart = [key for key in changed if key not in _LIVE_KEYS]
+    updates: dict[str, object] = {key: getattr(loaded, key) for key in live}
+    for table, settings in (("probe", _LIVE_PROBE_KEYS), ("steering", _LIVE_STEERING_KEYS)):
+        if table in needs_restart:
+            needs_restart.remove(table)
+            updates[table], applied, deferred = _merge_section(
+                getattr(running, table), getattr(loaded, table), settings, f"{table}."
+            )
+            live += applied
+            needs_restart += deferred
+    if "paths" in needs_restart and [path.name for path in running.paths] == [path.name for path in loaded.paths]:
+        needs_restart.remove("paths")
         parts = [
-            _part(old, new, _LIVE_OF_PATH, f"path {old.name}: ")
-            for old, new in zip(running.paths, read.paths, strict=True)
+            _merge_section(old, new, _LIVE_PATH_KEYS, f"path {old.name}: ")
+            for old, new in zip(running.paths, loaded.paths, strict=True)
         ]
-        now["paths"] = tuple(path for path, _, _ in parts)
-        live += [key for _, at_once, _ in parts for key in at_once]
-        waiting += [key for _, _, later in parts for key in later]
-    elif "paths" in waiting and "peers" in now:
+        updates["paths"] = tuple(path for path, _, _ in parts)
+        live += [key for _, applied, _ in parts for key in applied]
+        needs_restart += [key for _, _, deferred in parts for key in deferred]
+    elif "paths" in needs_restart and "peers" in updates:
         # Defer the new peers too, because they may use paths that do not exist until the restart.
-        now["peers"] = running.peers
+        updates["peers"] = running.peers
         live.remove("peers")
-        waiting.append("peers")
-    return Reload(replace(running, **now), tuple(live), tuple(waiting))
+        needs_restart.append("peers")
+    return ReloadPlan(replace(running, **updates), tuple(live), tuple(needs_restart))
 
 
-def _part(running: S, read: S, settings: frozenset[str], prefix: str) -> tuple[S, list[str], list[str]]:
-    """Apply the changes in `read` to the keys of `running` that are listed in `settings`.
+def _merge_section(running: S, loaded: S, settings: frozenset[str], prefix: str) -> tuple[S, list[str], list[str]]:
+    """Apply the changes in `loaded` to the keys of `running` that are listed in `settings`.
 
     Return the updated table, the names of the applied keys, and the names of the other changed keys.
     """
-    changed = _changed(running, read)
+    changed = _changed_keys(running, loaded)
     live = [key for key in changed if key in settings]
-    part = replace(running, **{key: getattr(read, key) for key in live})
+    part = replace(running, **{key: getattr(loaded, key) for key in live})
     return part, [prefix + key for key in live], [prefix + key for key in changed if key not in settings]
 
 
-def _changed(running: Struct, read: Struct) -> list[str]:
+def _changed_keys(running: Struct, loaded: Struct) -> list[str]:
     names = [field.name for field in fields(running)]
-    return [name for name in names if getattr(running, name) != getattr(read, name)]
+    return [name for name in names if getattr(running, name) != getattr(loaded, name)]

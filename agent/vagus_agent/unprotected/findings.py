@@ -15,11 +15,11 @@ from vagus_protocol.messages import UnprotectedCode as Code
 PROBLEMS: Final = (Code.FORWARDING_BLOCKED, Code.FORWARDING_OFF)
 
 
-def describe(config: Config, found: Unprotected) -> Obstacle:
-    networks, ports = ", ".join(found.networks), ", ".join(map(str, found.ports))
-    six = any(":" in each for each in found.networks)
+def describe(config: Config, finding: Unprotected) -> Obstacle:
+    networks, ports = ", ".join(finding.networks), ", ".join(map(str, finding.ports))
+    is_ipv6 = any(":" in network for network in finding.networks)
     subject = "forwarding"
-    match found.code:
+    match finding.code:
         case Code.MASQUERADED:
             subject = "containers"
             text = f"every move resets connections from {networks} to other nodes, because they are masqueraded"
@@ -27,23 +27,23 @@ def describe(config: Config, found: Unprotected) -> Obstacle:
             if config.cluster.snat_containers:
                 remedy = "cluster.snat_containers is on but not applied: see journalctl -u vagus-agent"
         case Code.TRANSLATED:
-            subject, own = "containers", layout.own_address(config, 6 if six else 4)
+            subject, own = "containers", layout.own_address(config, 6 if is_ipv6 else 4)
             text = f"a move may reset connections from {networks} to other nodes: vagus cannot replace their NAT rule"
             remedy = f"for traffic to other nodes, use SNAT to {own} instead of masquerading (docs/networks.md)"
-        case Code.FORWARDING_BLOCKED if found.rule is not None:
-            interface = next((path.interface for path in config.paths if path.name == found.path), found.path)
-            text = f"{found.rule} would drop forwarded traffic of {networks} on {found.path}"
-            remedy = _open_forwarding(found.rule, interface)
+        case Code.FORWARDING_BLOCKED if finding.rule is not None:
+            interface = next((path.interface for path in config.paths if path.name == finding.path), finding.path)
+            text = f"{finding.rule} would drop forwarded traffic of {networks} on {finding.path}"
+            remedy = _open_forwarding(finding.rule, interface)
         case Code.FORWARDING_OFF:
             text = f"other nodes route {networks} through this node, but IP forwarding is off"
-            setting = "net.ipv6.conf.all.forwarding" if six else "net.ipv4.ip_forward"
+            setting = "net.ipv6.conf.all.forwarding" if is_ipv6 else "net.ipv4.ip_forward"
             remedy = f"sysctl -w {setting}=1, and add it to /etc/sysctl.d"
         case Code.FORWARDING_RETURN_ROUTE:
             text = f"machines in {networks} need a route back through this node, which Tailscale's NAT hides"
             remedy = "add that route, then tailscale set --snat-subnet-routes=false so that both paths behave alike"
-        case Code.FORWARDING_UNCHECKED if found.peer:
-            text = f"{found.peer} has not checked whether it forwards {networks} on the backup"
-            remedy = f"make sure that {found.peer} runs vagus 0.4 or later, then run vagus-agent doctor there"
+        case Code.FORWARDING_UNCHECKED if finding.peer:
+            text = f"{finding.peer} has not checked whether it forwards {networks} on the backup"
+            remedy = f"make sure that {finding.peer} runs vagus 0.4 or later, then run vagus-agent doctor there"
         case Code.FORWARDING_UNCHECKED:
             text = f"cannot check forwarded traffic of {networks}, because this node uses iptables-legacy"
             remedy = "make sure that the FORWARD chain admits the backup's interface in both directions"
@@ -62,12 +62,12 @@ def describe(config: Config, found: Unprotected) -> Obstacle:
             text = f"tailscaled serves TCP port {ports} itself (tailscale serve), and those connections cannot move"
             remedy = "for traffic between nodes, connect to the service's own port instead"
         case Code.TAILSCALE_SESSION:
-            subject = f"peer {found.peer}"
-            text = f"a move would reset the open connection to port {ports} of {found.peer}, which ends in tailscaled"
+            subject = f"peer {finding.peer}"
+            text = f"a move would reset the open connection to port {ports} of {finding.peer}, which ends in tailscaled"
             remedy = "close it before a drill or switchover"
         case _:
-            text, remedy = f"the running agent reports {found.code}", "systemctl restart vagus-agent"
-    return Obstacle(found.code, subject, text, remedy)
+            text, remedy = f"the running agent reports {finding.code}", "systemctl restart vagus-agent"
+    return Obstacle(finding.code, subject, text, remedy)
 
 
 def _open_forwarding(rule: FirewallRule, interface: str) -> str:
@@ -81,8 +81,10 @@ def _open_forwarding(rule: FirewallRule, interface: str) -> str:
             return f"put {interface} into the same firewalld zone as the primary path's interface"
         case "iptables":
             tool = "ip6tables" if rule.table.startswith("ip6") else "iptables"
-            commands = (f"{tool} -I FORWARD -{way} {interface} -j ACCEPT" for way in "io")
+            commands = (f"{tool} -I FORWARD -{direction} {interface} -j ACCEPT" for direction in "io")
             return f"{' && '.join(commands)} (and in /etc/iptables)"
         case _:
-            commands = (f"nft insert rule {rule.table} {rule.chain} {way}ifname {interface} accept" for way in "io")
+            commands = (
+                f"nft insert rule {rule.table} {rule.chain} {direction}ifname {interface} accept" for direction in "io"
+            )
             return f"{' && '.join(commands)} (and in /etc/nftables.conf)"

@@ -13,18 +13,18 @@ from vagus_agent.cluster import containers, plan, snat
 from vagus_agent.config import Address, Config, Network, Peer
 from vagus_agent.kernel import nftables
 from vagus_agent.netfilter import forwarding, host
-from vagus_agent.netfilter.forwarding import Flow
+from vagus_agent.netfilter.forwarding import ForwardedFlow
 from vagus_agent.netfilter.host import HostNetworks
 from vagus_agent.netfilter.masquerade import Masquerade
 from vagus_agent.netfilter.ruleset import Ruleset
-from vagus_agent.netfilter.trace import Action, Interface, Packet, Verdict, address_range, trace
+from vagus_agent.netfilter.trace import Action, FirewallInterface, FirewallVerdict, TracedPacket, address_range, trace
 from vagus_agent.routing import layout
-from vagus_agent.routing.nat_entries import Translation
+from vagus_agent.routing.nat_entries import NatEntry
 from vagus_agent.wireguard.sockets import source_for
 from vagus_protocol.messages import MAX_UNPROTECTED_ITEMS, FirewallRule, Unprotected, UnprotectedCode
 
 
-class Context(NamedTuple):
+class FirewallInputs(NamedTuple):
     """The inputs of the firewall check that come from the running agent rather than from the kernel."""
 
     config: Config
@@ -48,7 +48,7 @@ class FirewallCheck:
         self._forwarding: list[Unprotected] = []
         self._reconciled = False
 
-    def run(self, context: Context) -> list[Unprotected]:
+    def run(self, context: FirewallInputs) -> list[Unprotected]:
         config, networks = context.config, host.read(context.config)
         generation = networks.forwarded, nftables.generation() if networks.forwarded else None
         rules_changed = generation != self._generation
@@ -56,37 +56,37 @@ class FirewallCheck:
             self._rulesets, self._generation = containers.read_rulesets(config, networks), generation
         inputs = context, networks, self._rulesets
         if inputs_changed := inputs != self._inputs:
-            self._masquerades = containers.masqueraded(config, networks, self._rulesets, context.pod_networks)
-            self._forwarding = list(_forwarding(context, networks, self._rulesets, self._masquerades))
+            self._masquerades = containers.find_masquerades(config, networks, self._rulesets, context.pod_networks)
+            self._forwarding = list(_forwarding_findings(context, networks, self._rulesets, self._masquerades))
             self._inputs = inputs
-        enabled = plan.switches(config).snat_containers
+        enabled = plan.effective_settings(config).snat_containers
         if rules_changed or inputs_changed or self.error:
             try:
                 containers.reconcile(config, self._masquerades if enabled else [], adopt=not self._reconciled)
                 self.error, self._reconciled = "", True
             except OSError as error:
                 self.error = (error.strerror or str(error)) if enabled else ""
-        sources = [source for each in self._masquerades for source in each.sources]
+        sources = [source for group in self._masquerades for source in group.sources]
         exposed = sources if self.error or not enabled else []
         return [*_finding(UnprotectedCode.MASQUERADED, exposed), *self._forwarding]
 
-    def unexplained_translations(self, context: Context) -> list[Unprotected]:
+    def unexplained_nat(self, context: FirewallInputs) -> list[Unprotected]:
         """Report open connections to peers that are translated by a rule that `run` could not evaluate.
 
         This covers iptables-legacy, and rules that match on ipsets, ports or marks.
         """
         networks = host.read(context.config)
         sources = (
-            ip_network(each.source)
+            ip_network(entry.source)
             for version, rules in self._rulesets.items()
-            for each, redirected in snat.translated_connections(version)
+            for entry, redirected in snat.translated_connections(version)
             # kube-proxy masquerades connections to Services. Skip them here; they count among the pod network's risks.
-            if not (redirected and context.pod_networks) and self._is_unexplained(each, context, networks, rules)
+            if not (redirected and context.pod_networks) and self._is_unexplained(entry, context, networks, rules)
         )
         return _finding(UnprotectedCode.TRANSLATED, sources)
 
     def _is_unexplained(
-        self, connection: Translation, context: Context, networks: HostNetworks, rules: Ruleset
+        self, connection: NatEntry, context: FirewallInputs, networks: HostNetworks, rules: Ruleset
     ) -> bool:
         source, translated, target = connection
         config = context.config
@@ -95,27 +95,27 @@ class FirewallCheck:
         if not any(_any_contains(layout.destinations(peer), target) for peer in config.peers):
             return False
         if any(
-            _any_contains(each.sources, source) and _any_contains(each.destinations, target)
-            for each in self._masquerades
+            _any_contains(item.sources, source) and _any_contains(item.destinations, target)
+            for item in self._masquerades
         ):
             return False
-        interface = next((each for network, each in networks.local.items() if source in network), None)
+        interface = next((item for network, item in networks.local.items() if source in network), None)
         primary = networks.paths[config.paths[0].name]
         result = trace(
-            rules.source_nat, Packet((int(source),) * 2, (int(target),) * 2, source.version, interface, primary)
+            rules.source_nat, TracedPacket((int(source),) * 2, (int(target),) * 2, source.version, interface, primary)
         )
         # SNAT to the service address is harmless, because it gives the same source address on every path.
-        is_snat = any(each.action is Action.SNAT for each in (result.verdict, *result.exceptions))
+        is_snat = any(item.action is Action.SNAT for item in (result.verdict, *result.exceptions))
         return not (is_snat and translated in config.addresses)
 
 
-def _forwarding(
-    context: Context, networks: HostNetworks, rulesets: Mapping[int, Ruleset], masquerades: Sequence[Masquerade]
+def _forwarding_findings(
+    context: FirewallInputs, networks: HostNetworks, rulesets: Mapping[int, Ruleset], masquerades: Sequence[Masquerade]
 ) -> Iterator[Unprotected]:
     """Yield one finding for each path and rule that would drop traffic, and for prefixes that cannot be checked."""
     config = context.config
     primary = networks.paths[config.paths[0].name]
-    blocked: dict[tuple[str, Verdict], set[Network]] = {}
+    blocked: dict[tuple[str, FirewallVerdict], set[Network]] = {}
     needs_route: set[Network] = set()
     for peer in config.peers:
         for flow in _prefix_flows(context, networks, peer):
@@ -126,7 +126,7 @@ def _forwarding(
                 if rule := (
                     forwarding.blocking_rule(rules.forward, flow, primary, backup, inbound=True)
                     or forwarding.blocking_rule(rules.forward, flow, primary, backup, inbound=False)
-                    or forwarding.closed_by(rules.forward, flow, backup)
+                    or forwarding.closing_rule(rules.forward, flow, backup)
                 ):
                     blocked.setdefault((path.name, rule), set()).add(flow.local)
                 if context.tailscale_snat and not _translates_into(rules, flow, backup):
@@ -137,49 +137,57 @@ def _forwarding(
             if rule := forwarding.blocking_rule(hooks, flow, primary, backup, inbound=False):
                 blocked.setdefault((path.name, rule), set()).add(flow.local)
     for (name, rule), affected in blocked.items():
-        where = FirewallRule(table=rule.table, chain=rule.chain, number=rule.rule, manager=_manager(rulesets, rule))
-        yield Unprotected(code=UnprotectedCode.FORWARDING_BLOCKED, networks=_listed(affected), path=name, rule=where)
+        location = FirewallRule(table=rule.table, chain=rule.chain, number=rule.rule, manager=_manager(rulesets, rule))
+        yield Unprotected(
+            code=UnprotectedCode.FORWARDING_BLOCKED, networks=_format_networks(affected), path=name, rule=location
+        )
     prefixes = {flow.local for peer in config.peers for flow in _prefix_flows(context, networks, peer)}
-    disabled = {each for each in prefixes if each.version not in networks.forwarded}
+    disabled = {prefix for prefix in prefixes if prefix.version not in networks.forwarded}
     yield from _finding(UnprotectedCode.FORWARDING_OFF, disabled)
     yield from _finding(UnprotectedCode.FORWARDING_RETURN_ROUTE, needs_route)
     if prefixes - disabled and host.uses_legacy_iptables():
         yield from _finding(UnprotectedCode.FORWARDING_UNCHECKED, prefixes - disabled)
 
 
-def _prefix_flows(context: Context, networks: HostNetworks, peer: Peer) -> Iterator[Flow]:
+def _prefix_flows(context: FirewallInputs, networks: HostNetworks, peer: Peer) -> Iterator[ForwardedFlow]:
     for prefix in context.prefixes.get(peer.name, ()):
         if (interface := _interface_to(prefix, networks)) is not None:
-            remotes = (each for each in layout.destinations(peer) if each.version == prefix.version)
+            remotes = (remote for remote in layout.destinations(peer) if remote.version == prefix.version)
             yield from (
-                Flow(prefix, interface, each) for each in remotes if not any(map(each.overlaps, context.pod_networks))
+                ForwardedFlow(prefix, interface, remote)
+                for remote in remotes
+                if not any(map(remote.overlaps, context.pod_networks))
             )
 
 
-def _interface_to(prefix: Network, networks: HostNetworks) -> Interface | None:
+def _interface_to(prefix: Network, networks: HostNetworks) -> FirewallInterface | None:
     """Return the interface behind which the prefix lies, or None if its addresses belong to this node itself."""
     address = prefix[prefix.num_addresses // 2]
     source = source_for(address, 0)
     if source == address and prefix.num_addresses == 1:
         return None
-    attached = (each for network, each in networks.local.items() if network.overlaps(prefix))
-    routed = (each for network, each in networks.local.items() if source is not None and source in network)
-    return next(attached, None) or next(routed, None if source == address else Interface(""))
+    attached = (interface for network, interface in networks.local.items() if network.overlaps(prefix))
+    routed = (interface for network, interface in networks.local.items() if source is not None and source in network)
+    return next(attached, None) or next(routed, None if source == address else FirewallInterface(""))
 
 
-def _container_flows(networks: HostNetworks, masquerades: Sequence[Masquerade]) -> Iterator[Flow]:
+def _container_flows(networks: HostNetworks, masquerades: Sequence[Masquerade]) -> Iterator[ForwardedFlow]:
     for group in masquerades:
         for network, interface in networks.local.items():
-            if source := next((each for each in group.sources if each.overlaps(network)), None):
-                yield Flow(max(source, network, key=lambda each: each.prefixlen), interface, group.destinations[0])
+            if source := next((candidate for candidate in group.sources if candidate.overlaps(network)), None):
+                yield ForwardedFlow(
+                    max(source, network, key=lambda candidate: candidate.prefixlen), interface, group.destinations[0]
+                )
 
 
-def _translates_into(rules: Ruleset, flow: Flow, path: Interface) -> bool:
-    packet = Packet(address_range(flow.remote), address_range(flow.local), flow.local.version, path, flow.interface)
+def _translates_into(rules: Ruleset, flow: ForwardedFlow, path: FirewallInterface) -> bool:
+    packet = TracedPacket(
+        address_range(flow.remote), address_range(flow.local), flow.local.version, path, flow.interface
+    )
     return trace(rules.source_nat, packet).verdict.action is not Action.ACCEPT
 
 
-def _manager(rulesets: Mapping[int, Ruleset], rule: Verdict) -> str:
+def _manager(rulesets: Mapping[int, Ruleset], rule: FirewallVerdict) -> str:
     """Return the name of the tool that manages the rule: firewalld, ufw, iptables or nftables."""
     hooks = [hook for rules in rulesets.values() for hook in rules.forward if hook.table == rule.table]
     if rule.table == "inet firewalld":
@@ -194,10 +202,10 @@ def _any_contains(networks: Iterable[Network], *addresses: Address) -> bool:
 
 
 def _finding(code: UnprotectedCode, networks: Iterable[Network]) -> list[Unprotected]:
-    listed = _listed(networks)
+    listed = _format_networks(networks)
     return [Unprotected(code=code, networks=listed)] if listed else []
 
 
-def _listed(networks: Iterable[Network]) -> tuple[str, ...]:
-    ordered = sorted(set(networks), key=lambda each: (each.version, each))
+def _format_networks(networks: Iterable[Network]) -> tuple[str, ...]:
+    ordered = sorted(set(networks), key=lambda network: (network.version, network))
     return tuple(map(str, ordered[:MAX_UNPROTECTED_ITEMS]))

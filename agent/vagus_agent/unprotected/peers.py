@@ -32,7 +32,7 @@ class PeerExchange:
     # The last query: its prefixes, the ports that were in use, and when it was sent.
     _prefixes: tuple[Network, ...] = ()
     _ports: frozenset[int] = frozenset()
-    _asked_at: float = -inf
+    _sent_at: float = -inf
     _unanswered: int = 0
     _answer: TrafficAnswer | None = None
     # The prefixes in the peer's last query, and when that query arrived.
@@ -43,12 +43,12 @@ class PeerExchange:
         """Return the query to send now, or None. `prefixes` lie behind the peer, and `ports` are in use on it."""
         changed = tuple(prefixes) != self._prefixes or not ports <= self._ports
         interval = _REPEAT_PREFIXES_S if prefixes else _REPEAT_PORTS_S if ports else inf
-        expired = interval < inf and now - self._asked_at >= interval
+        expired = interval < inf and now - self._sent_at >= interval
         if not (changed or expired or 0 < self._unanswered < _ATTEMPTS):
             return None
         self._unanswered = 1 if changed or expired else self._unanswered + 1
         self._ports = ports if expired else self._ports | ports
-        self._prefixes, self._asked_at = tuple(prefixes), now
+        self._prefixes, self._sent_at = tuple(prefixes), now
         return TrafficQuery(prefixes=tuple(map(str, prefixes[:MAX_PREFIXES])))
 
     def on_answer(self, answer: TrafficAnswer) -> None:

@@ -16,10 +16,10 @@ import msgspec
 
 from vagus_agent.config import Config, Network, Peer
 from vagus_agent.overlay import localapi
-from vagus_agent.overlay.checks import Services
-from vagus_agent.ports.proof import Target
+from vagus_agent.overlay.checks import TailscaleServices
+from vagus_agent.ports.proof import PortTarget
 from vagus_agent.unprotected import tailscale_ports
-from vagus_agent.unprotected.firewall import Context, FirewallCheck
+from vagus_agent.unprotected.firewall import FirewallCheck, FirewallInputs
 from vagus_agent.unprotected.peers import PeerExchange
 from vagus_protocol.messages import MAX_UNPROTECTED, Unprotected
 from vagus_protocol.ports import MAX_PORTS, TrafficAnswer, TrafficQuery
@@ -27,9 +27,9 @@ from vagus_runtime import threads
 
 log = logging.getLogger("vagus")
 
-_CHECK_EVERY_S: Final = 5.0
+_CHECK_INTERVAL_S: Final = 5.0
 # Seconds between the expensive checks (querying tailscaled, listing connections), whose results rarely change.
-_SLOW_CHECK_EVERY_S: Final = 30.0
+_SLOW_CHECK_INTERVAL_S: Final = 30.0
 
 
 class UnprotectedTraffic:
@@ -38,7 +38,7 @@ class UnprotectedTraffic:
         config: Config,
         *,
         pod_networks: Callable[[], Sequence[Network]],
-        open_connections: Callable[[], Collection[Target]],
+        open_connections: Callable[[], Collection[PortTarget]],
         reachable: Callable[[], Collection[str]],
         send: Callable[[str, bytes], None],
         on_error: Callable[[str], object],
@@ -53,7 +53,7 @@ class UnprotectedTraffic:
         self._firewall = FirewallCheck()
         self._exchanges: defaultdict[str, PeerExchange] = defaultdict(PeerExchange)
         # tailscaled's last answer. It is kept while tailscaled is down, which is when it matters most.
-        self._services = Services()
+        self._services = TailscaleServices()
         self._from_firewall: list[Unprotected] | None = None
         self._from_slow_check: list[Unprotected] = []
         self._slow_check_at = -inf
@@ -61,8 +61,8 @@ class UnprotectedTraffic:
 
     def reconfigure(self, config: Config) -> None:
         self._config = config
-        for gone in self._exchanges.keys() - {peer.name for peer in config.peers}:
-            del self._exchanges[gone]
+        for removed in self._exchanges.keys() - {peer.name for peer in config.peers}:
+            del self._exchanges[removed]
         self.check_soon()
 
     def check_soon(self) -> None:
@@ -73,13 +73,13 @@ class UnprotectedTraffic:
         """Return the findings, or None while the node has not been checked."""
         if self._from_firewall is None:
             return None
-        found = [*self._from_firewall, *self._from_slow_check]
+        findings = [*self._from_firewall, *self._from_slow_check]
         ports = self._open_ports()
         for peer in self._config.peers:
             prefixes = self._prefixes(peer)
             if prefixes or peer.name in ports:
-                found += self._exchanges[peer.name].findings(peer.name, prefixes, ports.get(peer.name, frozenset()))
-        return tuple(found[:MAX_UNPROTECTED])
+                findings += self._exchanges[peer.name].findings(peer.name, prefixes, ports.get(peer.name, frozenset()))
+        return tuple(findings[:MAX_UNPROTECTED])
 
     def on_message(self, peer: str, message: TrafficQuery | TrafficAnswer) -> None:
         if isinstance(message, TrafficAnswer):
@@ -102,45 +102,45 @@ class UnprotectedTraffic:
                 self._from_firewall = None
                 if self._config.steering.enabled:
                     self._on_error(f"cannot check the firewall for traffic that a move would cut: {error}")
-            self._ask_peers(monotonic())
+            self._query_peers(monotonic())
             with suppress(TimeoutError):
-                async with asyncio.timeout(_CHECK_EVERY_S):
+                async with asyncio.timeout(_CHECK_INTERVAL_S):
                     await self._due.wait()
 
     async def _check(self) -> None:
         config, now = self._config, monotonic()
-        slow = now - self._slow_check_at >= _SLOW_CHECK_EVERY_S
+        slow = now - self._slow_check_at >= _SLOW_CHECK_INTERVAL_S
         if slow:
             self._slow_check_at = now
             if config.tailscale is not None:
-                self._services = await localapi.services(config.tailscale) or self._services
-        prefixes = {name: own for name, each in self._exchanges.items() if (own := each.own_prefixes(now))}
-        context = Context(config, tuple(self._pod_networks()), prefixes, self._services.translates_subnets)
-        found = await threads.run("unprotected", partial(self._firewall.run, context))
+                self._services = await localapi.read_services(config.tailscale) or self._services
+        prefixes = {name: own for name, exchange in self._exchanges.items() if (own := exchange.own_prefixes(now))}
+        context = FirewallInputs(config, tuple(self._pod_networks()), prefixes, self._services.translates_subnets)
+        findings = await threads.run("unprotected", partial(self._firewall.run, context))
         if self._firewall.error:
             self._on_error(f"cannot apply cluster.snat_containers: {self._firewall.error}")
         if slow:
             self._from_slow_check = await threads.run("unprotected", partial(self._slow_check, context))
-        self._from_firewall = found
+        self._from_firewall = findings
 
-    def _slow_check(self, context: Context) -> list[Unprotected]:
-        found = list(tailscale_ports.findings(self._services))
+    def _slow_check(self, context: FirewallInputs) -> list[Unprotected]:
+        findings = list(tailscale_ports.findings(self._services))
         try:
-            found += self._firewall.unexplained_translations(context)
+            findings += self._firewall.unexplained_nat(context)
         except OSError as error:
             log.debug("cannot list tracked connections: %s", error)
-        return found
+        return findings
 
-    def _ask_peers(self, now: float) -> None:
+    def _query_peers(self, now: float) -> None:
         ports, reachable = self._open_ports(), self._reachable()
-        for peer in (each for each in self._config.peers if each.name in reachable):
+        for peer in (candidate for candidate in self._config.peers if candidate.name in reachable):
             in_use = ports.get(peer.name, frozenset())
             if query := self._exchanges[peer.name].next_query(self._prefixes(peer), in_use, now):
                 self._send(peer.name, msgspec.json.encode(query))
 
     def _prefixes(self, peer: Peer) -> list[Network]:
         """Return the peer's prefixes without its pod subnets, which are proven by pings."""
-        return [each for each in peer.prefixes if not any(map(each.overlaps, self._pod_networks()))]
+        return [prefix for prefix in peer.prefixes if not any(map(prefix.overlaps, self._pod_networks()))]
 
     def _open_ports(self) -> Mapping[str, frozenset[int]]:
         """Return, by peer, the ports of its service addresses to which this node has open connections."""

@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from vagus_agent.overlay.checks import Services
+from vagus_agent.overlay.checks import TailscaleServices
 from vagus_agent.ports import usage
 from vagus_protocol.messages import MAX_UNPROTECTED_ITEMS, Unprotected, UnprotectedCode
 
@@ -29,12 +29,12 @@ _PORT_SETTING: Final = re.compile(
 )
 
 
-def intercepted(services: Services) -> frozenset[int]:
+def intercepted(services: TailscaleServices) -> frozenset[int]:
     """Return all ports whose connections end inside tailscaled."""
     return services.served_ports | ({SSH_PORT} if services.ssh else set())
 
 
-def findings(services: Services, root: Path = Path("/")) -> Iterator[Unprotected]:
+def findings(services: TailscaleServices, root: Path = Path("/")) -> Iterator[Unprotected]:
     """Yield the findings about this node's listeners. Blocks and raises OSError."""
     if services.ssh:
         has_other_login = not usage.public_ports().isdisjoint(_ssh_ports(root))

@@ -14,8 +14,8 @@ from typing import Final
 
 from vagus_agent.upgrade import UpgradeError
 from vagus_agent.upgrade.installation import ROOT, Installation
-from vagus_agent.upgrade.remote import Follower
-from vagus_agent.upgrade.source import Source
+from vagus_agent.upgrade.remote import OrderPoller
+from vagus_agent.upgrade.source import ReleaseSource
 
 _UNIT: Final = Path("/etc/systemd/system/vagus-upgrade.service")
 _DROP_IN: Final = _UNIT.with_name(f"{_UNIT.name}.d") / "controller.conf"
@@ -38,32 +38,34 @@ def _run(options: argparse.Namespace) -> None:
     if os.geteuid() != 0:
         raise UpgradeError("this needs root: run it with sudo")
     os.umask(0o022)
-    node = Installation(_say)
+    installation = Installation(_echo)
     if options.command == "upgrade" and options.deny_remote:
-        _deny()
-    elif not node.active:
+        _deny_remote()
+    elif not installation.active:
         raise UpgradeError(f"no release is active in {ROOT}: see docs/install.md#install-a-release")
     elif options.command == "rollback":
-        node.roll_back()
-        _say(f"This node runs vagus {node.active}.")
+        installation.roll_back()
+        _echo(f"This node runs vagus {installation.active}.")
     elif options.follow:
-        Follower(lambda: Source(options.config, options.controller), node, _say, time.monotonic()).run()
+        OrderPoller(
+            lambda: ReleaseSource(options.config, options.controller), installation, _echo, time.monotonic()
+        ).run()
     else:
-        source = Source(options.config, options.controller)
+        source = ReleaseSource(options.config, options.controller)
         try:
-            offer = source.ask()
+            offer = source.query()
         except UpgradeError as error:
             raise UpgradeError(
                 f"{error}. It needs [join] in its settings; --controller HOST:PORT names another address"
             ) from None
         if options.allow_remote:
-            _allow(options.controller)
+            _allow_remote(options.controller)
         else:
-            node.upgrade(source, offer)
-            _say(f"This node runs vagus {node.active}.")
+            installation.upgrade(source, offer)
+            _echo(f"This node runs vagus {installation.active}.")
 
 
-def _allow(controller: str) -> None:
+def _allow_remote(controller: str) -> None:
     shutil.copyfile(Path(__file__).parents[1] / "examples" / _UNIT.name, _UNIT)
     _DROP_IN.unlink(missing_ok=True)
     if controller:
@@ -73,27 +75,27 @@ def _allow(controller: str) -> None:
     _systemctl("enable", "--quiet", _UNIT.name)
     _systemctl("restart", _UNIT.name)
     os.sync()
-    _say("The controller may now install releases on this node, which runs its code as root.")
-    _say("To end that: vagus-agent upgrade --deny-remote")
+    _echo("The controller may now install releases on this node, which runs its code as root.")
+    _echo("To end that: vagus-agent upgrade --deny-remote")
 
 
-def _deny() -> None:
+def _deny_remote() -> None:
     if _UNIT.exists():
         _systemctl("disable", "--quiet", "--now", _UNIT.name)
         shutil.rmtree(_DROP_IN.parent, ignore_errors=True)
         _UNIT.unlink()
         _systemctl("daemon-reload")
         os.sync()
-    _say("The controller cannot install releases on this node.")
+    _echo("The controller cannot install releases on this node.")
 
 
 def _systemctl(*arguments: str) -> None:
-    done = subprocess.run(["systemctl", *arguments], capture_output=True, text=True, check=False)
-    if done.returncode != 0:
-        raise UpgradeError(f"systemctl {' '.join(arguments)} failed: {done.stderr.strip()}")
+    result = subprocess.run(["systemctl", *arguments], capture_output=True, text=True, check=False)
+    if result.returncode != 0:
+        raise UpgradeError(f"systemctl {' '.join(arguments)} failed: {result.stderr.strip()}")
 
 
-def _say(text: str) -> None:
+def _echo(text: str) -> None:
     # A closed terminal must not stop an upgrade halfway.
     with suppress(OSError):
         os.write(1, f"{text}\n".encode())

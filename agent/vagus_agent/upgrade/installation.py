@@ -19,40 +19,40 @@ from pathlib import Path
 from typing import Any, Final
 
 from vagus_agent.upgrade import UpgradeError
-from vagus_agent.upgrade.source import Source
+from vagus_agent.upgrade.source import ReleaseSource
 from vagus_protocol.upgrades import Answer, is_older
 
 ROOT: Final = Path("/opt/vagus")
 
 
 class Installation:
-    def __init__(self, say: Callable[[str], None], root: Path = ROOT) -> None:
-        self.say = say
+    def __init__(self, echo: Callable[[str], None], root: Path = ROOT) -> None:
+        self.echo = echo
         self._root = root
         self._trial = root / "trial"
 
     @property
     def active(self) -> str:
-        return self._named_by("current")
+        return self._release_at("current")
 
     @property
     def previous(self) -> str:
-        return self._named_by("previous")
+        return self._release_at("previous")
 
-    def _named_by(self, link: str) -> str:
+    def _release_at(self, link: str) -> str:
         return (self._root / link).resolve().name if (self._root / link).is_dir() else ""
 
     @property
     def on_trial(self) -> bool:
         return self._trial.is_symlink() and self._trial.readlink().name == self.active
 
-    def keep(self) -> None:
+    def confirm(self) -> None:
         """Confirm the active release by removing the `trial` marker."""
         if self._trial.is_symlink():
             self._trial.unlink(missing_ok=True)
             os.sync()
 
-    def upgrade(self, source: Source, offer: Answer, *, trial: bool = False) -> None:
+    def upgrade(self, source: ReleaseSource, offer: Answer, *, trial: bool = False) -> None:
         """Download and install the offered release. Raises UpgradeError and OSError."""
         if not offer.digest:
             raise UpgradeError("the controller offers no release: see docs/maintenance.md#upgrade")
@@ -61,22 +61,22 @@ class Installation:
                 f"the controller offers {offer.version}, and this node has {self.active}: upgrade the controller "
                 "first, or go back with `vagus-agent rollback`"
             )
-        with self._alone():
+        with self._locked():
             folder = self._download(source, offer)
             if not trial or offer.version != self.active:
-                self.keep()
+                self.confirm()
             if trial and offer.version != self.active:
                 # No sync is needed here, because install-release syncs the disk before it switches releases.
                 self._trial.symlink_to(f"releases/{offer.version}")
-            self._install(folder / "install-release", "--release", folder, "--digest", offer.digest, "--upgrade")
+            self._run_installer(folder / "install-release", "--release", folder, "--digest", offer.digest, "--upgrade")
             shutil.rmtree(folder.parent)
 
     def roll_back(self) -> None:
-        with self._alone():
-            self._install(self._root / "install-release", "--rollback", "--restart")
-            self.keep()
+        with self._locked():
+            self._run_installer(self._root / "install-release", "--rollback", "--restart")
+            self.confirm()
 
-    def _download(self, source: Source, offer: Answer) -> Path:
+    def _download(self, source: ReleaseSource, offer: Answer) -> Path:
         folder = self._root / "download" / offer.digest
         for other in set(folder.parent.glob("*")) - {folder}:
             shutil.rmtree(other, ignore_errors=True)
@@ -85,11 +85,11 @@ class Installation:
             (folder / name).parent.mkdir(parents=True, exist_ok=True)
             (folder / name).write_bytes(source.fetch(name, sha256))
 
-        self.say(f"Downloading vagus {offer.version} from the controller")
+        self.echo(f"Downloading vagus {offer.version} from the controller")
         fetch("SHA256SUMS", offer.digest)
         lines = (folder / "SHA256SUMS").read_text(errors="replace").splitlines()
         sums = {name: sha256 for sha256, _, name in (line.partition("  ") for line in lines)}
-        for file in [each for each in folder.rglob("*") if each.is_file() and each.name != "SHA256SUMS"]:
+        for file in [entry for entry in folder.rglob("*") if entry.is_file() and entry.name != "SHA256SUMS"]:
             if hashlib.sha256(file.read_bytes()).hexdigest() != sums.get(str(file.relative_to(folder))):
                 file.unlink()
         missing = ["install-release", "release.json"]
@@ -97,14 +97,14 @@ class Installation:
         for _ in range(3):
             for number, name in enumerate(missing, 1):
                 if name.endswith(".whl") and number % 10 == 0:
-                    self.say(f"Downloading file {number} of {len(missing)}")
+                    self.echo(f"Downloading file {number} of {len(missing)}")
                 fetch(name, sums.get(name, ""))
-            missing = self._install(folder / "install-release", "--release", folder, "--upgrade", "--missing")[
+            missing = self._run_installer(folder / "install-release", "--release", folder, "--upgrade", "--missing")[
                 "missing"
             ]
         return folder
 
-    def _install(self, program: Path, *arguments: str | Path) -> dict[str, Any]:
+    def _run_installer(self, program: Path, *arguments: str | Path) -> dict[str, Any]:
         """Run install-release, relay its progress messages, and return its JSON result.
 
         It runs under the system Python that the active release was built from, outside any virtual environment.
@@ -120,17 +120,17 @@ class Installation:
                 if failure or line.startswith("install-release: "):
                     failure += line.removeprefix("install-release: ")
                 else:
-                    self.say(line.rstrip())
-            printed = process.stdout.read()
+                    self.echo(line.rstrip())
+            output = process.stdout.read()
         if process.returncode != 0:
             raise UpgradeError(failure.strip() or f"install-release ended with status {process.returncode}")
-        answer: dict[str, Any] = json.loads(printed)
-        for note in answer.get("notes", ()):
-            self.say(f"Note: {note}")
-        return answer
+        result: dict[str, Any] = json.loads(output)
+        for note in result.get("notes", ()):
+            self.echo(f"Note: {note}")
+        return result
 
     @contextmanager
-    def _alone(self) -> Iterator[None]:
+    def _locked(self) -> Iterator[None]:
         folder = os.open(self._root / "releases", os.O_RDONLY)
         try:
             try:
@@ -147,5 +147,5 @@ def _system_python(root: Path) -> Path:
 
     The path is not resolved further, so that /usr/bin/python3 stays valid after an OS upgrade.
     """
-    links = (each.readlink() for each in sorted((root / "current/bin").glob("python*")) if each.is_symlink())
-    return next((each for each in links if each.is_absolute()), Path("/usr/bin/python3"))
+    links = (link.readlink() for link in sorted((root / "current/bin").glob("python*")) if link.is_symlink())
+    return next((link for link in links if link.is_absolute()), Path("/usr/bin/python3"))

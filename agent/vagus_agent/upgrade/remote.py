@@ -14,18 +14,18 @@ from typing import Final
 
 from vagus_agent.upgrade import UpgradeError
 from vagus_agent.upgrade.installation import Installation
-from vagus_agent.upgrade.source import Source
+from vagus_agent.upgrade.source import ReleaseSource
 from vagus_protocol import __version__
 from vagus_protocol.upgrades import MAX_TEXT, TRIAL_S, Answer, Order, State
 from vagus_runtime.settings import ConfigError
 
 _IDLE_S: Final = 10.0
 _BUSY_S: Final = 1.0
-_CONTROLLER: Final = Path("/etc/vagus/controller.toml")
+_CONTROLLER_CONFIG: Final = Path("/etc/vagus/controller.toml")
 _EXPIRED: Final = Order(id="expired", action="rollback")
 
 
-def due(order: Order | None, done: str, *, on_trial: bool, silent_s: float) -> Order | None:
+def next_order(order: Order | None, done: str, *, on_trial: bool, silent_s: float) -> Order | None:
     """Return the order to carry out now, or None.
 
     `done` is the ID of the last finished order. `silent_s` is the number of seconds since an order was last seen or
@@ -36,23 +36,23 @@ def due(order: Order | None, done: str, *, on_trial: bool, silent_s: float) -> O
     return _EXPIRED if on_trial and silent_s >= TRIAL_S else None
 
 
-class Follower:
+class OrderPoller:
     """Polls the controller and carries out its orders.
 
     `connect` must reload the settings, because keys and brokers may have changed.
     """
 
     def __init__(
-        self, connect: Callable[[], Source], node: Installation, log: Callable[[str], None], now: float
+        self, connect: Callable[[], ReleaseSource], installation: Installation, log: Callable[[str], None], now: float
     ) -> None:
         self._connect = connect
-        self._node = node
+        self._installation = installation
         self._log = log
-        node.say = self._progress
-        self._source: Source | None = None
+        installation.echo = self._progress
+        self._source: ReleaseSource | None = None
         self._worker = ThreadPoolExecutor(1)
         self._work: tuple[Order, Future[str]] | None = None
-        self._step = self._done = self._error = self._trouble = ""
+        self._step = self._done = self._error = self._last_poll_error = ""
         self._ordered_at = now
 
     def run(self) -> None:
@@ -60,59 +60,61 @@ class Follower:
 
         This way, a trial is always supervised by the release that is known to work.
         """
-        while (busy := self.turn(time.monotonic())) or self._node.active == __version__:
+        while (busy := self.poll(time.monotonic())) or self._installation.active == __version__:
             time.sleep(_BUSY_S if busy else _IDLE_S)
 
-    def turn(self, now: float) -> bool:
+    def poll(self, now: float) -> bool:
         """Poll once and start any order that is due. Return whether an order or a trial is pending."""
         if self._work is not None and self._work[1].done():
             self._done, self._error, self._step = self._work[0].id, self._work[1].result(), ""
             self._work, self._ordered_at = None, now
-        answer = self._ask()
+        answer = self._query()
         order = answer.order if answer is not None else None
         if order is not None:
             self._ordered_at = now
-        on_trial = self._node.on_trial
+        on_trial = self._installation.on_trial
         if self._work is None and not on_trial:
             # Remove a stale trial marker, left by a release that never became active or was rolled back by hand.
-            self._node.keep()
-        if self._work is None and (todo := due(order, self._done, on_trial=on_trial, silent_s=now - self._ordered_at)):
+            self._installation.confirm()
+        if self._work is None and (
+            todo := next_order(order, self._done, on_trial=on_trial, silent_s=now - self._ordered_at)
+        ):
             self._log("The release was not confirmed: rolling back" if todo is _EXPIRED else f"Ordered: {todo.action}")
-            self._work = todo, self._worker.submit(self._carry_out, todo, self._source, answer)
+            self._work = todo, self._worker.submit(self._execute, todo, self._source, answer)
         return order is not None or on_trial or self._work is not None
 
-    def _ask(self) -> Answer | None:
+    def _query(self) -> Answer | None:
         state = State(
-            active=self._node.active,
-            previous=self._node.previous,
-            on_trial=self._node.on_trial,
-            controller=_CONTROLLER.exists(),
+            active=self._installation.active,
+            previous=self._installation.previous,
+            on_trial=self._installation.on_trial,
+            controller=_CONTROLLER_CONFIG.exists(),
             step=self._step[:MAX_TEXT],
             done=self._done,
             error=self._error[:MAX_TEXT],
         )
         try:
             self._source = self._source or self._connect()
-            answer = self._source.ask(state)
+            answer = self._source.query(state)
         except (UpgradeError, ConfigError) as error:
-            if str(error) != self._trouble:
+            if str(error) != self._last_poll_error:
                 self._log(str(error))
-            self._source, self._trouble = None, str(error)
+            self._source, self._last_poll_error = None, str(error)
             return None
-        self._trouble = ""
+        self._last_poll_error = ""
         return answer
 
-    def _carry_out(self, order: Order, source: Source | None, answer: Answer | None) -> str:
+    def _execute(self, order: Order, source: ReleaseSource | None, answer: Answer | None) -> str:
         """Carry out an order. Return an error message, or "" on success."""
         try:
             if order.action == "upgrade":
                 assert source is not None
                 assert answer is not None
-                self._node.upgrade(source, answer, trial=True)
+                self._installation.upgrade(source, answer, trial=True)
             elif order.action == "keep":
-                self._node.keep()
+                self._installation.confirm()
             else:
-                self._node.roll_back()
+                self._installation.roll_back()
         except (UpgradeError, OSError) as error:
             self._log(f"Failed: {error}")
             return str(error)

@@ -17,26 +17,26 @@ from vagus_protocol import upgrades
 from vagus_protocol.codec import Rejected
 from vagus_protocol.upgrades import Answer, State, Status
 from vagus_runtime import tls
-from vagus_runtime.text import Unusable
+from vagus_runtime.text import UnusableFile
 
 PORT: Final = 8119
 _TIMEOUT_S: Final = 20.0
-_MAX_ANSWER: Final = 1 << 16
-_MAX_FILE: Final = 1 << 28
+_MAX_ANSWER_BYTES: Final = 1 << 16
+_MAX_FILE_BYTES: Final = 1 << 28
 
 
-def address_of(text: str) -> tuple[str, int]:
+def parse_address(text: str) -> tuple[str, int]:
     """Parse HOST or HOST:PORT. Raises UpgradeError."""
     try:
         url = urlsplit(f"//{text}")
-        if url.hostname and url.netloc == text and all(each.isalnum() or each in ".-_:[]" for each in text):
+        if url.hostname and url.netloc == text and all(char.isalnum() or char in ".-_:[]" for char in text):
             return url.hostname, url.port or PORT
     except ValueError:
         pass
     raise UpgradeError(f"--controller {text!r}: expected HOST or HOST:PORT, with an IPv6 address in brackets")
 
 
-class Source:
+class ReleaseSource:
     """A client for the controller's upgrade API.
 
     `controller` is HOST[:PORT]. If it is empty, the brokers' hosts are tried. Raises ConfigError and UpgradeError.
@@ -46,29 +46,29 @@ class Source:
         config = load(settings)
         self._node, self._key = config.node, load_keys(config).node
         brokers = [(broker.host, PORT) for broker in with_roster(config).mqtt.brokers]
-        self._addresses = [address_of(controller)] if controller else list(dict.fromkeys(brokers))
+        self._addresses = [parse_address(controller)] if controller else list(dict.fromkeys(brokers))
         try:
             self._tls = tls.context(config.mqtt.ca_file)
-        except Unusable as error:
+        except UnusableFile as error:
             raise UpgradeError(f"mqtt.ca_file: {error}") from None
         # The certificate has only the public name, but a node may connect over the backup. The signature on each answer
         # authenticates the controller instead.
         self._tls.check_hostname = False
 
-    def ask(self, state: State | None = None) -> Answer:
+    def query(self, state: State | None = None) -> Answer:
         failures = []
         for address in self._addresses:
             try:
-                answer = self._ask(address, Status(nonce=secrets.token_hex(16), state=state))
+                answer = self._query_address(address, Status(nonce=secrets.token_hex(16), state=state))
             except UpgradeError as error:
                 failures.append(str(error))
             else:
-                self._addresses = [address, *(each for each in self._addresses if each != address)]
+                self._addresses = [address, *(other for other in self._addresses if other != address)]
                 return answer
         raise UpgradeError(f"no answer from a controller: {'; '.join(failures)}")
 
-    def _ask(self, address: tuple[str, int], status: Status) -> Answer:
-        payload = self._request(address, "", upgrades.seal(status, self._key), _MAX_ANSWER)
+    def _query_address(self, address: tuple[str, int], status: Status) -> Answer:
+        payload = self._request(address, "", upgrades.seal(status, self._key), _MAX_ANSWER_BYTES)
         answer = upgrades.open_sealed(payload, Answer, self._key)
         if isinstance(answer, Rejected):
             raise UpgradeError(f"{address[0]}: {answer.reason}")
@@ -79,27 +79,27 @@ class Source:
     def fetch(self, name: str, sha256: str) -> bytes:
         """Download a release file from the controller that answered last, and verify its checksum."""
         path = f"/{upgrades.download_token(self._key)}/{quote(name)}"
-        content = self._request(self._addresses[0], path, None, _MAX_FILE)
+        content = self._request(self._addresses[0], path, None, _MAX_FILE_BYTES)
         if hashlib.sha256(content).hexdigest() != sha256:
             raise UpgradeError(f"{name} of the controller's release is damaged, or has just changed: try again")
         return content
 
-    def _request(self, address: tuple[str, int], path: str, body: bytes | None, most: int) -> bytes:
-        where = f"{address[0]} port {address[1]}"
+    def _request(self, address: tuple[str, int], path: str, body: bytes | None, max_bytes: int) -> bytes:
+        label = f"{address[0]} port {address[1]}"
         connection = http.client.HTTPSConnection(*address, timeout=_TIMEOUT_S, context=self._tls)
         try:
             connection.request("GET" if body is None else "POST", f"/{upgrades.PATH}/{self._node}{path}", body)
             response = connection.getresponse()
-            content = response.read(most)
+            content = response.read(max_bytes)
         except ssl.SSLError as error:
-            raise UpgradeError(f"{where}: {tls.clock_trouble(error) or tls.reason(error)}") from None
+            raise UpgradeError(f"{label}: {tls.clock_hint(error) or tls.reason(error)}") from None
         except (OSError, http.client.HTTPException, UnicodeError) as error:
-            raise UpgradeError(f"{where}: {getattr(error, 'strerror', None) or error}") from None
+            raise UpgradeError(f"{label}: {getattr(error, 'strerror', None) or error}") from None
         finally:
             connection.close()
         if response.status == 404:
-            raise UpgradeError(f"{where}: this controller is older than 0.3; upgrade it first")
+            raise UpgradeError(f"{label}: this controller is older than 0.3; upgrade it first")
         if response.status != 200:
-            text = "".join(each for each in content[:300].decode(errors="replace") if each.isprintable())
-            raise UpgradeError(f"{where}: {text}")
+            text = "".join(char for char in content[:300].decode(errors="replace") if char.isprintable())
+            raise UpgradeError(f"{label}: {text}")
         return content

@@ -15,8 +15,8 @@ from vagus_protocol.messages import Event
 class Backlog:
     """Holds events until the broker acknowledges them.
 
-    Call `peek` to get an event, `sent` with its message id, and then `acked` or `requeue`. At most `limit` events wait
-    and at most `window` are unacknowledged. `now` is in monotonic seconds.
+    Call `peek` to get an event, `mark_sent` with its message id, and then `mark_acked` or `requeue`. At most `limit`
+    events wait and at most `window` are unacknowledged. `now` is in monotonic seconds.
     """
 
     def __init__(self, limit: int, window: int = 16) -> None:
@@ -25,10 +25,10 @@ class Backlog:
         self._limit = max(limit, 1)
         self._window = window
         self._waiting: deque[tuple[float, Event]] = deque()
-        self._flying: dict[int, tuple[float, Event]] = {}
+        self._in_flight: dict[int, tuple[float, Event]] = {}
 
     def __len__(self) -> int:
-        return len(self._waiting) + len(self._flying)
+        return len(self._waiting) + len(self._in_flight)
 
     def add(self, now: float, event: Event) -> None:
         self._waiting.append((now, event))
@@ -36,30 +36,30 @@ class Backlog:
 
     def peek(self, now: float) -> Event | None:
         """Return the next event with its age updated, or None if none waits or too many are unacknowledged."""
-        if not self._waiting or len(self._flying) >= self._window:
+        if not self._waiting or len(self._in_flight) >= self._window:
             return None
         since, event = self._waiting[0]
         return msgspec.structs.replace(event, age_s=round(event.age_s + max(now - since, 0.0), 3))
 
-    def sent(self, number: int) -> None:
-        """Record that the event from `peek` was sent as message `number`."""
-        self._flying[number] = self._waiting.popleft()
+    def mark_sent(self, message_id: int) -> None:
+        """Record that the event from `peek` was sent as message `message_id`."""
+        self._in_flight[message_id] = self._waiting.popleft()
 
-    def flying(self, number: int) -> bool:
-        """Return whether message `number` is an unacknowledged event."""
-        return number in self._flying
+    def is_in_flight(self, message_id: int) -> bool:
+        """Return whether message `message_id` is an unacknowledged event."""
+        return message_id in self._in_flight
 
-    def acked(self, number: int) -> None:
-        """Record that the broker acknowledged message `number`. Messages that are not events are ignored."""
-        self._flying.pop(number, None)
+    def mark_acked(self, message_id: int) -> None:
+        """Record that the broker acknowledged message `message_id`. Messages that are not events are ignored."""
+        self._in_flight.pop(message_id, None)
 
     def requeue(self) -> None:
         """Move unacknowledged events to the front of the queue, after a lost session or when they had no subscriber."""
-        self._waiting.extendleft(reversed(self._flying.values()))
-        self._flying.clear()
+        self._waiting.extendleft(reversed(self._in_flight.values()))
+        self._in_flight.clear()
         self._trim()
 
-    def oldest_s(self, now: float) -> float:
+    def oldest_age_s(self, now: float) -> float:
         """Return the age of the oldest waiting event in seconds, or 0 if no event is waiting."""
         return max(now - self._waiting[0][0], 0.0) if self._waiting else 0.0
 

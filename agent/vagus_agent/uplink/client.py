@@ -38,12 +38,12 @@ from paho.mqtt.reasoncodes import ReasonCode
 from vagus_agent import config
 from vagus_agent.uplink.backlog import Backlog
 from vagus_protocol import compression, topics
-from vagus_protocol.brokers import CONNECT_S, KEEPALIVE_S, RETURN_SOON_S, Rotation, Said, Silence
+from vagus_protocol.brokers import CONNECT_S, KEEPALIVE_S, RETURN_SOON_S, LogRateLimiter, Rotation, SilenceDetector
 from vagus_protocol.codec import encode
 from vagus_protocol.messages import Event
 from vagus_runtime import names, tls
-from vagus_runtime.settings import ConfigError, doubt_of, read_line
-from vagus_runtime.text import Unusable
+from vagus_runtime.settings import ConfigError, read_line, typography_hint
+from vagus_runtime.text import UnusableFile
 
 log = logging.getLogger(__name__)
 
@@ -70,14 +70,14 @@ class Session:
     """An established MQTT session: the broker and its index in the list of brokers."""
 
     index: int
-    broker: config.Broker
+    broker: config.BrokerConfig
 
     @property
     def name(self) -> str:
         return f"{self.broker.host}:{self.broker.port}"
 
 
-class Unreachable(Exception):
+class BrokerUnreachable(Exception):
     """A session could not be established. The message names the broker and what to check.
 
     `refused` is True if only an operator can fix the problem, as with a wrong password.
@@ -88,33 +88,33 @@ class Unreachable(Exception):
         self.refused = refused
 
 
-class _Client(mqtt.Client):
+class _MqttConnection(mqtt.Client):
     """A single MQTT connection. Clients are never reused, so no paho state leaks from one session to the next."""
 
     def __init__(self, protocol: str, client_id: str) -> None:
-        five = protocol == "5"
+        is_v5 = protocol == "5"
         super().__init__(
             CallbackAPIVersion.VERSION2,
             client_id=client_id,
-            protocol=mqtt.MQTTv5 if five else mqtt.MQTTv311,
-            clean_session=None if five else True,
+            protocol=mqtt.MQTTv5 if is_v5 else mqtt.MQTTv311,
+            clean_session=None if is_v5 else True,
             reconnect_on_failure=False,
         )
         self.suppress_exceptions = True
         self.connect_timeout = CONNECT_S
         self.connack: ReasonCode | None = None
-        self.silence = Silence(monotonic())
-        # `compresses` is whether the broker accepts compressed reports, or None while unknown. `asking` is the id of
+        self.silence = SilenceDetector(monotonic())
+        # `compresses` is whether the broker accepts compressed reports, or None while unknown. `test_mid` is the id of
         # the test message that finds out.
-        self.compresses: bool | None = None if five else False
-        self.asking: int | None = None
+        self.compresses: bool | None = None if is_v5 else False
+        self.test_mid: int | None = None
         self.on_connect = self._connected
-        self.on_socket_open = self._tune
+        self.on_socket_open = self._configure_socket
 
     def _connected(self, _client: mqtt.Client, _data: Any, _flags: Any, reason: ReasonCode, _props: Any) -> None:
         self.connack = reason
 
-    def _tune(self, _client: mqtt.Client, _data: Any, sock: Any) -> None:
+    def _configure_socket(self, _client: mqtt.Client, _data: Any, sock: Any) -> None:
         # Without TCP_NODELAY, an event waits 40 ms or more for the acknowledgement of the previous event.
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, USER_TIMEOUT_MS)
@@ -142,7 +142,7 @@ class _Client(mqtt.Client):
 
     def _sock_recv(self, bufsize: int) -> bytes:
         data = super()._sock_recv(bufsize)
-        self.silence.heard(monotonic())
+        self.silence.on_received(monotonic())
         return data
 
     def pump(self, timeout: float, wake: int) -> None:
@@ -182,7 +182,7 @@ class Uplink:
 
     def __init__(
         self,
-        settings: config.Mqtt,
+        settings: config.MqttConfig,
         *,
         fleet: str,
         node: str,
@@ -210,7 +210,7 @@ class Uplink:
         self._on_refused = on_refused
 
         # The following state is shared with the event loop's thread and guarded by this lock. The lock is reentrant
-        # because paho may call `_published` from inside a publish.
+        # because paho may call `_on_publish` from inside a publish.
         self._lock = threading.RLock()
         self._backlog = Backlog(settings.backlog)
         self._retained: dict[topics.NodeLeaf, bytes] = {}
@@ -218,22 +218,22 @@ class Uplink:
         self._reports: deque[tuple[bytes, bool]] = deque(maxlen=4)
         self._down_paths: list[tuple[str, str]] = []
         self._brokers = settings.brokers
-        self._hurried = False
+        self._return_soon = False
         self._goodbye: bytes | None = None
         self._stopping = False
 
         # The following state belongs to the MQTT thread.
         self._wake = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self._rotation = Rotation(len(settings.brokers))
-        self._said = Said()
+        self._log_limiter = LogRateLimiter()
         # Brokers that get no compressed reports, because they disconnect a client that publishes to a forbidden topic.
-        self._plain_only: set[config.Broker] = set()
+        self._plain_only: set[config.BrokerConfig] = set()
         self._announce_at: float | None = None
-        self._announced = 0.0
+        self._announced_at = 0.0
         # When to send events again after the broker has reported that they have no subscribers.
         self._unheard_until: float | None = None
-        self._looker: threading.Thread | None = None
-        self._found: tuple[int, _Client | None] | None = None
+        self._return_thread: threading.Thread | None = None
+        self._return_result: tuple[int, _MqttConnection | None] | None = None
         self._stopped = asyncio.Event()
         self._thread = threading.Thread(target=self._run, name="uplink", daemon=True)
 
@@ -256,7 +256,7 @@ class Uplink:
         with self._lock:
             self._goodbye = goodbye
             self._stopping = True
-        self._rouse()
+        self._wake_thread()
         try:
             async with asyncio.timeout(STOP_S):
                 await self._stopped.wait()
@@ -271,38 +271,38 @@ class Uplink:
         with self._lock:
             if self._rotation.current is not None:
                 self._reports.append((payload, compress))
-        self._rouse()
+        self._wake_thread()
 
     def publish_event(self, event: Event) -> None:
         """Queue an event for in-order delivery with QoS 1. An event that waits for a session is sent with its age."""
         with self._lock:
             self._backlog.add(monotonic(), event)
-        self._rouse()
+        self._wake_thread()
 
     def publish_retained(self, leaf: topics.NodeLeaf, payload: bytes) -> None:
         """Publish a retained presence or observed message. The newest one is published again in every new session."""
         with self._lock:
             self._retained[leaf] = payload
             self._unsent.add(leaf)
-        self._rouse()
+        self._wake_thread()
 
     def path_down(self, peer: str, path: str) -> None:
         """Report a dead link. A session over that link switches to another broker at once, if there is one."""
         with self._lock:
             self._down_paths.append((peer, path))
-        self._rouse()
+        self._wake_thread()
 
-    def set_brokers(self, brokers: tuple[config.Broker, ...]) -> None:
+    def set_brokers(self, brokers: tuple[config.BrokerConfig, ...]) -> None:
         """Replace the list of brokers. The current session continues if its broker is still in the list."""
         self._brokers = brokers
-        self._rouse()
+        self._wake_thread()
 
-    def hurry(self) -> None:
+    def return_soon(self) -> None:
         """Try a preferred broker soon, because no leading controller is connected to the current broker."""
-        self._hurried = True
-        self._rouse()
+        self._return_soon = True
+        self._wake_thread()
 
-    def _rouse(self) -> None:
+    def _wake_thread(self) -> None:
         os.eventfd_write(self._wake, 1)
 
     # --- MQTT thread -------------------------------------------------------------------------------------------------
@@ -314,14 +314,14 @@ class Uplink:
                     self._next_session()
                 except Exception as error:
                     # No error may end this thread. Without it, the agent would look alive but report nothing.
-                    self._say("unexpected", logging.ERROR, f"mqtt: unexpected {type(error).__name__}: {error}")
+                    self._log_limited("unexpected", logging.ERROR, f"mqtt: unexpected {type(error).__name__}: {error}")
                     self._drop_session(f"unexpected {type(error).__name__}")
                     self._pause(1.0)
         finally:
-            self._tell(self._stopped.set)
+            self._call_in_loop(self._stopped.set)
 
     def _next_session(self) -> None:
-        self._take_brokers(None)
+        self._apply_brokers(None)
         index, wait_s = self._rotation.next(monotonic())
         if wait_s > 0:
             self._pause(wait_s)
@@ -335,28 +335,28 @@ class Uplink:
                 index, successor = self._serve(index, client)
             finally:
                 client.close()
-            if client.asking is not None:
+            if client.test_mid is not None:
                 self._plain_only.add(broker)
             client = successor
 
-    def _take_brokers(self, current: config.Broker | None) -> bool:
+    def _apply_brokers(self, current: config.BrokerConfig | None) -> bool:
         """Apply a changed broker list. Return False if `current`, the session's broker, is not in the new list."""
         brokers = self._brokers
         if brokers == self._settings.brokers:
             return True
-        if self._looker is not None:
-            if current is not None or self._looker.is_alive():
+        if self._return_thread is not None:
+            if current is not None or self._return_thread.is_alive():
                 return True
             # This background attempt outlived its session, and its result refers to an index in the old list.
-            if self._found is not None and self._found[1] is not None:
-                self._found[1].close()
-            self._found = self._looker = None
+            if self._return_result is not None and self._return_result[1] is not None:
+                self._return_result[1].close()
+            self._return_result = self._return_thread = None
         if current is not None and current not in brokers:
             return False
         with self._lock:
             self._settings, self._rotation = replace(self._settings, brokers=brokers), Rotation(len(brokers))
             if current is not None:
-                self._rotation.connected(monotonic(), brokers.index(current), random.random())
+                self._rotation.on_connected(monotonic(), brokers.index(current), random.random())
         return True
 
     def _pause(self, seconds: float) -> None:
@@ -365,43 +365,47 @@ class Uplink:
         if readable:
             os.eventfd_read(self._wake)
 
-    def _attempt(self, index: int) -> _Client | None:
+    def _attempt(self, index: int) -> _MqttConnection | None:
         try:
             return self._open(index)
         except Exception as error:
-            if not isinstance(error, Unreachable):
-                error = Unreachable(f"broker {self._settings.brokers[index].host}: {type(error).__name__}: {error}")
-            self._rotation.failed(monotonic(), index, random.random(), refused=error.refused)
+            if not isinstance(error, BrokerUnreachable):
+                error = BrokerUnreachable(
+                    f"broker {self._settings.brokers[index].host}: {type(error).__name__}: {error}"
+                )
+            self._rotation.on_failed(monotonic(), index, random.random(), refused=error.refused)
             if error.refused:
-                self._tell(self._on_refused, f"mqtt: {error}")
+                self._call_in_loop(self._on_refused, f"mqtt: {error}")
                 return None
             _, wait_s = self._rotation.next(monotonic())
-            self._say(f"broker {index}", logging.WARNING, f"mqtt: {error}", f"; next attempt in {max(wait_s, 0):.1f} s")
+            self._log_limited(
+                f"broker {index}", logging.WARNING, f"mqtt: {error}", f"; next attempt in {max(wait_s, 0):.1f} s"
+            )
             return None
 
-    def _open(self, index: int) -> _Client:
+    def _open(self, index: int) -> _MqttConnection:
         """Connect and log in to a broker. Raises Unreachable.
 
         This blocks for up to `CONNECT_S`, plus the same again for TLS, for a name lookup and for each additional
         address of the broker.
         """
         broker, settings = self._settings.brokers[index], self._settings
-        client = _Client(settings.protocol, self._client_id)
+        client = _MqttConnection(settings.protocol, self._client_id)
         client.will_set(self._topics["presence"], self._will, qos=1, retain=True)
-        client.on_message = self._message
-        client.on_publish = self._published
-        client.on_subscribe = self._subscribed
+        client.on_message = self._on_message
+        client.on_publish = self._on_publish
+        client.on_subscribe = self._on_subscribe
         _log_in(client, settings, broker)
         return client
 
-    def _serve(self, index: int, client: _Client) -> tuple[int, _Client | None]:
+    def _serve(self, index: int, client: _MqttConnection) -> tuple[int, _MqttConnection | None]:
         """Run one session until it ends.
 
         If a preferred broker takes over, return its index and its connected client. Otherwise return `index` and None.
         """
         session = Session(index, self._settings.brokers[index])
         with self._lock:
-            self._rotation.connected(monotonic(), index, random.random())
+            self._rotation.on_connected(monotonic(), index, random.random())
             self._unsent = set(self._retained)
             self._reports.clear()
             self._down_paths.clear()
@@ -411,7 +415,7 @@ class Uplink:
         self._flush(client)
         client.subscribe(self._subscriptions)
         log.info("mqtt: session with broker %s", session.name)
-        self._tell(self._on_session, session, f"session with broker {session.name}")
+        self._call_in_loop(self._on_session, session, f"session with broker {session.name}")
 
         reason, hinted = "", False
         while not reason:
@@ -420,59 +424,59 @@ class Uplink:
                 reason = "connection lost"
                 break
             if self._stopping:
-                self._leave(client)
+                self._disconnect(client)
                 return index, None
             client.pump(self._timeout(client), self._wake)
             if self._on_dead_path(session.broker):
                 reason, hinted = f"path {session.broker.path} to {session.broker.peer} is down", True
                 break
-            if not self._take_brokers(session.broker):
+            if not self._apply_brokers(session.broker):
                 reason = "no longer a broker of this fleet"
                 break
-            if self._hurried:
-                self._hurried = False
-                self._rotation.hurry(monotonic(), RETURN_SOON_S * random.random())
+            if self._return_soon:
+                self._return_soon = False
+                self._rotation.expedite_return(monotonic(), RETURN_SOON_S * random.random())
             match client.silence.check(monotonic()):
                 case "ping":
                     client._send_pingreq()
                 case "silent":
                     reason = "silent"
-            if handover := self._look_for_earlier():
-                self._session_over()
+            if handover := self._poll_preferred_broker():
+                self._requeue_events()
                 return handover
-        if self._looker is not None:
+        if self._return_thread is not None:
             # The background attempt may have reached the same broker by another address and taken this session over. If
             # so, it becomes the next session.
-            self._looker.join(2 * CONNECT_S)
-            if handover := self._look_for_earlier():
-                self._session_over()
+            self._return_thread.join(2 * CONNECT_S)
+            if handover := self._poll_preferred_broker():
+                self._requeue_events()
                 return handover
         self._drop_session(f"broker {session.name}: {reason}", hinted=hinted)
         return index, None
 
-    def _timeout(self, client: _Client) -> float:
+    def _timeout(self, client: _MqttConnection) -> float:
         due = (client.silence.deadline(), self._announce_at, self._unheard_until)
-        return min(at for at in due if at is not None) - monotonic()
+        return min(deadline for deadline in due if deadline is not None) - monotonic()
 
-    def _session_over(self) -> None:
+    def _requeue_events(self) -> None:
         with self._lock:
             self._backlog.requeue()
 
     def _drop_session(self, reason: str, *, hinted: bool = False) -> None:
         if self._rotation.current is None:
             return
-        self._session_over()
+        self._requeue_events()
         with self._lock:
-            self._rotation.lost(monotonic(), random.random(), hinted=hinted)
-        self._say("session", logging.WARNING, f"mqtt: {reason}; reconnecting")
-        self._tell(self._on_session, None, reason)
+            self._rotation.on_lost(monotonic(), random.random(), hinted=hinted)
+        self._log_limited("session", logging.WARNING, f"mqtt: {reason}; reconnecting")
+        self._call_in_loop(self._on_session, None, reason)
 
-    def _flush(self, client: _Client) -> None:
+    def _flush(self, client: _MqttConnection) -> None:
         """Publish all queued retained messages, reports and events."""
         now = monotonic()
         with self._lock:
             if self._announce_at is not None and now >= self._announce_at:
-                self._announce_at, self._announced = None, now
+                self._announce_at, self._announced_at = None, now
                 self._unsent.add("presence")
             for leaf in RETAINED:
                 if leaf in self._unsent and leaf in self._retained:
@@ -487,9 +491,9 @@ class Uplink:
                 and client.socket() is not None
                 and (event := self._backlog.peek(now)) is not None
             ):
-                self._backlog.sent(client.publish(self._topics["event"], encode(event), qos=1).mid)
+                self._backlog.mark_sent(client.publish(self._topics["event"], encode(event), qos=1).mid)
 
-    def _send_report(self, client: _Client, payload: bytes, compress: bool) -> None:
+    def _send_report(self, client: _MqttConnection, payload: bytes, compress: bool) -> None:
         """Publish a report, compressed if that is requested and allowed.
 
         An ACL from before release 0.3 would silently drop compressed reports, so a test message checks the topic first.
@@ -498,15 +502,15 @@ class Uplink:
             client.publish(self._compressed, compression.compress(payload), qos=0)
             return
         client.publish(self._topics["report"], payload, qos=0)
-        if compress and client.compresses is None and client.asking is None:
-            client.asking = client.publish(self._compressed, b"", qos=1).mid
+        if compress and client.compresses is None and client.test_mid is None:
+            client.test_mid = client.publish(self._compressed, b"", qos=1).mid
 
-    def _on_dead_path(self, broker: config.Broker) -> bool:
+    def _on_dead_path(self, broker: config.BrokerConfig) -> bool:
         with self._lock:
             down, self._down_paths = self._down_paths, []
         return len(self._settings.brokers) > 1 and bool(broker.peer) and (broker.peer, broker.path) in down
 
-    def _leave(self, client: _Client) -> None:
+    def _disconnect(self, client: _MqttConnection) -> None:
         """Publish the goodbye message and disconnect, waiting at most `GOODBYE_S` for the acknowledgement."""
         if self._goodbye is None:
             return
@@ -515,81 +519,87 @@ class Uplink:
         while not goodbye.is_published() and client.socket() is not None and monotonic() < deadline:
             client.pump(deadline - monotonic(), self._wake)
         client.disconnect()
-        if self._looker is not None:
-            self._looker.join(CONNECT_S / 2)
-            if self._found is not None and self._found[1] is not None:
-                self._found[1].disconnect()
+        if self._return_thread is not None:
+            self._return_thread.join(CONNECT_S / 2)
+            if self._return_result is not None and self._return_result[1] is not None:
+                self._return_result[1].disconnect()
 
     # --- returning to a preferred broker -----------------------------------------------------------------------------
 
-    def _look_for_earlier(self) -> tuple[int, _Client] | None:
+    def _poll_preferred_broker(self) -> tuple[int, _MqttConnection] | None:
         """Return a connection to a preferred broker if a background attempt has made one.
 
         Start an attempt if one is due.
         """
-        if self._found is not None:
-            (index, client), self._found, self._looker = self._found, None, None
+        if self._return_result is not None:
+            (index, client), self._return_result, self._return_thread = self._return_result, None, None
             if client is not None and client.socket() is not None:
                 return index, client
-            self._rotation.stayed(monotonic(), random.random())
-        elif self._looker is None and (target := self._rotation.earlier(monotonic())) is not None:
-            self._looker = threading.Thread(target=self._look, args=(target,), name="uplink-look", daemon=True)
-            self._looker.start()
+            self._rotation.on_return_failed(monotonic(), random.random())
+        elif self._return_thread is None and (target := self._rotation.preferred_due(monotonic())) is not None:
+            self._return_thread = threading.Thread(
+                target=self._try_preferred_broker, args=(target,), name="uplink-look", daemon=True
+            )
+            self._return_thread.start()
         return None
 
-    def _look(self, index: int) -> None:
-        client: _Client | None = None
+    def _try_preferred_broker(self, index: int) -> None:
+        client: _MqttConnection | None = None
         try:
             client = self._open(index)
         except Exception as error:
             log.debug("mqtt: still disconnected: %s", error)
-        self._found = (index, client)
-        self._rouse()
+        self._return_result = (index, client)
+        self._wake_thread()
 
     # --- paho callbacks, called in the MQTT thread -------------------------------------------------------------------
 
-    def _message(self, _client: mqtt.Client, _data: Any, message: mqtt.MQTTMessage) -> None:
+    def _on_message(self, _client: mqtt.Client, _data: Any, message: mqtt.MQTTMessage) -> None:
         topic, payload = message.topic, bytes(message.payload)
         if topic == self._topics["desired"]:
-            self._tell(self._on_desired, payload)
+            self._call_in_loop(self._on_desired, payload)
         elif topic == self._roster and self._on_roster is not None:
-            self._tell(self._on_roster, payload)
+            self._call_in_loop(self._on_roster, payload)
         elif topic == self._topics["presence"]:
             if payload != self._retained.get("presence"):
-                self._announce_at = max(monotonic(), self._announced + REANNOUNCE_S)
+                self._announce_at = max(monotonic(), self._announced_at + REANNOUNCE_S)
         else:
             self._unheard_until = None
-            self._tell(self._on_controllers, topic, payload, message.retain)
+            self._call_in_loop(self._on_controllers, topic, payload, message.retain)
 
-    def _published(self, client: mqtt.Client, _data: Any, mid: int, reason: ReasonCode, _props: Any) -> None:
-        if isinstance(client, _Client) and mid == client.asking:
-            client.asking, client.compresses = None, not reason.is_failure
+    def _on_publish(self, client: mqtt.Client, _data: Any, mid: int, reason: ReasonCode, _props: Any) -> None:
+        if isinstance(client, _MqttConnection) and mid == client.test_mid:
+            client.test_mid, client.compresses = None, not reason.is_failure
             if reason.is_failure:
                 text = f"mqtt: reports are not compressed: the broker's ACL does not allow {self._compressed}"
-                self._say("compressed", logging.INFO, text)
+                self._log_limited("compressed", logging.INFO, text)
             return
         if reason.is_failure:
-            self._say(
+            self._log_limited(
                 "publish",
                 logging.WARNING,
                 f"mqtt: the broker does not allow user {self._settings.username!r} to publish ({reason}); check its "
                 "ACL",
             )
         with self._lock:
-            if reason.value == NO_SUBSCRIBERS and self._backlog.flying(mid):
+            if reason.value == NO_SUBSCRIBERS and self._backlog.is_in_flight(mid):
                 self._backlog.requeue()
                 self._unheard_until = monotonic() + UNHEARD_RETRY_S
             else:
-                self._backlog.acked(mid)
+                self._backlog.mark_acked(mid)
 
-    def _subscribed(self, _client: mqtt.Client, _data: Any, _mid: int, reasons: list[ReasonCode], _props: Any) -> None:
+    def _on_subscribe(
+        self, _client: mqtt.Client, _data: Any, _mid: int, reasons: list[ReasonCode], _props: Any
+    ) -> None:
         for (topic, _), reason in zip(self._subscriptions, reasons, strict=False):
             if reason.is_failure:
-                self._say(topic, logging.WARNING, f"mqtt: subscription to {topic} refused ({reason}); check the ACL")
+                self._log_limited(
+                    topic, logging.WARNING, f"mqtt: subscription to {topic} refused ({reason}); check the ACL"
+                )
 
     # --- callbacks into the event loop, and logging ------------------------------------------------------------------
 
-    def _tell(self, callback: Callable[..., object], *args: object) -> None:
+    def _call_in_loop(self, callback: Callable[..., object], *args: object) -> None:
         try:
             self._loop.call_soon_threadsafe(self._call, callback, args)
         except RuntimeError:
@@ -601,17 +611,17 @@ class Uplink:
             callback(*args)
         except Exception as error:
             name = getattr(callback, "__qualname__", repr(callback))
-            self._say(name, logging.ERROR, f"mqtt: {name} failed: {type(error).__name__}: {error}")
+            self._log_limited(name, logging.ERROR, f"mqtt: {name} failed: {type(error).__name__}: {error}")
 
-    def _say(self, key: str, level: int, text: str, detail: str = "") -> None:
+    def _log_limited(self, key: str, level: int, text: str, detail: str = "") -> None:
         """Log `text`, at most once a minute while it stays the same. A change in `detail` alone does not count."""
-        if self._said.due(monotonic(), key, text):
+        if self._log_limiter.due(monotonic(), key, text):
             log.log(level, "%s%s", text, detail)
 
 
-def try_login(settings: config.Mqtt, broker: config.Broker, client_id: str, timeout_s: float) -> None:
+def try_login(settings: config.MqttConfig, broker: config.BrokerConfig, client_id: str, timeout_s: float) -> None:
     """Log in and out again, without a last will or any message. This call blocks. Raises Unreachable."""
-    client = _Client(settings.protocol, client_id)
+    client = _MqttConnection(settings.protocol, client_id)
     client.connect_timeout = timeout_s
     try:
         _log_in(client, settings, broker)
@@ -620,13 +630,13 @@ def try_login(settings: config.Mqtt, broker: config.Broker, client_id: str, time
         client.close()
 
 
-def _log_in(client: _Client, settings: config.Mqtt, broker: config.Broker) -> None:
+def _log_in(client: _MqttConnection, settings: config.MqttConfig, broker: config.BrokerConfig) -> None:
     """Connect `client` and log in. Raises Unreachable, with an OSError as its cause if DNS, TCP or TLS failed."""
-    place = f"broker {broker.host}:{broker.port}"
+    label = f"broker {broker.host}:{broker.port}"
     if settings.username:
-        client.username_pw_set(settings.username, _password(settings.password_file) or None)
+        client.username_pw_set(settings.username, _read_password(settings.password_file) or None)
     if broker.tls:
-        client.tls_set_context(_tls(settings))
+        client.tls_set_context(_tls_context(settings))
     wake = os.eventfd(0, os.EFD_CLOEXEC)
     try:
         client.connect(broker.host, broker.port, keepalive=KEEPALIVE_S)
@@ -634,32 +644,32 @@ def _log_in(client: _Client, settings: config.Mqtt, broker: config.Broker) -> No
         while client.connack is None and client.socket() is not None and monotonic() < deadline:
             client.pump(deadline - monotonic(), wake)
     except ssl.SSLError as error:
-        why = tls.clock_trouble(error) or f"{tls.reason(error)}; check mqtt.ca_file and the host name"
-        raise Unreachable(f"{place}: TLS failed: {why}") from error
+        reason = tls.clock_hint(error) or f"{tls.reason(error)}; check mqtt.ca_file and the host name"
+        raise BrokerUnreachable(f"{label}: TLS failed: {reason}") from error
     except OSError as error:
-        raise Unreachable(f"{place}: {error.strerror or error or type(error).__name__}") from error
+        raise BrokerUnreachable(f"{label}: {error.strerror or error or type(error).__name__}") from error
     finally:
         os.close(wake)
     if client.connack is None:
-        gone = client.socket() is None
+        closed = client.socket() is None
         client.close()
-        if gone:
+        if closed:
             other = "3.1.1" if settings.protocol == "5" else "5"
-            raise Unreachable(
-                f'{place} closed the connection on CONNECT; does it need mqtt.protocol = "{other}", or TLS?'
+            raise BrokerUnreachable(
+                f'{label} closed the connection on CONNECT; does it need mqtt.protocol = "{other}", or TLS?'
             )
-        raise Unreachable(
-            f"{place} does not respond to CONNECT: it is frozen, or does not support MQTT {settings.protocol}"
+        raise BrokerUnreachable(
+            f"{label} does not respond to CONNECT: it is frozen, or does not support MQTT {settings.protocol}"
         )
     if client.connack.is_failure:
         client.close()
-        word = client.connack.getName()
-        if word not in NOT_AUTHORIZED:
-            raise Unreachable(f"{place} refused the connection: {word}")
-        named = settings.password_file
-        file = f" ({named}{doubt_of(Path(named))})" if named else ""
-        raise Unreachable(
-            f"{place} rejected user {settings.username!r} ({word}); check mqtt.username and mqtt.password_file{file}",
+        reason_name = client.connack.getName()
+        if reason_name not in NOT_AUTHORIZED:
+            raise BrokerUnreachable(f"{label} refused the connection: {reason_name}")
+        password_file = settings.password_file
+        file = f" ({password_file}{typography_hint(Path(password_file))})" if password_file else ""
+        raise BrokerUnreachable(
+            f"{label} rejected user {settings.username!r} ({reason_name}); check mqtt.username and mqtt.password_file{file}",
             refused=True,
         )
 
@@ -669,18 +679,18 @@ def _host(name: str) -> str | bytes:
     return name.encode() if name.isascii() else name
 
 
-def _password(file: str) -> str:
+def _read_password(file: str) -> str:
     """Read the password from `file`. It is read for every attempt, because it may be replaced while the agent runs."""
     if not file:
         return ""
     try:
         return read_line(Path(file))
     except ConfigError as error:
-        raise Unreachable(f"cannot read mqtt.password_file {error}", refused=True) from None
+        raise BrokerUnreachable(f"cannot read mqtt.password_file {error}", refused=True) from None
 
 
-def _tls(settings: config.Mqtt) -> ssl.SSLContext:
+def _tls_context(settings: config.MqttConfig) -> ssl.SSLContext:
     try:
         return tls.context(settings.ca_file, settings.cert_file, settings.key_file)
-    except Unusable as error:
-        raise Unreachable(f"mqtt: TLS: {error}", refused=True) from None
+    except UnusableFile as error:
+        raise BrokerUnreachable(f"mqtt: TLS: {error}", refused=True) from None

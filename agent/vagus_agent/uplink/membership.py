@@ -25,9 +25,9 @@ from vagus_runtime import threads
 log = logging.getLogger("vagus")
 
 # Seconds between checks for an interface that has appeared or changed its address.
-_LOOK_EVERY_S: Final = 15.0
+_POLL_INTERVAL_S: Final = 15.0
 # Seconds to wait for the saved roster, so that a hung disk cannot keep the agent from starting.
-_START_S: Final = 10.0
+_LOAD_TIMEOUT_S: Final = 10.0
 
 
 def with_roster(config: Config) -> Config:
@@ -36,8 +36,8 @@ def with_roster(config: Config) -> Config:
         return config
     membership = Membership(config, load_keys(config).node)
     membership.restore(RosterFile(config.state_dir).load())
-    brokers = fleet_settings.brokers(config.mqtt, membership.roster)
-    return replace(membership.join(config), mqtt=replace(config.mqtt, brokers=brokers))
+    brokers = fleet_settings.merge_brokers(config.mqtt, membership.roster)
+    return replace(membership.add_peers(config), mqtt=replace(config.mqtt, brokers=brokers))
 
 
 class Membership:
@@ -49,27 +49,27 @@ class Membership:
         self.roster: Roster | None = None
         self._member: Member | None = None
         self._unsaved = b""
-        self._news = asyncio.Event()
+        self._roster_received = asyncio.Event()
 
     async def start(self) -> None:
         """Load the saved roster, so that the agent keeps its peers and moves no traffic after a restart."""
         if self._config.roster is None:
             return
         try:
-            payload = await asyncio.wait_for(threads.run("roster", self._file.load), _START_S)
+            payload = await asyncio.wait_for(threads.run("roster", self._file.load), _LOAD_TIMEOUT_S)
         except TimeoutError:
             log.error(
                 "cannot read %s: the disk is not responding; waiting for the controller's next roster", self._file
             )
             payload = b""
         self.restore(payload)
-        await self._look()
+        await self._refresh_member()
 
     def restore(self, payload: bytes) -> None:
-        if payload and (trouble := self._open(payload)):
-            log.error("ignoring %s: %s", self._file, trouble)
+        if payload and (refusal := self._accept_roster(payload)):
+            log.error("ignoring %s: %s", self._file, refusal)
 
-    def take(self, payload: bytes) -> str | None:
+    def receive(self, payload: bytes) -> str | None:
         """Process a roster received from the broker.
 
         Return "" if the roster is newer and was accepted, None if it is empty or unchanged, and otherwise the reason
@@ -78,21 +78,21 @@ class Membership:
         if not payload:
             return None
         last = self.roster
-        if trouble := self._open(payload):
-            return trouble
+        if refusal := self._accept_roster(payload):
+            return refusal
         if self.roster is last:
             return None
         self._unsaved = payload
-        self._news.set()
+        self._roster_received.set()
         return ""
 
-    def join(self, config: Config) -> Config:
+    def add_peers(self, config: Config) -> Config:
         """Return `config` with the roster's peers added to the peers from the file."""
         # Use the `[roster]` networks that the agent started with. A change to that table requires a restart.
-        joined = roster.join(replace(config, roster=self._config.roster), self.roster)
-        for name, why in joined.refused.items():
-            log.warning("%s is in the fleet's roster, but was not added as a peer: %s", name, why)
-        return replace(config, peers=joined.config.peers)
+        merged = roster.merge(replace(config, roster=self._config.roster), self.roster)
+        for name, reason in merged.refused.items():
+            log.warning("%s is in the fleet's roster, but was not added as a peer: %s", name, reason)
+        return replace(config, peers=merged.config.peers)
 
     @property
     def card(self) -> str:
@@ -114,39 +114,39 @@ class Membership:
                         self._file,
                         error.strerror,
                     )
-            if await self._look():
+            if await self._refresh_member():
                 on_card()
-            self._news.clear()
+            self._roster_received.clear()
             try:
-                await asyncio.wait_for(self._news.wait(), _LOOK_EVERY_S)
+                await asyncio.wait_for(self._roster_received.wait(), _POLL_INTERVAL_S)
             except TimeoutError:
                 continue
 
-    async def _look(self) -> bool:
+    async def _refresh_member(self) -> bool:
         """Re-read this node's addresses and tunnels, and return whether they have changed."""
         before = self._member
-        self._member = roster.with_known_tunnels(await threads.run("interfaces", self._own), before)
+        self._member = roster.with_known_tunnels(await threads.run("interfaces", self._read_own_member), before)
         return self._member != before
 
-    def _own(self) -> Member:
+    def _read_own_member(self) -> Member:
         devices = {}
-        for path in peers.paths(self._config):
+        for path in peers.wireguard_paths(self._config):
             try:
-                found = device.read(path.interface)
+                state = device.read(path.interface)
             except OSError as error:
                 # Log at debug level only, because the WireGuard reconciler already warns about this.
                 log.debug("%s: its WireGuard key cannot be read: %s", path.interface, error)
                 continue
-            if found is not None and found.key:
-                devices[path.name] = found.key, found.port
-        return roster.own(self._config, facts.interfaces(()), devices)
+            if state is not None and state.key:
+                devices[path.name] = state.key, state.port
+        return roster.own_member(self._config, facts.interfaces(()), devices)
 
-    def _open(self, payload: bytes) -> str:
-        found = open_roster(payload, self._key, self._config.fleet, self._config.node)
-        if isinstance(found, Rejected):
-            return found.reason
-        if roster.newer(found, self.roster):
-            self.roster = found
-        elif found != self.roster:
-            return f"epoch {found.epoch} generation {found.generation} is older than the current roster: a replay"
+    def _accept_roster(self, payload: bytes) -> str:
+        received = open_roster(payload, self._key, self._config.fleet, self._config.node)
+        if isinstance(received, Rejected):
+            return received.reason
+        if roster.is_newer(received, self.roster):
+            self.roster = received
+        elif received != self.roster:
+            return f"epoch {received.epoch} generation {received.generation} is older than the current roster: a replay"
         return ""

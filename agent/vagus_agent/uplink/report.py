@@ -10,9 +10,9 @@ import msgspec
 from msgspec.structs import replace
 
 from vagus_agent.config import Config
-from vagus_agent.diagnostics.obstacles import Obstacle, told
-from vagus_agent.links.link import Link
-from vagus_agent.overlay.checks import Connection
+from vagus_agent.diagnostics.obstacles import Obstacle, format_obstacles
+from vagus_agent.links.link import LinkMonitor
+from vagus_agent.overlay.checks import TailscaleConnection
 from vagus_agent.wireguard import peers
 from vagus_protocol import messages
 from vagus_protocol.codec import MAX_PAYLOAD, encode
@@ -35,16 +35,18 @@ _BYTES_PER_S: Final = 1500
 # A node with more links than this sends shortened and compressed reports.
 FEW_LINKS: Final = 8
 # A load change counts as significant if it reaches all three: this many tasks, tasks per core, and share of the
-# previous load. Reports then go out at full rate for `_NEWS_S`, as they do after a change in etcd, so that the
+# previous load. Reports then go out at full rate for `_FULL_RATE_S`, as they do after a change in etcd, so that the
 # controller gets a series to judge. The values lie below the default start of a load spike (4.5 tasks, 1.4 per core),
 # and above the one or two tasks by which an idle machine varies.
-_NEWS_TASKS, _NEWS_PER_CORE, _NEWS_SHARE = 3.0, 0.75, 0.5
-_NEWS_S: Final = 30.0
+_SIGNIFICANT_TASKS, _SIGNIFICANT_PER_CORE, _SIGNIFICANT_SHARE = 3.0, 0.75, 0.5
+_FULL_RATE_S: Final = 30.0
 # The budget for extra reports about load changes: an allowance in bytes, and its refill rate in bytes per second.
-_NEWS_BYTES, _NEWS_BYTES_PER_S = 100_000.0, 500.0
+_EXTRA_BYTES, _EXTRA_BYTES_PER_S = 100_000.0, 500.0
 
 
-def birth(config: Config, session: str, boot_id: str, version: str, machine: str = "", card: str = "") -> Presence:
+def online_presence(
+    config: Config, session: str, boot_id: str, version: str, machine: str = "", card: str = ""
+) -> Presence:
     return Presence(
         v=1,
         node=config.node,
@@ -56,7 +58,10 @@ def birth(config: Config, session: str, boot_id: str, version: str, machine: str
         addresses=tuple(str(address) for address in config.addresses),
         paths=tuple(
             PathOffer(
-                name=path.name, metered=path.metered, idle_interval_s=path.idle_interval_s, relay=peers.relays(path)
+                name=path.name,
+                metered=path.metered,
+                idle_interval_s=path.idle_interval_s,
+                relay=peers.offers_relay(path),
             )
             for path in config.paths
         ),
@@ -86,63 +91,67 @@ def last_will(config: Config, session: str) -> Presence:
     return Presence(v=1, node=config.node, session=session, online=False, reason=LAST_WILL)
 
 
-def goodbye(config: Config, session: str) -> Presence:
+def stopped_presence(config: Config, session: str) -> Presence:
     return Presence(v=1, node=config.node, session=session, online=False, reason="stopped")
 
 
-def describe(
-    link: Link, now: float, current: str, relays: Mapping[tuple[str, str], Connection], found: Sequence[Obstacle] = ()
+def describe_link(
+    link: LinkMonitor,
+    now: float,
+    current: str,
+    relays: Mapping[tuple[str, str], TailscaleConnection],
+    obstacles: Sequence[Obstacle] = (),
 ) -> messages.Link:
     """Convert a link to its message form.
 
-    `current` is the path that now carries the peer's traffic, and `found` lists the link's obstacles.
+    `current` is the path that now carries the peer's traffic, and `obstacles` lists the link's obstacles.
     """
-    connection = relays.get((link.peer, link.path)) or Connection()
-    diverted_to = next((each.diverted_to for each in found if each.diverted_to), "")
+    connection = relays.get((link.peer, link.path)) or TailscaleConnection()
+    diverted_to = next((obstacle.diverted_to for obstacle in obstacles if obstacle.diverted_to), "")
     since_s = max(now - link.since, 0.0)
     return messages.Link(
         peer=link.peer,
         path=link.path,
         state=link.state,
-        since_s=_short(since_s, 3 if since_s < 100 else 0),
+        since_s=_rounded(since_s, 3 if since_s < 100 else 0),
         reason=link.reason,
-        rtt_s=_short(link.rtt, 6),
-        jitter_s=_short(link.rttvar, 6) if link.rtt is not None else None,
-        loss_10s=_short(link.loss(now, 10)),
-        loss_60s=_short(link.loss(now, 60)),
-        proven_s=_short(max(now - link.last_reply, 0.0)) if link.last_reply is not None else None,
+        rtt_s=_rounded(link.rtt, 6),
+        jitter_s=_rounded(link.rttvar, 6) if link.rtt is not None else None,
+        loss_10s=_rounded(link.loss(now, 10)),
+        loss_60s=_rounded(link.loss(now, 60)),
+        proven_s=_rounded(max(now - link.last_reply, 0.0)) if link.last_reply is not None else None,
         peer_state=link.peer_state,
         relay=connection.relay,
         transport=connection.transport,
         relayed_by=connection.relayed_by,
         current=link.path == current or bool(diverted_to),
         diverted_to=diverted_to,
-        obstacle=told(found),
-        obstacles=tuple(each.code for each in found),
+        obstacle=format_obstacles(obstacles),
+        obstacles=tuple(obstacle.code for obstacle in obstacles),
         sent=link.sent,
         heard=link.heard,
         reordered=link.reordered,
-        large_lost_s=_short(link.large_lost_s(now)),
+        large_lost_s=_rounded(link.large_lost_s(now)),
         every_s=link.idle_interval,
         blocked_ports=link.blocked_ports,
     )
 
 
 @overload
-def _short(value: float, digits: int = 3) -> float: ...
+def _rounded(value: float, digits: int = 3) -> float: ...
 @overload
-def _short(value: float | None, digits: int = 3) -> float | None: ...
-def _short(value: float | None, digits: int = 3) -> float | None:
+def _rounded(value: float | None, digits: int = 3) -> float | None: ...
+def _rounded(value: float | None, digits: int = 3) -> float | None:
     """Round `value`, because meaningless digits would make up a fifth of a report."""
     return None if value is None else round(value, digits)
 
 
-def payload(report: Report) -> bytes:
+def encode_report(report: Report) -> bytes:
     """Encode `report`, dropping details as needed to fit the controller's size limit."""
     if len(report.links) > FEW_LINKS:
-        report = replace(report, links=tuple(map(_brief, report.links)))
-    for each in _shortened(report):
-        if len(encoded := encode(each)) <= MAX_PAYLOAD:
+        report = replace(report, links=tuple(map(_without_up_reason, report.links)))
+    for candidate in _shortened(report):
+        if len(encoded := encode(candidate)) <= MAX_PAYLOAD:
             break
     return encoded
 
@@ -153,7 +162,7 @@ def with_nodes(payload: bytes, nodes: messages.Kubernetes) -> bytes:
     return longer if len(longer) <= MAX_PAYLOAD else payload
 
 
-def _brief(link: messages.Link) -> messages.Link:
+def _without_up_reason(link: messages.Link) -> messages.Link:
     """Drop the `reason` of a link that is up, since it adds nothing to the link's measurements."""
     return replace(link, reason="") if link.state is LinkState.UP else link
 
@@ -164,7 +173,7 @@ def _shortened(report: Report) -> Iterator[Report]:
     report = replace(report, services=tuple(replace(service, reason="") for service in report.services))
     yield (report := _with_links(report, reason="", obstacle=""))
     yield (report := replace(report, relayed=()))
-    yield (report := replace(report, pods=tuple(replace(each, links=()) for each in report.pods)))
+    yield (report := replace(report, pods=tuple(replace(network, links=()) for network in report.pods)))
     yield (report := _with_links(report, relayed_by=""))
     yield (report := _with_links(report, transport=""))
     yield _with_links(report, sent=0, heard=0, reordered=0, obstacles=())
@@ -174,7 +183,7 @@ def _with_links(report: Report, **changes: object) -> Report:
     return replace(report, links=tuple(replace(link, **changes) for link in report.links))
 
 
-def link_event(config: Config, session: str, seq: int, link: Link, links: Sequence[messages.Link]) -> Event:
+def link_event(config: Config, session: str, seq: int, link: LinkMonitor, links: Sequence[messages.Link]) -> Event:
     """Return the event for a link's new state.
 
     `links` holds every link to the same peer, so that the controller can decide from this message alone.
@@ -192,12 +201,12 @@ def link_event(config: Config, session: str, seq: int, link: Link, links: Sequen
     )
 
 
-def interval(usual: float, size: int) -> float:
+def report_interval(base_s: float, size: int) -> float:
     """Return the seconds between reports of `size` bytes while nothing significant changes."""
-    return max(usual, size / _BYTES_PER_S)
+    return max(base_s, size / _BYTES_PER_S)
 
 
-class Rhythm:
+class ReportSchedule:
     """Decides when a report is due.
 
     Each report states the maximum time until the next, so the controller does not mistake a pause for silence.
@@ -206,63 +215,65 @@ class Rhythm:
     def __init__(self) -> None:
         self._sent_at = -inf
         # The maximum interval that the last report announced.
-        self._promised_s = inf
+        self._announced_s = inf
         self._bytes = 0
         # The mean number of active tasks and the etcd state in the last report.
         self._active = 0.0
         self._etcd: Etcd | None = None
-        self._load_news_until = self._etcd_news_until = -inf
+        self._load_full_rate_until = self._etcd_full_rate_until = -inf
         # The remaining byte budget for extra reports about load changes.
-        self._left = _NEWS_BYTES
+        self._budget_bytes = _EXTRA_BYTES
 
-    def look(self, usual: float, system: System, etcd: Etcd | None, now: float) -> float | None:
-        """Return the interval to announce if a report is due now, otherwise None. Call this every `usual` seconds."""
+    def poll(self, base_s: float, system: System, etcd: Etcd | None, now: float) -> float | None:
+        """Return the interval to announce if a report is due now, otherwise None. Call this every `base_s` seconds."""
         change = abs((system.active_mean or 0.0) - self._active)
-        notable = max(_NEWS_TASKS, _NEWS_PER_CORE * system.cores, _NEWS_SHARE * self._active)
-        if change >= notable:
-            self._load_news_until = now + _NEWS_S
-        if _word(etcd) != _word(self._etcd):
-            self._etcd_news_until = now + _NEWS_S
+        threshold = max(_SIGNIFICANT_TASKS, _SIGNIFICANT_PER_CORE * system.cores, _SIGNIFICANT_SHARE * self._active)
+        if change >= threshold:
+            self._load_full_rate_until = now + _FULL_RATE_S
+        if _quorum_fields(etcd) != _quorum_fields(self._etcd):
+            self._etcd_full_rate_until = now + _FULL_RATE_S
         # An early report commits the agent to another early one, so the budget must cover two reports.
-        is_news = now < self._etcd_news_until or (now < self._load_news_until and self._left >= 2 * self._bytes)
-        until_next = usual if is_news else interval(usual, self._bytes)
+        full_rate = now < self._etcd_full_rate_until or (
+            now < self._load_full_rate_until and self._budget_bytes >= 2 * self._bytes
+        )
+        until_next = base_s if full_rate else report_interval(base_s, self._bytes)
         # Send the report on the call that is closest to its due time.
-        if now + usual / 2 < self._sent_at + min(until_next, self._promised_s):
+        if now + base_s / 2 < self._sent_at + min(until_next, self._announced_s):
             return None
-        self._promised_s = until_next
+        self._announced_s = until_next
         return until_next
 
-    def sent(self, size: int, system: System, etcd: Etcd | None, now: float) -> None:
-        earned = (now - self._sent_at) * (_BYTES_PER_S + _NEWS_BYTES_PER_S)
-        self._left = min(max(self._left + earned - size, 0.0), _NEWS_BYTES)
+    def record_sent(self, size: int, system: System, etcd: Etcd | None, now: float) -> None:
+        earned = (now - self._sent_at) * (_BYTES_PER_S + _EXTRA_BYTES_PER_S)
+        self._budget_bytes = min(max(self._budget_bytes + earned - size, 0.0), _EXTRA_BYTES)
         self._sent_at, self._bytes, self._active, self._etcd = now, size, system.active_mean or 0.0, etcd
 
 
-def _word(etcd: Etcd | None) -> tuple[object, ...] | None:
+def _quorum_fields(etcd: Etcd | None) -> tuple[object, ...] | None:
     """Return the etcd fields that the controller uses to judge quorum."""
     if etcd is None:
         return None
     return etcd.answering, etcd.leader_id, etcd.term, etcd.read_error, etcd.alarms, len(etcd.members)
 
 
-class Announcer:
+class LinkEventFilter:
     """Decides which link state changes are published as events. A suspicion that clears by itself is not."""
 
     def __init__(self) -> None:
-        self._told: dict[tuple[str, str], LinkState] = {}
+        self._published: dict[tuple[str, str], LinkState] = {}
 
-    def news(self, link: Link, siblings: Sequence[Link]) -> bool:
+    def should_publish(self, link: LinkMonitor, siblings: Sequence[LinkMonitor]) -> bool:
         """Return whether `link` needs an event. The event also reports `siblings`, all links to the same peer."""
         key = (link.peer, link.path)
-        known = self._told.get(key)
-        if link.state is LinkState.SUSPECT or known is link.state:
+        published = self._published.get(key)
+        if link.state is LinkState.SUSPECT or published is link.state:
             return False
-        self._told[key] = link.state
-        self.told(siblings)
+        self._published[key] = link.state
+        self.mark_published(siblings)
         return True
 
-    def told(self, links: Iterable[Link]) -> None:
+    def mark_published(self, links: Iterable[LinkMonitor]) -> None:
         """Record that `links` were published. A link published as suspect gets another event when it recovers."""
         for link in links:
             if link.state is LinkState.SUSPECT:
-                self._told[link.peer, link.path] = LinkState.SUSPECT
+                self._published[link.peer, link.path] = LinkState.SUSPECT

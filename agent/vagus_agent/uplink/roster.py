@@ -15,54 +15,54 @@ from msgspec.structs import replace
 
 from vagus_agent.config import Address, Config, Network, Peer, PeerTunnel
 from vagus_agent.wireguard import endpoints
-from vagus_agent.wireguard.peers import is_key, relays
+from vagus_agent.wireguard.peers import is_key, offers_relay
 from vagus_protocol.codec import MAX_LINKS
 from vagus_protocol.messages import Member, Roster, Tunnel
 from vagus_protocol.probe import name_hash
 
 
-class Joined(NamedTuple):
+class RosterMerge(NamedTuple):
     """The configuration with the roster's peers added. `refused` maps each rejected member to the reason."""
 
     config: Config
     refused: dict[str, str]
 
 
-def newer(roster: Roster, last: Roster | None) -> bool:
+def is_newer(roster: Roster, last: Roster | None) -> bool:
     return last is None or (roster.epoch, roster.generation) > (last.epoch, last.generation)
 
 
-def join(config: Config, roster: Roster | None) -> Joined:
+def merge(config: Config, roster: Roster | None) -> RosterMerge:
     """Add the roster's acceptable members to `config`, which must contain only the peers from the file."""
     if roster is None or config.roster is None:
-        return Joined(config, {})
-    by_hand = {config.node, *(peer.name for peer in config.peers)}
-    taken = [*config.peers]
+        return RosterMerge(config, {})
+    configured = {config.node, *(peer.name for peer in config.peers)}
+    accepted = [*config.peers]
     refused = {}
-    links = sum(len(config.paths_to(peer)) for peer in taken)
+    links = sum(len(config.paths_to(peer)) for peer in accepted)
     for member in sorted(roster.members, key=lambda each: each.name):
-        if member.name in by_hand:
+        if member.name in configured:
             continue
-        peer = _peer(config, member, taken)
+        peer = _to_peer(config, member, accepted)
         if isinstance(peer, Peer):
             links += len(config.paths_to(peer))
             if links <= MAX_LINKS:
-                taken.append(peer)
+                accepted.append(peer)
                 continue
             peer = f"a node is limited to {MAX_LINKS} links"
         refused[member.name] = peer
-    return Joined(replace(config, peers=tuple(taken)), refused)
+    return RosterMerge(replace(config, peers=tuple(accepted)), refused)
 
 
-def own(
-    config: Config, interfaces: Sequence[tuple[str, endpoints.Interface]], devices: Mapping[str, tuple[str, int]]
+def own_member(
+    config: Config, interfaces: Sequence[tuple[str, endpoints.LocalAddress]], devices: Mapping[str, tuple[str, int]]
 ) -> Member:
     """Return the description of this node that other nodes need.
 
     `interfaces` lists the device and address of all of the machine's interfaces. `devices` maps each WireGuard path to
     its public key and listen port.
     """
-    found = [(device, interface.ip) for device, interface in interfaces]
+    device_addresses = [(device, interface.ip) for device, interface in interfaces]
     overlay = config.tailscale.path if config.tailscale is not None else ""
     return Member(
         name=config.node,
@@ -71,8 +71,8 @@ def own(
         paths={
             path.name: tuple(
                 str(address)
-                for device, address in found
-                if device == path.interface and path.name != overlay and _inside(address, path.networks)
+                for device, address in device_addresses
+                if device == path.interface and path.name != overlay and _is_inside(address, path.networks)
             )
             for path in config.paths
         },
@@ -81,11 +81,11 @@ def own(
                 key=devices[path.name][0],
                 endpoint=path.endpoint,
                 port=devices[path.name][1],
-                relay=relays(path),
+                relay=offers_relay(path),
                 lan=tuple(
-                    str(each.ip)
-                    for each in endpoints.local(config, path, interfaces, 4)
-                    if endpoints.is_private(each.ip)
+                    str(local.ip)
+                    for local in endpoints.local_addresses(config, path, interfaces, 4)
+                    if endpoints.is_private(local.ip)
                 ),
             )
             for path in config.paths
@@ -94,49 +94,51 @@ def own(
     )
 
 
-def with_known_tunnels(member: Member, before: Member | None) -> Member:
-    """Return `member` with the tunnels from `before` whose interface is currently missing.
+def with_known_tunnels(member: Member, previous: Member | None) -> Member:
+    """Return `member` with the tunnels from `previous` whose interface is currently missing.
 
     Otherwise all other nodes would remove this WireGuard peer, and would need a controller to get it back.
     """
-    if before is None:
+    if previous is None:
         return member
-    away = {path: before.paths[path] for path in before.tunnels if not member.paths[path]}
-    return replace(member, paths=member.paths | away, tunnels=before.tunnels | member.tunnels)
+    missing = {path: previous.paths[path] for path in previous.tunnels if not member.paths[path]}
+    return replace(member, paths=member.paths | missing, tunnels=previous.tunnels | member.tunnels)
 
 
-def _peer(config: Config, member: Member, others: Sequence[Peer]) -> Peer | str:
+def _to_peer(config: Config, member: Member, others: Sequence[Peer]) -> Peer | str:
     """Convert a roster member to a `Peer`, or return the reason for rejecting it."""
     assert config.roster is not None
     try:
-        addresses = tuple(map(_address, member.addresses))
-        own = {name: tuple(map(_address, each)) for name, each in member.paths.items()}
-        lan = {name: tuple(map(_address, tunnel.lan)) for name, tunnel in member.tunnels.items()}
+        addresses = tuple(map(_parse_address, member.addresses))
+        path_addresses = {name: tuple(map(_parse_address, item)) for name, item in member.paths.items()}
+        lan = {name: tuple(map(_parse_address, tunnel.lan)) for name, tunnel in member.tunnels.items()}
     except ValueError as error:
         return str(error)
     for address in addresses:
-        if not _inside(address, config.roster.networks):
+        if not _is_inside(address, config.roster.networks):
             return f"its service address {address} is outside this node's roster.networks"
     families = {address.version for address in addresses}
     if not families & {address.version for address in config.addresses}:
         return "it has no service address of this node's family"
-    if taken := _taken(addresses, config, others):
-        return f"its service address is inside {taken}"
-    paths = tuple(path for path in config.paths if path.name in own)
+    if owner := _find_owner(addresses, config, others):
+        return f"its service address is inside {owner}"
+    paths = tuple(path for path in config.paths if path.name in path_addresses)
     if not paths:
         return f"it has none of the paths {', '.join(path.name for path in config.paths)}"
     if name_hash(member.name) in {name_hash(name) for name in (config.node, *(peer.name for peer in others))}:
         return "its name has the same probe hash as another node's: rename one of them"
     via, tunnels = {}, {}
     for path in paths:
-        inside = [each for each in own[path.name] if each not in addresses and _inside(each, path.networks)]
+        inside = [
+            item for item in path_addresses[path.name] if item not in addresses and _is_inside(item, path.networks)
+        ]
         # Relays use the IPv4 tunnel address, whatever the family of the service addresses.
         needed = families | {4} if path.name in member.tunnels else families
-        first = {each.version: each for each in reversed(inside) if each.version in needed}
+        first = {item.version: item for item in reversed(inside) if item.version in needed}
         if first:
             via[path.name] = tuple(first[version] for version in sorted(first))
-        if taken := _taken(first.values(), config, others):
-            return f"its address on {path.name} is inside {taken}"
+        if owner := _find_owner(first.values(), config, others):
+            return f"its address on {path.name} is inside {owner}"
         tunnel = member.tunnels.get(path.name)
         if tunnel is not None and is_key(tunnel.key):
             for other in others:
@@ -149,7 +151,7 @@ def _peer(config: Config, member: Member, others: Sequence[Peer]) -> Peer | str:
     return Peer(name=member.name, addresses=addresses, via=via, paths=names, tunnels=tunnels)
 
 
-def _address(text: str) -> Address:
+def _parse_address(text: str) -> Address:
     """Parse an address, accepting only its canonical spelling.
 
     Controllers of release 0.2 compare addresses as text, and would miss a duplicate with another spelling.
@@ -160,12 +162,12 @@ def _address(text: str) -> Address:
     return address
 
 
-def _inside(address: Address, networks: Iterable[Network]) -> bool:
-    named = address.version == 6 and address.scope_id is not None  # such as fd99::1%eth0, which no route can use
-    return not named and any(address in network for network in networks)
+def _is_inside(address: Address, networks: Iterable[Network]) -> bool:
+    scoped = address.version == 6 and address.scope_id is not None  # such as fd99::1%eth0, which no route can use
+    return not scoped and any(address in network for network in networks)
 
 
-def _taken(addresses: Iterable[Address], config: Config, peers: Sequence[Peer]) -> str:
+def _find_owner(addresses: Iterable[Address], config: Config, peers: Sequence[Peer]) -> str:
     """Name the network and node that already own one of `addresses`. Return "" if all are free."""
     for address in addresses:
         if address in config.addresses or any(

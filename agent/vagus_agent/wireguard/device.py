@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 from vagus_agent.config import Network
 from vagus_agent.kernel import netlink
 from vagus_agent.kernel.netlink import attribute, attributes, nested
-from vagus_agent.wireguard.peers import Change, PeerState
+from vagus_agent.wireguard.peers import PeerChange, PeerState
 from vagus_protocol.discovery import Endpoint
 
 _TIMEOUT_S: Final = 5.0
@@ -28,7 +28,7 @@ _NOT_WIREGUARD: Final = (errno.ENOENT, errno.ENODEV, errno.EOPNOTSUPP)
 _FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
 
 
-class Device(NamedTuple):
+class WireGuardDevice(NamedTuple):
     """The state of a WireGuard interface.
 
     `key` is its public key, `mark` is the fwmark of its own packets, and `peers` is keyed by public key.
@@ -40,12 +40,12 @@ class Device(NamedTuple):
     peers: dict[str, PeerState]
 
 
-def read(interface: str, timeout_s: float = _TIMEOUT_S) -> Device | None:
+def read(interface: str, timeout_s: float = _TIMEOUT_S) -> WireGuardDevice | None:
     """Return the interface's state, or None if it does not exist or is not a WireGuard interface."""
     try:
-        if (answer := _uapi(interface, ["get=1"], timeout_s)) is not None:
-            return parse_uapi(answer)
-        return parse_kernel(_kernel(interface, _GET, netlink.DUMP)) if _is_kernel_wireguard(interface) else None
+        if (response := _uapi_request(interface, ["get=1"], timeout_s)) is not None:
+            return parse_uapi(response)
+        return parse_kernel(_kernel_request(interface, _GET, netlink.DUMP)) if _is_kernel_wireguard(interface) else None
     except ValueError:
         raise OSError(errno.EPROTO, "unexpected response from WireGuard") from None
     except OSError as error:
@@ -56,25 +56,30 @@ def read(interface: str, timeout_s: float = _TIMEOUT_S) -> Device | None:
 
 def private_key(interface: str) -> str:
     """Return the interface's private key in base64, or "" if it has none."""
-    if (answer := _uapi(interface, ["get=1"])) is not None:
-        key = bytes.fromhex(answer.partition("private_key=")[2][:64])
+    if (response := _uapi_request(interface, ["get=1"])) is not None:
+        key = bytes.fromhex(response.partition("private_key=")[2][:64])
     else:
-        key = dict(attributes(_kernel(interface, _GET, netlink.DUMP)[0])).get(_PRIVATE, b"")
+        key = dict(attributes(_kernel_request(interface, _GET, netlink.DUMP)[0])).get(_PRIVATE, b"")
     return b64encode(key).decode()
 
 
 def configure(interface: str, private: str, port: int, mark: int) -> None:
     """Set the interface's private key, listen port and fwmark. Its peers are not changed."""
     key = b64decode(private)
-    if _uapi(interface, ["set=1", f"private_key={key.hex()}", f"listen_port={port}", f"fwmark={mark}"]) is None:
-        _kernel(
-            interface, _SET, netlink.ACK, attribute(_PRIVATE, key), _number(_PORT, port, 2), _number(_MARK, mark, 4)
+    if _uapi_request(interface, ["set=1", f"private_key={key.hex()}", f"listen_port={port}", f"fwmark={mark}"]) is None:
+        _kernel_request(
+            interface,
+            _SET,
+            netlink.ACK,
+            attribute(_PRIVATE, key),
+            _int_attribute(_PORT, port, 2),
+            _int_attribute(_MARK, mark, 4),
         )
 
 
-def apply(interface: str, change: Change) -> None:
-    if _uapi(interface, _uapi_change(change)) is None:
-        _kernel(interface, _SET, netlink.ACK, nested(_PEERS, nested(0, *kernel_change(change))))
+def apply(interface: str, change: PeerChange) -> None:
+    if _uapi_request(interface, _uapi_change(change)) is None:
+        _kernel_request(interface, _SET, netlink.ACK, nested(_PEERS, nested(0, *kernel_change(change))))
 
 
 # --- kernel WireGuard (linux/wireguard.h) ----------------------------------------------------------------------------
@@ -100,50 +105,54 @@ def _is_kernel_wireguard(interface: str) -> bool:
     return dict(attributes(info)).get(_LINK_KIND) == b"wireguard\0"
 
 
-def _kernel(interface: str, command: int, flags: int, *parts: bytes) -> list[bytes]:
+def _kernel_request(interface: str, command: int, flags: int, *parts: bytes) -> list[bytes]:
     """Send a WireGuard netlink request and return the attribute bytes of each reply."""
 
-    def ask(family: int, command: int, flags: int, *parts: bytes) -> list[bytes]:
+    def send(family: int, command: int, flags: int, *parts: bytes) -> list[bytes]:
         message = netlink.message(family, flags, bytes([command, 1, 0, 0]), *parts)
         return [reply[4:] for reply in netlink.request(netlink.GENERIC, message)]
 
-    [family] = ask(_CONTROL, _GET_FAMILY, netlink.ACK, attribute(_FAMILY_NAME, "wireguard"))
-    return ask(_int(dict(attributes(family)), _FAMILY_ID), command, flags, attribute(_IFNAME, interface), *parts)
+    [family] = send(_CONTROL, _GET_FAMILY, netlink.ACK, attribute(_FAMILY_NAME, "wireguard"))
+    return send(_read_int(dict(attributes(family)), _FAMILY_ID), command, flags, attribute(_IFNAME, interface), *parts)
 
 
-def parse_kernel(messages: Iterable[bytes]) -> Device:
+def parse_kernel(messages: Iterable[bytes]) -> WireGuardDevice:
     own: dict[int, bytes] = {}
     peers: dict[str, PeerState] = {}
     for message in messages:
         own |= attributes(message)
         for _, peer in attributes(own.pop(_PEERS, b"")):
-            its = dict(attributes(peer))
-            key, allowed = b64encode(its[_KEY]).decode(), _kernel_networks(its.get(_ALLOWED, b""))
+            fields = dict(attributes(peer))
+            key, allowed = b64encode(fields[_KEY]).decode(), _kernel_networks(fields.get(_ALLOWED, b""))
             if key in peers:
                 # A peer with many allowed IPs is split across several messages.
                 peers[key] = peers[key]._replace(allowed=peers[key].allowed | allowed)
             else:
-                endpoint = _kernel_endpoint(its[_ENDPOINT]) if _ENDPOINT in its else None
-                counters = _int(its, _TX), _int(its, _RX), _int(its, _HANDSHAKE)
-                peers[key] = PeerState(allowed, _int(its, _KEEPALIVE), endpoint, *counters)
-    return Device(b64encode(own.get(_PUBLIC, b"")).decode(), _int(own, _PORT), _int(own, _MARK), peers)
+                endpoint = _kernel_endpoint(fields[_ENDPOINT]) if _ENDPOINT in fields else None
+                counters = _read_int(fields, _TX), _read_int(fields, _RX), _read_int(fields, _HANDSHAKE)
+                peers[key] = PeerState(allowed, _read_int(fields, _KEEPALIVE), endpoint, *counters)
+    return WireGuardDevice(
+        b64encode(own.get(_PUBLIC, b"")).decode(), _read_int(own, _PORT), _read_int(own, _MARK), peers
+    )
 
 
-def kernel_change(change: Change) -> Iterator[bytes]:
+def kernel_change(change: PeerChange) -> Iterator[bytes]:
     yield attribute(_KEY, b64decode(change.key))
-    yield _number(_FLAGS, _REMOVE if change.remove else _UPDATE_ONLY if change.allowed is None else _REPLACE_ALLOWED, 4)
+    yield _int_attribute(
+        _FLAGS, _REMOVE if change.remove else _UPDATE_ONLY if change.allowed is None else _REPLACE_ALLOWED, 4
+    )
     if change.endpoint is not None:
         address, port = change.endpoint
         rest = address.packed + bytes(8) if address.version == 4 else bytes(4) + address.packed + bytes(4)
         yield attribute(_ENDPOINT, struct.pack("=H", _FAMILIES[address.version]) + port.to_bytes(2) + rest)
     if change.keepalive_s is not None:
-        yield _number(_KEEPALIVE, change.keepalive_s, 2)
+        yield _int_attribute(_KEEPALIVE, change.keepalive_s, 2)
     if change.allowed:
         yield nested(_ALLOWED, *map(_network_attribute, change.allowed))
 
 
 def _network_attribute(network: Network) -> bytes:
-    family, mask = _number(_FAMILY, _FAMILIES[network.version], 2), _number(_MASK, network.prefixlen, 1)
+    family, mask = _int_attribute(_FAMILY, _FAMILIES[network.version], 2), _int_attribute(_MASK, network.prefixlen, 1)
     return nested(0, family, attribute(_ADDRESS, network.network_address.packed), mask)
 
 
@@ -158,18 +167,18 @@ def _kernel_endpoint(sockaddr: bytes) -> Endpoint:
     return Endpoint(ip_address(sockaddr[4:8] if len(sockaddr) == 16 else sockaddr[8:24]), int.from_bytes(sockaddr[2:4]))
 
 
-def _number(kind: int, value: int, size: int) -> bytes:
+def _int_attribute(kind: int, value: int, size: int) -> bytes:
     return attribute(kind, value.to_bytes(size, sys.byteorder))
 
 
-def _int(found: dict[int, bytes], kind: int) -> int:
-    return int.from_bytes(found.get(kind, b"")[:8], sys.byteorder)
+def _read_int(fields: dict[int, bytes], kind: int) -> int:
+    return int.from_bytes(fields.get(kind, b"")[:8], sys.byteorder)
 
 
 # --- wireguard-go: `key=value` lines, keys in hex ---------------------------------------------------------------------
 
 
-def _uapi(interface: str, lines: Iterable[str], timeout_s: float = _TIMEOUT_S) -> str | None:
+def _uapi_request(interface: str, lines: Iterable[str], timeout_s: float = _TIMEOUT_S) -> str | None:
     """Send a request to wireguard-go and return its answer, or None if wireguard-go does not serve this interface."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as control:
         control.settimeout(timeout_s)
@@ -178,34 +187,34 @@ def _uapi(interface: str, lines: Iterable[str], timeout_s: float = _TIMEOUT_S) -
         except (FileNotFoundError, ConnectionRefusedError):
             return None
         control.sendall("\n".join((*lines, "\n")).encode())
-        answer = b""
-        while not answer.endswith(b"\n\n") and (more := control.recv(65536)):
-            answer += more
-    text, _, status = answer.decode(errors="replace").rpartition("errno=")
+        response = b""
+        while not response.endswith(b"\n\n") and (more := control.recv(65536)):
+            response += more
+    text, _, status = response.decode(errors="replace").rpartition("errno=")
     digits = status.strip("-\n")
     if code := int(digits) if digits.isdecimal() else errno.EPROTO:
         raise OSError(code, os.strerror(code))
     return text
 
 
-def parse_uapi(answer: str) -> Device:
-    head, *sections = answer.split("public_key=")
+def parse_uapi(response: str) -> WireGuardDevice:
+    head, *sections = response.split("public_key=")
     peers = {}
     for section in sections:
         key, *lines = section.split()
-        its = dict(line.split("=", 1) for line in lines)
+        fields = dict(line.split("=", 1) for line in lines)
         peers[b64encode(bytes.fromhex(key)).decode()] = PeerState(
             _uapi_networks(*(line for line in lines if line.startswith("allowed_ip="))),
-            int(its.get("persistent_keepalive_interval", 0)),
-            parse_endpoint(its["endpoint"]) if "endpoint" in its else None,
-            *(int(its.get(name, 0)) for name in ("tx_bytes", "rx_bytes", "last_handshake_time_sec")),
+            int(fields.get("persistent_keepalive_interval", 0)),
+            parse_endpoint(fields["endpoint"]) if "endpoint" in fields else None,
+            *(int(fields.get(name, 0)) for name in ("tx_bytes", "rx_bytes", "last_handshake_time_sec")),
         )
     own = dict(line.split("=", 1) for line in head.split())
     public = public_key(bytes.fromhex(own["private_key"])) if "private_key" in own else ""
-    return Device(public, int(own.get("listen_port", 0)), int(own.get("fwmark", 0)), peers)
+    return WireGuardDevice(public, int(own.get("listen_port", 0)), int(own.get("fwmark", 0)), peers)
 
 
-def _uapi_change(change: Change) -> Iterator[str]:
+def _uapi_change(change: PeerChange) -> Iterator[str]:
     yield from ("set=1", f"public_key={b64decode(change.key).hex()}")
     if change.remove:
         yield "remove=true"

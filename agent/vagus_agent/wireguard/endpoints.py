@@ -12,10 +12,10 @@ from enum import IntEnum
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Interface, ip_network
 from typing import Final, NamedTuple
 
-from vagus_agent.config import Address, Config, Network, Path
+from vagus_agent.config import Address, Config, Network, PathConfig
 from vagus_protocol.messages import Transport
 
-Interface = IPv4Interface | IPv6Interface
+LocalAddress = IPv4Interface | IPv6Interface
 
 _ALIASES: Final = IPv4Network("240.0.0.0/4")
 # The number of alias networks. Each relay gets one /16, from 240.0.0.0 up to 254.255.0.0.
@@ -23,9 +23,9 @@ _ALIAS_NETWORKS: Final = 15 * 256
 _PRIVATE: Final = tuple(map(ip_network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7")))
 # Name prefixes of overlay and pod network interfaces. Traffic through them depends on the network that the backup has
 # to replace.
-_OVERLAID: Final = ("tailscale", "cni", "flannel", "cali", "cilium", "kube-", "tunl", "vxlan.", "weave")
+_OVERLAY_PREFIXES: Final = ("tailscale", "cni", "flannel", "cali", "cilium", "kube-", "tunl", "vxlan.", "weave")
 # Name prefixes of interfaces whose addresses cannot be reached from the LAN.
-_INTERNAL: Final = ("lo", "docker", "podman", "virbr", "lxcbr", "lxdbr", "wg", "tun", "zt", "nebula")
+_INTERNAL_PREFIXES: Final = ("lo", "docker", "podman", "virbr", "lxcbr", "lxdbr", "wg", "tun", "zt", "nebula")
 _MAX_LOCAL: Final = 4
 
 
@@ -48,7 +48,7 @@ class Aliases(NamedTuple):
     members: IPv4Network
     network: IPv4Network
 
-    def of(self, member: IPv4Address | None) -> IPv4Address | None:
+    def alias_for(self, member: IPv4Address | None) -> IPv4Address | None:
         if member is None or member not in self.members:
             return None
         return self.network[int(member) - int(self.members.network_address)]
@@ -72,7 +72,7 @@ def first_ipv4(addresses: Iterable[Address]) -> IPv4Address | None:
     return next((address for address in addresses if address.version == 4), None)
 
 
-def rank(address: Address, local: Iterable[Interface]) -> Rank:
+def rank(address: Address, local: Iterable[LocalAddress]) -> Rank:
     if is_alias(address):
         return Rank.RELAYED
     if is_private(address):
@@ -82,11 +82,11 @@ def rank(address: Address, local: Iterable[Interface]) -> Rank:
     return Rank.LAN if any(address in own.network for own in local) else Rank.IPV6
 
 
-def forbidden(config: Config, path: Path) -> tuple[Network, ...]:
+def forbidden_networks(config: Config, path: PathConfig) -> tuple[Network, ...]:
     """Return the networks where no endpoint may be, because the tunnel would run through the overlay or itself."""
     overlay = config.tailscale.path if config.tailscale is not None else config.paths[0].name
     return (
-        *(network for each in config.paths if each.name in (overlay, path.name) for network in each.networks),
+        *(network for other in config.paths if other.name in (overlay, path.name) for network in other.networks),
         *(config.roster.networks if config.roster is not None else ()),
         *map(ip_network, config.addresses),
         *(ip_network(address) for peer in config.peers for address in peer.addresses),
@@ -101,20 +101,24 @@ def is_usable(address: Address, forbidden: Iterable[Network]) -> bool:
     return not special and not is_alias(address) and not any(address in network for network in forbidden)
 
 
-def overlaid(path: Path, interfaces: Iterable[tuple[str, Interface]]) -> frozenset[Address]:
+def overlay_sources(path: PathConfig, interfaces: Iterable[tuple[str, LocalAddress]]) -> frozenset[Address]:
     """Return the source addresses that indicate a route into an overlay, a pod network or the tunnel itself."""
-    return frozenset(own.ip for device, own in interfaces if device == path.interface or device.startswith(_OVERLAID))
+    return frozenset(
+        own.ip for device, own in interfaces if device == path.interface or device.startswith(_OVERLAY_PREFIXES)
+    )
 
 
-def local(config: Config, path: Path, interfaces: Iterable[tuple[str, Interface]], version: int) -> list[Interface]:
+def local_addresses(
+    config: Config, path: PathConfig, interfaces: Iterable[tuple[str, LocalAddress]], version: int
+) -> list[LocalAddress]:
     """Return the local addresses that peers may try as endpoints.
 
     The list is empty if the tunnel is metered or is one of several, because each such tunnel must stay on its own
     uplink.
     """
-    if path.metered or sum(each.tunnel is not None or each.endpoint != "" for each in config.paths) > 1:
+    if path.metered or sum(other.tunnel is not None or other.endpoint != "" for other in config.paths) > 1:
         return []
-    paths, networks = {each.interface for each in config.paths}, forbidden(config, path)
+    paths, networks = {other.interface for other in config.paths}, forbidden_networks(config, path)
     return [
         own
         for device, own in interfaces
@@ -124,4 +128,4 @@ def local(config: Config, path: Path, interfaces: Iterable[tuple[str, Interface]
 
 def _is_uplink(device: str) -> bool:
     dockers_bridge = device.startswith("br-") and len(device) == 15
-    return not dockers_bridge and not device.startswith(_OVERLAID + _INTERNAL)
+    return not dockers_bridge and not device.startswith(_OVERLAY_PREFIXES + _INTERNAL_PREFIXES)

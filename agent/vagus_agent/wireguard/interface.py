@@ -17,7 +17,7 @@ from pathlib import Path as File
 from time import monotonic, sleep
 from typing import Final
 
-from vagus_agent.config import Config, Path, Tunnel
+from vagus_agent.config import Config, PathConfig, TunnelConfig
 from vagus_agent.kernel import interfaces
 from vagus_agent.kernel.interfaces import Repair
 from vagus_agent.routing.layout import KEEP_OUT_PRIORITY
@@ -25,19 +25,19 @@ from vagus_agent.wireguard import device, peers, relay
 from vagus_runtime.settings import ConfigError, read_line
 from vagus_runtime.text import trimmed
 
-_LOCK_S: Final = 10.0
-_START_S: Final = 5.0
+_LOCK_TIMEOUT_S: Final = 10.0
+_START_TIMEOUT_S: Final = 5.0
 
 
-def run(config: Config, action: str, say: Callable[[str], None]) -> None:
+def run(config: Config, action: str, echo: Callable[[str], None]) -> None:
     """Run `tunnel up` or `tunnel down`. Raises ConfigError, or OSError with a readable message."""
     if action == "up":
-        _up(config, say)
+        _up(config, echo)
     else:
-        _down(config, say)
+        _down(config, echo)
 
 
-def _up(config: Config, say: Callable[[str], None]) -> None:
+def _up(config: Config, echo: Callable[[str], None]) -> None:
     """Create missing interfaces and update existing ones to match the settings. Raises ConfigError and OSError."""
     for path, tunnel in _tunnels(config):
         with locked(path.interface):
@@ -46,30 +46,30 @@ def _up(config: Config, say: Callable[[str], None]) -> None:
                 try:
                     repair.apply()
                 except OSError as error:
-                    raise OSError(error.errno, f"{repair.what}: {error.strerror}") from None
-        say(f"{path.interface}: up, with {' and '.join(map(str, tunnel.addresses))}, UDP port {tunnel.port}")
+                    raise OSError(error.errno, f"{repair.description}: {error.strerror}") from None
+        echo(f"{path.interface}: up, with {' and '.join(map(str, tunnel.addresses))}, UDP port {tunnel.port}")
 
 
-def _down(config: Config, say: Callable[[str], None]) -> None:
+def _down(config: Config, echo: Callable[[str], None]) -> None:
     """Remove the interfaces, their keep-out rules and the relay. Anything that is already gone is ignored."""
     for path, tunnel in _tunnels(config):
         with locked(path.interface):
             for address in _addresses(path, tunnel):
                 interfaces.remove_keep_out(address.network)
-            if (link := interfaces.link(path.interface)) is not None:
-                interfaces.remove_link(link.number)
+            if (link := interfaces.read_link(path.interface)) is not None:
+                interfaces.remove_link(link.ifindex)
         relay.remove(path.interface)
-        say(f"{path.interface}: removed")
+        echo(f"{path.interface}: removed")
 
 
 @contextmanager
 def locked(interface: str) -> Iterator[None]:
     """Lock the interface, so that the agent does not repair it in the middle of a `tunnel down`.
 
-    The lock is an abstract socket name that any user could hold, so we continue without it after `_LOCK_S`.
+    The lock is an abstract socket name that any user could hold, so we continue without it after `_LOCK_TIMEOUT_S`.
     """
     with socket.socket(socket.AF_UNIX) as lock:
-        deadline = monotonic() + _LOCK_S
+        deadline = monotonic() + _LOCK_TIMEOUT_S
         while monotonic() < deadline:
             with suppress(OSError):
                 lock.bind(f"\0vagus-tunnel/{interface}")
@@ -78,14 +78,14 @@ def locked(interface: str) -> Iterator[None]:
         yield
 
 
-def was_deleted(path: Path, tunnel: Tunnel) -> bool:
+def was_deleted(path: PathConfig, tunnel: TunnelConfig) -> bool:
     """Return whether something other than `tunnel down` deleted the interface, leaving its keep-out rules behind."""
-    return interfaces.link(path.interface) is None and any(
+    return interfaces.read_link(path.interface) is None and any(
         interfaces.has_keep_out(a.network) for a in _addresses(path, tunnel)
     )
 
 
-def read_key(tunnel: Tunnel) -> str:
+def read_key(tunnel: TunnelConfig) -> str:
     key = trimmed(read_line(File(tunnel.key_file), secret=True))
     if not peers.is_key(key):
         raise ConfigError([f"{tunnel.key_file}: not a WireGuard private key; generate one with `wg genkey`"])
@@ -94,19 +94,19 @@ def read_key(tunnel: Tunnel) -> str:
 
 def configure(interface: str, key: str, port: int, mark: int) -> None:
     """Set the interface's key, port and mark, creating the interface if it is missing."""
-    if interfaces.link(interface) is None:
-        _make(interface)
+    if interfaces.read_link(interface) is None:
+        _create(interface)
     device.configure(interface, key, port, mark)
 
 
-def repairs(path: Path, tunnel: Tunnel) -> Iterator[Repair]:
+def repairs(path: PathConfig, tunnel: TunnelConfig) -> Iterator[Repair]:
     """Yield the repairs that an existing interface needs, in the order in which to apply them."""
     name = path.interface
-    if (link := interfaces.link(name)) is None:
+    if (link := interfaces.read_link(name)) is None:
         return
     if link.mtu != tunnel.mtu:
-        yield Repair(f"MTU {tunnel.mtu} of {name}", partial(interfaces.set_mtu, link.number, tunnel.mtu))
-    present = interfaces.addresses(link.number)
+        yield Repair(f"MTU {tunnel.mtu} of {name}", partial(interfaces.set_mtu, link.ifindex, tunnel.mtu))
+    present = interfaces.addresses(link.ifindex)
     for address in _addresses(path, tunnel):
         # Add the keep-out rule before the address. Otherwise Tailscale would start using the tunnel, and both networks
         # would fail together.
@@ -115,26 +115,28 @@ def repairs(path: Path, tunnel: Tunnel) -> Iterator[Repair]:
                 f"rule {KEEP_OUT_PRIORITY} to {address.network}", partial(interfaces.add_keep_out, address.network)
             )
         # IPv6 cannot have one address with two prefix lengths.
-        if not any(each == address or (each.version == 6 and each.ip == address.ip) for each in present):
-            yield Repair(f"address {address} on {name}", partial(interfaces.add_address, link.number, address))
+        if not any(
+            existing == address or (existing.version == 6 and existing.ip == address.ip) for existing in present
+        ):
+            yield Repair(f"address {address} on {name}", partial(interfaces.add_address, link.ifindex, address))
     if not link.up:
-        yield Repair(f"state up of {name}", partial(interfaces.set_up, link.number))
+        yield Repair(f"state up of {name}", partial(interfaces.bring_up, link.ifindex))
 
 
-def _tunnels(config: Config) -> Iterator[tuple[Path, Tunnel]]:
-    found = [(path, path.tunnel) for path in config.paths if path.tunnel is not None]
-    if not found:
+def _tunnels(config: Config) -> Iterator[tuple[PathConfig, TunnelConfig]]:
+    tunnels = [(path, path.tunnel) for path in config.paths if path.tunnel is not None]
+    if not tunnels:
         raise ConfigError(["no path in this node's settings has a `tunnel` table, so vagus manages no interface"])
-    yield from found
+    yield from tunnels
 
 
-def _addresses(path: Path, tunnel: Tunnel) -> Iterator[interfaces.Assigned]:
+def _addresses(path: PathConfig, tunnel: TunnelConfig) -> Iterator[interfaces.InterfaceAddress]:
     for address in tunnel.addresses:
         length = next(network.prefixlen for network in path.networks if address in network)
         yield ip_interface(f"{address}/{length}")
 
 
-def _make(interface: str) -> None:
+def _create(interface: str) -> None:
     """Create a kernel WireGuard interface, or start wireguard-go if the kernel lacks it, as in many containers."""
     try:
         interfaces.add_link(interface, "wireguard")
@@ -153,7 +155,7 @@ def _make(interface: str) -> None:
     if failed:
         raise OSError(errno.EIO, f"wireguard-go failed to start: run {program} -f {interface} to see why")
     # Wait for wireguard-go's socket. Do not change the socket's owner or mode, because wireguard-go then exits.
-    deadline = monotonic() + _START_S
+    deadline = monotonic() + _START_TIMEOUT_S
     while device.read(interface) is None:
         if monotonic() > deadline:
             raise OSError(errno.EIO, f"wireguard-go is not responding: run {program} -f {interface} to see why")

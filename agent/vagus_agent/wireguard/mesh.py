@@ -15,7 +15,7 @@ Invariants:
 
 The endpoint in use moves through these states:
 
-    answering ─ping unanswered─► suspect ─`_MISSES` in a row─► failed ─another endpoint answers─► answering
+    answering ─ping unanswered─► suspect ─`_MAX_MISSES` in a row─► failed ─another endpoint answers─► answering
         │                        (fallbacks are pinged too)      │
         │ periodic discovery round, unless on the LAN            └─WireGuard is silent too─► guess the next
         ▼
@@ -35,19 +35,19 @@ from typing import Final, NamedTuple
 
 from vagus_agent.config import Address, Network
 from vagus_agent.wireguard import endpoints
-from vagus_agent.wireguard.endpoints import Aliases, Interface, Rank
+from vagus_agent.wireguard.endpoints import Aliases, LocalAddress, Rank
 from vagus_agent.wireguard.peers import PeerState
 from vagus_agent.wireguard.replay import Freshness, PingWindow
-from vagus_protocol.discovery import Endpoint, Ping, counter_in, pack, unpack
+from vagus_protocol.discovery import Endpoint, Ping, pack, read_counter, unpack
 from vagus_protocol.messages import Transport
 from vagus_protocol.probe import name_hash
 
 # Seconds between pings of the endpoint in use, for idle and busy peers. Routers forget an idle UDP flow after 30 s.
 _IDLE_S, _BUSY_S = 20.0, 1.0
 # A node that receives a keepalive ping waits this many intervals before sending its own, so that only one end pings.
-_YIELD: Final = 1.15
+_BACKOFF_FACTOR: Final = 1.15
 # The number of unanswered pings after which an endpoint has failed, and the minimum seconds between those pings.
-_MISSES, _RETRY_S = 3, 0.3
+_MAX_MISSES, _RETRY_S = 3, 0.3
 # After `_MISSES_WITHOUT_RELAY` unanswered pings, relays evidently do not help, so public candidates are tried outside a
 # discovery round. After `_MISSES_OFF`, an idle peer is probably powered off and is pinged only every `_OFF_S` seconds.
 _MISSES_WITHOUT_RELAY, _MISSES_OFF, _OFF_S = 8, 30, 10.0
@@ -64,7 +64,7 @@ _PUNCHES: Final = 2
 _STABLE_S: Final = 60.0
 # A peer counts as stalled after this many seconds and unanswered sends. WireGuard acknowledges within 10 s, starts a
 # new handshake after 15 s, and retries it after 5 s.
-_STALLED_S, _STALLS = 25.0, 3
+_STALLED_S, _MIN_STALLS = 25.0, 3
 _KEEPALIVE_BYTES: Final = 32
 # An endpoint that answers pings but passes no WireGuard traffic, as behind a protocol filter, is avoided for
 # `_BLOCKED_S`. This needs `_BLOCKING_STALLS` stalls in a row, which rules out packet loss.
@@ -76,13 +76,13 @@ _MAX_RELAYS: Final = 3
 # Full-size probes lost in a row before relayed packets are fragmented, and before a pair gives up IPv6.
 _LOST_TO_FRAGMENT, _LOST_TO_AVOID_IPV6 = 2, 4
 # Switch to another relay only if it shortens the round trip by both this fraction and this many seconds.
-_NEARER, _NEARER_S = 0.2, 0.005
+_NEARER_SHARE, _NEARER_S = 0.2, 0.005
 # Packets in flight make WireGuard revert to the old endpoint. A new endpoint is therefore set again every
-# `_PIN_EVERY_S`, for `_PIN_TRIPS` round trips and at most `_PIN_MAX_S`.
-_PIN_EVERY_S, _PIN_TRIPS, _PIN_MAX_S = 0.01, 3, 1.0
+# `_PIN_INTERVAL_S`, for `_PIN_TRIPS` round trips and at most `_PIN_MAX_S`.
+_PIN_INTERVAL_S, _PIN_TRIPS, _PIN_MAX_S = 0.01, 3, 1.0
 
 
-class Member(NamedTuple):
+class MeshMember(NamedTuple):
     """The settings of one peer.
 
     `inner` is its tunnel address. `port` is its listen port, or 0 if it takes no part in discovery and relaying.
@@ -97,16 +97,16 @@ class Member(NamedTuple):
     aliases: Aliases | None = None
 
 
-class Host(NamedTuple):
+class MeshHost(NamedTuple):
     """This node's listen port, its addresses outside the tunnel, the forbidden networks, and whether it relays."""
 
     port: int
-    local: tuple[Interface, ...] = ()
+    local: tuple[LocalAddress, ...] = ()
     forbidden: tuple[Network, ...] = ()
     relays: bool = False
 
 
-class Send(NamedTuple):
+class MeshDatagram(NamedTuple):
     """A datagram to send. The kernel chooses the TTL if `ttl` is 0, and the source address if `source` is None."""
 
     to: Endpoint
@@ -115,17 +115,17 @@ class Send(NamedTuple):
     source: Address | None = None
 
 
-class _Sent(NamedTuple):
+class _PendingPing(NamedTuple):
     peer: str
     to: Endpoint
-    at: float
+    sent_at: float
     confirms: bool
-    asks_candidates: bool
+    requests_candidates: bool
 
 
 @dataclass(slots=True)
-class _Peer:
-    member: Member
+class _MeshPeer:
+    member: MeshMember
     current: Endpoint | None = None
     since: float = -inf
     # The time since which the peer has answered at direct endpoints without failing.
@@ -138,7 +138,7 @@ class _Peer:
     # Candidate endpoints: those that the peer offered, the sources of its pings with their times, and the last direct
     # endpoint that answered.
     offered: tuple[Endpoint, ...] = ()
-    heard: dict[Endpoint, float] = field(default_factory=dict)
+    ping_sources: dict[Endpoint, float] = field(default_factory=dict)
     last_direct: Endpoint | None = None
     blocked_until: dict[Endpoint, float] = field(default_factory=dict)
     # True if the peer's IPv6 endpoint has lost full-size packets.
@@ -172,7 +172,7 @@ class _Peer:
 
     @property
     def failed(self) -> bool:
-        return self.current is None or self.unanswered > _MISSES
+        return self.current is None or self.unanswered > _MAX_MISSES
 
     @property
     def relayed(self) -> bool:
@@ -188,7 +188,7 @@ class _Peer:
             return inf
         return min(self.next_ping, inf if self.unanswered else self.next_round, self.next_pin, *self.punches)
 
-    def check(self, now: float) -> None:
+    def ping_soon(self, now: float) -> None:
         """Schedule the next ping as soon as possible, unless the peer is already being pinged frequently."""
         if not self.unanswered:
             self.next_ping = min(self.next_ping, max(now, self.answered_at + _BUSY_S))
@@ -202,7 +202,7 @@ class _Peer:
 class Mesh:
     def __init__(self, node: str, path: str, key: bytes, nonce: int, cached: Mapping[str, Endpoint]) -> None:
         """`nonce` must be 63 random bits. `cached` is `last_direct` from an earlier run."""
-        self.sends: list[Send] = []
+        self.sends: list[MeshDatagram] = []
         # The new endpoint to set on the device for each peer.
         self.moves: dict[str, Endpoint] = {}
         # The peers in `moves` that must be removed and added again, which starts a handshake immediately.
@@ -210,10 +210,10 @@ class Mesh:
         # Whether packets to relays must be fragmented, because a path's MTU is too small for two WireGuard headers.
         self.fragments_relayed = False
         self._node, self._path, self._key, self._nonce, self._cached = node, path, key, nonce, cached
-        self._host = Host(0)
-        self._peers: dict[str, _Peer] = {}
-        self._by_hash: dict[int, _Peer] = {}
-        self._sent: dict[int, _Sent] = {}
+        self._host = MeshHost(0)
+        self._peers: dict[str, _MeshPeer] = {}
+        self._by_hash: dict[int, _MeshPeer] = {}
+        self._pending: dict[int, _PendingPing] = {}
 
     # --- results ---------------------------------------------------------------------------------------------------
 
@@ -226,7 +226,7 @@ class Mesh:
         return {name: peer.last_direct for name, peer in self._peers.items() if peer.last_direct is not None}
 
     @property
-    def all_answer(self) -> bool:
+    def all_answering(self) -> bool:
         return not any(peer.failed for peer in self._peers.values())
 
     def transport(self, name: str) -> tuple[Transport | None, str]:
@@ -250,19 +250,19 @@ class Mesh:
 
     # --- inputs ----------------------------------------------------------------------------------------------------
 
-    def configure(self, host: Host, members: Iterable[Member], now: float) -> None:
+    def configure(self, host: MeshHost, members: Iterable[MeshMember], now: float) -> None:
         moved = (host.port, host.local) != (self._host.port, self._host.local)
         relays = [peer.member for peer in self._relays()]
         before, self._peers, self._host = self._peers, {}, host
         for member in members:
-            peer = before.get(member.name) or _Peer(member, last_direct=self._cached.get(member.name))
+            peer = before.get(member.name) or _MeshPeer(member, last_direct=self._cached.get(member.name))
             if peer.member != member:
                 peer.member = member
-                peer.check(now)
+                peer.ping_soon(now)
                 peer.restart_rounds(now)
             self._peers[member.name] = peer
         self._by_hash = {name_hash(name): peer for name, peer in self._peers.items()}
-        self.moves = {name: to for name, to in self.moves.items() if name in self._peers}
+        self.moves = {name: target for name, target in self.moves.items() if name in self._peers}
         if moved or relays != [peer.member for peer in self._relays()]:
             self._reconsider_all(now)
 
@@ -272,20 +272,20 @@ class Mesh:
         `busy` lists the peers whose traffic uses this path.
         """
         # Process relays first, because guessing another peer's first endpoint needs the relays' endpoints.
-        for peer in sorted(self._peers.values(), key=lambda each: each.member.aliases is None):
+        for peer in sorted(self._peers.values(), key=lambda other: other.member.aliases is None):
             name = peer.member.name
             state = states.get(name) or PeerState()
             if state.endpoint != peer.current and name not in self.moves and peer.next_pin == inf:
-                self._roamed(peer, state.endpoint, now)
+                self._on_roam(peer, state.endpoint, now)
             if name in busy and not peer.busy:
-                peer.check(now)
+                peer.ping_soon(now)
             peer.busy = name in busy
-            self._count(peer, state, now)
-            if peer.current is None or (peer.stalls >= _STALLS and now - peer.stalled_since >= _STALLED_S):
+            self._track_counters(peer, state, now)
+            if peer.current is None or (peer.stalls >= _MIN_STALLS and now - peer.stalled_since >= _STALLED_S):
                 self._unstall(peer, now)
             self._ensure_session(peer, state.handshake, now)
 
-    def lost_full_size(self, name: str, count: int, now: float) -> bool:
+    def on_full_size_loss(self, name: str, count: int, now: float) -> bool:
         """React to the loss of `count` full-size packets in a row, by fragmenting relayed packets or by avoiding IPv6.
 
         Return whether anything changed. IPv4 needs 20 bytes less than IPv6, and often takes another route.
@@ -299,7 +299,7 @@ class Mesh:
         if self._rank(peer.current) is Rank.IPV6 and count >= _LOST_TO_AVOID_IPV6 and not peer.avoids_ipv6:
             # We also stop answering the peer's pings over IPv6, so the peer leaves IPv6 too, whichever release it runs.
             peer.avoids_ipv6 = True
-            peer.check(now)
+            peer.ping_soon(now)
             peer.restart_rounds(now)
             return True
         return False
@@ -311,7 +311,7 @@ class Mesh:
         if ping is None or peer is None:
             return
         if ping.pong:
-            self._on_pong(peer, ping, counter_in(data), source, now)
+            self._on_pong(peer, ping, read_counter(data), source, now)
             return
         freshness = peer.pings.classify(ping.nonce, now)
         if freshness is Freshness.UNKNOWN and peer.lacks_counter and source == peer.current and not peer.failed:
@@ -319,16 +319,16 @@ class Mesh:
             freshness = Freshness.FRESH
         if freshness is Freshness.FRESH:
             peer.pings.record(ping.nonce, now)
-            if self._may_use(peer, source, now):
+            if self._can_use(peer, source, now):
                 self._on_ping(peer, ping, source, local, now)
             else:
-                peer.check(now)
-        elif freshness is Freshness.UNKNOWN and self._may_use(peer, source, now):
+                peer.ping_soon(now)
+        elif freshness is Freshness.UNKNOWN and self._can_use(peer, source, now):
             self._on_unproven_ping(peer, ping, source, local, now)
 
     def poll(self, now: float) -> None:
-        while self._sent and self._sent[oldest := next(iter(self._sent))].at < now - _PONG_WITHIN_S:
-            del self._sent[oldest]
+        while self._pending and self._pending[oldest := next(iter(self._pending))].sent_at < now - _PONG_WITHIN_S:
+            del self._pending[oldest]
         for peer in self._peers.values():
             if now < peer.deadline:
                 continue
@@ -338,33 +338,35 @@ class Mesh:
                 self._start_round(peer, now)
             if peer.punches and now >= peer.punches[0]:
                 del peer.punches[0]
-                self._ping(peer, [*self._upgrades(peer), *self._other_relays(peer)], now)
+                self._ping(peer, [*self._better_candidates(peer), *self._other_relays(peer)], now)
             if now >= peer.next_pin and peer.current is not None:
                 self.moves[peer.member.name] = peer.current
-                peer.next_pin = now + _PIN_EVERY_S if now < peer.pinned_until else inf
+                peer.next_pin = now + _PIN_INTERVAL_S if now < peer.pinned_until else inf
 
     # --- the endpoint in use ---------------------------------------------------------------------------------------
 
-    def _ping_current(self, peer: _Peer, now: float) -> None:
+    def _ping_current(self, peer: _MeshPeer, now: float) -> None:
         self._ping(peer, [peer.current], now, keepalive=not peer.unanswered and peer.answered_at >= peer.since)
         if peer.unanswered or peer.current is None:
-            self._ping(peer, (each for each in self._fallbacks(peer) if each != peer.current), now)
+            self._ping(peer, (candidate for candidate in self._fallbacks(peer) if candidate != peer.current), now)
         if peer.unanswered == 1:
             # Ping the relays, because our public address may have changed and the next discovery round needs the new
             # one.
             for relay in self._nearest_relays(peer):
-                relay.check(now)
+                relay.ping_soon(now)
         elif peer.unanswered == _MISSES_WITHOUT_RELAY:
             peer.blocked_until.clear()
             peer.avoids_ipv6 = False
         peer.unanswered += 1
-        if peer.unanswered <= _MISSES:
+        if peer.unanswered <= _MAX_MISSES:
             peer.next_ping = now + min(max(_RETRY_S, 1.5 * peer.rtt), _BUSY_S)
         else:
             peer.direct_since = inf
             peer.next_ping = now + (_OFF_S if peer.unanswered > _MISSES_OFF and not peer.busy else _BUSY_S)
 
-    def _on_unproven_ping(self, peer: _Peer, ping: Ping, source: Endpoint, local: Address | None, now: float) -> None:
+    def _on_unproven_ping(
+        self, peer: _MeshPeer, ping: Ping, source: Endpoint, local: Address | None, now: float
+    ) -> None:
         """Answer a ping that may be a replay, without revealing our addresses, and ping back to get proof.
 
         The ping is ignored if the peer is still answering at another endpoint.
@@ -376,36 +378,36 @@ class Mesh:
             peer.challenged_at = now
             self._ping(peer, [source], now, source=local)
 
-    def _on_ping(self, peer: _Peer, ping: Ping, source: Endpoint, local: Address | None, now: float) -> None:
+    def _on_ping(self, peer: _MeshPeer, ping: Ping, source: Endpoint, local: Address | None, now: float) -> None:
         if ping.candidates is not None:
             # Delay our hole punching until our pong has made the peer open its router.
             self._on_candidates(peer, ping.candidates, now, punch_at=now + peer.rtt + _RETRY_S)
-        asked = ping.candidates is not None and source == peer.current
-        self._pong(peer, ping, source, local, self._own_candidates() if asked else None)
+        wants_candidates = ping.candidates is not None and source == peer.current
+        self._pong(peer, ping, source, local, self._own_candidates() if wants_candidates else None)
         if source != peer.current:
-            if now - peer.heard.get(source, -inf) >= _BUSY_S:
-                peer.heard = dict([*peer.heard.items()][-2:]) | {source: now}
-                peer.check(now)
-                if self._would_take(peer, source, inf):
+            if now - peer.ping_sources.get(source, -inf) >= _BUSY_S:
+                peer.ping_sources = dict([*peer.ping_sources.items()][-2:]) | {source: now}
+                peer.ping_soon(now)
+                if self._is_better(peer, source, inf):
                     self._ping(peer, [source], now)
         elif peer.unanswered:
-            peer.check(now)
+            peer.ping_soon(now)
         elif ping.keepalive and not peer.member.configured:
             # Leave the keepalives to the peer. Peers with a configured endpoint are always pinged, because their pongs
             # report our public address.
-            peer.next_ping = now + _YIELD * peer.interval
+            peer.next_ping = now + _BACKOFF_FACTOR * peer.interval
 
-    def _on_pong(self, peer: _Peer, pong: Ping, counter: int | None, source: Endpoint, now: float) -> None:
-        sent = self._sent.get(pong.nonce)
+    def _on_pong(self, peer: _MeshPeer, pong: Ping, counter: int | None, source: Endpoint, now: float) -> None:
+        sent = self._pending.get(pong.nonce)
         if sent is None or (sent.peer, sent.to) != (peer.member.name, source):
             return
-        del self._sent[pong.nonce]
+        del self._pending[pong.nonce]
         if counter is not None:
             peer.pings.record(counter, now)
         if pong.candidates is None:
             peer.lacks_counter = counter is None
-        if not self._may_use(peer, source, now):
-            peer.check(now)
+        if not self._can_use(peer, source, now):
+            peer.ping_soon(now)
             return
         if peer.member.configured and pong.observed not in (None, peer.observed):
             peer.observed = pong.observed
@@ -413,13 +415,13 @@ class Mesh:
         if pong.candidates is not None:
             peer.round_repeated = False
             self._on_candidates(peer, pong.candidates, now, punch_at=now)
-        elif sent.asks_candidates:
+        elif sent.requests_candidates:
             # The peer could not rule out a replay. It is asking for our counter now, so try once more.
             peer.round_repeated = not peer.round_repeated
             if peer.round_repeated:
                 peer.next_round = min(peer.next_round, now + _BUSY_S)
         if source != peer.current:
-            if not self._would_take(peer, source, now - sent.at):
+            if not self._is_better(peer, source, now - sent.sent_at):
                 return
             if not sent.confirms:
                 self._ping(peer, [source], now, confirms=True)
@@ -427,9 +429,9 @@ class Mesh:
             if (not peer.failed or self._avoids(peer, peer.current)) and now - peer.active_at <= 2 * _BUSY_S:
                 peer.next_pin, peer.pinned_until = now, now + min(_PIN_TRIPS * peer.rtt, _PIN_MAX_S)
             self._move(peer, source, now)
-        self._answered(peer, now - sent.at, now)
+        self._record_pong(peer, now - sent.sent_at, now)
 
-    def _answered(self, peer: _Peer, rtt: float, now: float) -> None:
+    def _record_pong(self, peer: _MeshPeer, rtt: float, now: float) -> None:
         recovered = peer.failed
         peer.unanswered, peer.answered_at, peer.rtt, peer.next_ping = 0, now, rtt, now + peer.interval
         if not peer.relayed:
@@ -439,32 +441,34 @@ class Mesh:
             if peer.member.aliases is not None:
                 self._reconsider_all(now)
 
-    def _would_take(self, peer: _Peer, candidate: Endpoint, rtt: float) -> bool:
+    def _is_better(self, peer: _MeshPeer, candidate: Endpoint, rtt: float) -> bool:
         if peer.current is None or peer.failed or self._rank(candidate) < self._rank(peer.current):
             return True
         # Only the node with the smaller name chooses among relays, and the other follows. Otherwise their measurements
         # could disagree forever.
-        return peer.relayed and self._node < peer.member.name and rtt < peer.rtt - max(_NEARER * peer.rtt, _NEARER_S)
+        return (
+            peer.relayed and self._node < peer.member.name and rtt < peer.rtt - max(_NEARER_SHARE * peer.rtt, _NEARER_S)
+        )
 
-    def _move(self, peer: _Peer, to: Endpoint, now: float) -> None:
-        self.moves[peer.member.name] = to
-        self._now_at(peer, to, now)
+    def _move(self, peer: _MeshPeer, target: Endpoint, now: float) -> None:
+        self.moves[peer.member.name] = target
+        self._set_endpoint(peer, target, now)
 
-    def _roamed(self, peer: _Peer, to: Endpoint | None, now: float) -> None:
-        left = None if peer.failed else peer.current
-        self._now_at(peer, to, now)
+    def _on_roam(self, peer: _MeshPeer, target: Endpoint | None, now: float) -> None:
+        previous = None if peer.failed else peer.current
+        self._set_endpoint(peer, target, now)
         peer.unanswered, peer.next_ping = 0, now
         # Ping the previous endpoint, to learn whether it is dead or a late packet made WireGuard leave it.
-        self._ping(peer, [left], now)
+        self._ping(peer, [previous], now)
 
-    def _now_at(self, peer: _Peer, endpoint: Endpoint | None, now: float) -> None:
+    def _set_endpoint(self, peer: _MeshPeer, endpoint: Endpoint | None, now: float) -> None:
         if not peer.relayed and now - peer.since >= _STABLE_S:
             peer.restart_rounds(now)
         peer.current, peer.since, peer.stalled_since = endpoint, now, inf
         if peer.relayed or endpoint is None:
             peer.direct_since = inf
 
-    def _count(self, peer: _Peer, state: PeerState, now: float) -> None:
+    def _track_counters(self, peer: _MeshPeer, state: PeerState, now: float) -> None:
         if state.received != peer.received:
             peer.active_at, peer.stalled_since = now, inf
             if peer.blocked_until and state.endpoint is not None:
@@ -478,10 +482,10 @@ class Mesh:
             peer.stalled_since = min(peer.stalled_since, now)
             # Ignore the first stall, because the reply may still be on its way.
             if peer.stalls > 1 and not peer.unanswered:
-                peer.check(now)
+                peer.ping_soon(now)
         peer.sent, peer.received = state.sent, state.received
 
-    def _ensure_session(self, peer: _Peer, handshake: int, now: float) -> None:
+    def _ensure_session(self, peer: _MeshPeer, handshake: int, now: float) -> None:
         """Reset a peer that answers pings but has no WireGuard session.
 
         If both ends start a handshake at the same time, both fail. Under traffic, both retry after exactly 5 s and
@@ -497,33 +501,35 @@ class Mesh:
             peer.reset_at, peer.reset_pause = now + peer.reset_pause, min(2 * peer.reset_pause, _RESET_MAX_S)
             peer.handshake = peer.sent = peer.received = 0
 
-    def _unstall(self, peer: _Peer, now: float) -> None:
+    def _unstall(self, peer: _MeshPeer, now: float) -> None:
         """Try another endpoint for a stalled peer. No WireGuard traffic gets through, so a wrong guess loses none."""
         if peer.current is not None and peer.member.port and not peer.failed:
             if peer.relayed:
                 # The relay stalls too, so the direct endpoints were not the cause. Unblock them.
                 peer.blocked_until.clear()
-            elif peer.stalls >= _BLOCKING_STALLS and self._relayed(peer):
-                peer.blocked_until = {each: until for each, until in peer.blocked_until.items() if until > now}
+            elif peer.stalls >= _BLOCKING_STALLS and self._relayed_candidates(peer):
+                peer.blocked_until = {
+                    candidate: until for candidate, until in peer.blocked_until.items() if until > now
+                }
                 peer.blocked_until[peer.current], peer.stalled_since = now + _BLOCKED_S, inf
-                peer.check(now)
+                peer.ping_soon(now)
             return
         # Without pongs, for example if the peer's agent is stopped or too old, try the possible endpoints in turn.
         guesses = [*peer.member.configured]
         if peer.member.aliases is None and not self._host.relays:
-            guesses += sorted(self._relayed(peer))
+            guesses += sorted(self._relayed_candidates(peer))
         if guesses and guesses != [peer.current]:
-            turn = guesses.index(peer.current) + 1 if peer.current in guesses else 0
-            self._move(peer, guesses[turn % len(guesses)], now)
+            index = guesses.index(peer.current) + 1 if peer.current in guesses else 0
+            self._move(peer, guesses[index % len(guesses)], now)
 
     def _reconsider_all(self, now: float) -> None:
         for peer in self._peers.values():
-            peer.check(now)
+            peer.ping_soon(now)
             peer.restart_rounds(now)
 
     # --- discovery rounds: searching for a better endpoint -----------------------------------------------------------
 
-    def _start_round(self, peer: _Peer, now: float) -> None:
+    def _start_round(self, peer: _MeshPeer, now: float) -> None:
         self._count_round(peer, now)
         if peer.current is not None and self._rank(peer.current) is not Rank.LAN:
             self._ping(peer, [peer.current], now, candidates=self._own_candidates())
@@ -532,23 +538,23 @@ class Mesh:
             # address.
             self._ping(peer, peer.member.configured, now)
 
-    def _count_round(self, peer: _Peer, now: float) -> None:
+    def _count_round(self, peer: _MeshPeer, now: float) -> None:
         """Count a discovery round and schedule the next. Both ends count each round, so they pause together."""
         if not peer.rounds or now - peer.round_at >= 2.0:
             peer.rounds += 1
         pause = _ROUNDS_S[min(peer.rounds, len(_ROUNDS_S)) - 1]
-        peer.round_at, peer.next_round = now, now + pause * (1.0 if self._node < peer.member.name else _YIELD)
+        peer.round_at, peer.next_round = now, now + pause * (1.0 if self._node < peer.member.name else _BACKOFF_FACTOR)
 
-    def _on_candidates(self, peer: _Peer, candidates: tuple[Endpoint, ...], now: float, punch_at: float) -> None:
+    def _on_candidates(self, peer: _MeshPeer, candidates: tuple[Endpoint, ...], now: float, punch_at: float) -> None:
         if candidates != peer.offered:
             peer.offered, peer.rounds = candidates, 0
         self._count_round(peer, now)
-        self._ping(peer, self._upgrades(peer), now, ttl=_TTLS[(peer.rounds - 1) % len(_TTLS)])
-        peer.punches = [punch_at + turn * (peer.rtt + 2 * _RETRY_S) for turn in range(_PUNCHES)]
+        self._ping(peer, self._better_candidates(peer), now, ttl=_TTLS[(peer.rounds - 1) % len(_TTLS)])
+        peer.punches = [punch_at + index * (peer.rtt + 2 * _RETRY_S) for index in range(_PUNCHES)]
 
     # --- candidates ------------------------------------------------------------------------------------------------
 
-    def _public(self) -> list[Endpoint]:
+    def _public_endpoints(self) -> list[Endpoint]:
         """Return our public endpoints, as seen by peers that have a configured endpoint.
 
         Two are enough, because a NAT that uses a different port for each peer cannot be punched anyway.
@@ -556,73 +562,87 @@ class Mesh:
         seen = (peer.observed for peer in sorted(self._peers.values(), key=lambda peer: peer.failed))
         # A publicly reachable peer on our own LAN does not see our public address, but it shares that address.
         shared = (
-            Endpoint(each.address, self._host.port)
+            Endpoint(candidate.address, self._host.port)
             for peer in self._peers.values()
-            for each in peer.member.configured
-            if peer.current is not None and self._rank(peer.current) is Rank.LAN and self._rank(each) is Rank.DIRECT
+            for candidate in peer.member.configured
+            if peer.current is not None
+            and self._rank(peer.current) is Rank.LAN
+            and self._rank(candidate) is Rank.DIRECT
         )
         return list(dict.fromkeys(filter(None, seen)) or shared)[:2]
 
     def _own_candidates(self) -> tuple[Endpoint, ...]:
-        public = self._public()
+        public = self._public_endpoints()
         # Also offer our listen port, because a router may preserve or forward it.
-        addresses = [*(own.ip for own in self._host.local), *(each.address for each in public)]
+        addresses = [*(own.ip for own in self._host.local), *(candidate.address for candidate in public)]
         return tuple(dict.fromkeys([*public, *(Endpoint(address, self._host.port) for address in addresses)]))
 
-    def _direct(self, peer: _Peer) -> list[Endpoint]:
+    def _direct_candidates(self, peer: _MeshPeer) -> list[Endpoint]:
         """Return the peer's direct candidate endpoints.
 
         A private address is included only if the peer may be on our LAN, because a VPS must not send to private
         addresses.
         """
         member, local = peer.member, self._host.local
-        same_nat = not {each.address for each in self._public()}.isdisjoint(each.address for each in peer.offered)
+        same_nat = not {candidate.address for candidate in self._public_endpoints()}.isdisjoint(
+            candidate.address for candidate in peer.offered
+        )
         return [
             *member.configured,
             *(
-                each
-                for each in (*(Endpoint(address, member.port) for address in member.lan), *peer.offered)
-                if all(each.address != own.ip for own in local)
+                candidate
+                for candidate in (*(Endpoint(address, member.port) for address in member.lan), *peer.offered)
+                if all(candidate.address != own.ip for own in local)
                 and (
-                    same_nat or not endpoints.is_private(each.address) or any(each.address in o.network for o in local)
+                    same_nat
+                    or not endpoints.is_private(candidate.address)
+                    or any(candidate.address in o.network for o in local)
                 )
             ),
         ]
 
-    def _upgrades(self, peer: _Peer) -> list[Endpoint]:
-        return [each for each in self._direct(peer) if self._would_take(peer, each, inf)]
+    def _better_candidates(self, peer: _MeshPeer) -> list[Endpoint]:
+        return [candidate for candidate in self._direct_candidates(peer) if self._is_better(peer, candidate, inf)]
 
-    def _fallbacks(self, peer: _Peer) -> list[Endpoint]:
-        direct = [*self._direct(peer), *filter(None, [peer.last_direct])]
+    def _fallbacks(self, peer: _MeshPeer) -> list[Endpoint]:
+        direct = [*self._direct_candidates(peer), *filter(None, [peer.last_direct])]
         if peer.unanswered < _MISSES_WITHOUT_RELAY:
             # Outside a discovery round, a packet to the peer's router could occupy the port that the peer needs.
-            direct = [each for each in direct if self._rank(each) is not Rank.DIRECT or each in peer.member.configured]
-        return [*direct, *peer.heard, *self._relayed(peer)]
+            direct = [
+                candidate
+                for candidate in direct
+                if self._rank(candidate) is not Rank.DIRECT or candidate in peer.member.configured
+            ]
+        return [*direct, *peer.ping_sources, *self._relayed_candidates(peer)]
 
-    def _relays(self) -> list[_Peer]:
+    def _relays(self) -> list[_MeshPeer]:
         return [peer for peer in self._peers.values() if peer.member.aliases is not None]
 
-    def _relay_of(self, alias: Endpoint) -> _Peer | None:
+    def _relay_of(self, alias: Endpoint) -> _MeshPeer | None:
         return next((r for r in self._relays() if r.member.aliases and alias.address in r.member.aliases.network), None)
 
-    def _nearest_relays(self, peer: _Peer) -> list[_Peer]:
+    def _nearest_relays(self, peer: _MeshPeer) -> list[_MeshPeer]:
         """Return the nearest relays that we reach directly.
 
         The first relay by name is always included, so that both ends have one in common and open their firewalls for
         it.
         """
-        usable = [each for each in self._relays() if each is not peer and each.current is not None and not each.relayed]
-        usable.sort(key=lambda each: (each.failed, each.member.name))
-        return usable[:1] + sorted(usable[1:], key=lambda each: (each.failed, each.rtt))[: _MAX_RELAYS - 1]
+        usable = [
+            relay for relay in self._relays() if relay is not peer and relay.current is not None and not relay.relayed
+        ]
+        usable.sort(key=lambda relay: (relay.failed, relay.member.name))
+        return usable[:1] + sorted(usable[1:], key=lambda relay: (relay.failed, relay.rtt))[: _MAX_RELAYS - 1]
 
-    def _relayed(self, peer: _Peer) -> list[Endpoint]:
-        found = (r.member.aliases.of(peer.member.inner) for r in self._nearest_relays(peer) if r.member.aliases)
-        return [Endpoint(alias, peer.member.port) for alias in found if alias is not None and peer.member.port]
+    def _relayed_candidates(self, peer: _MeshPeer) -> list[Endpoint]:
+        aliases = (
+            r.member.aliases.alias_for(peer.member.inner) for r in self._nearest_relays(peer) if r.member.aliases
+        )
+        return [Endpoint(alias, peer.member.port) for alias in aliases if alias is not None and peer.member.port]
 
-    def _other_relays(self, peer: _Peer) -> list[Endpoint]:
-        return [each for each in self._relayed(peer) if peer.relayed and each != peer.current]
+    def _other_relays(self, peer: _MeshPeer) -> list[Endpoint]:
+        return [candidate for candidate in self._relayed_candidates(peer) if peer.relayed and candidate != peer.current]
 
-    def _may_use(self, peer: _Peer, endpoint: Endpoint, now: float) -> bool:
+    def _can_use(self, peer: _MeshPeer, endpoint: Endpoint, now: float) -> bool:
         if not endpoint.port or now < peer.blocked_until.get(endpoint, -inf):
             return False
         if self._avoids(peer, endpoint):
@@ -634,7 +654,7 @@ class Mesh:
             return False
         return peer.member.aliases is None or (peer.direct_since == inf and now - relay.direct_since > _PONG_WITHIN_S)
 
-    def _avoids(self, peer: _Peer, endpoint: Endpoint | None) -> bool:
+    def _avoids(self, peer: _MeshPeer, endpoint: Endpoint | None) -> bool:
         return peer.avoids_ipv6 and endpoint is not None and self._rank(endpoint) is Rank.IPV6
 
     def _rank(self, endpoint: Endpoint) -> Rank:
@@ -642,7 +662,7 @@ class Mesh:
 
     def _ping(
         self,
-        peer: _Peer,
+        peer: _MeshPeer,
         targets: Iterable[Endpoint | None],
         now: float,
         *,
@@ -652,19 +672,28 @@ class Mesh:
         candidates: tuple[Endpoint, ...] | None = None,
         source: Address | None = None,
     ) -> None:
-        for to in dict.fromkeys(targets):
-            if to is not None and peer.member.port and self._may_use(peer, to, now):
+        for target in dict.fromkeys(targets):
+            if target is not None and peer.member.port and self._can_use(peer, target, now):
                 ping = Ping(name_hash(self._node), self._next_nonce(), keepalive=keepalive, candidates=candidates)
-                self._sent[ping.nonce] = _Sent(peer.member.name, to, now, confirms, candidates is not None)
-                self.sends.append(Send(to, pack(ping, self._key, peer.member.name, self._path), ttl, source))
+                self._pending[ping.nonce] = _PendingPing(
+                    peer.member.name, target, now, confirms, candidates is not None
+                )
+                self.sends.append(
+                    MeshDatagram(target, pack(ping, self._key, peer.member.name, self._path), ttl, source)
+                )
 
     def _pong(
-        self, peer: _Peer, ping: Ping, to: Endpoint, local: Address | None, candidates: tuple[Endpoint, ...] | None
+        self,
+        peer: _MeshPeer,
+        ping: Ping,
+        target: Endpoint,
+        local: Address | None,
+        candidates: tuple[Endpoint, ...] | None,
     ) -> None:
-        observed = to if self._rank(to) is Rank.DIRECT else None
+        observed = target if self._rank(target) is Rank.DIRECT else None
         pong = Ping(name_hash(self._node), ping.nonce, pong=True, observed=observed, candidates=candidates)
         self.sends.append(
-            Send(to, pack(pong, self._key, peer.member.name, self._path, self._next_nonce()), source=local)
+            MeshDatagram(target, pack(pong, self._key, peer.member.name, self._path, self._next_nonce()), source=local)
         )
 
     def _next_nonce(self) -> int:

@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from ipaddress import ip_network
 from typing import Final, NamedTuple
 
-from vagus_agent.config import Config, Network, Path, Peer
+from vagus_agent.config import Config, Network, PathConfig, Peer
 from vagus_agent.wireguard.endpoints import is_alias
 from vagus_protocol.discovery import Endpoint
 
@@ -33,12 +33,12 @@ class PeerState(NamedTuple):
     handshake: int = 0
 
 
-class Wanted(NamedTuple):
+class WantedPeer(NamedTuple):
     allowed: frozenset[Network]
     keepalive_s: int
 
 
-class Change(NamedTuple):
+class PeerChange(NamedTuple):
     """Adds, updates or removes the peer with this key. Fields that are None stay unchanged."""
 
     key: str
@@ -52,26 +52,26 @@ def is_key(text: str) -> bool:
     return _KEY.fullmatch(text) is not None
 
 
-def paths(config: Config) -> list[Path]:
+def wireguard_paths(config: Config) -> list[PathConfig]:
     """Return the paths that may use WireGuard. Tailscale's path is excluded, because it manages its own peers."""
     return [path for path in config.paths if config.tailscale is None or path.name != config.tailscale.path]
 
 
-def relays(path: Path) -> bool:
+def offers_relay(path: PathConfig) -> bool:
     """Return whether this node offers to relay on the path."""
     return path.tunnel is not None and path.tunnel.relay and path.endpoint != "" and not path.metered
 
 
-def allowed(peer: Peer, path: Path) -> frozenset[Network]:
+def allowed_ips(peer: Peer, path: PathConfig) -> frozenset[Network]:
     return frozenset((*map(ip_network, (*peer.via.get(path.name, ()), *peer.addresses)), *peer.prefixes))
 
 
-def owned(
-    before: Collection[str],
+def owned_keys(
+    previously_owned: Collection[str],
     peers: Iterable[Peer],
     in_file: Collection[str],
-    path: Path,
-    there: Mapping[str, PeerState],
+    path: PathConfig,
+    installed: Mapping[str, PeerState],
 ) -> set[str]:
     """Return the keys of the peers that the agent may add, change and remove.
 
@@ -85,28 +85,30 @@ def owned(
                 # An operator who moves a peer from the roster into the settings file also takes over its WireGuard
                 # entry.
                 manual.update(map(ip_network, peer.addresses))
-        elif peer.name in in_file or tunnel.key not in there:
+        elif peer.name in in_file or tunnel.key not in installed:
             named.add(tunnel.key)
-        elif path.tunnel is not None and _without_aliases(there[tunnel.key].allowed) == allowed(peer, path):
+        elif path.tunnel is not None and _without_aliases(installed[tunnel.key].allowed) == allowed_ips(peer, path):
             # Adopt a peer that is on our interface and configured exactly as we would do it. Our record of creating it
             # was lost, for example on a read-only disk.
             named.add(tunnel.key)
-    return named | {key for key in before if key in there and manual.isdisjoint(there[key].allowed)}
+    return named | {key for key in previously_owned if key in installed and manual.isdisjoint(installed[key].allowed)}
 
 
 def _without_aliases(networks: Iterable[Network]) -> set[Network]:
     return {network for network in networks if not is_alias(network.network_address)}
 
 
-def changes(there: Mapping[str, PeerState], wanted: Mapping[str, Wanted], owned: Collection[str]) -> Iterator[Change]:
-    taken = {network for key, state in there.items() if key not in owned for network in state.allowed}
+def plan_changes(
+    installed: Mapping[str, PeerState], wanted: Mapping[str, WantedPeer], owned: Collection[str]
+) -> Iterator[PeerChange]:
+    foreign = {network for key, state in installed.items() if key not in owned for network in state.allowed}
     for key in sorted(owned):
-        state, peer = there.get(key), wanted.get(key)
+        state, peer = installed.get(key), wanted.get(key)
         if peer is None:
             if state is not None:
-                yield Change(key, remove=True)
-        elif state is None or state.allowed != peer.allowed - taken:
-            yield Change(key, peer.allowed - taken, peer.keepalive_s)
+                yield PeerChange(key, remove=True)
+        elif state is None or state.allowed != peer.allowed - foreign:
+            yield PeerChange(key, peer.allowed - foreign, peer.keepalive_s)
         elif state.keepalive_s != peer.keepalive_s:
             # Leave the allowed IPs alone, because replacing them drops packets for a moment.
-            yield Change(key, keepalive_s=peer.keepalive_s)
+            yield PeerChange(key, keepalive_s=peer.keepalive_s)

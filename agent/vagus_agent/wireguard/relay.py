@@ -32,28 +32,28 @@ _PROTOCOL, _SOURCE, _DESTINATION = 9, 12, 16
 _FIXED_RULES: Final = 3
 
 
-def table(interface: str) -> str:
+def table_name(interface: str) -> str:
     return f"vagus-relay-{interface}"
 
 
 def install(interface: str, aliases: Aliases, members: Sequence[IPv4Address]) -> None:
     """Install or replace the relay's nftables table in one transaction."""
-    name = attribute(1, table(interface))
+    name = attribute(1, table_name(interface))
     hook = nested(4, nft.u32(1, 0), nft.u32(2, 0), attribute(3, interface))
     nft.commit(
         nft.NETDEV,
-        *nft.emptied(table(interface)),
+        *nft.recreate_table(table_name(interface)),
         (nft.NEW_CHAIN, name + attribute(3, "ingress") + hook + attribute(7, "filter")),
         *((nft.NEW_CHAIN, name + attribute(3, chain)) for chain in ("senders", "receivers")),
         *(
-            (nft.NEW_RULE, nft.rule(table(interface), chain, rule))
+            (nft.NEW_RULE, nft.rule(table_name(interface), chain, rule))
             for chain, rule in _rules(socket.if_nametoindex(interface), aliases, members)
         ),
     )
 
 
 def remove(interface: str) -> None:
-    nft.remove_table(nft.NETDEV, table(interface))
+    nft.remove_table(nft.NETDEV, table_name(interface))
 
 
 def counters(interface: str, members: int) -> list[int] | None:
@@ -61,32 +61,35 @@ def counters(interface: str, members: int) -> list[int] | None:
 
     Return None if rules are missing, for example after `nft flush ruleset`.
     """
-    rules = nft.rules(nft.NETDEV, table(interface))
-    found = [int.from_bytes(counter[1]) for rule in rules for counter in nft.parts(rule, "counter")]
-    return found if (len(rules), len(found)) == (2 * members + _FIXED_RULES, members) else None
+    rules = nft.rules(nft.NETDEV, table_name(interface))
+    counts = [int.from_bytes(counter[1]) for rule in rules for counter in nft.parts(rule, "counter")]
+    return counts if (len(rules), len(counts)) == (2 * members + _FIXED_RULES, members) else None
 
 
 def _rules(index: int, aliases: Aliases, members: Sequence[IPv4Address]) -> Iterator[tuple[str, bytes]]:
     ipv4 = nft.meta(_META_PROTOCOL) + nft.equals(b"\x08\x00")
-    udp = _match(_PROTOCOL, bytes([socket.IPPROTO_UDP]))
+    udp = _match_field(_PROTOCOL, bytes([socket.IPPROTO_UDP]))
     forward = nft.load(struct.pack("=I", index)) + nft.expression("fwd", nft.u32(1, nft.REGISTER))
-    to_alias = _match(_DESTINATION, aliases.network.network_address.packed[:2])
+    to_alias = _match_field(_DESTINATION, aliases.network.network_address.packed[:2])
     yield "ingress", ipv4 + to_alias + nft.verdict(nft.GOTO, "senders")
     for member in members:
-        alias = aliases.of(member)
+        alias = aliases.alias_for(member)
         assert alias is not None
-        rewrite = nft.expression("counter") + _set(_SOURCE, alias.packed) + nft.verdict(nft.GOTO, "receivers")
-        yield "senders", ipv4 + _match(_SOURCE, member.packed) + udp + rewrite
-        yield "receivers", ipv4 + _match(_DESTINATION, alias.packed) + _set(_DESTINATION, member.packed) + forward
+        rewrite = nft.expression("counter") + _set_field(_SOURCE, alias.packed) + nft.verdict(nft.GOTO, "receivers")
+        yield "senders", ipv4 + _match_field(_SOURCE, member.packed) + udp + rewrite
+        yield (
+            "receivers",
+            ipv4 + _match_field(_DESTINATION, alias.packed) + _set_field(_DESTINATION, member.packed) + forward,
+        )
     for chain in ("senders", "receivers"):
         yield chain, nft.verdict(nft.DROP)
 
 
-def _match(offset: int, value: bytes) -> bytes:
+def _match_field(offset: int, value: bytes) -> bytes:
     return nft.payload(offset, len(value)) + nft.equals(value)
 
 
-def _set(offset: int, value: bytes) -> bytes:
+def _set_field(offset: int, value: bytes) -> bytes:
     field = nft.u32(2, nft.NETWORK_HEADER), nft.u32(3, offset), nft.u32(4, len(value))
     return nft.load(value) + nft.expression("payload", *field, nft.u32(5, nft.REGISTER))
 
@@ -110,20 +113,22 @@ def add_route(interface: str, aliases: Network, source: IPv4Address, mtu: int = 
     if mtu:
         options.append(attribute(_METRICS, attribute(_MTU, struct.pack("=I", mtu))))
     try:
-        _route(_NEW_ROUTE, netlink.REPLACE, interface, aliases, *options)
+        _change_route(_NEW_ROUTE, netlink.REPLACE, interface, aliases, *options)
     except FileNotFoundError:
-        _route(_NEW_ROUTE, CREATE | netlink.REPLACE, interface, aliases, *options)
+        _change_route(_NEW_ROUTE, CREATE | netlink.REPLACE, interface, aliases, *options)
         return True
     return False
 
 
 def remove_route(interface: str, aliases: Network) -> None:
     with suppress(ProcessLookupError):
-        _route(_DELETE_ROUTE, 0, interface, aliases)
+        _change_route(_DELETE_ROUTE, 0, interface, aliases)
 
 
-def _route(command: int, flags: int, interface: str, to: Network, *more: bytes) -> None:
-    head = bytes([socket.AF_INET, to.prefixlen, 0, 0, _MAIN, _STATIC, _LINK_SCOPE, _UNICAST]) + bytes(4)
+def _change_route(command: int, flags: int, interface: str, destination: Network, *extra: bytes) -> None:
+    head = bytes([socket.AF_INET, destination.prefixlen, 0, 0, _MAIN, _STATIC, _LINK_SCOPE, _UNICAST]) + bytes(4)
     device = attribute(_DEVICE, struct.pack("=I", socket.if_nametoindex(interface)))
-    message = netlink.message(command, flags | ACK, head, attribute(_TO, to.network_address.packed), device, *more)
+    message = netlink.message(
+        command, flags | ACK, head, attribute(_TO, destination.network_address.packed), device, *extra
+    )
     netlink.request(netlink.ROUTE, message)

@@ -38,7 +38,7 @@ class PingWindow:
     def classify(self, nonce: int, now: float) -> Freshness:
         if self._floor is None or abs(nonce - self._floor) > _RUN_LENGTH:
             return Freshness.UNKNOWN
-        overtaken = (used for used, at in self._recent.items() if now - at > _REORDER_S)
+        overtaken = (used for used, arrived_at in self._recent.items() if now - arrived_at > _REORDER_S)
         if nonce in self._recent or nonce <= max(overtaken, default=self._floor):
             return Freshness.REPLAYED
         return Freshness.FRESH if now - self._heard_at <= _EXPIRY_S else Freshness.UNKNOWN
@@ -49,6 +49,8 @@ class PingWindow:
             self._floor, self._recent = nonce, {}
         else:
             self._recent[nonce] = now
-        self._floor = max([self._floor, *(used for used, at in self._recent.items() if now - at > _REORDER_S)])
-        self._recent = {used: at for used, at in self._recent.items() if used > self._floor}
+        self._floor = max(
+            [self._floor, *(used for used, arrived_at in self._recent.items() if now - arrived_at > _REORDER_S)]
+        )
+        self._recent = {used: arrived_at for used, arrived_at in self._recent.items() if used > self._floor}
         self._heard_at = now

@@ -18,14 +18,14 @@ from math import inf
 from time import monotonic
 from typing import Final
 
-from vagus_agent.config import KEEPALIVE_S, Address, Config, Network, Path, Peer
+from vagus_agent.config import KEEPALIVE_S, Address, Config, Network, PathConfig, Peer
 from vagus_agent.diagnostics import facts
 from vagus_agent.failover.state_file import JsonFile
-from vagus_agent.links.link import Link
+from vagus_agent.links.link import LinkMonitor
 from vagus_agent.wireguard import device, endpoints, peers, relay
-from vagus_agent.wireguard.device import Device
-from vagus_agent.wireguard.mesh import Host, Member, Mesh
-from vagus_agent.wireguard.peers import Change, Wanted
+from vagus_agent.wireguard.device import WireGuardDevice
+from vagus_agent.wireguard.mesh import Mesh, MeshHost, MeshMember
+from vagus_agent.wireguard.peers import PeerChange, WantedPeer
 from vagus_agent.wireguard.sockets import PingSockets, source_for
 from vagus_protocol.discovery import Endpoint
 from vagus_protocol.messages import Relayed, Transport
@@ -33,18 +33,18 @@ from vagus_runtime import checks, names, threads
 
 log = logging.getLogger("vagus")
 
-_READ_EVERY_S: Final = 1.0
+_READ_INTERVAL_S: Final = 1.0
 # Seconds between checks of this machine's addresses and routes. The longer interval applies to a node that is not a
 # relay and whose peers all answer.
-_SURVEY_EVERY_S, _CALM_SURVEY_EVERY_S = 5.0, 15.0
+_SURVEY_INTERVAL_S, _IDLE_SURVEY_INTERVAL_S = 5.0, 15.0
 # The interval and timeout, in seconds, for resolving the host name of a peer that does not answer directly.
-_RESOLVE_EVERY_S, _RESOLVE_TIMEOUT_S = 30.0, 20.0
+_RESOLVE_INTERVAL_S, _RESOLVE_TIMEOUT_S = 30.0, 20.0
 # Seconds between saves of the endpoint cache. The interval is long to limit SD card wear.
-_SAVE_EVERY_S: Final = 30.0
+_SAVE_INTERVAL_S: Final = 30.0
 # Timeouts in seconds for loading and saving, so that a hung disk cannot block startup or the addition of a peer.
-_LOAD_S, _SAVE_S = 10.0, 2.0
+_LOAD_TIMEOUT_S, _SAVE_TIMEOUT_S = 10.0, 2.0
 # Maximum seconds between attempts to install the relay. Retries back off because each makes the kernel run modprobe.
-_MOST_BACKOFF_S: Final = 60.0
+_MAX_BACKOFF_S: Final = 60.0
 # This address is never contacted. Looking up the route to it reveals our preferred IPv6 source address.
 _ANY_IPV6: Final = ip_address("2000::1")
 
@@ -56,18 +56,19 @@ _FAULTS: Final = {
 }
 
 
-class WireGuard:
+class WireGuardService:
     def __init__(
         self, config: Config, probe_key: bytes, on_restored: Callable[[list[str]], None] = lambda _: None
     ) -> None:
-        self._files = _Files(config.state_dir)
+        self._files = _TunnelFiles(config.state_dir)
         self._paths = {
-            path.name: _Reconciler(config, path, probe_key, self._files, on_restored) for path in peers.paths(config)
+            path.name: _Reconciler(config, path, probe_key, self._files, on_restored)
+            for path in peers.wireguard_paths(config)
         }
 
     def reconfigure(self, config: Config, in_file: Collection[str]) -> None:
         """Apply a new configuration. `config` has all peers, and `in_file` names those from the settings file."""
-        for path in peers.paths(config):
+        for path in peers.wireguard_paths(config):
             self._paths[path.name].reconfigure(config, path, frozenset(in_file))
 
     def survey_now(self) -> None:
@@ -79,7 +80,7 @@ class WireGuard:
         for path, reconciler in self._paths.items():
             reconciler.busy = {peer for peer, carrier in carriers.items() if carrier == path}
 
-    def fit_packets(self, links: Sequence[Link], now: float) -> bool:
+    def fit_packets(self, links: Sequence[LinkMonitor], now: float) -> bool:
         """Schedule a full-size probe for each new endpoint, and fragment or avoid IPv6 where such probes are lost.
 
         Return whether any link now needs to be probed sooner.
@@ -96,7 +97,7 @@ class WireGuard:
 
     @property
     def relayed(self) -> tuple[Relayed, ...]:
-        return tuple(each for reconciler in self._paths.values() for each in reconciler.relay.carried)
+        return tuple(entry for reconciler in self._paths.values() for entry in reconciler.relay.carried)
 
     @property
     def faults(self) -> dict[str, dict[str, str]]:
@@ -111,7 +112,7 @@ class WireGuard:
                 tasks.create_task(reconciler.run(tasks))
 
 
-class _Files:
+class _TunnelFiles:
     """Persists, for each interface, the keys of the peers that the agent owns and each peer's last direct endpoint."""
 
     def __init__(self, directory: str) -> None:
@@ -123,18 +124,18 @@ class _Files:
 
     async def load(self) -> None:
         with suppress(TimeoutError):
-            async with asyncio.timeout(_LOAD_S):
+            async with asyncio.timeout(_LOAD_TIMEOUT_S):
                 self.owned = await threads.run("wireguard", self._owned.load)
                 self.endpoints = await threads.run("wireguard", self._endpoints.load)
 
     async def save(self) -> None:
         self._saved.clear()
         self._due.set()
-        await _wait(self._saved, _SAVE_S)
+        await _wait_for_event(self._saved, _SAVE_TIMEOUT_S)
 
     async def run(self) -> None:
         while True:
-            await _wait(self._due, _SAVE_EVERY_S)
+            await _wait_for_event(self._due, _SAVE_INTERVAL_S)
             self._due.clear()
             # Ignore write errors here. The code that saves state.json already reports an unwritable disk.
             with suppress(OSError):
@@ -143,17 +144,17 @@ class _Files:
             self._saved.set()
 
 
-class _Relay:
+class _RelayTable:
     """Keeps this node's relay table installed and reads its counters. The methods block."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: PathConfig) -> None:
         self.carried: tuple[Relayed, ...] = ()
         self._path = path
         # The interface index, our address and the members for which the table was installed, or None if unknown.
         self._installed: tuple[int, IPv4Address | None, Mapping[str, IPv4Address]] | None = None
         self._read_at = -inf
         self._error: OSError | None = None
-        self._retry_at, self._backoff_s = -inf, _SURVEY_EVERY_S
+        self._retry_at, self._backoff_s = -inf, _SURVEY_INTERVAL_S
 
     def reconcile(self, own: IPv4Address | None, members: Mapping[str, IPv4Address]) -> bool:
         """Install, update or remove the relay table. Return True if another program had removed it."""
@@ -168,7 +169,7 @@ class _Relay:
             self._install(own, list(members.values()), now)
             restored = wanted == self._installed
         else:
-            before, seconds = {each.peer: each.bytes for each in self.carried}, now - self._read_at
+            before, seconds = {entry.peer: entry.bytes for entry in self.carried}, now - self._read_at
             carried = tuple(
                 Relayed(
                     path=self._path.name, peer=name, bytes=count, bps=max(count - before.get(name, 0), 0) // seconds
@@ -187,51 +188,58 @@ class _Relay:
             relay.install(self._path.interface, endpoints.aliases(own), members)
         except OSError as error:
             self._error, self._retry_at = error, now + self._backoff_s
-            self._backoff_s = min(2 * self._backoff_s, _MOST_BACKOFF_S)
+            self._backoff_s = min(2 * self._backoff_s, _MAX_BACKOFF_S)
             raise
-        self._error, self._backoff_s = None, _SURVEY_EVERY_S
+        self._error, self._backoff_s = None, _SURVEY_INTERVAL_S
 
 
-class _Resolver:
+class _EndpointResolver:
     """Validates and resolves the peers' configured endpoints, which are untrusted input from other nodes."""
 
     def __init__(self, on_change: Callable[[], None]) -> None:
         self._on_change = on_change
-        self._found: dict[str, tuple[Endpoint, ...]] = {}
-        self._asked_at: dict[str, float] = {}
+        self._resolved: dict[str, tuple[Endpoint, ...]] = {}
+        self._resolved_at: dict[str, float] = {}
 
     def get(self, endpoint: str, tasks: asyncio.TaskGroup, *, refresh: bool) -> tuple[Endpoint, ...]:
         """Return the currently known addresses of `endpoint`. A host name is resolved in the background.
 
         Raises ValueError with a readable message if the endpoint is malformed.
         """
-        checks.check_host_port(endpoint, "", _refuse)
+        checks.check_host_port(endpoint, "", _raise_invalid)
         with suppress(ValueError):
             return (device.parse_endpoint(endpoint),)
-        if endpoint not in self._asked_at or (refresh and monotonic() - self._asked_at[endpoint] >= _RESOLVE_EVERY_S):
-            self._asked_at[endpoint] = monotonic()
-            tasks.create_task(self._look_up(endpoint))
-        return self._found.get(endpoint, ())
+        if endpoint not in self._resolved_at or (
+            refresh and monotonic() - self._resolved_at[endpoint] >= _RESOLVE_INTERVAL_S
+        ):
+            self._resolved_at[endpoint] = monotonic()
+            tasks.create_task(self._resolve(endpoint))
+        return self._resolved.get(endpoint, ())
 
-    async def _look_up(self, endpoint: str) -> None:
+    async def _resolve(self, endpoint: str) -> None:
         host, _, port = endpoint.rpartition(":")
         try:
-            addresses = map(ip_address, await names.look_up(host, _RESOLVE_TIMEOUT_S))
+            addresses = map(ip_address, await names.resolve(host, _RESOLVE_TIMEOUT_S))
         except OSError as error:
-            if self._found.get(endpoint) != ():
+            if self._resolved.get(endpoint) != ():
                 log.warning("cannot resolve the WireGuard endpoint %s: %s", endpoint, error.strerror)
             # Retry at the next opportunity, because at boot DNS may become available within seconds.
-            self._found[endpoint], self._asked_at[endpoint] = (), -inf
+            self._resolved[endpoint], self._resolved_at[endpoint] = (), -inf
             return
         # Keep the best address of each IP version. IPv4 comes first, because firewalls are more often open for it.
         best = {address.version: Endpoint(address, int(port)) for address in reversed([*addresses])}
-        self._found[endpoint] = tuple(best[version] for version in sorted(best))
+        self._resolved[endpoint] = tuple(best[version] for version in sorted(best))
         self._on_change()
 
 
 class _Reconciler:
     def __init__(
-        self, config: Config, path: Path, probe_key: bytes, files: _Files, on_restored: Callable[[list[str]], None]
+        self,
+        config: Config,
+        path: PathConfig,
+        probe_key: bytes,
+        files: _TunnelFiles,
+        on_restored: Callable[[list[str]], None],
     ) -> None:
         self._on_restored = on_restored
         # The interface's index, and the managed peers that it had at the last read.
@@ -239,19 +247,19 @@ class _Reconciler:
         self._present: set[str] = set()
         self.busy: Collection[str] = ()
         self.faults: dict[str, str] = {}
-        self.relay = _Relay(path)
+        self.relay = _RelayTable(path)
         self._config, self._path, self._files = config, path, files
         self._in_file: Collection[str] = ()
         self._cached: dict[str, Endpoint] = {}
         self._mesh = Mesh(config.node, path.name, probe_key, secrets.randbits(63), self._cached)
-        self._resolver = _Resolver(self.survey_now)
-        self._device: Device | None = None
+        self._resolver = _EndpointResolver(self.survey_now)
+        self._device: WireGuardDevice | None = None
         self._sockets: PingSockets | None = None
         # Results of the last survey. `_members` has the managed peers and their networks, by key. `_unmanaged` has the
         # transport of every other peer, by name.
-        self._members: dict[str, tuple[Member, frozenset[Network]]] = {}
+        self._members: dict[str, tuple[MeshMember, frozenset[Network]]] = {}
         self._unmanaged: dict[str, Transport] = {}
-        self._overlaid: frozenset[Address] = frozenset()
+        self._overlay_sources: frozenset[Address] = frozenset()
         self._routes: set[Network] = set()
         # The last message logged for each (peer, subject).
         self._logged: dict[tuple[str, str], str] = {}
@@ -259,16 +267,16 @@ class _Reconciler:
         self._wake = asyncio.Event()
         self._timer: asyncio.TimerHandle | None = None
 
-    def reconfigure(self, config: Config, path: Path, in_file: Collection[str]) -> None:
+    def reconfigure(self, config: Config, path: PathConfig, in_file: Collection[str]) -> None:
         self._config, self._path, self._in_file = config, path, in_file
         self.survey_now()
 
-    def fit_packets(self, link: Link, now: float) -> bool:
+    def fit_packets(self, link: LinkMonitor, now: float) -> bool:
         mesh = self._mesh
         if (endpoint := mesh.endpoint(link.peer)) is None:
             return False
         changed = link.set_endpoint((endpoint, mesh.fragments_relayed and mesh.is_relayed(link.peer)), now)
-        if mesh.lost_full_size(link.peer, link.lost_by_size(now), now):
+        if mesh.on_full_size_loss(link.peer, link.lost_by_size(now), now):
             link.wide_lost_at_endpoint = 0
             remedy = "fragmenting relayed packets" if mesh.is_relayed(link.peer) else "trying IPv4 and the relays"
             log.info("%s to %s: full-size packets to %s are lost; %s", link.path, link.peer, endpoint, remedy)
@@ -288,9 +296,9 @@ class _Reconciler:
             while True:
                 self._wake.clear()
                 # Alternate reads and writes, so that the mesh never sees an endpoint from before its last move.
-                with self._noting("device"):
+                with self._recording_fault("device"):
                     await self._write(await self._read(tasks) if monotonic() >= self._next_read else [])
-                await _wait(self._wake, self._next_read - monotonic())
+                await _wait_for_event(self._wake, self._next_read - monotonic())
         finally:
             self._close()
 
@@ -299,14 +307,14 @@ class _Reconciler:
         self._wake.set()
 
     @property
-    def _manages(self) -> bool:
+    def _has_managed_peers(self) -> bool:
         return any(self._path.name in peer.tunnels for peer in self._config.peers)
 
-    async def _read(self, tasks: asyncio.TaskGroup) -> list[Change]:
+    async def _read(self, tasks: asyncio.TaskGroup) -> list[PeerChange]:
         interface, before = self._path.interface, self._device
-        self._next_read = monotonic() + (_READ_EVERY_S if self._manages else _RESOLVE_EVERY_S)
-        found = self._device = await threads.run("wireguard", partial(device.read, interface))
-        if found is None:
+        self._next_read = monotonic() + (_READ_INTERVAL_S if self._has_managed_peers else _RESOLVE_INTERVAL_S)
+        state = self._device = await threads.run("wireguard", partial(device.read, interface))
+        if state is None:
             # Stop answering pings, because a pong would tell peers that the tunnel works.
             self._close()
             self.faults.clear()
@@ -315,26 +323,28 @@ class _Reconciler:
         if (index := socket.if_nametoindex(interface)) != self._index:
             # The interface is new, so missing peers and routes must not be reported as drift.
             self._index, self._routes, self._present, before = index, set(), set(), None
-        calm = self._mesh.all_answer and not self.faults and not peers.relays(self._path)
-        due = monotonic() - self._surveyed_at >= (_CALM_SURVEY_EVERY_S if calm else _SURVEY_EVERY_S)
-        if before is None or before.peers.keys() != found.peers.keys() or due:
+        idle = self._mesh.all_answering and not self.faults and not peers.offers_relay(self._path)
+        due = monotonic() - self._surveyed_at >= (_IDLE_SURVEY_INTERVAL_S if idle else _SURVEY_INTERVAL_S)
+        if before is None or before.peers.keys() != state.peers.keys() or due:
             self._surveyed_at = monotonic()
-            await self._survey(found, tasks)
-        states = {member.name: found.peers[key] for key, (member, _) in self._members.items() if key in found.peers}
+            await self._survey(state, tasks)
+        states = {member.name: state.peers[key] for key, (member, _) in self._members.items() if key in state.peers}
         self._mesh.observe(states, self.busy, monotonic())
         self._step()
         keepalive_s = self._path.tunnel.keepalive_s if self._path.tunnel is not None else KEEPALIVE_S
         # A relayed peer needs no keepalive, because there is no NAT mapping to keep open.
         wanted = {
-            key: Wanted(allowed, 0 if self._mesh.is_relayed(member.name) else keepalive_s)
+            key: WantedPeer(allowed, 0 if self._mesh.is_relayed(member.name) else keepalive_s)
             for key, (member, allowed) in self._members.items()
         }
-        if gone := sorted(self._members[key][0].name for key in (self._present & wanted.keys()) - found.peers.keys()):
-            self._on_restored([f"WireGuard peer {name} on {interface}" for name in gone])
-        self._present = wanted.keys() & found.peers.keys()
-        return list(peers.changes(found.peers, wanted, self._files.owned.get(interface, ())))
+        if removed := sorted(
+            self._members[key][0].name for key in (self._present & wanted.keys()) - state.peers.keys()
+        ):
+            self._on_restored([f"WireGuard peer {name} on {interface}" for name in removed])
+        self._present = wanted.keys() & state.peers.keys()
+        return list(peers.plan_changes(state.peers, wanted, self._files.owned.get(interface, ())))
 
-    async def _write(self, changes: Sequence[Change]) -> None:
+    async def _write(self, changes: Sequence[PeerChange]) -> None:
         moves, self._mesh.moves = self._mesh.moves, {}
         resets, self._mesh.resets = self._mesh.resets, set()
         if self._device is None:
@@ -344,99 +354,111 @@ class _Reconciler:
             # Reset peers only on our own interface. On another, a peer may have settings that we cannot restore, such
             # as a preshared key.
             if member.name in resets and self._path.tunnel is not None and key in self._device.peers:
-                removals.append(Change(key, remove=True))
-                by_key[key] = Change(key, self._device.peers[key].allowed, KEEPALIVE_S)
+                removals.append(PeerChange(key, remove=True))
+                by_key[key] = PeerChange(key, self._device.peers[key].allowed, KEEPALIVE_S)
             if member.name in moves:
-                by_key[key] = by_key.get(key, Change(key))._replace(endpoint=moves[member.name])
+                by_key[key] = by_key.get(key, PeerChange(key))._replace(endpoint=moves[member.name])
         if by_key:
-            await threads.run("wireguard", partial(_apply, self._path.interface, [*removals, *by_key.values()]))
+            await threads.run("wireguard", partial(_apply_changes, self._path.interface, [*removals, *by_key.values()]))
         for change in changes:
             if change.remove:
                 log.info("%s: removed WireGuard peer %s", self._path.interface, change.key)
 
-    async def _survey(self, found: Device, tasks: asyncio.TaskGroup) -> None:
+    async def _survey(self, state: WireGuardDevice, tasks: asyncio.TaskGroup) -> None:
         """Refresh the state that rarely changes: the list of peers, this machine's addresses, routes and the relay."""
         config, path, in_file = self._config, self._path, self._in_file
         before = self._files.owned.get(path.interface, [])
-        owned = peers.owned(before, config.peers, in_file, path, found.peers) - {found.key}
+        owned = peers.owned_keys(before, config.peers, in_file, path, state.peers) - {state.key}
         if sorted(owned) != before:
             # Record ownership before adding the peer. After a crash, a peer that is not recorded as ours would never be
             # removed.
             self._files.owned[path.interface] = sorted(owned)
             await self._files.save()
         interfaces = await threads.run("wireguard", partial(facts.interfaces, ()))
-        own = endpoints.first_ipv4(each.ip for name, each in interfaces if name == path.interface)
-        six = source_for(_ANY_IPV6, found.mark)
-        local = endpoints.local(config, path, interfaces, 4)
-        local += endpoints.local(config, path, (each for each in interfaces if each[1].ip == six), 6)
-        host = Host(found.port, tuple(local), endpoints.forbidden(config, path), peers.relays(path))
-        self._overlaid = endpoints.overlaid(path, interfaces)
+        own = endpoints.first_ipv4(item.ip for name, item in interfaces if name == path.interface)
+        ipv6_source = source_for(_ANY_IPV6, state.mark)
+        local = endpoints.local_addresses(config, path, interfaces, 4)
+        local += endpoints.local_addresses(config, path, (item for item in interfaces if item[1].ip == ipv6_source), 6)
+        host = MeshHost(state.port, tuple(local), endpoints.forbidden_networks(config, path), peers.offers_relay(path))
+        self._overlay_sources = endpoints.overlay_sources(path, interfaces)
         self._members, self._unmanaged = {}, {}
         for peer in config.peers:
-            tunnel, allowed = peer.tunnels.get(path.name), peers.allowed(peer, path)
+            tunnel, allowed = peer.tunnels.get(path.name), peers.allowed_ips(peer, path)
             if tunnel is not None and tunnel.key in owned:
                 inner = endpoints.first_ipv4(peer.via.get(path.name, ()))
                 aliases = endpoints.aliases(inner) if inner and tunnel.relay and tunnel.endpoint else None
-                configured = self._configured(peer, host, found.mark, tasks)
-                member = Member(peer.name, inner, tunnel.port, configured, tunnel.lan, aliases)
+                configured = self._configured_endpoints(peer, host, state.mark, tasks)
+                member = MeshMember(peer.name, inner, tunnel.port, configured, tunnel.lan, aliases)
                 self._members[tunnel.key] = member, allowed | {aliases.network} if aliases else allowed
-            elif at := next((each.endpoint for each in found.peers.values() if each.allowed & allowed), None):
-                self._unmanaged[peer.name] = endpoints.rank(at.address, local).transport
+            elif endpoint := next((item.endpoint for item in state.peers.values() if item.allowed & allowed), None):
+                self._unmanaged[peer.name] = endpoints.rank(endpoint.address, local).transport
         members = [member for member, _ in self._members.values()]
         self._mesh.configure(host, members, monotonic())
         if members:
-            self._files.endpoints[path.interface] = {name: str(at) for name, at in self._mesh.last_direct.items()}
-            self._open(found)
+            self._files.endpoints[path.interface] = {
+                name: str(endpoint) for name, endpoint in self._mesh.last_direct.items()
+            }
+            self._open(state)
         else:
             self.faults.pop("discovery", None)
         for member in members:
-            transport, by = self._mesh.transport(member.name)
+            transport, relay_name = self._mesh.transport(member.name)
             if transport is not None:
-                self._log(logging.INFO, member.name, "transport", f"{transport} by {by}" if by else transport)
+                self._log(
+                    logging.INFO, member.name, "transport", f"{transport} by {relay_name}" if relay_name else transport
+                )
         await self._reconcile_relays(own, members)
 
-    async def _reconcile_relays(self, own: IPv4Address | None, members: Sequence[Member]) -> None:
+    async def _reconcile_relays(self, own: IPv4Address | None, members: Sequence[MeshMember]) -> None:
         path = self._path
         routes: set[Network] = {member.aliases.network for member in members if member.aliases}
-        with self._noting("route"):
+        with self._recording_fault("route"):
             if own is not None and (routes or self._routes):
                 mtu = relay.FRAGMENT_MTU if self._mesh.fragments_relayed else 0
                 added = await threads.run(
-                    "wireguard", partial(_route, path.interface, own, routes, self._routes - routes, mtu)
+                    "wireguard", partial(_sync_relay_routes, path.interface, own, routes, self._routes - routes, mtu)
                 )
                 if lost := [f"relay route {network}" for network in added if network in self._routes]:
                     self._on_restored(lost)
                 self._routes = routes
         if path.tunnel is not None:
-            reach = endpoints.aliases(own).members if own is not None and peers.relays(path) else ()
-            served = {each.name: each.inner for each in members if each.port and each.inner and each.inner in reach}
-            with self._noting("relay"):
+            reach = endpoints.aliases(own).members if own is not None and peers.offers_relay(path) else ()
+            served = {
+                candidate.name: candidate.inner
+                for candidate in members
+                if candidate.port and candidate.inner and candidate.inner in reach
+            }
+            with self._recording_fault("relay"):
                 if await threads.run("wireguard", partial(self.relay.reconcile, own, served)):
-                    self._on_restored([f"nftables table {relay.table(path.interface)}"])
+                    self._on_restored([f"nftables table {relay.table_name(path.interface)}"])
 
-    def _configured(self, peer: Peer, host: Host, mark: int, tasks: asyncio.TaskGroup) -> tuple[Endpoint, ...]:
+    def _configured_endpoints(
+        self, peer: Peer, host: MeshHost, mark: int, tasks: asyncio.TaskGroup
+    ) -> tuple[Endpoint, ...]:
         text, usable = peer.tunnels[self._path.name].endpoint, []
         try:
-            found = self._resolver.get(text, tasks, refresh=not self._mesh.works_directly(peer.name)) if text else ()
+            resolved = self._resolver.get(text, tasks, refresh=not self._mesh.works_directly(peer.name)) if text else ()
         except ValueError as error:
             self._log(logging.WARNING, peer.name, "endpoint", f"ignored: {error}; correct it in that node's settings")
             return ()
-        for endpoint in found:
+        for endpoint in resolved:
             source = source_for(endpoint.address, mark)
-            if source in self._overlaid or not endpoints.is_usable(endpoint.address, host.forbidden):
-                why = "it is a special address, or inside the overlay, service, pod or backup network"
-                self._log(logging.WARNING, peer.name, f"endpoint {endpoint}", f"ignored: {why}; set a public address")
+            if source in self._overlay_sources or not endpoints.is_usable(endpoint.address, host.forbidden):
+                reason = "it is a special address, or inside the overlay, service, pod or backup network"
+                self._log(
+                    logging.WARNING, peer.name, f"endpoint {endpoint}", f"ignored: {reason}; set a public address"
+                )
             elif source is not None:
                 usable.append(endpoint)
         return tuple(usable)
 
     # --- pings -----------------------------------------------------------------------------------------------------
 
-    def _open(self, found: Device) -> None:
-        if self._sockets is None or (self._sockets.port, self._sockets.mark) != (found.port, found.mark):
+    def _open(self, state: WireGuardDevice) -> None:
+        if self._sockets is None or (self._sockets.port, self._sockets.mark) != (state.port, state.mark):
             self._close()
-            with self._noting("discovery"):
-                self._sockets = PingSockets(found.port, found.mark, self._on_datagram)
+            with self._recording_fault("discovery"):
+                self._sockets = PingSockets(state.port, state.mark, self._on_datagram)
 
     def _close(self) -> None:
         if self._timer is not None:
@@ -459,7 +481,7 @@ class _Reconciler:
         for send in sends:
             source = send.source or source_for(send.to.address, self._sockets.mark)
             # Send to a relay alias only through the tunnel, and to any other address only outside all tunnels.
-            if source is not None and (source in self._overlaid) == endpoints.is_alias(send.to.address):
+            if source is not None and (source in self._overlay_sources) == endpoints.is_alias(send.to.address):
                 self._sockets.send(send.data, source, send.to, send.ttl)
         if self._timer is not None:
             self._timer.cancel()
@@ -469,14 +491,14 @@ class _Reconciler:
     # --- logging -----------------------------------------------------------------------------------------------------
 
     @contextmanager
-    def _noting(self, fault: str) -> Iterator[None]:
+    def _recording_fault(self, fault: str) -> Iterator[None]:
         try:
             yield
         except OSError as error:
-            why = error.strerror or str(error)
-            if self._manages and self.faults.get(fault) != why:
-                log.warning("%s: %s: %s", self._path.interface, _FAULTS[fault], why)
-                self.faults[fault] = why
+            reason = error.strerror or str(error)
+            if self._has_managed_peers and self.faults.get(fault) != reason:
+                log.warning("%s: %s: %s", self._path.interface, _FAULTS[fault], reason)
+                self.faults[fault] = reason
         else:
             self.faults.pop(fault, None)
 
@@ -487,7 +509,7 @@ class _Reconciler:
             log.log(level, "%s to %s: %s %s", self._path.name, peer, subject, text)
 
 
-def _apply(interface: str, changes: Sequence[Change]) -> None:
+def _apply_changes(interface: str, changes: Sequence[PeerChange]) -> None:
     """Apply every change, even if the device rejects one, then raise the last error. A timeout aborts at once."""
     failed = None
     for change in changes:
@@ -501,7 +523,7 @@ def _apply(interface: str, changes: Sequence[Change]) -> None:
         raise failed
 
 
-def _route(
+def _sync_relay_routes(
     interface: str, source: IPv4Address, wanted: Collection[Network], stale: Collection[Network], mtu: int
 ) -> list[Network]:
     """Add the `wanted` relay routes and remove the `stale` ones. Return the networks whose route was missing."""
@@ -511,11 +533,11 @@ def _route(
     return added
 
 
-def _refuse(_key: str, why: str) -> None:
-    raise ValueError(why)
+def _raise_invalid(_key: str, reason: str) -> None:
+    raise ValueError(reason)
 
 
-async def _wait(event: asyncio.Event, seconds: float) -> None:
+async def _wait_for_event(event: asyncio.Event, seconds: float) -> None:
     with suppress(TimeoutError):
         async with asyncio.timeout(max(seconds, 0.0)):
             await event.wait()

@@ -81,10 +81,16 @@ class PingSockets:
             asyncio.get_running_loop().remove_reader(raw)
             raw.close()
 
-    def send(self, data: bytes, source: Address, to: Endpoint, ttl: int) -> None:
+    def send(self, data: bytes, source: Address, target: Endpoint, ttl: int) -> None:
         """Send a UDP datagram from WireGuard's port. Send errors are ignored and count as packet loss."""
         length = _UDP.size + len(data)
-        summed = source.packed + to.address.packed + _UDP.pack(self.port, to.port, length, 0) + data + bytes(length % 2)
+        summed = (
+            source.packed
+            + target.address.packed
+            + _UDP.pack(self.port, target.port, length, 0)
+            + data
+            + bytes(length % 2)
+        )
         checksum = 0xFFFF - (int.from_bytes(summed) + socket.IPPROTO_UDP + length) % 0xFFFF
         if source.version == 4:
             options = [(socket.IPPROTO_IP, _IP_PKTINFO, bytes(4) + source.packed + bytes(4))]
@@ -95,8 +101,8 @@ class PingSockets:
         if ttl:
             options.append((*limit, struct.pack("i", ttl)))
         with suppress(OSError, KeyError):
-            header = _UDP.pack(self.port, to.port, length, checksum)
-            self._sockets[source.version].sendmsg([header, data], options, 0, (str(to.address), 0))
+            header = _UDP.pack(self.port, target.port, length, checksum)
+            self._sockets[source.version].sendmsg([header, data], options, 0, (str(target.address), 0))
 
     def _read(self, version: int, raw: socket.socket) -> None:
         for _ in range(_BATCH):

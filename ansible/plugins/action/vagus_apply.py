@@ -13,7 +13,7 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 try:
     from vagus_install import bundle
     from vagus_inventory import descriptions
-    from vagus_inventory.native import native
+    from vagus_inventory.native import to_native
 finally:
     sys.path.pop(0)
 
@@ -33,14 +33,14 @@ class ActionModule(ActionBase):  # type: ignore[misc]
                 "reloads": {"type": "bool", "default": False},
             }
         )
-        plan = native(task_vars["_vagus_common_plan"])
-        task = descriptions.task(plan, **native(arguments), check=bool(self._task.check_mode))
-        given = {"python": plan["vars"]["vagus_python"], "program": bundle.program("playbook", task)}
-        done = self._execute_module(module_name="vagus_apply", module_args=given, task_vars=task_vars)
-        changes = done.get("changes", [])
-        result |= {key: done[key] for key in ("failed", "msg") if key in done}
+        plan = to_native(task_vars["_vagus_common_plan"])
+        task = descriptions.build_task(plan, **to_native(arguments), check=bool(self._task.check_mode))
+        module_args = {"python": plan["vars"]["vagus_python"], "program": bundle.build_script("playbook", task)}
+        module_result = self._execute_module(module_name="vagus_apply", module_args=module_args, task_vars=task_vars)
+        changes = module_result.get("changes", [])
+        result |= {key: module_result[key] for key in ("failed", "msg") if key in module_result}
         result |= {"changed": bool(changes), "changes": [f"{kind} {subject}" for kind, subject, _, _ in changes]}
-        for note in done.get("notes", ()):
+        for note in module_result.get("notes", ()):
             self._display.warning(f"{task_vars['inventory_hostname']}: {note}")
         if self._task.diff and changes:
             result["diff"] = [

@@ -30,14 +30,14 @@ from ansible import context
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 try:
-    from vagus_install.machine import Failed
+    from vagus_install.machine import InstallError
     from vagus_inventory import certificates, hosts, plan, secret_file, secrets, settings, variables
     from vagus_inventory import joined as joining
-    from vagus_inventory.fleet import GROUPS, Fleet, read
-    from vagus_inventory.native import native
-    from vagus_inventory.secret_file import Unusable
+    from vagus_inventory.fleet import GROUPS, InventoryFleet, read_inventory
+    from vagus_inventory.native import to_native
+    from vagus_inventory.secret_file import SecretsFileError
     from vagus_inventory.variables import Unreadable
-    from vagus_inventory.yaml_source import Written
+    from vagus_inventory.yaml_source import SourceIndex
 except ModuleNotFoundError as error:
     raise AnsibleError(
         f"Python package {error.name} is missing from Ansible's environment ({sys.executable}): run pip install "
@@ -46,10 +46,10 @@ except ModuleNotFoundError as error:
 finally:
     sys.path.pop(0)
 
-_BATCHES = "vagus_rollout_batches"
-_VARIABLES = ("group_vars", "host_vars")
+_BATCHES_VARIABLE = "vagus_rollout_batches"
+_VARS_DIRS = ("group_vars", "host_vars")
 # Matches the start of a host list in a YAML or INI inventory.
-_LISTS_HOSTS = re.compile(r"^\s*hosts\s*:|^\[[\w:.-]+\]\s*$", re.MULTILINE)
+_HOST_LIST_PATTERN = re.compile(r"^\s*hosts\s*:|^\[[\w:.-]+\]\s*$", re.MULTILINE)
 
 
 class ActionModule(ActionBase):  # type: ignore[misc]
@@ -65,124 +65,133 @@ class ActionModule(ActionBase):  # type: ignore[misc]
                 "what": {"type": "list", "elements": "str", "default": []},
             }
         )
-        do, what = native([arguments["do"], arguments["what"]])
-        fleet, problems = self._fleet(task_vars)
-        if do == "names" and fleet is not None:
+        operation, items = to_native([arguments["do"], arguments["what"]])
+        fleet, problems = self._load_fleet(task_vars)
+        if operation == "names" and fleet is not None:
             return result | {"changed": False, "names": {node.host.name: node.name for node in fleet.nodes}}
-        if do == "check" and fleet is not None:
-            problems += settings.own_mistakes(fleet) if problems else settings.mistakes(fleet)
-            problems += self._given(fleet)
-            problems += self._outside(fleet, task_vars, rotates="rotation" in what)
+        if operation == "check" and fleet is not None:
+            problems += settings.validate_overrides(fleet) if problems else settings.validate(fleet)
+            problems += self._check_user_certificates(fleet)
+            problems += self._check_environment(fleet, task_vars, rotating="rotation" in items)
         if problems or fleet is None:
             count = "1 problem" if len(problems) == 1 else f"{len(problems)} problems"
-            told = "".join(f"\n  - {problem}" for problem in problems)
-            raise AnsibleActionFail(f"{count}; no host was changed.{told}")
-        for warning in settings.warnings(fleet) if do == "check" else ():
+            details = "".join(f"\n  - {problem}" for problem in problems)
+            raise AnsibleActionFail(f"{count}; no host was changed.{details}")
+        for warning in settings.warnings(fleet) if operation == "check" else ():
             self._display.warning(warning)
-        if do == "read" and "secrets" not in what:
+        if operation == "read" and "secrets" not in items:
             return result | {"changed": False, "hosts": list(fleet.hosts)}
         try:
-            return result | self._with_secrets(do, what, fleet, task_vars)
-        except (Unusable, Failed) as error:
+            return result | self._run_with_secrets(operation, items, fleet, task_vars)
+        except (SecretsFileError, InstallError) as error:
             raise AnsibleActionFail(str(error)) from None
 
-    def _with_secrets(self, do: str, what: list[str], fleet: Fleet, task_vars: Mapping[str, Any]) -> dict[str, Any]:
-        file = self._file(fleet, task_vars)
-        kept, vault = self._kept(file)
-        joined = joining.nodes(_seen(fleet, task_vars))
-        whole, made = secrets.completed(
-            kept,
-            users=settings.users(fleet),
-            tunnels=plan.tunnels(fleet),
+    def _run_with_secrets(
+        self, operation: str, items: list[str], fleet: InventoryFleet, task_vars: Mapping[str, Any]
+    ) -> dict[str, Any]:
+        file = self._secrets_path(fleet, task_vars)
+        stored, vault = self._load_secrets(file)
+        joined = joining.joined_nodes(_gathered_facts(fleet, task_vars))
+        updated, generated = secrets.generate_missing(
+            stored,
+            users=settings.broker_users(fleet),
+            tunnels=plan.managed_tunnel_nodes(fleet),
             hosts=plan.certificate_hosts(fleet),
             random=os.urandom,
             joined=[entry.name for entry in joined],
         )
-        if do in ("secrets", "stage", "promote"):
-            if do == "stage":
-                whole, more = secrets.staged(whole, settings.users(fleet), os.urandom)
-                made += more
-            elif do == "promote":
-                if set(what) & set(whole.get("next", {})):
-                    made.append(f"now current: {', '.join(what)}")
-                whole = secrets.with_next(whole, what)
-            changed = whole != kept
+        if operation in ("secrets", "stage", "promote"):
+            if operation == "stage":
+                updated, staged = secrets.stage_next(updated, settings.broker_users(fleet), os.urandom)
+                generated += staged
+            elif operation == "promote":
+                if set(items) & set(updated.get("next", {})):
+                    generated.append(f"now current: {', '.join(items)}")
+                updated = secrets.promote_next(updated, items)
+            changed = updated != stored
             if not self._task.check_mode:
                 if changed:
-                    secret_file.write(file, whole, vault)
-                secret_file.hide(file)
-            return {"changed": changed, "file": str(file), "made": made}
-        if do == "plan":
+                    secret_file.write(file, updated, vault)
+                secret_file.add_gitignore(file)
+            return {"changed": changed, "file": str(file), "made": generated}
+        if operation == "plan":
             host = fleet.hosts[task_vars["inventory_hostname"]]
-            whole = secrets.with_next(whole, what)
-            release = self._path(host["release_dir"]).resolve()
-            named = {
+            updated = secrets.promote_next(updated, items)
+            release = self._resolve_path(host["release_dir"]).resolve()
+            release_info = {
                 "release_dir": str(release),
                 "version": hosts.release_version(str(release)),
                 "secrets_file": str(file),
             }
-            planned = plan.host_plan(fleet, host, whole, self._given_ca(fleet), joined)
-            if "broker" in planned and host["broker_certificate_file"]:
+            host_plan = plan.host_plan(fleet, host, updated, self._read_user_ca(fleet), joined)
+            if "broker" in host_plan and host["broker_certificate_file"]:
                 for name in ("certificate", "key"):
-                    planned["broker"][name] = self._path(host[f"broker_{name}_file"]).read_text()
-            return {"changed": False, **named, **planned}
+                    host_plan["broker"][name] = self._resolve_path(host[f"broker_{name}_file"]).read_text()
+            return {"changed": False, **release_info, **host_plan}
         return {"changed": False, "hosts": list(fleet.hosts)}
 
-    def _fleet(self, task_vars: Mapping[str, Any]) -> tuple[Fleet | None, list[str]]:
-        groups = native({group: task_vars["groups"].get(group, []) for group in GROUPS})
-        given: dict[str, dict[str, Any]] = {}
+    def _load_fleet(self, task_vars: Mapping[str, Any]) -> tuple[InventoryFleet | None, list[str]]:
+        groups = to_native({group: task_vars["groups"].get(group, []) for group in GROUPS})
+        vars_by_host: dict[str, dict[str, Any]] = {}
         for name in dict.fromkeys(host for members in groups.values() for host in members):
-            theirs = task_vars["hostvars"][name]
-            keys = [key for key in map(native, theirs) if key.startswith("vagus_") or key == "ansible_host"]
-            given[name] = {key: self._read(theirs, key) for key in keys}
-        fleet, problems = read(groups, given, variables.declared(), Written(self._sources()))
-        problems += self._unread(task_vars)
+            host_vars = task_vars["hostvars"][name]
+            keys = [key for key in map(to_native, host_vars) if key.startswith("vagus_") or key == "ansible_host"]
+            vars_by_host[name] = {key: self._read_variable(host_vars, key) for key in keys}
+        fleet, problems = read_inventory(
+            groups, vars_by_host, variables.declared_variables(), SourceIndex(self._variable_sources())
+        )
+        problems += self._check_inventory_files(task_vars)
         # Ansible computes a play's batches before it loads any host variables.
-        if any(_BATCHES in theirs for theirs in given.values()) and _BATCHES not in load_extra_vars(self._loader):
-            problems.append(f"{_BATCHES}: has no effect in the inventory: pass it on the command line with -e")
+        if any(
+            _BATCHES_VARIABLE in host_vars for host_vars in vars_by_host.values()
+        ) and _BATCHES_VARIABLE not in load_extra_vars(self._loader):
+            problems.append(f"{_BATCHES_VARIABLE}: has no effect in the inventory: pass it on the command line with -e")
         return fleet, problems
 
-    def _read(self, theirs: Mapping[str, Any], variable: str) -> Any:
+    def _read_variable(self, host_vars: Mapping[str, Any], variable: str) -> Any:
         """Return a host variable, or `Unreadable` with the reason if its template or vault value fails."""
         try:
-            value = native(theirs[variable])
+            value = to_native(host_vars[variable])
         except AnsibleError as error:
             return Unreadable(str(error.message))
         # Before 2.19, ansible-core returns a template unrendered if it uses an undefined variable.
         return Unreadable(f"{value!r} uses an undefined variable") if self._templar.is_template(value) else value
 
-    def _unread(self, task_vars: Mapping[str, Any]) -> list[str]:
+    def _check_inventory_files(self, task_vars: Mapping[str, Any]) -> list[str]:
         """Return a problem for each inventory file that Ansible could not parse completely.
 
         Ansible itself only warns, and continues with the hosts that it read before the error.
         """
-        whole = native(task_vars["hostvars"]._inventory._inventory.processed_sources)
+        parsed_sources = to_native(task_vars["hostvars"]._inventory._inventory.processed_sources)
         return [
             f"{file}: Ansible cannot parse all of it, and would skip hosts: see its first warnings"
-            for file in self._inventories()
-            if str(file) not in whole and _LISTS_HOSTS.search(self._text(file))
+            for file in self._inventory_files()
+            if str(file) not in parsed_sources and _HOST_LIST_PATTERN.search(self._read_text(file))
         ]
 
-    def _inventories(self) -> list[Path]:
+    def _inventory_files(self) -> list[Path]:
         """Return the inventory files, excluding group_vars and host_vars."""
-        found = []
-        for place in map(Path, context.CLIARGS.get("inventory") or ()):
-            found += sorted(_below(place)) if place.is_dir() else [place]
-        return [file for file in found if not set(_VARIABLES) & set(file.parts)]
+        files = []
+        for source in map(Path, context.CLIARGS.get("inventory") or ()):
+            files += sorted(_files_under(source)) if source.is_dir() else [source]
+        return [file for file in files if not set(_VARS_DIRS) & set(file.parts)]
 
-    def _sources(self) -> Iterator[str]:
+    def _variable_sources(self) -> Iterator[str]:
         """Yield the source text of all variables: inventories, group_vars and host_vars files, and -e arguments."""
-        inventories = self._inventories()
+        inventories = self._inventory_files()
         folders = [*(file.parent for file in inventories), Path(self._loader.get_basedir())]
-        files = [*inventories, *(file for folder in folders for name in _VARIABLES for file in _below(folder / name))]
-        for given in context.CLIARGS.get("extra_vars") or ():
-            if given.startswith("@"):
-                files.append(Path(given[1:]))
+        files = [
+            *inventories,
+            *(file for folder in folders for name in _VARS_DIRS for file in _files_under(folder / name)),
+        ]
+        for argument in context.CLIARGS.get("extra_vars") or ():
+            if argument.startswith("@"):
+                files.append(Path(argument[1:]))
             else:
-                yield given
-        yield from map(self._text, dict.fromkeys(files))
+                yield argument
+        yield from map(self._read_text, dict.fromkeys(files))
 
-    def _text(self, file: Path) -> str:
+    def _read_text(self, file: Path) -> str:
         """Return a file's content, decrypted if necessary, or "" if it cannot be read."""
         try:
             text = file.read_text()
@@ -190,49 +199,52 @@ class ActionModule(ActionBase):  # type: ignore[misc]
         except (OSError, UnicodeDecodeError, AnsibleVaultError):
             return ""
 
-    def _outside(self, fleet: Fleet, task_vars: Mapping[str, Any], *, rotates: bool) -> list[str]:
+    def _check_environment(self, fleet: InventoryFleet, task_vars: Mapping[str, Any], *, rotating: bool) -> list[str]:
         """Return the problems with the release, the secrets file and the hosts."""
-        seen = _seen(fleet, task_vars)
-        for name in (name for name, said in seen.items() if "unreachable" in said):
+        facts_by_host = _gathered_facts(fleet, task_vars)
+        for name in (name for name, host_facts in facts_by_host.items() if "unreachable" in host_facts):
             for variable in (key for key in task_vars["hostvars"][name] if key.startswith("ansible-")):
-                seen[name]["unreachable"] += f"; {variable} has no effect: write {variable.replace('-', '_')}"
+                facts_by_host[name]["unreachable"] += f"; {variable} has no effect: write {variable.replace('-', '_')}"
         problems: list[str] = []
-        release = self._path(fleet.shared("release_dir"))
-        targets, wrong = hosts.release_in(release) if fleet.shared("release_dir") else ([], [])
-        problems += [*wrong, *hosts.problems(seen, fleet, hosts.release_version(str(release)), targets)]
-        problems += joining.problems(joining.nodes(seen), fleet, rotates=rotates)
+        release = self._resolve_path(fleet.shared("release_dir"))
+        targets, release_errors = hosts.inspect_release(release) if fleet.shared("release_dir") else ([], [])
+        problems += [
+            *release_errors,
+            *hosts.check_hosts(facts_by_host, fleet, hosts.release_version(str(release)), targets),
+        ]
+        problems += joining.find_conflicts(joining.joined_nodes(facts_by_host), fleet, rotating=rotating)
         try:
-            file = self._file(fleet, task_vars)
-            kept, _ = self._kept(file)
-        except Unusable as error:
+            file = self._secrets_path(fleet, task_vars)
+            stored, _ = self._load_secrets(file)
+        except SecretsFileError as error:
             return [*problems, str(error)]
-        problems += [f"{file}: {mistake}" for mistake in secrets.mistakes(kept)]
-        if "next" in kept and not rotates:
+        problems += [f"{file}: {message}" for message in secrets.validate(stored)]
+        if "next" in stored and not rotating:
             problems.append(f"{file}: a key rotation was interrupted: run rotate-keys.yml again to finish it")
-        running = hosts.fleet_is_running(seen)
-        if running and "fleet_key" not in kept and not fleet.shared("secrets_new"):
+        running = hosts.hosts_with_release(facts_by_host)
+        if running and "fleet_key" not in stored and not fleet.shared("secrets_new"):
             problems.append(
-                f"{file}: {'has no fleet_key' if kept else 'is missing'}, and {', '.join(running)} already run a "
+                f"{file}: {'has no fleet_key' if stored else 'is missing'}, and {', '.join(running)} already run a "
                 "fleet: restore the file, or pass -e vagus_secrets_new=true"
             )
         return problems
 
-    def _kept(self, file: Path) -> tuple[dict[str, Any], Any]:
+    def _load_secrets(self, file: Path) -> tuple[dict[str, Any], Any]:
         """Return the secrets in `file`, and the vault that it was encrypted with, if any."""
-        text = secret_file.text(file)
+        text = secret_file.read_text(file)
         vault = None
         if is_encrypted(text):
             vault = self._loader._vault
             try:
                 text = vault.decrypt(text).decode()
             except AnsibleVaultError:
-                raise Unusable(
+                raise SecretsFileError(
                     f"{file}: cannot be decrypted: run with --ask-vault-pass or --vault-password-file, and check the "
                     "password"
                 ) from None
-        return secret_file.parsed(file, text), vault
+        return secret_file.parse(file, text), vault
 
-    def _given(self, fleet: Fleet) -> list[str]:
+    def _check_user_certificates(self, fleet: InventoryFleet) -> list[str]:
         """Return the problems with user-supplied broker certificates."""
         problems = []
         for host in fleet.brokers:
@@ -240,39 +252,47 @@ class ActionModule(ActionBase):  # type: ignore[misc]
             for name in ("certificate", "key", "ca"):
                 if file := host[f"broker_{name}_file"]:
                     try:
-                        texts[name] = self._path(file).read_text()
+                        texts[name] = self._resolve_path(file).read_text()
                     except (OSError, UnicodeDecodeError) as error:
-                        why = error.strerror if isinstance(error, OSError) else "not a text file; expected PEM"
-                        problems.append(f"{host.name}: vagus_broker_{name}_file: {file} cannot be read: {why}")
+                        reason = error.strerror if isinstance(error, OSError) else "not a text file; expected PEM"
+                        problems.append(f"{host.name}: vagus_broker_{name}_file: {file} cannot be read: {reason}")
             if len(texts) == 3:
-                wrong = certificates.mistakes(**texts, hosts=settings.sought_brokers(fleet), now=datetime.now(UTC))
-                problems += [f"{host.name}: {what}" for what in wrong]
+                errors = certificates.validate(
+                    **texts, hosts=settings.broker_addresses_in_use(fleet), now=datetime.now(UTC)
+                )
+                problems += [f"{host.name}: {message}" for message in errors]
         return problems
 
-    def _given_ca(self, fleet: Fleet) -> str:
+    def _read_user_ca(self, fleet: InventoryFleet) -> str:
         for host in fleet.brokers:
             if host["broker_ca_file"]:
-                return self._path(host["broker_ca_file"]).read_text()
+                return self._resolve_path(host["broker_ca_file"]).read_text()
         return ""
 
-    def _path(self, path: str) -> Path:
+    def _resolve_path(self, path: str) -> Path:
         """Resolve a path relative to the playbook directory."""
         return Path(self._loader.path_dwim(path))
 
-    def _file(self, fleet: Fleet, task_vars: Mapping[str, Any]) -> Path:
+    def _secrets_path(self, fleet: InventoryFleet, task_vars: Mapping[str, Any]) -> Path:
         """Return the path of the secrets file, which is the same for all hosts even with several inventories."""
-        folders = [native(task_vars["hostvars"][host].get("inventory_dir")) for host in fleet.hosts]
+        folders = [to_native(task_vars["hostvars"][host].get("inventory_dir")) for host in fleet.hosts]
         bases = [Path(folder) for folder in folders if folder] or [Path(self._loader.get_basedir())]
-        return secret_file.place(bases, fleet.shared("secrets_file"))
+        return secret_file.locate(bases, fleet.shared("secrets_file"))
 
 
-def _seen(fleet: Fleet, task_vars: Mapping[str, Any]) -> dict[str, dict[str, str]]:
+def _gathered_facts(fleet: InventoryFleet, task_vars: Mapping[str, Any]) -> dict[str, dict[str, str]]:
     """Return the facts gathered from each host, for the hosts that were queried."""
-    told = {name: task_vars["hostvars"][name] for name in task_vars["ansible_play_hosts_all"] if name in fleet.hosts}
-    return {name: hosts.facts(own["_vagus_common_seen"]) for name, own in told.items() if "_vagus_common_seen" in own}
+    vars_by_host = {
+        name: task_vars["hostvars"][name] for name in task_vars["ansible_play_hosts_all"] if name in fleet.hosts
+    }
+    return {
+        name: hosts.parse_facts(host_vars["_vagus_common_seen"])
+        for name, host_vars in vars_by_host.items()
+        if "_vagus_common_seen" in host_vars
+    }
 
 
-def _below(folder: Path) -> list[Path]:
+def _files_under(folder: Path) -> list[Path]:
     """Return all non-hidden files under `folder`."""
     files = [path for path in folder.rglob("*") if path.is_file()]
     return [file for file in files if not any(part.startswith(".") for part in file.relative_to(folder).parts)]

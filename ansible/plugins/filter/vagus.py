@@ -11,51 +11,57 @@ from typing import Any
 sys.path.insert(0, str(Path(__file__).parents[1]))
 try:
     from vagus_inventory import hosts, readiness, reload, tailscale
-    from vagus_inventory.coercion import meant
-    from vagus_inventory.native import native
-    from vagus_inventory.yaml_source import Written
+    from vagus_inventory.coercion import coerce
+    from vagus_inventory.native import to_native
+    from vagus_inventory.yaml_source import SourceIndex
 finally:
     sys.path.pop(0)
 
 
-def _json(result: Mapping[str, Any]) -> dict[str, Any]:
+def _parse_json(result: Mapping[str, Any]) -> dict[str, Any]:
     """Parse a command's output as a JSON object. Return {} if that fails, for example without Tailscale."""
     try:
-        told = json.loads(result.get("stdout", ""))
+        parsed = json.loads(result.get("stdout", ""))
     except ValueError:
         return {}
-    return told if isinstance(told, dict) else {}
+    return parsed if isinstance(parsed, dict) else {}
 
 
-def _tailscale(prefs: Mapping[str, Any], status: Mapping[str, Any], node: Mapping[str, Any]) -> dict[str, list[str]]:
-    own = (node[key] for key in ("addresses", "prefixes", "others", "admits_backup"))
-    return tailscale.judge(_json(prefs), _json(status), *own)
+def _check_tailscale(
+    prefs: Mapping[str, Any], status: Mapping[str, Any], node: Mapping[str, Any]
+) -> dict[str, list[str]]:
+    node_args = (node[key] for key in ("addresses", "prefixes", "others", "admits_backup"))
+    return tailscale.required_changes(_parse_json(prefs), _parse_json(status), *node_args)
 
 
-def _silent(result: Mapping[str, Any], wanted: list[str]) -> list[str]:
+def _silent_nodes(result: Mapping[str, Any], wanted: list[str]) -> list[str]:
     """Return a message for each wanted node that is not reporting, given the result of `vagusctl nodes --json`."""
     if result.get("rc") != 0:
         return [str(result.get("stderr") or "no response from the controller").strip()]
-    return readiness.silent(json.loads(result["stdout"]), wanted)
+    return readiness.silent_nodes(json.loads(result["stdout"]), wanted)
 
 
-def _batches(given: Any) -> Any:
+def _parse_batches(value: Any) -> Any:
     """Parse `vagus_rollout_batches` in the same way as the preflight check does."""
-    return meant(native(given), tuple[str, ...], "vagus_rollout_batches", Written(), lambda *_: None)
+    return coerce(to_native(value), tuple[str, ...], "vagus_rollout_batches", SourceIndex(), lambda *_: None)
 
 
 class FilterModule:
     def filters(self) -> dict[str, Any]:
         return {
-            "vagus_look": hosts.look,
-            "vagus_active": lambda result: hosts.facts(result).get("active", ""),
-            "vagus_target": lambda result: hosts.target(hosts.facts(result)),
+            "vagus_look": hosts.facts_command,
+            "vagus_active": lambda result: hosts.parse_facts(result).get("active", ""),
+            "vagus_target": lambda result: hosts.target(hosts.parse_facts(result)),
             "vagus_has_parts": hosts.has_parts,
-            "vagus_has_wireguard": lambda result: hosts.facts(result).get("wireguard") == "yes",
+            "vagus_has_wireguard": lambda result: hosts.parse_facts(result).get("wireguard") == "yes",
             "vagus_needs_restart": reload.needs_restart,
-            "vagus_batches": _batches,
-            "vagus_silent": _silent,
-            "vagus_hindrances": lambda fleet, plans: readiness.hindrances(_json(fleet), json.loads(plans["stdout"])),
-            "vagus_tailscale": _tailscale,
-            "vagus_tailscale_without": lambda prefs, *own: tailscale.without(_json(prefs), *own),
+            "vagus_batches": _parse_batches,
+            "vagus_silent": _silent_nodes,
+            "vagus_hindrances": lambda fleet, plans: readiness.rotation_blockers(
+                _parse_json(fleet), json.loads(plans["stdout"])
+            ),
+            "vagus_tailscale": _check_tailscale,
+            "vagus_tailscale_without": lambda prefs, *node_args: tailscale.withdraw_argument(
+                _parse_json(prefs), *node_args
+            ),
         }

@@ -21,22 +21,22 @@ class ApiError(Exception):
 
 
 class Api:
-    def __init__(self, url: str, token_file: str, who: str) -> None:
+    def __init__(self, url: str, token_file: str, actor: str) -> None:
         """Read the API token. Raises ApiError if it cannot be read."""
         self._url = url.rstrip("/")
-        self._who = who
+        self._actor = actor
         # Ignore any proxy set in the environment, because the controller is local.
         self._opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
         try:
             with open(token_file, encoding="ascii") as stream:
                 self._token = stream.read().strip()
         except (OSError, UnicodeDecodeError) as error:
-            words = error.strerror if isinstance(error, OSError) else "not a text file"
+            reason = error.strerror if isinstance(error, OSError) else "not a text file"
             raise ApiError(
-                f"no token: {token_file}: {words}. Set vagus_api_token_file to its path on the controller's host"
+                f"no token: {token_file}: {reason}. Set vagus_api_token_file to its path on the controller's host"
             ) from None
 
-    def ask(self, method: str, path: str, body: dict[str, Any] | None = None) -> Any:
+    def request(self, method: str, path: str, body: dict[str, Any] | None = None) -> Any:
         """Send a request and return the decoded JSON response. Raises ApiError."""
         request = urllib.request.Request(
             f"{self._url}/api/v1{path}",
@@ -45,25 +45,25 @@ class Api:
             headers={
                 "Authorization": f"Bearer {self._token}",
                 "Content-Type": "application/json",
-                "X-Vagus-Who": self._who,
+                "X-Vagus-Who": self._actor,
             },
         )
         try:
-            with self._opener.open(request, timeout=_TIMEOUT_S) as answer:
-                return json.loads(answer.read() or b"null")
+            with self._opener.open(request, timeout=_TIMEOUT_S) as response:
+                return json.loads(response.read() or b"null")
         except urllib.error.HTTPError as error:
-            raise ApiError(self._refusal(error)) from None
+            raise ApiError(self._format_http_error(error)) from None
         except (OSError, ValueError) as error:
-            words = getattr(error, "reason", None) or error
+            reason = getattr(error, "reason", None) or error
             raise ApiError(
-                f"the controller at {self._url} cannot be reached ({words}): is it running (systemctl status "
+                f"the controller at {self._url} cannot be reached ({reason}): is it running (systemctl status "
                 "vagus-controller)? To use another address, set vagus_api_url"
             ) from None
 
-    def picture(self) -> dict[str, Any]:
-        return {what: self.ask("GET", f"/{what}") for what in ("fleet", "plans", "drills")}
+    def snapshot(self) -> dict[str, Any]:
+        return {resource: self.request("GET", f"/{resource}") for resource in ("fleet", "plans", "drills")}
 
-    def _refusal(self, error: urllib.error.HTTPError) -> str:
+    def _format_http_error(self, error: urllib.error.HTTPError) -> str:
         if error.code == 401:
             return f"{self._url}: the token is invalid or has expired; check vagus_api_token_file"
         try:

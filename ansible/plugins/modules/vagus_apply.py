@@ -40,10 +40,10 @@ def main() -> None:
         **{name: {"type": "raw"} for name in ("role", "state", "restart", "reloads")},
     }
     module = AnsibleModule(spec, supports_check_mode=True)
-    status, answer, errors = module.run_command([module.params["python"], "-I", "-"], data=module.params["program"])
+    status, output, errors = module.run_command([module.params["python"], "-I", "-"], data=module.params["program"])
     if status != 0:
         module.fail_json(msg=errors.strip())
-    module.exit_json(**json.loads(answer))
+    module.exit_json(**json.loads(output))
 
 
 if __name__ == "__main__":

@@ -41,24 +41,24 @@ from typing import Any
 
 from ansible.module_utils.basic import AnsibleModule
 from ansible.module_utils.vagus_api import OPTIONS, Api, ApiError
-from ansible.module_utils.vagus_drill import failure, told
+from ansible.module_utils.vagus_drill import failure_reason, result_lines
 
-_EVERY_S = 1.0
+_POLL_INTERVAL_S = 1.0
 
 
-def carry_out(module: AnsibleModule, api: Api) -> dict[str, Any]:
-    asked = module.params
-    body = {"scope": asked["scope"], "target": asked["target"], "reason": asked["reason"]}
-    drill = api.ask("POST", "/drills", body)
-    deadline = time.monotonic() + asked["timeout_s"]
+def run_drill(module: AnsibleModule, api: Api) -> dict[str, Any]:
+    params = module.params
+    body = {"scope": params["scope"], "target": params["target"], "reason": params["reason"]}
+    drill = api.request("POST", "/drills", body)
+    deadline = time.monotonic() + params["timeout_s"]
     while drill["state"] == "under way":
         if time.monotonic() > deadline:
             module.fail_json(
-                msg=f"drill {drill['id']} has not finished after {asked['timeout_s']:.0f} s: see `vagusctl drills`",
-                told=told(drill),
+                msg=f"drill {drill['id']} has not finished after {params['timeout_s']:.0f} s: see `vagusctl drills`",
+                told=result_lines(drill),
             )
-        time.sleep(_EVERY_S)
-        drill = next((each for each in api.ask("GET", "/drills") if each["id"] == drill["id"]), None)
+        time.sleep(_POLL_INTERVAL_S)
+        drill = next((entry for entry in api.request("GET", "/drills") if entry["id"] == drill["id"]), None)
         if drill is None:
             module.fail_json(msg="the controller restarted and no longer knows the drill: see `vagusctl drills`")
     return drill
@@ -75,14 +75,14 @@ def main() -> None:
         },
     )
     try:
-        drill = carry_out(module, Api(module.params["url"], module.params["token_file"], "drill.yml"))
+        drill = run_drill(module, Api(module.params["url"], module.params["token_file"], "drill.yml"))
     except ApiError as error:
         module.fail_json(msg=str(error))
-    why = failure(drill)
-    if why:
-        module.fail_json(msg=why, told=told(drill), drill=drill)
+    reason = failure_reason(drill)
+    if reason:
+        module.fail_json(msg=reason, told=result_lines(drill), drill=drill)
     # Report no change, because the traffic is back on its original path.
-    module.exit_json(changed=False, told=told(drill), drill=drill)
+    module.exit_json(changed=False, told=result_lines(drill), drill=drill)
 
 
 if __name__ == "__main__":

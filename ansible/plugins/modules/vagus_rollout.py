@@ -85,54 +85,56 @@ from ansible.module_utils.basic import AnsibleModule
 from ansible.module_utils.vagus_api import OPTIONS, Api, ApiError
 
 # Seconds between polls of the controller. Nodes also report every 2 s.
-_EVERY_S = 2.0
+_POLL_INTERVAL_S = 2.0
 
 
 def begin(module: AnsibleModule, api: Api) -> dict[str, Any]:
-    asked = module.params
-    reason, mistake = rollout.reason_to_force(asked["force"])
-    if mistake:
-        module.fail_json(msg=mistake)
-    picture = api.picture()
-    doubt = rollout.doubt(picture)
+    params = module.params
+    reason, error = rollout.parse_force_reason(params["force"])
+    if error:
+        module.fail_json(msg=error)
+    snapshot = api.snapshot()
+    doubt = rollout.observer_problem(snapshot)
     if doubt:
         module.fail_json(msg=f"cannot start a rollout: {doubt}. Wait until it has reconnected; this cannot be forced")
-    found = rollout.hindrances(picture, asked["nodes"])
-    if found and not reason:
+    blockers = rollout.blockers(snapshot, params["nodes"])
+    if blockers and not reason:
         module.fail_json(
-            msg=f"cannot start a rollout: {'; '.join(found)}. Fix that first, or force the rollout with a reason: -e "
+            msg=f"cannot start a rollout: {'; '.join(blockers)}. Fix that first, or force the rollout with a reason: -e "
             "'vagus_rollout_force=\"REASON\"'",
-            hindrances=found,
+            hindrances=blockers,
         )
-    if found and asked["note"] and not module.check_mode:
-        for incident in picture["fleet"]["incidents"]:
-            text = f"rollout of {asked['version']} forced despite this incident: {reason}"
-            api.ask("POST", f"/incidents/{incident['id']}/note", {"text": text[:1000]})
-    outdated = rollout.outdated(picture, asked["nodes"], asked["version"])
+    if blockers and params["note"] and not module.check_mode:
+        for incident in snapshot["fleet"]["incidents"]:
+            text = f"rollout of {params['version']} forced despite this incident: {reason}"
+            api.request("POST", f"/incidents/{incident['id']}/note", {"text": text[:1000]})
+    outdated = rollout.outdated(snapshot, params["nodes"], params["version"])
     return {
-        "before": rollout.portrait(picture),
-        "outdated": rollout.order(outdated, asked["canary"], asked["last"]),
-        "controller_version": picture["fleet"]["version"],
-        "forced": found,
+        "before": rollout.make_baseline(snapshot),
+        "outdated": rollout.upgrade_order(outdated, params["canary"], params["last"]),
+        "controller_version": snapshot["fleet"]["version"],
+        "forced": blockers,
     }
 
 
 def wait(module: AnsibleModule, api: Api) -> dict[str, Any]:
-    asked = module.params
-    began = time.monotonic()
-    before = asked["before"] or rollout.NOTHING
-    watch = rollout.Watch(before, asked["versions"], asked["controller"], asked["steady_s"], asked["timeout_s"], began)
+    params = module.params
+    started_at = time.monotonic()
+    before = params["before"] or rollout.EMPTY_BASELINE
+    watch = rollout.HealthWatch(
+        before, params["versions"], params["controller"], params["steady_s"], params["timeout_s"], started_at
+    )
     while True:
-        picture, error = None, ""
+        snapshot, error = None, ""
         try:
-            picture = api.picture()
-        except ApiError as failed:
-            error = str(failed)
-        state = watch.see(picture, error, time.monotonic())
+            snapshot = api.snapshot()
+        except ApiError as exc:
+            error = str(exc)
+        state = watch.evaluate(snapshot, error, time.monotonic())
         if state != "wait":
-            waited_s = round(time.monotonic() - began, 1)
-            return {"healthy": state == "healthy", "why": watch.why(), "waited_s": waited_s}
-        time.sleep(_EVERY_S)
+            waited_s = round(time.monotonic() - started_at, 1)
+            return {"healthy": state == "healthy", "why": watch.failure_reasons(), "waited_s": waited_s}
+        time.sleep(_POLL_INTERVAL_S)
 
 
 def main() -> None:
@@ -156,10 +158,10 @@ def main() -> None:
     )
     try:
         api = Api(module.params["url"], module.params["token_file"], "rollout.yml")
-        answer = {"begin": begin, "wait": wait}[module.params["state"]](module, api)
+        result = {"begin": begin, "wait": wait}[module.params["state"]](module, api)
     except ApiError as error:
         module.fail_json(msg=str(error))
-    module.exit_json(changed=False, **answer)
+    module.exit_json(changed=False, **result)
 
 
 if __name__ == "__main__":

@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from vagus_install.authority import canonical
 
 
-def hosts_of(certificate: str) -> list[str]:
+def certificate_hosts(certificate: str) -> list[str]:
     """Return the host names and addresses in a certificate, or an empty list if it cannot be parsed."""
     try:
         parsed = x509.load_pem_x509_certificate(certificate.encode())
@@ -22,48 +22,48 @@ def hosts_of(certificate: str) -> list[str]:
     return sorted_hosts(str(name.value) for name in names)
 
 
-def mistakes(certificate: str, key: str, ca: str, hosts: Iterable[str], now: datetime) -> list[str]:
+def validate(certificate: str, key: str, ca: str, hosts: Iterable[str], now: datetime) -> list[str]:
     """Return the problems with a user-supplied broker certificate for `hosts`. Each names the variable to fix."""
-    found = []
-    chain, authorities = _certificates(certificate), _certificates(ca)
+    errors = []
+    chain, authorities = _load_certificates(certificate), _load_certificates(ca)
     if not chain:
-        found.append("vagus_broker_certificate_file: contains no PEM certificate")
+        errors.append("vagus_broker_certificate_file: contains no PEM certificate")
     if not authorities:
-        found.append("vagus_broker_ca_file: contains no PEM certificate")
+        errors.append("vagus_broker_ca_file: contains no PEM certificate")
     try:
-        private = load_pem_private_key(key.encode(), None)
+        private_key = load_pem_private_key(key.encode(), None)
     except TypeError:
-        found.append("vagus_broker_key_file: is encrypted, but the broker cannot prompt for a passphrase")
+        errors.append("vagus_broker_key_file: is encrypted, but the broker cannot prompt for a passphrase")
     except (ValueError, UnsupportedAlgorithm):
-        found.append("vagus_broker_key_file: contains no PEM key")
-    if found:
-        return found
-    own = chain[0]
-    if private.public_key() != own.public_key():
-        found.append("vagus_broker_key_file: does not match vagus_broker_certificate_file")
-    if own.not_valid_after_utc <= now:
-        found.append(f"vagus_broker_certificate_file: expired on {own.not_valid_after_utc:%Y-%m-%d}")
-    if not any(chain[-1] == one or _issued(chain[-1], one) for one in authorities):
-        found.append(
+        errors.append("vagus_broker_key_file: contains no PEM key")
+    if errors:
+        return errors
+    leaf = chain[0]
+    if private_key.public_key() != leaf.public_key():
+        errors.append("vagus_broker_key_file: does not match vagus_broker_certificate_file")
+    if leaf.not_valid_after_utc <= now:
+        errors.append(f"vagus_broker_certificate_file: expired on {leaf.not_valid_after_utc:%Y-%m-%d}")
+    if not any(chain[-1] == issuer or _is_issued_by(chain[-1], issuer) for issuer in authorities):
+        errors.append(
             "vagus_broker_ca_file: did not sign vagus_broker_certificate_file or the last certificate of its chain"
         )
-    names = hosts_of(certificate)
-    if missing := [host for host in sorted_hosts(hosts) if not any(_is_for(name, host) for name in names)]:
-        found.append(
+    names = certificate_hosts(certificate)
+    if missing := [host for host in sorted_hosts(hosts) if not any(_matches_host(name, host) for name in names)]:
+        errors.append(
             f"vagus_broker_certificate_file: does not cover {', '.join(missing)}, where agents or controllers reach "
             f"the broker; it covers {', '.join(names) or 'nothing'}"
         )
-    return found
+    return errors
 
 
-def _certificates(text: str) -> list[x509.Certificate]:
+def _load_certificates(text: str) -> list[x509.Certificate]:
     try:
         return x509.load_pem_x509_certificates(text.encode())
     except ValueError:
         return []
 
 
-def _issued(certificate: x509.Certificate, issuer: x509.Certificate) -> bool:
+def _is_issued_by(certificate: x509.Certificate, issuer: x509.Certificate) -> bool:
     try:
         certificate.verify_directly_issued_by(issuer)
     except (ValueError, TypeError, InvalidSignature):
@@ -71,7 +71,7 @@ def _issued(certificate: x509.Certificate, issuer: x509.Certificate) -> bool:
     return True
 
 
-def _is_for(name: str, host: str) -> bool:
+def _matches_host(name: str, host: str) -> bool:
     """Return whether a certificate name matches `host`. A leading wildcard matches exactly one label."""
     return name == host or (name.startswith("*.") and host.partition(".")[2] == name[2:])
 

@@ -14,9 +14,9 @@ from typing import Any, Final, Literal, Union, get_args, get_origin
 
 import msgspec
 
-from vagus_inventory.yaml_source import Written, as_yaml
+from vagus_inventory.yaml_source import SourceIndex, parse_yaml
 
-Say = Callable[[str, str], None]
+ErrorSink = Callable[[str, str], None]
 """say(key, what is wrong and what to do); "" is the value itself."""
 
 _BOOLS: Final = {
@@ -31,55 +31,63 @@ _BOOLS: Final = {
 }
 
 
-def meant(value: Any, kind: Any, key: str, written: Written, say: Say) -> Any:
+def coerce(value: Any, kind: Any, key: str, source_index: SourceIndex, report_error: ErrorSink) -> Any:
     """Convert `value` to `kind`, a type used in the settings. `key` is the name under which the user wrote it."""
     origin, arguments = get_origin(kind), get_args(kind)
     if origin in (Union, types.UnionType):
         kinds = [part for part in arguments if part is not types.NoneType]
         # IP addresses and networks are written as strings too.
-        return meant(value, kinds[0] if len(kinds) == 1 else str, key, written, say)
+        return coerce(value, kinds[0] if len(kinds) == 1 else str, key, source_index, report_error)
     if origin is Literal:
-        return _choice(value, arguments)
+        return _coerce_choice(value, arguments)
     if origin is tuple:
-        return _list(value, arguments[0], key, written, say)
+        return _coerce_list(value, arguments[0], key, source_index, report_error)
     if origin is dict or (isinstance(kind, type) and issubclass(kind, msgspec.Struct)):
         fields = {} if origin else {field.name: field.type for field in msgspec.structs.fields(kind)}
-        return _table(value, lambda name: arguments[1] if origin else fields.get(name), written, say)
+        return _coerce_table(
+            value, lambda name: arguments[1] if origin else fields.get(name), source_index, report_error
+        )
     if kind is bool:
         return _BOOLS.get(str(value).lower(), value) if isinstance(value, str | int) else value
     if kind in (int, float):
-        return _number(value, kind)
-    return _text(value, key, written, say)
+        return _coerce_number(value, kind)
+    return _coerce_text(value, key, source_index, report_error)
 
 
-def _text(value: Any, key: str, written: Written, say: Say) -> Any:
+def _coerce_text(value: Any, key: str, source_index: SourceIndex, report_error: ErrorSink) -> Any:
     if not isinstance(value, bool | int | float | date):
         return value
-    texts = written.texts(key, value) or ({str(value)} if type(value) in (int, float) else set())
+    texts = source_index.spellings(key, value) or ({str(value)} if type(value) in (int, float) else set())
     if len(texts) == 1:
         return texts.pop()
     shown = str(value).lower() if isinstance(value, bool) else str(value)
     one_of = f" of {' or '.join(sorted(texts))}" if texts else ""
-    say("", f'must be text, but was read as {shown}{one_of}: put it in quotes, such as "{min(texts, default=shown)}"')
+    report_error(
+        "", f'must be text, but was read as {shown}{one_of}: put it in quotes, such as "{min(texts, default=shown)}"'
+    )
     return shown
 
 
-def _choice(value: Any, choices: tuple[Any, ...]) -> Any:
+def _coerce_choice(value: Any, choices: tuple[Any, ...]) -> Any:
     """Return the one choice that `value` stands for, or `value` unchanged if there is none.
 
     YAML parses `off` as false and 5 as a number, while an INI file gives strings for everything.
     """
     if value in choices and not isinstance(value, bool):
         return value
-    same = [each for each in choices if _same(as_yaml(str(each)), value) or _same(as_yaml(str(value)), each)]
-    return same[0] if len(same) == 1 else value
+    matches = [
+        choice
+        for choice in choices
+        if _strictly_equal(parse_yaml(str(choice)), value) or _strictly_equal(parse_yaml(str(value)), choice)
+    ]
+    return matches[0] if len(matches) == 1 else value
 
 
-def _same(a: Any, b: Any) -> bool:
+def _strictly_equal(a: Any, b: Any) -> bool:
     return type(a) is type(b) and bool(a == b)
 
 
-def _number(value: Any, kind: type) -> Any:
+def _coerce_number(value: Any, kind: type) -> Any:
     if isinstance(value, str):
         try:
             value = float(value) if not value.strip().isdecimal() else int(value)
@@ -88,10 +96,10 @@ def _number(value: Any, kind: type) -> Any:
     return int(value) if kind is int and isinstance(value, float) and value.is_integer() else value
 
 
-def _list(value: Any, kind: Any, key: str, written: Written, say: Say) -> Any:
+def _coerce_list(value: Any, kind: Any, key: str, source_index: SourceIndex, report_error: ErrorSink) -> Any:
     """Convert `value` to a list. A string may be a YAML list or comma-separated; a single value becomes one item."""
     if isinstance(value, str) and value.lstrip().startswith("["):
-        value, written = as_yaml(value), Written([value])
+        value, source_index = parse_yaml(value), SourceIndex([value])
     elif isinstance(value, str):
         value = [part.strip() for part in value.split(",") if part.strip()]
     elif isinstance(value, int | float | date):
@@ -99,29 +107,36 @@ def _list(value: Any, kind: Any, key: str, written: Written, say: Say) -> Any:
     if not isinstance(value, list):
         return value
     if None in value:
-        say("", f"entry {value.index(None) + 1} of the list is empty")
-    return [meant(item, kind, key, written, _at(say, f"[{place}]")) for place, item in enumerate(value, 1)]
+        report_error("", f"entry {value.index(None) + 1} of the list is empty")
+    return [
+        coerce(item, kind, key, source_index, _prefixed_sink(report_error, f"[{position}]"))
+        for position, item in enumerate(value, 1)
+    ]
 
 
-def _table(value: Any, kind_of: Callable[[str], Any], written: Written, say: Say) -> Any:
+def _coerce_table(value: Any, kind_of: Callable[[str], Any], source_index: SourceIndex, report_error: ErrorSink) -> Any:
     """Convert `value` to a table, dropping keys that have no value.
 
     An unknown key is kept with the value "", so that the code that loads the table reports the key.
     """
     if isinstance(value, str) and value.lstrip().startswith("{"):
-        value, written = as_yaml(value), Written([value])
+        value, source_index = parse_yaml(value), SourceIndex([value])
     if not isinstance(value, Mapping):
         return value
-    found = {}
+    table = {}
     for name, inner in value.items():
         if inner is not None:
             kind = kind_of(str(name))
-            found[str(name)] = "" if kind is None else meant(inner, kind, str(name), written, _at(say, str(name)))
-    return found
+            table[str(name)] = (
+                ""
+                if kind is None
+                else coerce(inner, kind, str(name), source_index, _prefixed_sink(report_error, str(name)))
+            )
+    return table
 
 
-def _at(say: Say, place: str) -> Say:
-    def inner(key: str, what: str) -> None:
-        say(f"{place}{'.' if key and not key.startswith('[') else ''}{key}", what)
+def _prefixed_sink(report_error: ErrorSink, prefix: str) -> ErrorSink:
+    def inner(key: str, message: str) -> None:
+        report_error(f"{prefix}{'.' if key and not key.startswith('[') else ''}{key}", message)
 
     return inner

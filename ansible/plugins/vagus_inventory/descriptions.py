@@ -7,48 +7,48 @@ from importlib.resources import files
 from pathlib import Path
 from typing import Any
 
-from vagus_install.machine import Broker, Controller, Node
+from vagus_install.machine import BrokerSpec, ControllerSpec, NodeSpec
 
 
-def task(
+def build_task(
     plan: Mapping[str, Any], role: str, state: str, *, restart: bool, reloads: bool, check: bool
 ) -> dict[str, Any]:
     """Return the task for `vagus_install.playbook` that brings `role` into `state`."""
-    told: dict[str, Any] = {"role": role, "state": state, "restart": restart, "check": check}
+    payload: dict[str, Any] = {"role": role, "state": state, "restart": restart, "check": check}
     if state == "present":
         # Start with this version's example files, because release 0.1 does not ship all of them.
         examples = (*(files("vagus_agent") / "examples").iterdir(), *Path(plan["release_dir"], "systemd").iterdir())
-        told["shipped"] = {file.name: file.read_text() for file in examples}
-        told["description"] = described(plan, role, reloads=reloads)._asdict()
-    return told
+        payload["shipped"] = {file.name: file.read_text() for file in examples}
+        payload["description"] = build_spec(plan, role, reloads=reloads)._asdict()
+    return payload
 
 
-def described(plan: Mapping[str, Any], role: str, *, reloads: bool = False) -> Node | Controller | Broker:
-    own = plan[role]
+def build_spec(plan: Mapping[str, Any], role: str, *, reloads: bool = False) -> NodeSpec | ControllerSpec | BrokerSpec:
+    role_plan = plan[role]
     if role == "node":
         manages_tailscale = plan["vars"]["vagus_tailscale"] and plan["vars"]["vagus_tailscale_manage"]
-        return Node(
-            settings=own["toml"],
+        return NodeSpec(
+            settings=role_plan["toml"],
             authority=plan["ca"],
-            keys=own["keys"],
-            password=own["password"],
+            keys=role_plan["keys"],
+            password=role_plan["password"],
             tunnel_key=plan["tunnel"]["private_key"] + "\n" if "tunnel" in plan else "",
             manages_addresses=plan["vars"]["vagus_service_addresses_manage"],
             discovers=plan["vars"]["vagus_discover"],
             reloads=reloads,
-            advertised=[*own["addresses"], *own["prefixes"]] if manages_tailscale else [],
+            advertised=[*role_plan["addresses"], *role_plan["prefixes"]] if manages_tailscale else [],
         )
     if role == "controller":
-        join = own.get("join", {})
-        return Controller(
-            settings=own["toml"],
+        join = role_plan.get("join", {})
+        return ControllerSpec(
+            settings=role_plan["toml"],
             authority=plan["ca"],
-            fleet_key=own["fleet_key"],
-            password=own["password"],
-            operator_password=own["operator_password"],
+            fleet_key=role_plan["fleet_key"],
+            password=role_plan["password"],
+            operator_password=role_plan["operator_password"],
             joins=bool(join),
             join_certificate_file=join.get("certificate_file", ""),
             join_certificate=join.get("certificate", ""),
             reloads=reloads,
         )
-    return Broker(**own)
+    return BrokerSpec(**role_plan)

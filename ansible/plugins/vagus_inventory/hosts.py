@@ -8,16 +8,16 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from vagus_inventory.fleet import Fleet
-from vagus_inventory.variables import declared
+from vagus_inventory.fleet import InventoryFleet
+from vagus_inventory.variables import declared_variables
 
-OLDEST_PYTHON: Final = (3, 11)
+MIN_PYTHON: Final = (3, 11)
 # The platforms and Python versions that scripts/build-release supports.
 PLATFORMS: Final = ("x86_64", "aarch64", "armv7l")
 PYTHONS: Final = ("3.11", "3.12", "3.13", "3.14")
 # Shell command that prints one line per host fact. It must work in any shell, with nothing installed. Each %s is the
 # path of the host's Python.
-_LOOK: Final = (
+_FACTS_COMMAND: Final = (
     "echo user=$(id -u); echo machine=$(uname -m); echo bits=$(getconf LONG_BIT);"
     " echo python=$('%s' -c 'import sys; print(*sys.version_info[:2], sep=\".\")' 2>/dev/null);"
     " echo venv=$('%s' -c 'import venv; print(\"yes\")' 2>/dev/null);"
@@ -29,71 +29,71 @@ _LOOK: Final = (
 )
 
 
-def look(python: str) -> str:
+def facts_command(python: str) -> str:
     """Return the shell command that gathers a host's facts. `python` is `vagus_python`, or "" for the default."""
-    python = python or str(declared()["vagus_python"].default)
-    return _LOOK % (python, python)
+    python = python or str(declared_variables()["vagus_python"].default)
+    return _FACTS_COMMAND % (python, python)
 
 
-def facts(result: Mapping[str, Any]) -> dict[str, str]:
-    """Parse the host's facts from the result of the Ansible task that ran the command from `look`."""
+def parse_facts(result: Mapping[str, Any]) -> dict[str, str]:
+    """Parse the host's facts from the result of the Ansible task that ran the command from `facts_command`."""
     if result.get("unreachable"):
-        why = str(result.get("msg", "")).strip()
-        for around in ("Task failed: ", "Failed to connect to the host via ssh: "):
-            why = why.removeprefix(around)
-        return {"unreachable": why or "no answer"}
+        reason = str(result.get("msg", "")).strip()
+        for prefix in ("Task failed: ", "Failed to connect to the host via ssh: "):
+            reason = reason.removeprefix(prefix)
+        return {"unreachable": reason or "no answer"}
     lines = str(result.get("stdout", "")).splitlines()
-    found = dict(line.strip().split("=", 1) for line in lines if "=" in line)
-    if "machine" not in found:
+    host_facts = dict(line.strip().split("=", 1) for line in lines if "=" in line)
+    if "machine" not in host_facts:
         return {
             "unreachable": str(result.get("stderr") or result.get("msg") or "its shell returned no output").strip()[
                 :300
             ]
         }
-    return found
+    return host_facts
 
 
-def problems(
-    seen: Mapping[str, Mapping[str, str]], fleet: Fleet, version: str, targets: Sequence[str]
+def check_hosts(
+    facts_by_host: Mapping[str, Mapping[str, str]], fleet: InventoryFleet, version: str, targets: Sequence[str]
 ) -> Iterator[str]:
     """Yield every reason why the release cannot be installed on the hosts.
 
-    `seen` maps each host to its facts. `version` and `targets` describe the release.
+    `facts_by_host` maps each host to its facts. `version` and `targets` describe the release.
     """
-    for name, said in seen.items():
+    for name, host_facts in facts_by_host.items():
         host = fleet.hosts[name]
-        if "unreachable" in said:
-            yield f"{name}: cannot be reached: {said['unreachable']}. Restore the host, or run with --limit '!{name}'"
+        if "unreachable" in host_facts:
+            yield f"{name}: cannot be reached: {host_facts['unreachable']}. Restore the host, or run with --limit '!{name}'"
             continue
-        if said.get("user") != "0":
+        if host_facts.get("user") != "0":
             yield f"{name}: Ansible is not root there: set ansible_user, or ansible_become with its password"
-        python = said.get("python", "")
+        python = host_facts.get("python", "")
         if not python:
             yield f"{name}: {host['python']} is missing: apt-get install python3, or set vagus_python"
-        elif _version(python) < OLDEST_PYTHON:
+        elif _parse_version(python) < MIN_PYTHON:
             yield (
                 f"{name}: Python {python} is too old: vagus needs 3.11 or newer (Debian 12); set vagus_python to "
                 "another interpreter"
             )
-        elif said.get("venv") != "yes":
+        elif host_facts.get("venv") != "yes":
             yield f"{name}: Python has no venv module: apt-get install python3-venv"
         elif python not in PYTHONS:
             yield (
                 f"{name}: Python {python} is not supported (releases are built for {', '.join(PYTHONS)}): set "
                 "vagus_python to another interpreter on the host"
             )
-        elif platform(said) not in PLATFORMS:
-            yield f"{name}: its processor is {platform(said)}; releases are for {', '.join(PLATFORMS)}"
-        elif targets and target(said) not in targets:
+        elif platform(host_facts) not in PLATFORMS:
+            yield f"{name}: its processor is {platform(host_facts)}; releases are for {', '.join(PLATFORMS)}"
+        elif targets and target(host_facts) not in targets:
             yield (
-                f"{name}: is {target(said)}, but the release is for {', '.join(targets)}: build one with "
+                f"{name}: is {target(host_facts)}, but the release is for {', '.join(targets)}: build one with "
                 "scripts/build-release --platform and --python"
             )
-        if said.get("systemd") != "yes":
+        if host_facts.get("systemd") != "yes":
             yield f"{name}: does not run systemd"
-        if not said.get("apt"):
+        if not host_facts.get("apt"):
             yield f"{name}: is not Debian, Raspberry Pi OS or Ubuntu: there is no apt-get"
-        active = said.get("active", "")
+        active = host_facts.get("active", "")
         if active and active != version and not host["activate"]:
             yield (
                 f"{name}: release {active} is active, but vagus_release_dir is {version}: use rollout.yml to upgrade "
@@ -101,20 +101,20 @@ def problems(
             )
 
 
-def fleet_is_running(seen: Mapping[str, Mapping[str, str]]) -> list[str]:
+def hosts_with_release(facts_by_host: Mapping[str, Mapping[str, str]]) -> list[str]:
     """Return the hosts that already have an active release."""
-    return [name for name, said in seen.items() if said.get("active")]
+    return [name for name, host_facts in facts_by_host.items() if host_facts.get("active")]
 
 
-def platform(said: Mapping[str, str]) -> str:
+def platform(host_facts: Mapping[str, str]) -> str:
     """Return the host's platform as releases name it. A 32-bit system on a 64-bit ARM kernel is armv7l."""
-    machine = said.get("machine", "")
-    return "armv7l" if said.get("bits") == "32" and machine in ("aarch64", "armv8l") else machine
+    machine = host_facts.get("machine", "")
+    return "armv7l" if host_facts.get("bits") == "32" and machine in ("aarch64", "armv8l") else machine
 
 
-def target(said: Mapping[str, str]) -> str:
+def target(host_facts: Mapping[str, str]) -> str:
     """Return the release target whose wheels the host needs, such as `aarch64-cp311`."""
-    return f"{platform(said)}-cp{said.get('python', '').replace('.', '')}"
+    return f"{platform(host_facts)}-cp{host_facts.get('python', '').replace('.', '')}"
 
 
 def has_parts(slurped: Mapping[str, Any], parts: Sequence[str]) -> bool:
@@ -135,13 +135,13 @@ def release_version(directory: str) -> str:
     return name.removeprefix("vagus-") if name.startswith("vagus-") else ""
 
 
-def release_in(directory: Path) -> tuple[list[str], list[str]]:
+def inspect_release(directory: Path) -> tuple[list[str], list[str]]:
     """Return the wheel targets of the release in `directory`, and a list of problems with that release."""
     remedy = "scripts/build-release builds one in dist/vagus-VERSION"
     try:
-        about = json.loads((directory / "release.json").read_text())
-        if about["version"] == release_version(str(directory)):
-            return sorted(about["targets"]), []
+        manifest = json.loads((directory / "release.json").read_text())
+        if manifest["version"] == release_version(str(directory)):
+            return sorted(manifest["targets"]), []
     except FileNotFoundError:
         return [], [f"vagus_release_dir: there is no release in {directory}: {remedy}"]
     except (OSError, ValueError, KeyError, TypeError):
@@ -149,5 +149,5 @@ def release_in(directory: Path) -> tuple[list[str], list[str]]:
     return [], [f"vagus_release_dir: the release in {directory} is damaged: {remedy}"]
 
 
-def _version(text: str) -> tuple[int, ...]:
+def _parse_version(text: str) -> tuple[int, ...]:
     return tuple(int(part) for part in text.split(".") if part.isdecimal())

@@ -6,30 +6,30 @@ from collections.abc import Iterable, Iterator, Mapping
 
 import msgspec
 
-from vagus_controller.joining.registry import Entry, Registry
-from vagus_inventory.fleet import Fleet
+from vagus_controller.joining.registry import Registry, RegistryEntry
+from vagus_inventory.fleet import InventoryFleet
 
 
-def nodes(seen: Mapping[str, Mapping[str, str]]) -> list[Entry]:
-    """Return the nodes in the controllers' registries. `seen` maps each host to its facts (`hosts.facts`).
+def joined_nodes(facts_by_host: Mapping[str, Mapping[str, str]]) -> list[RegistryEntry]:
+    """Return the nodes in the controllers' registries. `facts_by_host` maps each host to its facts (`hosts.parse_facts`).
 
     Nodes whose join line has not been run yet are included, because they already have a broker account.
     """
-    found: dict[str, Entry] = {}
-    for said in seen.values():
+    entries: dict[str, RegistryEntry] = {}
+    for host_facts in facts_by_host.values():
         try:
-            registry = msgspec.json.decode(said.get("joined") or "{}", type=Registry)
+            registry = msgspec.json.decode(host_facts.get("joined") or "{}", type=Registry)
         except msgspec.MsgspecError:
             # The controller reports a corrupt registry itself, and refuses to start with it.
             continue
-        found |= {entry.name: entry for entry in registry.nodes}
-    return list(found.values())
+        entries |= {entry.name: entry for entry in registry.nodes}
+    return list(entries.values())
 
 
-def problems(joined: Iterable[Entry], fleet: Fleet, *, rotates: bool) -> Iterator[str]:
+def find_conflicts(joined: Iterable[RegistryEntry], fleet: InventoryFleet, *, rotating: bool) -> Iterator[str]:
     """Yield conflicts between the inventory and joined nodes that it does not list.
 
-    The inventory must not reuse their addresses, and a key rotation (`rotates`) would lock them out.
+    The inventory must not reuse their addresses, and a key rotation (`rotating`) would lock them out.
     """
     names = {node.name for node in fleet.nodes}
     owners = {str(address): node for node in fleet.nodes for address in (*node.addresses, *node.backup)}
@@ -42,7 +42,7 @@ def problems(joined: Iterable[Entry], fleet: Fleet, *, rotates: bool) -> Iterato
                     f"{owners[address].host.name}: {address} is already used by {entry.name}, which was added with a "
                     "join line"
                 )
-        if rotates:
+        if rotating:
             yield (
                 f"{entry.name} was added with a join line, and new keys would lock it out: `vagusctl nodes export "
                 f"{entry.name}` prints its inventory entry"

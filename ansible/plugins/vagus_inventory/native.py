@@ -7,7 +7,7 @@ from datetime import date, datetime
 from typing import Any
 
 
-def native(value: Any) -> Any:
+def to_native(value: Any) -> Any:
     """Convert `value` recursively to built-in types.
 
     Ansible's own exceptions propagate if a template or a vault-encrypted value cannot be read.
@@ -15,9 +15,9 @@ def native(value: Any) -> Any:
     if value is None or isinstance(value, bool):
         return value
     if isinstance(value, Mapping):
-        return {native(key): native(inner) for key, inner in value.items()}
+        return {to_native(key): to_native(inner) for key, inner in value.items()}
     if isinstance(value, list | tuple | set):
-        return [native(inner) for inner in value]
+        return [to_native(inner) for inner in value]
     if isinstance(value, date):
         return datetime.fromisoformat(str(value)) if isinstance(value, datetime) else date.fromisoformat(str(value))
     for kind in (int, float):

@@ -7,93 +7,105 @@ from typing import Any, Final
 
 import msgspec
 
-from vagus_controller.config import Http, Join
-from vagus_controller.joining.registry import Entry
+from vagus_controller.config import HttpConfig, JoinConfig
+from vagus_controller.joining.registry import RegistryEntry
 from vagus_install import authority, mosquitto
 from vagus_inventory import secrets, settings
-from vagus_inventory.fleet import Fleet, Host
+from vagus_inventory.fleet import InventoryFleet, InventoryHost
 
 # A release 0.2 controller recognises by this header that it does not manage all of the broker's users.
-_WRITTEN: Final = "# Written by Ansible (role vagus_broker).\n"
+_ACL_HEADER: Final = "# Written by Ansible (role vagus_broker).\n"
 
 
-def tunnels(fleet: Fleet) -> list[str]:
+def managed_tunnel_nodes(fleet: InventoryFleet) -> list[str]:
     """Return the names of the nodes whose backup tunnel the playbooks manage."""
     return [node.name for node in fleet.nodes if node.host["backup_manage"]]
 
 
-def certificate_hosts(fleet: Fleet) -> list[str] | None:
+def certificate_hosts(fleet: InventoryFleet) -> list[str] | None:
     """Return the names and addresses that the broker's certificate must cover, or None if none is generated."""
     wanted = [settings.broker_hosts(fleet, host) for host in fleet.brokers]
     return next((hosts for hosts in wanted if hosts is not None), None)
 
 
 def host_plan(
-    fleet: Fleet, host: Host, kept: Mapping[str, Any], given_ca: str, joined: Iterable[Entry] = ()
+    fleet: InventoryFleet,
+    host: InventoryHost,
+    fleet_secrets: Mapping[str, Any],
+    user_ca: str,
+    joined: Iterable[RegistryEntry] = (),
 ) -> dict[str, Any]:
     """Return everything that the Ansible roles need to know about one host.
 
-    `kept` holds the complete secrets. `given_ca` is the user's own CA certificate, or "". `joined` lists the nodes that
-    were added with a join line.
+    `fleet_secrets` holds the complete secrets. `user_ca` is the user's own CA certificate, or "". `joined` lists the
+    nodes that were added with a join line.
     """
-    plan: dict[str, Any] = {"fleet": fleet.name, "vars": dict(host.values), "parts": _parts(fleet, host)}
-    plan["ca"] = given_ca or kept.get("ca", {}).get("certificate", "")
+    plan: dict[str, Any] = {"fleet": fleet.name, "vars": dict(host.values), "parts": _release_parts(fleet, host)}
+    plan["ca"] = user_ca or fleet_secrets.get("ca", {}).get("certificate", "")
     node = fleet.node_on(host.name)
     if node is not None:
-        agent = settings.agent(fleet, node, kept["wireguard"])
+        agent = settings.agent_settings(fleet, node, fleet_secrets["wireguard"])
         others = (peer for peer in fleet.nodes if peer is not node)
         plan["node"] = {
             "name": node.name,
             "addresses": [f"{address}/{address.max_prefixlen}" for address in node.addresses],
             "prefixes": [str(prefix) for prefix in node.prefixes],
-            "toml": settings.toml(agent),
-            "others": [str(each) for peer in others for each in (*peer.addresses, *peer.prefixes)],
+            "toml": settings.to_toml(agent),
+            "others": [str(item) for peer in others for item in (*peer.addresses, *peer.prefixes)],
             "admits_backup": bool(agent.get("cluster", {}).get("admit_backup")),
-            "keys": settings.toml(secrets.node_keys(kept, node.name)),
-            "password": kept["passwords"][node.name],
+            "keys": settings.to_toml(secrets.node_keys(fleet_secrets, node.name)),
+            "password": fleet_secrets["passwords"][node.name],
             "takes_others": fleet.join is not None,
         }
         if settings.backup_path(node) is not None:
-            plan["tunnel"] = {"private_key": kept["wireguard"][node.name]}
+            plan["tunnel"] = {"private_key": fleet_secrets["wireguard"][node.name]}
     if host.name in fleet.controllers:
-        told = settings.controller(fleet, host)
-        listens = msgspec.convert({k: v for k, v in told["http"].items() if k in ("host", "port", "token_file")}, Http)
+        controller_settings = settings.controller_settings(fleet, host)
+        http = msgspec.convert(
+            {k: v for k, v in controller_settings["http"].items() if k in ("host", "port", "token_file")}, HttpConfig
+        )
         plan["controller"] = {
             "name": fleet.controllers[host.name],
-            "toml": settings.toml(told),
-            "url": listens.local_url,
-            "token_file": listens.token_file,
-            "fleet_key": kept["fleet_key"] + "\n",
-            "password": kept["passwords"][secrets.CONTROLLER],
-            "operator_password": kept["operator_password"],
+            "toml": settings.to_toml(controller_settings),
+            "url": http.local_url,
+            "token_file": http.token_file,
+            "fleet_key": fleet_secrets["fleet_key"] + "\n",
+            "password": fleet_secrets["passwords"][secrets.CONTROLLER],
+            "operator_password": fleet_secrets["operator_password"],
         }
-        if "join" in told:
-            files = {field.name: field.default for field in msgspec.structs.fields(Join)} | told["join"]
+        if "join" in controller_settings:
+            files = {field.name: field.default for field in msgspec.structs.fields(JoinConfig)} | controller_settings[
+                "join"
+            ]
             plan["controller"]["join"] = {
                 "release": files["release"],
                 "certificate_file": files["certificate_file"],
                 # Every run generates a different certificate; the host keeps the first one it gets.
-                "certificate": authority.pinned(kept["ca"], told["join"]["address"]),
+                "certificate": authority.pinned_pem(fleet_secrets["ca"], controller_settings["join"]["address"]),
             }
-            there = {entry.name for entry in joined if entry.joined_at is not None}
-            plan["controller"]["strangers"] = sorted(there - {node.name for node in fleet.nodes})
+            enrolled = {entry.name for entry in joined if entry.joined_at is not None}
+            plan["controller"]["strangers"] = sorted(enrolled - {node.name for node in fleet.nodes})
     if host in fleet.brokers:
-        users = settings.users(fleet)
-        passwords = {each.name: secrets.joined_password(kept, each.name) for each in joined if fleet.join is not None}
-        passwords |= {user: kept["passwords"][user] for user in users}
+        users = settings.broker_users(fleet)
+        passwords = {
+            item.name: secrets.joined_password(fleet_secrets, item.name) for item in joined if fleet.join is not None
+        }
+        passwords |= {user: fleet_secrets["passwords"][user] for user in users}
         connections = host["broker_max_connections"]
         guest = secrets.HOME_ASSISTANT if secrets.HOME_ASSISTANT in users else ""
         plan["broker"] = {
             "settings": mosquitto.settings(port=host["broker_port"], connections=connections),
             "unit": mosquitto.unit(memory=host["broker_memory_max"], connections=connections),
-            "acl": _WRITTEN + mosquitto.acl(fleet.name, home_assistant=guest),
-            "passwords": "".join(mosquitto.password_line(*one) + "\n" for one in sorted(passwords.items())),
-            **{name: kept.get("broker", {}).get(name, "") for name in ("certificate", "key")},
+            "acl": _ACL_HEADER + mosquitto.acl(fleet.name, home_assistant=guest),
+            "passwords": "".join(
+                mosquitto.password_line(*credentials) + "\n" for credentials in sorted(passwords.items())
+            ),
+            **{name: fleet_secrets.get("broker", {}).get(name, "") for name in ("certificate", "key")},
         }
     return plan
 
 
-def _parts(fleet: Fleet, host: Host) -> list[str]:
+def _release_parts(fleet: InventoryFleet, host: InventoryHost) -> list[str]:
     """Return the parts of the release that the host needs."""
     parts = []
     if fleet.node_on(host.name) is not None:

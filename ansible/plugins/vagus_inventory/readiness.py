@@ -6,30 +6,30 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 
-def silent(nodes: Sequence[Mapping[str, Any]], wanted: Sequence[str]) -> list[str]:
+def silent_nodes(nodes: Sequence[Mapping[str, Any]], wanted: Sequence[str]) -> list[str]:
     """Return a message for each node in `wanted` that is not reporting. `nodes` is the response of GET /nodes."""
-    known = {node["name"]: node for node in nodes}
-    found = []
+    nodes_by_name = {node["name"]: node for node in nodes}
+    messages = []
     for name in wanted:
-        node = known.get(name)
+        node = nodes_by_name.get(name)
         if node is None:
-            found.append(f"{name} has never reported")
+            messages.append(f"{name} has never reported")
         elif not node["online"] or node["liveness"]["state"] != "fresh" or node["report"] is None:
-            found.append(f"{name} is {node['liveness']['state']}: {node['liveness']['reason']}")
-    return found
+            messages.append(f"{name} is {node['liveness']['state']}: {node['liveness']['reason']}")
+    return messages
 
 
-def hindrances(fleet: Mapping[str, Any], plans: Sequence[Mapping[str, Any]]) -> list[str]:
+def rotation_blockers(fleet: Mapping[str, Any], plans: Sequence[Mapping[str, Any]]) -> list[str]:
     """Return the reasons why the fleet key should not be rotated now.
 
     `fleet` and `plans` are the responses of GET /fleet and GET /plans. Retained pauses, plans and assignments are
     signed with the old key, so they would be rejected after a rotation.
     """
-    found = silent(fleet["nodes"], [node["name"] for node in fleet["nodes"]])
-    found += [f"a pause is active ({pause['reason']}) and would be lost" for pause in fleet["pauses"]]
-    found += [f"a plan is running: {plan['what']}" for plan in plans if plan["state"] == "under way"]
+    blockers = silent_nodes(fleet["nodes"], [node["name"] for node in fleet["nodes"]])
+    blockers += [f"a pause is active ({pause['reason']}) and would be lost" for pause in fleet["pauses"]]
+    blockers += [f"a plan is running: {plan['what']}" for plan in plans if plan["state"] == "under way"]
     for pair in fleet["pairs"]:
-        home = pair["paths"][0]["path"] if pair["paths"] else pair["assigned"]
-        if pair["status"] != "settled" or pair["assigned"] != home:
-            found.append(f"{pair['name']} is {pair['status']} on {pair['assigned']}: {pair['reason']}")
-    return found
+        primary = pair["paths"][0]["path"] if pair["paths"] else pair["assigned"]
+        if pair["status"] != "settled" or pair["assigned"] != primary:
+            blockers.append(f"{pair['name']} is {pair['status']} on {pair['assigned']}: {pair['reason']}")
+    return blockers

@@ -27,7 +27,7 @@ def needs_restart(slurped: Mapping[str, Any], new: str, daemon: Literal["agent",
             before.write_bytes(base64.b64decode(slurped["content"]))
             after.write_text(new)
             if daemon == "agent":
-                return bool(plan_agent(load_agent(before), load_agent(after)).waiting)
-            return bool(plan_controller(load_controller(before), load_controller(after)).waiting)
+                return bool(plan_agent(load_agent(before), load_agent(after)).needs_restart)
+            return bool(plan_controller(load_controller(before), load_controller(after)).needs_restart)
         except (KeyError, ValueError, ConfigError):
             return True

@@ -25,40 +25,42 @@ Secrets = dict[str, Any]
 
 CONTROLLER: Final = names.CONTROLLER
 HOME_ASSISTANT: Final = names.HOME_ASSISTANT
-_KNOWN: Final = ("fleet_key", "passwords", "operator_password", "wireguard", "ca", "broker", "next")
+_VALID_KEYS: Final = ("fleet_key", "passwords", "operator_password", "wireguard", "ca", "broker", "next")
 
 
-def mistakes(secrets: Mapping[str, Any]) -> list[str]:
+def validate(secrets: Mapping[str, Any]) -> list[str]:
     """Return the errors in a secrets file. The messages never include a secret."""
-    found = [f"{key}: unknown secret; valid keys are {', '.join(_KNOWN)}" for key in secrets if key not in _KNOWN]
-    for where, table in (("", secrets), ("next.", secrets.get("next", {}))):
+    errors = [
+        f"{key}: unknown secret; valid keys are {', '.join(_VALID_KEYS)}" for key in secrets if key not in _VALID_KEYS
+    ]
+    for prefix, table in (("", secrets), ("next.", secrets.get("next", {}))):
         if not isinstance(table, Mapping):
-            found.append(f"{where.rstrip('.')}: must be a table")
+            errors.append(f"{prefix.rstrip('.')}: must be a table")
             continue
         if "fleet_key" in table and isinstance(key := signing.parse_key(str(table["fleet_key"])), Rejected):
-            found.append(f"{where}fleet_key: {key.reason}")
+            errors.append(f"{prefix}fleet_key: {key.reason}")
         passwords = table.get("passwords", {})
         if not isinstance(passwords, Mapping):
-            found.append(f"{where}passwords: must be a table of user: password")
+            errors.append(f"{prefix}passwords: must be a table of user: password")
         else:
-            found += [f"{where}passwords.{user}: is empty" for user, password in passwords.items() if not password]
+            errors += [f"{prefix}passwords.{user}: is empty" for user, password in passwords.items() if not password]
     tunnels = secrets.get("wireguard", {})
     if not isinstance(tunnels, Mapping):
-        found.append("wireguard: must be a table of node: key")
+        errors.append("wireguard: must be a table of node: key")
         tunnels = {}
     for node, key in tunnels.items():
         try:
             public_key(str(key))
         except ValueError:
-            found.append(f"wireguard.{node}: is not a WireGuard key; remove the line to generate a new one")
+            errors.append(f"wireguard.{node}: is not a WireGuard key; remove the line to generate a new one")
     for name in ("ca", "broker"):
         pair = secrets.get(name)
         if name in secrets and not (isinstance(pair, Mapping) and {"key", "certificate"} <= set(pair)):
-            found.append(f"{name}: must contain key and certificate")
-    return found
+            errors.append(f"{name}: must contain key and certificate")
+    return errors
 
 
-def completed(
+def generate_missing(
     secrets: Mapping[str, Any],
     *,
     users: Iterable[str],
@@ -73,53 +75,53 @@ def completed(
     certificate. The certificate is renewed when they change; no other existing secret is ever changed. `joined` names
     the nodes that were added with a join line, which keep their current password.
     """
-    whole = copy.deepcopy(dict(secrets))
+    updated = copy.deepcopy(dict(secrets))
     users = list(users)
-    if "fleet_key" in whole:
-        for user in {*joined} & {*users} - whole.get("passwords", {}).keys():
-            whole.setdefault("passwords", {})[user] = joined_password(whole, user)
-    made = _add_keys(whole, users, random)
-    if "operator_password" not in whole:
-        whole["operator_password"] = _password(random)
-        made.append("operator's password for the page")
-    keys = whole.setdefault("wireguard", {})
+    if "fleet_key" in updated:
+        for user in {*joined} & {*users} - updated.get("passwords", {}).keys():
+            updated.setdefault("passwords", {})[user] = joined_password(updated, user)
+    generated = _add_keys(updated, users, random)
+    if "operator_password" not in updated:
+        updated["operator_password"] = _generate_password(random)
+        generated.append("operator's password for the page")
+    keys = updated.setdefault("wireguard", {})
     for node in tunnels:
         if node not in keys:
             keys[node] = base64.b64encode(random(32)).decode()
-            made.append(f"WireGuard key of {node}")
+            generated.append(f"WireGuard key of {node}")
     if hosts is not None:
-        if "ca" not in whole:
-            whole["ca"] = authority.authority()
-            made.append("the broker's CA")
-            whole.pop("broker", None)
-        if "broker" not in whole or certificates.hosts_of(whole["broker"]["certificate"]) != certificates.sorted_hosts(
-            hosts
-        ):
-            whole["broker"] = authority.server(whole["ca"], certificates.sorted_hosts(hosts))
-            made.append(f"certificate of the broker for {', '.join(certificates.sorted_hosts(hosts))}")
-    return whole, made
+        if "ca" not in updated:
+            updated["ca"] = authority.create_ca()
+            generated.append("the broker's CA")
+            updated.pop("broker", None)
+        if "broker" not in updated or certificates.certificate_hosts(
+            updated["broker"]["certificate"]
+        ) != certificates.sorted_hosts(hosts):
+            updated["broker"] = authority.issue_server_certificate(updated["ca"], certificates.sorted_hosts(hosts))
+            generated.append(f"certificate of the broker for {', '.join(certificates.sorted_hosts(hosts))}")
+    return updated, generated
 
 
-def staged(secrets: Mapping[str, Any], users: Iterable[str], random: Random) -> tuple[Secrets, list[str]]:
+def stage_next(secrets: Mapping[str, Any], users: Iterable[str], random: Random) -> tuple[Secrets, list[str]]:
     """Return a copy of `secrets` with new keys staged under `next`, and a description of each new key.
 
     Keys left by an interrupted rotation are kept, so that the rotation resumes.
     """
-    whole = copy.deepcopy(dict(secrets))
-    made = _add_keys(whole.setdefault("next", {}), users, random)
-    return whole, [f"next {what}" for what in made]
+    updated = copy.deepcopy(dict(secrets))
+    generated = _add_keys(updated.setdefault("next", {}), users, random)
+    return updated, [f"next {description}" for description in generated]
 
 
-def with_next(secrets: Mapping[str, Any], what: Sequence[str]) -> Secrets:
-    """Return a copy of `secrets` with the staged entries named in `what` ("passwords", "fleet_key") in effect."""
-    whole = copy.deepcopy(dict(secrets))
-    coming = whole.get("next", {})
-    for name in what:
-        value = coming.pop(name, None)
-        whole[name] = whole.get(name, {}) | value if isinstance(value, dict) else value or whole[name]
-    if not coming:
-        whole.pop("next", None)
-    return whole
+def promote_next(secrets: Mapping[str, Any], entries: Sequence[str]) -> Secrets:
+    """Return a copy of `secrets` with the staged entries named in `entries` ("passwords", "fleet_key") in effect."""
+    updated = copy.deepcopy(dict(secrets))
+    pending = updated.get("next", {})
+    for name in entries:
+        value = pending.pop(name, None)
+        updated[name] = updated.get(name, {}) | value if isinstance(value, dict) else value or updated[name]
+    if not pending:
+        updated.pop("next", None)
+    return updated
 
 
 def joined_password(secrets: Mapping[str, Any], node: str) -> str:
@@ -140,17 +142,17 @@ def public_key(private: str) -> str:
 
 def _add_keys(table: Secrets, users: Iterable[str], random: Random) -> list[str]:
     """Add a missing fleet key and missing passwords to `table`, and return a description of each addition."""
-    made = []
+    generated = []
     if "fleet_key" not in table:
         table["fleet_key"] = random(signing.KEY_BYTES).hex()
-        made.append("fleet key")
+        generated.append("fleet key")
     passwords = table.setdefault("passwords", {})
     for user in users:
         if user not in passwords:
-            passwords[user] = _password(random)
-            made.append(f"password of {user}")
-    return made
+            passwords[user] = _generate_password(random)
+            generated.append(f"password of {user}")
+    return generated
 
 
-def _password(random: Random) -> str:
+def _generate_password(random: Random) -> str:
     return base64.urlsafe_b64encode(random(18)).decode()

@@ -14,21 +14,23 @@ import tomli_w
 
 import vagus_agent.settings.loader
 import vagus_controller.settings.loader
-from vagus_controller.settings.targets import unmatched
+from vagus_controller.settings.targets import unmatched_warnings
 from vagus_install.machine import ETC
-from vagus_install.settings import BACKUP, OVERLAY, Table, broker, tables
+from vagus_install.settings import BACKUP, OVERLAY, Table, agent_tables, broker_entry
 from vagus_inventory import secrets, tunnel
-from vagus_inventory.fleet import Address, Fleet, Host, Node
+from vagus_inventory.fleet import Address, InventoryFleet, InventoryHost, InventoryNode
 from vagus_runtime.settings import ConfigError
 
 
-def agent(fleet: Fleet, node: Node, private_keys: Mapping[str, str] | None = None) -> dict[str, Any]:
+def agent_settings(
+    fleet: InventoryFleet, node: InventoryNode, private_keys: Mapping[str, str] | None = None
+) -> dict[str, Any]:
     """Return the contents of agent.toml for `node`.
 
     `private_keys` maps each node to its WireGuard private key. It is None before the secrets exist.
     """
     host = node.host
-    settings = tables(
+    settings = agent_tables(
         fleet.name,
         node.name,
         host["site"],
@@ -41,10 +43,10 @@ def agent(fleet: Fleet, node: Node, private_keys: Mapping[str, str] | None = Non
         containers=host["snat_containers"],
     )
     settings["mqtt"]["username"] = node.name
-    settings["peers"] = [_peer(node, peer) for peer in fleet.nodes if peer is not node]
+    settings["peers"] = [_peer_table(node, peer) for peer in fleet.nodes if peer is not node]
     # Lists in `vagus_agent_settings` replace the generated ones. The tunnel settings are added afterwards, so that they
     # are not lost.
-    settings = merged(settings, {key: value for key, value in host["agent_settings"].items() if key != "paths"})
+    settings = deep_merge(settings, {key: value for key, value in host["agent_settings"].items() if key != "paths"})
     path = backup_path(node)
     if path is not None and isinstance(settings["peers"], list):
         name = str(path.get("name"))
@@ -52,7 +54,7 @@ def agent(fleet: Fleet, node: Node, private_keys: Mapping[str, str] | None = Non
     return settings
 
 
-def _paths(node: Node) -> Any:
+def _paths(node: InventoryNode) -> Any:
     """Return the node's `paths` setting. An invalid user value is passed on, for the agent's loader to report."""
     host = node.host
     default = [
@@ -62,15 +64,15 @@ def _paths(node: Node) -> Any:
     paths = host["agent_settings"].get("paths", default)
     if not isinstance(paths, list):
         return paths
-    ours = {"networks": host["backup_networks"], **(tunnel.path_settings(node) if host["backup_manage"] else {})}
-    return [{**path, **merged(ours, path)} if _is_backup(path, host) else path for path in paths]
+    generated = {"networks": host["backup_networks"], **(tunnel.path_settings(node) if host["backup_manage"] else {})}
+    return [{**path, **deep_merge(generated, path)} if _is_backup(path, host) else path for path in paths]
 
 
-def _is_backup(path: object, host: Host) -> bool:
+def _is_backup(path: object, host: InventoryHost) -> bool:
     return isinstance(path, Mapping) and path.get("interface") == host["backup_interface"]
 
 
-def backup_path(node: Node) -> Mapping[str, Any] | None:
+def backup_path(node: InventoryNode) -> Mapping[str, Any] | None:
     """Return the backup path whose tunnel the playbooks manage, or None if there is none."""
     paths = _paths(node)
     if not node.host["backup_manage"] or not isinstance(paths, list):
@@ -78,25 +80,25 @@ def backup_path(node: Node) -> Mapping[str, Any] | None:
     return next((path for path in paths if _is_backup(path, node.host) and isinstance(path["tunnel"], Mapping)), None)
 
 
-def _with_tunnel(peer: Any, path: str, fleet: Fleet, private_keys: Mapping[str, str] | None) -> Any:
+def _with_tunnel(peer: Any, path: str, fleet: InventoryFleet, private_keys: Mapping[str, str] | None) -> Any:
     """Add the WireGuard settings to an entry of `peers`, if that peer is in the inventory and uses `path`."""
     if not isinstance(peer, Mapping):
         return peer
     node = next((node for node in fleet.nodes if node.name == peer.get("name")), None)
     paths = peer.get("paths") or [path]
-    if node is None or (theirs := backup_path(node)) is None or not isinstance(paths, list) or path not in paths:
+    if node is None or (peer_path := backup_path(node)) is None or not isinstance(paths, list) or path not in paths:
         return peer
     if private_keys is None:
         key = base64.b64encode(hashlib.sha256(node.name.encode()).digest()).decode()
     else:
         key = secrets.public_key(private_keys[node.name])
-    ours = {"via": {path: _texts(node.backup)}, "tunnels": {path: tunnel.peer_settings(node, theirs, key)}}
-    return {**peer, **merged(ours, peer)}
+    generated = {"via": {path: _to_strings(node.backup)}, "tunnels": {path: tunnel.peer_settings(node, peer_path, key)}}
+    return {**peer, **deep_merge(generated, peer)}
 
 
-def controller(fleet: Fleet, host: Host) -> dict[str, Any]:
+def controller_settings(fleet: InventoryFleet, host: InventoryHost) -> dict[str, Any]:
     """Return the contents of controller.toml for `host`."""
-    own = dict(host["controller_settings"])
+    overrides = dict(host["controller_settings"])
     settings: dict[str, Any] = {
         "fleet": fleet.name,
         "name": fleet.controllers[host.name],
@@ -115,15 +117,15 @@ def controller(fleet: Fleet, host: Host) -> dict[str, Any]:
     elif fleet.join is not None:
         # This controller accepts any node: it cannot know which nodes join between playbook runs, and it may become
         # their leader later.
-        own.pop("join", None)
+        overrides.pop("join", None)
         settings["nodes"] = []
-    return merged(settings, own)
+    return deep_merge(settings, overrides)
 
 
-def _peer(node: Node, peer: Node) -> dict[str, Any]:
-    table: dict[str, Any] = {"name": peer.name, "addresses": _texts(peer.addresses)}
-    own = {address.version for address in node.addresses}
-    if prefixes := [str(prefix) for prefix in peer.prefixes if prefix.version in own]:
+def _peer_table(node: InventoryNode, peer: InventoryNode) -> dict[str, Any]:
+    table: dict[str, Any] = {"name": peer.name, "addresses": _to_strings(peer.addresses)}
+    own_families = {address.version for address in node.addresses}
+    if prefixes := [str(prefix) for prefix in peer.prefixes if prefix.version in own_families]:
         table["prefixes"] = prefixes
     if backup_path(node) is None or backup_path(peer) is None:
         families = {address.version for address in (*peer.addresses, *peer.prefixes)}
@@ -131,118 +133,123 @@ def _peer(node: Node, peer: Node) -> dict[str, Any]:
     return table
 
 
-def _brokers(fleet: Fleet, host: Host, *, agent: bool) -> Iterator[Table]:
+def _brokers(fleet: InventoryFleet, host: InventoryHost, *, agent: bool) -> Iterator[Table]:
     """Yield the broker's addresses in the order in which `host` should try them.
 
     The broker's own host uses loopback. Other hosts try the backup, then the public addresses, then the overlay.
     """
-    for machine in fleet.brokers:
-        port, there = machine["broker_port"], fleet.node_on(machine.name)
-        if machine is host:
-            yield broker("127.0.0.1", port)
+    for broker_host in fleet.brokers:
+        port, broker_node = broker_host["broker_port"], fleet.node_on(broker_host.name)
+        if broker_host is host:
+            yield broker_entry("127.0.0.1", port)
             continue
-        public = [broker(address, port) for address in machine["broker_addresses"]]
-        if there is None or fleet.node_on(host.name) is None:
+        public = [broker_entry(address, port) for address in broker_host["broker_addresses"]]
+        if broker_node is None or fleet.node_on(host.name) is None:
             yield from public
             continue
-        peer = there.name if agent else ""
-        yield from (broker(address, port, peer, BACKUP) for address in there.backup)
+        peer = broker_node.name if agent else ""
+        yield from (broker_entry(address, port, peer, BACKUP) for address in broker_node.backup)
         yield from public
-        yield from (broker(address, port, peer, OVERLAY) for address in there.overlay)
+        yield from (broker_entry(address, port, peer, OVERLAY) for address in broker_node.overlay)
 
 
-def sought_brokers(fleet: Fleet) -> set[str]:
+def broker_addresses_in_use(fleet: InventoryFleet) -> set[str]:
     """Return every broker address that appears in an agent's or a controller's settings."""
-    told = [agent(fleet, node) for node in fleet.nodes]
-    told += [controller(fleet, fleet.hosts[name]) for name in fleet.controllers]
-    return {each["host"] for settings in told for each in settings["mqtt"]["brokers"]}
+    all_settings = [agent_settings(fleet, node) for node in fleet.nodes]
+    all_settings += [controller_settings(fleet, fleet.hosts[name]) for name in fleet.controllers]
+    return {entry["host"] for settings in all_settings for entry in settings["mqtt"]["brokers"]}
 
 
-def broker_hosts(fleet: Fleet, host: Host) -> list[str] | None:
+def broker_hosts(fleet: InventoryFleet, host: InventoryHost) -> list[str] | None:
     """Return the names and addresses that the broker's certificate must cover, or None if the user supplies it."""
     if host["broker_certificate_file"]:
         return None
     node = fleet.node_on(host.name)
-    own = _texts((*node.backup, *node.overlay, *node.addresses)) if node is not None else []
-    return ["127.0.0.1", "::1", "localhost", *host["broker_addresses"], *own]
+    node_addresses = _to_strings((*node.backup, *node.overlay, *node.addresses)) if node is not None else []
+    return ["127.0.0.1", "::1", "localhost", *host["broker_addresses"], *node_addresses]
 
 
-def users(fleet: Fleet) -> list[str]:
+def broker_users(fleet: InventoryFleet) -> list[str]:
     """Return the usernames that may log in to the broker."""
     guests = [secrets.HOME_ASSISTANT] if any(host["broker_home_assistant"] for host in fleet.brokers) else []
     return [secrets.CONTROLLER, *(node.name for node in fleet.nodes), *guests]
 
 
-def mistakes(fleet: Fleet) -> list[str]:
+def validate(fleet: InventoryFleet) -> list[str]:
     """Return the errors that agent and controller would find in their settings, each with host and key.
 
     An error that several hosts share is listed once.
     """
-    found: dict[str, str] = {}
+    host_by_error: dict[str, str] = {}
     with TemporaryDirectory(prefix="vagus-") as directory:
         for host in fleet.hosts.values():
             node = fleet.node_on(host.name)
             if node is not None:
-                judged = _judged(agent(fleet, node), "agent", vagus_agent.settings.loader.load, directory)
-                found |= {mistake: found.get(mistake, host.name) for mistake in judged}
+                errors = _load_errors(agent_settings(fleet, node), "agent", vagus_agent.settings.loader.load, directory)
+                host_by_error |= {message: host_by_error.get(message, host.name) for message in errors}
             if host.name in fleet.controllers:
-                judged = _judged(
-                    controller(fleet, host), "controller", vagus_controller.settings.loader.load, directory
+                errors = _load_errors(
+                    controller_settings(fleet, host), "controller", vagus_controller.settings.loader.load, directory
                 )
-                found |= {mistake: found.get(mistake, host.name) for mistake in judged}
-    return [f"{host}: {mistake}" for mistake, host in found.items()]
+                host_by_error |= {message: host_by_error.get(message, host.name) for message in errors}
+    return [f"{host}: {message}" for message, host in host_by_error.items()]
 
 
-def warnings(fleet: Fleet) -> list[str]:
+def warnings(fleet: InventoryFleet) -> list[str]:
     """Warn about sites that the controllers' settings mention but no inventory node belongs to.
 
     The fleet's settings must already be free of errors.
     """
     sites = {node.name: node.host["agent_settings"].get("site", node.host["site"]) for node in fleet.nodes}
-    found = []
+    messages = []
     with TemporaryDirectory(prefix="vagus-") as directory:
         file = Path(directory, "controller.toml")
         # Skip the check if nodes can be added with a join line, because those nodes are not in the inventory.
         for name in fleet.controllers if fleet.join is None else ():
-            file.write_text(toml(controller(fleet, fleet.hosts[name])))
-            found += [f"{name}: {each}" for each in unmatched(vagus_controller.settings.loader.load(file), sites)]
-    return found
+            file.write_text(to_toml(controller_settings(fleet, fleet.hosts[name])))
+            messages += [
+                f"{name}: {warning}"
+                for warning in unmatched_warnings(vagus_controller.settings.loader.load(file), sites)
+            ]
+    return messages
 
 
-def own_mistakes(fleet: Fleet) -> list[str]:
+def validate_overrides(fleet: InventoryFleet) -> list[str]:
     """Return only the errors caused by `vagus_agent_settings` and `vagus_controller_settings`.
 
     Use this for a fleet that has other problems, to avoid reporting their side effects as well.
     """
-    bare: dict[str, Any] = {"vagus_agent_settings": {}, "vagus_controller_settings": {}}
-    hosts = {name: replace(host, values={**host.values, **bare}) for name, host in fleet.hosts.items()}
+    no_overrides: dict[str, Any] = {"vagus_agent_settings": {}, "vagus_controller_settings": {}}
+    hosts = {name: replace(host, values={**host.values, **no_overrides}) for name, host in fleet.hosts.items()}
     nodes = tuple(replace(node, host=hosts[node.host.name]) for node in fleet.nodes)
-    others = mistakes(replace(fleet, hosts=hosts, nodes=nodes))
-    return [mistake for mistake in mistakes(fleet) if mistake not in others]
+    base_errors = validate(replace(fleet, hosts=hosts, nodes=nodes))
+    return [message for message in validate(fleet) if message not in base_errors]
 
 
-def _judged(settings: Mapping[str, Any], name: str, load: Callable[[Path], object], directory: str) -> Sequence[str]:
+def _load_errors(
+    settings: Mapping[str, Any], name: str, load: Callable[[Path], object], directory: str
+) -> Sequence[str]:
     file = Path(directory, f"{name}.toml")
-    file.write_text(toml(settings))
+    file.write_text(to_toml(settings))
     try:
         load(file)
     except ConfigError as error:
-        return [mistake.replace(f"{directory}/", "") for mistake in error.mistakes]
+        return [message.replace(f"{directory}/", "") for message in error.errors]
     return []
 
 
-def toml(settings: Mapping[str, Any]) -> str:
+def to_toml(settings: Mapping[str, Any]) -> str:
     return tomli_w.dumps(settings)
 
 
-def merged(base: Mapping[str, Any], over: Mapping[str, Any]) -> dict[str, Any]:
-    """Merge `over` into a copy of `base`. Tables are merged recursively; all other values are replaced."""
-    both = dict(base)
-    for key, value in over.items():
-        old = both.get(key)
-        both[key] = merged(old, value) if isinstance(old, Mapping) and isinstance(value, Mapping) else value
-    return both
+def deep_merge(base: Mapping[str, Any], overrides: Mapping[str, Any]) -> dict[str, Any]:
+    """Merge `overrides` into a copy of `base`. Tables are merged recursively; all other values are replaced."""
+    result = dict(base)
+    for key, value in overrides.items():
+        old = result.get(key)
+        result[key] = deep_merge(old, value) if isinstance(old, Mapping) and isinstance(value, Mapping) else value
+    return result
 
 
-def _texts(addresses: Iterable[Address]) -> list[str]:
+def _to_strings(addresses: Iterable[Address]) -> list[str]:
     return [str(address) for address in addresses]

@@ -9,25 +9,25 @@ import json
 import sys
 from typing import Any
 
-from vagus_inventory.variables import Variable, declared
+from vagus_inventory.variables import Variable, declared_variables
 
 BEGIN = "<!-- variables: made by python3 -m vagus_inventory.table -->"
 END = "<!-- end of variables -->"
 
 
-def table(variables: list[Variable]) -> str:
+def render_table(variables: list[Variable]) -> str:
     lines = [BEGIN, "| variable | of | default | meaning |", "| --- | --- | --- | --- |"]
     for variable in variables:
-        default = "required" if variable.required else f"`{_shown(variable)}`"
+        default = "required" if variable.required else f"`{_format_default(variable)}`"
         kind = " or ".join(map(str, variable.choices)) or variable.kind
         lines.append(f"| `{variable.name}` ({kind}) | {variable.role} | {default} | {variable.description} |")
     return "\n".join([*lines, END])
 
 
-def _shown(variable: Variable) -> str:
+def _format_default(variable: Variable) -> str:
     value: Any = variable.default
     return str(value) if isinstance(value, str) and value else json.dumps(value)
 
 
 if __name__ == "__main__":
-    sys.stdout.write(table(list(declared().values())) + "\n")
+    sys.stdout.write(render_table(list(declared_variables().values())) + "\n")

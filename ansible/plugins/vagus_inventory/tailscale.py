@@ -6,14 +6,14 @@ from collections.abc import Mapping, Sequence
 from ipaddress import ip_network
 from typing import Any, Final
 
-from vagus_agent.overlay.checks import Own, is_tailscales, not_given, unadvertised, unapproved
+from vagus_agent.overlay.checks import TailscaleSelf, in_tailscale_range, unadvertised, unapproved, unassigned
 
 # The value for "on" in Tailscale's `preftype.NetfilterMode`.
 _NETFILTER_ON: Final = 2
-_LIFTED: Final = "disable-linux-cgnat-drop-rule"
+_NO_CGNAT_DROP_ATTRIBUTE: Final = "disable-linux-cgnat-drop-rule"
 
 
-def judge(
+def required_changes(
     prefs: Mapping[str, Any],
     status: Mapping[str, Any],
     addresses: Sequence[str],
@@ -27,68 +27,70 @@ def judge(
     other nodes' addresses and prefixes.
 
     In the result, `set` holds the `tailscale set` arguments that fix what can be fixed on this machine, and `missing`
-    describes those fixes. `person` lists the steps that only an operator can take. `wrong`, if present, reports
+    describes those fixes. `manual_steps` lists the steps that only an operator can take. `wrong`, if present, reports
     addresses that must not be assigned to this machine.
     """
     state = status.get("BackendState", "")
     if state != "Running":
-        words = {
+        state_messages = {
             "NeedsLogin": "is not logged in: tailscale up",
             "Stopped": "is stopped: tailscale up",
             "NeedsMachineAuth": "is waiting for an admin to approve this machine in the admin console",
         }
-        what = words.get(state, f"is not running: its state is {state or 'nothing'}; systemctl status tailscaled")
-        return {"set": [], "missing": [], "person": [f"Tailscale {what}"]}
+        message = state_messages.get(
+            state, f"is not running: its state is {state or 'nothing'}; systemctl status tailscaled"
+        )
+        return {"set": [], "missing": [], "person": [f"Tailscale {message}"]}
     wanted = [ip_network(text) for text in (*addresses, *prefixes)]
     advertised = tuple(ip_network(text) for text in prefs.get("AdvertiseRoutes") or ())
     approved = tuple(ip_network(text) for text in (status.get("Self") or {}).get("AllowedIPs") or ())
-    own = Own(state, advertised=advertised, allowed=approved)
-    arguments, missing, person = [], [], []
+    own = TailscaleSelf(state, advertised=advertised, allowed=approved)
+    arguments, missing, manual_steps = [], [], []
     if lacking := unadvertised(own, wanted):
         routes = ",".join(str(network) for network in (*advertised, *lacking))
         arguments.append(f"--advertise-routes={routes}")
-        missing.append(f"it does not advertise {_listed(lacking)}")
-    if not prefs.get("RouteAll") and not all(is_tailscales(ip_network(text)) for text in (*addresses, *others)):
+        missing.append(f"it does not advertise {_format_networks(lacking)}")
+    if not prefs.get("RouteAll") and not all(in_tailscale_range(ip_network(text)) for text in (*addresses, *others)):
         arguments.append("--accept-routes=true")
         missing.append("it does not accept the routes that other nodes advertise")
     # The node's capabilities show whether the attribute that disables Tailscale's CGNAT drop rule is set.
-    lifted = admits_backup or _LIFTED in ((status.get("Self") or {}).get("CapMap") or {})
-    dropping = not lifted and prefs.get("NetfilterMode", _NETFILTER_ON) == _NETFILTER_ON
-    if dropping and any(network.version == 4 and is_tailscales(network) for network in wanted):
-        person.append(
+    drop_disabled = admits_backup or _NO_CGNAT_DROP_ATTRIBUTE in ((status.get("Self") or {}).get("CapMap") or {})
+    dropping = not drop_disabled and prefs.get("NetfilterMode", _NETFILTER_ON) == _NETFILTER_ON
+    if dropping and any(network.version == 4 and in_tailscale_range(network) for network in wanted):
+        manual_steps.append(
             "Tailscale's firewall drops 100.64.0.0/10 on the backup: set vagus_cluster_manage: true, or the node "
-            f"attribute {_LIFTED} in the tailnet policy (Tailscale 1.98)"
+            f"attribute {_NO_CGNAT_DROP_ATTRIBUTE} in the tailnet policy (Tailscale 1.98)"
         )
     if waiting := unapproved(own, wanted):
         # headscale replaces the whole route list, so include the approved routes or it would withdraw them.
-        whole = [network for network in advertised if network in approved or network in waiting]
-        person.append(
-            f"approve {_listed(waiting)}: in the admin console under Machines, this machine, Edit route settings; with "
-            f"headscale, `headscale nodes approve-routes --identifier ID --routes {','.join(map(str, whole))}`; or "
+        all_routes = [network for network in advertised if network in approved or network in waiting]
+        manual_steps.append(
+            f"approve {_format_networks(waiting)}: in the admin console under Machines, this machine, Edit route settings; with "
+            f"headscale, `headscale nodes approve-routes --identifier ID --routes {','.join(map(str, all_routes))}`; or "
             "once for all by autoApprovers in the policy"
         )
     elif lacking:
-        person.append(
-            f"once it is advertised, approve {_listed(lacking)} in the admin console, in headscale, or by "
+        manual_steps.append(
+            f"once it is advertised, approve {_format_networks(lacking)} in the admin console, in headscale, or by "
             "autoApprovers in the policy"
         )
-    found = {"set": arguments, "missing": missing, "person": person}
-    if foreign := not_given(own, map(ip_network, addresses)):
-        given = ", ".join(str(network[0]) for network in approved if is_tailscales(network))
-        found["wrong"] = [
-            f"vagus_service_addresses: {_listed(foreign)} is not this node's Tailscale address, which is {given}"
+    result = {"set": arguments, "missing": missing, "person": manual_steps}
+    if foreign := unassigned(own, map(ip_network, addresses)):
+        assigned = ", ".join(str(network[0]) for network in approved if in_tailscale_range(network))
+        result["wrong"] = [
+            f"vagus_service_addresses: {_format_networks(foreign)} is not this node's Tailscale address, which is {assigned}"
         ]
-    return found
+    return result
 
 
-def without(prefs: Mapping[str, Any], addresses: Sequence[str], prefixes: Sequence[str]) -> str:
+def withdraw_argument(prefs: Mapping[str, Any], addresses: Sequence[str], prefixes: Sequence[str]) -> str:
     """Return the `tailscale set` argument that stops advertising the fleet's routes, or "" if none is advertised."""
-    gone = {ip_network(text) for text in (*addresses, *prefixes)}
+    withdrawn = {ip_network(text) for text in (*addresses, *prefixes)}
     advertised = [ip_network(text) for text in prefs.get("AdvertiseRoutes") or ()]
-    if not gone & set(advertised):
+    if not withdrawn & set(advertised):
         return ""
-    return f"--advertise-routes={','.join(str(network) for network in advertised if network not in gone)}"
+    return f"--advertise-routes={','.join(str(network) for network in advertised if network not in withdrawn)}"
 
 
-def _listed(networks: Sequence[Any]) -> str:
+def _format_networks(networks: Sequence[Any]) -> str:
     return ", ".join(map(str, networks))

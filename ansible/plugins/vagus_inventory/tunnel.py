@@ -7,12 +7,12 @@ from ipaddress import ip_address, ip_network
 from typing import Any, Final
 
 from vagus_install.machine import TUNNEL_KEY
-from vagus_inventory.fleet import Node
+from vagus_inventory.fleet import InventoryNode
 
 _LANS: Final = tuple(map(ip_network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16")))
 
 
-def path_settings(node: Node) -> dict[str, Any]:
+def path_settings(node: InventoryNode) -> dict[str, Any]:
     """Return the `endpoint` and `tunnel` settings of the node's backup path."""
     host = node.host
     tunnel = {
@@ -28,7 +28,7 @@ def path_settings(node: Node) -> dict[str, Any]:
     return {**endpoint, "tunnel": tunnel}
 
 
-def peer_settings(node: Node, path: Mapping[str, Any], public_key: str) -> dict[str, Any]:
+def peer_settings(node: InventoryNode, path: Mapping[str, Any], public_key: str) -> dict[str, Any]:
     """Return the node's entry in the `tunnels` table of its peers.
 
     `path` is the node's own backup path, with the user's settings applied.
@@ -41,11 +41,11 @@ def peer_settings(node: Node, path: Mapping[str, Any], public_key: str) -> dict[
     return table
 
 
-def _ssh_lan_address(node: Node) -> list[str]:
+def _ssh_lan_address(node: InventoryNode) -> list[str]:
     try:
         address = ip_address(node.host.ssh_address)
     except ValueError:
         return []
     virtual = [*node.addresses, *node.host["backup_networks"], *node.host["overlay_networks"]]
-    on_lan = any(address in lan for lan in _LANS) and not any(address in ip_network(each) for each in virtual)
+    on_lan = any(address in lan for lan in _LANS) and not any(address in ip_network(network) for network in virtual)
     return [str(address)] if on_lan else []

@@ -13,13 +13,20 @@ import yaml
 
 import vagus_agent.config
 import vagus_controller.config
-from vagus_inventory.coercion import Say, meant
-from vagus_inventory.yaml_source import Written
+from vagus_inventory.coercion import ErrorSink, coerce
+from vagus_inventory.yaml_source import SourceIndex
 
 ANSIBLE: Final = Path(__file__).parents[2]
-_PYTHON: Final[Mapping[str, Any]] = {"str": str, "path": str, "int": int, "bool": bool, "list": list, "dict": Mapping}
+_PYTHON_TYPES: Final[Mapping[str, Any]] = {
+    "str": str,
+    "path": str,
+    "int": int,
+    "bool": bool,
+    "list": list,
+    "dict": Mapping,
+}
 # The Python type to convert each Ansible type to. The two settings tables are looked up by variable name instead.
-_KINDS: Final[Mapping[str, Any]] = {
+_TARGET_TYPES: Final[Mapping[str, Any]] = {
     "str": str,
     "path": str,
     "int": int,
@@ -28,7 +35,7 @@ _KINDS: Final[Mapping[str, Any]] = {
     "vagus_agent_settings": vagus_agent.config.Config,
     "vagus_controller_settings": vagus_controller.config.Config,
 }
-_WORDS: Final = {
+_TYPE_LABELS: Final = {
     "str": "text",
     "path": "a path",
     "int": "a whole number",
@@ -41,7 +48,7 @@ _WORDS: Final = {
 class Unreadable(NamedTuple):
     """Placeholder for a value that Ansible could not evaluate, with the reason."""
 
-    why: str
+    reason: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,12 +62,12 @@ class Variable:
     description: str
 
 
-def declared(ansible: Path = ANSIBLE) -> dict[str, Variable]:
+def declared_variables(ansible: Path = ANSIBLE) -> dict[str, Variable]:
     """Return every declared variable by name, in the order of the roles and their files."""
-    return {variable.name: variable for variable in _declared(ansible)}
+    return {variable.name: variable for variable in _iter_declared(ansible)}
 
 
-def _declared(ansible: Path) -> Iterator[Variable]:
+def _iter_declared(ansible: Path) -> Iterator[Variable]:
     roles = ("common", "broker", "controller", "agent", "backup")
     files = [(f"vagus_{role}", ansible / f"roles/vagus_{role}/meta/argument_specs.yml") for role in roles]
     for role, file in [*files, ("", ansible / "variables.yml")]:
@@ -77,35 +84,35 @@ def _declared(ansible: Path) -> Iterator[Variable]:
                 )
 
 
-def read(
-    given: Mapping[str, Any], roles: frozenset[str], known: Mapping[str, Variable], written: Written
+def read_variables(
+    host_vars: Mapping[str, Any], roles: frozenset[str], declared: Mapping[str, Variable], source_index: SourceIndex
 ) -> tuple[dict[str, Any], list[tuple[str, str]]]:
     """Return the variable values of a host that has `roles`, and a list of (variable, error) pairs.
 
     A variable with an error gets its default value.
     """
     values: dict[str, Any] = {}
-    wrong: list[tuple[str, str]] = []
-    for name in given:
-        if name.startswith("vagus_") and name not in known:
-            near = difflib.get_close_matches(name, known, n=1)
-            hint = f"; did you mean {near[0]}?" if near else ""
-            wrong.append((name, f"unknown variable{hint} (see docs/ansible.md)"))
-    for name, variable in known.items():
-        value = given.get(name)
-        mistakes: list[str] = []
+    problems: list[tuple[str, str]] = []
+    for name in host_vars:
+        if name.startswith("vagus_") and name not in declared:
+            matches = difflib.get_close_matches(name, declared, n=1)
+            hint = f"; did you mean {matches[0]}?" if matches else ""
+            problems.append((name, f"unknown variable{hint} (see docs/ansible.md)"))
+    for name, variable in declared.items():
+        value = host_vars.get(name)
+        errors: list[str] = []
         if value is None:
             if variable.required and variable.role in roles:
-                mistakes = [f"is missing: {variable.description}"]
+                errors = [f"is missing: {variable.description}"]
         elif isinstance(value, Unreadable):
-            mistakes = [value.why]
+            errors = [value.reason]
         else:
-            kind = _KINDS.get(name, _KINDS.get(variable.kind))
-            value = meant(value, kind, name, written, _collecting(mistakes))
-            mistakes = mistakes or _mistakes(value, variable)
-        wrong += [(name, what) for what in mistakes]
-        values[name] = _default(variable) if value is None or mistakes else value
-    return values, wrong
+            kind = _TARGET_TYPES.get(name, _TARGET_TYPES.get(variable.kind))
+            value = coerce(value, kind, name, source_index, _list_sink(errors))
+            errors = errors or _type_errors(value, variable)
+        problems += [(name, message) for message in errors]
+        values[name] = _default(variable) if value is None or errors else value
+    return values, problems
 
 
 def _default(variable: Variable) -> Any:
@@ -113,22 +120,22 @@ def _default(variable: Variable) -> Any:
     return copy.deepcopy(empty.get(variable.kind) if variable.default is None else variable.default)
 
 
-def _collecting(wrong: list[str]) -> Say:
-    return lambda key, what: wrong.append(f"{key}: {what}" if key else what)
+def _list_sink(errors: list[str]) -> ErrorSink:
+    return lambda key, message: errors.append(f"{key}: {message}" if key else message)
 
 
-def _mistakes(value: Any, variable: Variable) -> list[str]:
+def _type_errors(value: Any, variable: Variable) -> list[str]:
     """Return an error message if `value` does not match the variable's declared type or choices."""
-    kind, python = variable.kind, _PYTHON[variable.kind]
-    if not isinstance(value, python) or (kind == "int" and isinstance(value, bool)):
-        return [f"must be {_WORDS[kind]}, not {shown(value)}"]
+    kind, python_type = variable.kind, _PYTHON_TYPES[variable.kind]
+    if not isinstance(value, python_type) or (kind == "int" and isinstance(value, bool)):
+        return [f"must be {_TYPE_LABELS[kind]}, not {format_value(value)}"]
     if kind == "list" and not all(isinstance(item, str) for item in value):
-        return [f"must contain only strings, not {shown(value)}"]
+        return [f"must contain only strings, not {format_value(value)}"]
     if variable.choices and value not in variable.choices:
-        return [f"must be one of {', '.join(variable.choices)}, not {shown(value)}"]
+        return [f"must be one of {', '.join(variable.choices)}, not {format_value(value)}"]
     return []
 
 
-def shown(value: Any) -> str:
+def format_value(value: Any) -> str:
     text = repr(value)
     return text if len(text) <= 60 else text[:57] + "…"

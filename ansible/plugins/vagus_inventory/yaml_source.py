@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 import yaml
 
 # Matches `key=value` in an INI inventory. The value may be quoted like a shell word.
-_ASSIGNED: Final = re.compile(r"""([\w.-]+)\s*=\s*("[^"]*"|'[^']*'|[^\s"']+)""")
+_INI_ASSIGNMENT: Final = re.compile(r"""([\w.-]+)\s*=\s*("[^"]*"|'[^']*'|[^\s"']+)""")
 
 
 class Scalar(NamedTuple):
@@ -22,54 +22,54 @@ class Scalar(NamedTuple):
     value: Any
 
 
-class Written:
+class SourceIndex:
     """An index of the unquoted values in `sources`: inventories, variable files and `-e` arguments."""
 
     def __init__(self, sources: Iterable[str] = ()) -> None:
         self._sources = sources
         self._scalars: list[Scalar] | None = None
 
-    def texts(self, key: str, value: object) -> set[str]:
+    def spellings(self, key: str, value: object) -> set[str]:
         """Return every spelling that was written for `key` and parses as `value`.
 
         The sources are parsed on first use, because most runs never call this method.
         """
         if self._scalars is None:
-            self._scalars = [scalar for source in self._sources for scalar in _scalars(source)]
-        same = [each for each in self._scalars if type(each.value) is type(value) and each.value == value]
-        own = {each.text for each in same if each.key == key}
-        if own or isinstance(value, bool):
-            return own
+            self._scalars = [scalar for source in self._sources for scalar in _iter_scalars(source)]
+        matches = [match for match in self._scalars if type(match.value) is type(value) and match.value == value]
+        for_key = {match.text for match in matches if match.key == key}
+        if for_key or isinstance(value, bool):
+            return for_key
         # A template may have copied the value from another key.
-        return {each.text for each in same}
+        return {match.text for match in matches}
 
 
-def _scalars(source: str) -> Iterator[Scalar]:
+def _iter_scalars(source: str) -> Iterator[Scalar]:
     try:
         tree = yaml.compose(source, Loader=yaml.SafeLoader)
     except yaml.YAMLError:
         tree = None
     if isinstance(tree, yaml.CollectionNode):
-        yield from _in_yaml(tree, "")
+        yield from _iter_yaml_scalars(tree, "")
         return
     for line in source.splitlines():
         if not line.lstrip().startswith(("#", ";")):
-            for key, text in _ASSIGNED.findall(line):
-                yield Scalar(key, text, _as_ini(text))
+            for key, text in _INI_ASSIGNMENT.findall(line):
+                yield Scalar(key, text, _parse_ini_value(text))
 
 
-def _in_yaml(node: yaml.Node, key: str) -> Iterator[Scalar]:
+def _iter_yaml_scalars(node: yaml.Node, key: str) -> Iterator[Scalar]:
     if isinstance(node, yaml.MappingNode):
         for name, inner in node.value:
-            yield from _in_yaml(inner, name.value if isinstance(name, yaml.ScalarNode) else "")
+            yield from _iter_yaml_scalars(inner, name.value if isinstance(name, yaml.ScalarNode) else "")
     elif isinstance(node, yaml.SequenceNode):
         for inner in node.value:
-            yield from _in_yaml(inner, key)
+            yield from _iter_yaml_scalars(inner, key)
     elif node.style is None and node.tag.startswith("tag:yaml.org,2002:"):
-        yield Scalar(key, node.value, as_yaml(node.value))
+        yield Scalar(key, node.value, parse_yaml(node.value))
 
 
-def as_yaml(text: str) -> Any:
+def parse_yaml(text: str) -> Any:
     """Parse `text` as YAML, or return it unchanged if it is not valid YAML."""
     try:
         return yaml.safe_load(text)
@@ -77,7 +77,7 @@ def as_yaml(text: str) -> Any:
         return text
 
 
-def _as_ini(text: str) -> Any:
+def _parse_ini_value(text: str) -> Any:
     try:
         return ast.literal_eval(text)
     except (ValueError, SyntaxError):

@@ -17,53 +17,53 @@ from typing import Final
 
 import msgspec
 
-from vagus_controller.accounts.model import Book
-from vagus_controller.accounts.sessions import Notes
-from vagus_runtime.durable import directory_of, write
-from vagus_runtime.versioned_file import own, read
+from vagus_controller.accounts.model import Accounts
+from vagus_controller.accounts.sessions import SessionState
+from vagus_runtime.durable import open_directory, write
+from vagus_runtime.versioned_file import compatible_path, read
 
-ACCOUNTS: Final = "accounts.json"
-SESSIONS: Final = "sessions.json"
+ACCOUNTS_FILE: Final = "accounts.json"
+SESSIONS_FILE: Final = "sessions.json"
 VERSION: Final = 1
 
 
 class AccountsFile:
     def __init__(self, directory: Path) -> None:
-        self.path = own(directory / ACCOUNTS, VERSION)
-        self.newer = directory / ACCOUNTS if self.path.name != ACCOUNTS else None
+        self.path = compatible_path(directory / ACCOUNTS_FILE, VERSION)
+        self.newer_path = directory / ACCOUNTS_FILE if self.path.name != ACCOUNTS_FILE else None
         self._stamp: tuple[int, ...] | None = None
-        self._last = Book()
+        self._accounts = Accounts()
 
     def exists(self) -> bool:
         return os.path.lexists(self.path)
 
-    def changed(self) -> bool:
+    def has_changed(self) -> bool:
         """Return whether the file has changed since the last call to `read` or `change`."""
-        return self._look() != self._stamp
+        return self._read_stamp() != self._stamp
 
-    def _look(self) -> tuple[int, ...] | None:
+    def _read_stamp(self) -> tuple[int, ...] | None:
         try:
-            found = os.stat(self.path)
+            stat = os.stat(self.path)
         except OSError:
             return None
-        return found.st_ino, found.st_mtime_ns, found.st_size
+        return stat.st_ino, stat.st_mtime_ns, stat.st_size
 
-    def read(self) -> Book:
+    def read(self) -> Accounts:
         """Read the accounts file. Raises `ConfigError`.
 
         If the file is missing, return the last known accounts, which are initially empty.
         """
-        self._stamp = self._look()
+        self._stamp = self._read_stamp()
         if self.exists():
-            self._last = read(self.path, Book, VERSION)
-        return self._last
+            self._accounts = read(self.path, Accounts, VERSION)
+        return self._accounts
 
-    def remember(self, book: Book) -> Book:
-        """Keep `book` in memory as the accounts to use while the file does not exist."""
-        self._last = book
-        return book
+    def remember(self, accounts: Accounts) -> Accounts:
+        """Keep `accounts` in memory as the accounts to use while the file does not exist."""
+        self._accounts = accounts
+        return accounts
 
-    def change(self, change: Callable[[Book], Book]) -> tuple[Book, Book]:
+    def change(self, change: Callable[[Accounts], Accounts]) -> tuple[Accounts, Accounts]:
         """Apply `change` to the file under a lock, and return the old and the new accounts.
 
         Raises `ConfigError`, `OSError`, and any exception from `change`.
@@ -72,18 +72,18 @@ class AccountsFile:
             old = self.read()
             new = change(old)
             write(self.path, msgspec.json.format(msgspec.json.encode(new), indent=1) + b"\n")
-            self._stamp, self._last = self._look(), new
+            self._stamp, self._accounts = self._read_stamp(), new
         return old, new
 
 
-def read_notes(path: Path) -> Notes:
-    """Read the sessions file, or return empty `Notes` if it is missing. Raises `ConfigError`."""
-    return read(path, Notes, VERSION) if path.exists() else Notes()
+def read_sessions(path: Path) -> SessionState:
+    """Read the sessions file, or return empty `SessionState` if it is missing. Raises `ConfigError`."""
+    return read(path, SessionState, VERSION) if path.exists() else SessionState()
 
 
 @contextlib.contextmanager
 def _locked(path: Path) -> Iterator[None]:
     """Hold a cross-process lock for `path`. The directory is locked, because each change replaces the file itself."""
-    with directory_of(path) as directory:
+    with open_directory(path) as directory:
         fcntl.flock(directory, fcntl.LOCK_EX)
         yield

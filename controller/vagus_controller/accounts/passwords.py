@@ -12,73 +12,76 @@ from typing import Final
 
 import argon2
 
-from vagus_runtime.text import plain, trimmed
+from vagus_runtime.text import normalize_typography, trimmed
 
 # OWASP's argon2 parameters for a server with other work: 19 MiB and one core. A hash takes about 30 ms on a PC and 150
 # ms on a Pi 4.
 _HASHER: Final = argon2.PasswordHasher(time_cost=2, memory_cost=19_456, parallelism=1)
 # Dummy hash for unknown users, so that checking their password takes as long as for a real user.
-_NOBODY: Final = (
+_DUMMY_HASH: Final = (
     f"$argon2id$v=19$m={_HASHER.memory_cost},t={_HASHER.time_cost},p={_HASHER.parallelism}${'A' * 22}${'A' * 43}"
 )
 _MAX_WAITING: Final = 16
 
 
-class Busy(Exception):
+class HasherBusy(Exception):
     """Too many password checks are already waiting."""
 
 
 def hash_password(password: str) -> str:
     """Hash a password after trimming whitespace and replacing typographic quotes, which phones and pasting add."""
-    return _HASHER.hash(_normal(plain(trimmed(password))))
+    return _HASHER.hash(_normalize(normalize_typography(trimmed(password))))
 
 
-def is_password(password: str, stored: str) -> bool:
+def verify_password(password: str, password_hash: str) -> bool:
     # Also try the password exactly as typed, because release 0.1 hashed it without cleaning it up.
-    return any(_fits(each, stored) for each in dict.fromkeys((plain(trimmed(password)), password)))
+    return any(
+        _matches_hash(candidate, password_hash)
+        for candidate in dict.fromkeys((normalize_typography(trimmed(password)), password))
+    )
 
 
-def _fits(password: str, stored: str) -> bool:
+def _matches_hash(password: str, password_hash: str) -> bool:
     try:
-        return _HASHER.verify(stored, _normal(password))
+        return _HASHER.verify(password_hash, _normalize(password))
     except (argon2.exceptions.VerificationError, argon2.exceptions.InvalidHashError):
         return False
 
 
-def needs_rehash(stored: str) -> bool:
-    return _HASHER.check_needs_rehash(stored)
+def needs_rehash(password_hash: str) -> bool:
+    return _HASHER.check_needs_rehash(password_hash)
 
 
-def _normal(password: str) -> bytes:
+def _normalize(password: str) -> bytes:
     """Encode a password in Unicode NFC, because keyboards may send "é" as one code point or as two."""
     return unicodedata.normalize("NFC", password).encode("utf-8", "surrogatepass")
 
 
-class Passwords:
+class PasswordPool:
     def __init__(self) -> None:
-        self._known = ThreadPoolExecutor(1, thread_name_prefix="vagus-password")
-        self._others = ThreadPoolExecutor(1, thread_name_prefix="vagus-password")
+        self._trusted_executor = ThreadPoolExecutor(1, thread_name_prefix="vagus-password")
+        self._shared_executor = ThreadPoolExecutor(1, thread_name_prefix="vagus-password")
         self._waiting = 0
 
-    async def check(self, password: str, stored: str | None, *, known: bool = False) -> bool:
-        """Return whether `password` matches the hash `stored`. Raises `Busy` if too many checks are waiting.
+    async def check(self, password: str, password_hash: str | None, *, trusted: bool = False) -> bool:
+        """Return whether `password` matches the hash `password_hash`. Raises `HasherBusy` if too many checks are waiting.
 
-        `stored` is None for an unknown user: the check then takes just as long, and returns False.
+        `password_hash` is None for an unknown user: the check then takes just as long, and returns False.
         """
-        if known:
-            return await self._run(self._known, password, stored)
+        if trusted:
+            return await self._verify(self._trusted_executor, password, password_hash)
         if self._waiting >= _MAX_WAITING:
-            raise Busy
+            raise HasherBusy
         self._waiting += 1
         try:
-            return await self._run(self._others, password, stored)
+            return await self._verify(self._shared_executor, password, password_hash)
         finally:
             self._waiting -= 1
 
-    async def _run(self, where: ThreadPoolExecutor, password: str, stored: str | None) -> bool:
+    async def _verify(self, executor: ThreadPoolExecutor, password: str, password_hash: str | None) -> bool:
         loop = asyncio.get_running_loop()
-        right = await loop.run_in_executor(where, is_password, password, stored or _NOBODY)
-        return right and stored is not None
+        matches = await loop.run_in_executor(executor, verify_password, password, password_hash or _DUMMY_HASH)
+        return matches and password_hash is not None
 
     async def hash(self, password: str) -> str:
-        return await asyncio.get_running_loop().run_in_executor(self._known, hash_password, password)
+        return await asyncio.get_running_loop().run_in_executor(self._trusted_executor, hash_password, password)

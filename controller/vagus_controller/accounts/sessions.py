@@ -14,12 +14,12 @@ from vagus_controller.accounts.model import Origin, Role
 # Session limits, in total and per user; the least recently used session is evicted. The per-user limit stops one user
 # from evicting the others.
 MAX_SESSIONS: Final = 2000
-MAX_EACH: Final = 40
+MAX_SESSIONS_PER_USER: Final = 40
 # Minimum seconds between updates of a last-used time, so that requests do not each cause a disk write.
-NOTE_EVERY_S: Final = 60.0
+TOUCH_INTERVAL_S: Final = 60.0
 
 
-class Session(Struct, kw_only=True):
+class BrowserSession(Struct, kw_only=True):
     """A signed-in browser session.
 
     For an OpenID user, `role` comes from the provider's claims. For a password user, the current role is looked up
@@ -35,14 +35,14 @@ class Session(Struct, kw_only=True):
     used_at: float
 
 
-class Device(Struct, kw_only=True):
+class KnownDevice(Struct, kw_only=True):
     """A browser that has signed in as `user` before, and so gets its own rate limit (see `throttle`)."""
 
     user: str
     used_at: float
 
 
-class Notes(Struct, kw_only=True):
+class SessionState(Struct, kw_only=True):
     """The contents of `sessions.json`.
 
     `sessions` and `devices` are keyed by the digest of the browser's secret. `used` maps token IDs to their last-used
@@ -50,90 +50,92 @@ class Notes(Struct, kw_only=True):
     """
 
     v: int = 1
-    sessions: dict[str, Session] = {}
-    devices: dict[str, Device] = {}
+    sessions: dict[str, BrowserSession] = {}
+    devices: dict[str, KnownDevice] = {}
     used: dict[str, float] = {}
 
 
-T = TypeVar("T", Session, Device)
+T = TypeVar("T", BrowserSession, KnownDevice)
 
 
-class Sessions:
-    def __init__(self, idle_s: float, longest_s: float, notes: Notes | None = None) -> None:
+class SessionStore:
+    def __init__(self, idle_s: float, max_age_s: float, state: SessionState | None = None) -> None:
         self._idle_s = idle_s
-        self._longest_s = longest_s
-        self.notes = notes or Notes()
+        self._max_age_s = max_age_s
+        self.state = state or SessionState()
         # Whether there are changes that have not been saved to disk.
-        self.changed = False
+        self.dirty = False
 
-    def begin(self, key: str, session: Session) -> None:
-        self.notes.sessions[key] = session
-        _bound(self.notes.sessions, MAX_SESSIONS, MAX_EACH, key)
-        self.changed = True
+    def add(self, key: str, session: BrowserSession) -> None:
+        self.state.sessions[key] = session
+        _evict_oldest(self.state.sessions, MAX_SESSIONS, MAX_SESSIONS_PER_USER, key)
+        self.dirty = True
 
-    def find(self, key: str, now: float) -> Session | None:
+    def find(self, key: str, now: float) -> BrowserSession | None:
         """Return the session for `key` and mark it as used, or return None if it is unknown or expired.
 
         A clock that jumps backwards never expires a session.
         """
-        session = self.notes.sessions.get(key)
+        session = self.state.sessions.get(key)
         if session is None:
             return None
-        if self._is_over(session, now):
+        if self._is_expired(session, now):
             self.end(key)
             return None
-        if now - session.used_at >= NOTE_EVERY_S:
+        if now - session.used_at >= TOUCH_INTERVAL_S:
             session.used_at = now
-            self.changed = True
+            self.dirty = True
         return session
 
-    def end(self, key: str) -> Session | None:
-        session = self.notes.sessions.pop(key, None)
-        self.changed = self.changed or session is not None
+    def end(self, key: str) -> BrowserSession | None:
+        session = self.state.sessions.pop(key, None)
+        self.dirty = self.dirty or session is not None
         return session
 
     def end_expired(self, now: float) -> None:
-        for key in [*self.notes.sessions]:
-            if self._is_over(self.notes.sessions[key], now):
+        for key in [*self.state.sessions]:
+            if self._is_expired(self.state.sessions[key], now):
                 self.end(key)
 
-    def _is_over(self, session: Session, now: float) -> bool:
-        return now - session.used_at > self._idle_s or now - session.made_at > self._longest_s
+    def _is_expired(self, session: BrowserSession, now: float) -> bool:
+        return now - session.used_at > self._idle_s or now - session.made_at > self._max_age_s
 
-    def move(self, by_s: float) -> None:
-        """Shift all timestamps by `by_s` after a clock jump, so that every entry keeps its age."""
-        for session in self.notes.sessions.values():
-            session.made_at += by_s
-            session.used_at += by_s
-        for device in self.notes.devices.values():
-            device.used_at += by_s
-        for token_id in self.notes.used:
-            self.notes.used[token_id] += by_s
-        self.changed = True
+    def shift_times(self, offset_s: float) -> None:
+        """Shift all timestamps by `offset_s` after a clock jump, so that every entry keeps its age."""
+        for session in self.state.sessions.values():
+            session.made_at += offset_s
+            session.used_at += offset_s
+        for device in self.state.devices.values():
+            device.used_at += offset_s
+        for token_id in self.state.used:
+            self.state.used[token_id] += offset_s
+        self.dirty = True
 
-    def know_device(self, key: str, user: str, now: float) -> None:
-        self.notes.devices[key] = Device(user=user, used_at=now)
-        _bound(self.notes.devices, MAX_SESSIONS, MAX_EACH, key)
-        self.changed = True
+    def remember_device(self, key: str, user: str, now: float) -> None:
+        self.state.devices[key] = KnownDevice(user=user, used_at=now)
+        _evict_oldest(self.state.devices, MAX_SESSIONS, MAX_SESSIONS_PER_USER, key)
+        self.dirty = True
 
     def is_device_of(self, key: str, user: str) -> bool:
-        device = self.notes.devices.get(key)
+        device = self.state.devices.get(key)
         return device is not None and device.user == user
 
-    def token_used(self, token_id: str, now: float) -> None:
-        if abs(now - self.notes.used.get(token_id, 0.0)) >= NOTE_EVERY_S:
-            self.notes.used[token_id] = now
-            self.changed = True
+    def mark_token_used(self, token_id: str, now: float) -> None:
+        if abs(now - self.state.used.get(token_id, 0.0)) >= TOUCH_INTERVAL_S:
+            self.state.used[token_id] = now
+            self.dirty = True
 
-    def forget_tokens_but(self, known: set[str]) -> None:
-        for token_id in self.notes.used.keys() - known:
-            del self.notes.used[token_id]
+    def retain_tokens(self, token_ids: set[str]) -> None:
+        for token_id in self.state.used.keys() - token_ids:
+            del self.state.used[token_id]
 
 
-def _bound(table: dict[str, T], most: int, most_each: int, key: str) -> None:
+def _evict_oldest(table: dict[str, T], max_total: int, max_per_user: int, key: str) -> None:
     """Evict the least recently used entries over the limits: first those of the user who owns `key`, then anyone's."""
-    mine = [each for each in table if table[each].user == table[key].user]
-    for keys, bound in ((mine, most_each), ([*table], most)):
-        for _ in range(len(keys) - bound):
-            oldest = min((each for each in keys if each in table), key=lambda each: table[each].used_at)
+    user_keys = [candidate for candidate in table if table[candidate].user == table[key].user]
+    for keys, limit in ((user_keys, max_per_user), ([*table], max_total)):
+        for _ in range(len(keys) - limit):
+            oldest = min(
+                (candidate for candidate in keys if candidate in table), key=lambda candidate: table[candidate].used_at
+            )
             table.pop(oldest)

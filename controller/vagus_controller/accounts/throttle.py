@@ -10,53 +10,53 @@ from __future__ import annotations
 
 from typing import Final
 
-ADDRESS: Final = (10.0, 30.0)
-ACCOUNT: Final = (20.0, 30.0)
-DEVICE: Final = (10.0, 30.0)
-_MOST: Final = 10_000
+ADDRESS_LIMIT: Final = (10.0, 30.0)
+ACCOUNT_LIMIT: Final = (20.0, 30.0)
+DEVICE_LIMIT: Final = (10.0, 30.0)
+_MAX_BUCKETS: Final = 10_000
 
 
-class Buckets:
+class TokenBuckets:
     """One token bucket per key. Each holds `burst` attempts, and regains one every `refill_s` seconds."""
 
     def __init__(self, burst: float, refill_s: float) -> None:
         self._burst = burst
         self._refill_s = refill_s
         # Maps each key to (attempts used, time of the last update), least recently used first.
-        self._taken: dict[str, tuple[float, float]] = {}
+        self._used: dict[str, tuple[float, float]] = {}
 
     def _level(self, key: str, now: float) -> float:
-        taken, at = self._taken.get(key, (0.0, now))
-        return max(0.0, taken - (now - at) / self._refill_s)
+        used, at = self._used.get(key, (0.0, now))
+        return max(0.0, used - (now - at) / self._refill_s)
 
     def wait_s(self, key: str, now: float) -> float:
         """Return the seconds until the next attempt is allowed, or 0 if it is allowed now."""
         return max(0.0, (self._level(key, now) + 1 - self._burst) * self._refill_s)
 
-    def take(self, key: str, now: float, count: float = 1.0) -> None:
+    def consume(self, key: str, now: float, count: float = 1.0) -> None:
         level = self._level(key, now) + count
-        self._taken.pop(key, None)
+        self._used.pop(key, None)
         if level > 0:
-            self._taken[key] = (level, now)
-        while len(self._taken) > _MOST:
-            del self._taken[next(iter(self._taken))]
+            self._used[key] = (level, now)
+        while len(self._used) > _MAX_BUCKETS:
+            del self._used[next(iter(self._used))]
 
-    def give_back(self, key: str, now: float) -> None:
-        self.take(key, now, -1.0)
+    def refund(self, key: str, now: float) -> None:
+        self.consume(key, now, -1.0)
 
 
-class Throttle:
+class SignInThrottle:
     def __init__(self) -> None:
-        self._addresses = Buckets(*ADDRESS)
-        self._accounts = Buckets(*ACCOUNT)
-        self._devices = Buckets(*DEVICE)
+        self._addresses = TokenBuckets(*ADDRESS_LIMIT)
+        self._accounts = TokenBuckets(*ACCOUNT_LIMIT)
+        self._devices = TokenBuckets(*DEVICE_LIMIT)
 
-    def _buckets(self, account: str, address: str, device: str) -> list[tuple[Buckets, str]]:
+    def _buckets(self, account: str, address: str, device: str) -> list[tuple[TokenBuckets, str]]:
         if device:
             return [(self._devices, device)]
         return [(self._addresses, address), (self._accounts, account)]
 
-    def begin(self, account: str, address: str, device: str, now: float) -> float:
+    def count_attempt(self, account: str, address: str, device: str, now: float) -> float:
         """Count a sign-in attempt and return 0 if it is allowed; otherwise return the seconds to wait.
 
         `device` is "" unless the browser is a known device.
@@ -65,37 +65,37 @@ class Throttle:
         wait = max(bucket.wait_s(key, now) for bucket, key in buckets)
         if wait == 0:
             for bucket, key in buckets:
-                bucket.take(key, now)
+                bucket.consume(key, now)
         return wait
 
-    def succeeded(self, account: str, address: str, device: str, now: float) -> None:
-        """Refund the attempt that `begin` counted with the same arguments, because the password was correct."""
+    def refund_attempt(self, account: str, address: str, device: str, now: float) -> None:
+        """Refund the attempt that `count_attempt` counted with the same arguments, because the password was correct."""
         for bucket, key in self._buckets(account, address, device):
-            bucket.give_back(key, now)
+            bucket.refund(key, now)
 
 
-class Failures:
+class FailedSignIns:
     """Summarises failed sign-ins for the ledger.
 
     The first failure is recorded at once. After that, there is at most one entry a minute, with a count.
     """
 
-    _EVERY_S: Final = 60.0
+    _REPORT_INTERVAL_S: Final = 60.0
 
     def __init__(self) -> None:
         self._count = 0
-        self._told_at = float("-inf")
+        self._reported_at = float("-inf")
 
     def add(self, account: str, address: str, now: float) -> str:
         """Count a failed sign-in. Return the text for a ledger entry, or "" if none is due yet."""
         self._count += 1
-        if now - self._told_at < self._EVERY_S:
+        if now - self._reported_at < self._REPORT_INTERVAL_S:
             return ""
         last = f"as {account} from {address}"
-        words = (
+        summary = (
             f"failed {last}"
             if self._count == 1
             else f"{self._count} failed since the previous entry, most recently {last}"
         )
-        self._count, self._told_at = 0, now
-        return words
+        self._count, self._reported_at = 0, now
+        return summary

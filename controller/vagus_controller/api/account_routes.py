@@ -11,17 +11,17 @@ from litestar.params import FromPath, RequestBody
 from msgspec import UNSET, Meta, UnsetType
 
 from vagus_controller.accounts import model as books
-from vagus_controller.accounts.access import Access
+from vagus_controller.accounts.access import AccessManager
 from vagus_controller.accounts.model import Origin, Role, Token, User
-from vagus_controller.api.auth import Asked, address, identity, manager, sees_accounts
-from vagus_controller.api.routes import Ask
+from vagus_controller.api.auth import ApiRequest, can_see_accounts, client_address, get_identity, require_manager
+from vagus_controller.api.routes import RequestModel
 from vagus_controller.models.records import View
 
 _MAX_TOKEN_S: Final = 10 * 365 * 86400
 
 UserName = Annotated[str, Meta(min_length=1, max_length=32, pattern="^[a-z][a-z0-9._-]*$")]
 TokenName = Annotated[str, Meta(min_length=1, max_length=64, pattern="^[A-Za-z0-9][A-Za-z0-9 ._@-]*$")]
-NewPassword = Annotated[str, Meta(min_length=books.MIN_PASSWORD, max_length=books.MAX_PASSWORD)]
+NewPassword = Annotated[str, Meta(min_length=books.MIN_PASSWORD_LENGTH, max_length=books.MAX_PASSWORD_LENGTH)]
 
 
 class MeView(View, frozen=True, kw_only=True):
@@ -70,42 +70,42 @@ class NewTokenView(View, frozen=True, kw_only=True):
     secret: str
 
 
-class PasswordAsk(Ask, frozen=True, kw_only=True):
-    old: Annotated[str, Meta(max_length=books.MAX_PASSWORD)]
+class PasswordAsk(RequestModel, frozen=True, kw_only=True):
+    old: Annotated[str, Meta(max_length=books.MAX_PASSWORD_LENGTH)]
     new: NewPassword
 
 
-class TokenAsk(Ask, frozen=True, kw_only=True):
+class TokenAsk(RequestModel, frozen=True, kw_only=True):
     name: TokenName
     role: Role = "viewer"
     # Lifetime in seconds. With None, the token is valid until it is revoked.
     expires_in_s: Annotated[float, Meta(ge=60, le=_MAX_TOKEN_S)] | None = None
 
 
-class UserAsk(Ask, frozen=True, kw_only=True):
+class UserAsk(RequestModel, frozen=True, kw_only=True):
     name: UserName
     role: Role
     password: NewPassword
 
 
-class UserChangeAsk(Ask, frozen=True, kw_only=True):
+class UserChangeAsk(RequestModel, frozen=True, kw_only=True):
     """A request to change a user's role or password. Omitted fields are unchanged."""
 
     role: Role | UnsetType = UNSET
     password: NewPassword | UnsetType = UNSET
 
 
-def account_routes(access: Access) -> tuple[HTTPRouteHandler, ...]:
+def account_routes(access: AccessManager) -> tuple[HTTPRouteHandler, ...]:
     @get("/me", sync_to_thread=False, summary="The current user and role", tags=["accounts"])
-    def me(request: Asked) -> MeView:
-        asks = identity(request)
+    def me(request: ApiRequest) -> MeView:
+        caller = get_identity(request)
         return MeView(
-            name=asks.name,
-            role=asks.role,
-            origin=asks.origin,
-            via=asks.via,
-            has_password=asks.via == "session" and asks.origin == "password",
-            manages=asks.via != "token",
+            name=caller.name,
+            role=caller.role,
+            origin=caller.origin,
+            via=caller.via,
+            has_password=caller.via == "session" and caller.origin == "password",
+            manages=caller.via != "token",
         )
 
     @post(
@@ -115,75 +115,75 @@ def account_routes(access: Access) -> tuple[HTTPRouteHandler, ...]:
         summary="Change your password and end your other sessions",
         tags=["accounts"],
     )
-    async def password(request: Asked, data: RequestBody[PasswordAsk]) -> None:
-        asks = identity(request)
-        if asks.via != "session" or asks.origin != "password":
+    async def password(request: ApiRequest, data: RequestBody[PasswordAsk]) -> None:
+        caller = get_identity(request)
+        if caller.via != "session" or caller.origin != "password":
             raise HTTPException(
                 status_code=403,
                 detail="you did not sign in with a password; `PUT /users/NAME` sets another user's password",
             )
-        await access.change_own_password(asks, data.old, data.new, address(request))
+        await access.change_own_password(caller, data.old, data.new, client_address(request))
 
     @get("/tokens", sync_to_thread=False, summary="Your API tokens; operators see all tokens", tags=["accounts"])
-    def tokens(request: Asked) -> list[TokenView]:
-        return [_token(token, used_at) for token, used_at in access.tokens(identity(request))]
+    def tokens(request: ApiRequest) -> list[TokenView]:
+        return [_token_view(token, used_at) for token, used_at in access.tokens(get_identity(request))]
 
     @post(
         "/tokens", opt={"viewer": True}, summary="Create an API token; its secret is shown only once", tags=["accounts"]
     )
-    async def make_token(request: Asked, data: RequestBody[TokenAsk]) -> NewTokenView:
-        token, secret = await access.add_token(manager(request), data.name, data.role, data.expires_in_s)
-        return NewTokenView(token=_token(token, None), secret=secret)
+    async def make_token(request: ApiRequest, data: RequestBody[TokenAsk]) -> NewTokenView:
+        token, secret = await access.add_token(require_manager(request), data.name, data.role, data.expires_in_s)
+        return NewTokenView(token=_token_view(token, None), secret=secret)
 
     @delete("/tokens/{token_id:str}", opt={"viewer": True}, summary="Revoke an API token", tags=["accounts"])
-    async def revoke(request: Asked, token_id: FromPath[str]) -> None:
+    async def revoke(request: ApiRequest, token_id: FromPath[str]) -> None:
         try:
-            await access.revoke_token(manager(request), token_id)
+            await access.revoke_token(require_manager(request), token_id)
         except KeyError:
             raise NotFoundException(detail=f"you have no token {token_id[:32]!r}; see GET /tokens") from None
 
     @get("/users", sync_to_thread=False, summary="All users (operators only)", tags=["accounts"])
-    def users(request: Asked) -> list[UserView]:
-        if not sees_accounts(request):
+    def users(request: ApiRequest) -> list[UserView]:
+        if not can_see_accounts(request):
             raise HTTPException(status_code=403, detail="only operators can list users")
-        return [_user(user) for user in access.users]
+        return [_user_view(user) for user in access.users]
 
     @post("/users", summary="Add a user", tags=["accounts"])
-    async def make_user(request: Asked, data: RequestBody[UserAsk]) -> UserView:
-        return _user(await access.add_user(manager(request), data.name, data.role, data.password))
+    async def make_user(request: ApiRequest, data: RequestBody[UserAsk]) -> UserView:
+        return _user_view(await access.add_user(require_manager(request), data.name, data.role, data.password))
 
     @put(
         "/users/{name:str}",
         summary="Change a user's role, or set a new password, which ends the user's sessions",
         tags=["accounts"],
     )
-    async def change_user(request: Asked, name: FromPath[str], data: RequestBody[UserChangeAsk]) -> UserView:
+    async def change_user(request: ApiRequest, name: FromPath[str], data: RequestBody[UserChangeAsk]) -> UserView:
         role = None if data.role is UNSET else data.role
-        new = None if data.password is UNSET else data.password
+        new_password = None if data.password is UNSET else data.password
         try:
-            return _user(await access.change_user(manager(request), name, role, new))
+            return _user_view(await access.change_user(require_manager(request), name, role, new_password))
         except KeyError:
-            raise _no_user(name) from None
+            raise _user_not_found(name) from None
 
     @delete("/users/{name:str}", summary="Remove a user, with sessions and tokens", tags=["accounts"])
-    async def remove_user(request: Asked, name: FromPath[str]) -> None:
+    async def remove_user(request: ApiRequest, name: FromPath[str]) -> None:
         try:
-            await access.remove_user(manager(request), name)
+            await access.remove_user(require_manager(request), name)
         except KeyError:
-            raise _no_user(name) from None
+            raise _user_not_found(name) from None
 
     return (me, password, tokens, make_token, revoke, users, make_user, change_user, remove_user)
 
 
-def _no_user(name: str) -> NotFoundException:
+def _user_not_found(name: str) -> NotFoundException:
     return NotFoundException(detail=f"no user {name[:32]!r}; see GET /users")
 
 
-def _user(user: User) -> UserView:
+def _user_view(user: User) -> UserView:
     return UserView(name=user.name, role=user.role, made_at=user.made_at)
 
 
-def _token(token: Token, used_at: float | None) -> TokenView:
+def _token_view(token: Token, used_at: float | None) -> TokenView:
     return TokenView(
         id=token.id,
         name=token.name,

@@ -15,33 +15,33 @@ from litestar.openapi import OpenAPIConfig
 from litestar.openapi.spec import Components, SecurityScheme
 from litestar.types import ControllerRouterHandler, Message, Scope
 
-from vagus_controller.accounts.access import Access
+from vagus_controller.accounts.access import AccessManager
 from vagus_controller.api.account_routes import account_routes
-from vagus_controller.api.auth import COOKIE, Door, Site
+from vagus_controller.api.auth import SESSION_COOKIE, AuthMiddleware, SiteOrigin
 from vagus_controller.api.channel_routes import channel_routes
-from vagus_controller.api.head import answering_head
+from vagus_controller.api.head import with_head_support
 from vagus_controller.api.heartbeat_routes import heartbeat_routes
 from vagus_controller.api.history_routes import history_routes
-from vagus_controller.api.joining_routes import Closed, joining_routes
+from vagus_controller.api.joining_routes import DisabledEnrolment, joining_routes
 from vagus_controller.api.login import login_routes
-from vagus_controller.api.openapi import Document
+from vagus_controller.api.openapi import OpenApiRenderer
 from vagus_controller.api.page import page_routes
-from vagus_controller.api.problems import HANDLERS, MAX_BODY, documented
-from vagus_controller.api.routes import Problems, api_routes, other_routes
+from vagus_controller.api.problems import EXCEPTION_HANDLERS, MAX_BODY_BYTES, with_error_responses
+from vagus_controller.api.routes import ProblemSource, api_routes, monitoring_routes
 from vagus_controller.api.serving import listen, serve_until_cancelled
 from vagus_controller.api.settings_routes import settings_routes
 from vagus_controller.api.status_page import status_routes
 from vagus_controller.api.stream import ChangeFeed
 from vagus_controller.api.upgrade_routes import upgrade_routes
-from vagus_controller.api.validation import keep_body
-from vagus_controller.config import Http
+from vagus_controller.api.validation import store_body
+from vagus_controller.config import HttpConfig
 from vagus_controller.history.availability import Availability
-from vagus_controller.models.chart_views import Charts
-from vagus_controller.models.views import Gate, History, Operator
+from vagus_controller.models.chart_views import ChartSource
+from vagus_controller.models.views import Enrolment, HistoryReader, Operator
 from vagus_controller.notify.heartbeat import HeartbeatSender
-from vagus_controller.settings.store import SettingsKeeper
+from vagus_controller.settings.store import SettingsStore
 from vagus_controller.upgrade.orders import Upgrades
-from vagus_controller.upgrade.rollout import Rollout
+from vagus_controller.upgrade.rollout import RolloutProcess
 from vagus_protocol import __version__
 from vagus_runtime import extras
 from vagus_runtime.settings import ConfigError
@@ -51,7 +51,7 @@ _MAX_CONNECTIONS: Final = 300
 # 180 of 4 kB each.
 _MAX_HEADER_BYTES: Final = 800 * 1024
 # Default response headers, which a route may override.
-_HEADERS: Final = {
+_DEFAULT_HEADERS: Final = {
     "Content-Security-Policy": "default-src 'self'; base-uri 'none'; form-action 'self'; "
     "frame-ancestors 'none'; object-src 'none'",
     "X-Content-Type-Options": "nosniff",
@@ -65,56 +65,56 @@ _HEADERS: Final = {
 
 def create_app(
     operator: Operator,
-    history: History,
+    history: HistoryReader,
     changes: ChangeFeed,
-    access: Access,
-    problems: Problems,
-    charts: Charts,
-    http: Http,
-    notes: Problems = list,
+    access: AccessManager,
+    problems: ProblemSource,
+    charts: ChartSource,
+    http: HttpConfig,
+    notes: ProblemSource = list,
     clock: Callable[[], float] = time.time,
     *,
-    settings: SettingsKeeper,
-    gate: Gate | None = None,
+    settings: SettingsStore,
+    enrolment: Enrolment | None = None,
     heartbeat: HeartbeatSender | None = None,
     availability: Availability | None = None,
     upgrades: Upgrades | None = None,
-    rollout: Rollout | None = None,
+    rollout: RolloutProcess | None = None,
 ) -> Litestar:
     """Build the Litestar application.
 
     /healthz shows the results of `problems`, which returns what stops the controller from working, and of `notes`,
     which returns less serious warnings.
     """
-    site = Site(http.url)
+    site = SiteOrigin(http.url)
     oidc = _oidc_routes(access, site, http, clock)
     return Litestar(
-        before_request=keep_body,
+        before_request=store_body,
         route_handlers=[
             Router(
                 "/api/v1",
-                route_handlers=documented(
+                route_handlers=with_error_responses(
                     api_routes(operator, history, changes),
                     history_routes(operator, charts, availability or Availability(), clock),
                     account_routes(access),
                     settings_routes(operator, settings),
                     channel_routes(operator, settings),
                     heartbeat_routes(heartbeat or HeartbeatSender(clock), settings),
-                    joining_routes(gate or Closed()),
-                    upgrade_routes(upgrades or Upgrades(), rollout or Rollout(http)),
+                    joining_routes(enrolment or DisabledEnrolment()),
+                    upgrade_routes(upgrades or Upgrades(), rollout or RolloutProcess(http)),
                 ),
             ),
-            *other_routes(operator, changes, problems, notes),
+            *monitoring_routes(operator, changes, problems, notes),
             *login_routes(access, site, http.session_s, urlsplit(http.oidc.issuer).hostname or "" if http.oidc else ""),
             *oidc,
             *status_routes(http.public_status, operator, charts, clock),
             *cast("Sequence[ControllerRouterHandler]", page_routes()),
         ],
-        middleware=[Door(access, site)],
+        middleware=[AuthMiddleware(access, site)],
         lifespan=[access.running],
-        exception_handlers=HANDLERS,
+        exception_handlers=EXCEPTION_HANDLERS,
         before_send=[_add_headers],
-        request_max_body_size=MAX_BODY,
+        request_max_body_size=MAX_BODY_BYTES,
         # Static files and the stream are excluded, because they are already compressed once for all clients.
         compression_config=CompressionConfig("gzip", gzip_compress_level=4, exclude=["^/static/", "^/api/v1/stream$"]),
         logging_config=None,
@@ -125,11 +125,11 @@ def create_app(
             description="Monitor and control a vagus fleet. Errors are RFC 9457 problem details.",
             # Serve only the OpenAPI document: an interactive viewer would load scripts from other hosts.
             path="/api/v1/openapi.json",
-            render_plugins=[Document()],
+            render_plugins=[OpenApiRenderer()],
             components=Components(
                 security_schemes={
                     "token": SecurityScheme(type="http", scheme="bearer"),
-                    "session": SecurityScheme(type="apiKey", security_scheme_in="cookie", name=COOKIE),
+                    "session": SecurityScheme(type="apiKey", security_scheme_in="cookie", name=SESSION_COOKIE),
                 }
             ),
             security=[{"token": []}, {"session": []}],
@@ -137,34 +137,36 @@ def create_app(
     )
 
 
-def _oidc_routes(access: Access, site: Site, http: Http, clock: Callable[[], float]) -> tuple[HTTPRouteHandler, ...]:
+def _oidc_routes(
+    access: AccessManager, site: SiteOrigin, http: HttpConfig, clock: Callable[[], float]
+) -> tuple[HTTPRouteHandler, ...]:
     """Return the OpenID Connect routes, if configured. Raises `ConfigError` if their optional libraries are missing."""
     if http.oidc is None:
         return ()
     try:
-        from vagus_controller.api.oidc import Provider, oidc_routes
+        from vagus_controller.api.oidc import OidcProvider, oidc_routes
     except ImportError as error:
         raise ConfigError([f"http.oidc cannot be used: {error}; {extras.remedy('oidc')}"]) from None
-    return oidc_routes(access, site, Provider(http, clock), http.session_s)
+    return oidc_routes(access, site, OidcProvider(http, clock), http.session_s)
 
 
 async def _add_headers(message: Message, _scope: Scope) -> None:
     if message["type"] == "http.response.start":
         headers = MutableScopeHeaders.from_message(message)
-        for name, value in _HEADERS.items():
+        for name, value in _DEFAULT_HEADERS.items():
             headers.setdefault(name, value)
 
 
-async def serve(app: Litestar, http: Http) -> None:
+async def serve(app: Litestar, http: HttpConfig) -> None:
     """Serve the application until cancelled, then close open connections within a few seconds.
 
     Raises `OSError` with a readable message if it cannot listen.
     """
     await serve_until_cancelled(
-        answering_head(app),
+        with_head_support(app),
         listen("the API", "http", http.host, http.port),
-        connections=_MAX_CONNECTIONS,
-        before_end=app.state.changes.close,
+        max_connections=_MAX_CONNECTIONS,
+        before_shutdown=app.state.changes.close,
         lifespan="on",
         h11_max_incomplete_event_size=_MAX_HEADER_BYTES,
         proxy_headers=bool(http.proxies),

@@ -20,26 +20,26 @@ from litestar.enums import ScopeType
 from litestar.exceptions import HTTPException
 from litestar.types import ASGIApp, Receive, Scope, Send
 
-from vagus_controller.accounts.access import Access, Identity
-from vagus_controller.api.connections import authenticated
+from vagus_controller.accounts.access import AccessManager, Identity
+from vagus_controller.api.connections import mark_authenticated
 from vagus_runtime import durable, settings, versioned_file
 from vagus_runtime.settings import ConfigError
 
-Asked = Request[object, object, State]
+ApiRequest = Request[object, object, State]
 
-COOKIE: Final = "vagus_session"
+SESSION_COOKIE: Final = "vagus_session"
 # Cookie that identifies a browser that has signed in before; see `accounts/throttle.py`.
 DEVICE_COOKIE: Final = "vagus_device"
-DEVICE_S: Final = 400 * 86400
+DEVICE_COOKIE_MAX_AGE_S: Final = 400 * 86400
 # This header proves that a request comes from the vagus page. A browser would send it cross-site only after a CORS
 # preflight, which is never granted.
 PAGE_HEADER: Final = "x-vagus-request"
-WHO_HEADER: Final = "x-vagus-who"
-MIN_TOKEN: Final = 16
-_MAX_WHO: Final = 64
+ACTOR_HEADER: Final = "x-vagus-who"
+MIN_TOKEN_LENGTH: Final = 16
+_MAX_ACTOR_LENGTH: Final = 64
 _MAX_COOKIES: Final = 180
-_FOR_PROGRAMS: Final = ("/api/", "/metrics")
-_SAFE: Final = ("GET", "HEAD", "OPTIONS")
+_API_PREFIXES: Final = ("/api/", "/metrics")
+_SAFE_METHODS: Final = ("GET", "HEAD", "OPTIONS")
 
 
 def load_token(file: str) -> str:
@@ -59,17 +59,17 @@ def load_token(file: str) -> str:
             logging.getLogger("vagus").error("%s; vagusctl needs it: free some space, then restart", problem)
         return token
     token = settings.read_line(path, secret=True)
-    if len(token) < MIN_TOKEN or not token.isascii() or not token.isprintable() or " " in token:
+    if len(token) < MIN_TOKEN_LENGTH or not token.isascii() or not token.isprintable() or " " in token:
         raise ConfigError(
             [
-                f"{path}: the token must be at least {MIN_TOKEN} ASCII characters without spaces; remove the file to "
+                f"{path}: the token must be at least {MIN_TOKEN_LENGTH} ASCII characters without spaces; remove the file to "
                 "generate a new token at the next start"
             ]
         )
     return token
 
 
-class Site:
+class SiteOrigin:
     """Knows the page's external URL, and uses it for cross-site checks and for the Secure flag of cookies."""
 
     def __init__(self, url: str) -> None:
@@ -77,11 +77,11 @@ class Site:
         self._host = parts.netloc
         self._secure = parts.scheme == "https"
 
-    def is_secure(self, request: Asked) -> bool:
+    def is_secure(self, request: ApiRequest) -> bool:
         """Return whether the browser uses HTTPS. Behind a proxy that does not report it, the Host header decides."""
         return request.url.scheme == "https" or (self._secure and request.headers.get("host") == self._host)
 
-    def is_elsewhere(self, headers: Headers) -> bool:
+    def is_cross_site(self, headers: Headers) -> bool:
         """Return whether the browser's headers show that a page on another site sent the request.
 
         Over plain HTTP there is no Sec-Fetch-Site header. The origin "null" is then accepted, because the referrer
@@ -93,11 +93,11 @@ class Site:
         origin = headers.get("origin")
         return origin not in (None, "null") and urlsplit(origin or "").netloc not in (headers.get("host"), self._host)
 
-    def cookie(self, request: Asked, key: str, value: str, max_age: int | None, path: str = "/") -> Cookie:
+    def make_cookie(self, request: ApiRequest, key: str, value: str, max_age: int | None, path: str = "/") -> Cookie:
         """Build an HttpOnly cookie with SameSite=Lax.
 
         Lax keeps the session when the user follows a link from a chat or an email, or returns from an OpenID provider.
-        Requests that change something need more than the cookie; see `Door`.
+        Requests that change something need more than the cookie; see `AuthMiddleware`.
         """
         return Cookie(
             key=key,
@@ -110,7 +110,7 @@ class Site:
         )
 
 
-def cookies(headers: Headers, key: str) -> list[str]:
+def get_cookies(headers: Headers, key: str) -> list[str]:
     """Return all values of the cookie `key`. There can be several, because a parent domain can set it too.
 
     The header is split by hand: other programs' cookies may be malformed, and `http.cookies` stops at the first bad
@@ -120,55 +120,57 @@ def cookies(headers: Headers, key: str) -> list[str]:
     return [value.strip(' "') for name, _, value in pairs if name.strip() == key][:_MAX_COOKIES]
 
 
-def cookie(headers: Headers, key: str) -> str:
+def get_cookie(headers: Headers, key: str) -> str:
     """Return the value of the cookie `key` that has the longest path, or "" if there is none."""
-    return next(iter(cookies(headers, key)), "")
+    return next(iter(get_cookies(headers, key)), "")
 
 
-def address(request: Asked) -> str:
+def client_address(request: ApiRequest) -> str:
     """Return the client's address. For IPv6, return its /64 network, because one subscriber owns all of it."""
     host = request.client.host if request.client is not None else "?"
     return ":".join(host.split("%")[0].split(":")[:4]) + "::/64" if host.count(":") > 1 else host
 
 
-def identity(request: Asked) -> Identity:
-    found: Identity = request.state.identity
-    return found
+def get_identity(request: ApiRequest) -> Identity:
+    caller: Identity = request.state.identity
+    return caller
 
 
-def sees_accounts(request: Asked) -> bool:
+def can_see_accounts(request: ApiRequest) -> bool:
     """Return whether the caller may see other users' accounts and sign-ins, on any route."""
-    return identity(request).role == "operator"
+    return get_identity(request).role == "operator"
 
 
-def manager(request: Asked) -> Identity:
+def require_manager(request: ApiRequest) -> Identity:
     """Return the caller's identity, or fail with 403 if the caller uses an API token.
 
     A leaked API token must not be able to create access that outlasts its revocation.
     """
-    asks = identity(request)
-    if asks.via == "token":
+    caller = get_identity(request)
+    if caller.via == "token":
         raise HTTPException(
             status_code=403,
             detail="an API token cannot change accounts, notification channels or the heartbeat: sign in on the page, "
             "or use the token in http.token_file",
         )
-    return asks
+    return caller
 
 
-def _said(headers: Headers) -> str:
-    said = "".join(letter for letter in headers.get(WHO_HEADER, "") if letter.isprintable())[:_MAX_WHO].strip()
-    return said or "the API"
+def _claimed_name(headers: Headers) -> str:
+    claimed_name = "".join(char for char in headers.get(ACTOR_HEADER, "") if char.isprintable())[
+        :_MAX_ACTOR_LENGTH
+    ].strip()
+    return claimed_name or "the API"
 
 
-class Door:
+class AuthMiddleware:
     """The authentication middleware.
 
-    It stores three values in the request state: `identity`; `who`, the name for the ledger; and `still`, a function
+    It stores three values in the request state: `get_identity`; `who`, the name for the ledger; and `still`, a function
     with which long-running responses check that the caller is still signed in with the same role.
     """
 
-    def __init__(self, access: Access, site: Site) -> None:
+    def __init__(self, access: AccessManager, site: SiteOrigin) -> None:
         self._access = access
         self._site = site
 
@@ -177,48 +179,48 @@ class Door:
             opt = scope["route_handler"].opt
             if scope["type"] == ScopeType.HTTP and not opt.get("public"):
                 headers = Headers.from_scope(scope)
-                look = self._who(headers)
-                found = look()
-                if found is None:
-                    await _refuse(scope, send)
+                authenticate = self._make_authenticator(headers)
+                caller = authenticate()
+                if caller is None:
+                    await _reject_unauthenticated(scope, send)
                     return
-                if scope["method"] not in _SAFE:
-                    self._may_change(found, headers, opt)
-                authenticated(scope)
-                scope["state"].update(identity=found, who=found.who, still=lambda: look() == found)
+                if scope["method"] not in _SAFE_METHODS:
+                    self._authorize_change(caller, headers, opt)
+                mark_authenticated(scope)
+                scope["state"].update(identity=caller, who=caller.actor, still=lambda: authenticate() == caller)
             await app(scope, receive, send)
 
         return guarded
 
-    def _who(self, headers: Headers) -> Callable[[], Identity | None]:
+    def _make_authenticator(self, headers: Headers) -> Callable[[], Identity | None]:
         scheme, _, bearer = headers.get("authorization", "").partition(" ")
         if scheme:
-            token, said = bearer.strip() if scheme.lower() == "bearer" else "", _said(headers)
-            return lambda: self._access.bearer(token, said)
-        sessions = cookies(headers, COOKIE)
-        return lambda: next(filter(None, map(self._access.session, sessions)), None)
+            token, claimed_name = bearer.strip() if scheme.lower() == "bearer" else "", _claimed_name(headers)
+            return lambda: self._access.authenticate_token(token, claimed_name)
+        sessions = get_cookies(headers, SESSION_COOKIE)
+        return lambda: next(filter(None, map(self._access.authenticate_session, sessions)), None)
 
-    def _may_change(self, asks: Identity, headers: Headers, opt: dict[str, Any]) -> None:
-        if asks.via == "session" and (PAGE_HEADER not in headers or self._site.is_elsewhere(headers)):
+    def _authorize_change(self, caller: Identity, headers: Headers, opt: dict[str, Any]) -> None:
+        if caller.via == "session" and (PAGE_HEADER not in headers or self._site.is_cross_site(headers)):
             raise HTTPException(
                 status_code=403,
                 detail=f"requests with a session cookie must come from this site and include {PAGE_HEADER}",
             )
-        if asks.role != "operator" and not opt.get("viewer"):
-            raise HTTPException(status_code=403, detail=f"{asks.who} is a viewer: this requires the operator role")
+        if caller.role != "operator" and not opt.get("viewer"):
+            raise HTTPException(status_code=403, detail=f"{caller.actor} is a viewer: this requires the operator role")
 
 
-async def _refuse(scope: Scope, send: Send) -> None:
+async def _reject_unauthenticated(scope: Scope, send: Send) -> None:
     """Reject an unauthenticated request: redirect a page request to the sign-in form, or answer 401."""
     path = scope["path"]
-    if not path.startswith(_FOR_PROGRAMS):
+    if not path.startswith(_API_PREFIXES):
         query = scope["query_string"].decode("latin-1")
-        wanted = path + (f"?{query}" if query else "")
-        told = {} if wanted == "/" else {"next": wanted}
-        if cookie(Headers.from_scope(scope), COOKIE):
-            told["over"] = "1"
-        door = f"/login?{urlencode(told)}".rstrip("?").encode()
-        headers = [(b"location", door), (b"content-length", b"0"), (b"cache-control", b"no-store")]
+        target = path + (f"?{query}" if query else "")
+        params = {} if target == "/" else {"next": target}
+        if get_cookie(Headers.from_scope(scope), SESSION_COOKIE):
+            params["over"] = "1"
+        login_url = f"/login?{urlencode(params)}".rstrip("?").encode()
+        headers = [(b"location", login_url), (b"content-length", b"0"), (b"cache-control", b"no-store")]
         await send({"type": "http.response.start", "status": 303, "headers": headers})
         await send({"type": "http.response.body", "body": b"", "more_body": False})
         return

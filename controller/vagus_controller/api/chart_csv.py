@@ -12,41 +12,41 @@ from vagus_controller.models.chart_views import Band, LinkBands, NodeHistory, Pa
 Series = tuple[str, Sequence[float | None]]
 
 
-def of_node(history: NodeHistory) -> str:
-    series = [each for column in history.columns for each in _band(f"{column.metric} {column.of}", column)]
-    return _table(history.at, [*series, *_links("", history.links)])
+def node_csv(history: NodeHistory) -> str:
+    series = [entry for column in history.columns for entry in _band_series(f"{column.metric} {column.of}", column)]
+    return _to_csv(history.at, [*series, *_link_series("", history.links)])
 
 
-def of_pair(history: PairHistory) -> str:
+def pair_csv(history: PairHistory) -> str:
     series: list[Series] = []
     for end in history.ends:
-        series += _links(end.node, end.paths)
+        series += _link_series(end.node, end.paths)
         ways = (("direct", end.ways.direct), ("relayed", end.ways.relayed), ("backup", end.ways.backup))
         series += [(f"{way} {end.node}", values) for way, values in ways]
-    return _table(history.at, series)
+    return _to_csv(history.at, series)
 
 
-def _links(node: str, links: Sequence[LinkBands]) -> Iterator[Series]:
+def _link_series(node: str, links: Sequence[LinkBands]) -> Iterator[Series]:
     for link in links:
         for metric, band in (("rtt", link.rtt_s), ("jitter", link.jitter_s), ("loss", link.loss)):
             if band is not None:
-                yield from _band(f"{metric} {node} {link.peer} {link.path}", band)
+                yield from _band_series(f"{metric} {node} {link.peer} {link.path}", band)
 
 
-def _band(name: str, band: Band) -> Iterator[Series]:
+def _band_series(name: str, band: Band) -> Iterator[Series]:
     """Yield the mean, low and high columns of a metric. Extra spaces from empty parts of `name` are removed."""
-    short = " ".join(name.split())
-    yield short, band.mean
-    yield f"{short} low", band.low
-    yield f"{short} high", band.high
+    label = " ".join(name.split())
+    yield label, band.mean
+    yield f"{label} low", band.low
+    yield f"{label} high", band.high
 
 
-def _table(at: Sequence[int], series: Sequence[Series]) -> str:
-    text = io.StringIO()
-    writer = csv.writer(text)
+def _to_csv(timestamps: Sequence[int], series: Sequence[Series]) -> str:
+    buffer = io.StringIO()
+    writer = csv.writer(buffer)
     writer.writerow(["time", *(name for name, _ in series)])
-    for slot, begins in enumerate(at):
+    for slot, timestamp in enumerate(timestamps):
         # Separate date and time with a space, because spreadsheets do not parse the "T" of ISO 8601.
-        when = datetime.fromtimestamp(begins, UTC).strftime("%Y-%m-%d %H:%M:%S")
-        writer.writerow([when, *(values[slot] for _, values in series)])
-    return text.getvalue()
+        formatted = datetime.fromtimestamp(timestamp, UTC).strftime("%Y-%m-%d %H:%M:%S")
+        writer.writerow([formatted, *(values[slot] for _, values in series)])
+    return buffer.getvalue()

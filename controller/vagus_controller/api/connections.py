@@ -19,58 +19,58 @@ from typing import Any, Final
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
 # Seconds that an anonymous client gets for the handshake and request headers, and again for the body and response.
-REQUEST_S: Final = 20.0
+REQUEST_TIMEOUT_S: Final = 20.0
 # Milliseconds after which any client that stops accepting data is disconnected.
-_STALLED_MS: Final = 120_000
+_STALL_TIMEOUT_MS: Final = 120_000
 # Other programs' cookies can make requests large. Only a few large requests may be open at once, to bound memory.
-_LARGE_BYTES: Final = 64 * 1024
-MAX_LARGE: Final = 32
+_LARGE_REQUEST_BYTES: Final = 64 * 1024
+MAX_LARGE_REQUESTS: Final = 32
 # A response pauses while this many bytes are waiting for a slow client. asyncio's default for TLS is eight times
 # higher.
-_UNSENT_BYTES: Final = 64 * 1024
+_WRITE_BUFFER_BYTES: Final = 64 * 1024
 _ACCEPT_RETRY_S: Final = 0.1
-_KEY: Final = "vagus_connection"
+_STATE_KEY: Final = "vagus_connection"
 
 
-class Connection:
+class HttpConnection:
     def __init__(self, client: socket.socket, host: str) -> None:
         self.socket = client
         # Group IPv6 clients by their /64 prefix, because one subscriber owns all of it.
         self.source = socket.inet_pton(client.family, host.partition("%")[0])[:8]
         self.authenticated = False
         self.large = False
-        self.next_request()
+        self.start_request()
 
-    def next_request(self) -> None:
-        self.since = monotonic()
-        self.received = 0
+    def start_request(self) -> None:
+        self.request_started_at = monotonic()
+        self.received_bytes = 0
 
 
-def authenticated(scope: Any) -> None:
+def mark_authenticated(scope: Any) -> None:
     """Mark the request's connection as authenticated.
 
     It then has no time limit, so streams and downloads can last, and a full server drops anonymous clients first.
     """
-    if connection := scope.get("state", {}).get(_KEY):
+    if connection := scope.get("state", {}).get(_STATE_KEY):
         connection.authenticated = True
 
 
-def tracking(application: Any) -> Any:
+def track_requests(application: Any) -> Any:
     """Wrap an ASGI application so that each request resets its connection's timer and byte count."""
 
     async def tracked(scope: Any, receive: Any, send: Any) -> None:
         if scope["type"] == "http":
-            scope["state"][_KEY].next_request()
+            scope["state"][_STATE_KEY].start_request()
         await application(scope, receive, send)
 
     return tracked
 
 
-class _Protocol(H11Protocol):
+class _CountingProtocol(H11Protocol):
     on_data: Callable[[int], None]
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
-        transport.set_write_buffer_limits(_UNSENT_BYTES)
+        transport.set_write_buffer_limits(_WRITE_BUFFER_BYTES)
         super().connection_made(transport)
 
     def data_received(self, data: bytes) -> None:
@@ -78,20 +78,20 @@ class _Protocol(H11Protocol):
         super().data_received(data)
 
 
-class Connections:
+class ConnectionAcceptor:
     """Accepts at most `limit` connections for a uvicorn server that was started without sockets."""
 
     def __init__(self, server: Any, limit: int) -> None:
         self._server = server
         self._limit = limit
-        self._open: list[Connection] = []
+        self._open: list[HttpConnection] = []
 
     async def accept(self, listener: socket.socket) -> None:
         """Accept connections from `listener` until cancelled."""
         loop = asyncio.get_running_loop()
         listener.setblocking(False)
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._expire())
+            tasks.create_task(self._drop_expired())
             while True:
                 try:
                     client, address = await loop.sock_accept(listener)
@@ -99,50 +99,54 @@ class Connections:
                     # The process is out of file descriptors, or the client has already disconnected.
                     await asyncio.sleep(_ACCEPT_RETRY_S)
                     continue
-                self._make_room(self._alive(), self._limit)
-                connection = Connection(client, address[0])
+                self._make_room(self._open_connections(), self._limit)
+                connection = HttpConnection(client, address[0])
                 self._open.append(connection)
                 tasks.create_task(self._attach(connection, self._server.config.ssl))
                 # Yield to the event loop, because `sock_accept` does not while clients are queued.
                 await asyncio.sleep(0)
 
-    async def _attach(self, connection: Connection, tls: SSLContext | None) -> None:
+    async def _attach(self, connection: HttpConnection, tls: SSLContext | None) -> None:
         server, client = self._server, connection.socket
-        protocol = _Protocol(server.config, server.server_state, {**server.lifespan.state, _KEY: connection})
-        protocol.on_data = lambda size: self._received(connection, size)
+        protocol = _CountingProtocol(
+            server.config, server.server_state, {**server.lifespan.state, _STATE_KEY: connection}
+        )
+        protocol.on_data = lambda size: self._on_data(connection, size)
         # asyncio closes the socket after a failed handshake.
         with suppress(OSError):
-            client.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, _STALLED_MS)
+            client.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, _STALL_TIMEOUT_MS)
             await asyncio.get_running_loop().connect_accepted_socket(lambda: protocol, client, ssl=tls)
 
-    def _received(self, connection: Connection, size: int) -> None:
-        connection.received += size
-        if connection.received > _LARGE_BYTES and not connection.large:
-            self._make_room([each for each in self._alive() if each.large], MAX_LARGE)
+    def _on_data(self, connection: HttpConnection, size: int) -> None:
+        connection.received_bytes += size
+        if connection.received_bytes > _LARGE_REQUEST_BYTES and not connection.large:
+            self._make_room([other for other in self._open_connections() if other.large], MAX_LARGE_REQUESTS)
             connection.large = True
 
-    async def _expire(self) -> None:
+    async def _drop_expired(self) -> None:
         while True:
-            await asyncio.sleep(REQUEST_S / 10)
-            for connection in self._alive():
-                if not connection.authenticated and monotonic() - connection.since > REQUEST_S:
+            await asyncio.sleep(REQUEST_TIMEOUT_S / 10)
+            for connection in self._open_connections():
+                if not connection.authenticated and monotonic() - connection.request_started_at > REQUEST_TIMEOUT_S:
                     self._drop(connection)
 
-    def _alive(self) -> list[Connection]:
-        self._open = [each for each in self._open if each.socket.fileno() >= 0]
+    def _open_connections(self) -> list[HttpConnection]:
+        self._open = [connection for connection in self._open if connection.socket.fileno() >= 0]
         return [*self._open]
 
-    def _make_room(self, among: list[Connection], limit: int) -> None:
-        if len(among) < limit:
+    def _make_room(self, connections: list[HttpConnection], limit: int) -> None:
+        if len(connections) < limit:
             return
         # Authenticated clients are protected only in half of the slots. Every client starts out anonymous and needs the
         # rest.
-        crowded = sum(each.authenticated for each in among) > limit // 2
-        candidates = [each for each in among if each.authenticated == crowded]
-        held = Counter(each.source for each in candidates)
-        self._drop(min(candidates, key=lambda each: (-held[each.source], each.since)))
+        crowded = sum(connection.authenticated for connection in connections) > limit // 2
+        candidates = [connection for connection in connections if connection.authenticated == crowded]
+        count_by_source = Counter(connection.source for connection in candidates)
+        self._drop(
+            min(candidates, key=lambda connection: (-count_by_source[connection.source], connection.request_started_at))
+        )
 
-    def _drop(self, connection: Connection) -> None:
+    def _drop(self, connection: HttpConnection) -> None:
         """Shut down a connection's socket. The transport owns the socket, and closes it when it sees EOF."""
         self._open.remove(connection)
         with suppress(OSError):

@@ -14,28 +14,32 @@ from litestar.params import FromPath, QueryParameter
 from msgspec import Meta
 
 from vagus_controller.api import chart_csv
-from vagus_controller.api.routes import find_pair, unknown
+from vagus_controller.api.routes import find_pair, not_found
 from vagus_controller.history.availability import Availability
-from vagus_controller.models.chart_views import Charts, NodeHistory, PairHistory, Sparklines
+from vagus_controller.models.chart_views import ChartSource, NodeHistory, PairHistory, Sparklines
 from vagus_controller.models.views import AvailabilityView, Operator
 
 # Maximum number of time slots in a response.
-MOST_SLOTS: Final = 1500
-CSV: Final = "text/csv"
+MAX_SLOTS: Final = 1500
+CSV_MEDIA_TYPE: Final = "text/csv"
 _RANGES: Final = {"1h": 3600, "24h": 86400, "7d": 7 * 86400, "30d": 30 * 86400}
-_LEAST_STEP_S: Final = 10
+_MIN_STEP_S: Final = 10
 # Largest accepted timestamp: later than any real clock, but small enough not to overflow.
-_LAST: Final = 2**33
+_MAX_TIMESTAMP: Final = 2**33
 
 Range = Annotated[
     Literal["1h", "24h", "7d", "30d"] | None,
     QueryParameter(description="Length of the period that ends at `until`; alternative to `since`."),
 ]
-Since = Annotated[float | None, QueryParameter(ge=0, le=_LAST, description="Unix timestamp in seconds.")]
-Until = Annotated[float | None, QueryParameter(ge=0, le=_LAST, description="Unix timestamp in seconds (default: now).")]
+Since = Annotated[float | None, QueryParameter(ge=0, le=_MAX_TIMESTAMP, description="Unix timestamp in seconds.")]
+Until = Annotated[
+    float | None, QueryParameter(ge=0, le=_MAX_TIMESTAMP, description="Unix timestamp in seconds (default: now).")
+]
 Step = Annotated[
     int | None,
-    QueryParameter(ge=_LEAST_STEP_S, le=_LAST, description="Seconds per data point (default: the stored resolution)."),
+    QueryParameter(
+        ge=_MIN_STEP_S, le=_MAX_TIMESTAMP, description="Seconds per data point (default: the stored resolution)."
+    ),
 ]
 WithLinks = Annotated[bool, QueryParameter(description="Include round trip, jitter and loss of the node's links.")]
 Peers = Annotated[
@@ -45,9 +49,11 @@ Peers = Annotated[
 
 
 def history_routes(
-    operator: Operator, charts: Charts, availability: Availability, clock: Callable[[], float]
+    operator: Operator, charts: ChartSource, availability: Availability, clock: Callable[[], float]
 ) -> tuple[HTTPRouteHandler, ...]:
-    def asked(range: str | None, since: float | None, until: float | None, step: int | None) -> tuple[int, int, int]:
+    def resolve_period(
+        range: str | None, since: float | None, until: float | None, step: int | None
+    ) -> tuple[int, int, int]:
         """Return the start, end and step of the requested period, with start and end rounded to whole steps."""
         if range is not None and since is not None:
             raise HTTPException(status_code=400, detail="range: cannot be combined with since; omit one")
@@ -57,33 +63,35 @@ def history_routes(
             raise HTTPException(status_code=400, detail="since: must be earlier than until (default: now)")
         step_s = step or charts.best_step(math.floor(start), math.ceil(end))
         first, last = math.floor(start / step_s) * step_s, math.ceil(end / step_s) * step_s
-        if (last - first) // step_s > MOST_SLOTS + 1:
-            least = math.ceil((end - start) / MOST_SLOTS)
+        if (last - first) // step_s > MAX_SLOTS + 1:
+            min_step_s = math.ceil((end - start) / MAX_SLOTS)
             raise HTTPException(
                 status_code=400,
-                detail=f"step: yields more than {MOST_SLOTS} points; use {least} or more, or a shorter period",
+                detail=f"step: yields more than {MAX_SLOTS} points; use {min_step_s} or more, or a shorter period",
             )
         return first, last, step_s
 
-    async def of_node(name: str, times: tuple[int, int, int], links: bool, peer: list[str] | None) -> NodeHistory:
+    async def load_node_history(
+        name: str, period: tuple[int, int, int], links: bool, peer: list[str] | None
+    ) -> NodeHistory:
         # Ask the archive first, because a snapshot of a large fleet takes longer to build than the chart.
-        if not charts.knows(name):
-            known = operator.snapshot().names
-            if name not in known:
-                raise unknown("node", name, known)
-        start, end, step_s = times
+        if not charts.has_node(name):
+            node_names = operator.snapshot().names
+            if name not in node_names:
+                raise not_found("node", name, node_names)
+        start, end, step_s = period
         peers = frozenset(peer or ())
         read = charts.node_history
         return await asyncio.to_thread(read, name, start, end, step_s, links=links or bool(peers), peers=peers)
 
-    async def of_pair(pair: str, times: tuple[int, int, int]) -> PairHistory:
-        start, end, step_s = times
+    async def load_pair_history(pair: str, period: tuple[int, int, int]) -> PairHistory:
+        start, end, step_s = period
         a, _, b = pair.partition("--")
         a, b = min(a, b), max(a, b)
-        if charts.knows(a) and charts.knows(b):
-            found = await asyncio.to_thread(charts.pair_history, a, b, start, end, step_s)
-            if any(each.paths for each in found.ends):
-                return found
+        if charts.has_node(a) and charts.has_node(b):
+            history = await asyncio.to_thread(charts.pair_history, a, b, start, end, step_s)
+            if any(pair_end.paths for pair_end in history.ends):
+                return history
         a, b = find_pair(operator.snapshot(), pair)
         return await asyncio.to_thread(charts.pair_history, a, b, start, end, step_s)
 
@@ -97,9 +105,9 @@ def history_routes(
         links: WithLinks = False,
         peer: Peers = None,
     ) -> NodeHistory:
-        return await of_node(name, asked(range, since, until, step), links, peer)
+        return await load_node_history(name, resolve_period(range, since, until, step), links, peer)
 
-    @get("/nodes/{name:str}/history.csv", media_type=CSV, summary="The same data as CSV")
+    @get("/nodes/{name:str}/history.csv", media_type=CSV_MEDIA_TYPE, summary="The same data as CSV")
     async def node_table(
         name: FromPath[str],
         range: Range = None,
@@ -109,7 +117,7 @@ def history_routes(
         links: WithLinks = False,
         peer: Peers = None,
     ) -> str:
-        return chart_csv.of_node(await of_node(name, asked(range, since, until, step), links, peer))
+        return chart_csv.node_csv(await load_node_history(name, resolve_period(range, since, until, step), links, peer))
 
     @get(
         "/links/{pair:str}/history", summary="A pair's paths over time, from both ends, and which path carried traffic"
@@ -117,13 +125,13 @@ def history_routes(
     async def pair_history(
         pair: FromPath[str], range: Range = None, since: Since = None, until: Until = None, step: Step = None
     ) -> PairHistory:
-        return await of_pair(pair, asked(range, since, until, step))
+        return await load_pair_history(pair, resolve_period(range, since, until, step))
 
-    @get("/links/{pair:str}/history.csv", media_type=CSV, summary="The same data as CSV")
+    @get("/links/{pair:str}/history.csv", media_type=CSV_MEDIA_TYPE, summary="The same data as CSV")
     async def pair_table(
         pair: FromPath[str], range: Range = None, since: Since = None, until: Until = None, step: Step = None
     ) -> str:
-        return chart_csv.of_pair(await of_pair(pair, asked(range, since, until, step)))
+        return chart_csv.pair_csv(await load_pair_history(pair, resolve_period(range, since, until, step)))
 
     @get("/sparklines", summary="Load per core of every node in the last hour")
     async def sparklines() -> Sparklines:

@@ -20,9 +20,9 @@ from typing import IO, Any, Final
 
 import msgspec
 
-from vagus_controller.api.connections import authenticated
+from vagus_controller.api.connections import mark_authenticated
 from vagus_controller.api.serving import listen, serve_until_cancelled
-from vagus_controller.config import Join
+from vagus_controller.config import JoinConfig
 from vagus_controller.joining.joiner import Claim, Joiner
 from vagus_controller.models.records import Refused
 from vagus_controller.upgrade.orders import Upgrades
@@ -31,15 +31,15 @@ from vagus_protocol.upgrades import PATH as UPGRADE
 
 log = logging.getLogger("vagus.joining")
 
-_MAX_BODY: Final = 16 * 1024
+_MAX_BODY_BYTES: Final = 16 * 1024
 _MAX_CONNECTIONS: Final = 100
-_LOOK_EVERY_S: Final = 5.0
+_CERTIFICATE_POLL_S: Final = 5.0
 _LOOPBACK: Final = ("127.", "::1")
 # Number of bytes read and sent at a time. A download holds only a few blocks in memory, however slow its client is.
-_BLOCK: Final = 1 << 16
+_BLOCK_BYTES: Final = 1 << 16
 
 
-class Site:
+class JoinSite:
     """The ASGI application that serves joining and upgrading nodes."""
 
     def __init__(self, joiner: Joiner, upgrades: Upgrades | None = None) -> None:
@@ -49,53 +49,53 @@ class Site:
     async def __call__(self, scope: Any, receive: Callable[..., Any], send: Callable[..., Any]) -> None:
         if scope["type"] != "http":
             return
-        secret, _, what = scope["path"].strip("/").partition("/")
+        secret, _, subpath = scope["path"].strip("/").partition("/")
         try:
-            status, content = await self._answer(scope, secret, what, receive)
-        except Refused as refused:
-            status, content = 409, str(refused).encode()
+            status, content = await self._handle(scope, secret, subpath, receive)
+        except Refused as refusal:
+            status, content = 409, str(refusal).encode()
         except OSError as error:
             log.warning("cannot serve a joining node: %s", error)
             status, content = 503, b"the controller cannot read a file that this needs: its log says which"
         if isinstance(content, bytes):
-            await _start(send, status, len(content))
+            await _start_response(send, status, len(content))
             await send({"type": "http.response.body", "body": content})
         else:
             with content:
-                await _stream(content, receive, send)
+                await _stream_file(content, receive, send)
 
-    async def _answer(
-        self, scope: Any, secret: str, what: str, receive: Callable[..., Any]
+    async def _handle(
+        self, scope: Any, secret: str, subpath: str, receive: Callable[..., Any]
     ) -> tuple[int, bytes | IO[bytes]]:
         method = scope["method"]
         if secret == UPGRADE:
-            return 200, await self._upgrade(scope, what, receive)
-        if method == "GET" and what == "":
+            return 200, await self._handle_upgrade(scope, subpath, receive)
+        if method == "GET" and subpath == "":
             return 200, self._joiner.script(secret).encode()
-        if method == "GET" and what.startswith("release/"):
-            file: Path = self._joiner.release_file(secret, what.removeprefix("release/"))
-            authenticated(scope)
+        if method == "GET" and subpath.startswith("release/"):
+            file: Path = self._joiner.release_file(secret, subpath.removeprefix("release/"))
+            mark_authenticated(scope)
             return 200, await asyncio.to_thread(_open, file)
-        if method == "GET" and what == "state":
+        if method == "GET" and subpath == "state":
             return 200, msgspec.json.encode(self._joiner.progress(secret)._asdict())
-        if method == "POST" and what == "claim":
+        if method == "POST" and subpath == "claim":
             try:
-                claim = from_json(await _body(receive), Claim)
+                claim = from_json(await _read_body(receive), Claim)
             except msgspec.MsgspecError as error:
                 return 400, f"invalid join request: {error}".encode()
             client, server = scope["client"][0], scope["server"][0]
-            here = client.startswith(_LOOPBACK) or client == server
-            return 200, self._joiner.claim(secret, claim, client, here=here)
+            is_local = client.startswith(_LOOPBACK) or client == server
+            return 200, self._joiner.claim(secret, claim, client, is_local=is_local)
         return 404, b"nothing is served here"
 
-    async def _upgrade(self, scope: Any, what: str, receive: Callable[..., Any]) -> bytes | IO[bytes]:
-        node, _, rest = what.partition("/")
+    async def _handle_upgrade(self, scope: Any, subpath: str, receive: Callable[..., Any]) -> bytes | IO[bytes]:
+        node, _, rest = subpath.partition("/")
         if scope["method"] == "POST":
-            status = self._upgrades.hear(node, await _body(receive), monotonic())
+            status = self._upgrades.receive_status(node, await _read_body(receive), monotonic())
             return self._upgrades.answer(node, status, await asyncio.to_thread(self._upgrades.offer), monotonic())
         token, _, name = rest.partition("/")
-        self._upgrades.admit(node, token)
-        authenticated(scope)
+        self._upgrades.check_token(node, token)
+        mark_authenticated(scope)
         return await asyncio.to_thread(lambda: _open(self._upgrades.file(name)))
 
 
@@ -103,22 +103,22 @@ def _open(file: Path) -> IO[bytes]:
     return file.open("rb", buffering=0)
 
 
-async def _start(send: Callable[..., Any], status: int, length: int) -> None:
+async def _start_response(send: Callable[..., Any], status: int, length: int) -> None:
     headers = [(b"content-type", b"application/octet-stream"), (b"content-length", str(length).encode())]
     await send({"type": "http.response.start", "status": status, "headers": headers})
 
 
-async def _stream(file: IO[bytes], receive: Callable[..., Any], send: Callable[..., Any]) -> None:
+async def _stream_file(file: IO[bytes], receive: Callable[..., Any], send: Callable[..., Any]) -> None:
     """Send a file block by block. `send` waits while the connection's buffer is full."""
-    left = os.fstat(file.fileno()).st_size
-    await _start(send, 200, left)
-    disconnected = asyncio.ensure_future(_disconnection(receive))
+    remaining = os.fstat(file.fileno()).st_size
+    await _start_response(send, 200, remaining)
+    disconnected = asyncio.ensure_future(_wait_for_disconnect(receive))
     try:
-        while left and not disconnected.done():
-            block = await asyncio.to_thread(file.read, min(left, _BLOCK))
+        while remaining and not disconnected.done():
+            block = await asyncio.to_thread(file.read, min(remaining, _BLOCK_BYTES))
             if not block:
                 raise OSError("the file became shorter")
-            left -= len(block)
+            remaining -= len(block)
             await send({"type": "http.response.body", "body": block, "more_body": True})
     except OSError as error:
         # The server closes a connection whose response is incomplete, so the client notices.
@@ -129,24 +129,24 @@ async def _stream(file: IO[bytes], receive: Callable[..., Any], send: Callable[.
         disconnected.cancel()
 
 
-async def _disconnection(receive: Callable[..., Any]) -> None:
+async def _wait_for_disconnect(receive: Callable[..., Any]) -> None:
     while (await receive())["type"] != "http.disconnect":
         pass
 
 
-async def _body(receive: Callable[..., Any]) -> bytes:
+async def _read_body(receive: Callable[..., Any]) -> bytes:
     body, more = b"", True
     while more:
         message = await receive()
         if message["type"] != "http.request":
             break
         body, more = body + message.get("body", b""), message.get("more_body", False)
-        if len(body) > _MAX_BODY:
-            raise Refused(f"a join request is limited to {_MAX_BODY} bytes")
+        if len(body) > _MAX_BODY_BYTES:
+            raise Refused(f"a join request is limited to {_MAX_BODY_BYTES} bytes")
     return body
 
 
-async def serve_joining(joiner: Joiner, join: Join, upgrades: Upgrades | None = None) -> None:
+async def serve_joining(joiner: Joiner, join: JoinConfig, upgrades: Upgrades | None = None) -> None:
     """Serve the join site until cancelled. Raises `OSError` if it cannot listen.
 
     Serving starts only once the certificate exists, which `vagus-controller provision` creates.
@@ -154,12 +154,12 @@ async def serve_joining(joiner: Joiner, join: Join, upgrades: Upgrades | None = 
     while True:
         if await asyncio.to_thread(Path(join.certificate_file).exists):
             break
-        await asyncio.sleep(_LOOK_EVERY_S)
+        await asyncio.sleep(_CERTIFICATE_POLL_S)
     await serve_until_cancelled(
-        Site(joiner, upgrades),
+        JoinSite(joiner, upgrades),
         listen("new nodes", "join", join.host, join.port),
-        connections=_MAX_CONNECTIONS,
-        before_end=lambda: None,
+        max_connections=_MAX_CONNECTIONS,
+        before_shutdown=lambda: None,
         lifespan="off",
         ssl_certfile=join.certificate_file,
     )

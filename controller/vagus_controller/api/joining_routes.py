@@ -10,14 +10,14 @@ from litestar.handlers import HTTPRouteHandler
 from litestar.params import FromPath, RequestBody
 from msgspec import Meta
 
-from vagus_controller.api.auth import Asked
-from vagus_controller.api.routes import Ask
+from vagus_controller.api.auth import ApiRequest
+from vagus_controller.api.routes import RequestModel
 from vagus_controller.models.records import Refused
-from vagus_controller.models.views import Gate, JoiningView, LineView
+from vagus_controller.models.views import Enrolment, JoiningView, LineView
 from vagus_protocol.messages import Name
 
 
-class AddAsk(Ask, frozen=True, kw_only=True):
+class AddAsk(RequestModel, frozen=True, kw_only=True):
     """A request to add a node.
 
     `endpoint` is the host:port at which other nodes reach its WireGuard, if the controller cannot detect that. Set
@@ -30,8 +30,8 @@ class AddAsk(Ask, frozen=True, kw_only=True):
     again: bool = False
 
 
-class Closed:
-    """A `views.Gate` that refuses all changes, for a controller whose nodes come only from its settings."""
+class DisabledEnrolment:
+    """A `views.Enrolment` that refuses all changes, for a controller whose nodes come only from its settings."""
 
     def joining(self) -> JoiningView:
         return JoiningView(possible=False)
@@ -43,23 +43,23 @@ class Closed:
         raise KeyError(name)
 
 
-def joining_routes(gate: Gate) -> tuple[HTTPRouteHandler, ...]:
+def joining_routes(enrolment: Enrolment) -> tuple[HTTPRouteHandler, ...]:
     @get("/joining", sync_to_thread=False, summary="Nodes added with a join line, and unused join lines")
     def joining() -> JoiningView:
-        return gate.joining()
+        return enrolment.joining()
 
     @post("/joining", sync_to_thread=False, summary="Create a join line for a node; valid once, for an hour")
-    def add(request: Asked, data: RequestBody[AddAsk]) -> LineView:
-        return gate.add(data.name, data.site, data.endpoint, again=data.again, who=request.state.who)
+    def add(request: ApiRequest, data: RequestBody[AddAsk]) -> LineView:
+        return enrolment.add(data.name, data.site, data.endpoint, again=data.again, who=request.state.who)
 
     @delete("/joining/{name:str}", sync_to_thread=False, summary="Remove a node that was added with a join line")
-    def remove(request: Asked, name: FromPath[str]) -> None:
+    def remove(request: ApiRequest, name: FromPath[str]) -> None:
         try:
-            gate.remove(name, who=request.state.who)
+            enrolment.remove(name, who=request.state.who)
         except KeyError:
-            known = ", ".join(each.name for each in gate.joining().nodes) or "none"
+            joined_names = ", ".join(node.name for node in enrolment.joining().nodes) or "none"
             raise NotFoundException(
-                detail=f"no node {name} was added with a join line; joined nodes: {known}"
+                detail=f"no node {name} was added with a join line; joined nodes: {joined_names}"
             ) from None
 
     return joining, add, remove

@@ -11,95 +11,106 @@ from litestar.exceptions import HTTPException
 from litestar.handlers import HTTPRouteHandler
 from litestar.response import Response
 
-from vagus_controller.accounts.access import Access, SignedIn, TooMany, Wrong
-from vagus_controller.accounts.passwords import Busy
+from vagus_controller.accounts.access import AccessManager, SignInSecrets, TooManyAttempts, WrongCredentials
+from vagus_controller.accounts.passwords import HasherBusy
 from vagus_controller.api import auth
-from vagus_controller.api.auth import Asked, Site
-from vagus_controller.api.page import shell
+from vagus_controller.api.auth import ApiRequest, SiteOrigin
+from vagus_controller.api.page import render_template
 
-_MAX_FIELD: Final = 300
-_OVER: Final = '<p class="note" role="status">Your session has expired. Sign in again to continue.</p>'
+_MAX_FIELD_LENGTH: Final = 300
+_EXPIRED_NOTE: Final = '<p class="note" role="status">Your session has expired. Sign in again to continue.</p>'
 
 
-def is_ours(path: str) -> bool:
+def is_local_path(path: str) -> bool:
     """Return whether `path` is a safe redirect target, which no browser could interpret as another host."""
     return path.startswith("/") and path[1:2] not in ("/", "\\") and path.isascii() and path.isprintable()
 
 
-def form(
-    trouble: str = "", status_code: int = 200, *, oidc: str = "", wanted: str = "", over: bool = False
+def render_login_form(
+    error_text: str = "", status_code: int = 200, *, oidc: str = "", next_path: str = "", expired: bool = False
 ) -> Response[str]:
     """Render the sign-in page.
 
-    `oidc` is the OpenID provider's name, or "" if there is none. `wanted` is the path to open after signing in. `over`
-    shows a note that the session has expired.
+    `oidc` is the OpenID provider's name, or "" if there is none. `next_path` is the path to open after signing in.
+    `expired` shows a note that the session has expired.
     """
-    wanted = wanted if is_ours(wanted) else ""
-    query = f"?next={quote(wanted, safe='')}" if wanted else ""
-    text = shell(
+    next_path = next_path if is_local_path(next_path) else ""
+    query = f"?next={quote(next_path, safe='')}" if next_path else ""
+    text = render_template(
         "login",
-        words=f'<p class="trouble" role="alert">{html.escape(trouble)}</p>' if trouble else _OVER if over else "",
+        words=f'<p class="trouble" role="alert">{html.escape(error_text)}</p>'
+        if error_text
+        else _EXPIRED_NOTE
+        if expired
+        else "",
         oidc=f'<a class="button" href="/login/oidc{query}">Sign in with {html.escape(oidc)}</a>' if oidc else "",
-        next=html.escape(wanted),
+        next=html.escape(next_path),
     )
     return Response(text, media_type="text/html", status_code=status_code)
 
 
-def let_in(
-    access: Access, site: Site, request: Asked, secrets: SignedIn, wanted: str, session_s: float
+def signed_in_response(
+    access: AccessManager,
+    site: SiteOrigin,
+    request: ApiRequest,
+    secrets: SignInSecrets,
+    next_path: str,
+    session_s: float,
 ) -> Response[str]:
-    for session in auth.cookies(request.headers, auth.COOKIE):
-        access.forget(session)
-    cookies = [site.cookie(request, auth.COOKIE, secrets.session, int(session_s))]
+    for session in auth.get_cookies(request.headers, auth.SESSION_COOKIE):
+        access.discard_session(session)
+    cookies = [site.make_cookie(request, auth.SESSION_COOKIE, secrets.session, int(session_s))]
     if secrets.device:
-        cookies.append(site.cookie(request, auth.DEVICE_COOKIE, secrets.device, auth.DEVICE_S, "/login"))
-    place = wanted if is_ours(wanted) else "/"
-    return Response("", status_code=303, headers={"Location": place}, cookies=cookies)
+        cookies.append(
+            site.make_cookie(request, auth.DEVICE_COOKIE, secrets.device, auth.DEVICE_COOKIE_MAX_AGE_S, "/login")
+        )
+    location = next_path if is_local_path(next_path) else "/"
+    return Response("", status_code=303, headers={"Location": location}, cookies=cookies)
 
 
-def login_routes(access: Access, site: Site, session_s: float, oidc: str) -> tuple[HTTPRouteHandler, ...]:
+def login_routes(access: AccessManager, site: SiteOrigin, session_s: float, oidc: str) -> tuple[HTTPRouteHandler, ...]:
     """Return the sign-in and sign-out routes. `oidc` is the OpenID provider's name, or "" if there is none."""
 
-    def must_be_ours(request: Asked) -> None:
-        if site.is_elsewhere(request.headers):
+    def require_same_site(request: ApiRequest) -> None:
+        if site.is_cross_site(request.headers):
             raise HTTPException(
                 status_code=403, detail="this form was submitted from another site; open the sign-in page directly"
             )
 
     @get("/login", include_in_schema=False, sync_to_thread=False, opt={"public": True})
-    def login_form(request: Asked) -> Response[str]:
-        asked = request.query_params
-        return form(oidc=oidc, wanted=asked.get("next", ""), over="over" in asked)
+    def login_form(request: ApiRequest) -> Response[str]:
+        query = request.query_params
+        return render_login_form(oidc=oidc, next_path=query.get("next", ""), expired="over" in query)
 
     @post("/login", include_in_schema=False, opt={"public": True})
-    async def login(request: Asked) -> Response[str]:
-        must_be_ours(request)
-        sent = await request.form()
-        name, password, wanted = (_text(sent.get(key)) for key in ("user", "password", "next"))
-        device = auth.cookie(request.headers, auth.DEVICE_COOKIE)
+    async def login(request: ApiRequest) -> Response[str]:
+        require_same_site(request)
+        fields = await request.form()
+        name, password, next_path = (_field_text(fields.get(key)) for key in ("user", "password", "next"))
+        device = auth.get_cookie(request.headers, auth.DEVICE_COOKIE)
         try:
-            secrets = await access.sign_in(name.strip(), password, auth.address(request), device)
-        except Wrong as error:
-            trouble = f"Wrong username or password. {error}".strip()
-            return form(trouble, 403, oidc=oidc, wanted=wanted)
-        except TooMany as error:
-            answer = form(f"{error}.".capitalize(), 429, oidc=oidc, wanted=wanted)
-            answer.headers["Retry-After"] = str(error.wait_s)
-            return answer
-        except Busy:
-            return form("Too many sign-ins at once: try again.", 503, oidc=oidc, wanted=wanted)
-        return let_in(access, site, request, secrets, wanted, session_s)
+            secrets = await access.sign_in(name.strip(), password, auth.client_address(request), device)
+        except WrongCredentials as error:
+            error_text = f"Wrong username or password. {error}".strip()
+            return render_login_form(error_text, 403, oidc=oidc, next_path=next_path)
+        except TooManyAttempts as error:
+            response = render_login_form(f"{error}.".capitalize(), 429, oidc=oidc, next_path=next_path)
+            response.headers["Retry-After"] = str(error.wait_s)
+            return response
+        except HasherBusy:
+            return render_login_form("Too many sign-ins at once: try again.", 503, oidc=oidc, next_path=next_path)
+        return signed_in_response(access, site, request, secrets, next_path, session_s)
 
     @post("/logout", include_in_schema=False, sync_to_thread=False, opt={"public": True})
-    def logout(request: Asked) -> Response[str]:
-        must_be_ours(request)
-        for session in auth.cookies(request.headers, auth.COOKIE):
+    def logout(request: ApiRequest) -> Response[str]:
+        require_same_site(request)
+        for session in auth.get_cookies(request.headers, auth.SESSION_COOKIE):
             access.sign_out(session)
-        gone = site.cookie(request, auth.COOKIE, "", 0)
-        return Response("", status_code=303, headers={"Location": "/login"}, cookies=[gone])
+        cleared_cookie = site.make_cookie(request, auth.SESSION_COOKIE, "", 0)
+        return Response("", status_code=303, headers={"Location": "/login"}, cookies=[cleared_cookie])
 
     return (login_form, login, logout)
 
 
-def _text(value: object) -> str:
-    return value if isinstance(value, str) and len(value) <= _MAX_FIELD else ""
+def _field_text(value: object) -> str:
+    return value if isinstance(value, str) and len(value) <= _MAX_FIELD_LENGTH else ""

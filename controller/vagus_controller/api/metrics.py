@@ -15,7 +15,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
-from vagus_controller.history.figures import figures, value_of
+from vagus_controller.history.figures import scaled_values, unscale
 from vagus_controller.models.records import Severity
 from vagus_controller.models.views import ChannelView, FleetView, NodeView, PathView
 from vagus_protocol.metrics import METRICS
@@ -24,13 +24,13 @@ MAX_PAIRS: Final = 2000
 CONTENT_TYPE: Final = "text/plain; version=0.0.4"
 
 
-def exposition(fleet: FleetView, subscribers: int, problems: int, channels: Iterable[ChannelView] = ()) -> bytes:
+def render_metrics(fleet: FleetView, subscribers: int, problems: int, channels: Iterable[ChannelView] = ()) -> bytes:
     registry = CollectorRegistry(auto_describe=False)
-    registry.register(_Collector(fleet, subscribers, problems, channels))
+    registry.register(_FleetCollector(fleet, subscribers, problems, channels))
     return generate_latest(registry)
 
 
-class _Collector(Collector):
+class _FleetCollector(Collector):
     def __init__(self, fleet: FleetView, subscribers: int, problems: int, channels: Iterable[ChannelView] = ()) -> None:
         self._channels = channels
         self._fleet = fleet
@@ -45,12 +45,14 @@ class _Collector(Collector):
         info = _gauge("vagus_controller_info", "This controller", "fleet", "controller", "version", "mode")
         info.add_metric([fleet.fleet, fleet.controller, fleet.version, fleet.mode], 1)
         yield info
-        yield _one("vagus_controller_epoch", "Leadership term", fleet.epoch)
-        yield _one("vagus_controller_leads", "1 for the leading controller, 0 for a standby", fleet.leads)
-        yield _one("vagus_controller_uptime_seconds", "Time since the controller started", fleet.uptime_s)
-        yield _one("vagus_controller_broker_connected", "1 while connected to the broker", bool(fleet.broker))
-        yield _one("vagus_controller_problems", "Number of problems listed by /healthz", self._problems)
-        yield _one("vagus_controller_streams", "Open live streams (web pages, vagusctl watch)", self._subscribers)
+        yield _single_gauge("vagus_controller_epoch", "Leadership term", fleet.epoch)
+        yield _single_gauge("vagus_controller_leads", "1 for the leading controller, 0 for a standby", fleet.leads)
+        yield _single_gauge("vagus_controller_uptime_seconds", "Time since the controller started", fleet.uptime_s)
+        yield _single_gauge("vagus_controller_broker_connected", "1 while connected to the broker", bool(fleet.broker))
+        yield _single_gauge("vagus_controller_problems", "Number of problems listed by /healthz", self._problems)
+        yield _single_gauge(
+            "vagus_controller_streams", "Open live streams (web pages, vagusctl watch)", self._subscribers
+        )
         state = _gauge("vagus_controller_state", "1 for the state of the controller itself", "state")
         state.add_metric([fleet.observer.state], 1)
         yield state
@@ -68,29 +70,29 @@ class _Collector(Collector):
             works.add_metric([channel.name], channel.state != "fails")
             waiting.add_metric([channel.name], channel.waiting)
         yield from (works, waiting)
-        yield _one("vagus_pauses", "Active pauses", len(fleet.pauses))
-        yield from self._nodes()
-        yield from self._pairs()
-        yield from self._relays()
-        yield from self._quorum()
+        yield _single_gauge("vagus_pauses", "Active pauses", len(fleet.pauses))
+        yield from self._node_metrics()
+        yield from self._pair_metrics()
+        yield from self._relay_metrics()
+        yield from self._quorum_metrics()
 
-    def _nodes(self) -> Iterator[Metric]:
+    def _node_metrics(self) -> Iterator[Metric]:
         labels = ("node", "site")
         states = _gauge("vagus_node_liveness", "1 for the node's current state", *labels, "state")
         loads = _gauge("vagus_node_load_state", "1 for the current load state", *labels, "state")
-        families = {name: _gauge(name, words, *labels) for name, words in _NODE_GAUGES.items()}
+        families = {name: _gauge(name, help_text, *labels) for name, help_text in _NODE_GAUGES.items()}
         for node in self._fleet.nodes:
-            who = [node.name, node.site]
-            states.add_metric([*who, node.liveness.state], 1)
-            loads.add_metric([*who, node.load.state], 1)
+            label_values = [node.name, node.site]
+            states.add_metric([*label_values, node.liveness.state], 1)
+            loads.add_metric([*label_values, node.load.state], 1)
             for name, value in _node_values(node).items():
                 if value is not None:
-                    families[name].add_metric(who, value)
+                    families[name].add_metric(label_values, value)
         yield states
         yield loads
         yield from families.values()
 
-    def _pairs(self) -> Iterator[Metric]:
+    def _pair_metrics(self) -> Iterator[Metric]:
         pairs = self._fleet.pairs
         by_status = _gauge("vagus_pairs", "Pairs by assigned path and status", "path", "status")
         for (path, status), count in sorted(Counter((pair.assigned, pair.status) for pair in pairs).items()):
@@ -109,16 +111,16 @@ class _Collector(Collector):
         yield unproven
         by_transport = _gauge("vagus_links_by_transport", "Working links by transport", "path", "transport")
         transports = Counter((path.path, path.transport) for pair in pairs for path in pair.paths if path.transport)
-        for (name, how), count in sorted(transports.items()):
-            by_transport.add_metric([name, how], count)
+        for (name, transport_name), count in sorted(transports.items()):
+            by_transport.add_metric([name, transport_name], count)
         yield by_transport
-        yield _one(
+        yield _single_gauge(
             "vagus_pair_series_omitted", "1 when there are too many pairs for series per pair", len(pairs) > MAX_PAIRS
         )
         if len(pairs) > MAX_PAIRS:
             return
         labels = ("pair", "path")
-        up = _gauge("vagus_link_state", "1 for the current state", *labels, "state")
+        link_state = _gauge("vagus_link_state", "1 for the current state", *labels, "state")
         proven = _gauge("vagus_link_proven", "1 when proven from both ends", *labels)
         assigned = _gauge("vagus_link_assigned", "1 for the pair's assigned path", *labels)
         rtt = _gauge("vagus_link_rtt_seconds", "Smoothed round-trip time at the worse end", *labels)
@@ -129,22 +131,22 @@ class _Collector(Collector):
             "vagus_link_obstacle", "1 for what keeps a path from carrying traffic", *labels, "node", "code"
         )
         for pair in pairs:
-            for each in pair.paths:
-                which = [pair.name, each.path]
-                for end in each.ends:
+            for link in pair.paths:
+                label_values = [pair.name, link.path]
+                for end in link.ends:
                     for code in dict.fromkeys(end.link.obstacles if end.link is not None else ()):
-                        obstacles.add_metric([*which, end.node, code], 1)
-                up.add_metric([*which, each.verdict.state], 1)
-                proven.add_metric(which, each.proven)
-                if each.transport:
-                    transport.add_metric([*which, each.transport, each.relayed_by], 1)
-                assigned.add_metric(which, pair.assigned == each.path)
+                        obstacles.add_metric([*label_values, end.node, code], 1)
+                link_state.add_metric([*label_values, link.verdict.state], 1)
+                proven.add_metric(label_values, link.proven)
+                if link.transport:
+                    transport.add_metric([*label_values, link.transport, link.relayed_by], 1)
+                assigned.add_metric(label_values, pair.assigned == link.path)
                 for family, field in ((rtt, "rtt_s"), (jitter, "jitter_s"), (loss, "loss_60s")):
-                    if (value := _worst(each, field)) is not None:
-                        family.add_metric(which, value)
-        yield from (up, proven, assigned, rtt, jitter, loss, transport, obstacles)
+                    if (value := _worst_value(link, field)) is not None:
+                        family.add_metric(label_values, value)
+        yield from (link_state, proven, assigned, rtt, jitter, loss, transport, obstacles)
 
-    def _relays(self) -> Iterator[Metric]:
+    def _relay_metrics(self) -> Iterator[Metric]:
         labels = ("node", "path")
         pairs = _gauge("vagus_relay_pairs", "Pairs that the node relays", *labels)
         rate = _gauge("vagus_relay_bytes_per_second", "Traffic that the node relays now", *labels)
@@ -156,16 +158,20 @@ class _Collector(Collector):
                         family.add_metric([node.name, relay.path], value)
         yield from (pairs, rate, total)
 
-    def _quorum(self) -> Iterator[Metric]:
+    def _quorum_metrics(self) -> Iterator[Metric]:
         quorum = self._fleet.quorum
         state = _gauge("vagus_quorum_state", "1 for the current state", "state")
         state.add_metric([quorum.verdict.state], 1)
         yield state
-        yield _one("vagus_quorum_voters", "Voting etcd members", quorum.voters)
-        yield _one("vagus_quorum_answering", "Voting members that answer", quorum.answering)
-        yield _one("vagus_quorum_leader_changes_1h", "Leader changes in the last hour", quorum.leader_changes_1h)
+        yield _single_gauge("vagus_quorum_voters", "Voting etcd members", quorum.voters)
+        yield _single_gauge("vagus_quorum_answering", "Voting members that answer", quorum.answering)
+        yield _single_gauge(
+            "vagus_quorum_leader_changes_1h", "Leader changes in the last hour", quorum.leader_changes_1h
+        )
         if quorum.margin is not None:
-            yield _one("vagus_quorum_margin", "Members that can still fail without losing quorum", quorum.margin)
+            yield _single_gauge(
+                "vagus_quorum_margin", "Members that can still fail without losing quorum", quorum.margin
+            )
 
 
 _NODE_GAUGES: Final = {
@@ -195,8 +201,10 @@ def _node_values(node: NodeView) -> dict[str, float | None]:
     if node.report is None:
         return values
     # Compute the values with the same functions as the charts, so that both agree.
-    kept = figures(node.report, None)
-    values |= {each.gauge: value_of(key, kept[key]) for key, each in METRICS.items() if each.gauge and key in kept}
+    measured = scaled_values(node.report, None)
+    values |= {
+        metric.gauge: unscale(key, measured[key]) for key, metric in METRICS.items() if metric.gauge and key in measured
+    }
     system = node.report.system
     if system is not None:
         values |= {
@@ -209,15 +217,15 @@ def _node_values(node: NodeView) -> dict[str, float | None]:
     return values
 
 
-def _worst(path: PathView, field: str) -> float | None:
+def _worst_value(path: PathView, field: str) -> float | None:
     values = [getattr(end.link, field) for end in path.ends if end.link is not None]
-    known = [float(value) for value in values if value is not None]
-    return max(known) if known else None
+    numbers = [float(value) for value in values if value is not None]
+    return max(numbers) if numbers else None
 
 
-def _gauge(name: str, words: str, *labels: str) -> GaugeMetricFamily:
-    return GaugeMetricFamily(name, words, labels=labels)
+def _gauge(name: str, help_text: str, *labels: str) -> GaugeMetricFamily:
+    return GaugeMetricFamily(name, help_text, labels=labels)
 
 
-def _one(name: str, words: str, value: float) -> GaugeMetricFamily:
-    return GaugeMetricFamily(name, words, value=value)
+def _single_gauge(name: str, help_text: str, value: float) -> GaugeMetricFamily:
+    return GaugeMetricFamily(name, help_text, value=value)

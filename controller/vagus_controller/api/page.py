@@ -28,52 +28,52 @@ from litestar.response import Response
 
 from vagus_protocol.metrics import LIMITS, SENSORS
 
-_HERE: Final = Path(__file__).parent
-_COMPRESS_FROM: Final = 512
+_PACKAGE_DIR: Final = Path(__file__).parent
+_MIN_COMPRESS_BYTES: Final = 512
 # Fixed media types, because some systems' MIME tables do not map .js to JavaScript.
 _MEDIA_TYPES: Final = {".js": "text/javascript", ".css": "text/css", ".svg": "image/svg+xml"}
 
 
-class Page(NamedTuple):
+class WebPage(NamedTuple):
     title: str
     paths: tuple[str, ...]
 
 
 PAGES: Final = {
-    "fleet": Page("Fleet", ("/",)),
-    "node": Page("Node", ("/nodes/{name:str}",)),
-    "pair": Page("Pair", ("/pairs/{pair:str}",)),
-    "failover": Page("Failover", ("/failover",)),
-    "survival": Page("Survival", ("/survival",)),
-    "incidents": Page("Incidents", ("/incidents",)),
-    "incident": Page("Incident", ("/incidents/{number:int}",)),
-    "events": Page("Events", ("/events",)),
-    "settings": Page("Settings", ("/settings",)),
-    "account": Page("Account", ("/account",)),
+    "fleet": WebPage("Fleet", ("/",)),
+    "node": WebPage("Node", ("/nodes/{name:str}",)),
+    "pair": WebPage("Pair", ("/pairs/{pair:str}",)),
+    "failover": WebPage("Failover", ("/failover",)),
+    "survival": WebPage("Survival", ("/survival",)),
+    "incidents": WebPage("Incidents", ("/incidents",)),
+    "incident": WebPage("Incident", ("/incidents/{number:int}",)),
+    "events": WebPage("Events", ("/events",)),
+    "settings": WebPage("Settings", ("/settings",)),
+    "account": WebPage("Account", ("/account",)),
 }
 
 
-class _File(NamedTuple):
+class _StaticFile(NamedTuple):
     content: bytes
     # The gzipped content, or None if the file is not worth compressing.
     compressed: bytes | None
     media_type: str
 
 
-def _read(path: Path) -> _File:
+def _load_static_file(path: Path) -> _StaticFile:
     content = path.read_bytes()
     media_type = _MEDIA_TYPES.get(path.suffix) or mimetypes.guess_type(path.name)[0] or "application/octet-stream"
-    text = media_type.startswith("text/") or media_type.endswith("xml")
-    compressed = gzip.compress(content, mtime=0) if text and len(content) >= _COMPRESS_FROM else None
-    return _File(content, compressed, media_type)
+    is_text = media_type.startswith("text/") or media_type.endswith("xml")
+    compressed = gzip.compress(content, mtime=0) if is_text and len(content) >= _MIN_COMPRESS_BYTES else None
+    return _StaticFile(content, compressed, media_type)
 
 
 class Assets:
     """The static files, loaded into memory when the controller starts."""
 
-    def __init__(self, folder: Path = _HERE / "static") -> None:
+    def __init__(self, folder: Path = _PACKAGE_DIR / "static") -> None:
         paths = sorted(path for path in folder.rglob("*") if path.is_file())
-        self.files: Final = {path.relative_to(folder).as_posix(): _read(path) for path in paths}
+        self.files: Final = {path.relative_to(folder).as_posix(): _load_static_file(path) for path in paths}
         digest = hashlib.sha256()
         for name, file in self.files.items():
             digest.update(b"%b\0%d\0%b" % (name.encode(), len(file.content), file.content))
@@ -89,9 +89,9 @@ def assets() -> Assets:
     return Assets()
 
 
-def shell(template: str, **words: str) -> str:
+def render_template(template: str, **words: str) -> str:
     """Render `templates/TEMPLATE.html`, substituting `$static` and the values in `words`."""
-    text = (_HERE / "templates" / f"{template}.html").read_text(encoding="utf-8")
+    text = (_PACKAGE_DIR / "templates" / f"{template}.html").read_text(encoding="utf-8")
     return Template(text).substitute(words, static=assets().root)
 
 
@@ -111,17 +111,17 @@ def static(request: Request[object, object, State], version: FromPath[str], name
 
 
 def page_routes() -> tuple[HTTPRouteHandler, ...]:
-    return (static, *(_page(name, page) for name, page in PAGES.items()))
+    return (static, *(_page_route(name, page) for name, page in PAGES.items()))
 
 
-def _registry() -> str:
+def _metrics_json() -> str:
     """Return the sensors and thresholds as HTML-escaped JSON for `static/metrics.js`."""
-    sensors = [{"name": each.name, "title": each.title, **each.unit._asdict()} for each in SENSORS]
-    return html.escape(json.dumps({"sensors": sensors, "limits": [each._asdict() for each in LIMITS]}))
+    sensors = [{"name": entry.name, "title": entry.title, **entry.unit._asdict()} for entry in SENSORS]
+    return html.escape(json.dumps({"sensors": sensors, "limits": [entry._asdict() for entry in LIMITS]}))
 
 
-def _page(name: str, page: Page) -> HTTPRouteHandler:
-    text = shell("base", page=name, title=page.title, main=shell(name), metrics=_registry())
+def _page_route(name: str, page: WebPage) -> HTTPRouteHandler:
+    text = render_template("base", page=name, title=page.title, main=render_template(name), metrics=_metrics_json())
 
     @get(list(page.paths), include_in_schema=False, sync_to_thread=False, name=f"page {name}")
     def show() -> Response[str]:

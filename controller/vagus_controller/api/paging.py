@@ -15,13 +15,15 @@ from litestar.di import NamedDependency, Provide
 from litestar.params import QueryParameter
 from litestar.response import Response
 
-from vagus_controller.api.auth import Asked
-from vagus_controller.models.names import subject_of
-from vagus_controller.models.views import Wanted
+from vagus_controller.api.auth import ApiRequest
+from vagus_controller.models.names import normalize_subject
+from vagus_controller.models.views import HistoryQuery
 
 Limit = Annotated[int, QueryParameter(ge=1, le=1000, description="Maximum number of results, newest first.")]
 Before = Annotated[int | None, QueryParameter(ge=0, le=2**53, description="For paging: only ids below this one.")]
-Many = Annotated[int | None, QueryParameter(ge=1, le=1000, description="Maximum number of results (default: all).")]
+OptionalLimit = Annotated[
+    int | None, QueryParameter(ge=1, le=1000, description="Maximum number of results (default: all).")
+]
 After = Annotated[str | None, QueryParameter(max_length=200, description="For paging: only names after this one.")]
 Subject = Annotated[
     str | None, QueryParameter(max_length=200, description="A node with its pairs, or a pair with its paths.")
@@ -30,16 +32,16 @@ Since = Annotated[float | None, QueryParameter(ge=0, description="Earliest time,
 Until = Annotated[float | None, QueryParameter(ge=0, description="Only entries before this Unix timestamp in seconds.")]
 
 
-def _wanted(
+def _history_filter(
     limit: Limit = 100, before: Before = None, subject: Subject = None, since: Since = None, until: Until = None
-) -> Wanted:
-    return Wanted(limit, before, subject if subject is None else subject_of(subject), since, until)
+) -> HistoryQuery:
+    return HistoryQuery(limit, before, subject if subject is None else normalize_subject(subject), since, until)
 
 
 # A history route gets its filters by declaring `wanted: Which` and `dependencies=WANTED`.
-Which = NamedDependency[Wanted]
-WANTED: Final = {"wanted": Provide(_wanted, sync_to_thread=False)}
-LINK: Final = ResponseHeader(
+HistoryFilterParam = NamedDependency[HistoryQuery]
+FILTER_DEPENDENCIES: Final = {"wanted": Provide(_history_filter, sync_to_thread=False)}
+LINK_HEADER: Final = ResponseHeader(
     name="Link",
     description='rel="next": the next page, if there may be more results',
     required=False,
@@ -47,35 +49,36 @@ LINK: Final = ResponseHeader(
 )
 
 
-class Entry(Protocol):
+class HasId(Protocol):
     @property
     def id(self) -> int: ...
 
 
-E = TypeVar("E", bound=Entry)
+E = TypeVar("E", bound=HasId)
 
 
-def paged(request: Asked, entries: list[E], limit: int) -> Response[list[E]]:
+def paginate_history(request: ApiRequest, entries: list[E], limit: int) -> Response[list[E]]:
     """Return `entries` (newest first) as a response, with a link to the next page if `limit` was reached."""
-    return Response(entries, headers=_next(request, "before", entries[-1].id) if len(entries) >= limit else {})
+    return Response(entries, headers=_next_link(request, "before", entries[-1].id) if len(entries) >= limit else {})
 
 
 V = TypeVar("V")
 
 
-def by_name(
-    request: Asked, names: Sequence[str], draw: Callable[[str], V], limit: int | None, after: str | None
+def paginate_by_name(
+    request: ApiRequest, names: Sequence[str], build_view: Callable[[str], V], limit: int | None, after: str | None
 ) -> Response[tuple[V, ...]]:
-    """Return one page of the sorted `names`, with each name converted to its view by `draw`."""
+    """Return one page of the sorted `names`, with each name converted to its view by `build_view`."""
     start = bisect_right(names, after) if after is not None else 0
     end = len(names) if limit is None else start + limit
-    shown = names[start:end]
+    page = names[start:end]
     return Response(
-        tuple(map(draw, shown)), headers=_next(request, "after", shown[-1]) if shown and end < len(names) else {}
+        tuple(map(build_view, page)),
+        headers=_next_link(request, "after", page[-1]) if page and end < len(names) else {},
     )
 
 
-def _next(request: Asked, key: str, value: int | str) -> dict[str, str]:
+def _next_link(request: ApiRequest, key: str, value: int | str) -> dict[str, str]:
     """Return a Link header that repeats the current request with the paging parameter `key` set to `value`."""
-    query = [(name, given) for name, given in request.query_params.items() if name != key]
+    query = [(name, param) for name, param in request.query_params.items() if name != key]
     return {"Link": f'<{request.url.path}?{urlencode([*query, (key, value)])}>; rel="next"'}

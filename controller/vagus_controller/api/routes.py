@@ -17,38 +17,47 @@ from litestar.response.base import ASGIResponse
 from msgspec import Meta, Struct
 
 from vagus_controller.api import metrics
-from vagus_controller.api.auth import Asked, sees_accounts
-from vagus_controller.api.paging import LINK, WANTED, After, Many, Which, by_name, paged
+from vagus_controller.api.auth import ApiRequest, can_see_accounts
+from vagus_controller.api.paging import (
+    FILTER_DEPENDENCIES,
+    LINK_HEADER,
+    After,
+    HistoryFilterParam,
+    OptionalLimit,
+    paginate_by_name,
+    paginate_history,
+)
 from vagus_controller.api.stream import (
     ChangeFeed,
-    Full,
     StreamResponse,
-    Subscriber,
-    missed,
+    StreamSubscriber,
+    TooManyStreams,
     parse_marks,
+    read_missed,
 )
-from vagus_controller.models.names import name_key, pair_of, same_name, subject_of
+from vagus_controller.models.names import name_key, normalize_subject, parse_pair, same_name
 from vagus_controller.models.records import (
-    LONGEST_PAUSE_S,
-    LONGEST_REASON,
-    DrillAsk,
+    MAX_PAUSE_S,
+    MAX_REASON_LENGTH,
+    DrillRequest,
     DrillView,
     IncidentView,
     LedgerEntry,
     PauseView,
-    PlanAsk,
+    PlanRequest,
     PlanView,
     Refused,
     View,
 )
 from vagus_controller.models.survival import KubernetesView, SurvivalView
 from vagus_controller.models.views import (
-    ABOUT_PERSONS,
+    ACCOUNT_ACTIONS,
     AgentView,
     CheckView,
     EventEntry,
     FleetView,
-    History,
+    HistoryQuery,
+    HistoryReader,
     NodeView,
     Operator,
     Pair,
@@ -56,35 +65,36 @@ from vagus_controller.models.views import (
     QuorumView,
     Snapshot,
     VerdictView,
-    Wanted,
     WhyView,
     is_about,
 )
 from vagus_protocol.messages import Name
 
-Problems = Callable[[], list[str]]
+ProblemSource = Callable[[], list[str]]
 
-_HISTORY_OF_WHY: Final = 20
+_WHY_HISTORY_LIMIT: Final = 20
 _MAX_PAIRS: Final = 1000
 # Limits for hints about an unknown name: its minimum length for substring matching, and the maximum length of the list
 # of known names. Both are in characters.
-_A_PART: Final = 3
-_HINT_LETTERS: Final = 200
+_MIN_SUBSTRING_LENGTH: Final = 3
+_MAX_HINT_LENGTH: Final = 200
 # Body size limit for a plan, in bytes. It has room for twice `_MAX_PAIRS` names of maximum length, so that a request
 # with too many or invalid pairs gets a specific error instead of being rejected for its size.
-_MAX_PLAN: Final = 2 * _MAX_PAIRS * 140
+_MAX_PLAN_BYTES: Final = 2 * _MAX_PAIRS * 140
 
-Reason = Annotated[str, Meta(max_length=LONGEST_REASON)]
+Reason = Annotated[str, Meta(max_length=MAX_REASON_LENGTH)]
 PairName = Annotated[str, Meta(min_length=1, max_length=130)]
 IncidentId = Annotated[int, PathParameter(ge=0, le=2**53)]
-Show = Annotated[Literal["open", "all"], QueryParameter(description="Open incidents only, or closed ones too.")]
+IncidentSelection = Annotated[
+    Literal["open", "all"], QueryParameter(description="Open incidents only, or closed ones too.")
+]
 
 
-class Ask(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class RequestModel(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Base class for request bodies. Unknown fields are rejected."""
 
 
-class SwitchoverAsk(Ask, frozen=True, kw_only=True):
+class SwitchoverAsk(RequestModel, frozen=True, kw_only=True):
     pair: PairName
     path: Name
     reason: Reason = ""
@@ -92,16 +102,16 @@ class SwitchoverAsk(Ask, frozen=True, kw_only=True):
     force: bool = False
 
 
-class FailbackAsk(Ask, frozen=True, kw_only=True):
+class FailbackAsk(RequestModel, frozen=True, kw_only=True):
     pair: PairName
     reason: Reason = ""
 
 
-class ApproveAsk(Ask, frozen=True, kw_only=True):
+class ApproveAsk(RequestModel, frozen=True, kw_only=True):
     reason: Reason = ""
 
 
-class PlansAsk(Ask, frozen=True, kw_only=True):
+class PlansAsk(RequestModel, frozen=True, kw_only=True):
     """A request to move several pairs to `path`, or each to its primary path if `path` is empty.
 
     Either name the `pairs`, or select them with `scope` and `target`. `force` moves pairs even if the path is not
@@ -118,7 +128,7 @@ class PlansAsk(Ask, frozen=True, kw_only=True):
     dry_run: bool = False
 
 
-class DrillsAsk(Ask, frozen=True, kw_only=True):
+class DrillsAsk(RequestModel, frozen=True, kw_only=True):
     """A request to run a drill for the pair or site named by `target`, or for the whole fleet."""
 
     scope: Literal["pair", "site", "fleet"]
@@ -126,38 +136,38 @@ class DrillsAsk(Ask, frozen=True, kw_only=True):
     reason: Reason = ""
 
 
-class PauseAsk(Ask, frozen=True, kw_only=True):
+class PauseAsk(RequestModel, frozen=True, kw_only=True):
     scope: Literal["fleet", "site", "node"]
     target: Annotated[str, Meta(max_length=200)] = ""
     reason: Reason = ""
-    for_s: Annotated[float, Meta(gt=0, le=LONGEST_PAUSE_S)]
+    for_s: Annotated[float, Meta(gt=0, le=MAX_PAUSE_S)]
 
 
-class NoteAsk(Ask, frozen=True, kw_only=True):
-    text: Annotated[str, Meta(min_length=1, max_length=LONGEST_REASON)]
+class NoteAsk(RequestModel, frozen=True, kw_only=True):
+    text: Annotated[str, Meta(min_length=1, max_length=MAX_REASON_LENGTH)]
 
 
-class ResolveAsk(Ask, frozen=True, kw_only=True):
+class ResolveAsk(RequestModel, frozen=True, kw_only=True):
     # The operator's reason for closing the incident.
-    note: Annotated[str, Meta(min_length=1, max_length=LONGEST_REASON)]
+    note: Annotated[str, Meta(min_length=1, max_length=MAX_REASON_LENGTH)]
 
 
-class Health(View, frozen=True, kw_only=True):
+class HealthView(View, frozen=True, kw_only=True):
     status: Literal["ok", "trouble"]
     problems: list[str]
     # Warnings that do not stop the controller from working.
     notes: list[str]
 
 
-def api_routes(operator: Operator, history: History, changes: ChangeFeed) -> tuple[HTTPRouteHandler, ...]:
+def api_routes(operator: Operator, history: HistoryReader, changes: ChangeFeed) -> tuple[HTTPRouteHandler, ...]:
     @get("/fleet", sync_to_thread=False, summary="The state of the whole fleet")
     def fleet() -> FleetView:
         return operator.fleet()
 
-    @get("/nodes", sync_to_thread=False, response_headers=[LINK], summary="All nodes, by name")
-    def nodes(request: Asked, limit: Many = None, after: After = None) -> Response[tuple[NodeView, ...]]:
+    @get("/nodes", sync_to_thread=False, response_headers=[LINK_HEADER], summary="All nodes, by name")
+    def nodes(request: ApiRequest, limit: OptionalLimit = None, after: After = None) -> Response[tuple[NodeView, ...]]:
         snapshot = operator.snapshot()
-        return by_name(request, snapshot.names, snapshot.node, limit, after)
+        return paginate_by_name(request, snapshot.names, snapshot.node, limit, after)
 
     @get("/nodes/{name:str}", sync_to_thread=False, summary="One node")
     def node(name: FromPath[str]) -> NodeView:
@@ -169,18 +179,18 @@ def api_routes(operator: Operator, history: History, changes: ChangeFeed) -> tup
         try:
             return operator.agent(name_key(name))
         except KeyError:
-            raise unknown("node", name, operator.snapshot().names) from None
+            raise not_found("node", name, operator.snapshot().names) from None
 
     @get(
         "/links",
         sync_to_thread=False,
-        response_headers=[LINK],
+        response_headers=[LINK_HEADER],
         summary="All pairs of nodes, by name, with their paths from both ends",
     )
-    def links(request: Asked, limit: Many = None, after: After = None) -> Response[tuple[PairView, ...]]:
+    def links(request: ApiRequest, limit: OptionalLimit = None, after: After = None) -> Response[tuple[PairView, ...]]:
         snapshot = operator.snapshot()
-        known = {"--".join(pair): pair for pair in snapshot.pairs}
-        return by_name(request, [*known], lambda name: snapshot.pair(known[name]), limit, after)
+        available = {"--".join(pair): pair for pair in snapshot.pairs}
+        return paginate_by_name(request, [*available], lambda name: snapshot.pair(available[name]), limit, after)
 
     @get("/links/{pair:str}", sync_to_thread=False, summary="One pair of nodes")
     def link(pair: FromPath[str]) -> PairView:
@@ -203,38 +213,38 @@ def api_routes(operator: Operator, history: History, changes: ChangeFeed) -> tup
     def pauses() -> tuple[PauseView, ...]:
         return operator.snapshot().head.pauses
 
-    @get("/events", dependencies=WANTED, response_headers=[LINK], summary="Events, newest first")
-    async def events(request: Asked, wanted: Which) -> Response[list[EventEntry]]:
-        return paged(request, await asyncio.to_thread(history.events, wanted), wanted.limit)
+    @get("/events", dependencies=FILTER_DEPENDENCIES, response_headers=[LINK_HEADER], summary="Events, newest first")
+    async def events(request: ApiRequest, wanted: HistoryFilterParam) -> Response[list[EventEntry]]:
+        return paginate_history(request, await asyncio.to_thread(history.events, wanted), wanted.limit)
 
     @get(
         "/ledger",
-        dependencies=WANTED,
-        response_headers=[LINK],
+        dependencies=FILTER_DEPENDENCIES,
+        response_headers=[LINK_HEADER],
         summary="Decisions, including decisions not to act, newest first",
     )
-    async def ledger(request: Asked, wanted: Which) -> Response[list[LedgerEntry]]:
-        wanted = wanted._replace(accounts=sees_accounts(request))
-        return paged(request, await asyncio.to_thread(history.ledger, wanted), wanted.limit)
+    async def ledger(request: ApiRequest, wanted: HistoryFilterParam) -> Response[list[LedgerEntry]]:
+        wanted = wanted._replace(accounts=can_see_accounts(request))
+        return paginate_history(request, await asyncio.to_thread(history.ledger, wanted), wanted.limit)
 
     @get("/why/{subject:path}", summary="Explain the state of a node, pair, link, the quorum or the fleet")
     async def why(subject: FromPath[str]) -> WhyView:
-        return await _why(operator, history, subject_of(subject.strip("/ ").lower()))
+        return await _explain(operator, history, normalize_subject(subject.strip("/ ").lower()))
 
     @post("/switchover", status_code=202, sync_to_thread=False, summary="Move a pair to a path, and hold it there")
-    def switchover(request: Asked, data: RequestBody[SwitchoverAsk]) -> LedgerEntry:
+    def switchover(request: ApiRequest, data: RequestBody[SwitchoverAsk]) -> LedgerEntry:
         name = _pair_name(operator, data.pair)
-        return operator.switchover(name, data.path, who=who_asks(request), reason=data.reason, force=data.force)
+        return operator.switchover(name, data.path, who=get_actor(request), reason=data.reason, force=data.force)
 
     @post("/failback", status_code=202, sync_to_thread=False, summary="Fail a pair back to its primary path")
-    def failback(request: Asked, data: RequestBody[FailbackAsk]) -> LedgerEntry:
+    def failback(request: ApiRequest, data: RequestBody[FailbackAsk]) -> LedgerEntry:
         name = _pair_name(operator, data.pair)
-        return operator.failback(name, who=who_asks(request), reason=data.reason)
+        return operator.failback(name, who=get_actor(request), reason=data.reason)
 
     @post("/pairs/{pair:str}/approve", status_code=202, sync_to_thread=False, summary="Approve the recommended move")
-    def approve(request: Asked, pair: FromPath[str], data: RequestBody[ApproveAsk]) -> LedgerEntry:
+    def approve(request: ApiRequest, pair: FromPath[str], data: RequestBody[ApproveAsk]) -> LedgerEntry:
         name = _pair_name(operator, pair)
-        return operator.approve(name, who=who_asks(request), reason=data.reason)
+        return operator.approve(name, who=get_actor(request), reason=data.reason)
 
     @get("/plans", sync_to_thread=False, summary="Running and recent plans, newest first")
     def plans() -> tuple[PlanView, ...]:
@@ -244,13 +254,13 @@ def api_routes(operator: Operator, history: History, changes: ChangeFeed) -> tup
         "/plans",
         status_code=202,
         sync_to_thread=False,
-        request_max_body_size=_MAX_PLAN,
+        request_max_body_size=_MAX_PLAN_BYTES,
         summary="Move several pairs, canary first, or do a dry run",
     )
-    def plan(request: Asked, data: RequestBody[PlansAsk]) -> PlanView:
+    def plan(request: ApiRequest, data: RequestBody[PlansAsk]) -> PlanView:
         snapshot = operator.snapshot()
         names = tuple("--".join(find_pair(snapshot, name)) for name in data.pairs)
-        ask = PlanAsk(
+        ask = PlanRequest(
             path=data.path,
             pairs=names,
             scope=data.scope,
@@ -259,14 +269,14 @@ def api_routes(operator: Operator, history: History, changes: ChangeFeed) -> tup
             force=data.force,
             dry_run=data.dry_run,
         )
-        return operator.plan(ask, who=who_asks(request))
+        return operator.plan(ask, who=get_actor(request))
 
     @get("/drills", sync_to_thread=False, summary="Running and recent drills, newest first")
     def drills() -> tuple[DrillView, ...]:
         return operator.drills()
 
     @post("/drills", status_code=202, sync_to_thread=False, summary="Rehearse failover and failback, pair by pair")
-    def drill(request: Asked, data: RequestBody[DrillsAsk]) -> DrillView:
+    def drill(request: ApiRequest, data: RequestBody[DrillsAsk]) -> DrillView:
         snapshot, target = operator.snapshot(), data.target
         if data.scope == "pair":
             target = "--".join(find_pair(snapshot, target))
@@ -274,46 +284,48 @@ def api_routes(operator: Operator, history: History, changes: ChangeFeed) -> tup
             target = find_target(snapshot, "site", target)
         elif data.scope == "fleet" and target:
             raise Refused("target: must be empty when the scope is the fleet")
-        return operator.drill(DrillAsk(scope=data.scope, target=target, reason=data.reason), who=who_asks(request))
+        return operator.drill(DrillRequest(scope=data.scope, target=target, reason=data.reason), who=get_actor(request))
 
     @post("/pauses", sync_to_thread=False, summary="Pause automatic moves")
-    def pause(request: Asked, data: RequestBody[PauseAsk]) -> PauseView:
+    def pause(request: ApiRequest, data: RequestBody[PauseAsk]) -> PauseView:
         if data.scope == "fleet" and data.target:
             raise Refused("target: must be empty when the scope is the fleet")
         target = find_target(operator.snapshot(), data.scope, data.target)
-        return operator.pause(data.scope, target, who=who_asks(request), reason=data.reason, for_s=data.for_s)
+        return operator.pause(data.scope, target, who=get_actor(request), reason=data.reason, for_s=data.for_s)
 
     @delete("/pauses/{pause_id:int}", sync_to_thread=False, summary="End a pause")
-    def resume(request: Asked, pause_id: FromPath[int]) -> None:
+    def resume(request: ApiRequest, pause_id: FromPath[int]) -> None:
         try:
-            operator.resume(pause_id, who=who_asks(request))
+            operator.resume(pause_id, who=get_actor(request))
         except KeyError:
-            known = ", ".join(str(each.id) for each in operator.snapshot().head.pauses) or "none"
-            raise NotFoundException(detail=f"no pause {pause_id}; active pauses: {known}") from None
+            available = ", ".join(str(item.id) for item in operator.snapshot().head.pauses) or "none"
+            raise NotFoundException(detail=f"no pause {pause_id}; active pauses: {available}") from None
 
     @get(
         "/incidents",
-        dependencies=WANTED,
-        response_headers=[LINK],
+        dependencies=FILTER_DEPENDENCIES,
+        response_headers=[LINK_HEADER],
         summary="Incidents, newest first; open ones with their current state",
     )
-    async def incidents(request: Asked, wanted: Which, show: Show = "open") -> Response[list[IncidentView]]:
-        live = {each.id: each for each in operator.incidents()}
-        found = dict(live)
+    async def incidents(
+        request: ApiRequest, wanted: HistoryFilterParam, show: IncidentSelection = "open"
+    ) -> Response[list[IncidentView]]:
+        live = {item.id: item for item in operator.incidents()}
+        by_id = dict(live)
         if show == "all":
-            found = {each.id: each for each in await asyncio.to_thread(history.incidents, wanted)} | live
-        newest = sorted(filter(wanted.takes, found.values()), key=lambda each: -each.id)
-        return paged(request, newest[: wanted.limit], wanted.limit)
+            by_id = {item.id: item for item in await asyncio.to_thread(history.incidents, wanted)} | live
+        newest = sorted(filter(wanted.matches, by_id.values()), key=lambda item: -item.id)
+        return paginate_history(request, newest[: wanted.limit], wanted.limit)
 
     @get("/incidents/{incident_id:int}", summary="One incident, with its timeline")
     async def incident(incident_id: IncidentId) -> IncidentView:
         try:
             return operator.incident(incident_id)
         except KeyError:
-            kept = await asyncio.to_thread(history.incident, incident_id)
-        if kept is None:
-            raise _no_incident(operator, incident_id)
-        return kept
+            stored = await asyncio.to_thread(history.incident, incident_id)
+        if stored is None:
+            raise _incident_not_found(operator, incident_id)
+        return stored
 
     @post(
         "/incidents/{incident_id:int}/acknowledge",
@@ -321,20 +333,20 @@ def api_routes(operator: Operator, history: History, changes: ChangeFeed) -> tup
         sync_to_thread=False,
         summary="Acknowledge an incident",
     )
-    def acknowledge(request: Asked, incident_id: IncidentId) -> IncidentView:
+    def acknowledge(request: ApiRequest, incident_id: IncidentId) -> IncidentView:
         try:
-            return operator.acknowledge(incident_id, who=who_asks(request))
+            return operator.acknowledge(incident_id, who=get_actor(request))
         except KeyError:
-            raise _no_incident(operator, incident_id) from None
+            raise _incident_not_found(operator, incident_id) from None
 
     @post(
         "/incidents/{incident_id:int}/note", status_code=200, sync_to_thread=False, summary="Add a note to an incident"
     )
-    def note(request: Asked, incident_id: IncidentId, data: RequestBody[NoteAsk]) -> IncidentView:
+    def note(request: ApiRequest, incident_id: IncidentId, data: RequestBody[NoteAsk]) -> IncidentView:
         try:
-            return operator.note(incident_id, data.text, who=who_asks(request))
+            return operator.note(incident_id, data.text, who=get_actor(request))
         except KeyError:
-            raise _no_incident(operator, incident_id) from None
+            raise _incident_not_found(operator, incident_id) from None
 
     @post(
         "/incidents/{incident_id:int}/resolve",
@@ -342,11 +354,11 @@ def api_routes(operator: Operator, history: History, changes: ChangeFeed) -> tup
         sync_to_thread=False,
         summary="Resolve an incident",
     )
-    def resolve(request: Asked, incident_id: IncidentId, data: RequestBody[ResolveAsk]) -> IncidentView:
+    def resolve(request: ApiRequest, incident_id: IncidentId, data: RequestBody[ResolveAsk]) -> IncidentView:
         try:
-            return operator.resolve(incident_id, data.note, who=who_asks(request))
+            return operator.resolve(incident_id, data.note, who=get_actor(request))
         except KeyError:
-            raise _no_incident(operator, incident_id) from None
+            raise _incident_not_found(operator, incident_id) from None
 
     @get(
         "/stream",
@@ -355,21 +367,21 @@ def api_routes(operator: Operator, history: History, changes: ChangeFeed) -> tup
         media_type="text/event-stream",
         responses={200: ResponseSpec(data_container=str, media_type="text/event-stream", generate_examples=False)},
     )
-    def stream(request: Asked) -> ASGIResponse:
-        subscriber = Subscriber(
-            packs="gzip" in request.headers.get("accept-encoding", ""), accounts=sees_accounts(request)
+    def stream(request: ApiRequest) -> ASGIResponse:
+        subscriber = StreamSubscriber(
+            accepts_gzip="gzip" in request.headers.get("accept-encoding", ""), accounts=can_see_accounts(request)
         )
         try:
             changes.subscribe(subscriber)
-        except Full:
+        except TooManyStreams:
             raise HTTPException(
                 status_code=503, detail="too many streams are open; close some pages or `vagusctl watch`"
             ) from None
-        seen = parse_marks(request.headers.get("last-event-id", ""))
+        client_marks = parse_marks(request.headers.get("last-event-id", ""))
 
         async def catch_up() -> None:
-            newest, entries = await asyncio.to_thread(missed, history, seen)
-            subscriber.catch_up(seen, newest, entries)
+            newest, entries = await asyncio.to_thread(read_missed, history, client_marks)
+            subscriber.catch_up(client_marks, newest, entries)
 
         return StreamResponse(changes, subscriber, catch_up, operator.snapshot, request.state.still)
 
@@ -380,25 +392,27 @@ def api_routes(operator: Operator, history: History, changes: ChangeFeed) -> tup
     )
 
 
-def other_routes(
-    operator: Operator, changes: ChangeFeed, problems: Problems, notes: Problems
+def monitoring_routes(
+    operator: Operator, changes: ChangeFeed, problems: ProblemSource, notes: ProblemSource
 ) -> tuple[HTTPRouteHandler, ...]:
     @get("/healthz", sync_to_thread=False, include_in_schema=False, opt={"public": True})
-    def healthz() -> Response[Health]:
-        found = problems()
-        health = Health(status="trouble" if found else "ok", problems=found, notes=notes())
-        return Response(health, status_code=503 if found else 200)
+    def healthz() -> Response[HealthView]:
+        current_problems = problems()
+        health = HealthView(status="trouble" if current_problems else "ok", problems=current_problems, notes=notes())
+        return Response(health, status_code=503 if current_problems else 200)
 
     @get("/metrics", include_in_schema=False, media_type=metrics.CONTENT_TYPE)
     async def prometheus() -> bytes:
-        found = problems()
-        fleet, told = operator.fleet(), operator.channels()
-        return await asyncio.to_thread(metrics.exposition, fleet, changes.subscribers, len(found), told)
+        current_problems = problems()
+        fleet, channels = operator.fleet(), operator.channels()
+        return await asyncio.to_thread(
+            metrics.render_metrics, fleet, changes.subscribers, len(current_problems), channels
+        )
 
     return (healthz, prometheus)
 
 
-async def _why(operator: Operator, history: History, subject: str) -> WhyView:
+async def _explain(operator: Operator, history: HistoryReader, subject: str) -> WhyView:
     """Collect the verdicts, checks, incidents and history that explain the state of `subject`.
 
     Raises `NotFoundException` if the subject is neither in the fleet nor in history.
@@ -411,42 +425,46 @@ async def _why(operator: Operator, history: History, subject: str) -> WhyView:
     verdicts: list[VerdictView] = []
     if subject in ("fleet", fleet.fleet, fleet.controller):
         verdicts = [fleet.observer, fleet.quorum.verdict]
-        asked = None if subject in ("fleet", fleet.fleet) else subject
+        history_subject = None if subject in ("fleet", fleet.fleet) else subject
     elif subject == "quorum":
         verdicts = [fleet.quorum.verdict]
-        asked = fleet.quorum.verdict.subject
+        history_subject = fleet.quorum.verdict.subject
     elif subject in snapshot.names:
         node = snapshot.node(subject)
         verdicts = list(node.verdicts)
         pairs = tuple(snapshot.pair(pair) for pair in snapshot.pairs if subject in pair)
-        asked = subject
+        history_subject = subject
     elif "--" not in name:
         # A machine that ran a join line but never reported appears only in the ledger.
-        told = await asyncio.to_thread(history.ledger, Wanted(_HISTORY_OF_WHY, subject=subject))
-        if not any(entry.action == "add node" for entry in told):
-            raise unknown("node", name, snapshot.names)
-        asked = subject
+        entries = await asyncio.to_thread(history.ledger, HistoryQuery(_WHY_HISTORY_LIMIT, subject=subject))
+        if not any(entry.action == "add node" for entry in entries):
+            raise not_found("node", name, snapshot.names)
+        history_subject = subject
     else:
         pair = snapshot.pair(find_pair(snapshot, name))
-        verdicts = [each.verdict for each in pair.paths if not path or each.path == path]
+        verdicts = [item.verdict for item in pair.paths if not path or item.path == path]
         if not verdicts:
-            raise unknown("path", path, [each.path for each in pair.paths])
+            raise not_found("path", path, [item.path for item in pair.paths])
         pairs = (pair,)
         checks = operator.explain(pair.name)
-        asked = f"{pair.name}/{path}" if path else pair.name
+        history_subject = f"{pair.name}/{path}" if path else pair.name
     ledger, events = await asyncio.gather(
         # The ledger records decisions per pair, not per path.
-        asyncio.to_thread(history.ledger, Wanted(_HISTORY_OF_WHY, subject=pairs[0].name if path else asked)),
-        asyncio.to_thread(history.events, Wanted(_HISTORY_OF_WHY, subject=asked)),
+        asyncio.to_thread(
+            history.ledger, HistoryQuery(_WHY_HISTORY_LIMIT, subject=pairs[0].name if path else history_subject)
+        ),
+        asyncio.to_thread(history.events, HistoryQuery(_WHY_HISTORY_LIMIT, subject=history_subject)),
     )
-    ledger = [entry for entry in ledger if entry.action not in ABOUT_PERSONS]
+    ledger = [entry for entry in ledger if entry.action not in ACCOUNT_ACTIONS]
     return WhyView(
-        subject=asked or subject,
+        subject=history_subject or subject,
         at=fleet.at,
         verdicts=tuple(verdicts),
         pairs=pairs,
         checks=checks,
-        incidents=tuple(each for each in operator.incidents() if asked is None or is_about(each, asked)),
+        incidents=tuple(
+            item for item in operator.incidents() if history_subject is None or is_about(item, history_subject)
+        ),
         ledger=ledger,
         events=events,
     )
@@ -454,38 +472,38 @@ async def _why(operator: Operator, history: History, subject: str) -> WhyView:
 
 def find_pair(snapshot: Snapshot, name: str) -> Pair:
     """Return the pair that `name` refers to, in any accepted spelling. Raises `NotFoundException` with suggestions."""
-    wanted = pair_of(name.lower())
-    if wanted is not None and wanted in snapshot.pairs:
-        return wanted
+    parsed = parse_pair(name.lower())
+    if parsed is not None and parsed in snapshot.pairs:
+        return parsed
     if name in snapshot.names:
         raise NotFoundException(detail=f"{name} is a node, not a pair; write a pair as {name}--NODE")
-    if wanted is not None and wanted[0] != wanted[1] and all(node in snapshot.names for node in wanted):
+    if parsed is not None and parsed[0] != parsed[1] and all(node in snapshot.names for node in parsed):
         raise NotFoundException(detail=f"no pair {name!r}: neither node has the other as a peer")
-    raise unknown("pair", name, ["--".join(pair) for pair in snapshot.pairs])
+    raise not_found("pair", name, ["--".join(pair) for pair in snapshot.pairs])
 
 
 def _pair_name(operator: Operator, name: str) -> str:
     return "--".join(find_pair(operator.snapshot(), name))
 
 
-def unknown(what: str, name: str, known: Any) -> NotFoundException:
-    names = sorted(known)
-    near = difflib.get_close_matches(name, names, n=3, cutoff=0.5)
-    if not near and len(name) >= _A_PART:
-        near = [each for each in names if name in each][:3]
-    if near:
-        hint = f"did you mean {' or '.join(near)}?"
+def not_found(kind: str, name: str, candidates: Any) -> NotFoundException:
+    names = sorted(candidates)
+    suggestions = difflib.get_close_matches(name, names, n=3, cutoff=0.5)
+    if not suggestions and len(name) >= _MIN_SUBSTRING_LENGTH:
+        suggestions = [candidate for candidate in names if name in candidate][:3]
+    if suggestions:
+        hint = f"did you mean {' or '.join(suggestions)}?"
     elif not names:
         hint = "there are none"
     else:
-        shown = names[: max(1, min(10, _HINT_LETTERS // max(map(len, names))))]
+        shown = names[: max(1, min(10, _MAX_HINT_LENGTH // max(map(len, names))))]
         hint = f"available: {', '.join(shown)}{', …' if len(names) > len(shown) else ''}"
-    return NotFoundException(detail=f"no {what} {name[:100]!r}; {hint}")
+    return NotFoundException(detail=f"no {kind} {name[:100]!r}; {hint}")
 
 
-def _no_incident(operator: Operator, incident_id: int) -> NotFoundException:
-    known = ", ".join(str(each.id) for each in operator.incidents()[:10]) or "none"
-    return NotFoundException(detail=f"no open or recent incident {incident_id}; open incidents: {known}")
+def _incident_not_found(operator: Operator, incident_id: int) -> NotFoundException:
+    open_ids = ", ".join(str(incident.id) for incident in operator.incidents()[:10]) or "none"
+    return NotFoundException(detail=f"no open or recent incident {incident_id}; open incidents: {open_ids}")
 
 
 def find_target(snapshot: Snapshot, scope: str, typed: str) -> str:
@@ -495,14 +513,16 @@ def find_target(snapshot: Snapshot, scope: str, typed: str) -> str:
     """
     if scope not in ("site", "node"):
         return typed
-    known = {snapshot.node(name).site for name in snapshot.names} - {""} if scope == "site" else set(snapshot.names)
-    if typed in known:
+    candidates = (
+        {snapshot.node(name).site for name in snapshot.names} - {""} if scope == "site" else set(snapshot.names)
+    )
+    if typed in candidates:
         return typed
-    for name in sorted(known):
+    for name in sorted(candidates):
         if same_name(name, typed):
             return name
-    raise unknown(scope, typed, known)
+    raise not_found(scope, typed, candidates)
 
 
-def who_asks(request: Asked) -> str:
+def get_actor(request: ApiRequest) -> str:
     return str(request.state.who)

@@ -11,19 +11,19 @@ from typing import Any, Final
 
 import uvicorn
 
-from vagus_controller.api.connections import Connections, tracking
+from vagus_controller.api.connections import ConnectionAcceptor, track_requests
 
 _BACKLOG: Final = 2048
-_STOP_S: Final = 2
+_SHUTDOWN_TIMEOUT_S: Final = 2
 
 
-class _Server(uvicorn.Server):
-    """A uvicorn server that leaves signals to the daemon, and lets `Connections` accept its clients."""
+class _EmbeddedServer(uvicorn.Server):
+    """A uvicorn server that leaves signals to the daemon, and lets `ConnectionAcceptor` accept its clients."""
 
     def __init__(self, config: uvicorn.Config, listener: socket.socket, limit: int) -> None:
         super().__init__(config)
         self._listener = listener
-        self._connections = Connections(self, limit)
+        self._connections = ConnectionAcceptor(self, limit)
 
     async def main_loop(self) -> None:
         async with asyncio.TaskGroup() as tasks:
@@ -37,52 +37,57 @@ class _Server(uvicorn.Server):
         yield
 
 
-def listen(what: str, settings: str, host: str, port: int) -> socket.socket:
+def listen(purpose: str, section: str, host: str, port: int) -> socket.socket:
     """Open a listening socket. Raises `OSError` with a message that suggests a fix.
 
-    `settings` names the configuration section that holds the host and port.
+    `section` names the configuration section that holds the host and port.
     """
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
         return socket.create_server((host, port), family=family, backlog=_BACKLOG)
     except OSError as error:
         remedy = {
-            errno.EADDRINUSE: f"the port is already in use; stop the other program, or set {settings}.port",
-            errno.EADDRNOTAVAIL: f"this machine has no such address; set {settings}.host",
-            errno.EACCES: f"permission denied; set {settings}.port above 1023",
-        }.get(error.errno or 0, f"{error.strerror or error}; set {settings}.host and {settings}.port")
-        raise OSError(error.errno, f"cannot serve {what} on {host}:{port}: {remedy}") from None
+            errno.EADDRINUSE: f"the port is already in use; stop the other program, or set {section}.port",
+            errno.EADDRNOTAVAIL: f"this machine has no such address; set {section}.host",
+            errno.EACCES: f"permission denied; set {section}.port above 1023",
+        }.get(error.errno or 0, f"{error.strerror or error}; set {section}.host and {section}.port")
+        raise OSError(error.errno, f"cannot serve {purpose} on {host}:{port}: {remedy}") from None
 
 
 async def serve_until_cancelled(
-    application: Any, listener: socket.socket, *, connections: int, before_end: Callable[[], None], **more: Any
+    application: Any,
+    listener: socket.socket,
+    *,
+    max_connections: int,
+    before_shutdown: Callable[[], None],
+    **options: Any,
 ) -> None:
     """Serve `application` until cancelled, then close open connections within a few seconds.
 
-    `connections` is the maximum number of simultaneous connections. `more` is passed to `uvicorn.Config`.
+    `max_connections` is the maximum number of simultaneous connections. `options` is passed to `uvicorn.Config`.
     """
-    server = _Server(
+    server = _EmbeddedServer(
         uvicorn.Config(
-            tracking(application),
+            track_requests(application),
             log_config=None,
             log_level="warning",
             access_log=False,
             ws="none",
             server_header=False,
-            timeout_graceful_shutdown=_STOP_S,
-            **more,
+            timeout_graceful_shutdown=_SHUTDOWN_TIMEOUT_S,
+            **options,
         ),
         listener,
-        connections,
+        max_connections,
     )
-    serving = asyncio.ensure_future(server.serve(sockets=[]))
+    serve_task = asyncio.ensure_future(server.serve(sockets=[]))
     try:
-        await asyncio.shield(serving)
+        await asyncio.shield(serve_task)
     except asyncio.CancelledError:
-        before_end()
+        before_shutdown()
         server.should_exit = True
-        await asyncio.wait([serving], timeout=2 * _STOP_S)
+        await asyncio.wait([serve_task], timeout=2 * _SHUTDOWN_TIMEOUT_S)
         raise
     finally:
-        serving.cancel()
+        serve_task.cancel()
         listener.close()

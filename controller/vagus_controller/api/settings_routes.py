@@ -11,29 +11,29 @@ from litestar.params import FromPath, RequestBody
 from msgspec import Meta
 from msgspec.structs import asdict, replace
 
-from vagus_controller.api.auth import Asked, manager
-from vagus_controller.api.routes import Ask, find_target, unknown, who_asks
+from vagus_controller.api.auth import ApiRequest, require_manager
+from vagus_controller.api.routes import RequestModel, find_target, get_actor, not_found
 from vagus_controller.config import Section, Threshold, Window, with_limits
 from vagus_controller.models.hours import zones
-from vagus_controller.models.records import LONGEST_REASON, Refused, View
+from vagus_controller.models.records import MAX_REASON_LENGTH, Refused, View
 from vagus_controller.models.views import Operator, WindowView
-from vagus_controller.settings.loader import canonical_window, mistakes_in
-from vagus_controller.settings.store import SettingsKeeper
-from vagus_controller.settings.targets import unmatched
+from vagus_controller.settings.loader import canonical_window, validation_errors
+from vagus_controller.settings.store import SettingsStore
+from vagus_controller.settings.targets import unmatched_warnings
 
 Target = Annotated[str, Meta(max_length=200)]
 
 
-class WindowAsk(Ask, frozen=True, kw_only=True):
+class WindowAsk(RequestModel, frozen=True, kw_only=True):
     """A request to add a maintenance window, with the fields of `[[failover.windows]]`."""
 
     at: Annotated[str, Meta(min_length=1, max_length=200)]
-    reason: Annotated[str, Meta(min_length=1, max_length=LONGEST_REASON)]
+    reason: Annotated[str, Meta(min_length=1, max_length=MAX_REASON_LENGTH)]
     scope: Literal["fleet", "site", "node"] = "fleet"
     target: Target = ""
 
 
-class _ScopeAsk(Ask, frozen=True, kw_only=True):
+class _ScopeAsk(RequestModel, frozen=True, kw_only=True):
     scope: Literal["fleet", "site", "node"] = "fleet"
     target: Target = ""
 
@@ -74,12 +74,12 @@ class TomlView(View, frozen=True, kw_only=True):
     toml: str
 
 
-class RestoreAsk(Ask, frozen=True, kw_only=True):
+class RestoreAsk(RequestModel, frozen=True, kw_only=True):
     # The version to restore. 0 discards all runtime changes, leaving only the settings file.
     version: Annotated[int, Meta(ge=0, le=2**53)]
 
 
-def settings_routes(operator: Operator, settings: SettingsKeeper) -> tuple[HTTPRouteHandler, ...]:
+def settings_routes(operator: Operator, settings: SettingsStore) -> tuple[HTTPRouteHandler, ...]:
     @get("/windows", sync_to_thread=False, summary="All maintenance windows")
     def windows() -> tuple[WindowView, ...]:
         return settings.windows()
@@ -89,28 +89,28 @@ def settings_routes(operator: Operator, settings: SettingsKeeper) -> tuple[HTTPR
         return tuple(zones().values())
 
     @post("/windows", summary="Add a maintenance window")
-    async def add_window(request: Asked, data: RequestBody[WindowAsk]) -> WindowView:
+    async def add_window(request: ApiRequest, data: RequestBody[WindowAsk]) -> WindowView:
         window = Window(at=data.at, reason=data.reason.strip(), scope=data.scope, target=data.target)
-        check(window)
+        validate_section(window)
         window = replace(canonical_window(window), target=find_target(operator.snapshot(), data.scope, data.target))
-        return await settings.add_window(window, who=who_asks(request))
+        return await settings.add_window(window, who=get_actor(request))
 
     @delete("/windows/{window_id:int}", summary="Remove a maintenance window (except those in the settings file)")
-    async def remove_window(request: Asked, window_id: FromPath[int]) -> None:
+    async def remove_window(request: ApiRequest, window_id: FromPath[int]) -> None:
         try:
-            await settings.remove_window(window_id, who=who_asks(request))
+            await settings.remove_window(window_id, who=get_actor(request))
         except KeyError:
-            known = ", ".join(str(each.id) for each in settings.windows() if each.id is not None) or "none"
+            removable_ids = ", ".join(str(entry.id) for entry in settings.windows() if entry.id is not None) or "none"
             raise NotFoundException(
-                detail=f"no removable window {window_id}; removable windows: {known}. To remove one that is in the "
+                detail=f"no removable window {window_id}; removable windows: {removable_ids}. To remove one that is in the "
                 "settings file, edit that file"
             ) from None
 
     @get("/thresholds", sync_to_thread=False, summary="Warning thresholds for nodes and links")
     def thresholds() -> tuple[ThresholdView, ...]:
         return tuple(
-            ThresholdView(**asdict(each), in_file=settings.is_filed_for(each.scope, each.target))
-            for each in settings.config.thresholds
+            ThresholdView(**asdict(entry), in_file=settings.has_file_threshold(entry.scope, entry.target))
+            for entry in settings.config.thresholds
         )
 
     @put(
@@ -118,35 +118,35 @@ def settings_routes(operator: Operator, settings: SettingsKeeper) -> tuple[HTTPR
         status_code=204,
         summary="Set the thresholds of the fleet, a site or a node; with no value, remove them",
     )
-    async def set_threshold(request: Asked, data: RequestBody[ThresholdAsk]) -> None:
+    async def set_threshold(request: ApiRequest, data: RequestBody[ThresholdAsk]) -> None:
         threshold = Threshold(**asdict(data))
         if not threshold.limits:
-            await settings.remove_threshold(data.scope, data.target, who=who_asks(request))
+            await settings.remove_threshold(data.scope, data.target, who=get_actor(request))
             return
-        check(threshold)
+        validate_section(threshold)
         threshold = replace(threshold, target=find_target(operator.snapshot(), data.scope, data.target))
-        await settings.set_threshold(threshold, who=who_asks(request))
+        await settings.set_threshold(threshold, who=get_actor(request))
 
     @get("/settings/versions", sync_to_thread=False, summary="History of settings changed at runtime, newest first")
     def versions() -> list[VersionView]:
-        return _versions(settings)
+        return _version_views(settings)
 
     @get("/settings/warnings", sync_to_thread=False, summary="Settings whose site or node matches nothing")
     def warnings() -> list[str]:
         snapshot = operator.snapshot()
-        return unmatched(settings.config, {name: snapshot.node(name).site for name in snapshot.names})
+        return unmatched_warnings(settings.config, {name: snapshot.node(name).site for name in snapshot.names})
 
     @get("/settings/toml", sync_to_thread=False, summary="Settings changed at runtime, as TOML for the settings file")
     def toml() -> TomlView:
         return TomlView(toml=settings.toml)
 
     @post("/settings/restore", status_code=200, summary="Restore an earlier version of the settings")
-    async def restore(request: Asked, data: RequestBody[RestoreAsk]) -> list[VersionView]:
+    async def restore(request: ApiRequest, data: RequestBody[RestoreAsk]) -> list[VersionView]:
         try:
-            await settings.restore(data.version, who=who_asks(request), authorize=lambda: manager(request))
+            await settings.restore(data.version, who=get_actor(request), authorize=lambda: require_manager(request))
         except KeyError:
-            raise unknown("version", str(data.version), [str(each.number) for each in settings.versions]) from None
-        return _versions(settings)
+            raise not_found("version", str(data.version), [str(entry.number) for entry in settings.versions]) from None
+        return _version_views(settings)
 
     return (
         *(thresholds, set_threshold),
@@ -154,12 +154,13 @@ def settings_routes(operator: Operator, settings: SettingsKeeper) -> tuple[HTTPR
     )
 
 
-def _versions(settings: SettingsKeeper) -> list[VersionView]:
+def _version_views(settings: SettingsStore) -> list[VersionView]:
     return [
-        VersionView(number=each.number, at=each.at, who=each.who, what=each.what) for each in settings.versions[::-1]
+        VersionView(number=version.number, at=version.at, who=version.who, what=version.what)
+        for version in settings.versions[::-1]
     ]
 
 
-def check(table: Section) -> None:
-    if mistakes := mistakes_in(table):
-        raise Refused("; ".join(mistakes))
+def validate_section(table: Section) -> None:
+    if errors := validation_errors(table):
+        raise Refused("; ".join(errors))

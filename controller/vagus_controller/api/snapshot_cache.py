@@ -12,49 +12,53 @@ from vagus_controller.models.views import FleetChange, FleetView, NodeView, Pair
 
 _encode = msgspec.json.Encoder().encode
 # The end of a freshly encoded node or pair: its last field is its age, which is zero.
-_JUST_DRAWN: Final = b"0.0}"
+_ZERO_AGE_SUFFIX: Final = b"0.0}"
 # An age below this many seconds is left at zero. Changes are never sent more often than this.
-_YOUNG_S: Final = 0.25
+_MIN_AGE_S: Final = 0.25
 
 
-class _Part(NamedTuple):
+class _EncodedView(NamedTuple):
     encoded: bytes
     at: float
 
 
 class SnapshotCache:
     def __init__(self) -> None:
-        self._nodes: dict[str, _Part] = {}
-        self._pairs: dict[str, _Part] = {}
+        self._nodes: dict[str, _EncodedView] = {}
+        self._pairs: dict[str, _EncodedView] = {}
 
-    def take(self, change: FleetChange, now: float) -> FleetChange:
+    def apply(self, change: FleetChange, now: float) -> FleetChange:
         """Cache the nodes and pairs of a change that is being sent to all clients, and return it with them encoded."""
         for name in change.gone_nodes:
             self._nodes.pop(name, None)
         for name in change.gone_pairs:
             self._pairs.pop(name, None)
-        return replace(change, nodes=_keep(self._nodes, change.nodes, now), pairs=_keep(self._pairs, change.pairs, now))
+        return replace(
+            change,
+            nodes=_encode_and_store(self._nodes, change.nodes, now),
+            pairs=_encode_and_store(self._pairs, change.pairs, now),
+        )
 
-    def whole(self, head: FleetView, names: Iterable[str], pairs: Iterable[Pair], now: float) -> FleetView:
+    def full_snapshot(self, head: FleetView, names: Iterable[str], pairs: Iterable[Pair], now: float) -> FleetView:
         """Assemble a full snapshot from the cache. All of `names` and `pairs` must already be cached."""
         return replace(
             head,
-            nodes=tuple(_aged(self._nodes[name], now) for name in names),
-            pairs=tuple(_aged(self._pairs["--".join(pair)], now) for pair in pairs),
+            nodes=tuple(_with_age(self._nodes[name], now) for name in names),
+            pairs=tuple(_with_age(self._pairs["--".join(pair)], now) for pair in pairs),
         )
 
 
-def _keep(parts: dict[str, _Part], told: Iterable[NodeView | PairView], now: float) -> Any:
+def _encode_and_store(parts: dict[str, _EncodedView], views: Iterable[NodeView | PairView], now: float) -> Any:
     """Encode the views, store them in `parts`, and return them as raw JSON."""
-    found = []
-    for view in told:
-        part = parts[view.name] = _Part(_encode(view), now)
-        found.append(msgspec.Raw(part.encoded))
-    return tuple(found)
+    encoded = []
+    for view in views:
+        part = parts[view.name] = _EncodedView(_encode(view), now)
+        encoded.append(msgspec.Raw(part.encoded))
+    return tuple(encoded)
 
 
-def _aged(part: _Part, now: float) -> Any:
-    assert part.encoded.endswith(_JUST_DRAWN)
-    if now - part.at < _YOUNG_S:
+def _with_age(part: _EncodedView, now: float) -> Any:
+    assert part.encoded.endswith(_ZERO_AGE_SUFFIX)
+    if now - part.at < _MIN_AGE_S:
         return msgspec.Raw(part.encoded)
-    return msgspec.Raw(b"%b%.3f}" % (part.encoded[: -len(_JUST_DRAWN)], now - part.at))
+    return msgspec.Raw(b"%b%.3f}" % (part.encoded[: -len(_ZERO_AGE_SUFFIX)], now - part.at))

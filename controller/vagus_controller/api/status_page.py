@@ -20,49 +20,49 @@ from litestar import get
 from litestar.handlers import HTTPRouteHandler
 from litestar.response import Response
 
-from vagus_controller.api.page import shell
-from vagus_controller.config import PublicStatus, StatusGroup
-from vagus_controller.models.chart_views import Charts
+from vagus_controller.api.page import render_template
+from vagus_controller.config import PublicStatusConfig, StatusGroup
+from vagus_controller.models.chart_views import ChartSource
 from vagus_controller.models.names import name_key
 from vagus_controller.models.views import FleetView, NodeView, Operator, PairView
 
-FRESH_S: Final = 5.0
-UPTIME_FRESH_S: Final = 600.0
+PAGE_TTL_S: Final = 5.0
+UPTIME_TTL_S: Final = 600.0
 _HOUR_S: Final = 3600
 _DAY_S: Final = 86400
 # The liveness state of a node that sends no reports and that no peer can reach.
-_GONE: Final = "node down"
+_DOWN_STATE: Final = "node down"
 # Liveness states shown as unknown: the agent was stopped, or there is no evidence. A node that is only cut off from the
 # broker counts as working, because its peers reach it.
-_UNTOLD: Final = ("offline", "unknown")
+_UNKNOWN_STATES: Final = ("offline", "unknown")
 
 
-class Standing(IntEnum):
+class GroupStatus(IntEnum):
     """The status of a group of nodes. Higher values are worse."""
 
-    WELL = 0
+    OK = 0
     UNKNOWN = 1
     DISRUPTED = 2
-    PARTLY_OUT = 3
-    OUT = 4
+    PARTIAL_OUTAGE = 3
+    DOWN = 4
 
 
-_WORDS: Final = {
-    Standing.WELL: ("ok", "Working"),
-    Standing.UNKNOWN: ("unknown", "Unknown"),
-    Standing.DISRUPTED: ("warning", "Disrupted"),
-    Standing.PARTLY_OUT: ("warning", "Partial outage"),
-    Standing.OUT: ("critical", "Down"),
+_LABELS: Final = {
+    GroupStatus.OK: ("ok", "Working"),
+    GroupStatus.UNKNOWN: ("unknown", "Unknown"),
+    GroupStatus.DISRUPTED: ("warning", "Disrupted"),
+    GroupStatus.PARTIAL_OUTAGE: ("warning", "Partial outage"),
+    GroupStatus.DOWN: ("critical", "Down"),
 }
-_OVERALL: Final = {
-    Standing.WELL: "All systems operational",
-    Standing.UNKNOWN: "The status of some systems is unknown",
-    Standing.DISRUPTED: "Some connections are disrupted",
-    Standing.PARTLY_OUT: "Some systems are down",
-    Standing.OUT: "Something is down",
+_HEADLINES: Final = {
+    GroupStatus.OK: "All systems operational",
+    GroupStatus.UNKNOWN: "The status of some systems is unknown",
+    GroupStatus.DISRUPTED: "Some connections are disrupted",
+    GroupStatus.PARTIAL_OUTAGE: "Some systems are down",
+    GroupStatus.DOWN: "Something is down",
 }
 # SVG icons by severity, the same as in dom.js, so that status does not depend on colour alone.
-_SHAPES: Final = {
+_ICONS: Final = {
     "ok": '<circle class="fill" cx="8" cy="8" r="7"/><path class="cut" d="M4.9 8.3l2.2 2.2 4.1-4.6"/>',
     "unknown": '<circle class="line" cx="8" cy="8" r="5.5" stroke-dasharray="2.4 2.2"/>',
     "warning": '<path class="fill round" d="M8 1.6L15 14H1z"/><path class="cut" d="M8 6v3.7M8 11.8v.2"/>',
@@ -71,26 +71,26 @@ _SHAPES: Final = {
 }
 
 
-def members(fleet: FleetView, group: StatusGroup) -> tuple[NodeView, ...]:
+def group_members(fleet: FleetView, group: StatusGroup) -> tuple[NodeView, ...]:
     nodes, sites = set(map(name_key, group.nodes)), set(map(name_key, group.sites))
     return tuple(node for node in fleet.nodes if node.name in nodes or name_key(node.site) in sites)
 
 
-def standing(fleet: FleetView, nodes: tuple[NodeView, ...]) -> Standing:
+def group_status(fleet: FleetView, nodes: tuple[NodeView, ...]) -> GroupStatus:
     """Return the status of a group of nodes, as the users of their services would experience it."""
     if fleet.observer.state != "connected" or not nodes:
-        return Standing.UNKNOWN
-    gone = sum(node.liveness.state == _GONE for node in nodes)
-    if gone:
-        return Standing.OUT if gone == len(nodes) else Standing.PARTLY_OUT
+        return GroupStatus.UNKNOWN
+    down_count = sum(node.liveness.state == _DOWN_STATE for node in nodes)
+    if down_count:
+        return GroupStatus.DOWN if down_count == len(nodes) else GroupStatus.PARTIAL_OUTAGE
     names = {node.name for node in nodes}
-    if any(_is_dark(pair) for pair in fleet.pairs if names & set(pair.nodes)):
-        return Standing.DISRUPTED
-    untold = any(node.liveness.state in _UNTOLD for node in nodes)
-    return Standing.UNKNOWN if untold else Standing.WELL
+    if any(_uses_dead_path(pair) for pair in fleet.pairs if names & set(pair.nodes)):
+        return GroupStatus.DISRUPTED
+    has_unknown = any(node.liveness.state in _UNKNOWN_STATES for node in nodes)
+    return GroupStatus.UNKNOWN if has_unknown else GroupStatus.OK
 
 
-def _is_dark(pair: PairView) -> bool:
+def _uses_dead_path(pair: PairView) -> bool:
     """Return whether the pair's traffic is routed over an unusable path."""
     dead = {path.path for path in pair.paths if path.unusable}
     return bool(dead & set(pair.observed))
@@ -102,52 +102,54 @@ def uptime(present: list[set[int]], hours: set[int]) -> float | None:
     Hours before a node's first report do not count.
     """
     shares = []
-    for mine in present:
-        known = {hour for hour in hours if mine and hour >= min(mine)}
-        if known:
-            shares.append(len(mine & known) / len(known))
+    for node_hours in present:
+        counted_hours = {hour for hour in hours if node_hours and hour >= min(node_hours)}
+        if counted_hours:
+            shares.append(len(node_hours & counted_hours) / len(counted_hours))
     return sum(shares) / len(shares) if shares else None
 
 
-def render(status: PublicStatus, fleet: FleetView, uptimes: dict[str, float | None], at: float) -> str:
+def render(status: PublicStatusConfig, fleet: FleetView, uptimes: dict[str, float | None], at: float) -> str:
     """Render the status page. `uptimes` maps each group's name to its uptime."""
-    standings = [(group, standing(fleet, members(fleet, group))) for group in status.group]
-    worst = max((each for _, each in standings), default=standing(fleet, fleet.nodes))
-    severity = _WORDS[worst][0]
-    rows = "".join(_row(status, group, how, uptimes.get(group.name)) for group, how in standings)
+    statuses = [(group, group_status(fleet, group_members(fleet, group))) for group in status.group]
+    worst = max((value for _, value in statuses), default=group_status(fleet, fleet.nodes))
+    severity = _LABELS[worst][0]
+    rows = "".join(_render_row(status, group, state, uptimes.get(group.name)) for group, state in statuses)
     title = html.escape(status.title)
-    return shell(
+    return render_template(
         "status",
         title=title,
         severity=severity,
-        icon=_icon(severity, 40),
-        overall=_OVERALL[worst],
+        icon=_render_icon(severity, 40),
+        overall=_HEADLINES[worst],
         groups=f'<ul class="groups card">{rows}</ul>' if rows else "",
-        incidents=_incidents(fleet) if status.incidents else "",
-        at=_moment(at),
+        incidents=_render_incidents(fleet) if status.incidents else "",
+        at=_render_time(at),
     )
 
 
-def _row(status: PublicStatus, group: StatusGroup, how: Standing, share: float | None) -> str:
-    severity, word = _WORDS[how]
-    counted = ""
+def _render_row(status: PublicStatusConfig, group: StatusGroup, state: GroupStatus, share: float | None) -> str:
+    severity, label = _LABELS[state]
+    uptime_html = ""
     if status.uptime_days:
-        told = "No uptime data yet" if share is None else f"{_percent(share)} up, {status.uptime_days} days"
-        counted = f'<span class="muted">{told}</span>'
+        uptime_text = (
+            "No uptime data yet" if share is None else f"{_format_percent(share)} up, {status.uptime_days} days"
+        )
+        uptime_html = f'<span class="muted">{uptime_text}</span>'
     name = f'<span class="name">{html.escape(group.name)}</span>'
-    return f'<li>{name}{counted}<span class="word {severity}">{_icon(severity, 18)}{word}</span></li>'
+    return f'<li>{name}{uptime_html}<span class="word {severity}">{_render_icon(severity, 18)}{label}</span></li>'
 
 
-def _percent(share: float) -> str:
+def _format_percent(share: float) -> str:
     """Format a share as a percentage, rounding down so that only perfect uptime shows as 100 %."""
     return "100 %" if share == 1 else f"{int(share * 10_000) / 100:.2f} %"
 
 
-def _incidents(fleet: FleetView) -> str:
+def _render_incidents(fleet: FleetView) -> str:
     rows = "".join(
-        f"<li>{_icon(_severity(each.severity), 18)}<span>{html.escape(_told(each.title))}"
-        f' <span class="muted">since {_moment(each.at)}</span></span></li>'
-        for each in fleet.incidents[:20]
+        f"<li>{_render_icon(_severity(incident.severity), 18)}<span>{html.escape(_public_title(incident.title))}"
+        f' <span class="muted">since {_render_time(incident.at)}</span></span></li>'
+        for incident in fleet.incidents[:20]
     )
     body = f'<ul class="incidents">{rows}</ul>' if rows else '<p class="empty">None.</p>'
     return (
@@ -155,10 +157,10 @@ def _incidents(fleet: FleetView) -> str:
     )
 
 
-def _told(title: str) -> str:
+def _public_title(title: str) -> str:
     """Capitalise an incident's title and hide any IP addresses, which certificate incidents include."""
-    words = " ".join("…" if _is_address(word) else word for word in title.split(" "))
-    return words[:1].upper() + words[1:]
+    redacted = " ".join("…" if _is_address(word) else word for word in title.split(" "))
+    return redacted[:1].upper() + redacted[1:]
 
 
 def _is_address(word: str) -> bool:
@@ -171,18 +173,18 @@ def _is_address(word: str) -> bool:
 
 
 def _severity(name: str) -> str:
-    return name if name in _SHAPES else "unknown"
+    return name if name in _ICONS else "unknown"
 
 
-def _icon(severity: str, size: int) -> str:
+def _render_icon(severity: str, size: int) -> str:
     return (
         f'<svg class="icon {severity}" viewBox="0 0 16 16" width="{size / 16}rem" height="{size / 16}rem" '
         'aria-hidden="true">'
-        f"{_SHAPES[severity]}</svg>"
+        f"{_ICONS[severity]}</svg>"
     )
 
 
-def _moment(at: float) -> str:
+def _render_time(at: float) -> str:
     when = datetime.fromtimestamp(at, UTC)
     return f'<time datetime="{when:%Y-%m-%dT%H:%M:%SZ}">{when:%-d %B %Y, %H:%M} UTC</time>'
 
@@ -190,62 +192,62 @@ def _moment(at: float) -> str:
 class StatusPage:
     """Caches the rendered status page and the groups' uptimes."""
 
-    def __init__(self, status: PublicStatus, operator: Operator, charts: Charts) -> None:
+    def __init__(self, status: PublicStatusConfig, operator: Operator, charts: ChartSource) -> None:
         self._status = status
         self._operator = operator
         self._charts = charts
         self._text = ""
-        self._made = -FRESH_S
+        self._rendered_at = -PAGE_TTL_S
         self._uptimes: dict[str, float | None] = {}
-        self._counted = -UPTIME_FRESH_S
-        self._counting: asyncio.Task[None] | None = None
+        self._uptimes_at = -UPTIME_TTL_S
+        self._uptime_task: asyncio.Task[None] | None = None
 
     def text(self, now: float, at: float) -> str:
         """Return the page, rebuilding it if it is stale. `now` is monotonic time, and `at` is Unix time."""
-        if now - self._made >= FRESH_S:
+        if now - self._rendered_at >= PAGE_TTL_S:
             fleet = self._operator.fleet()
-            if self._status.uptime_days and self._counting is None and now - self._counted >= UPTIME_FRESH_S:
-                self._counted = now
-                self._counting = asyncio.create_task(self._count(fleet, at))
+            if self._status.uptime_days and self._uptime_task is None and now - self._uptimes_at >= UPTIME_TTL_S:
+                self._uptimes_at = now
+                self._uptime_task = asyncio.create_task(self._refresh_uptimes(fleet, at))
             self._text = render(self._status, fleet, self._uptimes, at)
-            self._made = now
+            self._rendered_at = now
         return self._text
 
-    async def _count(self, fleet: FleetView, at: float) -> None:
+    async def _refresh_uptimes(self, fleet: FleetView, at: float) -> None:
         try:
-            self._uptimes = await asyncio.to_thread(self._counted_uptimes, fleet, at)
+            self._uptimes = await asyncio.to_thread(self._compute_uptimes, fleet, at)
         finally:
-            self._counting = None
+            self._uptime_task = None
 
-    def _counted_uptimes(self, fleet: FleetView, at: float) -> dict[str, float | None]:
+    def _compute_uptimes(self, fleet: FleetView, at: float) -> dict[str, float | None]:
         """Compute each group's uptime from the hours for which the archive has data on its nodes.
 
         Hours without data on any node are ignored, because the controller itself was down then.
         """
         end = int(at) // _HOUR_S * _HOUR_S
         start = end - self._status.uptime_days * _DAY_S
-        groups = {group.name: [node.name for node in members(fleet, group)] for group in self._status.group}
+        groups = {group.name: [node.name for node in group_members(fleet, group)] for group in self._status.group}
         present = {}
         for name in {name for names in groups.values() for name in names}:
-            told = self._charts.node_history(name, start, end, _HOUR_S)
-            lag = next((column for column in told.columns if column.metric == "agent_lag"), None)
+            history = self._charts.node_history(name, start, end, _HOUR_S)
+            lag = next((column for column in history.columns if column.metric == "agent_lag"), None)
             values = lag.mean if lag is not None else []
-            present[name] = {hour for hour, value in zip(told.at, values, strict=False) if value is not None}
+            present[name] = {hour for hour, value in zip(history.at, values, strict=False) if value is not None}
         hours = set().union(*present.values()) if present else set()
         return {group: uptime([present[name] for name in names], hours) for group, names in groups.items()}
 
 
 def status_routes(
-    status: PublicStatus | None, operator: Operator, charts: Charts, clock: Callable[[], float]
+    status: PublicStatusConfig | None, operator: Operator, charts: ChartSource, clock: Callable[[], float]
 ) -> tuple[HTTPRouteHandler, ...]:
     """Return the route for /status, or no routes if the status page is disabled."""
     if status is None:
         return ()
-    made = StatusPage(status, operator, charts)
+    page = StatusPage(status, operator, charts)
 
     @get("/status", include_in_schema=False, opt={"public": True})
     async def public_status() -> Response[str]:
-        text = made.text(time.monotonic(), clock())
-        return Response(text, media_type="text/html", headers={"Cache-Control": f"public, max-age={int(FRESH_S)}"})
+        text = page.text(time.monotonic(), clock())
+        return Response(text, media_type="text/html", headers={"Cache-Control": f"public, max-age={int(PAGE_TTL_S)}"})
 
     return (public_status,)

@@ -28,55 +28,55 @@ from litestar.types import Receive, Scope, Send
 from vagus_controller.api.snapshot_cache import SnapshotCache
 from vagus_controller.models.records import IncidentView, LedgerEntry
 from vagus_controller.models.views import (
-    Change,
     EventEntry,
     FleetChange,
     FleetView,
-    History,
+    HistoryQuery,
+    HistoryReader,
+    HistoryUpdate,
     Snapshot,
-    Wanted,
     is_about_accounts,
 )
 from vagus_controller.views.delta import Deltas
 
-LOOK_EVERY_S: Final = 0.25
+MIN_POLL_INTERVAL_S: Final = 0.25
 # Maximum share of the event loop's time spent on computing changes. A large fleet is therefore checked less often.
-_LOOK_SHARE: Final = 0.1
+_MAX_POLL_SHARE: Final = 0.1
 # Maximum seconds between checks for changes, so that no client considers the stream dead.
-_LOOK_AT_LEAST_EVERY_S: Final = 2.0
+_MAX_POLL_INTERVAL_S: Final = 2.0
 # Seconds for which a full snapshot is reused, for example when many clients reconnect after a restart.
-_PICTURE_S: Final = 2.0
+_SNAPSHOT_TTL_S: Final = 2.0
 # Seconds for which the cache is kept up to date after the last client leaves. When a user navigates, the old page's
 # stream ends before the new page's opens.
 LINGER_S: Final = 30.0
 # Number of uncached nodes and pairs to build per step; about 15 ms of work.
-_AT_A_TIME: Final = 250
+_BUILD_BATCH: Final = 250
 # Seconds of silence before a ping is sent. The page considers a stream dead after 6 s.
 PING_AFTER_S: Final = 3.0
 # Seconds to wait for a client to accept a message before concluding that it has stopped reading.
-SEND_WITHIN_S: Final = 20.0
+SEND_TIMEOUT_S: Final = 20.0
 MAX_SUBSCRIBERS: Final = 100
 MAX_QUEUED: Final = 1000
 # Maximum number of changes queued for one client. Beyond that, the client gets a full snapshot instead.
 MAX_CHANGES: Final = 20
 # Maximum number of missed entries replayed to a reconnecting client. It must read older ones from /events and /ledger.
 MAX_RESUMED: Final = 500
-_COMPRESSION: Final = 3
+_COMPRESSION_LEVEL: Final = 3
 # Messages of this many bytes or more take milliseconds to compress, so they are compressed in threads.
-_PACK_ASIDE: Final = 500_000
+_THREADED_COMPRESSION_BYTES: Final = 500_000
 _PING: Final = b"event: ping\ndata: {}\n\n"
 # The gzip header. The deflate blocks after it are independent of each other, so each is compressed once for all
 # clients.
-_GZIP_HEAD: Final = b"\x1f\x8b\x08\0\0\0\0\0\0\xff"
+_GZIP_HEADER: Final = b"\x1f\x8b\x08\0\0\0\0\0\0\xff"
 
 _encode = msgspec.json.Encoder().encode
 
 
-class Full(Exception):
+class TooManyStreams(Exception):
     """The maximum number of streams is already open."""
 
 
-class Message:
+class StreamMessage:
     """A message shared by many clients, which is encoded and compressed on first use."""
 
     def __init__(self, topic: bytes, data: FleetView | FleetChange) -> None:
@@ -88,58 +88,60 @@ class Message:
 
     @cached_property
     def packed(self) -> bytes:
-        return pack(self.plain)
+        return compress_block(self.plain)
 
-    async def pack_aside(self) -> None:
+    async def compress_in_threads(self) -> None:
         """Precompute `packed` in two threads if the message is large, to keep the event loop free."""
         plain = memoryview(self.plain)
-        if len(plain) >= _PACK_ASIDE and "packed" not in self.__dict__:
+        if len(plain) >= _THREADED_COMPRESSION_BYTES and "packed" not in self.__dict__:
             half = len(plain) // 2
-            halves = await asyncio.gather(*(asyncio.to_thread(pack, part) for part in (plain[:half], plain[half:])))
+            halves = await asyncio.gather(
+                *(asyncio.to_thread(compress_block, part) for part in (plain[:half], plain[half:]))
+            )
             self.packed = b"".join(halves)
 
 
-def pack(data: bytes | memoryview) -> bytes:
+def compress_block(data: bytes | memoryview) -> bytes:
     """Compress `data` into self-contained deflate blocks that can be appended to any gzip stream."""
-    deflate = zlib.compressobj(_COMPRESSION, zlib.DEFLATED, -zlib.MAX_WBITS)
+    deflate = zlib.compressobj(_COMPRESSION_LEVEL, zlib.DEFLATED, -zlib.MAX_WBITS)
     return deflate.compress(data) + deflate.flush(zlib.Z_FULL_FLUSH)
 
 
-class Subscriber:
+class StreamSubscriber:
     """The queue of messages for one stream client.
 
-    `packs` is True if the client accepts gzip. `accounts` is True if it may see ledger entries about accounts.
+    `accepts_gzip` is True if the client accepts gzip. `accounts` is True if it may see ledger entries about accounts.
     """
 
-    def __init__(self, packs: bool = False, *, accounts: bool = True) -> None:
-        self._accounts = accounts
-        self.packs = packs
+    def __init__(self, accepts_gzip: bool = False, *, accounts: bool = True) -> None:
+        self._sees_accounts = accounts
+        self.accepts_gzip = accepts_gzip
         # IDs of the newest event and the newest ledger entry that this client has been sent.
         self.marks = (0, 0)
         self.entries: deque[EventEntry | LedgerEntry | IncidentView] = deque()
-        self.changes: list[Message] = []
+        self.changes: list[StreamMessage] = []
         # True while the client needs a full snapshot before it can apply changes.
-        self.behind = True
-        self.over = False
-        self.news = asyncio.Event()
+        self.needs_snapshot = True
+        self.closed = False
+        self.wakeup = asyncio.Event()
 
     def add(self, entry: EventEntry | LedgerEntry | IncidentView) -> None:
         if len(self.entries) >= MAX_QUEUED:
             self.entries.clear()
-            self.over = True
-        if not self.over:
+            self.closed = True
+        if not self.closed:
             self.entries.append(entry)
-        self.news.set()
+        self.wakeup.set()
 
-    def change(self, message: Message) -> None:
-        if self.behind:
+    def add_change(self, message: StreamMessage) -> None:
+        if self.needs_snapshot:
             return
         if len(self.changes) < MAX_CHANGES:
             self.changes.append(message)
         else:
             self.changes.clear()
-            self.behind = True
-        self.news.set()
+            self.needs_snapshot = True
+        self.wakeup.set()
 
     def catch_up(
         self, seen: tuple[int, int] | None, newest: tuple[int, int], entries: list[EventEntry | LedgerEntry]
@@ -156,9 +158,9 @@ class Subscriber:
         self.entries = deque([*entries, *later])
         self.marks = seen if entries and seen is not None else newest
 
-    def take(self) -> bytes:
+    def drain(self) -> bytes:
         """Empty the queue and return its messages as bytes."""
-        self.news.clear()
+        self.wakeup.clear()
         parts = []
         while self.entries:
             entry = self.entries.popleft()
@@ -168,130 +170,134 @@ class Subscriber:
             event, ledger = self.marks
             is_event = isinstance(entry, EventEntry)
             self.marks = (max(event, entry.id), ledger) if is_event else (event, max(ledger, entry.id))
-            if is_about_accounts(entry) and not self._accounts:
+            if is_about_accounts(entry) and not self._sees_accounts:
                 continue
             topic = b"event" if is_event else b"ledger"
             parts.append(b"id: %d-%d\nevent: %b\ndata: %b\n\n" % (*self.marks, topic, _encode(entry)))
-        told = self.written(b"".join(parts)) if parts else b""
-        told += b"".join(message.packed if self.packs else message.plain for message in self.changes)
+        chunk = self.encode(b"".join(parts)) if parts else b""
+        chunk += b"".join(message.packed if self.accepts_gzip else message.plain for message in self.changes)
         self.changes.clear()
-        return told
+        return chunk
 
-    def written(self, data: bytes) -> bytes:
+    def encode(self, data: bytes) -> bytes:
         """Return `data`, compressed if this client accepts gzip."""
-        return pack(data) if self.packs else data
+        return compress_block(data) if self.accepts_gzip else data
 
 
 class ChangeFeed:
     """Distributes the daemon's changes to all stream clients. All methods run in the event loop."""
 
     def __init__(self) -> None:
-        self._subscribers: set[Subscriber] = set()
+        self._subscribers: set[StreamSubscriber] = set()
         self._deltas, self._snapshot_cache = Deltas(), SnapshotCache()
-        self._snapshot: Callable[[], Snapshot] | None = None
+        self._get_snapshot: Callable[[], Snapshot] | None = None
         self._timer: asyncio.TimerHandle | None = None
         # Timer that runs after the last client has left, while the cache is still kept up to date.
-        self._lingering: asyncio.TimerHandle | None = None
-        self._next_look_at = 0.0
+        self._linger_timer: asyncio.TimerHandle | None = None
+        self._next_poll_at = 0.0
         # The last full snapshot while it is still reusable, the time when it was built, and the changes since then.
-        self._picture: Message | None = None
-        self._picture_at = 0.0
-        self._since_picture: list[Message] = []
+        self._full_message: StreamMessage | None = None
+        self._full_message_at = 0.0
+        self._changes_since_full: list[StreamMessage] = []
 
     @property
     def subscribers(self) -> int:
         return len(self._subscribers)
 
-    def publish(self, change: Change) -> None:
+    def publish(self, change: HistoryUpdate) -> None:
         for subscriber in self._subscribers:
             subscriber.add(change.data)
 
-    def show(self, snapshot: Callable[[], Snapshot]) -> None:
+    def schedule_poll(self, snapshot: Callable[[], Snapshot]) -> None:
         """Schedule a check for changes in the result of `snapshot`, if a client is connected or recently was."""
-        if not self._watched or self._timer is not None:
+        if not self._is_watched or self._timer is not None:
             return
-        self._snapshot = snapshot
+        self._get_snapshot = snapshot
         loop = asyncio.get_running_loop()
-        self._timer = loop.call_later(max(self._next_look_at - loop.time(), 0.0), self._look)
+        self._timer = loop.call_later(max(self._next_poll_at - loop.time(), 0.0), self._poll)
 
     @property
-    def _watched(self) -> bool:
-        return bool(self._subscribers) or self._lingering is not None
+    def _is_watched(self) -> bool:
+        return bool(self._subscribers) or self._linger_timer is not None
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         self._timer = None
-        if not self._watched or self._snapshot is None:
+        if not self._is_watched or self._get_snapshot is None:
             return
         loop = asyncio.get_running_loop()
         started = thread_time()
-        self._tell(self._deltas.look(self._snapshot(), loop.time()))
-        pause = min((thread_time() - started) / _LOOK_SHARE, _LOOK_AT_LEAST_EVERY_S)
-        self._next_look_at = loop.time() + max(pause, LOOK_EVERY_S)
+        self._broadcast(self._deltas.poll(self._get_snapshot(), loop.time()))
+        pause = min((thread_time() - started) / _MAX_POLL_SHARE, _MAX_POLL_INTERVAL_S)
+        self._next_poll_at = loop.time() + max(pause, MIN_POLL_INTERVAL_S)
 
-    def _tell(self, change: FleetChange | None) -> None:
+    def _broadcast(self, change: FleetChange | None) -> None:
         now = asyncio.get_running_loop().time()
-        if now - self._picture_at > _PICTURE_S:
+        if now - self._full_message_at > _SNAPSHOT_TTL_S:
             # The cached snapshot is too old to reuse, so drop it and the changes that followed it.
-            self._picture, self._since_picture = None, []
+            self._full_message, self._changes_since_full = None, []
         if change is None:
             return
-        message = Message(b"change", self._snapshot_cache.take(change, now))
-        if self._picture is not None:
-            self._since_picture.append(message)
+        message = StreamMessage(b"change", self._snapshot_cache.apply(change, now))
+        if self._full_message is not None:
+            self._changes_since_full.append(message)
         for subscriber in self._subscribers:
-            subscriber.change(message)
+            subscriber.add_change(message)
 
-    async def picture(self, subscriber: Subscriber, draw: Callable[[], Snapshot]) -> bytes:
+    async def initial_snapshot(self, subscriber: StreamSubscriber, get_snapshot: Callable[[], Snapshot]) -> bytes:
         """Return a full snapshot for a client that has none, and start queueing changes for that client."""
-        picture = await self._whole(draw)
-        if subscriber.packs:
-            await picture.pack_aside()
-            if picture is not self._picture:
-                picture = await self._whole(draw)
-        subscriber.behind = False
-        subscriber.changes = list(self._since_picture)
-        if self._since_picture:
-            subscriber.news.set()
-        return picture.packed if subscriber.packs else picture.plain
+        message = await self._get_full_message(get_snapshot)
+        if subscriber.accepts_gzip:
+            await message.compress_in_threads()
+            if message is not self._full_message:
+                message = await self._get_full_message(get_snapshot)
+        subscriber.needs_snapshot = False
+        subscriber.changes = list(self._changes_since_full)
+        if self._changes_since_full:
+            subscriber.wakeup.set()
+        return message.packed if subscriber.accepts_gzip else message.plain
 
-    async def _whole(self, draw: Callable[[], Snapshot]) -> Message:
-        """Return a recent full snapshot, building one if needed. Later changes are in `_since_picture`."""
+    async def _get_full_message(self, get_snapshot: Callable[[], Snapshot]) -> StreamMessage:
+        """Return a recent full snapshot, building one if needed. Later changes are in `_changes_since_full`."""
         now = asyncio.get_running_loop().time
-        while self._picture is None or now() - self._picture_at > _PICTURE_S:
-            snapshot = draw()
-            change = self._deltas.rest(snapshot, now(), _AT_A_TIME)
-            self._tell(change)
+        while self._full_message is None or now() - self._full_message_at > _SNAPSHOT_TTL_S:
+            snapshot = get_snapshot()
+            change = self._deltas.backfill(snapshot, now(), _BUILD_BATCH)
+            self._broadcast(change)
             if change is None or not (change.nodes or change.pairs):
-                whole = self._snapshot_cache.whole(snapshot.head, snapshot.names, snapshot.pairs, now())
-                self._picture, self._picture_at, self._since_picture = Message(b"fleet", whole), now(), []
+                fleet = self._snapshot_cache.full_snapshot(snapshot.head, snapshot.names, snapshot.pairs, now())
+                self._full_message, self._full_message_at, self._changes_since_full = (
+                    StreamMessage(b"fleet", fleet),
+                    now(),
+                    [],
+                )
                 break
             await asyncio.sleep(0)
-        assert self._picture is not None
-        return self._picture
+        assert self._full_message is not None
+        return self._full_message
 
-    def subscribe(self, subscriber: Subscriber) -> None:
-        """Add a stream client. Raises `Full` if there are too many."""
+    def subscribe(self, subscriber: StreamSubscriber) -> None:
+        """Add a stream client. Raises `TooManyStreams` if there are too many."""
         if len(self._subscribers) >= MAX_SUBSCRIBERS:
-            raise Full
+            raise TooManyStreams
         self._subscribers.add(subscriber)
-        self._stay()
+        self._cancel_linger()
 
-    def unsubscribe(self, subscriber: Subscriber) -> None:
+    def unsubscribe(self, subscriber: StreamSubscriber) -> None:
         self._subscribers.discard(subscriber)
         if not self._subscribers:
-            self._stay()
-            self._lingering = asyncio.get_running_loop().call_later(LINGER_S, self._forget)
+            self._cancel_linger()
+            self._linger_timer = asyncio.get_running_loop().call_later(LINGER_S, self._clear_cache)
 
-    def _stay(self) -> None:
-        if self._lingering is not None:
-            self._lingering.cancel()
-            self._lingering = None
+    def _cancel_linger(self) -> None:
+        if self._linger_timer is not None:
+            self._linger_timer.cancel()
+            self._linger_timer = None
 
-    def _forget(self) -> None:
+    def _clear_cache(self) -> None:
         """Drop the cached state, because no client has been connected for a while."""
-        self._lingering = None
+        self._linger_timer = None
         self._deltas, self._snapshot_cache = Deltas(), SnapshotCache()
-        self._picture, self._since_picture = None, []
+        self._full_message, self._changes_since_full = None, []
 
     def close(self) -> None:
         """End every open stream."""
@@ -299,8 +305,8 @@ class ChangeFeed:
             self._timer.cancel()
             self._timer = None
         for subscriber in self._subscribers:
-            subscriber.over = True
-            subscriber.news.set()
+            subscriber.closed = True
+            subscriber.wakeup.set()
 
 
 def parse_marks(last_event_id: str) -> tuple[int, int] | None:
@@ -311,12 +317,14 @@ def parse_marks(last_event_id: str) -> tuple[int, int] | None:
     return None
 
 
-def missed(history: History, marks: tuple[int, int] | None) -> tuple[tuple[int, int], list[EventEntry | LedgerEntry]]:
+def read_missed(
+    history: HistoryReader, marks: tuple[int, int] | None
+) -> tuple[tuple[int, int], list[EventEntry | LedgerEntry]]:
     """Return the newest event and ledger IDs, and the entries after `marks`, oldest first.
 
     This reads the store, so it must not run in the event loop.
     """
-    wanted = Wanted(1 if marks is None else MAX_RESUMED)
+    wanted = HistoryQuery(1 if marks is None else MAX_RESUMED)
     events, ledger = history.events(wanted), history.ledger(wanted)
     newest = (events[0].id if events else 0, ledger[0].id if ledger else 0)
     if marks is None:
@@ -329,71 +337,72 @@ def missed(history: History, marks: tuple[int, int] | None) -> tuple[tuple[int, 
 class StreamResponse(ASGIResponse):
     """A response that streams one subscriber's messages.
 
-    It ends when the client disconnects, loses its authorisation (`still`) or stops reading, or when the feed closes.
-    `catch_up` queues the entries that the client missed, and `draw` returns a current snapshot of the fleet.
+    It ends when the client disconnects, loses its authorisation (`is_authorized`) or stops reading, or when the feed
+    closes. `catch_up` queues the entries that the client missed, and `get_snapshot` returns a current snapshot of the
+    fleet.
     """
 
     def __init__(
         self,
         feed: ChangeFeed,
-        subscriber: Subscriber,
+        subscriber: StreamSubscriber,
         catch_up: Callable[[], Awaitable[None]],
-        draw: Callable[[], Snapshot],
-        still: Callable[[], bool],
+        get_snapshot: Callable[[], Snapshot],
+        is_authorized: Callable[[], bool],
     ) -> None:
         super().__init__()
-        self._still = still
+        self._is_authorized = is_authorized
         self._feed = feed
         self._subscriber = subscriber
         self._catch_up = catch_up
-        self._draw = draw
+        self._get_snapshot = get_snapshot
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         subscriber = self._subscriber
-        gone = asyncio.ensure_future(_wait_for_disconnect(receive, subscriber))
+        disconnected = asyncio.ensure_future(_wait_for_disconnect(receive, subscriber))
         headers = [
             (b"content-type", b"text/event-stream"),
             (b"x-accel-buffering", b"no"),
             (b"vary", b"accept-encoding"),
         ]
-        if subscriber.packs:
+        if subscriber.accepts_gzip:
             headers.append((b"content-encoding", b"gzip"))
         try:
             await send({"type": "http.response.start", "status": 200, "headers": headers})
             await self._catch_up()
-            told = subscriber.written(b"retry: 1000\n\n") + subscriber.take()
+            chunk = subscriber.encode(b"retry: 1000\n\n") + subscriber.drain()
             # Always send an ID, so that the client can resume even if it has not received any entry yet.
-            told += subscriber.written(b"id: %d-%d\n" % subscriber.marks)
-            told += await self._feed.picture(subscriber, self._draw)
-            await self._tell(send, _GZIP_HEAD + told if subscriber.packs else told)
-            while not (subscriber.over or gone.done()) and self._still():
+            chunk += subscriber.encode(b"id: %d-%d\n" % subscriber.marks)
+            chunk += await self._feed.initial_snapshot(subscriber, self._get_snapshot)
+            await self._send_chunk(send, _GZIP_HEADER + chunk if subscriber.accepts_gzip else chunk)
+            while not (subscriber.closed or disconnected.done()) and self._is_authorized():
                 try:
                     async with asyncio.timeout(PING_AFTER_S):
-                        await subscriber.news.wait()
+                        await subscriber.wakeup.wait()
                 except TimeoutError:
-                    await self._tell(send, subscriber.written(_PING))
+                    await self._send_chunk(send, subscriber.encode(_PING))
                 else:
-                    told = subscriber.take()
-                    if subscriber.behind:
-                        told += await self._feed.picture(subscriber, self._draw)
-                    await self._tell(send, told)
-            async with asyncio.timeout(SEND_WITHIN_S):
+                    chunk = subscriber.drain()
+                    if subscriber.needs_snapshot:
+                        chunk += await self._feed.initial_snapshot(subscriber, self._get_snapshot)
+                    await self._send_chunk(send, chunk)
+            async with asyncio.timeout(SEND_TIMEOUT_S):
                 await send({"type": "http.response.body", "body": b"", "more_body": False})
         except TimeoutError:
             # Give up on a client that has stopped reading. uvicorn closes the incomplete response.
             return
         finally:
-            gone.cancel()
+            disconnected.cancel()
             self._feed.unsubscribe(subscriber)
 
-    async def _tell(self, send: Send, data: bytes) -> None:
+    async def _send_chunk(self, send: Send, data: bytes) -> None:
         if data:
-            async with asyncio.timeout(SEND_WITHIN_S):
+            async with asyncio.timeout(SEND_TIMEOUT_S):
                 await send({"type": "http.response.body", "body": data, "more_body": True})
 
 
-async def _wait_for_disconnect(receive: Receive, subscriber: Subscriber) -> None:
+async def _wait_for_disconnect(receive: Receive, subscriber: StreamSubscriber) -> None:
     while (await receive())["type"] != "http.disconnect":
         pass
-    subscriber.over = True
-    subscriber.news.set()
+    subscriber.closed = True
+    subscriber.wakeup.set()

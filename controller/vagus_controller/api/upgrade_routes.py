@@ -10,16 +10,16 @@ from litestar.handlers import HTTPRouteHandler
 from litestar.params import RequestBody
 from msgspec.structs import replace
 
-from vagus_controller.api.auth import Asked
-from vagus_controller.api.routes import Ask, Reason
+from vagus_controller.api.auth import ApiRequest
+from vagus_controller.api.routes import Reason, RequestModel
 from vagus_controller.models.upgrades import UpgradesView
 from vagus_controller.upgrade.orders import Upgrades
-from vagus_controller.upgrade.rollout import Rollout
+from vagus_controller.upgrade.rollout import RolloutProcess
 from vagus_protocol.messages import Name
-from vagus_protocol.upgrades import Action, Order, Word
+from vagus_protocol.upgrades import Action, Order, Token
 
 
-class OrderAsk(Ask, frozen=True, kw_only=True):
+class OrderAsk(RequestModel, frozen=True, kw_only=True):
     """An upgrade order for one node.
 
     The node carries out each `id` once, and then reports it as `done`. An order expires after 30 s unless it is
@@ -28,28 +28,28 @@ class OrderAsk(Ask, frozen=True, kw_only=True):
     """
 
     node: Name
-    id: Word
+    id: Token
     action: Action
 
 
-class RolloutAsk(Ask, frozen=True, kw_only=True):
+class RolloutAsk(RequestModel, frozen=True, kw_only=True):
     """A request to start a rollout or a rollback. Give a reason in `force` to start even if the fleet is unhealthy."""
 
     rollback: bool = False
     force: Reason = ""
 
 
-def upgrade_routes(upgrades: Upgrades, rollout: Rollout) -> tuple[HTTPRouteHandler, ...]:
+def upgrade_routes(upgrades: Upgrades, rollout: RolloutProcess) -> tuple[HTTPRouteHandler, ...]:
     @get("/upgrades", summary="The offered release, and the nodes that allow remote upgrades")
     async def offered() -> UpgradesView:
         return replace(upgrades.view(await asyncio.to_thread(upgrades.offer), monotonic()), rollout=rollout.view())
 
     @post("/upgrades", status_code=204, sync_to_thread=False, summary="Order a node to upgrade, keep or roll back")
-    def order(request: Asked, data: RequestBody[OrderAsk]) -> None:
+    def order(request: ApiRequest, data: RequestBody[OrderAsk]) -> None:
         upgrades.order(data.node, Order(id=data.id, action=data.action), request.state.who, monotonic())
 
     @post("/upgrades/rollout", status_code=204, summary="Upgrade or roll back all nodes, as `vagusctl upgrade` does")
-    async def start(request: Asked, data: RequestBody[RolloutAsk]) -> None:
+    async def start(request: ApiRequest, data: RequestBody[RolloutAsk]) -> None:
         rollout.start(request.state.who, rollback=data.rollback, force=data.force)
 
     @delete("/upgrades/rollout", summary="Stop the rollout; a node on trial rolls back by itself")

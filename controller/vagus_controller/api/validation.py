@@ -12,14 +12,14 @@ from typing import Any, Final, Literal, get_args, get_origin
 
 import msgspec
 
-from vagus_controller.accounts.model import name_trouble
-from vagus_controller.api.auth import Asked
+from vagus_controller.accounts.model import username_error
+from vagus_controller.api.auth import ApiRequest
 from vagus_controller.models.durations import seconds
 from vagus_protocol.messages import NAME_PATTERN
 from vagus_protocol.topics import NAME_RULE
-from vagus_runtime.settings import show
+from vagus_runtime.settings import format_value
 
-_KINDS: Final = {
+_TYPE_NAMES: Final = {
     "str": "text",
     "int": "a whole number",
     "float": "a number",
@@ -28,88 +28,96 @@ _KINDS: Final = {
     "object": "an object {…}",
     "null": "null",
 }
-_BOUNDS: Final = {"<=": "at most", "<": "below", ">=": "at least", ">": "above"}
-_KIND: Final = re.compile(r"Expected `([^`]+)`, got `")
-_BOUND: Final = re.compile(r"Expected `(?:int|float)` ([<>]=?) (\S+)")
-_LENGTH: Final = re.compile(r"Expected `(\w+)` of length ([<>]=) (\d+)")
-_FIELD: Final = re.compile(r"Object (contains unknown|missing required) field `([^`]*)`")
-_ITEM: Final = re.compile(r"(\w+)\[(\d+)\]$")
-_NOTHING: Final = object()
+_BOUND_NAMES: Final = {"<=": "at most", "<": "below", ">=": "at least", ">": "above"}
+_TYPE_ERROR: Final = re.compile(r"Expected `([^`]+)`, got `")
+_BOUND_ERROR: Final = re.compile(r"Expected `(?:int|float)` ([<>]=?) (\S+)")
+_LENGTH_ERROR: Final = re.compile(r"Expected `(\w+)` of length ([<>]=) (\d+)")
+_FIELD_ERROR: Final = re.compile(r"Object (contains unknown|missing required) field `([^`]*)`")
+_LIST_ITEM: Final = re.compile(r"(\w+)\[(\d+)\]$")
+_MISSING: Final = object()
 # Durations above this many seconds are not also shown in larger units, because that would be no clearer.
-_FAR_OFF_S: Final = 1e10
+_MAX_FORMATTED_S: Final = 1e10
 
 
-async def keep_body(request: Asked) -> None:
-    """Store the raw request body before the route parses it, so that `mistakes` can quote the invalid values."""
+async def store_body(request: ApiRequest) -> None:
+    """Store the raw request body before the route parses it, so that `describe_errors` can quote the invalid values."""
     if request.method != "GET":
         request.state.asked = await request.body()
 
 
-def mistakes(request: Asked, found: Sequence[Mapping[str, Any]]) -> str:
-    """Describe validation errors in plain words. `found` is the `extra` of Litestar's `ValidationException`."""
-    return "; ".join(_mistake(request, str(each.get("key", "data")), str(each.get("message", ""))) for each in found)
+def describe_errors(request: ApiRequest, errors: Sequence[Mapping[str, Any]]) -> str:
+    """Describe validation errors in plain words. `errors` is the `extra` of Litestar's `ValidationException`."""
+    return "; ".join(
+        _describe_error(request, str(error.get("key", "data")), str(error.get("message", ""))) for error in errors
+    )
 
 
-def _mistake(request: Asked, key: str, message: str) -> str:
-    body = _body(request)
-    kinds = _kinds(request)
+def _describe_error(request: ApiRequest, key: str, message: str) -> str:
+    body = _decode_body(request)
+    field_types = _field_types(request)
     if key == "data" and message == "'data'":
-        return f"the request has no body; expected an object with {_names(kinds)}"
-    if field := _FIELD.match(message):
+        return f"the request has no body; expected an object with {_field_names(field_types)}"
+    if field := _FIELD_ERROR.match(message):
         name = field[2]
         if field[1] == "missing required":
             return f"{name}: is missing"
-        near = difflib.get_close_matches(name, kinds, n=1)
-        return f"{name}: unknown field; " + (f"did you mean {near[0]}?" if near else f"valid fields: {_names(kinds)}")
-    given = _NOTHING if "password" in key else _given(request, body, key)
-    but = "" if given is _NOTHING else f", not {_shown(key, given)}"
-    where = "the request body" if key == "data" else f"{key}:"
-    if kind := _KIND.match(message):
+        suggestions = difflib.get_close_matches(name, field_types, n=1)
+        return f"{name}: unknown field; " + (
+            f"did you mean {suggestions[0]}?" if suggestions else f"valid fields: {_field_names(field_types)}"
+        )
+    value = _MISSING if "password" in key else _sent_value(request, body, key)
+    actual = "" if value is _MISSING else f", not {_format_value(key, value)}"
+    location = "the request body" if key == "data" else f"{key}:"
+    if type_match := _TYPE_ERROR.match(message):
         # Do not offer "null" as a choice, because a query string cannot express it.
-        allowed = [_KINDS.get(each, each) for each in kind[1].split(" | ") if each != "null"]
-        return f"{where} must be {' or '.join(allowed)}{but}"
-    if bound := _BOUND.match(message):
-        but = "" if given is _NOTHING else f", not {_shown(key, given).strip(chr(34))}"
-        return f"{where} must be {_BOUNDS[bound[1]]} {_shown(key, float(bound[2]))}{but}"
-    if length := _LENGTH.match(message):
+        allowed = [
+            _TYPE_NAMES.get(type_name, type_name) for type_name in type_match[1].split(" | ") if type_name != "null"
+        ]
+        return f"{location} must be {' or '.join(allowed)}{actual}"
+    if bound := _BOUND_ERROR.match(message):
+        actual = "" if value is _MISSING else f", not {_format_value(key, value).strip(chr(34))}"
+        return f"{location} must be {_BOUND_NAMES[bound[1]]} {_format_value(key, float(bound[2]))}{actual}"
+    if length := _LENGTH_ERROR.match(message):
         unit = "characters" if length[1] == "str" else "entries"
         if length[2] == ">=":
             return (
-                f"{where} must not be empty" if length[3] == "1" else f"{where} must have at least {length[3]} {unit}"
+                f"{location} must not be empty"
+                if length[3] == "1"
+                else f"{location} must have at least {length[3]} {unit}"
             )
-        many = "" if given is _NOTHING or not hasattr(given, "__len__") else f", not {len(given)}"
-        return f"{where} must have at most {length[3]} {unit}{many}"
+        actual_length = "" if value is _MISSING or not hasattr(value, "__len__") else f", not {len(value)}"
+        return f"{location} must have at most {length[3]} {unit}{actual_length}"
     if message.startswith("Expected `str` matching regex"):
-        rule = NAME_RULE if NAME_PATTERN[:12] in message else name_trouble("")
-        return f"{where} {show(given)} is not a valid name: use {rule}"
-    choices = _choices(kinds.get(key))
+        rule = NAME_RULE if NAME_PATTERN[:12] in message else username_error("")
+        return f"{location} {format_value(value)} is not a valid name: use {rule}"
+    choices = _choices(field_types.get(key))
     if message.startswith("Invalid enum value") and choices:
-        return f"{where} must be one of {', '.join(choices)}{but}"
-    return f"{where} {message[:1].lower()}{message[1:] or 'is wrong'}"
+        return f"{location} must be one of {', '.join(choices)}{actual}"
+    return f"{location} {message[:1].lower()}{message[1:] or 'is wrong'}"
 
 
-def _body(request: Asked) -> Any:
+def _decode_body(request: ApiRequest) -> Any:
     try:
         return msgspec.json.decode(request.state.get("asked") or b"null")
     except (msgspec.DecodeError, RecursionError):
         return None
 
 
-def _given(request: Asked, body: Any, key: str) -> Any:
+def _sent_value(request: ApiRequest, body: Any, key: str) -> Any:
     if key == "data":
         return body
-    if item := _ITEM.match(key):
+    if item := _LIST_ITEM.match(key):
         entries = body.get(item[1]) if isinstance(body, dict) else None
-        return entries[int(item[2])] if isinstance(entries, list) and int(item[2]) < len(entries) else _NOTHING
+        return entries[int(item[2])] if isinstance(entries, list) and int(item[2]) < len(entries) else _MISSING
     if isinstance(body, dict) and key in body:
         return body[key]
-    for told in (request.query_params, request.path_params):
-        if key in told:
-            return told[key]
-    return _NOTHING
+    for params in (request.query_params, request.path_params):
+        if key in params:
+            return params[key]
+    return _MISSING
 
 
-def _shown(key: str, value: Any) -> str:
+def _format_value(key: str, value: Any) -> str:
     """Format a value as the client wrote it. Long durations are also shown in larger units."""
     if isinstance(value, float) and value.is_integer() and abs(value) <= 2**53:
         value = int(value)
@@ -117,35 +125,35 @@ def _shown(key: str, value: Any) -> str:
         return "an object"
     if value is None:
         return "null"
-    return show(value) + (f" ({seconds(value)})" if key.endswith("_s") and _is_long(value) else "")
+    return format_value(value) + (f" ({seconds(value)})" if key.endswith("_s") and _is_long_duration(value) else "")
 
 
-def _is_long(value: Any) -> bool:
-    return isinstance(value, int | float) and 120 <= value < _FAR_OFF_S
+def _is_long_duration(value: Any) -> bool:
+    return isinstance(value, int | float) and 120 <= value < _MAX_FORMATTED_S
 
 
-def _kinds(request: Asked) -> dict[str, Any]:
+def _field_types(request: ApiRequest) -> dict[str, Any]:
     """Return the type of each body field by name or, without a body, of each parameter of the route and its
     dependencies.
     """
     handler: Any = request.route_handler
     parameters = dict(handler.parsed_fn_signature.parameters)
-    for provided in handler.resolve_dependencies().values():
-        parameters |= provided.parsed_fn_signature.parameters
-    found = {name: field.raw for name, field in parameters.items() if name != "data"}
+    for dependency in handler.resolve_dependencies().values():
+        parameters |= dependency.parsed_fn_signature.parameters
+    types = {name: field.raw for name, field in parameters.items() if name != "data"}
     if "data" in parameters:
-        kind = parameters["data"].annotation
-        if isinstance(kind, type) and issubclass(kind, msgspec.Struct):
-            found = {field.name: field.type for field in msgspec.structs.fields(kind)}
-    return found
+        body_type = parameters["data"].annotation
+        if isinstance(body_type, type) and issubclass(body_type, msgspec.Struct):
+            types = {field.name: field.type for field in msgspec.structs.fields(body_type)}
+    return types
 
 
-def _choices(kind: Any) -> list[str]:
-    if get_origin(kind) is Literal:
-        return [str(each) or '""' for each in get_args(kind)]
+def _choices(annotation: Any) -> list[str]:
+    if get_origin(annotation) is Literal:
+        return [str(choice) or '""' for choice in get_args(annotation)]
     # Look for a `Literal` inside `Annotated` or an optional type.
-    return next((found for part in get_args(kind) if (found := _choices(part))), [])
+    return next((nested for part in get_args(annotation) if (nested := _choices(part))), [])
 
 
-def _names(kinds: Mapping[str, Any]) -> str:
-    return ", ".join(kinds)
+def _field_names(field_types: Mapping[str, Any]) -> str:
+    return ", ".join(field_types)

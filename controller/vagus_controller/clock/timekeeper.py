@@ -11,21 +11,21 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from vagus_controller.core.clock import AHEAD_S, SET_SINCE, Change, Clock, Known
-from vagus_controller.history.store import Store
+from vagus_controller.core.clock import MAX_AHEAD_S, MIN_VALID_TIME, Clock, ClockChange, ClockState
+from vagus_controller.history.store import HistoryStore
 from vagus_controller.models.durations import duration
 from vagus_protocol.json_text import from_json
 
-_KEY: Final = "clock"
-_SAVE_EVERY_S: Final = 600.0
+_STATE_KEY: Final = "clock"
+_SAVE_INTERVAL_S: Final = 600.0
 _BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 
 
 # A function that returns the machine's (wall clock, boot clock) times in seconds.
-Moment = Callable[[], tuple[float, float]]
+ClockReader = Callable[[], tuple[float, float]]
 
 
-class Move(NamedTuple):
+class CorrectionRange(NamedTuple):
     """The data that was stamped by an untrusted clock: timestamps from `since` on, and row IDs from `rows` on."""
 
     since: float
@@ -35,108 +35,108 @@ class Move(NamedTuple):
 class Timekeeper:
     """A callable that returns the controller's time of day, from any thread.
 
-    Only `look` adjusts the time, so nothing is stamped with a clock jump that has not been evaluated yet.
+    Only `check` adjusts the time, so nothing is stamped with a clock jump that has not been evaluated yet.
     """
 
-    def __init__(self, store: Store, moment: Moment | None = None, boot: str | None = None) -> None:
+    def __init__(self, store: HistoryStore, read_clocks: ClockReader | None = None, boot: str | None = None) -> None:
         """`boot` identifies the current boot of the machine, and defaults to the kernel's boot ID."""
         self._store = store
-        self._moment = moment or _moment
+        self._read_clocks = read_clocks or _read_clocks
         self._boot = _boot_id() if boot is None else boot
-        self.clock = Clock(*self._moment())
+        self.clock = Clock(*self._read_clocks())
         self._first_id = 0
-        # Upper bound for `aged`, and the boot-clock time at which it was set. None until the saved clock state has been
-        # read.
+        # Upper bound for `expiry_time`, and the boot-clock time at which it was set. None until the saved clock state
+        # has been read.
         self._limit: tuple[float, float] | None = None
-        self._mark()
+        self._mark_trusted()
         self._saved_at = float("-inf")
 
-    def _mark(self) -> None:
+    def _mark_trusted(self) -> None:
         """Mark everything written so far as correctly stamped, so that later clock corrections skip it."""
-        self._sure_at, self._rows = self._moment()[1], self._store.next_ids()
+        self._trusted_at, self._rows = self._read_clocks()[1], self._store.next_ids()
 
     def __call__(self) -> float:
-        return self._moment()[1] + self.clock.offset
+        return self._read_clocks()[1] + self.clock.offset
 
-    def aged(self) -> float:
+    def expiry_time(self) -> float:
         """Return the time against which row expiry is measured, which does not follow sudden forward jumps."""
-        now = self._moment()[1]
+        now = self._read_clocks()[1]
         if self._limit is None:
             # The database was not open at startup. Its writer thread is the caller, so the saved state can be read now.
-            known = self._known()
-            self._limit = (math.inf if known is None else known.aged, now)
+            state = self._load_state()
+            self._limit = (math.inf if state is None else state.aged, now)
         aged, since = self._limit
         return min(self.clock.aged, self(), aged + 2 * (now - since))
 
-    def _known(self) -> Known | None:
-        if saved := self._store.load_state(_KEY):
+    def _load_state(self) -> ClockState | None:
+        if saved := self._store.load_state(_STATE_KEY):
             with contextlib.suppress(msgspec.MsgspecError):
-                return from_json(saved, Known)
-        wall, newest = self._moment()[0], self._store.newest_at(self._first_id)
-        if newest < SET_SINCE:
+                return from_json(saved, ClockState)
+        wall, newest = self._read_clocks()[0], self._store.newest_at(self._first_id)
+        if newest < MIN_VALID_TIME:
             return None
         # Older releases saved no clock state and trusted the system clock, so their rows may be decades in the future.
-        if wall >= SET_SINCE and newest > wall + AHEAD_S:
+        if wall >= MIN_VALID_TIME and newest > wall + MAX_AHEAD_S:
             newest = wall
-        self._store.correct_later_than(newest + AHEAD_S)
-        return Known(at=newest, aged=newest)
+        self._store.correct_later_than(newest + MAX_AHEAD_S)
+        return ClockState(at=newest, aged=newest)
 
     def start(self) -> None:
         """Restore the clock state that the previous run saved in the store."""
-        wall, now = self._moment()
+        wall, now = self._read_clocks()
         self._first_id = self._store.next_ids()[0]
-        known = self._known() if self._store.is_open else None
+        state = self._load_state() if self._store.is_open else None
         if self._store.is_open:
             self._limit = (math.inf, now)
-        self.clock = Clock(wall, now, self._boot, known)
-        self._mark()
-        if known is not None and known.boot == self._boot != "" and known.now <= now and known.rows:
-            self._sure_at, self._rows = known.sure_at, known.rows
+        self.clock = Clock(wall, now, self._boot, state)
+        self._mark_trusted()
+        if state is not None and state.boot == self._boot != "" and state.now <= now and state.rows:
+            self._trusted_at, self._rows = state.sure_at, state.rows
 
-    def look(self) -> tuple[Change, Move | None] | None:
+    def check(self) -> tuple[ClockChange, CorrectionRange | None] | None:
         """Check the system clock, and return None if nothing has changed.
 
         Otherwise return the change, and the range of data whose timestamps need correcting, if any.
         """
-        move = Move(self._sure_at + self.clock.offset, self._rows)
-        change = self.clock.read(*self._moment())
-        if self.clock.is_sure:
-            self._mark()
-        now = self._moment()[1]
+        correction = CorrectionRange(self._trusted_at + self.clock.offset, self._rows)
+        change = self.clock.read(*self._read_clocks())
+        if self.clock.is_trusted:
+            self._mark_trusted()
+        now = self._read_clocks()[1]
         if self._limit is not None:
-            self.clock.aged = self.aged()
-        if change is not None or now - self._saved_at >= _SAVE_EVERY_S:
+            self.clock.aged = self.expiry_time()
+        if change is not None or now - self._saved_at >= _SAVE_INTERVAL_S:
             self._saved_at = now
             self.save()
-        return None if change is None else (change, move if change.rows else None)
+        return None if change is None else (change, correction if change.rows else None)
 
     def save(self) -> None:
         if self._limit is None:
             # Do not overwrite the previous run's clock state before it has been read.
             return
-        self._store.keep_state(_KEY, msgspec.json.encode(self.clock.known(self._sure_at, self._rows)))
+        self._store.save_state(_STATE_KEY, msgspec.json.encode(self.clock.snapshot(self._trusted_at, self._rows)))
 
 
-def words(change: Change, at: float, move: Move | None) -> str:
+def describe_change(change: ClockChange, at: float, correction: CorrectionRange | None) -> str:
     """Describe a clock change for the event log. `at` is the controller's best estimate of the current time."""
-    off = f"{_long(change.off_s)} {'ahead' if change.off_s > 0 else 'behind'}"
-    if change.what == "wrong":
+    offset = f"{_format_offset(change.off_s)} {'ahead' if change.off_s > 0 else 'behind'}"
+    if change.kind == "wrong":
         shown = time.strftime("%Y-%m-%d %H:%M", time.gmtime(at + change.off_s))
-        off = off.replace("ahead", "ahead of")
+        offset = offset.replace("ahead", "ahead of")
         return (
-            f"this machine's clock is wrong: it shows {shown} UTC, {off} the last known time. Until it is set "
+            f"this machine's clock is wrong: it shows {shown} UTC, {offset} the last known time. Until it is set "
             "(timedatectl set-ntp true), vagus counts on from the last known time"
         )
-    rows = ""
-    if move is not None and abs(change.by_s) >= 1:
-        rows = f"; timestamps from the last {duration(at - change.by_s - move.since)} were corrected"
-    if change.what == "right":
-        return f"this machine's clock is now correct: it was {off}{rows}"
-    way = "forward" if change.off_s > 0 else "back"
-    return f"this machine's clock was set {way} by {_long(change.off_s)}{rows}"
+    suffix = ""
+    if correction is not None and abs(change.by_s) >= 1:
+        suffix = f"; timestamps from the last {duration(at - change.by_s - correction.since)} were corrected"
+    if change.kind == "right":
+        return f"this machine's clock is now correct: it was {offset}{suffix}"
+    direction = "forward" if change.off_s > 0 else "back"
+    return f"this machine's clock was set {direction} by {_format_offset(change.off_s)}{suffix}"
 
 
-def _long(value: float) -> str:
+def _format_offset(value: float) -> str:
     years = abs(value) / (365.25 * 86_400)
     return f"{years:.0f} years" if years >= 2 else duration(abs(value))
 
@@ -148,5 +148,5 @@ def _boot_id() -> str:
         return ""
 
 
-def _moment() -> tuple[float, float]:
+def _read_clocks() -> tuple[float, float]:
     return time.time(), time.clock_gettime(time.CLOCK_BOOTTIME)

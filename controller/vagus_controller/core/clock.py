@@ -20,19 +20,19 @@ from typing import Final, Literal, NamedTuple
 from msgspec import Struct
 
 # 2025-01-01 as a Unix timestamp. A clock that shows an earlier time was never set.
-SET_SINCE: Final = 1_735_689_600.0
+MIN_VALID_TIME: Final = 1_735_689_600.0
 # Longest plausible downtime of a controller (ten years). Raising it accepts more wrong clocks; lowering it rejects more
 # correct ones.
-AHEAD_S: Final = 10 * 365.25 * 86_400
+MAX_AHEAD_S: Final = 10 * 365.25 * 86_400
 # Seconds by which the clock may lag behind the saved time after a boot. `fake-hwclock` saves the time only hourly.
-_BACK_S: Final = 3_600.0
+_MAX_BEHIND_S: Final = 3_600.0
 # Smallest clock change in seconds that counts as a jump. Smaller changes are drift, which NTP corrects.
 JUMP_S: Final = 60.0
 # A clock that has not jumped for this many seconds is trusted to be correct.
-_STEADY_S: Final = 86_400.0
+_TRUST_AFTER_S: Final = 86_400.0
 
 
-class Known(Struct, frozen=True, kw_only=True):
+class ClockState(Struct, frozen=True, kw_only=True):
     """The clock state that is saved for the next run.
 
     The estimated time was `at` when the wall clock showed `shown` and the boot clock of boot `boot` showed `now`. Data
@@ -50,15 +50,15 @@ class Known(Struct, frozen=True, kw_only=True):
     rows: tuple[int, ...] = ()
 
 
-class Change(NamedTuple):
+class ClockChange(NamedTuple):
     """A change in the state of the machine's clock.
 
-    `what` is "wrong" (the clock is ignored), "right" (it is correct again) or "jumped" (it is followed). `off_s` is,
+    `kind` is "wrong" (the clock is ignored), "right" (it is correct again) or "jumped" (it is followed). `off_s` is,
     respectively, how far it is ahead of the estimate, how far it was ahead, or how far it jumped. `by_s` is how far the
     estimated time moves. `rows` is True if the rows written since the clock was last trusted must move too.
     """
 
-    what: Literal["wrong", "right", "jumped"]
+    kind: Literal["wrong", "right", "jumped"]
     off_s: float
     by_s: float = 0.0
     rows: bool = False
@@ -72,68 +72,69 @@ class Clock:
     impossible to verify that downtime.
     """
 
-    def __init__(self, wall: float, now: float, boot: str = "", known: Known | None = None) -> None:
+    def __init__(self, wall: float, now: float, boot: str = "", saved: ClockState | None = None) -> None:
         self._boot = boot
         self._read_at = self._steady_since = now
-        self._shown = self.offset = wall - now
+        self._wall_offset = self.offset = wall - now
         self.aged = wall
-        self.doubted = wall < SET_SINCE
+        self.doubted = wall < MIN_VALID_TIME
         self.gap_s = 0.0
-        self._told = False
-        if known is None:
+        self._reported = False
+        if saved is None:
             return
-        self.aged = known.aged
-        if known.boot == boot != "" and known.now <= now:
+        self.aged = saved.aged
+        if saved.boot == boot != "" and saved.now <= now:
             # The machine has not rebooted, so continue as if the controller had kept running. `read` detects any jump
             # since.
-            self.offset, self._shown = known.at - known.now, known.shown - known.now
-            self.doubted = self._told = known.doubted
-            self._read_at, self._steady_since = known.now, known.steady_since
+            self.offset, self._wall_offset = saved.at - saved.now, saved.shown - saved.now
+            self.doubted = self._reported = saved.doubted
+            self._read_at, self._steady_since = saved.now, saved.steady_since
             return
-        # A saved time that is more than `AHEAD_S` in the future means that the previous run's clock was the wrong one.
-        behind = known.aged - AHEAD_S < wall < known.aged - _BACK_S
-        self.doubted = behind or self._cannot_be(wall)
+        # A saved time that is more than `MAX_AHEAD_S` in the future means that the previous run's clock was the wrong
+        # one.
+        behind = saved.aged - MAX_AHEAD_S < wall < saved.aged - _MAX_BEHIND_S
+        self.doubted = behind or self._is_implausible(wall)
         if self.doubted:
-            self.offset = known.at - now
-        self.gap_s = now + self.offset - known.at
+            self.offset = saved.at - now
+        self.gap_s = now + self.offset - saved.at
 
-    def _cannot_be(self, wall: float) -> bool:
-        return wall < SET_SINCE or wall > self.aged + AHEAD_S >= SET_SINCE + AHEAD_S
+    def _is_implausible(self, wall: float) -> bool:
+        return wall < MIN_VALID_TIME or wall > self.aged + MAX_AHEAD_S >= MIN_VALID_TIME + MAX_AHEAD_S
 
-    def read(self, wall: float, now: float) -> Change | None:
+    def read(self, wall: float, now: float) -> ClockChange | None:
         """Update the estimate from both clocks, and return any change to report. Call this about once a second."""
-        shown, before = wall - now, self._shown
-        doubted_before, sure_before = self.doubted, self.is_sure
-        self._shown = shown
-        if abs(shown - before) > JUMP_S:
-            self.doubted = self._cannot_be(wall)
-        offset = self.offset if self.doubted else shown
+        wall_offset, previous_offset = wall - now, self._wall_offset
+        was_doubted, was_trusted = self.doubted, self.is_trusted
+        self._wall_offset = wall_offset
+        if abs(wall_offset - previous_offset) > JUMP_S:
+            self.doubted = self._is_implausible(wall)
+        offset = self.offset if self.doubted else wall_offset
         by_s, self.offset = offset - self.offset, offset
-        lived_s, self._read_at = now - self._read_at, now
+        elapsed_s, self._read_at = now - self._read_at, now
         at = now + offset
-        self.aged = at if self.aged < SET_SINCE else min(at, self.aged + 2 * lived_s)
+        self.aged = at if self.aged < MIN_VALID_TIME else min(at, self.aged + 2 * elapsed_s)
         if self.doubted:
-            told, self._told = self._told, True
-            return None if told else Change("wrong", shown - offset)
-        self._told = False
-        if doubted_before:
+            reported, self._reported = self._reported, True
+            return None if reported else ClockChange("wrong", wall_offset - offset)
+        self._reported = False
+        if was_doubted:
             self._steady_since = now
-            return Change("right", before - shown, by_s, rows=True)
+            return ClockChange("right", previous_offset - wall_offset, by_s, rows=True)
         if abs(by_s) <= JUMP_S:
             return None
         self._steady_since = now
-        return Change("jumped", by_s, by_s, rows=not sure_before)
+        return ClockChange("jumped", by_s, by_s, rows=not was_trusted)
 
     @property
-    def is_sure(self) -> bool:
+    def is_trusted(self) -> bool:
         """Return whether the clock is trusted, so that timestamps written now will never be corrected."""
-        return not self.doubted and self._read_at - self._steady_since >= _STEADY_S
+        return not self.doubted and self._read_at - self._steady_since >= _TRUST_AFTER_S
 
-    def known(self, sure_at: float, rows: tuple[int, ...]) -> Known:
-        return Known(
+    def snapshot(self, sure_at: float, rows: tuple[int, ...]) -> ClockState:
+        return ClockState(
             at=self._read_at + self.offset,
             aged=self.aged,
-            shown=self._read_at + self._shown,
+            shown=self._read_at + self._wall_offset,
             boot=self._boot,
             now=self._read_at,
             steady_since=self._steady_since,

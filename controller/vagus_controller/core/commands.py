@@ -9,22 +9,30 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from vagus_controller.core import commands_text as text
-from vagus_controller.core.engine import Brain
+from vagus_controller.core.engine import Engine
 from vagus_controller.core.failover import pauses_text, policy_text
 from vagus_controller.core.failover.decision import Candidate
 from vagus_controller.core.failover.policy import Decision, Pair
-from vagus_controller.core.fleet.pair import pair_named
-from vagus_controller.core.moves.plans import in_stages, view_of
-from vagus_controller.core.moves.transaction import Plan, Run
+from vagus_controller.core.fleet.pair import parse_pair
+from vagus_controller.core.moves.plans import plan_view, split_into_stages
+from vagus_controller.core.moves.transaction import MovePlan, PlanRun
 from vagus_controller.models.names import same_name
-from vagus_controller.models.records import DrillAsk, DrillView, LedgerEntry, PauseView, PlanAsk, PlanView, Refused
+from vagus_controller.models.records import (
+    DrillRequest,
+    DrillView,
+    LedgerEntry,
+    PauseView,
+    PlanRequest,
+    PlanView,
+    Refused,
+)
 
 
-class _IsThere(Refused):
+class _AlreadyOnPath(Refused):
     """The pair is already on the requested path."""
 
 
-class _Choice(Struct):
+class _Selection(Struct):
     """The pairs selected for a plan.
 
     `steps` are the moves to make. `unfit` maps pairs to the reason why their target path is unsuitable. `skipped`
@@ -37,8 +45,8 @@ class _Choice(Struct):
 
 
 class Commands:
-    def __init__(self, brain: Brain) -> None:
-        self._brain = brain
+    def __init__(self, engine: Engine) -> None:
+        self._engine = engine
 
     # --- Moves -------------------------------------------------------------------------------------------------------
 
@@ -46,113 +54,115 @@ class Commands:
         self, pair: str, path: str, now: float, *, who: str, reason: str, force: bool = False
     ) -> LedgerEntry:
         """Move a pair to `path` and hold it there."""
-        self._must_lead()
+        self._require_leader()
         if force and not reason.strip():
             raise Refused(text.NEEDS_REASON)
-        self._end_drill(who, now)
-        known = self._known(pair)
-        step = self._step(known, path, reason)
-        limitation = self._brain.failover.limitation(self._brain.fleet, known, step.path, now)
+        self._interrupt_drill(who, now)
+        nodes = self._resolve_pair(pair)
+        step = self._build_step(nodes, path, reason)
+        limitation = self._engine.failover.limitation(self._engine.fleet, nodes, step.path, now)
         if limitation and not force:
             raise Refused(text.unproven("switchover", limitation))
         if limitation:
-            step = _forced(step, limitation)
-        return self._by_hand(step, now, who, force=bool(limitation))
+            step = _mark_forced(step, limitation)
+        return self._run_manual_step(step, now, who, force=bool(limitation))
 
     def failback(self, pair: str, now: float, *, who: str, reason: str) -> LedgerEntry:
         """Move a pair back to its primary path."""
-        self._must_lead()
-        self._end_drill(who, now)
-        known = self._known(pair)
-        step = self._step(known, "", reason)
-        limitation = self._brain.failover.limitation(self._brain.fleet, known, step.path, now)
+        self._require_leader()
+        self._interrupt_drill(who, now)
+        nodes = self._resolve_pair(pair)
+        step = self._build_step(nodes, "", reason)
+        limitation = self._engine.failover.limitation(self._engine.fleet, nodes, step.path, now)
         if limitation:
             raise Refused(text.unproven("failback", limitation))
-        return self._by_hand(step, now, who)
+        return self._run_manual_step(step, now, who)
 
     def approve(self, pair: str, now: float, *, who: str, reason: str) -> LedgerEntry:
         """Carry out the move that is recommended for a pair."""
-        self._must_lead()
-        self._end_drill(who, now)
-        known = self._known(pair)
-        waiting = self._brain.failover.waiting(known)
+        self._require_leader()
+        self._interrupt_drill(who, now)
+        nodes = self._resolve_pair(pair)
+        waiting = self._engine.failover.waiting(nodes)
         if waiting is None or waiting.kind != "recommend":
-            raise Refused(text.not_recommended(known, waiting))
-        self._must_be_free(known)
-        limitation = self._brain.failover.limitation(self._brain.fleet, known, waiting.path, now)
+            raise Refused(text.not_recommended(nodes, waiting))
+        self._require_no_trial(nodes)
+        limitation = self._engine.failover.limitation(self._engine.fleet, nodes, waiting.path, now)
         if limitation:
             raise Refused(text.unproven("approve", limitation))
-        home = waiting.path == self._brain.fleet.paths_of(known)[0]
-        words = text.approved(waiting, reason)
-        step = replace(waiting, kind="failback" if home else "failover", reason=words, automatic=False, brief="")
-        return self._by_hand(step, now, who)
+        is_primary = waiting.path == self._engine.fleet.paths_of(nodes)[0]
+        full_reason = text.approved(waiting, reason)
+        step = replace(
+            waiting, kind="failback" if is_primary else "failover", reason=full_reason, automatic=False, brief=""
+        )
+        return self._run_manual_step(step, now, who)
 
-    def plan(self, ask: PlanAsk, now: float, *, who: str) -> PlanView:
+    def plan(self, ask: PlanRequest, now: float, *, who: str) -> PlanView:
         """Move several pairs in stages, starting with a canary. Pairs on a dead path move at once.
 
         A dry run only returns the plan.
         """
-        self._must_lead()
+        self._require_leader()
         if not ask.dry_run:
-            self._end_drill(who, now)
-        choice = self._choose(ask, now)
-        if not choice.steps:
-            raise Refused(text.nothing_to_move(ask.path, choice.skipped))
+            self._interrupt_drill(who, now)
+        selection = self._select_pairs(ask, now)
+        if not selection.steps:
+            raise Refused(text.nothing_to_move(ask.path, selection.skipped))
         refusal = None
-        busy = self._brain.plans.executor.busy
-        if choice.unfit and not ask.force:
-            refusal = Refused(text.unfit(choice.unfit, len(choice.steps)))
+        busy = self._engine.plans.executor.busy
+        if selection.unfit and not ask.force:
+            refusal = Refused(text.unfit(selection.unfit, len(selection.steps)))
         elif ask.force and not ask.reason.strip():
             refusal = Refused(text.NEEDS_REASON)
         elif busy:
             refusal = Refused(text.busy(busy))
         steps = [
-            _forced(step, choice.unfit[step.pair]) if ask.force and step.pair in choice.unfit else step
-            for step in choice.steps
+            _mark_forced(step, selection.unfit[step.pair]) if ask.force and step.pair in selection.unfit else step
+            for step in selection.steps
         ]
-        failover, fleet = self._brain.failover, self._brain.fleet
-        dead = {step.pair for step in steps if failover.links.judge(fleet, step.pair, step.was, now).unusable}
-        executor = self._brain.plans.executor
-        plan = Plan(
+        failover, fleet = self._engine.failover, self._engine.fleet
+        dead = {step.pair for step in steps if failover.links.status(fleet, step.pair, step.was, now).unusable}
+        executor = self._engine.plans.executor
+        plan = MovePlan(
             id=0 if ask.dry_run else executor.new_id(),
             who=who,
-            reason=ask.reason or text.ASKED_FOR,
-            stages=in_stages(tuple(steps), dead),
-            force=ask.force and bool(choice.unfit),
+            reason=ask.reason or text.DEFAULT_REASON,
+            stages=split_into_stages(tuple(steps), dead),
+            force=ask.force and bool(selection.unfit),
         )
         if ask.dry_run:
-            return self._rehearsal(plan, choice, refusal, now)
+            return self._dry_run(plan, selection, refusal, now)
         if refusal:
             raise refusal
-        self._brain.plans.ask(plan, now)
-        made = next(view for view in self._brain.plans.views(now) if view.id == plan.id)
-        return replace(made, skipped=tuple(choice.skipped))
+        self._engine.plans.start_manual(plan, now)
+        plan_view = next(view for view in self._engine.plans.views(now) if view.id == plan.id)
+        return replace(plan_view, skipped=tuple(selection.skipped))
 
-    def _choose(self, ask: PlanAsk, now: float) -> _Choice:
-        named = [self._known(name) for name in ask.pairs]
-        choice = _Choice([], {}, [])
+    def _select_pairs(self, ask: PlanRequest, now: float) -> _Selection:
+        named = [self._resolve_pair(name) for name in ask.pairs]
+        selection = _Selection([], {}, [])
         if bool(named) == bool(ask.scope):
             raise Refused(text.NEEDS_PAIRS)
         if ask.target and ask.scope in ("", "fleet"):
             raise Refused(text.needless_target(ask))
-        for pair in dict.fromkeys(named or self._covered(ask.scope, ask.target)):
+        for pair in dict.fromkeys(named or self._pairs_in_scope(ask.scope, ask.target)):
             try:
-                step = self._step(pair, ask.path, ask.reason)
+                step = self._build_step(pair, ask.path, ask.reason)
             except Refused as refused:
                 # A pair that was named explicitly must be movable. Pairs that were selected by scope are skipped if
                 # they are not.
-                if named and not isinstance(refused, _IsThere):
+                if named and not isinstance(refused, _AlreadyOnPath):
                     raise
-                choice.skipped.append(str(refused))
+                selection.skipped.append(str(refused))
                 continue
-            choice.steps.append(step)
-            limitation = self._brain.failover.limitation(self._brain.fleet, pair, step.path, now)
+            selection.steps.append(step)
+            limitation = self._engine.failover.limitation(self._engine.fleet, pair, step.path, now)
             if limitation:
-                choice.unfit[pair] = limitation
-        return choice
+                selection.unfit[pair] = limitation
+        return selection
 
-    def _covered(self, scope: str, target: str) -> list[Pair]:
-        fleet = self._brain.fleet
+    def _pairs_in_scope(self, scope: str, target: str) -> list[Pair]:
+        fleet = self._engine.fleet
         if scope == "fleet":
             return list(fleet.pairs())
         if scope == "node":
@@ -163,40 +173,44 @@ class Commands:
             raise KeyError(target)
         return [pair for pair in fleet.pairs() if not nodes.isdisjoint(pair)]
 
-    def _step(self, pair: Pair, path: str, reason: str) -> Decision:
+    def _build_step(self, pair: Pair, path: str, reason: str) -> Decision:
         """Build the move of a pair to `path`, or to its primary path for "". Raises `Refused` if it cannot be made."""
-        brain = self._brain
-        paths = brain.fleet.paths_of(pair)
+        engine = self._engine
+        paths = engine.fleet.paths_of(pair)
         if not paths or (path and path not in paths):
             raise Refused(text.no_such_path(pair, path, paths))
-        self._must_be_free(pair)
-        was = brain.failover.intent(brain.fleet, pair).path
-        words = reason or text.ASKED_FOR
+        self._require_no_trial(pair)
+        current_path = engine.failover.intent(engine.fleet, pair).path
+        full_reason = reason or text.DEFAULT_REASON
         if not path:
-            if was == paths[0]:
-                raise _IsThere(text.is_there(pair, was, failback=True))
-            return Decision(kind="failback", pair=pair, path=paths[0], origin="default", reason=words, was=was)
-        if was == path:
-            raise _IsThere(text.is_there(pair, was, failback=False))
-        return Decision(kind="switchover", pair=pair, path=path, origin="operator", reason=words, was=was)
+            if current_path == paths[0]:
+                raise _AlreadyOnPath(text.already_on_path(pair, current_path, failback=True))
+            return Decision(
+                kind="failback", pair=pair, path=paths[0], origin="default", reason=full_reason, was=current_path
+            )
+        if current_path == path:
+            raise _AlreadyOnPath(text.already_on_path(pair, current_path, failback=False))
+        return Decision(
+            kind="switchover", pair=pair, path=path, origin="operator", reason=full_reason, was=current_path
+        )
 
-    def _rehearsal(self, plan: Plan, choice: _Choice, refusal: Refused | None, now: float) -> PlanView:
-        brain = self._brain
-        run = Run(plan, now)
+    def _dry_run(self, plan: MovePlan, selection: _Selection, refusal: Refused | None, now: float) -> PlanView:
+        engine = self._engine
+        run = PlanRun(plan, now)
         for step in plan.steps:
-            unfit = choice.unfit.get(step.pair)
+            unfit = selection.unfit.get(step.pair)
             reason = policy_text.limitation(unfit) if unfit else ""
             run.states[step.pair] = ("refused" if unfit and not plan.force else "waits", reason)
         nodes = sorted({node for step in plan.steps for node in step.pair})
-        silent = [node for node in nodes if brain.silent(node, now)]
-        checks = text.checks(len(plan.steps), len(choice.unfit), len(nodes), silent)
+        silent = [node for node in nodes if engine.silent(node, now)]
+        checks = text.checks(len(plan.steps), len(selection.unfit), len(nodes), silent)
         stops = text.stops(silent, refusal)
-        view = view_of(run, now)
-        return replace(view, state="dry run", checks=checks, stops=stops, skipped=tuple(choice.skipped))
+        view = plan_view(run, now)
+        return replace(view, state="dry run", checks=checks, stops=stops, skipped=tuple(selection.skipped))
 
-    def _by_hand(self, step: Decision, now: float, who: str, *, force: bool = False) -> LedgerEntry:
-        plans = self._brain.plans
-        plan = Plan(
+    def _run_manual_step(self, step: Decision, now: float, who: str, *, force: bool = False) -> LedgerEntry:
+        plans = self._engine.plans
+        plan = MovePlan(
             id=plans.executor.new_id(),
             who=who,
             reason=step.reason,
@@ -204,78 +218,78 @@ class Commands:
             urgent=step.urgent,
             force=force,
         )
-        entry = plans.ask(plan, now)
+        entry = plans.start_manual(plan, now)
         if entry is None:
-            state, why = plans.executor.last[0].states[step.pair]
-            raise Refused(text.not_moved(step.pair, state, why))
+            state, reason = plans.executor.recent[0].states[step.pair]
+            raise Refused(text.not_moved(step.pair, state, reason))
         return entry
 
     # --- Drills ------------------------------------------------------------------------------------------------------
 
-    def drill(self, ask: DrillAsk, now: float, *, who: str) -> DrillView:
+    def drill(self, ask: DrillRequest, now: float, *, who: str) -> DrillView:
         """Rehearse failover and failback for one pair, a site's pairs or all pairs, one pair at a time."""
-        self._must_lead()
+        self._require_leader()
         if ask.scope == "pair":
-            pairs, what = [self._known(ask.target)], "--".join(self._known(ask.target))
+            pairs, subject = [self._resolve_pair(ask.target)], "--".join(self._resolve_pair(ask.target))
         else:
-            pairs = self._covered(ask.scope, ask.target)
-            what = f"{ask.scope} {ask.target}" if ask.scope == "site" else "fleet"
-        return self._brain.drills.ask(pairs, what, now, who=who, reason=ask.reason, automatic=False)
+            pairs = self._pairs_in_scope(ask.scope, ask.target)
+            subject = f"{ask.scope} {ask.target}" if ask.scope == "site" else "fleet"
+        return self._engine.drills.start(pairs, subject, now, who=who, reason=ask.reason, automatic=False)
 
     def scheduled_drill(self, now: float) -> None:
         """Start the scheduled drill of the whole fleet, if this controller is the leader."""
-        if self._brain.leadership.leads:
-            self._brain.drills.scheduled(now)
+        if self._engine.leadership.leads:
+            self._engine.drills.start_scheduled(now)
 
-    def _end_drill(self, who: str, now: float) -> None:
+    def _interrupt_drill(self, who: str, now: float) -> None:
         """Interrupt any running drill, because an operator's command takes priority."""
-        self._brain.drills.interrupt(text.overruled(who), now)
+        self._engine.drills.interrupt(text.overruled(who), now)
 
     # --- Pauses ------------------------------------------------------------------------------------------------------
 
     def pause(self, scope: str, target: str, now: float, *, who: str, reason: str, for_s: float) -> PauseView:
         """Block automatic moves for the fleet, a site or a node for `for_s` seconds, and stop those in progress."""
-        self._must_lead()
-        brain = self._brain
-        pause = brain.pauses.add(brain.fleet, scope, target, reason, who, for_s, now)
-        brain.handover.say_orders(now)
-        brain.drills.interrupt(pauses_text.stops_drill(pause), now)
+        self._require_leader()
+        engine = self._engine
+        pause = engine.pauses.add(engine.fleet, scope, target, reason, who, for_s, now)
+        engine.handover.publish_orders(now)
+        engine.drills.interrupt(pauses_text.stops_drill(pause), now)
         stopped = pauses_text.stops_plan(pause)
-        brain.plans.halt(lambda pair: any(pause.on(brain.fleet, node) for node in pair), stopped, now)
-        brain.renew_permits(now)
-        brain.outbox.save()
-        self._tell(who, "pause", pauses_text.covers(pause), pauses_text.begun(pause, for_s))
+        engine.plans.halt(lambda pair: any(pause.covers(engine.fleet, node) for node in pair), stopped, now)
+        engine.renew_permits(now)
+        engine.outbox.save()
+        self._record_decision(who, "pause", pauses_text.scope_name(pause), pauses_text.started(pause, for_s))
         return pause.view(now)
 
     def resume(self, pause_id: int, now: float, *, who: str) -> None:
         """End a pause, so that automatic moves are allowed again."""
-        self._must_lead()
-        pause = self._brain.pauses.end(pause_id)
-        self._brain.handover.say_orders(now)
-        self._brain.outbox.save()
-        self._tell(who, "resume", pauses_text.covers(pause), pauses_text.ended(pause))
+        self._require_leader()
+        pause = self._engine.pauses.end(pause_id)
+        self._engine.handover.publish_orders(now)
+        self._engine.outbox.save()
+        self._record_decision(who, "resume", pauses_text.scope_name(pause), pauses_text.ended(pause))
 
-    def _tell(self, who: str, action: str, subject: str, reason: str) -> None:
-        self._brain.outbox.decision(who, action, subject, reason)
-        self._brain.outbox.changed()
+    def _record_decision(self, who: str, action: str, subject: str, reason: str) -> None:
+        self._engine.outbox.decision(who, action, subject, reason)
+        self._engine.outbox.changed()
 
     # --- Preconditions -----------------------------------------------------------------------------------------------
 
-    def _must_lead(self) -> None:
-        if not self._brain.leadership.leads:
-            raise Refused(text.not_leading(self._brain.leadership.reason))
+    def _require_leader(self) -> None:
+        if not self._engine.leadership.leads:
+            raise Refused(text.not_leading(self._engine.leadership.reason))
 
-    def _must_be_free(self, pair: Pair) -> None:
-        plan = self._brain.plans.executor.on_trial(pair)
+    def _require_no_trial(self, pair: Pair) -> None:
+        plan = self._engine.plans.executor.on_trial(pair)
         if plan is not None:
             raise Refused(text.on_trial(pair, plan.summary))
 
-    def _known(self, name: str) -> Pair:
-        pair = pair_named(name)
-        if pair is None or not self._brain.fleet.has(pair):
+    def _resolve_pair(self, name: str) -> Pair:
+        pair = parse_pair(name)
+        if pair is None or not self._engine.fleet.has(pair):
             raise KeyError(name)
         return pair
 
 
-def _forced(step: Decision, limitation: Candidate) -> Decision:
+def _mark_forced(step: Decision, limitation: Candidate) -> Decision:
     return replace(step, reason=text.forced(step, limitation))

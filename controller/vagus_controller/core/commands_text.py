@@ -9,11 +9,11 @@ from vagus_controller.core.failover.decision import Candidate, Decision, PlanSum
 from vagus_controller.core.failover.policy_text import limitation
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.moves import plans_text
-from vagus_controller.core.moves.transaction import PATIENCE_S, StepState
-from vagus_controller.models.phrases import some
-from vagus_controller.models.records import PlanAsk, Refused
+from vagus_controller.core.moves.transaction import TRIAL_TIMEOUT_S, StepState
+from vagus_controller.models.phrases import limit_lines
+from vagus_controller.models.records import PlanRequest, Refused
 
-ASKED_FOR: Final = "requested"
+DEFAULT_REASON: Final = "requested"
 NEEDS_REASON: Final = "a forced switchover requires a reason for the ledger"
 NEEDS_PAIRS: Final = "specify pairs, or one of fleet, site and node"
 _UNPROVEN: Final = {
@@ -30,7 +30,7 @@ def unproven(command: Literal["switchover", "failback", "approve"], target: Cand
 def unfit(targets: Mapping[Pair, Candidate], pairs: int) -> str:
     lines = [f"{'--'.join(pair)}: {limitation(target)}" for pair, target in targets.items()]
     return (
-        f"{len(lines)} of {pairs} pairs should not move: {'; '.join(some(lines, 3))}. Select only the others, or "
+        f"{len(lines)} of {pairs} pairs should not move: {'; '.join(limit_lines(lines, 3))}. Select only the others, or "
         "force it and give a reason"
     )
 
@@ -53,7 +53,7 @@ def not_recommended(pair: Pair, waiting: Decision | None) -> str:
 
 
 def nothing_to_move(path: str, skipped: list[str]) -> str:
-    return f"nothing to move to {path or 'primary'}: {'; '.join(some(skipped, 3)) or 'no pair selected'}"
+    return f"nothing to move to {path or 'primary'}: {'; '.join(limit_lines(skipped, 3)) or 'no pair selected'}"
 
 
 def busy(plan: PlanSummary) -> str:
@@ -64,7 +64,7 @@ def on_trial(pair: Pair, plan: PlanSummary) -> str:
     return f"{'--'.join(pair)} is on trial ({plans_text.describe(plan)}): try again in a few seconds"
 
 
-def needless_target(ask: PlanAsk) -> str:
+def needless_target(ask: PlanRequest) -> str:
     whole = "the fleet" if ask.scope else "named pairs"
     return f"a plan for {whole} takes no target: omit {ask.target!r}, or plan for that site or node"
 
@@ -76,7 +76,7 @@ def no_such_path(pair: Pair, path: str, paths: Sequence[str]) -> str:
     return f"{path!r} is not a path between {pair[0]} and {pair[1]}; available: {offered}"
 
 
-def is_there(pair: Pair, path: str, *, failback: bool) -> str:
+def already_on_path(pair: Pair, path: str, *, failback: bool) -> str:
     return "--".join(pair) + (f" is already on primary ({path})" if failback else f" is already assigned to {path}")
 
 
@@ -93,7 +93,7 @@ def checks(pairs: int, not_proven: int, nodes: int, silent: Sequence[str]) -> tu
         f"the new path is proven from both ends: {pairs - not_proven} of {pairs} pairs",
         f"silent: {', '.join(silent)}" if silent else f"both ends report: all {nodes} nodes",
         (
-            f"each end verifies within {PATIENCE_S:.0f} s that packets take the new path, and that passing service "
+            f"each end verifies within {TRIAL_TIMEOUT_S:.0f} s that packets take the new path, and that passing service "
             "checks still pass"
         ),
     )

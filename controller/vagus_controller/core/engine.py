@@ -2,7 +2,7 @@
 
     message ─► fleet ─► detectors ─► failover ─► desired ─► outbox
 
-A driver (the daemon, or a simulation in virtual time) creates a `Brain` with an `Outbox`, and then calls:
+A driver (the daemon, or a simulation in virtual time) creates a `Engine` with an `Outbox`, and then calls:
 
 - `restore`, with the state that the previous run saved.
 - `on_session`, whenever the broker session starts or ends.
@@ -25,31 +25,31 @@ from msgspec.structs import replace
 
 from vagus_controller.config import Config
 from vagus_controller.core import engine_text
-from vagus_controller.core.detect.certificates.detector import Certificates
+from vagus_controller.core.detect.certificates.detector import CertificateDetector
 from vagus_controller.core.detect.kubernetes import text as kubernetes
-from vagus_controller.core.detect.kubernetes.detector import Cluster
-from vagus_controller.core.detect.link.detector import Links
+from vagus_controller.core.detect.kubernetes.detector import KubernetesDetector
+from vagus_controller.core.detect.link.detector import LinkDetector
 from vagus_controller.core.detect.link.status import DEAD
-from vagus_controller.core.detect.liveness.detector import Liveness
+from vagus_controller.core.detect.liveness.detector import LivenessDetector
 from vagus_controller.core.detect.load.detector import LoadDetector
-from vagus_controller.core.detect.machine.detector import Machines
-from vagus_controller.core.detect.quorum.detector import Quorum
+from vagus_controller.core.detect.machine.detector import MachineDetector
+from vagus_controller.core.detect.quorum.detector import QuorumDetector
 from vagus_controller.core.detect.thresholds import Thresholds
 from vagus_controller.core.failover import guards_text, pauses_text, policy_text
 from vagus_controller.core.failover.pauses import Pauses
-from vagus_controller.core.failover.policy import Decision, Failover, Intent, Memory, Pair, Situation
+from vagus_controller.core.failover.policy import Decision, FailoverPolicy, Intent, Pair, PolicyState, Situation
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.local_health import LocalHealth
-from vagus_controller.core.fleet.pair import ordered, pair_named, subject
+from vagus_controller.core.fleet.pair import ordered, parse_pair, subject
 from vagus_controller.core.fleet.rosters import Rosters
 from vagus_controller.core.leader import leadership
 from vagus_controller.core.leader.handover import Handover
-from vagus_controller.core.leader.orders import Book
+from vagus_controller.core.leader.orders import OrderLog
 from vagus_controller.core.leader.predecessor import Predecessor
 from vagus_controller.core.moves.assignments import Assignments, Term
 from vagus_controller.core.moves.drills import Drills
 from vagus_controller.core.moves.plans import Plans
-from vagus_controller.core.moves.transaction import Plan
+from vagus_controller.core.moves.transaction import MovePlan
 from vagus_controller.core.moves.unfinished import open_trials
 from vagus_controller.core.outbox import Outbox
 from vagus_controller.models.records import LastDrill, Severity
@@ -70,19 +70,19 @@ from vagus_protocol.messages import (
 from vagus_protocol.signing import open_sealed
 from vagus_protocol.usability import ALIVE
 
-__all__ = ["TICK_S", "Brain", "Outbox", "next_tick"]
+__all__ = ["TICK_S", "Engine", "Outbox", "next_tick"]
 
 TICK_S: Final = 0.5
 # A gap of this many seconds (six ticks) means that the process was suspended. The first messages after it look new, but
 # are stale.
-_ASLEEP_S: Final = 3.0
+_SUSPEND_GAP_S: Final = 3.0
 # Number of times the leader announces itself to a newcomer, which may not have subscribed yet when the first
 # announcement arrives.
-_GREETINGS: Final = 3
+_ANNOUNCE_TICKS: Final = 3
 # Minimum seconds between corrections of a foreign presence message under this controller's name. The limit prevents a
 # loop with a second controller of the same name, which answers each correction.
-_SET_RIGHT_S: Final = 10.0
-_READING_SHARE, _MOST_READING_S = 3.0, 1.5
+_PRESENCE_FIX_INTERVAL_S: Final = 10.0
+_READ_TIME_FACTOR, _MAX_READ_TIME_S = 3.0, 1.5
 
 
 def next_tick(due: float, started: float, ended: float) -> float:
@@ -91,20 +91,20 @@ def next_tick(due: float, started: float, ended: float) -> float:
     Back-to-back ticks would evaluate ever older reports, and roll back trials whose answers are still waiting in the
     socket.
     """
-    return max(due + TICK_S, ended + min(_READING_SHARE * (ended - started), _MOST_READING_S))
+    return max(due + TICK_S, ended + min(_READ_TIME_FACTOR * (ended - started), _MAX_READ_TIME_S))
 
 
-class _Saved(msgspec.Struct):
+class _EngineState(msgspec.Struct):
     """The state that must survive a restart. `orders` holds the pauses and any running plan or drill."""
 
     epoch: int = 0
     intents: dict[str, Intent] = {}
     orders: Orders | None = None
-    memory: Memory = Memory()
+    memory: PolicyState = PolicyState()
     drills: dict[str, LastDrill] = {}
 
 
-class Brain:
+class Engine:
     def __init__(
         self,
         config: Config,
@@ -129,40 +129,49 @@ class Brain:
         self.pauses = Pauses()
         self.outbox = outbox
         self.version = version
-        self.started = self._awake_at = now
+        self.started = self._last_call_at = now
         self._local_health = LocalHealth(now, TICK_S)
         self._assignments = Assignments(config.fleet, config.name, fleet_key, session)
         self._assignments.set_report(config.report)
         self._thresholds = Thresholds(config.thresholds, self.fleet.site_of)
-        self.liveness = Liveness(config)
-        self.links = Links(config, self._thresholds)
-        self.failover = Failover(config.failover, self.links)
-        self.quorum = Quorum(config)
+        self.liveness = LivenessDetector(config)
+        self.links = LinkDetector(config, self._thresholds)
+        self.failover = FailoverPolicy(config.failover, self.links)
+        self.quorum = QuorumDetector(config)
         self.load = LoadDetector(config, self._thresholds)
-        self.machines = Machines(self._thresholds)
-        self.cluster = Cluster()
-        self.certificates = Certificates(config.fleet, now)
-        self.plans = Plans(self.failover, self, self._publish_desired, self._say_orders, outbox)
-        alive = self.liveness.verdicts
-        self.drills = Drills(self.fleet, self.failover, self.plans, self.pauses, outbox, self.situation, alive)
+        self.machines = MachineDetector(self._thresholds)
+        self.cluster = KubernetesDetector()
+        self.certificates = CertificateDetector(config.fleet, now)
+        self.plans = Plans(self.failover, self, self._publish_desired, self._publish_orders, outbox)
+        liveness_verdicts = self.liveness.verdicts
+        self.drills = Drills(
+            self.fleet, self.failover, self.plans, self.pauses, outbox, self.situation, liveness_verdicts
+        )
         self.rosters = Rosters(config.fleet, config.nodes, self._assignments.key, config.join)
-        book = Book(config.fleet, config.name, session, fleet_key)
+        order_log = OrderLog(config.fleet, config.name, session, fleet_key)
         self.handover = Handover(
-            book, self.leadership, self.pauses, self.plans, self.drills, self.rosters, outbox, self._anchor
+            order_log,
+            self.leadership,
+            self.pauses,
+            self.plans,
+            self.drills,
+            self.rosters,
+            outbox,
+            self._invalidate_old_orders,
         )
         self._predecessor = Predecessor()
         # Nodes whose retained `Desired` message was overwritten by an older or invalid one, and must be republished.
         self._overwritten: set[str] = set()
         self._settled = False
         # The agent's session and the link state last recorded in history, by (node, peer, path).
-        self._noted: dict[tuple[str, str, str], tuple[str, LinkState]] = {}
-        self._wall_ahead: float | None = None
+        self._recorded_link_states: dict[tuple[str, str, str], tuple[str, LinkState]] = {}
+        self._wall_offset: float | None = None
         # Number of remaining ticks on which this controller announces its leadership to a newcomer.
-        self._greetings = 0
+        self._announcements_left = 0
         # Whether the broker holds a foreign presence message under this controller's name, and when it may next be
         # corrected.
-        self._misquoted = False
-        self._set_right_from = now
+        self._presence_overwritten = False
+        self._next_presence_fix_at = now
         self.observer = self.liveness.controller(self.fleet, now)
         self.quorum_verdict = self.quorum.evaluate(self.fleet, now)
 
@@ -176,7 +185,7 @@ class Brain:
         self.load.reconfigure(config)
         if self.fleet.connected:
             self.announce()
-        self.renew_permits(self._awake_at)
+        self.renew_permits(self._last_call_at)
         if self._assignments.set_report(config.report) and self._settled and self.leadership.leads:
             for node in self.fleet.nodes:
                 self._publish_desired(node)
@@ -189,27 +198,27 @@ class Brain:
         Return "" on success. If the state is corrupt, restore nothing and return the error.
         """
         try:
-            before = from_json(saved, _Saved)
+            state = from_json(saved, _EngineState)
         except msgspec.MsgspecError as error:
             return str(error)
-        self.leadership.saw_epoch(before.epoch)
-        for name, intent in before.intents.items():
-            pair = pair_named(name)
+        self.leadership.record_epoch(state.epoch)
+        for name, intent in state.intents.items():
+            pair = parse_pair(name)
             if pair is not None:
                 self.failover.intents[pair] = replace(intent, since=now)
-        if before.orders is not None:
-            self.handover.follow(before.orders, now)
-        self.failover.restore(before.memory, now)
-        self.drills.restore({pair: last for name, last in before.drills.items() if (pair := pair_named(name))})
+        if state.orders is not None:
+            self.handover.adopt(state.orders, now)
+        self.failover.restore(state.memory, now)
+        self.drills.restore({pair: last for name, last in state.drills.items() if (pair := parse_pair(name))})
         return ""
 
-    def saved(self, now: float) -> bytes:
-        saved = _Saved(
+    def dump_state(self, now: float) -> bytes:
+        saved = _EngineState(
             epoch=self.leadership.epoch,
             intents={"--".join(pair): intent for pair, intent in self.failover.intents.items()},
             orders=self.handover.orders(now),
             memory=self.failover.snapshot(now),
-            drills=self.drills.saved(),
+            drills=self.drills.snapshot(),
         )
         return msgspec.json.encode(saved)
 
@@ -226,7 +235,7 @@ class Brain:
         else:
             self._settled = False
 
-    def settled(self, now: float) -> None:
+    def on_settled(self, now: float) -> None:
         """Note that all retained messages have arrived, so the core may lead and decide until the session is lost."""
         if self._settled:
             return
@@ -234,55 +243,55 @@ class Brain:
         if not self.leadership.leads:
             # Announce this controller: a running leader answers, which proves that it is alive.
             self.announce()
-        led = self.leadership.leads
+        was_leader = self.leadership.leads
         self._lead_or_wait(now)
-        self.plans.executor.be_patient(now)
+        self.plans.executor.restart_timeouts(now)
         # Also greet the nodes and controllers that connected before this one.
-        self._greetings = _GREETINGS
-        if led and self.leadership.leads:
+        self._announcements_left = _ANNOUNCE_TICKS
+        if was_leader and self.leadership.leads:
             # Republish everything: the broker may have lost its retained messages, and nodes that appeared during the
             # disconnect have received nothing.
             self.handover.send_orders()
-            for node, told in self._assignments.told.items():
-                self._send_desired(node, told.payload)
-            for node, roster in self.rosters.told.items():
+            for node, sent in self._assignments.sent.items():
+                self._send_desired(node, sent.payload)
+            for node, roster in self.rosters.sent.items():
                 self._send_roster(node, roster)
             for node in self.fleet.nodes:
                 self._publish_desired(node)
             for state in list(self.fleet.nodes.values()):
                 if state.observed is not None:
-                    self._keep_apart(state.observed, now)
+                    self._resolve_epoch_conflict(state.observed, now)
 
     def on_message(self, topic: str, payload: bytes, now: float) -> None:
-        self._wake(now)
-        where = topics.parse(topic)
-        if isinstance(where, topics.ControllerTopic):
-            self._on_controller(where, payload, now)
-        elif isinstance(where, topics.OrdersTopic):
-            self.handover.on_orders(where.controller, payload, now)
-        elif where is not None and where.node in self.removed:
-            if payload and where.leaf not in ("report", "event"):
+        self._detect_suspend(now)
+        parsed = topics.parse(topic)
+        if isinstance(parsed, topics.ControllerTopic):
+            self._on_controller(parsed, payload, now)
+        elif isinstance(parsed, topics.OrdersTopic):
+            self.handover.on_orders(parsed.controller, payload, now)
+        elif parsed is not None and parsed.node in self.removed:
+            if payload and parsed.leaf not in ("report", "event"):
                 self.outbox.publish(topic, b"")
-        elif where is not None and where.fleet == self.config.fleet and (payload or where.leaf == "desired"):
-            if where.leaf == "report":
-                self._on_report(where.node, payload, now)
-            elif where.leaf == "event":
-                self._on_event(where.node, payload, now)
-            elif where.leaf == "observed":
-                self._on_observed(where.node, payload, now)
-            elif where.leaf == "presence":
-                self._on_presence(where.node, payload, now)
+        elif parsed is not None and parsed.fleet == self.config.fleet and (payload or parsed.leaf == "desired"):
+            if parsed.leaf == "report":
+                self._on_report(parsed.node, payload, now)
+            elif parsed.leaf == "event":
+                self._on_event(parsed.node, payload, now)
+            elif parsed.leaf == "observed":
+                self._on_observed(parsed.node, payload, now)
+            elif parsed.leaf == "presence":
+                self._on_presence(parsed.node, payload, now)
             else:
-                self._on_desired(where.node, payload)
+                self._on_desired(parsed.node, payload)
 
-    def _wake(self, now: float) -> None:
+    def _detect_suspend(self, now: float) -> None:
         """Detect that the process was suspended, and distrust its state before stale messages cause a decision."""
-        slept, self._awake_at = now - self._awake_at, now
-        if slept > _ASLEEP_S:
-            self.fleet.on_sleep(slept, now)
-            self.plans.executor.be_patient(now)
+        gap_s, self._last_call_at = now - self._last_call_at, now
+        if gap_s > _SUSPEND_GAP_S:
+            self.fleet.on_sleep(gap_s, now)
+            self.plans.executor.restart_timeouts(now)
             self.observer = self.liveness.controller(self.fleet, now)
-            text = engine_text.slept(slept)
+            text = engine_text.stalled(gap_s)
             self.outbox.event("controller", "session", self.config.name, text, Severity.WARNING)
 
     def _on_report(self, node: str, payload: bytes, now: float) -> None:
@@ -313,13 +322,13 @@ class Brain:
                     self.failover.agent_moves.on_link_down(pair, link.path, now)
             self._decide(now, [pair])
         self.outbox.notices(notices)
-        if node in self.fleet.nodes and self._is_news(event):
+        if node in self.fleet.nodes and self._should_record(event):
             severity = Severity.WARNING if event.warning else Severity.INFO
             self.outbox.event(
-                node, event.kind.value, subject(node, event.peer, event.path), engine_text.of_agent(event), severity
+                node, event.kind.value, subject(node, event.peer, event.path), engine_text.agent_event(event), severity
             )
 
-    def _is_news(self, event: Event) -> bool:
+    def _should_record(self, event: Event) -> bool:
         """Return whether the event belongs in history.
 
         An event that repeats the link's last recorded state, for example after a false suspicion, does not.
@@ -327,9 +336,9 @@ class Brain:
         state = next((link.state for link in event.links if link.path == event.path), None)
         if state is None:
             return True
-        link, now = (event.node, event.peer, event.path), (event.session, state)
-        before, self._noted[link] = self._noted.get(link), now
-        return now != before
+        link, current = (event.node, event.peer, event.path), (event.session, state)
+        previous, self._recorded_link_states[link] = self._recorded_link_states.get(link), current
+        return current != previous
 
     def _on_observed(self, node: str, payload: bytes, now: float) -> None:
         observed = decode(payload, Observed)
@@ -337,38 +346,38 @@ class Brain:
             self._reject(node, "observed", observed)
             return
         state = self.fleet.nodes.get(node)
-        self._has_gone_back(state.observed if state is not None else None, observed)
+        self._warn_if_state_regressed(state.observed if state is not None else None, observed)
         self.outbox.notices(self.fleet.on_observed(observed, now))
-        self.leadership.heard_epoch(observed.epoch)
+        self.leadership.record_untrusted_epoch(observed.epoch)
         state = self.fleet.nodes.get(node)
         if state is not None and state.observed is observed:
             was_led = self.leadership.leads and observed.epoch == self.leadership.epoch
             self.failover.agent_moves.on_observed(observed, now, was_led=was_led)
-            self.plans.observed(observed, now)
+            self.plans.on_observed(observed, now)
         if observed.state is ObservedState.REFUSED:
-            self.outbox.complain(node, engine_text.refused(observed))
-            self._apply_leadership(self.leadership.was_refused(observed.refused_epoch, observed.epoch), now)
+            self.outbox.warn(node, engine_text.refused(observed))
+            self._apply_leadership(self.leadership.on_refused(observed.refused_epoch, observed.epoch), now)
         if self._settled:
-            self._keep_apart(observed, now)
+            self._resolve_epoch_conflict(observed, now)
         if observed.reflex:
             self._decide(now, [ordered(node, peer) for peer in observed.reflex])
 
-    def _has_gone_back(self, before: Observed | None, observed: Observed) -> None:
+    def _warn_if_state_regressed(self, previous: Observed | None, observed: Observed) -> None:
         """Warn if a restarted node has forgotten the epoch or generation that it had accepted.
 
         The node gets its assignments again, but until then it could accept an outdated `Desired` message.
         """
-        if before is None or before.session == observed.session:
+        if previous is None or previous.session == observed.session:
             return
-        had, has = (before.epoch, before.generation), (observed.epoch, observed.generation)
-        if has < had:
-            text = engine_text.went_back(had, has)
+        old_term, new_term = (previous.epoch, previous.generation), (observed.epoch, observed.generation)
+        if new_term < old_term:
+            text = engine_text.state_regressed(old_term, new_term)
             self.outbox.event("controller", "fencing", observed.node, text, Severity.WARNING)
 
-    def _keep_apart(self, observed: Observed, now: float) -> None:
+    def _resolve_epoch_conflict(self, observed: Observed, now: float) -> None:
         """Leave the current epoch if a node follows a different controller under the same epoch number."""
-        if self._assignments.contested(observed, self.leadership.epoch):
-            self._apply_leadership(self.leadership.shares_epoch(observed.node), now)
+        if self._assignments.is_contested(observed, self.leadership.epoch):
+            self._apply_leadership(self.leadership.on_shared_epoch(observed.node), now)
 
     def _on_presence(self, node: str, payload: bytes, now: float) -> None:
         presence = decode(payload, Presence)
@@ -384,60 +393,60 @@ class Brain:
             if not presence.automatic:
                 self.renew_permits(now)
             self._publish_desired(node)
-            self._greetings = _GREETINGS
+            self._announcements_left = _ANNOUNCE_TICKS
 
     def _on_card(self, node: str, text: str, now: float) -> None:
         card = self.rosters.on_card(node, text)
         if isinstance(card, Rejected):
-            self.outbox.complain(node, engine_text.unsigned_card(node, card))
+            self.outbox.warn(node, engine_text.unsigned_card(node, card))
         elif card.epoch > self.leadership.epoch:
             # The node has seen a higher epoch, so it would reject a roster from this controller's current one.
-            self._apply_leadership(self.leadership.was_refused(self.leadership.epoch, card.epoch), now)
+            self._apply_leadership(self.leadership.on_refused(self.leadership.epoch, card.epoch), now)
 
     def _on_desired(self, node: str, payload: bytes) -> None:
         """Learn the epoch of a `Desired` message from any controller, and note if it overwrote this controller's.
 
         `tick` republishes overwritten messages.
         """
-        told = self._assignments.told.get(node)
-        if told is not None and payload == told.payload:
+        sent = self._assignments.sent.get(node)
+        if sent is not None and payload == sent.payload:
             self._overwritten.discard(node)
             return
         desired = open_sealed(payload, self._assignments.key(node), self.config.fleet, node)
         if isinstance(desired, Rejected):
             if payload:
-                self.outbox.complain(node, engine_text.unsigned_desired(node, desired))
+                self.outbox.warn(node, engine_text.unsigned_desired(node, desired))
             self._overwritten.add(node)
             return
-        self.leadership.saw_epoch(desired.epoch)
-        self._predecessor.heard(desired)
+        self.leadership.record_epoch(desired.epoch)
+        self._predecessor.record(desired)
         if desired.report is not None:
             self._assignments.reporting.add(node)
-        if told is not None and (desired.epoch, desired.generation) <= told.term:
+        if sent is not None and (desired.epoch, desired.generation) <= sent.term:
             self._overwritten.add(node)
 
-    def _on_controller(self, where: topics.ControllerTopic, payload: bytes, now: float) -> None:
+    def _on_controller(self, topic: topics.ControllerTopic, payload: bytes, now: float) -> None:
         presence = decode(payload, ControllerPresence) if payload else None
         if presence is None:
             return
-        if isinstance(presence, Rejected) or presence.controller != where.controller:
-            self._reject(where.controller, "presence", presence)
+        if isinstance(presence, Rejected) or presence.controller != topic.controller:
+            self._reject(topic.controller, "presence", presence)
             return
         if presence.controller == self.config.name and presence.session != self.session:
             if presence.online and self._settled:
-                self.outbox.complain(presence.controller, engine_text.same_name(presence))
+                self.outbox.warn(presence.controller, engine_text.same_name(presence))
             if not presence.online or self.leadership.leads:
                 # Restore this controller's presence. It was overwritten by the late last will of an earlier session, or
                 # by another controller with the same name.
                 self.announce()
         if presence.controller == self.config.name:
-            self._misquoted = payload != self.presence(online=True)[1]
-        self._apply_leadership(self.leadership.saw_presence(presence, fresh=self._settled), now)
+            self._presence_overwritten = payload != self.presence(online=True)[1]
+        self._apply_leadership(self.leadership.on_presence(presence, fresh=self._settled), now)
         if self._settled and self.leadership.leads and presence.online and not presence.leader:
-            self._greetings = _GREETINGS
+            self._announcements_left = _ANNOUNCE_TICKS
 
-    def _reject(self, who: str, what: str, message: Rejected | object) -> None:
-        self.outbox.complain(who, engine_text.rejected(who, what, message))
+    def _reject(self, sender: str, kind: str, message: Rejected | object) -> None:
+        self.outbox.warn(sender, engine_text.rejected(sender, kind, message))
 
     # --- Leadership --------------------------------------------------------------------------------------------------
 
@@ -474,27 +483,27 @@ class Brain:
 
         The core's own state for the node is cleared only by the next restart.
         """
-        last = self.rosters.remove(node)
-        if last is not None and self.leadership.leads:
-            self._send_roster(node, last)
+        final_roster = self.rosters.remove(node)
+        if final_roster is not None and self.leadership.leads:
+            self._send_roster(node, final_roster)
         self.removed.add(node)
 
-    def goodbye(self, now: float) -> None:
+    def shut_down(self, now: float) -> None:
         """Publish the final messages before shutdown. Moves that are on trial continue in the next run."""
         if self._settled and self.leadership.leads:
             self.drills.interrupt(engine_text.STOPS, now)
             self.plans.flush()
-            self.handover.say_orders(now)
-        self.handover.leave(engine_text.STOPS, now)
+            self.handover.publish_orders(now)
+        self.handover.step_down(engine_text.STOPS, now)
         self.outbox.publish(*self.presence(online=False))
 
     def _lead_or_wait(self, now: float) -> None:
         if not self.leadership.leads:
-            told = self._predecessor.inherit(self.fleet, self.failover, now)
-            self.failover.follow(self.fleet, now, told)
+            inherited = self._predecessor.inherit(self.fleet, self.failover, now)
+            self.failover.follow(self.fleet, now, inherited)
         self._apply_leadership(self.leadership.tick(now, self._settled), now)
 
-    def _apply_leadership(self, change: leadership.Change | None, now: float) -> None:
+    def _apply_leadership(self, change: leadership.RoleChange | None, now: float) -> None:
         if change is None:
             return
         text = engine_text.leadership(change)
@@ -503,30 +512,32 @@ class Brain:
         self.outbox.save()
         self.announce()
         if change.leads:
-            self._begin_term(now)
+            self._start_term(now)
         else:
             self.failover.stand_by()
-            self.handover.leave(change.reason, now)
+            self.handover.step_down(change.reason, now)
 
-    def _begin_term(self, now: float) -> None:
+    def _start_term(self, now: float) -> None:
         """Start leading: publish the new epoch, and resume unfinished work from this or the previous leader."""
-        left = self.handover.inherit(self._predecessor.orders, now)
-        self._predecessor.forget()
-        self._assignments.begin_epoch()
-        self.rosters.begin_epoch()
+        inherited = self.handover.inherit(self._predecessor.orders, now)
+        self._predecessor.clear()
+        self._assignments.start_epoch()
+        self.rosters.start_epoch()
         self.failover.renew_permits(self.fleet, self.situation(now), now)
-        self.plans.executor.be_patient(now)
-        self.drills.revert_found(left.drill, now)
-        begun = left.begun(self.failover)
-        free = [trial for trial in open_trials(self.failover) if self.plans.executor.on_trial(trial.pair) is None]
-        self.plans.resume([trial for trial in free if trial.pair not in begun], now)
-        found = self.failover.take_found()
-        for each in found:
+        self.plans.executor.restart_timeouts(now)
+        self.drills.revert_inherited(inherited.drill, now)
+        on_trial = inherited.pairs_on_trial(self.failover)
+        unclaimed = [trial for trial in open_trials(self.failover) if self.plans.executor.on_trial(trial.pair) is None]
+        self.plans.resume([trial for trial in unclaimed if trial.pair not in on_trial], now)
+        adopted = self.failover.pop_adopted()
+        for decision in adopted:
             # Put these moves on trial as well, so that both nodes confirm that the path carries traffic.
-            self.failover.intents.pop(each.pair, None)
-        homes = {each.pair: self.fleet.paths_of(each.pair)[0] for each in found}
-        self.plans.decided([replace(each, was=homes[each.pair], urgent=True) for each in found], now)
-        self.handover.take_up(self.fleet, self.failover, now)
+            self.failover.intents.pop(decision.pair, None)
+        primary_paths = {decision.pair: self.fleet.paths_of(decision.pair)[0] for decision in adopted}
+        self.plans.apply_decisions(
+            [replace(decision, was=primary_paths[decision.pair], urgent=True) for decision in adopted], now
+        )
+        self.handover.resume_plan(self.fleet, self.failover, now)
         for node in self.fleet.nodes:
             self._publish_desired(node)
 
@@ -537,13 +548,13 @@ class Brain:
 
         `wall` is Unix time, used only for maintenance windows, or None if the time is unknown.
         """
-        self._wake(now)
-        self.fleet.patience = self._local_health.tick(now)
-        self._wall_ahead = None if wall is None else wall - now
-        over = self.pauses.expire(now)
-        for pause in over if self.leadership.leads else ():
-            self.outbox.decision("vagus", "resume", pauses_text.covers(pause), pauses_text.OVER)
-        if over:
+        self._detect_suspend(now)
+        self.fleet.timeout_factor = self._local_health.tick(now)
+        self._wall_offset = None if wall is None else wall - now
+        expired = self.pauses.expire(now)
+        for pause in expired if self.leadership.leads else ():
+            self.outbox.decision("vagus", "resume", pauses_text.scope_name(pause), pauses_text.EXPIRED)
+        if expired:
             self.outbox.save()
         self.certificates.evaluate(now)
         self.liveness.expired = self.certificates.expired
@@ -551,28 +562,28 @@ class Brain:
         self.liveness.evaluate(self.fleet, now, lambda node: self._in_maintenance(node, wall))
         self.links.evaluate(self.fleet, now)
         self.quorum_verdict = self.quorum.evaluate(self.fleet, now)
-        if self._settled and self._misquoted and now >= self._set_right_from:
+        if self._settled and self._presence_overwritten and now >= self._next_presence_fix_at:
             # The foreign presence may only be an old message that was republished. If a second controller with this
             # name really leads, it will announce itself again.
-            self._misquoted, self._set_right_from = False, now + _SET_RIGHT_S
-            self.leadership.doubt_twin()
+            self._presence_overwritten, self._next_presence_fix_at = False, now + _PRESENCE_FIX_INTERVAL_S
+            self.leadership.demote_twin()
             self.announce()
         if self._settled:
             self._lead_or_wait(now)
         if self._settled and self.leadership.leads:
-            for node in sorted(self._overwritten & self._assignments.told.keys()):
-                self._send_desired(node, self._assignments.told[node].payload)
+            for node in sorted(self._overwritten & self._assignments.sent.keys()):
+                self._send_desired(node, self._assignments.sent[node].payload)
             self._overwritten.clear()
-            if self._greetings:
+            if self._announcements_left:
                 # A retained presence message does not prove to a newcomer that the leader is alive, so publish a fresh
                 # one.
-                self._greetings -= 1
+                self._announcements_left -= 1
                 self.announce()
             self.plans.tick(now)
             self.drills.tick(now)
             members = self.rosters.members
-            for node, why in self.rosters.settle():
-                self.outbox.complain(node, f"{node}: {why}")
+            for node, reason in self.rosters.process_cards():
+                self.outbox.warn(node, f"{node}: {reason}")
             if self.rosters.members != members:
                 # Save the members for backups. A controller restored without them would remove the peers of the first
                 # nodes that reconnect.
@@ -583,16 +594,16 @@ class Brain:
                 self._send_roster(node, roster)
         self.links.members, self.links.timers = self.members(), self.quorum.timers
         observed = {name: state.observed for name, state in self.fleet.nodes.items() if state.observed is not None}
-        alone = [ordered(name, peer) for name, each in observed.items() for peer in each.reflex]
-        self._decide(now, dict.fromkeys((*self.links.judged, *self.failover.due(self.fleet), *alone)))
+        reflex_pairs = [ordered(name, peer) for name, message in observed.items() for peer in message.reflex]
+        self._decide(now, dict.fromkeys((*self.links.checked, *self.failover.due(self.fleet), *reflex_pairs)))
         for difference, began in self.cluster.evaluate(self.fleet, self.liveness.verdicts, self.links, now):
             self.outbox.event("controller", "kubernetes", difference.node, *kubernetes.event(difference, began=began))
-        for text in self.quorum.take_news():
+        for text in self.quorum.pop_updates():
             self.outbox.event("controller", "quorum", self.config.fleet, text, Severity.INFO)
         self.outbox.verdicts(
             (
-                *(self.observer, self.quorum_verdict, *self.liveness.news, *self.links.news),
-                *(*self.load.take_news(), *self.machines.take_news(), self.certificates.verdict),
+                *(self.observer, self.quorum_verdict, *self.liveness.updates, *self.links.updates),
+                *(*self.load.pop_updates(), *self.machines.pop_updates(), self.certificates.verdict),
             )
         )
         self.outbox.changed()
@@ -606,18 +617,19 @@ class Brain:
 
     def _in_maintenance(self, node: str, wall: float | None) -> bool:
         return bool(
-            self.pauses.on(self.fleet, node) or self.failover.windows.over(node, self.fleet.site_of(node), wall)
+            self.pauses.covering(self.fleet, node)
+            or self.failover.windows.covering(node, self.fleet.site_of(node), wall)
         )
 
     def _decide(self, now: float, pairs: Iterable[Pair]) -> None:
         if not (self._settled and self.leadership.leads):
             return
         self.drills.watch(now)
-        known = [pair for pair in pairs if len(self.fleet.paths_of(pair)) > 1]
-        self.plans.watch(self.fleet, known, now)
-        decisions = self.failover.evaluate(self.fleet, self.situation(now), now, known)
+        movable = [pair for pair in pairs if len(self.fleet.paths_of(pair)) > 1]
+        self.plans.watch(self.fleet, movable, now)
+        decisions = self.failover.evaluate(self.fleet, self.situation(now), now, movable)
         if decisions:
-            self.plans.decided(decisions, now)
+            self.plans.apply_decisions(decisions, now)
 
     def situation(self, now: float) -> Situation:
         quorum = self.quorum_verdict
@@ -626,16 +638,16 @@ class Brain:
             quorum=quorum,
             quorum_lost_since=quorum.since if quorum.state == "lost" else None,
             members=self.members(),
-            paused=lambda node: self.pauses.on(self.fleet, node),
+            paused=lambda node: self.pauses.covering(self.fleet, node),
             busy=self.plans.busy(now),
             planned=self.plans.executor.planned,
-            heard=self._answered,
-            wall=None if self._wall_ahead is None else now + self._wall_ahead,
+            heard=self._has_answered,
+            wall=None if self._wall_offset is None else now + self._wall_offset,
         )
 
-    def _answered(self, node: str) -> bool:
+    def _has_answered(self, node: str) -> bool:
         state = self.fleet.nodes.get(node)
-        return state is None or state.observed is None or self._assignments.answered(state.observed)
+        return state is None or state.observed is None or self._assignments.has_answered(state.observed)
 
     def members(self) -> frozenset[str]:
         """Return the nodes that run a voting etcd member."""
@@ -643,64 +655,66 @@ class Brain:
 
     # --- Checks for running plans (transaction.Checks) ---------------------------------------------------------------
 
-    def preflight(self, plan: Plan, step: Decision, now: float) -> str:
+    def preflight(self, plan: MovePlan, step: Decision, now: float) -> str:
         """Return why a plan's step must not start now, or "" if it may.
 
         Guards apply only to automatic steps. Every step needs a target that can replace the current path.
         """
-        if self.failover.trying(step.pair, step.path):
+        if self.failover.is_trying(step.pair, step.path):
             # This step was already started in a previous run.
             return ""
         if step.automatic:
-            forbidden = self.failover.forbidden(self.fleet, self.situation(now), step.pair, now)
-            if forbidden:
-                return guards_text.describe(forbidden)
+            guard = self.failover.blocking_guard(self.fleet, self.situation(now), step.pair, now)
+            if guard:
+                return guards_text.describe(guard)
         target = self.failover.limitation(self.fleet, step.pair, step.path, now)
         return policy_text.limitation(target) if target else ""
 
-    def dead(self, plan: Plan, step: Decision, now: float) -> bool:
+    def dead(self, plan: MovePlan, step: Decision, now: float) -> bool:
         """Return whether the path that the step leaves is too broken to roll back to.
 
         In an urgent plan, the path counts as dead until one end reports it alive.
         """
         if step.was == step.path:
             return False
-        left = self.links.judge(self.fleet, step.pair, step.was, now)
-        tried = self.links.judge(self.fleet, step.pair, step.path, now)
-        if plan.drill and left.condition in DEAD and tried.proven:
+        old_link = self.links.status(self.fleet, step.pair, step.was, now)
+        new_link = self.links.status(self.fleet, step.pair, step.path, now)
+        if plan.drill and old_link.condition in DEAD and new_link.proven:
             return True
-        if left.defect is not None:
-            return not tried.unusable or tried.usability > left.usability
-        return left.dead or (plan.urgent and not any(end is not None and end.link.state in ALIVE for end in left.ends))
+        if old_link.defect is not None:
+            return not new_link.unusable or new_link.usability > old_link.usability
+        return old_link.dead or (
+            plan.urgent and not any(end is not None and end.link.state in ALIVE for end in old_link.ends)
+        )
 
     def silent(self, node: str, now: float) -> bool:
         """Return whether a node is unknown, offline or late with its reports."""
         state = self.fleet.nodes.get(node)
-        if state is None or state.said_goodbye or state.lost_connection:
+        if state is None or state.stopped_cleanly or state.lost_connection:
             return True
         return state.report_at is not None and now - state.report_at > self.fleet.late_after(state)
 
     # --- Publishing to nodes -----------------------------------------------------------------------------------------
 
-    def _publish_desired(self, node: str, *, anew: bool = False) -> Term | None:
+    def _publish_desired(self, node: str, *, force: bool = False) -> Term | None:
         """Publish a node's path assignments if they changed, and return the (epoch, generation) that it must apply."""
         renewed = self._assignments.renew(
-            node, self.fleet, self.failover, self.leadership.epoch, self.handover.generation, anew=anew
+            node, self.fleet, self.failover, self.leadership.epoch, self.handover.generation, force=force
         )
         if renewed is None:
             return None
-        told, news = renewed
-        if news:
-            self._send_desired(node, told.payload)
-        return told.term
+        sent, is_new = renewed
+        if is_new:
+            self._send_desired(node, sent.payload)
+        return sent.term
 
-    def _anchor(self) -> None:
-        node = next(iter(self._assignments.told), None)
+    def _invalidate_old_orders(self) -> None:
+        node = next(iter(self._assignments.sent), None)
         if node is not None:
-            self._publish_desired(node, anew=True)
+            self._publish_desired(node, force=True)
 
-    def _say_orders(self, now: float) -> None:
-        self.handover.say_orders(now)
+    def _publish_orders(self, now: float) -> None:
+        self.handover.publish_orders(now)
 
     def _send_desired(self, node: str, payload: bytes) -> None:
         self.outbox.publish(topics.node(self.config.fleet, node, "desired"), payload)

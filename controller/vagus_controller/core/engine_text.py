@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from vagus_controller.core.leader.leadership import Change
+from vagus_controller.core.leader.leadership import RoleChange
 from vagus_controller.core.moves.assignments import Term
 from vagus_protocol.codec import Rejected
 from vagus_protocol.messages import ControllerPresence, Event, Observed
@@ -16,15 +16,15 @@ def broker(reason: str, *, connected: bool) -> str:
     return f"connected: {reason}" if connected else f"broker session lost: {reason}"
 
 
-def slept(for_s: float) -> str:
+def stalled(for_s: float) -> str:
     return f"stalled for {for_s:.0f} s (suspended, or short of CPU): waiting for new reports before making decisions"
 
 
-def leadership(change: Change) -> str:
+def leadership(change: RoleChange) -> str:
     return (f"is the leader in epoch {change.epoch}" if change.leads else "is on standby") + f": {change.reason}"
 
 
-def of_agent(event: Event) -> str:
+def agent_event(event: Event) -> str:
     return event.text + (f" ({event.age_s:.0f} s ago)" if event.age_s >= 1 else "")
 
 
@@ -32,11 +32,11 @@ def refused(observed: Observed) -> str:
     return f"{observed.node} refused epoch {observed.refused_epoch}: {observed.reason}"
 
 
-def went_back(had: Term, has: Term) -> str:
-    lost = "lost" if has == (0, 0) else "older than its last accepted state, as after restoring an old disk image"
+def state_regressed(old_term: Term, new_term: Term) -> str:
+    lost = "lost" if new_term == (0, 0) else "older than its last accepted state, as after restoring an old disk image"
     return (
-        f"its saved state is {lost}: it went back from epoch {had[0]} generation {had[1]} to epoch {has[0]} "
-        f"generation {has[1]}; resending the latest assignments"
+        f"its saved state is {lost}: it went back from epoch {old_term[0]} generation {old_term[1]} to epoch {new_term[0]} "
+        f"generation {new_term[1]}; resending the latest assignments"
     )
 
 
@@ -55,6 +55,6 @@ def same_name(other: ControllerPresence) -> str:
     )
 
 
-def rejected(who: str, what: str, message: object) -> str:
-    why = message.reason if isinstance(message, Rejected) else "its sender does not match its topic"
-    return f"{what} from {who} was rejected: {why}"
+def rejected(sender: str, kind: str, message: object) -> str:
+    reason = message.reason if isinstance(message, Rejected) else "its sender does not match its topic"
+    return f"{kind} from {sender} was rejected: {reason}"

@@ -25,7 +25,7 @@ class Outbox(Protocol):
     def notices(self, notices: Iterable[Notice]) -> None:
         """Record each notice as an event in the history."""
 
-    def complain(self, who: str, text: str) -> None:
+    def warn(self, who: str, text: str) -> None:
         """Warn about bad input. This may be called very often, so recording it once a minute is enough."""
 
     def decision(

@@ -7,7 +7,7 @@ from vagus_runtime import extras
 try:
     from vagus_controller.ctl.main import main
 except ModuleNotFoundError as error:
-    extras.missing("vagusctl", "controller", error)
+    extras.exit_missing("vagusctl", "controller", error)
 except KeyboardInterrupt:
     # Importing the libraries is slow on a Raspberry Pi, so Ctrl-C may arrive here.
     sys.exit(130)

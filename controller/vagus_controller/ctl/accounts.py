@@ -13,13 +13,13 @@ import typer
 from msgspec import Struct
 from rich.console import Console
 
-from vagus_controller.ctl.client import Client, CtlError, decode
-from vagus_controller.ctl.grid import Column
-from vagus_controller.ctl.output import Json, seconds_of, show
+from vagus_controller.ctl.client import ApiClient, CtlError, decode
+from vagus_controller.ctl.grid import TableColumn
+from vagus_controller.ctl.output import Json, parse_duration, show
 from vagus_controller.ctl.tables import table
 from vagus_runtime import text
 
-_OPTIONS: Final = {"help_option_names": ["-h", "--help"]}
+_CONTEXT_SETTINGS: Final = {"help_option_names": ["-h", "--help"]}
 
 
 class Role(StrEnum):
@@ -27,7 +27,7 @@ class Role(StrEnum):
     OPERATOR = "operator"
 
 
-class User(Struct):
+class UserRow(Struct):
     """The fields of a user in the API's response that vagusctl displays."""
 
     name: str
@@ -35,7 +35,7 @@ class User(Struct):
     made_at: float
 
 
-class Token(Struct):
+class TokenRow(Struct):
     id: str
     name: str
     role: str
@@ -44,20 +44,20 @@ class Token(Struct):
     used_at: float | None
 
 
-class NewToken(Struct):
-    token: Token
+class CreatedToken(Struct):
+    token: TokenRow
     secret: str
 
 
 Name = Annotated[str, typer.Argument(metavar="NAME", help="Username, from `users list`.")]
 NewRole = Annotated[Role, typer.Option("--role", help="Viewers can only read; operators can make changes.")]
 
-users = typer.Typer(invoke_without_command=True, rich_markup_mode=None, context_settings=_OPTIONS)
-tokens = typer.Typer(invoke_without_command=True, rich_markup_mode=None, context_settings=_OPTIONS)
+users = typer.Typer(invoke_without_command=True, rich_markup_mode=None, context_settings=_CONTEXT_SETTINGS)
+tokens = typer.Typer(invoke_without_command=True, rich_markup_mode=None, context_settings=_CONTEXT_SETTINGS)
 
 
-def _client(context: typer.Context) -> Client:
-    client: Client = context.obj.client()
+def _client(context: typer.Context) -> ApiClient:
+    client: ApiClient = context.obj.client()
     return client
 
 
@@ -71,7 +71,7 @@ def users_alone(context: typer.Context) -> None:
 @users.command("list")
 def users_list(context: typer.Context, json: Json = False) -> None:
     """List users."""
-    show(json, _client(context).ask("GET", "/users"), list[User], _users)
+    show(json, _client(context).request("GET", "/users"), list[UserRow], _print_users)
 
 
 @users.command("add")
@@ -80,15 +80,20 @@ def users_add(context: typer.Context, name: Name, role: NewRole, json: Json = Fa
 
     The password is prompted for, or read from standard input.
     """
-    body = {"name": name, "role": role.value, "password": _new_password(name)}
-    show(json, _client(context).ask("POST", "/users", body), User, lambda console, made: _users(console, [made]))
+    body = {"name": name, "role": role.value, "password": _prompt_new_password(name)}
+    show(
+        json,
+        _client(context).request("POST", "/users", body),
+        UserRow,
+        lambda console, user: _print_users(console, [user]),
+    )
 
 
 @users.command("set-role")
 def users_set_role(context: typer.Context, name: Name, role: NewRole, json: Json = False) -> None:
     """Change a user's role."""
-    data = _client(context).ask("PUT", f"/users/{quote(name, safe='')}", {"role": role.value})
-    show(json, data, User, lambda console, made: _users(console, [made]))
+    data = _client(context).request("PUT", f"/users/{quote(name, safe='')}", {"role": role.value})
+    show(json, data, UserRow, lambda console, user: _print_users(console, [user]))
 
 
 @users.command("set-password")
@@ -97,14 +102,14 @@ def users_set_password(context: typer.Context, name: Name, json: Json = False) -
 
     It is prompted for, or read from standard input.
     """
-    data = _client(context).ask("PUT", f"/users/{quote(name, safe='')}", {"password": _new_password(name)})
-    show(json, data, User, lambda console, made: _users(console, [made]))
+    data = _client(context).request("PUT", f"/users/{quote(name, safe='')}", {"password": _prompt_new_password(name)})
+    show(json, data, UserRow, lambda console, user: _print_users(console, [user]))
 
 
 @users.command("remove")
 def users_remove(context: typer.Context, name: Name) -> None:
     """Remove a user and their sessions and tokens."""
-    _client(context).ask("DELETE", f"/users/{quote(name, safe='')}")
+    _client(context).request("DELETE", f"/users/{quote(name, safe='')}")
     typer.echo(f"{name} removed")
 
 
@@ -118,7 +123,7 @@ def tokens_alone(context: typer.Context) -> None:
 @tokens.command("list")
 def tokens_list(context: typer.Context, json: Json = False) -> None:
     """List tokens with their IDs and last use."""
-    show(json, _client(context).ask("GET", "/tokens"), list[Token], _tokens)
+    show(json, _client(context).request("GET", "/tokens"), list[TokenRow], _print_tokens)
 
 
 @tokens.command("create")
@@ -132,9 +137,9 @@ def tokens_create(
     json: Json = False,
 ) -> None:
     """Create a token; it is shown only once."""
-    body = {"name": name, "role": role.value, "expires_in_s": seconds_of(expires, "--expires") if expires else None}
-    data = _client(context).ask("POST", "/tokens", body)
-    typer.echo(data.decode() if json else decode(data, NewToken).secret)
+    body = {"name": name, "role": role.value, "expires_in_s": parse_duration(expires, "--expires") if expires else None}
+    data = _client(context).request("POST", "/tokens", body)
+    typer.echo(data.decode() if json else decode(data, CreatedToken).secret)
 
 
 @tokens.command("revoke")
@@ -143,46 +148,46 @@ def tokens_revoke(
     token_id: Annotated[str, typer.Argument(metavar="ID", help="Token id, from `tokens list`.")],
 ) -> None:
     """Revoke a token: it stops working at once."""
-    _client(context).ask("DELETE", f"/tokens/{quote(token_id, safe='')}")
+    _client(context).request("DELETE", f"/tokens/{quote(token_id, safe='')}")
     typer.echo(f"token {token_id} revoked")
 
 
-def _users(console: Console, found: list[User]) -> None:
-    columns = (Column("user"), Column("role"), Column("since", 1))
-    table(console, columns, [(each.name, each.role, _day(each.made_at)) for each in found], "no users")
+def _print_users(console: Console, entries: list[UserRow]) -> None:
+    columns = (TableColumn("user"), TableColumn("role"), TableColumn("since", 1))
+    table(console, columns, [(user.name, user.role, _format_date(user.made_at)) for user in entries], "no users")
 
 
-def _tokens(console: Console, found: list[Token]) -> None:
+def _print_tokens(console: Console, entries: list[TokenRow]) -> None:
     columns = (
-        *(Column("id"), Column("name"), Column("role"), Column("by", 2), Column("expires")),
-        Column("last used", 1),
+        *(TableColumn("id"), TableColumn("name"), TableColumn("role"), TableColumn("by", 2), TableColumn("expires")),
+        TableColumn("last used", 1),
     )
     rows = [
         (
-            *(each.id, each.name, each.role, each.owner),
-            *("never" if at is None else _day(at) for at in (each.expires_at, each.used_at)),
+            *(token.id, token.name, token.role, token.owner),
+            *("never" if at is None else _format_date(at) for at in (token.expires_at, token.used_at)),
         )
-        for each in found
+        for token in entries
     ]
     table(console, columns, rows, "no tokens")
 
 
-def _day(at: float) -> str:
+def _format_date(at: float) -> str:
     return time.strftime("%Y-%m-%d", time.gmtime(at))
 
 
-def _new_password(name: str) -> str:
-    password = secret_line(f"New password for {name}")
-    if sys.stdin.isatty() and password != secret_line("Again"):
+def _prompt_new_password(name: str) -> str:
+    password = read_secret(f"New password for {name}")
+    if sys.stdin.isatty() and password != read_secret("Again"):
         raise CtlError("the passwords do not match; nothing was changed")
     return password
 
 
-def secret_line(what: str) -> str:
+def read_secret(prompt: str) -> str:
     """Read a secret from a hidden prompt, or from the first line of standard input if that is not a terminal."""
     if sys.stdin.isatty():
-        return getpass.getpass(f"{what}: ")
+        return getpass.getpass(f"{prompt}: ")
     try:
         return text.first_line(text.decode(sys.stdin.buffer.read(text.MAX_BYTES)))
-    except text.Unusable as error:
+    except text.UnusableFile as error:
         raise CtlError(f"standard input: {error}; nothing was changed") from None

@@ -19,20 +19,20 @@ from vagus_runtime import tls
 # Request timeout in seconds, generous enough for a controller on a node with a load average of 25.
 _TIMEOUT_S: Final = 10.0
 # Time limit for a whole response. Without it, a response that trickles in would never time out.
-_PATIENCE_S: Final = 60.0
+_TOTAL_TIMEOUT_S: Final = 60.0
 # Read timeout for the event stream, on which the controller sends something every 3 s.
-_SILENCE_S: Final = 10.0
+_STREAM_READ_TIMEOUT_S: Final = 10.0
 
 # The start of the error detail when a 404 means that the URL path itself is unknown.
-_NOT_SERVED: Final = "nothing is served here"
+_UNKNOWN_ROUTE_PREFIX: Final = "nothing is served here"
 
-_NOT_OURS: Final = "is this a vagus controller, or is a proxy or sign-in page in the way?"
+_WRONG_SERVER_HINT: Final = "is this a vagus controller, or is a proxy or sign-in page in the way?"
 # Status codes that come from a proxy, unless the body is the controller's own JSON error (it also sends 503).
-_FROM_PROXIES: Final = (502, 503, 504)
+_PROXY_STATUSES: Final = (502, 503, 504)
 
-FAILED: Final = 1
-UNREACHABLE: Final = 3
-NOT_ALLOWED: Final = 4
+EXIT_FAILED: Final = 1
+EXIT_UNREACHABLE: Final = 3
+EXIT_FORBIDDEN: Final = 4
 
 T = TypeVar("T")
 
@@ -40,12 +40,12 @@ T = TypeVar("T")
 class CtlError(Exception):
     """An error whose message is shown to the user unchanged. `code` is the exit code."""
 
-    def __init__(self, words: str, code: int = FAILED) -> None:
-        super().__init__(words)
+    def __init__(self, message: str, code: int = EXIT_FAILED) -> None:
+        super().__init__(message)
         self.code = code
 
 
-class Message(NamedTuple):
+class ServerSentEvent(NamedTuple):
     """One server-sent event."""
 
     topic: str
@@ -53,19 +53,19 @@ class Message(NamedTuple):
     id: str
 
 
-class _Problem(msgspec.Struct):
+class _ProblemDetail(msgspec.Struct):
     detail: str
 
 
-class Client:
+class ApiClient:
     def __init__(self, url: str, token: str, timeout_s: float = _TIMEOUT_S) -> None:
         self._url = url
         if not token or not token.isascii() or not token.isprintable() or " " in token:
-            raise CtlError("the token contains spaces or non-ASCII characters: is it the right file?", NOT_ALLOWED)
+            raise CtlError("the token contains spaces or non-ASCII characters: is it the right file?", EXIT_FORBIDDEN)
         try:
             self._http = httpx.Client(
                 base_url=url,
-                headers={"Authorization": f"Bearer {token}", "X-Vagus-Who": _who()},
+                headers={"Authorization": f"Bearer {token}", "X-Vagus-Who": _local_actor()},
                 timeout=timeout_s,
                 # Ignore proxy settings in the environment, because the controller is on the local network.
                 trust_env=False,
@@ -76,85 +76,89 @@ class Client:
         except httpx.InvalidURL as error:
             raise CtlError(f"{url}: {error}; --url should look like http://127.0.0.1:8118", 2) from None
 
-    def ask(self, method: str, path: str, body: dict[str, Any] | None = None, **params: Any) -> bytes:
+    def request(self, method: str, path: str, body: dict[str, Any] | None = None, **params: Any) -> bytes:
         """Send a request and return the response body, which is JSON or empty. Raise `CtlError` on failure."""
         query = {key: value for key, value in params.items() if value is not None}
-        until = time.monotonic() + _PATIENCE_S
+        deadline = time.monotonic() + _TOTAL_TIMEOUT_S
         content = bytearray()
         try:
-            with self._http.stream(method, f"/api/v1{path}", json=body, params=query) as answer:
-                for part in answer.iter_bytes():
-                    content += part
-                    if time.monotonic() > until:
+            with self._http.stream(method, f"/api/v1{path}", json=body, params=query) as response:
+                for chunk in response.iter_bytes():
+                    content += chunk
+                    if time.monotonic() > deadline:
                         raise httpx.ReadTimeout("")
         except httpx.HTTPError as error:
-            raise self._unreachable(error) from None
+            raise self._connection_error(error) from None
         except (httpx.InvalidURL, ValueError) as error:
             raise CtlError(f"{self._url}: {error}; --url should look like http://127.0.0.1:8118", 2) from None
-        self._check(answer, bytes(content))
+        self._raise_for_status(response, bytes(content))
         if content and not _is_json(content):
-            raise CtlError(f"{self._url} returned {_kind(answer)} instead of JSON: {_NOT_OURS}")
+            raise CtlError(f"{self._url} returned {_content_type(response)} instead of JSON: {_WRONG_SERVER_HINT}")
         return bytes(content)
 
-    def stream(self, last_id: str) -> Iterator[Message]:
+    def stream(self, last_id: str) -> Iterator[ServerSentEvent]:
         """Yield server-sent events until the connection ends. Raise `CtlError` on failure."""
         headers = {"Accept": "text/event-stream"} | ({"Last-Event-ID": last_id} if last_id else {})
-        timeout = httpx.Timeout(_TIMEOUT_S, read=_SILENCE_S)
+        timeout = httpx.Timeout(_TIMEOUT_S, read=_STREAM_READ_TIMEOUT_S)
         try:
-            with self._http.stream("GET", "/api/v1/stream", headers=headers, timeout=timeout) as answer:
-                self._check(answer, b"" if answer.is_success else answer.read())
-                if _kind(answer) != "text/event-stream":
-                    raise CtlError(f"{self._url} returned {_kind(answer)} instead of an event stream: {_NOT_OURS}")
-                yield from _messages(answer.iter_lines())
+            with self._http.stream("GET", "/api/v1/stream", headers=headers, timeout=timeout) as response:
+                self._raise_for_status(response, b"" if response.is_success else response.read())
+                if _content_type(response) != "text/event-stream":
+                    raise CtlError(
+                        f"{self._url} returned {_content_type(response)} instead of an event stream: {_WRONG_SERVER_HINT}"
+                    )
+                yield from _parse_events(response.iter_lines())
         except httpx.HTTPError as error:
-            raise self._unreachable(error) from None
+            raise self._connection_error(error) from None
 
-    def _unreachable(self, error: httpx.HTTPError) -> CtlError:
+    def _connection_error(self, error: httpx.HTTPError) -> CtlError:
         if isinstance(error, httpx.UnsupportedProtocol):
             return CtlError(f"{self._url} is not a valid URL; --url should look like http://127.0.0.1:8118", 2)
         cause: BaseException | None = error
         while cause is not None and not isinstance(cause, ssl.SSLError):
             cause = cause.__cause__ or cause.__context__
-        if cause is not None and (trouble := tls.clock_trouble(cause)):
-            return CtlError(f"the controller at {self._url} cannot be reached: {trouble}", UNREACHABLE)
+        if cause is not None and (clock_problem := tls.clock_hint(cause)):
+            return CtlError(f"the controller at {self._url} cannot be reached: {clock_problem}", EXIT_UNREACHABLE)
         if isinstance(error, httpx.TimeoutException):
-            words = "did not respond in time"
+            message = "did not respond in time"
         elif isinstance(error, httpx.RemoteProtocolError | httpx.ReadError | httpx.DecodingError):
-            words = f"closed the connection during the response ({str(error) or type(error).__name__})"
+            message = f"closed the connection during the response ({str(error) or type(error).__name__})"
         else:
-            words = f"cannot be reached ({str(error) or type(error).__name__})"
+            message = f"cannot be reached ({str(error) or type(error).__name__})"
         return CtlError(
-            f"the controller at {self._url} {words}. Is it running (systemctl status vagus-controller)? To use "
+            f"the controller at {self._url} {message}. Is it running (systemctl status vagus-controller)? To use "
             "another address, set --url or VAGUS_URL",
-            UNREACHABLE,
+            EXIT_UNREACHABLE,
         )
 
-    def _check(self, answer: httpx.Response, content: bytes) -> None:
-        if answer.status_code == 401:
+    def _raise_for_status(self, response: httpx.Response, content: bytes) -> None:
+        if response.status_code == 401:
             raise CtlError(
                 "the token is invalid or has expired. Use an API token (create one on the page under Account) or the "
                 "token in the controller's http.token_file, and pass it with --token-file or VAGUS_TOKEN",
-                NOT_ALLOWED,
+                EXIT_FORBIDDEN,
             )
-        if answer.is_success:
+        if response.is_success:
             return
-        if answer.is_redirect:
-            place = answer.headers.get("location", "nowhere")
-            raise CtlError(f"{self._url} redirects to {place}: pass the controller's own address with --url")
+        if response.is_redirect:
+            location = response.headers.get("location", "nowhere")
+            raise CtlError(f"{self._url} redirects to {location}: pass the controller's own address with --url")
         try:
-            words = from_json(content, _Problem).detail
+            message = from_json(content, _ProblemDetail).detail
         except msgspec.MsgspecError:
-            status = f"{answer.status_code} {answer.reason_phrase}".strip()
-            if answer.status_code in _FROM_PROXIES:
-                words = f"a proxy at {self._url} returned {status}: the controller behind it is down or not responding"
-                raise CtlError(words, UNREACHABLE) from None
-            words = f"{self._url} returned {status}: {_NOT_OURS}"
-        if answer.status_code == 404 and words.startswith(_NOT_SERVED):
-            words = (
-                f"the controller at {self._url} has no route {answer.url.path}: is it older than this vagusctl "
+            status = f"{response.status_code} {response.reason_phrase}".strip()
+            if response.status_code in _PROXY_STATUSES:
+                message = (
+                    f"a proxy at {self._url} returned {status}: the controller behind it is down or not responding"
+                )
+                raise CtlError(message, EXIT_UNREACHABLE) from None
+            message = f"{self._url} returned {status}: {_WRONG_SERVER_HINT}"
+        if response.status_code == 404 and message.startswith(_UNKNOWN_ROUTE_PREFIX):
+            message = (
+                f"the controller at {self._url} has no route {response.url.path}: is it older than this vagusctl "
                 "(vagusctl status shows its version)? Otherwise check the name"
             )
-        raise CtlError(words, NOT_ALLOWED if answer.status_code == 403 else FAILED)
+        raise CtlError(message, EXIT_FORBIDDEN if response.status_code == 403 else EXIT_FAILED)
 
 
 def _is_json(content: bytes | bytearray) -> bool:
@@ -165,9 +169,9 @@ def _is_json(content: bytes | bytearray) -> bool:
     return True
 
 
-def _kind(answer: httpx.Response) -> str:
-    kind: str = answer.headers.get("content-type", "unknown content")
-    return kind.partition(";")[0]
+def _content_type(response: httpx.Response) -> str:
+    header: str = response.headers.get("content-type", "unknown content")
+    return header.partition(";")[0]
 
 
 def decode(data: bytes | str, kind: type[T]) -> T:
@@ -178,7 +182,7 @@ def decode(data: bytes | str, kind: type[T]) -> T:
         raise CtlError(f"unexpected response ({error}): is this a vagus controller of the same version?") from None
 
 
-def _messages(lines: Iterator[str]) -> Iterator[Message]:
+def _parse_events(lines: Iterator[str]) -> Iterator[ServerSentEvent]:
     topic, last_id = "message", ""
     data: list[str] = []
     for line in lines:
@@ -186,7 +190,7 @@ def _messages(lines: Iterator[str]) -> Iterator[Message]:
         value = value.removeprefix(" ")
         if line == "":
             if data:
-                yield Message(topic, "\n".join(data), last_id)
+                yield ServerSentEvent(topic, "\n".join(data), last_id)
             topic, data = "message", []
         elif field == "event":
             topic = value
@@ -196,7 +200,7 @@ def _messages(lines: Iterator[str]) -> Iterator[Message]:
             last_id = value
 
 
-def _who() -> str:
+def _local_actor() -> str:
     """Return "user@host", which the controller records in the ledger as the author of a command."""
     try:
         user = getpass.getuser()

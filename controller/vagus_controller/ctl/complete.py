@@ -12,43 +12,43 @@ from typing import Final, TypeVar
 import typer
 from msgspec import Struct
 
-from vagus_controller.ctl.client import Client, CtlError, decode
+from vagus_controller.ctl.client import ApiClient, CtlError, decode
 
 T = TypeVar("T")
-Offer = tuple[str, str]
+Completion = tuple[str, str]
 
 TIMEOUT_S: Final = 1.5
-_PLAIN: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._/-]*")
-_NOT_PLAIN: Final = re.compile(r"[^A-Za-z0-9 ,./-]")
+_SAFE_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._/-]*")
+_UNSAFE_CHAR: Final = re.compile(r"[^A-Za-z0-9 ,./-]")
 
 
-class _Node(Struct):
+class _NodeSummary(Struct):
     name: str
     site: str
 
 
-class _Path(Struct):
+class _PathSummary(Struct):
     path: str
 
 
-class _Pair(Struct):
+class _PairSummary(Struct):
     name: str
-    paths: list[_Path]
+    paths: list[_PathSummary]
 
 
-class _Incident(Struct):
+class _IncidentSummary(Struct):
     id: int
     title: str
 
 
-class _Pause(Struct):
+class _PauseSummary(Struct):
     id: int
     scope: str
     target: str
     reason: str
 
 
-class _Channel(Struct):
+class _ChannelSummary(Struct):
     name: str
     service: str
 
@@ -56,57 +56,63 @@ class _Channel(Struct):
 class Completions:
     """The completion callbacks. `client` builds an API client from the command line typed so far."""
 
-    def __init__(self, client: Callable[[typer.Context], Client]) -> None:
+    def __init__(self, client: Callable[[typer.Context], ApiClient]) -> None:
         self._client = client
 
-    def nodes(self, context: typer.Context, incomplete: str) -> list[Offer]:
-        return _offered(incomplete, ((each.name, each.site) for each in self._ask(context, "/nodes", _Node)))
+    def nodes(self, context: typer.Context, incomplete: str) -> list[Completion]:
+        return _matching(incomplete, ((node.name, node.site) for node in self._fetch(context, "/nodes", _NodeSummary)))
 
-    def sites(self, context: typer.Context, incomplete: str) -> list[Offer]:
-        return _offered(incomplete, ((each.site, "") for each in self._ask(context, "/nodes", _Node)))
+    def sites(self, context: typer.Context, incomplete: str) -> list[Completion]:
+        return _matching(incomplete, ((node.site, "") for node in self._fetch(context, "/nodes", _NodeSummary)))
 
-    def pairs(self, context: typer.Context, incomplete: str) -> list[Offer]:
-        return _offered(incomplete, ((each.name, "") for each in self._ask(context, "/links", _Pair)))
+    def pairs(self, context: typer.Context, incomplete: str) -> list[Completion]:
+        return _matching(incomplete, ((pair.name, "") for pair in self._fetch(context, "/links", _PairSummary)))
 
-    def paths(self, context: typer.Context, incomplete: str) -> list[Offer]:
+    def paths(self, context: typer.Context, incomplete: str) -> list[Completion]:
         """Complete the paths of the pairs already on the command line, or of all pairs if there are none."""
-        pairs = self._ask(context, "/links", _Pair)
+        pairs = self._fetch(context, "/links", _PairSummary)
         named = set(context.params.get("pairs") or ())
-        chosen = [each for each in pairs if each.name in named] or pairs
-        return _offered(incomplete, ((path.path, "") for each in chosen for path in each.paths))
+        chosen = [pair for pair in pairs if pair.name in named] or pairs
+        return _matching(incomplete, ((path.path, "") for pair in chosen for path in pair.paths))
 
-    def subjects(self, context: typer.Context, incomplete: str) -> list[Offer]:
+    def subjects(self, context: typer.Context, incomplete: str) -> list[Completion]:
         """Complete node and pair names, or link names once the text contains a "/"."""
-        pairs = self._ask(context, "/links", _Pair)
+        pairs = self._fetch(context, "/links", _PairSummary)
         if "/" in incomplete:
-            return _offered(incomplete, ((f"{each.name}/{path.path}", "") for each in pairs for path in each.paths))
-        nodes = self._ask(context, "/nodes", _Node)
-        return _offered(incomplete, [*((each.name, each.site) for each in nodes), *((each.name, "") for each in pairs)])
+            return _matching(incomplete, ((f"{entry.name}/{path.path}", "") for entry in pairs for path in entry.paths))
+        nodes = self._fetch(context, "/nodes", _NodeSummary)
+        return _matching(
+            incomplete, [*((entry.name, entry.site) for entry in nodes), *((entry.name, "") for entry in pairs)]
+        )
 
-    def reasons_for(self, context: typer.Context, incomplete: str) -> list[Offer]:
+    def why_subjects(self, context: typer.Context, incomplete: str) -> list[Completion]:
         """Complete the subjects that `vagusctl why` can explain."""
-        return self.subjects(context, incomplete) + _offered(incomplete, (("quorum", ""), ("fleet", "")))
+        return self.subjects(context, incomplete) + _matching(incomplete, (("quorum", ""), ("fleet", "")))
 
-    def incidents(self, context: typer.Context, incomplete: str) -> list[Offer]:
-        found = self._ask(context, "/incidents", _Incident)
-        return _offered(incomplete, ((str(each.id), each.title) for each in found))
+    def incidents(self, context: typer.Context, incomplete: str) -> list[Completion]:
+        entries = self._fetch(context, "/incidents", _IncidentSummary)
+        return _matching(incomplete, ((str(incident.id), incident.title) for incident in entries))
 
-    def pauses(self, context: typer.Context, incomplete: str) -> list[Offer]:
-        found = self._ask(context, "/pauses", _Pause)
-        return _offered(incomplete, ((str(each.id), f"{each.scope} {each.target} {each.reason}") for each in found))
+    def pauses(self, context: typer.Context, incomplete: str) -> list[Completion]:
+        entries = self._fetch(context, "/pauses", _PauseSummary)
+        return _matching(
+            incomplete, ((str(pause.id), f"{pause.scope} {pause.target} {pause.reason}") for pause in entries)
+        )
 
-    def channels(self, context: typer.Context, incomplete: str) -> list[Offer]:
-        found = self._ask(context, "/notifications", _Channel)
-        return _offered(incomplete, ((each.name, each.service) for each in found))
+    def channels(self, context: typer.Context, incomplete: str) -> list[Completion]:
+        entries = self._fetch(context, "/notifications", _ChannelSummary)
+        return _matching(incomplete, ((channel.name, channel.service) for channel in entries))
 
-    def _ask(self, context: typer.Context, path: str, kind: type[T]) -> list[T]:
+    def _fetch(self, context: typer.Context, path: str, kind: type[T]) -> list[T]:
         try:
-            return decode(self._client(context).ask("GET", path), list[kind])  # type: ignore[valid-type]
+            return decode(self._client(context).request("GET", path), list[kind])  # type: ignore[valid-type]
         except CtlError:
             return []
 
 
-def _offered(incomplete: str, found: Iterable[Offer]) -> list[Offer]:
+def _matching(incomplete: str, entries: Iterable[Completion]) -> list[Completion]:
     """Return the safe names that start with `incomplete`, without duplicates, with sanitised descriptions."""
-    offers = {name: words for name, words in found if name.startswith(incomplete) and _PLAIN.fullmatch(name)}
-    return [(name, _NOT_PLAIN.sub(" ", words)) for name, words in offers.items()]
+    matches = {
+        name: description for name, description in entries if name.startswith(incomplete) and _SAFE_NAME.fullmatch(name)
+    }
+    return [(name, _UNSAFE_CHAR.sub(" ", description)) for name, description in matches.items()]

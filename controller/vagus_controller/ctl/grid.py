@@ -17,27 +17,27 @@ from rich.text import Text
 _GAP: Final = 2
 _INDENT: Final = 2
 # Minimum readable width for a column of sentences. With less room, the text goes beneath its row.
-_READABLE: Final = 24
-_NARROWEST: Final = 8
+_MIN_READABLE_WIDTH: Final = 24
+_MIN_COLUMN_WIDTH: Final = 8
 # The positions at which a pair's name may be split across lines.
-_JOINT: Final = re.compile(r"(?<=--)|(?=/)|(?<= )")
+_BREAK_POINT: Final = re.compile(r"(?<=--)|(?=/)|(?<= )")
 # Matches a pair or link name, optionally preceded by one word such as the kind of a verdict.
-_PAIR: Final = re.compile(r"(\S+ )?\S+--\S+$")
+_PAIR_NAME: Final = re.compile(r"(\S+ )?\S+--\S+$")
 
 
-class Column(NamedTuple):
+class TableColumn(NamedTuple):
     """A table column.
 
-    When space is short, the column with the highest `leaves` is dropped first; 0 means never. `wraps` marks a column of
-    sentences that may span several lines.
+    When space is short, the column with the highest `drop_order` is dropped first; 0 means never. `wraps` marks a
+    column of sentences that may span several lines.
     """
 
     title: str
-    leaves: int = 0
+    drop_order: int = 0
     wraps: bool = False
 
 
-class Layout(NamedTuple):
+class TableLayout(NamedTuple):
     """The columns that appear side by side, and their widths.
 
     If `above` is true, the first column gets its own line before each row. `beneath` is the index of a column that is
@@ -50,77 +50,81 @@ class Layout(NamedTuple):
     beneath: int | None = None
 
 
-def table(console: Console, columns: Sequence[Column], rows: Iterable[Sequence[Text]], empty: Text) -> None:
+def table(console: Console, columns: Sequence[TableColumn], rows: Iterable[Sequence[Text]], empty: Text) -> None:
     """Print a table, or `empty` if there are no rows. Each row has a cell for every column, shown or not."""
     rows = list(rows)
     if not rows:
         console.print(empty)
         return
-    widest = [
+    max_widths = [
         max(cell_len(column.title), *(row[index].cell_len for row in rows)) for index, column in enumerate(columns)
     ]
-    found = arranged(columns, widest, console.width)
-    for line in _lines(console, columns, rows, found):
+    layout = choose_layout(columns, max_widths, console.width)
+    for line in _table_lines(console, columns, rows, layout):
         line.rstrip()
         console.print(line, no_wrap=True, overflow="ignore", crop=False)
 
 
-def arranged(columns: Sequence[Column], widest: Sequence[int], width: int) -> Layout:
+def choose_layout(columns: Sequence[TableColumn], max_widths: Sequence[int], width: int) -> TableLayout:
     """Return the most complete layout that fits `width`. As a last resort, names are split across lines."""
-    order = sorted((index for index, column in enumerate(columns) if column.leaves), key=lambda i: -columns[i].leaves)
-    sentence = max((index for index, column in enumerate(columns) if column.wraps), default=None)
-    places = [(False, None), (False, sentence), (True, None), (True, sentence)]
-    for above, beneath in places:
-        for gone in range(len(order) + 1):
-            left_out = {*order[:gone], *((0,) if above else ()), beneath}
-            shown = tuple(index for index in range(len(columns)) if index not in left_out)
+    order = sorted(
+        (index for index, column in enumerate(columns) if column.drop_order), key=lambda i: -columns[i].drop_order
+    )
+    wrapping_column = max((index for index, column in enumerate(columns) if column.wraps), default=None)
+    placements = [(False, None), (False, wrapping_column), (True, None), (True, wrapping_column)]
+    for above, beneath in placements:
+        for dropped in range(len(order) + 1):
+            hidden = {*order[:dropped], *((0,) if above else ()), beneath}
+            shown = tuple(index for index in range(len(columns)) if index not in hidden)
             room = width - (_INDENT if above else 0) - _GAP * (len(shown) - 1)
-            least = [min(widest[i], _READABLE) if columns[i].wraps else widest[i] for i in shown]
-            if shown and sum(least) <= room:
-                return Layout(shown, tuple(_spread(least, [widest[i] for i in shown], room)), above, beneath)
-    shown = tuple(i for i, column in enumerate(columns) if not column.leaves and i != sentence)
-    above = (_NARROWEST + _GAP) * len(shown) - _GAP > width and len(shown) > 1
+            min_widths = [min(max_widths[i], _MIN_READABLE_WIDTH) if columns[i].wraps else max_widths[i] for i in shown]
+            if shown and sum(min_widths) <= room:
+                return TableLayout(
+                    shown, tuple(_distribute_width(min_widths, [max_widths[i] for i in shown], room)), above, beneath
+                )
+    shown = tuple(i for i, column in enumerate(columns) if not column.drop_order and i != wrapping_column)
+    above = (_MIN_COLUMN_WIDTH + _GAP) * len(shown) - _GAP > width and len(shown) > 1
     shown = shown[1:] if above else shown
     room = width - (_INDENT if above else 0) - _GAP * (len(shown) - 1)
-    widths = [widest[index] for index in shown]
+    widths = [max_widths[index] for index in shown]
     while sum(widths) > room and max(widths) > 1:
         widths[widths.index(max(widths))] -= 1
-    return Layout(shown, tuple(widths), above, sentence)
+    return TableLayout(shown, tuple(widths), above, wrapping_column)
 
 
-def _spread(least: list[int], wanted: list[int], room: int) -> list[int]:
+def _distribute_width(min_widths: list[int], max_widths: list[int], room: int) -> list[int]:
     """Return the column widths, giving spare room to the columns that want more, from left to right."""
-    left = room - sum(least)
-    found = []
-    for low, high in zip(least, wanted, strict=True):
-        more = min(high - low, left)
-        left -= more
-        found.append(low + more)
-    return found
+    spare = room - sum(min_widths)
+    widths = []
+    for low, high in zip(min_widths, max_widths, strict=True):
+        extra = min(high - low, spare)
+        spare -= extra
+        widths.append(low + extra)
+    return widths
 
 
-def _lines(
-    console: Console, columns: Sequence[Column], rows: Sequence[Sequence[Text]], found: Layout
+def _table_lines(
+    console: Console, columns: Sequence[TableColumn], rows: Sequence[Sequence[Text]], layout: TableLayout
 ) -> Iterator[Text]:
-    indent = " " * _INDENT if found.above else ""
-    titles = [Text(columns[index].title.upper(), style="bold") for index in found.columns]
-    if found.above:
+    indent = " " * _INDENT if layout.above else ""
+    titles = [Text(columns[index].title.upper(), style="bold") for index in layout.columns]
+    if layout.above:
         yield Text(columns[0].title.upper(), style="bold")
-    yield from _row(console, titles, found.widths, indent)
+    yield from _row_lines(console, titles, layout.widths, indent)
     for row in rows:
-        if found.above and row[0]:
-            yield from _broken(console, row[0], console.width)
-        yield from _row(console, [row[index] for index in found.columns], found.widths, indent)
-        if found.beneath is not None and row[found.beneath]:
-            within = max(console.width - 2 * _INDENT, _NARROWEST)
-            for line in row[found.beneath].wrap(console, within, overflow="fold"):
+        if layout.above and row[0]:
+            yield from _wrap_name(console, row[0], console.width)
+        yield from _row_lines(console, [row[index] for index in layout.columns], layout.widths, indent)
+        if layout.beneath is not None and row[layout.beneath]:
+            wrap_width = max(console.width - 2 * _INDENT, _MIN_COLUMN_WIDTH)
+            for line in row[layout.beneath].wrap(console, wrap_width, overflow="fold"):
                 yield Text(" " * 2 * _INDENT).append_text(line)
 
 
-def _row(console: Console, cells: Sequence[Text], widths: Sequence[int], indent: str) -> Iterator[Text]:
+def _row_lines(console: Console, cells: Sequence[Text], widths: Sequence[int], indent: str) -> Iterator[Text]:
     """Yield the lines of one table row, as many as its tallest cell needs."""
     columns = [
-        (_broken if _PAIR.match(cell.plain) else _wrapped)(console, cell, width)
+        (_wrap_name if _PAIR_NAME.match(cell.plain) else _wrap_text)(console, cell, width)
         for cell, width in zip(cells, widths, strict=True)
     ]
     for number in range(max(map(len, columns), default=0)):
@@ -132,16 +136,16 @@ def _row(console: Console, cells: Sequence[Text], widths: Sequence[int], indent:
         yield line
 
 
-def _wrapped(console: Console, sentence: Text, width: int) -> list[Text]:
+def _wrap_text(console: Console, sentence: Text, width: int) -> list[Text]:
     return list(sentence.wrap(console, width, overflow="fold"))
 
 
-def _broken(console: Console, name: Text, width: int) -> list[Text]:
+def _wrap_name(console: Console, name: Text, width: int) -> list[Text]:
     """Wrap a name at its separators, and split within a part only if that part is too long."""
     lines: list[Text] = []
-    for part in name.divide([joint.start() for joint in _JOINT.finditer(name.plain) if joint.start()]):
+    for part in name.divide([match.start() for match in _BREAK_POINT.finditer(name.plain) if match.start()]):
         if lines and lines[-1].cell_len + part.cell_len <= width:
             lines[-1].append_text(part)
         else:
-            lines += _wrapped(console, part, width)
+            lines += _wrap_text(console, part, width)
     return lines

@@ -8,13 +8,13 @@ import typer
 from rich.console import Console
 
 from vagus_controller.ctl import tables
-from vagus_controller.ctl.accounts import secret_line
-from vagus_controller.ctl.client import Client, CtlError, decode
-from vagus_controller.ctl.grid import Column
-from vagus_controller.ctl.output import Json, seconds_of, show
+from vagus_controller.ctl.accounts import read_secret
+from vagus_controller.ctl.client import ApiClient, CtlError, decode
+from vagus_controller.ctl.grid import TableColumn
+from vagus_controller.ctl.output import Json, parse_duration, show
 from vagus_controller.models.views import HeartbeatView
 
-_NOTES: Final = {
+_STATE_NOTES: Final = {
     "off": "no heartbeat; add one with `vagusctl heartbeat set`",
     "withheld": "the controller is not connected to its MQTT broker",
 }
@@ -29,7 +29,7 @@ def heartbeat_show(context: typer.Context, json: Json = False) -> None:
     Without a subcommand, shows the last result.
     """
     if context.invoked_subcommand is None:
-        show(json, _client(context).ask("GET", "/heartbeat"), HeartbeatView, _table)
+        show(json, _client(context).request("GET", "/heartbeat"), HeartbeatView, _print_heartbeat)
 
 
 @heartbeat.command("set")
@@ -43,41 +43,47 @@ def heartbeat_set(
 
     It is prompted for, or read from standard input. An empty line keeps the current URL.
     """
-    body: dict[str, object] = {} if every is None else {"interval_s": seconds_of(every, "--every")}
-    if url := secret_line("URL"):
+    body: dict[str, object] = {} if every is None else {"interval_s": parse_duration(every, "--every")}
+    if url := read_secret("URL"):
         body["url"] = url
-    _client(context).ask("PUT", "/heartbeat", body)
+    _client(context).request("PUT", "/heartbeat", body)
     typer.echo("heartbeat set; test it with: vagusctl heartbeat test")
 
 
 @heartbeat.command("remove")
 def heartbeat_remove(context: typer.Context) -> None:
     """Stop sending heartbeats."""
-    _client(context).ask("DELETE", "/heartbeat")
+    _client(context).request("DELETE", "/heartbeat")
     typer.echo("heartbeat removed")
 
 
 @heartbeat.command("test")
 def heartbeat_test(context: typer.Context) -> None:
     """Send a heartbeat and wait for the result."""
-    found = decode(_client(context).ask("POST", "/heartbeat/test"), HeartbeatView)
-    if found.state != "works":
-        raise CtlError(f"not delivered: {_NOTES.get(found.state, found.failure)}")
+    view = decode(_client(context).request("POST", "/heartbeat/test"), HeartbeatView)
+    if view.state != "works":
+        raise CtlError(f"not delivered: {_STATE_NOTES.get(view.state, view.failure)}")
     typer.echo("heartbeat delivered")
 
 
-def _client(context: typer.Context) -> Client:
-    client: Client = context.find_root().obj.client()
+def _client(context: typer.Context) -> ApiClient:
+    client: ApiClient = context.find_root().obj.client()
     return client
 
 
-def _table(console: Console, found: HeartbeatView) -> None:
-    columns = (Column("state"), Column("every"), Column("last (UTC)"), Column("set in", 1), Column("note", wraps=True))
-    row = (
-        found.state,
-        tables.duration(found.interval_s),
-        "never" if found.last_sent_at is None else tables.moment(found.last_sent_at),
-        "settings file" if found.in_file else "page or vagusctl",
-        _NOTES.get(found.state, found.failure),
+def _print_heartbeat(console: Console, view: HeartbeatView) -> None:
+    columns = (
+        TableColumn("state"),
+        TableColumn("every"),
+        TableColumn("last (UTC)"),
+        TableColumn("set in", 1),
+        TableColumn("note", wraps=True),
     )
-    tables.table(console, columns, [] if found.state == "off" else [row], _NOTES["off"])
+    row = (
+        view.state,
+        tables.duration(view.interval_s),
+        "never" if view.last_sent_at is None else tables.format_time(view.last_sent_at),
+        "settings file" if view.in_file else "page or vagusctl",
+        _STATE_NOTES.get(view.state, view.failure),
+    )
+    tables.table(console, columns, [] if view.state == "off" else [row], _STATE_NOTES["off"])

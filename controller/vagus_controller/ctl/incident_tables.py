@@ -7,82 +7,106 @@ from collections.abc import Sequence
 from rich.console import Console
 from rich.text import Text
 
-from vagus_controller.ctl.grid import Column
-from vagus_controller.ctl.tables import causes, duration, moment, nothing, table, text
+from vagus_controller.ctl.grid import TableColumn
+from vagus_controller.ctl.tables import cause_lines, duration, empty_message, format_time, table, text
 from vagus_controller.models.records import IncidentView, Severity
 from vagus_controller.models.views import ChannelView
 
 
-def incidents(console: Console, found: Sequence[IncidentView], about: str | None = None) -> None:
+def print_incidents(console: Console, views: Sequence[IncidentView], about: str | None = None) -> None:
     columns = (
-        *(Column("id"), Column("state"), Column("started (UTC)", 1), Column("for", 3), Column("what", wraps=True)),
-        *(Column("action", wraps=True), Column("acknowledged", 2)),
+        *(
+            TableColumn("id"),
+            TableColumn("state"),
+            TableColumn("started (UTC)", 1),
+            TableColumn("for", 3),
+            TableColumn("what", wraps=True),
+        ),
+        *(TableColumn("action", wraps=True), TableColumn("acknowledged", 2)),
     )
     rows = [
         (
-            *(str(each.id), _state(each), moment(each.at), duration(each.duration_s), each.title),
-            *(each.did, each.resolved_by or each.acknowledged_by),
+            *(str(view.id), _state_cell(view), format_time(view.at), duration(view.duration_s), view.title),
+            *(view.did, view.resolved_by or view.acknowledged_by),
         )
-        for each in found
+        for view in views
     ]
-    table(console, columns, rows, nothing("no incident", about))
+    table(console, columns, rows, empty_message("no incident", about))
 
 
-def incident(console: Console, found: IncidentView) -> None:
+def print_incident(console: Console, view: IncidentView) -> None:
     """Print one incident in detail: its cause, troubles, timeline and notes."""
-    console.print(text(f"incident {found.id}, {found.state}: {found.title}", found.severity))
-    came_back = f", reopened {found.reopened} times" if found.reopened else ""
-    console.print(text(f"since {moment(found.at)} UTC, for {duration(found.duration_s)}{came_back}"))
-    for line in causes(found):
+    console.print(text(f"incident {view.id}, {view.state}: {view.title}", view.severity))
+    reopened = f", reopened {view.reopened} times" if view.reopened else ""
+    console.print(text(f"since {format_time(view.at)} UTC, for {duration(view.duration_s)}{reopened}"))
+    for line in cause_lines(view):
         console.print(text(line))
-    console.print(text(f"action: {found.did or 'no automatic action'}"))
-    if found.merged_into is not None:
-        console.print(text(f"merged into incident {found.merged_into}"))
-    if found.resolved_by:
-        console.print(text(f"resolved by {found.resolved_by}: {found.resolution}"))
-    elif found.acknowledged_by:
-        console.print(text(f"acknowledged by {found.acknowledged_by}"))
-    columns = (Column("", 1), Column("what"), Column("state"), Column("for", 2), Column("reason", wraps=True))
+    console.print(text(f"action: {view.did or 'no automatic action'}"))
+    if view.merged_into is not None:
+        console.print(text(f"merged into incident {view.merged_into}"))
+    if view.resolved_by:
+        console.print(text(f"resolved by {view.resolved_by}: {view.resolution}"))
+    elif view.acknowledged_by:
+        console.print(text(f"acknowledged by {view.acknowledged_by}"))
+    columns = (
+        TableColumn("", 1),
+        TableColumn("what"),
+        TableColumn("state"),
+        TableColumn("for", 2),
+        TableColumn("reason", wraps=True),
+    )
     rows = [
         (
-            *("cause" if each.is_cause else each.because or "so", f"{each.kind} {each.subject}"),
-            text("over" if each.over else each.state, None if each.over else each.severity),
-            *(duration(each.since_s), each.reason),
+            *("cause" if trouble.is_cause else trouble.because or "so", f"{trouble.kind} {trouble.subject}"),
+            text("over" if trouble.over else trouble.state, None if trouble.over else trouble.severity),
+            *(duration(trouble.since_s), trouble.reason),
         )
-        for each in found.troubles
+        for trouble in view.troubles
     ]
     table(console, columns, rows, "all its findings have cleared")
-    if found.troubles_total > len(found.troubles):
-        console.print(text(f"and {found.troubles_total - len(found.troubles)} more"))
-    for step in found.timeline:
+    if view.troubles_total > len(view.troubles):
+        console.print(text(f"and {view.troubles_total - len(view.troubles)} more"))
+    for step in view.timeline:
         subject = f"{step.subject} " if step.kind in ("verdict", "action") and step.subject else ""
-        console.print(text(f"{moment(step.at)} {subject}{step.text}", step.severity))
-    for note in found.notes:
-        console.print(text(f"{moment(note.at)} {note.who}: {note.text}"))
+        console.print(text(f"{format_time(step.at)} {subject}{step.text}", step.severity))
+    for note in view.notes:
+        console.print(text(f"{format_time(note.at)} {note.who}: {note.text}"))
 
 
-def incident_line(found: IncidentView) -> Text:
-    state = "" if found.state == "open" else f", {found.state}"
-    return text(f"{moment(found.ended_at or found.at)} UTC incident {found.id}{state}: {found.title}", found.severity)
+def incident_line(view: IncidentView) -> Text:
+    state = "" if view.state == "open" else f", {view.state}"
+    return text(f"{format_time(view.ended_at or view.at)} UTC incident {view.id}{state}: {view.title}", view.severity)
 
 
-def channels(console: Console, found: Sequence[ChannelView]) -> None:
+def print_channels(console: Console, views: Sequence[ChannelView]) -> None:
     columns = (
-        *(Column("channel"), Column("service", 1), Column("state"), Column("waiting", 2), Column("sent", 4)),
-        *(Column("last (UTC)", 3), Column("receives", 5), Column("note", wraps=True)),
+        *(
+            TableColumn("channel"),
+            TableColumn("service", 1),
+            TableColumn("state"),
+            TableColumn("waiting", 2),
+            TableColumn("sent", 4),
+        ),
+        *(TableColumn("last (UTC)", 3), TableColumn("receives", 5), TableColumn("note", wraps=True)),
     )
     severity = {"works": Severity.OK, "fails": Severity.CRITICAL}
     rows = [
         (
-            *(each.name, each.service, text(each.state, severity.get(each.state)), str(each.waiting), str(each.sent)),
-            moment(each.last_sent_at) if each.last_sent_at is not None else "never",
-            ", ".join((*each.severities, *each.kinds, *each.sites)),
-            each.failure or each.quiet,
+            *(
+                channel.name,
+                channel.service,
+                text(channel.state, severity.get(channel.state)),
+                str(channel.waiting),
+                str(channel.sent),
+            ),
+            format_time(channel.last_sent_at) if channel.last_sent_at is not None else "never",
+            ", ".join((*channel.severities, *channel.kinds, *channel.sites)),
+            channel.failure or channel.quiet,
         )
-        for each in found
+        for channel in views
     ]
     table(console, columns, rows, "no channels; add one with `vagusctl notify add`")
 
 
-def _state(found: IncidentView) -> Text:
-    return text(found.severity.value if found.state == "open" else found.state, found.severity)
+def _state_cell(view: IncidentView) -> Text:
+    return text(view.severity.value if view.state == "open" else view.state, view.severity)

@@ -17,11 +17,11 @@ from rich.console import Console
 
 from vagus_controller.ctl import complete, incident_tables, move_warnings, survival_tables, tables
 from vagus_controller.ctl import watch as watching
-from vagus_controller.ctl.accounts import secret_line, tokens, users
-from vagus_controller.ctl.client import NOT_ALLOWED, Client, CtlError, decode
+from vagus_controller.ctl.accounts import read_secret, tokens, users
+from vagus_controller.ctl.client import EXIT_FORBIDDEN, ApiClient, CtlError, decode
 from vagus_controller.ctl.heartbeat import heartbeat
 from vagus_controller.ctl.nodes import nodes
-from vagus_controller.ctl.output import Json, new_console, seconds_of, show
+from vagus_controller.ctl.output import Json, new_console, parse_duration, show
 from vagus_controller.ctl.settings import (
     Kinds,
     Quiet,
@@ -36,11 +36,11 @@ from vagus_controller.ctl.settings import (
     windows,
 )
 from vagus_controller.ctl.upgrade import upgrade
-from vagus_controller.models.names import pair_of
+from vagus_controller.models.names import parse_pair
 from vagus_controller.models.records import (
-    LONGEST_PAUSE_S,
-    LONGEST_REASON,
-    SHORTEST_PAUSE_S,
+    MAX_PAUSE_S,
+    MAX_REASON_LENGTH,
+    MIN_PAUSE_S,
     DrillView,
     IncidentView,
     LedgerEntry,
@@ -70,11 +70,11 @@ _EPILOG: Final = (
     "Exit status: 0 success, 1 refused or failed, 2 usage error, 3 controller unreachable, 4 missing token or "
     "permission, 130 interrupted by Ctrl-C."
 )
-_LIMITS: Final = f"{SHORTEST_PAUSE_S:.0f} s to {LONGEST_PAUSE_S / 86_400:.0f} days"
-_HELP: Final = {"help_option_names": ["-h", "--help"]}
+_PAUSE_RANGE: Final = f"{MIN_PAUSE_S:.0f} s to {MAX_PAUSE_S / 86_400:.0f} days"
+_CONTEXT_SETTINGS: Final = {"help_option_names": ["-h", "--help"]}
 
 # The base class of all usage errors. Typer does not export it, so it is taken from the public `BadParameter`.
-_WRONG_COMMAND_LINE: Final = typer.BadParameter.__mro__[1]
+_USAGE_ERROR: Final = typer.BadParameter.__mro__[1]
 
 app = typer.Typer(
     name="vagusctl",
@@ -82,70 +82,72 @@ app = typer.Typer(
     no_args_is_help=True,
     pretty_exceptions_enable=False,
     rich_markup_mode=None,
-    context_settings=_HELP,
+    context_settings=_CONTEXT_SETTINGS,
     epilog=_EPILOG,
 )
 
 Limit = Annotated[int, typer.Option("--limit", "-n", min=1, max=1000, help="Maximum number, newest first.")]
-Fleet = Annotated[bool, typer.Option("--fleet", help="The whole fleet.")]
+FleetOption = Annotated[bool, typer.Option("--fleet", help="The whole fleet.")]
 
 
-class _Session:
+class _LazyClient:
     """Creates the API client when a command first needs it, so that --help works without a token."""
 
     def __init__(self, url: str, token_file: Path | None) -> None:
         self._url = url
         self._token_file = token_file
-        self._client: Client | None = None
+        self._client: ApiClient | None = None
 
-    def client(self) -> Client:
+    def client(self) -> ApiClient:
         # Cache the client, because the token file may be a pipe that can be read only once.
         if self._client is None:
-            self._client = Client(trimmed(self._url).rstrip("/"), _token(self._token_file))
+            self._client = ApiClient(trimmed(self._url).rstrip("/"), _load_token(self._token_file))
         return self._client
 
 
-def _quick_client(context: typer.Context) -> Client:
+def _completion_client(context: typer.Context) -> ApiClient:
     """Return a client with a short timeout for shell completion. Raise `CtlError` if there is no usable token."""
-    given = context.find_root().params
-    token_file = given.get("token_file")
-    url = str(given.get("url") or os.environ.get("VAGUS_URL") or DEFAULT_URL)
-    return Client(trimmed(url).rstrip("/"), _token(Path(token_file) if token_file else None), complete.TIMEOUT_S)
+    params = context.find_root().params
+    token_file = params.get("token_file")
+    url = str(params.get("url") or os.environ.get("VAGUS_URL") or DEFAULT_URL)
+    return ApiClient(
+        trimmed(url).rstrip("/"), _load_token(Path(token_file) if token_file else None), complete.TIMEOUT_S
+    )
 
 
-def _called(parameter: typer.CallbackParam) -> str:
+def _parameter_hint(parameter: typer.CallbackParam) -> str:
     name = parameter.metavar or parameter.opts[-1]
     return f"'{name if name.startswith('-') else name.upper()}'"
 
 
-def _short(context: typer.Context, parameter: typer.CallbackParam, value: str | None) -> str | None:
-    if value is not None and len(value) > LONGEST_REASON and not context.resilient_parsing:
-        words = f"too long: {len(value)} characters, the limit is {LONGEST_REASON}"
-        raise typer.BadParameter(words, context, param_hint=_called(parameter))
+def _check_length(context: typer.Context, parameter: typer.CallbackParam, value: str | None) -> str | None:
+    if value is not None and len(value) > MAX_REASON_LENGTH and not context.resilient_parsing:
+        message = f"too long: {len(value)} characters, the limit is {MAX_REASON_LENGTH}"
+        raise typer.BadParameter(message, context, param_hint=_parameter_hint(parameter))
     return value
 
 
-def _filled(context: typer.Context, parameter: typer.CallbackParam, value: str | None) -> str | None:
+def _check_not_empty(context: typer.Context, parameter: typer.CallbackParam, value: str | None) -> str | None:
     if value is not None and not value.strip() and not context.resilient_parsing:
-        raise typer.BadParameter("must not be empty", context, param_hint=_called(parameter))
+        raise typer.BadParameter("must not be empty", context, param_hint=_parameter_hint(parameter))
     # Trim the value, because a script saved on Windows leaves a carriage return on its last argument.
-    return _short(context, parameter, value and trimmed(value))
+    return _check_length(context, parameter, value and trimmed(value))
 
 
-def _pair(context: typer.Context, parameter: typer.CallbackParam, value: str) -> str | None:
+def _check_pair(context: typer.Context, parameter: typer.CallbackParam, value: str) -> str | None:
     if "/" in value and not context.resilient_parsing:
         raise typer.BadParameter(
             f"'{value}' is not a pair: expected two nodes, such as a--b", context, param_hint="'PAIR'"
         )
-    return _filled(context, parameter, value)
+    return _check_not_empty(context, parameter, value)
 
 
-_names = complete.Completions(_quick_client)
-Reason = Annotated[str, typer.Option("--reason", help="Reason, kept in the ledger.", callback=_short)]
-Site = Annotated[str | None, typer.Option("--site", help="One site.", autocompletion=_names.sites)]
-Node = Annotated[str | None, typer.Option("--node", help="One node.", autocompletion=_names.nodes)]
-Pair = Annotated[
-    str, typer.Argument(metavar="PAIR", help="Two nodes: a--b", callback=_pair, autocompletion=_names.pairs)
+_completions = complete.Completions(_completion_client)
+Reason = Annotated[str, typer.Option("--reason", help="Reason, kept in the ledger.", callback=_check_length)]
+SiteOption = Annotated[str | None, typer.Option("--site", help="One site.", autocompletion=_completions.sites)]
+NodeOption = Annotated[str | None, typer.Option("--node", help="One node.", autocompletion=_completions.nodes)]
+PairArgument = Annotated[
+    str, typer.Argument(metavar="PAIR", help="Two nodes: a--b", callback=_check_pair, autocompletion=_completions.pairs)
 ]
 
 
@@ -161,50 +163,50 @@ def main() -> None:
         sys.stdout.flush()
         sys.exit(code)
     except CtlError as error:
-        _stop(str(error), error.code)
+        _exit_with_error(str(error), error.code)
     except BrokenPipeError:
         # The reader closed the pipe early, as `head` does.
-        _give_up_output()
+        _discard_output()
         sys.exit(1)
     except (KeyboardInterrupt, typer.Abort):
-        _give_up_output()
+        _discard_output()
         sys.exit(130)
     except OSError as error:
-        _give_up_output()
-        _stop(f"cannot write the output: {error.strerror or error}", 1)
+        _discard_output()
+        _exit_with_error(f"cannot write the output: {error.strerror or error}", 1)
     except Exception as error:
-        if isinstance(error, _WRONG_COMMAND_LINE):
-            _stop_at(error)
-        _stop(f"internal error in vagusctl: {type(error).__name__}: {error}", 1)
+        if isinstance(error, _USAGE_ERROR):
+            _exit_with_usage_error(error)
+        _exit_with_error(f"internal error in vagusctl: {type(error).__name__}: {error}", 1)
 
 
-def _give_up_output() -> None:
+def _discard_output() -> None:
     """Redirect stdout to /dev/null, so that Python does not print another error when it flushes at exit."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
-def _stop(words: str, code: int) -> NoReturn:
+def _exit_with_error(message: str, code: int) -> NoReturn:
     with contextlib.suppress(OSError):
-        sys.stderr.write(f"vagusctl: {tables.text(words).plain}\n")
+        sys.stderr.write(f"vagusctl: {tables.text(message).plain}\n")
         sys.stderr.flush()
     sys.exit(code)
 
 
-def _stop_at(error: Exception) -> NoReturn:
+def _exit_with_usage_error(error: Exception) -> NoReturn:
     """Print a usage error as one sentence and exit with status 2."""
-    words = error.format_message()  # type: ignore[attr-defined]
-    if words.startswith("Usage:"):
+    message = error.format_message()  # type: ignore[attr-defined]
+    if message.startswith("Usage:"):
         # No command was given, so the message is the full help text.
-        sys.stderr.write(words + "\n")
+        sys.stderr.write(message + "\n")
         sys.exit(2)
     context = getattr(error, "ctx", None)
     command = context.command_path if context is not None else "vagusctl"
-    end = "" if words.endswith((".", "?")) else "."
-    _stop(f"{words[:1].lower()}{words[1:]}{end} See {command} --help", 2)
+    end = "" if message.endswith((".", "?")) else "."
+    _exit_with_error(f"{message[:1].lower()}{message[1:]}{end} See {command} --help", 2)
 
 
-def _version(wanted: bool) -> None:
-    if wanted:
+def _print_version(requested: bool) -> None:
+    if requested:
         typer.echo(f"vagusctl {__version__}")
         raise typer.Exit
 
@@ -213,7 +215,7 @@ def _version(wanted: bool) -> None:
 def _common(
     context: typer.Context,
     _shown: Annotated[
-        bool, typer.Option("--version", is_eager=True, callback=_version, help="Print the version.")
+        bool, typer.Option("--version", is_eager=True, callback=_print_version, help="Print the version.")
     ] = False,
     url: Annotated[str, typer.Option("--url", envvar="VAGUS_URL", help="Address of the controller.")] = DEFAULT_URL,
     token_file: Annotated[
@@ -223,14 +225,14 @@ def _common(
         ),
     ] = None,
 ) -> None:
-    context.obj = _Session(url, token_file)
+    context.obj = _LazyClient(url, token_file)
 
 
 @app.command()
 def status(context: typer.Context, json: Json = False) -> None:
     """Show the fleet's health, problems and moved pairs."""
-    data = _client(context).ask("GET", "/fleet")
-    show(json, data, FleetView, tables.status)
+    data = _client(context).request("GET", "/fleet")
+    show(json, data, FleetView, tables.print_status)
 
 
 @app.command()
@@ -238,45 +240,48 @@ def links(context: typer.Context, json: Json = False) -> None:
     """List all pairs, their paths and the path in use."""
     client = _client(context)
 
-    def draw(console: Console, pairs: tuple[PairView, ...]) -> None:
-        tables.links(console, pairs)
+    def render(console: Console, pairs: tuple[PairView, ...]) -> None:
+        tables.print_links(console, pairs)
         if any(path.relayed_by for pair in pairs for path in pair.paths):
-            tables.relays(console, decode(client.ask("GET", "/nodes"), tuple[NodeView, ...]))
+            tables.print_relays(console, decode(client.request("GET", "/nodes"), tuple[NodeView, ...]))
 
-    show(json, client.ask("GET", "/links"), tuple[PairView, ...], draw)
+    show(json, client.request("GET", "/links"), tuple[PairView, ...], render)
 
 
 @app.command()
 def quorum(context: typer.Context, json: Json = False) -> None:
     """Show etcd's quorum as each member sees it."""
-    data = _client(context).ask("GET", "/quorum")
-    show(json, data, QuorumView, tables.quorum)
+    data = _client(context).request("GET", "/quorum")
+    show(json, data, QuorumView, tables.print_quorum)
 
 
 @app.command()
 def survival(context: typer.Context, json: Json = False) -> None:
     """Predict the effect of losing Tailscale, a VPS or a site."""
-    show(json, _client(context).ask("GET", "/survival"), SurvivalView, survival_tables.survival)
+    show(json, _client(context).request("GET", "/survival"), SurvivalView, survival_tables.print_survival)
 
 
 @app.command()
 def kubernetes(context: typer.Context, json: Json = False) -> None:
     """Compare the Kubernetes Nodes with what vagus sees."""
-    show(json, _client(context).ask("GET", "/kubernetes"), KubernetesView, survival_tables.kubernetes)
+    show(json, _client(context).request("GET", "/kubernetes"), KubernetesView, survival_tables.print_kubernetes)
 
 
 @app.command()
 def events(
     context: typer.Context,
     subject: Annotated[
-        str | None, typer.Argument(help="Only for this node or pair.", callback=_filled, autocompletion=_names.subjects)
+        str | None,
+        typer.Argument(
+            help="Only for this node or pair.", callback=_check_not_empty, autocompletion=_completions.subjects
+        ),
     ] = None,
     limit: Limit = 30,
     json: Json = False,
 ) -> None:
     """List events, newest first."""
-    data = _client(context).ask("GET", "/events", limit=limit, subject=subject)
-    show(json, data, list[EventEntry], lambda console, found: tables.events(console, found, about=subject))
+    data = _client(context).request("GET", "/events", limit=limit, subject=subject)
+    show(json, data, list[EventEntry], lambda console, entries: tables.print_events(console, entries, about=subject))
 
 
 @app.command()
@@ -287,8 +292,8 @@ def why(
         typer.Argument(
             metavar="SUBJECT",
             help="A node, a--b, a--b/path, quorum or fleet.",
-            callback=_filled,
-            autocompletion=_names.reasons_for,
+            callback=_check_not_empty,
+            autocompletion=_completions.why_subjects,
         ),
     ],
     json: Json = False,
@@ -297,8 +302,8 @@ def why(
 
     Includes decisions not to act.
     """
-    data = _client(context).ask("GET", f"/why/{quote(subject, safe='/')}")
-    show(json, data, WhyView, tables.why)
+    data = _client(context).request("GET", f"/why/{quote(subject, safe='/')}")
+    show(json, data, WhyView, tables.print_why)
 
 
 @app.command()
@@ -306,15 +311,15 @@ def switchover(
     context: typer.Context,
     pairs: Annotated[
         list[str] | None,
-        typer.Argument(metavar="[PAIR]...", help="Two nodes: a--b", autocompletion=_names.pairs),
+        typer.Argument(metavar="[PAIR]...", help="Two nodes: a--b", autocompletion=_completions.pairs),
     ] = None,
     to: Annotated[
-        str, typer.Option("--to", metavar="PATH", help="The path to move to.", autocompletion=_names.paths)
+        str, typer.Option("--to", metavar="PATH", help="The path to move to.", autocompletion=_completions.paths)
     ] = "",
     home: Annotated[bool, typer.Option("--home", help="Move each pair to its primary path instead.")] = False,
-    fleet: Fleet = False,
-    site: Site = None,
-    node: Node = None,
+    fleet: FleetOption = False,
+    site: SiteOption = None,
+    node: NodeOption = None,
     reason: Reason = "",
     force: Annotated[bool, typer.Option("--force", help="Move even if PATH is not proven; requires a reason.")] = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show what would be done and what would stop it.")] = False,
@@ -331,34 +336,34 @@ def switchover(
     chosen = [(scope, target) for scope, target in scopes.items() if target is not None]
     if len(chosen) + bool(pairs) != 1:
         raise CtlError("specify pairs, or one of --fleet, --site SITE and --node NODE", 2)
-    if pairs and len(pairs) == 2 and not any(map(pair_of, pairs)):
+    if pairs and len(pairs) == 2 and not any(map(parse_pair, pairs)):
         # Accept "a b" as another way to write the pair "a--b".
         pairs = ["--".join(pairs)]
     scope, target = chosen[0] if chosen else ("", "")
-    move_warnings.warn(_client(context), scope or "pair", pairs or [target], may_ask=not (dry_run or json))
+    move_warnings.warn(_client(context), scope or "pair", pairs or [target], may_prompt=not (dry_run or json))
     if pairs and len(pairs) == 1 and to and not dry_run:
-        _command(context, "/switchover", {"pair": pairs[0], "path": to, "reason": reason, "force": force}, json)
+        _post_command(context, "/switchover", {"pair": pairs[0], "path": to, "reason": reason, "force": force}, json)
         return
     body = {"path": to, "pairs": pairs or [], "scope": scope, "target": target}
-    data = _client(context).ask("POST", "/plans", {**body, "reason": reason, "force": force, "dry_run": dry_run})
-    show(json, data, PlanView, tables.plan)
+    data = _client(context).request("POST", "/plans", {**body, "reason": reason, "force": force, "dry_run": dry_run})
+    show(json, data, PlanView, tables.print_plan)
 
 
 @app.command()
 def plans(context: typer.Context, json: Json = False) -> None:
     """List running and recent plans."""
-    data = _client(context).ask("GET", "/plans")
-    show(json, data, tuple[PlanView, ...], tables.plans)
+    data = _client(context).request("GET", "/plans")
+    show(json, data, tuple[PlanView, ...], tables.print_plans)
 
 
 @app.command()
 def drill(
     context: typer.Context,
     pair: Annotated[
-        str | None, typer.Argument(metavar="[PAIR]", help="Two nodes: a--b", autocompletion=_names.pairs)
+        str | None, typer.Argument(metavar="[PAIR]", help="Two nodes: a--b", autocompletion=_completions.pairs)
     ] = None,
-    site: Site = None,
-    fleet: Fleet = False,
+    site: SiteOption = None,
+    fleet: FleetOption = False,
     reason: Reason = "",
     json: Json = False,
 ) -> None:
@@ -372,9 +377,9 @@ def drill(
     if len(chosen) != 1:
         raise CtlError("specify a PAIR, --site SITE or --fleet", 2)
     scope, target = chosen[0]
-    move_warnings.warn(_client(context), scope, [target], may_ask=not json)
-    data = _client(context).ask("POST", "/drills", {"scope": scope, "target": target, "reason": reason})
-    show(json, data, DrillView, lambda console, made: tables.drills(console, [made]))
+    move_warnings.warn(_client(context), scope, [target], may_prompt=not json)
+    data = _client(context).request("POST", "/drills", {"scope": scope, "target": target, "reason": reason})
+    show(json, data, DrillView, lambda console, view: tables.print_drills(console, [view]))
     if not json:
         typer.echo("follow it with: vagusctl drills")
 
@@ -382,31 +387,31 @@ def drill(
 @app.command()
 def drills(context: typer.Context, json: Json = False) -> None:
     """List running and recent drills, with measured gaps."""
-    data = _client(context).ask("GET", "/drills")
-    show(json, data, tuple[DrillView, ...], tables.drills)
+    data = _client(context).request("GET", "/drills")
+    show(json, data, tuple[DrillView, ...], tables.print_drills)
 
 
 @app.command()
-def approve(context: typer.Context, pair: Pair, reason: Reason = "", json: Json = False) -> None:
+def approve(context: typer.Context, pair: PairArgument, reason: Reason = "", json: Json = False) -> None:
     """Approve the move that is recommended for a pair."""
-    move_warnings.warn(_client(context), "pair", [pair], may_ask=not json)
-    _command(context, f"/pairs/{quote(pair, safe='')}/approve", {"reason": reason}, json)
+    move_warnings.warn(_client(context), "pair", [pair], may_prompt=not json)
+    _post_command(context, f"/pairs/{quote(pair, safe='')}/approve", {"reason": reason}, json)
 
 
 @app.command()
-def failback(context: typer.Context, pair: Pair, reason: Reason = "", json: Json = False) -> None:
+def failback(context: typer.Context, pair: PairArgument, reason: Reason = "", json: Json = False) -> None:
     """Move a pair's traffic back to its primary path."""
-    move_warnings.warn(_client(context), "pair", [pair], may_ask=not json)
-    _command(context, "/failback", {"pair": pair, "reason": reason}, json)
+    move_warnings.warn(_client(context), "pair", [pair], may_prompt=not json)
+    _post_command(context, "/failback", {"pair": pair, "reason": reason}, json)
 
 
 @app.command()
 def pause(
     context: typer.Context,
     for_: Annotated[str, typer.Option("--for", metavar="DURATION", help="45s, 30m, 2h, 1d or 1h30m")],
-    fleet: Fleet = False,
-    site: Site = None,
-    node: Node = None,
+    fleet: FleetOption = False,
+    site: SiteOption = None,
+    node: NodeOption = None,
     reason: Reason = "",
     json: Json = False,
 ) -> None:
@@ -419,9 +424,9 @@ def pause(
     if len(chosen) != 1:
         raise CtlError("specify one of --fleet, --site SITE and --node NODE", 2)
     scope, target = chosen[0]
-    body = {"scope": scope, "target": target, "reason": reason, "for_s": parse_duration(for_)}
-    data = _client(context).ask("POST", "/pauses", body)
-    show(json, data, PauseView, lambda console, made: tables.pauses(console, [made]))
+    body = {"scope": scope, "target": target, "reason": reason, "for_s": parse_pause_duration(for_)}
+    data = _client(context).request("POST", "/pauses", body)
+    show(json, data, PauseView, lambda console, view: tables.print_pauses(console, [view]))
 
 
 @app.command()
@@ -429,7 +434,7 @@ def resume(
     context: typer.Context,
     pause_id: Annotated[
         int | None,
-        typer.Argument(metavar="ID", min=1, help="Pause id, from `status`.", autocompletion=_names.pauses),
+        typer.Argument(metavar="ID", min=1, help="Pause id, from `status`.", autocompletion=_completions.pauses),
     ] = None,
     every: Annotated[bool, typer.Option("--all", help="End all pauses.")] = False,
     json: Json = False,
@@ -441,15 +446,15 @@ def resume(
     ids = (
         [pause_id]
         if pause_id is not None
-        else [one.id for one in decode(client.ask("GET", "/pauses"), list[PauseView])]
+        else [view.id for view in decode(client.request("GET", "/pauses"), list[PauseView])]
     )
-    for each in ids:
-        client.ask("DELETE", f"/pauses/{each}")
+    for ended_id in ids:
+        client.request("DELETE", f"/pauses/{ended_id}")
         if not json:
-            typer.echo(f"pause {each} has ended")
+            typer.echo(f"pause {ended_id} has ended")
     if json:
         # Print the remaining pauses.
-        typer.echo(client.ask("GET", "/pauses").decode())
+        typer.echo(client.request("GET", "/pauses").decode())
     elif not ids:
         typer.echo("no pause is active")
 
@@ -459,63 +464,70 @@ def incidents(
     context: typer.Context,
     every: Annotated[bool, typer.Option("--all", help="Include closed incidents.")] = False,
     subject: Annotated[
-        str | None, typer.Argument(help="Only for this node or pair.", callback=_filled, autocompletion=_names.subjects)
+        str | None,
+        typer.Argument(
+            help="Only for this node or pair.", callback=_check_not_empty, autocompletion=_completions.subjects
+        ),
     ] = None,
     limit: Limit = 30,
     json: Json = False,
 ) -> None:
     """List open incidents, one line per cause."""
-    data = _client(context).ask("GET", "/incidents", show="all" if every else "open", limit=limit, subject=subject)
-    show(json, data, list[IncidentView], lambda console, found: incident_tables.incidents(console, found, subject))
+    data = _client(context).request("GET", "/incidents", show="all" if every else "open", limit=limit, subject=subject)
+    show(
+        json, data, list[IncidentView], lambda console, views: incident_tables.print_incidents(console, views, subject)
+    )
 
 
-Incident = Annotated[
+IncidentArgument = Annotated[
     int,
-    typer.Argument(metavar="ID", min=0, help="Incident id, from `incidents`.", autocompletion=_names.incidents),
+    typer.Argument(metavar="ID", min=0, help="Incident id, from `incidents`.", autocompletion=_completions.incidents),
 ]
 
 
 @app.command()
-def incident(context: typer.Context, incident_id: Incident, json: Json = False) -> None:
+def incident(context: typer.Context, incident_id: IncidentArgument, json: Json = False) -> None:
     """Show an incident's cause, effects, actions and notes."""
-    show(json, _client(context).ask("GET", f"/incidents/{incident_id}"), IncidentView, incident_tables.incident)
+    show(
+        json, _client(context).request("GET", f"/incidents/{incident_id}"), IncidentView, incident_tables.print_incident
+    )
 
 
 @app.command()
-def ack(context: typer.Context, incident_id: Incident, json: Json = False) -> None:
+def ack(context: typer.Context, incident_id: IncidentArgument, json: Json = False) -> None:
     """Acknowledge an incident: you are working on it."""
-    data = _client(context).ask("POST", f"/incidents/{incident_id}/acknowledge")
-    show(json, data, IncidentView, incident_tables.incident)
+    data = _client(context).request("POST", f"/incidents/{incident_id}/acknowledge")
+    show(json, data, IncidentView, incident_tables.print_incident)
 
 
 @app.command()
 def note(
     context: typer.Context,
-    incident_id: Incident,
-    text: Annotated[str, typer.Argument(metavar="TEXT", help="Text of the note.", callback=_filled)],
+    incident_id: IncidentArgument,
+    text: Annotated[str, typer.Argument(metavar="TEXT", help="Text of the note.", callback=_check_not_empty)],
     json: Json = False,
 ) -> None:
     """Add a note to an incident."""
-    data = _client(context).ask("POST", f"/incidents/{incident_id}/note", {"text": text})
-    show(json, data, IncidentView, incident_tables.incident)
+    data = _client(context).request("POST", f"/incidents/{incident_id}/note", {"text": text})
+    show(json, data, IncidentView, incident_tables.print_incident)
 
 
 @app.command()
 def resolve(
     context: typer.Context,
-    incident_id: Incident,
-    why: Annotated[str, typer.Option("--note", help="Why it is resolved.", callback=_filled)],
+    incident_id: IncidentArgument,
+    why: Annotated[str, typer.Option("--note", help="Why it is resolved.", callback=_check_not_empty)],
     json: Json = False,
 ) -> None:
     """Close an incident.
 
     Its findings may persist. A new or worse one reopens it.
     """
-    data = _client(context).ask("POST", f"/incidents/{incident_id}/resolve", {"note": why})
-    show(json, data, IncidentView, incident_tables.incident)
+    data = _client(context).request("POST", f"/incidents/{incident_id}/resolve", {"note": why})
+    show(json, data, IncidentView, incident_tables.print_incident)
 
 
-notify = typer.Typer(invoke_without_command=True, rich_markup_mode=None, context_settings=_HELP)
+notify = typer.Typer(invoke_without_command=True, rich_markup_mode=None, context_settings=_CONTEXT_SETTINGS)
 app.command()(upgrade)
 app.add_typer(nodes, name="nodes")
 app.add_typer(notify, name="notify")
@@ -537,14 +549,16 @@ def notify_alone(context: typer.Context) -> None:
 @notify.command("channels")
 def notify_channels(context: typer.Context, json: Json = False) -> None:
     """List channels, with their state and queue."""
-    data = _client(context).ask("GET", "/notifications")
-    show(json, data, tuple[ChannelView, ...], incident_tables.channels)
+    data = _client(context).request("GET", "/notifications")
+    show(json, data, tuple[ChannelView, ...], incident_tables.print_channels)
     warn_unmatched(context)
 
 
-Channel = Annotated[
+ChannelArgument = Annotated[
     str,
-    typer.Argument(metavar="CHANNEL", help="Channel name, from `notify channels`.", autocompletion=_names.channels),
+    typer.Argument(
+        metavar="CHANNEL", help="Channel name, from `notify channels`.", autocompletion=_completions.channels
+    ),
 ]
 
 
@@ -564,7 +578,7 @@ def notify_add(
     Its Apprise URL, such as tgram://BOT_TOKEN/CHAT_ID, is prompted for, or read from standard input.
     """
     body = channel_body(severities, kinds, sites, quiet, repeat, recovery)
-    _client(context).ask("POST", "/notifications", {"name": name, "url": secret_line("URL"), **body})
+    _client(context).request("POST", "/notifications", {"name": name, "url": read_secret("URL"), **body})
     typer.echo(f"{name} added; test it with: vagusctl notify test {name}")
     warn_unmatched(context)
 
@@ -572,7 +586,7 @@ def notify_add(
 @notify.command("change")
 def notify_change(
     context: typer.Context,
-    channel: Channel,
+    channel: ChannelArgument,
     url: Annotated[
         bool, typer.Option("--url", help="Change the URL; prompts for it, or reads standard input.")
     ] = False,
@@ -586,30 +600,30 @@ def notify_change(
     """Change a channel. Omitted options are kept."""
     body = channel_body(severities, kinds, sites, quiet, repeat, recovery)
     if url:
-        body["url"] = secret_line("URL")
-    _client(context).ask("PUT", f"/notifications/{quote(channel, safe='')}", body)
+        body["url"] = read_secret("URL")
+    _client(context).request("PUT", f"/notifications/{quote(channel, safe='')}", body)
     typer.echo(f"{channel} changed")
     warn_unmatched(context)
 
 
 @notify.command("remove")
-def notify_remove(context: typer.Context, channel: Channel) -> None:
+def notify_remove(context: typer.Context, channel: ChannelArgument) -> None:
     """Remove a channel."""
-    _client(context).ask("DELETE", f"/notifications/{quote(channel, safe='')}")
+    _client(context).request("DELETE", f"/notifications/{quote(channel, safe='')}")
     typer.echo(f"{channel} removed")
 
 
 @notify.command("test")
-def notify_test(context: typer.Context, channel: Channel, json: Json = False) -> None:
+def notify_test(context: typer.Context, channel: ChannelArgument, json: Json = False) -> None:
     """Send a test notification and wait for the result."""
-    data = _client(context).ask("POST", "/notifications/test", {"channel": channel})
-    found = decode(data, NotificationTest)
+    data = _client(context).request("POST", "/notifications/test", {"channel": channel})
+    result = decode(data, NotificationTest)
     if json:
         typer.echo(data.decode())
-    elif found.delivered:
-        typer.echo(f"{channel}: {found.detail}")
-    if not found.delivered:
-        raise CtlError(f"delivery to {channel} failed: {found.detail}")
+    elif result.delivered:
+        typer.echo(f"{channel}: {result.detail}")
+    if not result.delivered:
+        raise CtlError(f"delivery to {channel} failed: {result.detail}")
 
 
 @app.command()
@@ -625,23 +639,23 @@ def watch(
     """
     client, console = _client(context), new_console()
     if json or by_line or not console.is_terminal or console.is_dumb_terminal:
-        watching.lines(client, console, json=json)
+        watching.watch_lines(client, console, json=json)
     else:
-        watching.screen(client, console)
+        watching.watch_screen(client, console)
 
 
-def _client(context: typer.Context) -> Client:
-    session = context.find_object(_Session)
+def _client(context: typer.Context) -> ApiClient:
+    session = context.find_object(_LazyClient)
     assert session is not None
     return session.client()
 
 
-def _command(context: typer.Context, path: str, body: dict[str, Any], json: bool) -> None:
-    data = _client(context).ask("POST", path, body)
+def _post_command(context: typer.Context, path: str, body: dict[str, Any], json: bool) -> None:
+    data = _client(context).request("POST", path, body)
     show(json, data, LedgerEntry, lambda console, entry: console.print(tables.ledger_line(entry)))
 
 
-def _token(file: Path | None) -> str:
+def _load_token(file: Path | None) -> str:
     token = trimmed(os.environ.get("VAGUS_TOKEN", ""))
     if file is None and token:
         return token
@@ -649,18 +663,20 @@ def _token(file: Path | None) -> str:
         raise CtlError(
             "there is no controller on this machine. To use a remote one, set VAGUS_URL to its address and "
             "VAGUS_TOKEN to an API token (create one on its page under Account). To try vagus here, run vagus-demo",
-            NOT_ALLOWED,
+            EXIT_FORBIDDEN,
         )
     file = file or DEFAULT_TOKEN_FILE
     try:
         return read_line(file)
     except ConfigError as error:
-        raise CtlError(f"no token: {error}. Pass --token-file, set VAGUS_TOKEN, or run as root", NOT_ALLOWED) from None
+        raise CtlError(
+            f"no token: {error}. Pass --token-file, set VAGUS_TOKEN, or run as root", EXIT_FORBIDDEN
+        ) from None
 
 
-def parse_duration(words: str) -> float:
+def parse_pause_duration(text: str) -> float:
     """Parse a pause duration such as "2h", "90s" or "1h30m" into seconds. Raise `CtlError` if it is invalid."""
-    found = seconds_of(words, "--for")
-    if not SHORTEST_PAUSE_S <= found <= LONGEST_PAUSE_S:
-        raise CtlError(f"--for: expected a duration of {_LIMITS}, not '{words[:60]}'", 2)
-    return found
+    duration_s = parse_duration(text, "--for")
+    if not MIN_PAUSE_S <= duration_s <= MAX_PAUSE_S:
+        raise CtlError(f"--for: expected a duration of {_PAUSE_RANGE}, not '{text[:60]}'", 2)
+    return duration_s

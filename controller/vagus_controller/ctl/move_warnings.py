@@ -8,35 +8,35 @@ from typing import Final
 
 import typer
 
-from vagus_controller.ctl.client import Client, CtlError, decode
+from vagus_controller.ctl.client import ApiClient, CtlError, decode
 from vagus_controller.ctl.output import new_console
-from vagus_controller.models.names import folded, pair_of, same_name
+from vagus_controller.models.names import fold, parse_pair, same_name
 from vagus_controller.models.views import FleetView, MoveWarning
 from vagus_protocol.messages import UnprotectedCode
 
 _MAX_SHOWN: Final = 8
 
 
-def warn(client: Client, scope: str, targets: Sequence[str], *, may_ask: bool) -> None:
+def warn(client: ApiClient, scope: str, targets: Sequence[str], *, may_prompt: bool) -> None:
     """Print the warnings for the selected pairs to stderr. `scope` is "pair", "node", "site" or "fleet".
 
     In a terminal, the user must confirm a move that would reset an open session. Scripts are never asked.
     """
-    warnings = _selected(decode(client.ask("GET", "/fleet"), FleetView), scope, targets)
-    warnings.sort(key=lambda each: each.code != UnprotectedCode.TAILSCALE_SESSION)
+    warnings = _select_warnings(decode(client.request("GET", "/fleet"), FleetView), scope, targets)
+    warnings.sort(key=lambda warning: warning.code != UnprotectedCode.TAILSCALE_SESSION)
     console = new_console(stderr=True)
-    for each in warnings[:_MAX_SHOWN]:
-        console.print(f"Warning: {each.text}")
+    for warning in warnings[:_MAX_SHOWN]:
+        console.print(f"Warning: {warning.text}")
     if len(warnings) > _MAX_SHOWN:
         console.print(f"There are {len(warnings) - _MAX_SHOWN} more warnings: see vagusctl survival.")
     cuts_session = bool(warnings) and warnings[0].code == UnprotectedCode.TAILSCALE_SESSION
-    interactive = may_ask and sys.stdin.isatty() and sys.stdout.isatty()
+    interactive = may_prompt and sys.stdin.isatty() and sys.stdout.isatty()
     if cuts_session and interactive and not typer.confirm("Move the traffic anyway?", err=True):
         raise CtlError("cancelled: nothing was moved")
 
 
-def _selected(fleet: FleetView, scope: str, targets: Sequence[str]) -> list[MoveWarning]:
-    named_pairs = {pair_of(folded(each)) for each in targets} if scope == "pair" else set()
+def _select_warnings(fleet: FleetView, scope: str, targets: Sequence[str]) -> list[MoveWarning]:
+    named_pairs = {parse_pair(fold(target)) for target in targets} if scope == "pair" else set()
     nodes = {
         node.name
         for node in fleet.nodes

@@ -9,7 +9,7 @@ from urllib.parse import quote
 import typer
 
 from vagus_controller.ctl import tables
-from vagus_controller.ctl.client import Client, CtlError, decode
+from vagus_controller.ctl.client import ApiClient, CtlError, decode
 from vagus_controller.ctl.output import Json, show
 from vagus_controller.models.views import AddedView, JoiningView, LineView, NodeView
 
@@ -22,8 +22,8 @@ nodes = typer.Typer(
 )
 
 
-def _client(context: typer.Context) -> Client:
-    client: Client = context.obj.client()
+def _client(context: typer.Context) -> ApiClient:
+    client: ApiClient = context.obj.client()
     return client
 
 
@@ -31,7 +31,7 @@ def _client(context: typer.Context) -> Client:
 def nodes_list(context: typer.Context, json: Json = False) -> None:
     """List nodes with their state and load; add or remove a node."""
     if context.invoked_subcommand is None:
-        show(json, _client(context).ask("GET", "/nodes"), tuple[NodeView, ...], tables.nodes)
+        show(json, _client(context).request("GET", "/nodes"), tuple[NodeView, ...], tables.print_nodes)
 
 
 @nodes.command("add")
@@ -56,7 +56,9 @@ def nodes_add(
 
     Run it on that machine. It is valid once, for an hour.
     """
-    data = _client(context).ask("POST", "/joining", {"name": name, "site": site, "endpoint": endpoint, "again": again})
+    data = _client(context).request(
+        "POST", "/joining", {"name": name, "site": site, "endpoint": endpoint, "again": again}
+    )
     typer.echo(data.decode() if json else decode(data, LineView).line)
 
 
@@ -69,7 +71,7 @@ def nodes_remove(
 
     The controller restarts to apply this; no traffic moves.
     """
-    _client(context).ask("DELETE", f"/joining/{quote(name, safe='')}")
+    _client(context).request("DELETE", f"/joining/{quote(name, safe='')}")
     typer.echo(f"{name} removed")
 
 
@@ -79,17 +81,19 @@ def nodes_export(
     name: Annotated[str, typer.Argument(metavar="NAME", help="A node that was added with `nodes add`.")],
 ) -> None:
     """Print a node as an Ansible inventory."""
-    added = decode(_client(context).ask("GET", "/joining"), JoiningView).nodes
-    found = next((each for each in added if each.name == name and each.joined_at is not None), None)
-    if found is None:
-        known = ", ".join(each.name for each in added if each.joined_at is not None) or "none"
-        raise CtlError(f"{name} was not added with a join line, or is in the settings file; joined nodes: {known}")
-    typer.echo(as_inventory(found), nl=False)
+    added = decode(_client(context).request("GET", "/joining"), JoiningView).nodes
+    node = next((entry for entry in added if entry.name == name and entry.joined_at is not None), None)
+    if node is None:
+        joined_names = ", ".join(entry.name for entry in added if entry.joined_at is not None) or "none"
+        raise CtlError(
+            f"{name} was not added with a join line, or is in the settings file; joined nodes: {joined_names}"
+        )
+    typer.echo(as_inventory(node), nl=False)
 
 
 def as_inventory(node: AddedView) -> str:
     # Imported here because it loads the controller's settings module, which would slow down every other command.
-    from vagus_controller.joining.settings import TUNNEL_PORT, own_port
+    from vagus_controller.joining.settings import TUNNEL_PORT, nat_port
 
     host, _, port = node.endpoint.rpartition(":")
     values = {
@@ -97,11 +101,11 @@ def as_inventory(node: AddedView) -> str:
         "vagus_service_addresses": node.addresses,
         "vagus_backup_addresses": node.backup_addresses,
         "vagus_backup_endpoint": host.strip("[]"),
-        "vagus_backup_port": int(port) if port else own_port(node.backup_addresses[0]),
+        "vagus_backup_port": int(port) if port else nat_port(node.backup_addresses[0]),
     }
-    given = {key: value for key, value in values.items() if value not in ("", TUNNEL_PORT)}
+    non_default = {key: value for key, value in values.items() if value not in ("", TUNNEL_PORT)}
     # JSON strings and lists are also valid YAML.
-    texts = {key: codec.dumps(value, ensure_ascii=False) for key, value in given.items()}
+    texts = {key: codec.dumps(value, ensure_ascii=False) for key, value in non_default.items()}
     # Mark values that contain "{" as !unsafe, or Ansible would evaluate them as templates.
     lines = [f"{key}: {'!unsafe ' if '{' in text else ''}{text}" for key, text in texts.items()]
     ssh = f"ansible_host: {codec.dumps(host.strip('[]'))}" if host else "# ansible_host: the node's SSH address"

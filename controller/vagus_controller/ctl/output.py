@@ -20,38 +20,38 @@ _UNITS: Final = {"s": 1, "m": 60, "min": 60, "h": 3600, "d": 86400}
 Json = Annotated[bool, typer.Option("--json", help="Print the API's JSON.")]
 
 
-def show(json: bool, data: bytes, kind: type[T], draw: Callable[[Console, T], None]) -> None:
+def show(json: bool, data: bytes, kind: type[T], render: Callable[[Console, T], None]) -> None:
     if json:
         typer.echo(data.decode())
     else:
-        draw(new_console(), decode(data, kind))
+        render(new_console(), decode(data, kind))
 
 
 def new_console(*, stderr: bool = False) -> Console:
     # In a pipe or file, use an unlimited width so that each row is one line with all its columns.
-    wide = None if sys.stdout.isatty() or "COLUMNS" in os.environ else 1_000_000
-    return Console(stderr=stderr, width=wide, highlight=False, markup=False, emoji=False)
+    width = None if sys.stdout.isatty() or "COLUMNS" in os.environ else 1_000_000
+    return Console(stderr=stderr, width=width, highlight=False, markup=False, emoji=False)
 
 
-def seconds_of(words: str, option: str) -> float:
+def parse_duration(text: str, option: str) -> float:
     """Parse a duration such as "2h", "90s" or "1h30m" into seconds. Raise `CtlError` if it is invalid."""
-    plain = "".join(words.split())
-    if not re.fullmatch(r"(\d{1,6}(s|min|m|h|d))+", plain, re.ASCII):
-        raise CtlError(f"{option}: expected a duration such as 45s, 30m, 2h, 1d or 1h30m, not '{words[:60]}'", 2)
-    return float(sum(int(count) * _UNITS[unit] for count, unit in re.findall(r"(\d+)(s|min|m|h|d)", plain)))
+    compact = "".join(text.split())
+    if not re.fullmatch(r"(\d{1,6}(s|min|m|h|d))+", compact, re.ASCII):
+        raise CtlError(f"{option}: expected a duration such as 45s, 30m, 2h, 1d or 1h30m, not '{text[:60]}'", 2)
+    return float(sum(int(count) * _UNITS[unit] for count, unit in re.findall(r"(\d+)(s|min|m|h|d)", compact)))
 
 
-def number_of(words: str | None, option: str, units: dict[str, float]) -> float | None:
+def parse_number(text: str | None, option: str, units: dict[str, float]) -> float | None:
     """Parse a number such as "1.5", "1,5" or "90 %", and divide it by the entry in `units` for its unit.
 
     Raise `CtlError` if it is invalid or ambiguous.
     """
-    if words is None:
+    if text is None:
         return None
-    found = re.fullmatch(r"\+?((?:\d+[.,]?\d*|[.,]\d+)(?:e[-+]?\d\d?)?)\s*(\D*)", words.strip().lower())
-    if found is None or found[2] not in units:
-        raise CtlError(f"{option}: expected a number such as 90 or 1.5, not '{words[:60]}'", 2)
-    number = found[1].replace(",", ".")
-    if re.fullmatch(r"[1-9]\d{0,2},\d{3}", found[1]):
-        raise CtlError(f"{option}: {found[1]} is ambiguous: write {number.replace('.', '')} or {float(number):g}", 2)
-    return float(number) / units[found[2]]
+    match = re.fullmatch(r"\+?((?:\d+[.,]?\d*|[.,]\d+)(?:e[-+]?\d\d?)?)\s*(\D*)", text.strip().lower())
+    if match is None or match[2] not in units:
+        raise CtlError(f"{option}: expected a number such as 90 or 1.5, not '{text[:60]}'", 2)
+    number = match[1].replace(",", ".")
+    if re.fullmatch(r"[1-9]\d{0,2},\d{3}", match[1]):
+        raise CtlError(f"{option}: {match[1]} is ambiguous: write {number.replace('.', '')} or {float(number):g}", 2)
+    return float(number) / units[match[2]]

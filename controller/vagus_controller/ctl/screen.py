@@ -13,11 +13,11 @@ from typing import Final
 
 from rich.text import Text
 
-from vagus_controller.ctl.link_lines import links
-from vagus_controller.ctl.node_lines import nodes
-from vagus_controller.ctl.symbols import GAP, Signs, head, plural, rank
-from vagus_controller.ctl.tables import duration, moment, text
-from vagus_controller.ctl.watch_state import Entry, Picture
+from vagus_controller.ctl.link_lines import render_links
+from vagus_controller.ctl.node_lines import render_nodes
+from vagus_controller.ctl.symbols import GAP, Symbols, header_row, plural, rank
+from vagus_controller.ctl.tables import duration, format_time, text
+from vagus_controller.ctl.watch_state import HistoryEntry, WatchState
 from vagus_controller.models.hours import with_zone
 from vagus_controller.models.records import Severity
 from vagus_controller.models.views import EventEntry, FleetView, QuorumView
@@ -26,223 +26,227 @@ from vagus_controller.models.views import EventEntry, FleetView, QuorumView
 STALE_AFTER_S: Final = 6.0
 # An etcd read that takes this long is flagged. etcd's heartbeat is 100 ms, so a disk this slow causes elections.
 _SLOW_READ_S: Final = 0.1
-_BUSY_DISK: Final = 0.9
+_BUSY_DISK_SHARE: Final = 0.9
 _SUMMARY_LINES: Final = 2
 # The screen shows one more incident or pause for every this many lines of terminal height.
 _LINES_PER_INCIDENT: Final = 8
 _LINES_PER_PAUSE: Final = 12
 # From this terminal height on, the screen also shows healthy details.
-_TALL: Final = 32
+_TALL_HEIGHT: Final = 32
 # The lines that each section gets per round when the space is shared out.
 _LINKS_STEP, _NODES_STEP, _ENTRIES_STEP = 2, 1, 1
 
 
-def draw(picture: Picture, width: int, height: int, now: float, at: float, signs: Signs) -> Text:
+def draw(state: WatchState, width: int, height: int, now: float, at: float, symbols: Symbols) -> Text:
     """Draw the whole screen. `now` is monotonic like the picture's times, and `at` is the Unix time to display."""
-    lines = [_title(picture, width, now, at, signs)]
-    if picture.trouble:
-        lines += [text(line, Severity.CRITICAL) for line in _wrapped(picture.trouble, width, _SUMMARY_LINES)]
-    if picture.fleet is not None:
-        body = _top(picture, picture.fleet, width, height, now, signs)
-        body += _sections(picture, picture.fleet, width, height - len(lines) - len(body), now, at, signs)
-        if picture.trouble or now - picture.heard_at > STALE_AFTER_S:
+    lines = [_title_line(state, width, now, at, symbols)]
+    if state.connection_error:
+        lines += [text(line, Severity.CRITICAL) for line in _wrap_lines(state.connection_error, width, _SUMMARY_LINES)]
+    if state.fleet is not None:
+        body = _summary_lines(state, state.fleet, width, height, now, symbols)
+        body += _section_lines(state, state.fleet, width, height - len(lines) - len(body), now, at, symbols)
+        if state.connection_error or now - state.last_message_at > STALE_AFTER_S:
             for line in body:
                 line.stylize("dim")
         lines += body
-    elif not picture.trouble:
+    elif not state.connection_error:
         lines.append(text("waiting for the controller's first data"))
     for line in lines:
         line.truncate(max(width, 1), overflow="ellipsis")
     return Text("\n", no_wrap=True, end="").join(lines[: max(height, 1)])
 
 
-def _title(picture: Picture, width: int, now: float, at: float, signs: Signs) -> Text:
+def _title_line(state: WatchState, width: int, now: float, at: float, symbols: Symbols) -> Text:
     """Draw the title line with the fleet's name and the connection status. The name is cut first."""
-    silent = now - picture.heard_at
-    if picture.trouble:
-        age = f"; data is {duration(silent)} old" if picture.fleet is not None else ""
-        fresh = text(f"{signs.severity[Severity.CRITICAL]} not connected, trying again{age}", Severity.CRITICAL)
-    elif picture.fleet is not None and silent > STALE_AFTER_S:
-        words = f"{signs.severity[Severity.WARNING]} no data from the controller for {duration(silent)}"
-        fresh = text(words, Severity.WARNING)
+    silent_s = now - state.last_message_at
+    if state.connection_error:
+        age = f"; data is {duration(silent_s)} old" if state.fleet is not None else ""
+        status = text(f"{symbols.severity[Severity.CRITICAL]} not connected, trying again{age}", Severity.CRITICAL)
+    elif state.fleet is not None and silent_s > STALE_AFTER_S:
+        label = f"{symbols.severity[Severity.WARNING]} no data from the controller for {duration(silent_s)}"
+        status = text(label, Severity.WARNING)
     else:
-        fresh = text("connecting" if picture.fleet is None else f"{signs.severity[Severity.OK]} live")
-    fresh.append(f"  {time.strftime('%H:%M:%S', time.gmtime(at))} UTC")
-    fleet = picture.fleet
-    left = text("vagus" if fleet is None else f"{fleet.fleet}  controller {fleet.controller}, {_part(fleet)}")
+        status = text("connecting" if state.fleet is None else f"{symbols.severity[Severity.OK]} live")
+    status.append(f"  {time.strftime('%H:%M:%S', time.gmtime(at))} UTC")
+    fleet = state.fleet
+    left = text("vagus" if fleet is None else f"{fleet.fleet}  controller {fleet.controller}, {_role_label(fleet)}")
     left.stylize("bold")
-    left.truncate(max(width - fresh.cell_len - 2, 0), overflow="ellipsis", pad=True)
-    return left.append("  ").append_text(fresh) if left.plain.strip() else fresh
+    left.truncate(max(width - status.cell_len - 2, 0), overflow="ellipsis", pad=True)
+    return left.append("  ").append_text(status) if left.plain.strip() else status
 
 
-def _part(fleet: FleetView) -> str:
+def _role_label(fleet: FleetView) -> str:
     return f"mode {fleet.mode}" if fleet.leads else f"standby: {fleet.standing}"
 
 
 # --- summary at the top ----------------------------------------------------------------------------------------------
 
 
-def _top(picture: Picture, fleet: FleetView, width: int, height: int, now: float, signs: Signs) -> list[Text]:
-    age = now - picture.head_at
-    sign = signs.severity[fleet.severity]
-    words = f"{sign} {fleet.severity.value.upper()}  {fleet.summary}"
-    lines = [text(line, fleet.severity) for line in _wrapped(words, width, _SUMMARY_LINES)]
+def _summary_lines(
+    state: WatchState, fleet: FleetView, width: int, height: int, now: float, symbols: Symbols
+) -> list[Text]:
+    age = now - state.head_at
+    symbol = symbols.severity[fleet.severity]
+    label = f"{symbol} {fleet.severity.value.upper()}  {fleet.summary}"
+    lines = [text(line, fleet.severity) for line in _wrap_lines(label, width, _SUMMARY_LINES)]
     for line in lines:
         line.stylize("bold")
-    lines += _pauses(fleet, age, height, signs)
-    lines += _incidents(fleet, age, max(height // _LINES_PER_INCIDENT, 1), signs)
-    if not fleet.incidents and height >= _TALL:
-        lines.append(text(f"{signs.severity[Severity.OK]} no open incident"))
-    return lines + _quorum(fleet, width, height, signs)
+    lines += _pause_lines(fleet, age, height, symbols)
+    lines += _incident_lines(fleet, age, max(height // _LINES_PER_INCIDENT, 1), symbols)
+    if not fleet.incidents and height >= _TALL_HEIGHT:
+        lines.append(text(f"{symbols.severity[Severity.OK]} no open incident"))
+    return lines + _quorum_lines(fleet, width, height, symbols)
 
 
-def _pauses(fleet: FleetView, age: float, height: int, signs: Signs) -> list[Text]:
-    most = max(height // _LINES_PER_PAUSE, 1)
+def _pause_lines(fleet: FleetView, age: float, height: int, symbols: Symbols) -> list[Text]:
+    limit = max(height // _LINES_PER_PAUSE, 1)
     lines = []
-    for pause in fleet.pauses[:most]:
-        left = duration(max(pause.expires_s - age, 0.0))
-        what = " ".join(filter(None, (pause.scope, pause.target)))
-        words = f"{signs.severity[Severity.WARNING]} PAUSED  {what}, {left} left ({pause.who}: {pause.reason})"
-        lines.append(text(words, Severity.WARNING))
-    if left_out := len(fleet.pauses) - len(lines):
-        lines.append(text(f"and {plural(left_out, 'more pause')}: vagusctl status"))
-    for window in fleet.windows[:most]:
-        what = " ".join(filter(None, (window.scope, window.target)))
-        words = f"{signs.severity[Severity.WARNING]} MAINTENANCE  {what}, {with_zone(window.at)} ({window.reason})"
-        lines.append(text(words, Severity.WARNING))
+    for pause in fleet.pauses[:limit]:
+        remaining = duration(max(pause.expires_s - age, 0.0))
+        scope = " ".join(filter(None, (pause.scope, pause.target)))
+        label = f"{symbols.severity[Severity.WARNING]} PAUSED  {scope}, {remaining} left ({pause.who}: {pause.reason})"
+        lines.append(text(label, Severity.WARNING))
+    if hidden := len(fleet.pauses) - len(lines):
+        lines.append(text(f"and {plural(hidden, 'more pause')}: vagusctl status"))
+    for window in fleet.windows[:limit]:
+        scope = " ".join(filter(None, (window.scope, window.target)))
+        label = f"{symbols.severity[Severity.WARNING]} MAINTENANCE  {scope}, {with_zone(window.at)} ({window.reason})"
+        lines.append(text(label, Severity.WARNING))
     return lines
 
 
-def _incidents(fleet: FleetView, age: float, most: int, signs: Signs) -> list[Text]:
+def _incident_lines(fleet: FleetView, age: float, limit: int, symbols: Symbols) -> list[Text]:
     lines = []
-    for one in fleet.incidents[:most]:
-        on_it = f"; {one.acknowledged_by} is on it" if one.acknowledged_by else ""
-        did = one.did or "no automatic action"
-        words = f"{signs.severity[one.severity]} #{one.id} {one.title}, {duration(one.age_s + age)}; {did}{on_it}"
-        lines.append(text(words, one.severity))
-    if left := len(fleet.incidents) - len(lines):
-        lines.append(text(f"and {plural(left, 'more incident')}: vagusctl incidents"))
+    for incident in fleet.incidents[:limit]:
+        acknowledged = f"; {incident.acknowledged_by} is on it" if incident.acknowledged_by else ""
+        action = incident.did or "no automatic action"
+        label = f"{symbols.severity[incident.severity]} #{incident.id} {incident.title}, {duration(incident.age_s + age)}; {action}{acknowledged}"
+        lines.append(text(label, incident.severity))
+    if hidden := len(fleet.incidents) - len(lines):
+        lines.append(text(f"and {plural(hidden, 'more incident')}: vagusctl incidents"))
     return lines
 
 
-def _quorum(fleet: FleetView, width: int, height: int, signs: Signs) -> list[Text]:
-    found = fleet.quorum
-    severity = found.verdict.severity
-    if not found.members and not found.voters:
-        return [text(f"QUORUM  {found.verdict.reason}")]
-    if severity is Severity.OK and found.margin == 0 and found.voters > 1:
+def _quorum_lines(fleet: FleetView, width: int, height: int, symbols: Symbols) -> list[Text]:
+    quorum = fleet.quorum
+    severity = quorum.verdict.severity
+    if not quorum.members and not quorum.voters:
+        return [text(f"QUORUM  {quorum.verdict.reason}")]
+    if severity is Severity.OK and quorum.margin == 0 and quorum.voters > 1:
         severity = Severity.WARNING
     parts = [
-        f"QUORUM {signs.severity[severity]} {found.verdict.state.replace('-', ' ')}",
-        f"{found.answering}/{found.voters} answer, {_margin(found)}",
-        f"{f'{found.leader} leads' if found.leader else 'no leader'}, term {'-' if found.term is None else found.term}",
-        f"{plural(found.leader_changes_1h, 'change')}/h",
+        f"QUORUM {symbols.severity[severity]} {quorum.verdict.state.replace('-', ' ')}",
+        f"{quorum.answering}/{quorum.voters} answer, {_describe_margin(quorum)}",
+        f"{f'{quorum.leader} leads' if quorum.leader else 'no leader'}, term {'-' if quorum.term is None else quorum.term}",
+        f"{plural(quorum.leader_changes_1h, 'change')}/h",
     ]
-    lines = _wrapped("; ".join(parts), width, 2)
-    if found.verdict.severity is not Severity.OK:
-        lines += _wrapped(found.verdict.reason, width, 2)
-    members = [_member(found, position, signs) for position in range(len(found.members))]
-    told = [words for words, bad in members if bad or height >= _TALL] + _slow(fleet)
-    if told:
-        lines += _wrapped("  ".join(told), width, 2 if height < _TALL else 4)
-    bad = severity is not Severity.OK
-    return [text(line, severity if bad else None) for line in lines]
+    lines = _wrap_lines("; ".join(parts), width, 2)
+    if quorum.verdict.severity is not Severity.OK:
+        lines += _wrap_lines(quorum.verdict.reason, width, 2)
+    members = [_describe_member(quorum, position, symbols) for position in range(len(quorum.members))]
+    details = [label for label, has_problem in members if has_problem or height >= _TALL_HEIGHT] + _slow_disk_warnings(
+        fleet
+    )
+    if details:
+        lines += _wrap_lines("  ".join(details), width, 2 if height < _TALL_HEIGHT else 4)
+    has_problem = severity is not Severity.OK
+    return [text(line, severity if has_problem else None) for line in lines]
 
 
-def _margin(found: QuorumView) -> str:
-    if found.margin is None:
+def _describe_margin(quorum: QuorumView) -> str:
+    if quorum.margin is None:
         return "margin unknown"
-    if found.margin < 0 or found.verdict.state == "lost":
+    if quorum.margin < 0 or quorum.verdict.state == "lost":
         return "no majority"
-    return "one more failure loses quorum" if found.margin == 0 else f"{found.margin} may fail"
+    return "one more failure loses quorum" if quorum.margin == 0 else f"{quorum.margin} may fail"
 
 
-def _member(found: QuorumView, position: int, signs: Signs) -> tuple[str, bool]:
+def _describe_member(quorum: QuorumView, position: int, symbols: Symbols) -> tuple[str, bool]:
     """Return a description of one etcd member, and whether it has a problem."""
-    member = found.members[position]
+    member = quorum.members[position]
     etcd = member.etcd
     if etcd is None:
-        return f"{signs.severity[Severity.UNKNOWN]} {member.node}: no report", True
+        return f"{symbols.severity[Severity.UNKNOWN]} {member.node}: no report", True
     if not etcd.answering:
         severity = Severity.UNKNOWN if etcd.absence in ("unasked", "never") else Severity.CRITICAL
-        return f"{signs.severity[severity]} {member.node}: {etcd.reason or 'no answer'}", True
+        return f"{symbols.severity[severity]} {member.node}: {etcd.reason or 'no answer'}", True
     troubles = [*etcd.alarms, *((f"read failed: {etcd.read_error}",) if etcd.read_error else ())]
-    facts = [*(("leader",) if member.node == found.leader else ()), f"read {duration(etcd.read_s)}", *troubles]
+    facts = [*(("leader",) if member.node == quorum.leader else ()), f"read {duration(etcd.read_s)}", *troubles]
     severity = Severity.WARNING if troubles else Severity.OK
-    return f"{signs.severity[severity]} {member.node}: {', '.join(facts)}", bool(troubles)
+    return f"{symbols.severity[severity]} {member.node}: {', '.join(facts)}", bool(troubles)
 
 
-def _slow(fleet: FleetView) -> list[str]:
+def _slow_disk_warnings(fleet: FleetView) -> list[str]:
     """Return warnings for the etcd members that seem to be slowed by their disk."""
     systems = {node.name: node.report.system for node in fleet.nodes if node.report is not None}
-    found = []
+    warnings = []
     for member in fleet.quorum.members:
         system = systems.get(member.node)
-        busy = next((each for each in system.disk_io if (each.busy or 0) >= _BUSY_DISK), None) if system else None
+        busy = next((disk for disk in system.disk_io if (disk.busy or 0) >= _BUSY_DISK_SHARE), None) if system else None
         if busy is not None:
-            found.append(f"slow disk? {member.node}: {busy.device} is {(busy.busy or 0) * 100:.0f} % busy")
+            warnings.append(f"slow disk? {member.node}: {busy.device} is {(busy.busy or 0) * 100:.0f} % busy")
         elif member.etcd is not None and (member.etcd.read_s or 0) >= _SLOW_READ_S:
-            found.append(f"slow disk or link? a read through {member.node} takes {duration(member.etcd.read_s)}")
-    return found
+            warnings.append(f"slow disk or link? a read through {member.node} takes {duration(member.etcd.read_s)}")
+    return warnings
 
 
 # --- links, nodes and events -----------------------------------------------------------------------------------------
 
 
-def _sections(
-    picture: Picture, fleet: FleetView, width: int, room: int, now: float, at: float, signs: Signs
+def _section_lines(
+    state: WatchState, fleet: FleetView, width: int, room: int, now: float, at: float, symbols: Symbols
 ) -> list[Text]:
-    wants = [max(len(fleet.pairs), 1), max(len(fleet.nodes), 1), max(len(picture.entries), 1)]
+    wants = [max(len(fleet.pairs), 1), max(len(fleet.nodes), 1), max(len(state.entries), 1)]
     # Show only as many sections as have room for a heading and three lines.
     count = max(min(len(wants), room // 4), 0)
-    given = share(room - count, wants[:count], (_LINKS_STEP, _NODES_STEP, _ENTRIES_STEP))
+    allocated = allocate_lines(room - count, wants[:count], (_LINKS_STEP, _NODES_STEP, _ENTRIES_STEP))
     lines: list[Text] = []
     if count > 0:
-        lines += links(fleet, _ages(picture.pairs_at, now), given[0] + 1, width, signs)
+        lines += render_links(fleet, _ages(state.pairs_at, now), allocated[0] + 1, width, symbols)
     if count > 1:
-        lines += nodes(fleet, _ages(picture.nodes_at, now), given[1] + 1, width, signs)
+        lines += render_nodes(fleet, _ages(state.nodes_at, now), allocated[1] + 1, width, symbols)
     if count > 2:
-        lines += _entries(picture.entries, given[2] + 1, width, at, signs)
+        lines += _entry_lines(state.entries, allocated[2] + 1, width, at, symbols)
     return lines
 
 
-def share(room: int, wants: Sequence[int], steps: Sequence[int]) -> list[int]:
+def allocate_lines(room: int, wants: Sequence[int], steps: Sequence[int]) -> list[int]:
     """Share `room` lines round-robin: each section gets its step per round, up to what it wants."""
-    given = [0] * len(wants)
-    while room > 0 and given != list(wants):
-        for number, (want, step) in enumerate(zip(wants, steps, strict=False)):
-            taken = min(step, want - given[number], room)
-            given[number] += taken
-            room -= taken
-    return given
+    allocated = [0] * len(wants)
+    while room > 0 and allocated != list(wants):
+        for index, (want, step) in enumerate(zip(wants, steps, strict=False)):
+            granted = min(step, want - allocated[index], room)
+            allocated[index] += granted
+            room -= granted
+    return allocated
 
 
 def _ages(since: Mapping[str, float], now: float) -> dict[str, float]:
     return {name: now - then for name, then in since.items()}
 
 
-def _entries(entries: Sequence[Entry], room: int, width: int, at: float, signs: Signs) -> list[Text]:
-    legend = f"{signs.traffic} traffic  {signs.half} from one end  {signs.proven} standby proven  {signs.bare} not"
-    title = head(("EVENTS AND DECISIONS", legend), (max(width - len(legend) - GAP, min(width, 20)), len(legend)))
+def _entry_lines(entries: Sequence[HistoryEntry], room: int, width: int, at: float, symbols: Symbols) -> list[Text]:
+    legend = f"{symbols.traffic} traffic  {symbols.one_way} from one end  {symbols.proven} standby proven  {symbols.unproven} not"
+    title = header_row(("EVENTS AND DECISIONS", legend), (max(width - len(legend) - GAP, min(width, 20)), len(legend)))
     if not entries:
         return [title, text("no events yet")][:room]
-    return [title, *(_entry(each, at, signs) for each in entries[: room - 1])][:room]
+    return [title, *(_entry_line(entry, at, symbols) for entry in entries[: room - 1])][:room]
 
 
-def _entry(entry: Entry, at: float, signs: Signs) -> Text:
+def _entry_line(entry: HistoryEntry, at: float, symbols: Symbols) -> Text:
     # Omit the date for entries from the last 12 hours.
-    when = moment(entry.at)
+    when = format_time(entry.at)
     when = when.partition(" ")[2] or when if abs(at - entry.at) < 12 * 3600 else when
     if isinstance(entry, EventEntry):
         severity = entry.severity if rank(entry.severity) > rank(Severity.INFO) else None
-        return text(f"{when} {signs.severity[entry.severity]} {entry.subject}: {entry.text}", severity)
+        return text(f"{when} {symbols.severity[entry.severity]} {entry.subject}: {entry.text}", severity)
     outcome = f" ({entry.outcome})" if entry.outcome else ""
     line = text(f"{when} = {entry.who}: {entry.action} {entry.subject}{outcome}: {entry.reason}")
     line.stylize("bold", 0, len(line.plain) - len(entry.reason))
     return line
 
 
-def _wrapped(words: str, width: int, most: int) -> list[str]:
-    """Wrap text into at most `most` lines. The last line holds all remaining text, for the caller to truncate."""
-    lines = wrap(words, max(width, 8)) or [""]
-    return [*lines[: most - 1], " ".join(lines[most - 1 :])] if len(lines) > most else lines
+def _wrap_lines(content: str, width: int, max_lines: int) -> list[str]:
+    """Wrap text into at most `max_lines` lines. The last line holds all remaining text, for the caller to truncate."""
+    lines = wrap(content, max(width, 8)) or [""]
+    return [*lines[: max_lines - 1], " ".join(lines[max_lines - 1 :])] if len(lines) > max_lines else lines

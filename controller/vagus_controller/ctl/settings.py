@@ -13,16 +13,16 @@ from rich.console import Console
 
 from vagus_controller.config import with_limits
 from vagus_controller.ctl import tables
-from vagus_controller.ctl.client import Client, CtlError, decode
-from vagus_controller.ctl.grid import Column
-from vagus_controller.ctl.output import Json, number_of, seconds_of, show
+from vagus_controller.ctl.client import ApiClient, CtlError, decode
+from vagus_controller.ctl.grid import TableColumn
+from vagus_controller.ctl.output import Json, parse_duration, parse_number, show
 from vagus_controller.models.views import WindowView
 from vagus_protocol.metrics import LIMITS, Limit
 
-_OPTIONS: Final = {"help_option_names": ["-h", "--help"]}
+_CONTEXT_SETTINGS: Final = {"help_option_names": ["-h", "--help"]}
 
 
-class Version(Struct):
+class VersionRow(Struct):
     """The fields of a settings version in the API's response that vagusctl displays."""
 
     number: int
@@ -31,36 +31,36 @@ class Version(Struct):
     what: str
 
 
-class Toml(Struct):
+class TomlExport(Struct):
     toml: str
 
 
-class _Scoped(Struct, frozen=True, kw_only=True):
+class _ScopedRow(Struct, frozen=True, kw_only=True):
     scope: str
     target: str
 
 
-class Threshold(with_limits(_Scoped), frozen=True, kw_only=True):  # type: ignore[misc, call-arg]
+class ThresholdRow(with_limits(_ScopedRow), frozen=True, kw_only=True):  # type: ignore[misc, call-arg]
     in_file: bool
 
 
 windows = typer.Typer(
     help="Maintenance windows, during which automatic moves are blocked.",
     rich_markup_mode=None,
-    context_settings=_OPTIONS,
+    context_settings=_CONTEXT_SETTINGS,
 )
 thresholds = typer.Typer(
-    help="Warning thresholds for nodes and links.", rich_markup_mode=None, context_settings=_OPTIONS
+    help="Warning thresholds for nodes and links.", rich_markup_mode=None, context_settings=_CONTEXT_SETTINGS
 )
 settings = typer.Typer(
     help="Settings changed on the page or with vagusctl.",
     no_args_is_help=True,
     rich_markup_mode=None,
-    context_settings=_OPTIONS,
+    context_settings=_CONTEXT_SETTINGS,
 )
 
-Site = Annotated[str | None, typer.Option("--site", help="One site.")]
-Node = Annotated[str | None, typer.Option("--node", help="One node.")]
+SiteOption = Annotated[str | None, typer.Option("--site", help="One site.")]
+NodeOption = Annotated[str | None, typer.Option("--node", help="One node.")]
 
 
 Severities = Annotated[
@@ -95,23 +95,23 @@ def channel_body(
 ) -> dict[str, Any]:
     """Build the request body for a notification channel from the options that were given."""
     lists = {"severities": severities, "kinds": kinds, "sites": sites, "quiet": quiet}
-    body: dict[str, Any] = {key: [each for each in found if each] for key, found in lists.items() if found}
+    body: dict[str, Any] = {key: [value for value in values if value] for key, values in lists.items() if values}
     if repeat is not None:
-        body["repeat_s"] = seconds_of(repeat, "--repeat")
+        body["repeat_s"] = parse_duration(repeat, "--repeat")
     if recovery is not None:
         body["recovery"] = recovery
     return body
 
 
-def _client(context: typer.Context) -> Client:
-    client: Client = context.find_root().obj.client()
+def _client(context: typer.Context) -> ApiClient:
+    client: ApiClient = context.find_root().obj.client()
     return client
 
 
 def warn_unmatched(context: typer.Context) -> None:
     # Ignore errors, because older controllers lack this API route.
     with suppress(CtlError):
-        for warning in decode(_client(context).ask("GET", "/settings/warnings"), list[str]):
+        for warning in decode(_client(context).request("GET", "/settings/warnings"), list[str]):
             typer.echo(f"warning: {tables.text(warning).plain}", err=True)
 
 
@@ -122,7 +122,7 @@ def windows_list(context: typer.Context, json: Json = False) -> None:
     Without a subcommand, lists them. To change one that is in the settings file, edit that file.
     """
     if context.invoked_subcommand is None:
-        show(json, _client(context).ask("GET", "/windows"), tuple[WindowView, ...], tables.windows)
+        show(json, _client(context).request("GET", "/windows"), tuple[WindowView, ...], tables.print_windows)
         warn_unmatched(context)
 
 
@@ -137,13 +137,13 @@ def windows_add(
         ),
     ],
     reason: Annotated[str, typer.Option("--reason", help="Shown while the window is open.")],
-    site: Site = None,
-    node: Node = None,
+    site: SiteOption = None,
+    node: NodeOption = None,
     json: Json = False,
 ) -> None:
     """Add a window, for the fleet, a site or a node."""
-    data = _client(context).ask("POST", "/windows", {"at": at, "reason": reason, **_scope(site, node)})
-    show(json, data, WindowView, lambda console, made: tables.windows(console, [made]))
+    data = _client(context).request("POST", "/windows", {"at": at, "reason": reason, **_scope_body(site, node)})
+    show(json, data, WindowView, lambda console, window: tables.print_windows(console, [window]))
 
 
 @windows.command("remove")
@@ -152,7 +152,7 @@ def windows_remove(
     window_id: Annotated[int, typer.Argument(metavar="ID", min=1, help="Window id, from `windows`.")],
 ) -> None:
     """Remove a window."""
-    _client(context).ask("DELETE", f"/windows/{window_id}")
+    _client(context).request("DELETE", f"/windows/{window_id}")
     typer.echo(f"window {window_id} removed")
 
 
@@ -163,18 +163,18 @@ def thresholds_list(context: typer.Context, json: Json = False) -> None:
     Without a subcommand, lists them. To change one that is in the settings file, edit that file.
     """
     if context.invoked_subcommand is None:
-        show(json, _client(context).ask("GET", "/thresholds"), list[Threshold], _thresholds)
+        show(json, _client(context).request("GET", "/thresholds"), list[ThresholdRow], _print_thresholds)
         warn_unmatched(context)
 
 
 def _option_per_limit(command: Callable[..., None]) -> Callable[..., None]:
     """Replace the command's `**typed` parameter with one option per threshold, since Typer reads the signature."""
     *parameters, _ = inspect.signature(command, eval_str=True).parameters.values()
-    for each in LIMITS:
-        default = f" Default: {each.default * each.factor:g}." if each.default else ""
-        option = typer.Option(_flag(each), metavar=each.symbol or "TASKS", help=f"{each.title}.{default}")
+    for limit in LIMITS:
+        default = f" Default: {limit.default * limit.factor:g}." if limit.default else ""
+        option = typer.Option(_flag(limit), metavar=limit.symbol or "TASKS", help=f"{limit.title}.{default}")
         kind = Annotated[str | None, option]
-        parameters.append(inspect.Parameter(each.key, inspect.Parameter.KEYWORD_ONLY, default=None, annotation=kind))
+        parameters.append(inspect.Parameter(limit.key, inspect.Parameter.KEYWORD_ONLY, default=None, annotation=kind))
     command.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
     return command
 
@@ -185,31 +185,35 @@ def _flag(limit: Limit) -> str:
 
 @thresholds.command("set")
 @_option_per_limit
-def thresholds_set(context: typer.Context, site: Site = None, node: Node = None, **typed: str | None) -> None:
+def thresholds_set(
+    context: typer.Context, site: SiteOption = None, node: NodeOption = None, **typed: str | None
+) -> None:
     """Set thresholds for the fleet, a site or a node.
 
     Replaces all thresholds of that scope; with no values, removes them. Node thresholds override site thresholds,
     which override the fleet's.
     """
-    body: dict[str, Any] = _scope(site, node)
-    for each in LIMITS:
-        units = {"": 1, each.symbol.lower(): 1, **each.units}
-        body[each.key] = number_of(typed[each.key], _flag(each), {unit: each.factor / by for unit, by in units.items()})
+    body: dict[str, Any] = _scope_body(site, node)
+    for limit in LIMITS:
+        units = {"": 1, limit.symbol.lower(): 1, **limit.units}
+        body[limit.key] = parse_number(
+            typed[limit.key], _flag(limit), {unit: limit.factor / divisor for unit, divisor in units.items()}
+        )
     client = _client(context)
-    client.ask("PUT", "/thresholds", body)
-    show(False, client.ask("GET", "/thresholds"), list[Threshold], _thresholds)
+    client.request("PUT", "/thresholds", body)
+    show(False, client.request("GET", "/thresholds"), list[ThresholdRow], _print_thresholds)
 
 
 @settings.command("versions")
 def settings_versions(context: typer.Context, json: Json = False) -> None:
     """List changes, newest first, with author and time."""
-    show(json, _client(context).ask("GET", "/settings/versions"), list[Version], _versions)
+    show(json, _client(context).request("GET", "/settings/versions"), list[VersionRow], _print_versions)
 
 
 @settings.command("export")
 def settings_export(context: typer.Context) -> None:
     """Print these settings as TOML, to append to the settings file."""
-    typer.echo(decode(_client(context).ask("GET", "/settings/toml"), Toml).toml, nl=False)
+    typer.echo(decode(_client(context).request("GET", "/settings/toml"), TomlExport).toml, nl=False)
 
 
 @settings.command("restore")
@@ -227,36 +231,41 @@ def settings_restore(
 
     This creates a new version, so you can undo it.
     """
-    data = _client(context).ask("POST", "/settings/restore", {"version": version})
-    show(json, data, list[Version], _versions)
+    data = _client(context).request("POST", "/settings/restore", {"version": version})
+    show(json, data, list[VersionRow], _print_versions)
 
 
-def _scope(site: str | None, node: str | None) -> dict[str, str]:
+def _scope_body(site: str | None, node: str | None) -> dict[str, str]:
     if site is not None and node is not None:
         raise CtlError("specify either --site SITE or --node NODE; omit both for the whole fleet", 2)
     scope = "site" if site is not None else "node" if node is not None else "fleet"
     return {"scope": scope, "target": site or node or ""}
 
 
-def _thresholds(console: Console, found: list[Threshold]) -> None:
-    used = [limit for limit in LIMITS if any(getattr(each, limit.key) is not None for each in found)]
-    columns = (Column("scope"), *(Column(limit.name) for limit in used), Column("set in", 1))
+def _print_thresholds(console: Console, entries: list[ThresholdRow]) -> None:
+    used = [limit for limit in LIMITS if any(getattr(threshold, limit.key) is not None for threshold in entries)]
+    columns = (TableColumn("scope"), *(TableColumn(limit.name) for limit in used), TableColumn("set in", 1))
 
     def cell(limit: Limit, value: float | None) -> str:
         return "" if value is None else f"{value * limit.factor:g} {limit.symbol}".strip()
 
     rows = [
         (
-            f"{each.scope} {each.target}".strip(),
-            *(cell(limit, getattr(each, limit.key)) for limit in used),
-            "settings file" if each.in_file else "page or vagusctl",
+            f"{threshold.scope} {threshold.target}".strip(),
+            *(cell(limit, getattr(threshold, limit.key)) for limit in used),
+            "settings file" if threshold.in_file else "page or vagusctl",
         )
-        for each in found
+        for threshold in entries
     ]
     tables.table(console, columns, rows, "no thresholds; add one with `vagusctl thresholds set`")
 
 
-def _versions(console: Console, found: list[Version]) -> None:
-    columns = (Column("version"), Column("time (UTC)", 2), Column("by", 1), Column("change", wraps=True))
-    rows = [(str(each.number), tables.moment(each.at), each.who, each.what) for each in found]
+def _print_versions(console: Console, versions: list[VersionRow]) -> None:
+    columns = (
+        TableColumn("version"),
+        TableColumn("time (UTC)", 2),
+        TableColumn("by", 1),
+        TableColumn("change", wraps=True),
+    )
+    rows = [(str(version.number), tables.format_time(version.at), version.who, version.what) for version in versions]
     tables.table(console, columns, rows, "no settings have been changed on the page or with vagusctl")

@@ -7,68 +7,84 @@ from collections.abc import Iterable
 from rich.console import Console
 from rich.text import Text
 
-from vagus_controller.ctl.grid import Column
+from vagus_controller.ctl.grid import TableColumn
 from vagus_controller.ctl.tables import ABSENT, table, text
 from vagus_controller.models.survival import KubernetesView, RemainingView, RiskView, SurvivalView
 
 
-def survival(console: Console, view: SurvivalView) -> None:
+def print_survival(console: Console, view: SurvivalView) -> None:
     console.print(text(view.summary, view.severity))
     if not view.scenarios:
         return
     console.print()
-    columns = [Column("if"), Column("result"), Column("pairs left"), Column("pod pairs", 1), Column("quorum")]
+    columns = [
+        TableColumn("if"),
+        TableColumn("result"),
+        TableColumn("pairs left"),
+        TableColumn("pod pairs", 1),
+        TableColumn("quorum"),
+    ]
     rows = [
-        [text(each.title), text(each.verdict, each.severity), *map(_left, (each.pairs, each.pods, each.quorum))]
-        for each in view.scenarios
+        [
+            text(scenario.title),
+            text(scenario.verdict, scenario.severity),
+            *map(_remaining_cell, (scenario.pairs, scenario.pods, scenario.quorum)),
+        ]
+        for scenario in view.scenarios
     ]
     table(console, columns, rows, "")
-    for each in view.scenarios:
-        if each.risks:
+    for scenario in view.scenarios:
+        if scenario.risks:
             console.print()
-            console.print(text(f"{each.title}:"), style="bold")
-            _risks(console, each.risks)
+            console.print(text(f"{scenario.title}:"), style="bold")
+            _print_risks(console, scenario.risks)
     if view.notes:
         console.print()
     for note in view.notes:
         console.print(text(note))
 
 
-def kubernetes(console: Console, view: KubernetesView) -> None:
+def print_kubernetes(console: Console, view: KubernetesView) -> None:
     console.print(text(view.summary, view.severity))
     for error in view.errors:
-        _indented(console, text(error), "  ")
+        _print_indented(console, text(error), "  ")
     if not view.nodes:
         return
     console.print()
-    columns = [Column("node"), Column("kubernetes"), Column("vagus"), Column("address", 2), Column("pod network", 1)]
+    columns = [
+        TableColumn("node"),
+        TableColumn("kubernetes"),
+        TableColumn("vagus"),
+        TableColumn("address", 2),
+        TableColumn("pod network", 1),
+    ]
     rows = [
         [
-            text(each.name, each.severity),
-            each.status,
-            each.seen,
-            " ".join(each.addresses) or ABSENT,
-            " ".join(each.pod_networks) or ABSENT,
+            text(node.name, node.severity),
+            node.status,
+            node.seen,
+            " ".join(node.addresses) or ABSENT,
+            " ".join(node.pod_networks) or ABSENT,
         ]
-        for each in view.nodes
+        for node in view.nodes
     ]
     table(console, columns, rows, "")
-    if differences := [difference for each in view.nodes for difference in each.differences]:
+    if differences := [difference for node in view.nodes for difference in node.differences]:
         console.print()
-        _risks(console, differences)
+        _print_risks(console, differences)
 
 
-def _left(remaining: RemainingView | None) -> Text:
+def _remaining_cell(remaining: RemainingView | None) -> Text:
     return text(ABSENT) if remaining is None else text(remaining.text, remaining.severity)
 
 
-def _risks(console: Console, risks: Iterable[RiskView]) -> None:
+def _print_risks(console: Console, risks: Iterable[RiskView]) -> None:
     for risk in risks:
-        _indented(console, text(risk.text, risk.severity), "- ")
-        _indented(console, text(risk.remedy), "  ")
+        _print_indented(console, text(risk.text, risk.severity), "- ")
+        _print_indented(console, text(risk.remedy), "  ")
 
 
-def _indented(console: Console, words: Text, first: str) -> None:
-    for number, line in enumerate(words.wrap(console, max(console.width - len(first), 8), overflow="fold")):
+def _print_indented(console: Console, content: Text, prefix: str) -> None:
+    for index, line in enumerate(content.wrap(console, max(console.width - len(prefix), 8), overflow="fold")):
         line.rstrip()
-        console.print(Text(" " * len(first) if number else first).append_text(line))
+        console.print(Text(" " * len(prefix) if index else prefix).append_text(line))

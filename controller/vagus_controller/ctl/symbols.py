@@ -11,24 +11,24 @@ from vagus_controller.ctl.tables import text
 from vagus_controller.models.records import Severity
 
 
-class Signs(NamedTuple):
+class Symbols(NamedTuple):
     """The single-character symbols on the screen.
 
-    `traffic` marks a path that both ends use, and `half` a path that one end uses. `proven` and `bare` mark a proven
-    and an unproven standby.
+    `traffic` marks a path that both ends use, and `one_way` a path that one end uses. `proven` and `unproven` mark a
+    proven and an unproven standby.
     """
 
     severity: Mapping[Severity, str]
     traffic: str
-    half: str
+    one_way: str
     proven: str
-    bare: str
+    unproven: str
 
 
-_IN_ORDER: Final = (Severity.OK, Severity.INFO, Severity.WARNING, Severity.CRITICAL, Severity.UNKNOWN)
-SIGNS: Final = Signs(dict(zip(_IN_ORDER, "✓»!✗?", strict=True)), "▶", "▷", "●", "○")
+_SEVERITY_ORDER: Final = (Severity.OK, Severity.INFO, Severity.WARNING, Severity.CRITICAL, Severity.UNKNOWN)
+UNICODE_SYMBOLS: Final = Symbols(dict(zip(_SEVERITY_ORDER, "✓»!✗?", strict=True)), "▶", "▷", "●", "○")
 # ASCII symbols, for terminals without Unicode support.
-PLAIN: Final = Signs(dict(zip(_IN_ORDER, "+>!X?", strict=True)), "T", "t", "s", "-")
+ASCII_SYMBOLS: Final = Symbols(dict(zip(_SEVERITY_ORDER, "+>!X?", strict=True)), "T", "t", "s", "-")
 
 _RANK: Final = {
     Severity.OK: 0,
@@ -48,39 +48,43 @@ def worst(severities: Iterable[Severity]) -> Severity:
     return max(severities, key=rank, default=Severity.OK)
 
 
-def troubled(severity: Severity) -> bool:
+def is_unhealthy(severity: Severity) -> bool:
     return rank(severity) > rank(Severity.INFO)
 
 
-def plural(count: int, one: str) -> str:
-    return f"{count} {one}" if count == 1 else f"{count} {one}s"
+def plural(count: int, noun: str) -> str:
+    return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
 
 
-def counted(what: str, moods: Sequence[Severity]) -> str:
+def section_title(title: str, severities: Sequence[Severity]) -> str:
     """Return a section title with the number of items and how many of them are unhealthy."""
-    bad = sum(map(troubled, moods))
-    return f"{what} {len(moods)}, {bad} unhealthy" if bad else f"{what} {len(moods)}"
+    unhealthy = sum(map(is_unhealthy, severities))
+    return f"{title} {len(severities)}, {unhealthy} unhealthy" if unhealthy else f"{title} {len(severities)}"
 
 
-def rest(moods: Iterable[Severity]) -> Text:
+def overflow_line(severities: Iterable[Severity]) -> Text:
     """Return the "and N more" line for the items that did not fit."""
-    hidden = list(moods)
-    bad = sum(map(troubled, hidden))
-    words = f"and {len(hidden)} more, {bad} of them unhealthy" if bad else f"and {len(hidden)} more, all healthy"
-    return text(words, worst(hidden) if bad else None)
+    hidden = list(severities)
+    unhealthy = sum(map(is_unhealthy, hidden))
+    label = (
+        f"and {len(hidden)} more, {unhealthy} of them unhealthy"
+        if unhealthy
+        else f"and {len(hidden)} more, all healthy"
+    )
+    return text(label, worst(hidden) if unhealthy else None)
 
 
 def row(cells: Sequence[Text | str], widths: Sequence[int], style: str = "") -> Text:
     """Join cells into one line, padding or truncating each to its width."""
     line = Text(style=style, no_wrap=True)
-    for number, (cell, width) in enumerate(zip(cells, widths, strict=True)):
+    for index, (cell, width) in enumerate(zip(cells, widths, strict=True)):
         part = text(cell) if isinstance(cell, str) else cell.copy()
         part.truncate(width, overflow="ellipsis", pad=True)
         line.append_text(part)
-        if number < len(widths) - 1:
+        if index < len(widths) - 1:
             line.append(" " * GAP)
     return line
 
 
-def head(cells: Sequence[str], widths: Sequence[int]) -> Text:
+def header_row(cells: Sequence[str], widths: Sequence[int]) -> Text:
     return row(cells, widths, style="reverse")

@@ -14,7 +14,7 @@ from rich.console import Console
 from rich.text import Text
 
 from vagus_controller.ctl import grid
-from vagus_controller.ctl.grid import Column
+from vagus_controller.ctl.grid import TableColumn
 from vagus_controller.models import durations
 from vagus_controller.models.hours import with_zone
 from vagus_controller.models.records import (
@@ -52,7 +52,7 @@ ABSENT: Final = "-"
 
 
 def text(value: str, severity: Severity | None = None) -> Text:
-    clean = "".join(letter if letter.isprintable() else "\ufffd" for letter in value)
+    clean = "".join(char if char.isprintable() else "\ufffd" for char in value)
     return Text(clean, style=_STYLES[severity] if severity is not None else "")
 
 
@@ -64,7 +64,7 @@ def percent(share: float | None) -> str:
     return ABSENT if share is None else f"{share * 100:.0f} %"
 
 
-def _size(value: float) -> str:
+def _format_size(value: float) -> str:
     units = ["B", "KiB", "MiB", "GiB", "TiB"]
     while value >= 1024 and len(units) > 1:
         value /= 1024
@@ -79,23 +79,27 @@ def transport(path: PathView) -> str:
     return "LAN" if path.transport == "lan" else path.transport
 
 
-def relaying(node: NodeView) -> list[str]:
+def describe_relaying(node: NodeView) -> list[str]:
     """Return one phrase for each path on which the node relays traffic."""
     return [
-        f"relays {len(each.pairs)} pair{'' if len(each.pairs) == 1 else 's'} on {each.path}"
-        + ("" if each.bps is None or each.bytes is None else f": {_size(each.bps)}/s, {_size(each.bytes)} in total")
-        for each in node.relaying
-        if each.pairs
+        f"relays {len(relay.pairs)} pair{'' if len(relay.pairs) == 1 else 's'} on {relay.path}"
+        + (
+            ""
+            if relay.bps is None or relay.bytes is None
+            else f": {_format_size(relay.bps)}/s, {_format_size(relay.bytes)} in total"
+        )
+        for relay in node.relaying
+        if relay.pairs
     ]
 
 
-def relays(console: Console, found: Sequence[NodeView]) -> None:
-    for node in found:
-        for words in relaying(node):
-            console.print(text(f"{node.name} {words}"))
+def print_relays(console: Console, views: Sequence[NodeView]) -> None:
+    for node in views:
+        for message in describe_relaying(node):
+            console.print(text(f"{node.name} {message}"))
 
 
-def moment(at: float) -> str:
+def format_time(at: float) -> str:
     """Format a Unix time in UTC, as the controller does everywhere, because a fleet spans time zones."""
     try:
         return time.strftime("%m-%d %H:%M:%S", time.gmtime(at))
@@ -103,7 +107,7 @@ def moment(at: float) -> str:
         return ABSENT
 
 
-def table(console: Console, columns: Sequence[Column], rows: Iterable[Sequence[Text | str]], empty: str) -> None:
+def table(console: Console, columns: Sequence[TableColumn], rows: Iterable[Sequence[Text | str]], empty: str) -> None:
     """Print a table, or `empty` if there are no rows. Each row has a cell for every column, shown or not."""
     cells = [[text(cell) if isinstance(cell, str) else cell for cell in row] for row in rows]
     grid.table(console, columns, cells, text(empty))
@@ -112,7 +116,7 @@ def table(console: Console, columns: Sequence[Column], rows: Iterable[Sequence[T
 _URGENT: Final = (Severity.WARNING, Severity.CRITICAL)
 
 
-def status(console: Console, fleet: FleetView) -> None:
+def print_status(console: Console, fleet: FleetView) -> None:
     console.print(text(fleet.summary, fleet.severity))
     console.print(
         text(
@@ -123,62 +127,70 @@ def status(console: Console, fleet: FleetView) -> None:
     if not fleet.leads:
         console.print(text(f"this controller is on standby and makes no decisions: {fleet.standing}", Severity.INFO))
     for pause in fleet.pauses:
-        words = f"{_covers(pause)} paused by {pause.who} ({pause.reason or 'no reason given'})"
-        left = f"{duration(pause.expires_s)} left, `vagusctl resume {pause.id}` ends it"
-        console.print(text(f"{words}: {left}", Severity.WARNING))
+        message = f"{_scope_label(pause)} paused by {pause.who} ({pause.reason or 'no reason given'})"
+        remaining = f"{duration(pause.expires_s)} left, `vagusctl resume {pause.id}` ends it"
+        console.print(text(f"{message}: {remaining}", Severity.WARNING))
     for window in fleet.windows:
-        words = f"{_covers(window)} in maintenance ({window.reason or 'no reason given'}): {with_zone(window.at)}"
-        console.print(text(words, Severity.WARNING))
-    troubled: list[VerdictView] = [fleet.observer, fleet.quorum.verdict]
+        message = (
+            f"{_scope_label(window)} in maintenance ({window.reason or 'no reason given'}): {with_zone(window.at)}"
+        )
+        console.print(text(message, Severity.WARNING))
+    candidates: list[VerdictView] = [fleet.observer, fleet.quorum.verdict]
     for node in fleet.nodes:
-        troubled += node.verdicts
-    troubled += [
+        candidates += node.verdicts
+    candidates += [
         replace(path.verdict, severity=path_severity(pair, path)) for pair in fleet.pairs for path in pair.paths
     ]
-    verdicts(
+    print_verdicts(
         console,
-        [each for each in troubled if each.severity in _URGENT],
+        [verdict for verdict in candidates if verdict.severity in _URGENT],
         "nothing needs attention",
         evidence=False,
     )
     moved = [pair for pair in fleet.pairs if pair.origin != "default" or pair.status != "settled"]
     if moved:
         console.print(text("pairs that are not on their primary path, or are waiting:"))
-        links(console, moved, told=True)
+        print_links(console, moved, skip_urgent=True)
 
 
-def _covers(held: PauseView | WindowView) -> str:
-    return f"{held.scope} {held.target}".strip()
+def _scope_label(view: PauseView | WindowView) -> str:
+    return f"{view.scope} {view.target}".strip()
 
 
-def verdicts(console: Console, found: Sequence[VerdictView], empty: str, *, evidence: bool = True) -> None:
-    columns = (Column("what"), Column("state"), Column("for", 1), Column("reason", wraps=True))
+def print_verdicts(console: Console, views: Sequence[VerdictView], empty: str, *, evidence: bool = True) -> None:
+    columns = (TableColumn("what"), TableColumn("state"), TableColumn("for", 1), TableColumn("reason", wraps=True))
     rows = [
         (
-            f"{each.kind} {each.subject}",
-            text(each.state, each.severity),
-            duration(each.since_s),
-            _reason(each) if evidence else each.reason,
+            f"{verdict.kind} {verdict.subject}",
+            text(verdict.state, verdict.severity),
+            duration(verdict.since_s),
+            _reason_with_evidence(verdict) if evidence else verdict.reason,
         )
-        for each in found
+        for verdict in views
     ]
     table(console, columns, rows, empty)
 
 
-def _reason(verdict: VerdictView) -> str:
+def _reason_with_evidence(verdict: VerdictView) -> str:
     return "; ".join((verdict.reason, *verdict.evidence[:4]))
 
 
-def nodes(console: Console, found: Sequence[NodeView]) -> None:
-    sensors = [each for each in SENSORS if any(each.name in _readings(node) for node in found)]
+def print_nodes(console: Console, views: Sequence[NodeView]) -> None:
+    sensors = [sensor for sensor in SENSORS if any(sensor.name in _readings(node) for node in views)]
     columns = (
-        *(Column("node"), Column("site", 2), Column("state"), Column("heard", 1), Column("load")),
-        *(Column("memory", 3), Column("disk", 4), Column("temp", 5)),
-        *(Column(each.name.replace("_", " "), 6) for each in sensors),
-        *(Column("version", 7), Column("note", wraps=True)),
+        *(
+            TableColumn("node"),
+            TableColumn("site", 2),
+            TableColumn("state"),
+            TableColumn("heard", 1),
+            TableColumn("load"),
+        ),
+        *(TableColumn("memory", 3), TableColumn("disk", 4), TableColumn("temp", 5)),
+        *(TableColumn(sensor.name.replace("_", " "), 6) for sensor in sensors),
+        *(TableColumn("version", 7), TableColumn("note", wraps=True)),
     )
-    table(console, columns, (_node_row(node, sensors) for node in found), "no node has reported yet")
-    relays(console, found)
+    table(console, columns, (_node_row(node, sensors) for node in views), "no node has reported yet")
+    print_relays(console, views)
 
 
 def _readings(node: NodeView) -> dict[str, float]:
@@ -194,35 +206,42 @@ def _node_row(node: NodeView, sensors: Sequence[Sensor]) -> tuple[Text | str, ..
         if system.memory_bytes and system.memory_available_bytes is not None:
             memory = percent(1 - system.memory_available_bytes / system.memory_bytes)
         if system.disks:
-            disk = percent(max(each.used for each in system.disks))
+            disk = percent(max(item.used for item in system.disks))
         if system.temperature_c is not None:
             temperature = f"{system.temperature_c:.0f} °C"
     notes = [verdict.reason for verdict in node.verdicts if verdict.severity is not Severity.OK]
-    notes += [f"drift: {each}" for each in node.drift]
+    notes += [f"drift: {item}" for item in node.drift]
     return (
         *(node.name, node.site, text(node.liveness.state, node.liveness.severity), duration(node.report_age_s)),
         *(text(load, node.load.severity), memory, disk, temperature),
-        *(ABSENT if (value := _readings(node).get(each.name)) is None else each.show(value) for each in sensors),
+        *(ABSENT if (value := _readings(node).get(item.name)) is None else item.show(value) for item in sensors),
         *(node.version, "; ".join(notes)),
     )
 
 
-def links(console: Console, found: Sequence[PairView], *, told: bool = False) -> None:
+def print_links(console: Console, pairs: Sequence[PairView], *, skip_urgent: bool = False) -> None:
     """Print the table of links, followed by one line of explanation per problem.
 
-    `told` is true if the warnings and critical verdicts were already printed, so that they are skipped here.
+    `skip_urgent` is true if the warnings and critical verdicts were already printed, so that they are skipped here.
     """
     columns = (
-        *(Column("pair"), Column("path"), Column("state"), Column("transport"), Column("rtt", 1), Column("loss", 2)),
-        *(Column("standby", 3), Column("traffic"), Column("status")),
+        *(
+            TableColumn("pair"),
+            TableColumn("path"),
+            TableColumn("state"),
+            TableColumn("transport"),
+            TableColumn("rtt", 1),
+            TableColumn("loss", 2),
+        ),
+        *(TableColumn("standby", 3), TableColumn("traffic"), TableColumn("status")),
     )
-    rows = [_link_row(pair, path) for pair in found for path in pair.paths]
+    rows = [_link_row(pair, path) for pair in pairs for path in pair.paths]
     table(console, columns, rows, "no pairs yet: no two nodes have each other as peers")
-    for pair in found:
+    for pair in pairs:
         if pair.reason and (pair.status, pair.origin) != ("settled", "default"):
             console.print(text(f"{pair.name}: {pair.reason}"))
         for path in pair.paths:
-            if path.verdict.severity in _URGENT and told:
+            if path.verdict.severity in _URGENT and skip_urgent:
                 continue
             if path.verdict.severity is not Severity.OK:
                 console.print(text(f"{path.verdict.subject} {path.verdict.state}: {path.verdict.reason}"))
@@ -242,14 +261,14 @@ def _link_row(pair: PairView, path: PathView) -> tuple[Text | str, ...]:
             text(path.verdict.state, path_severity(pair, path)),
             transport(path) or ABSENT,
         ),
-        *(duration(slower(path, "rtt_s")), percent(slower(path, "loss_10s"))),
+        *(duration(worst_measurement(path, "rtt_s")), percent(worst_measurement(path, "loss_10s"))),
         "proven" if path.proven else text("not proven", Severity.WARNING),
         traffic,
         status if pair.assigned == path.path else "",
     )
 
 
-def slower(path: PathView, field: str) -> float | None:
+def worst_measurement(path: PathView, field: str) -> float | None:
     """Return the higher of both ends' values for a link measurement, or None if there is none."""
     links = [end.link for end in path.ends if end.link is not None]
     # A dead link has no round-trip time, although its agents still report the last one.
@@ -259,28 +278,34 @@ def slower(path: PathView, field: str) -> float | None:
     return max((value for value in values if value is not None), default=None)
 
 
-def quorum(console: Console, found: QuorumView) -> None:
-    console.print(text(f"{found.verdict.state}: {_reason(found.verdict)}", found.verdict.severity))
-    margin = "unknown" if found.margin is None else str(found.margin)
+def print_quorum(console: Console, view: QuorumView) -> None:
+    console.print(text(f"{view.verdict.state}: {_reason_with_evidence(view.verdict)}", view.verdict.severity))
+    margin = "unknown" if view.margin is None else str(view.margin)
     console.print(
         text(
-            f"{found.answering} of {found.voters} voters answer, {margin} more may fail; "
-            f"leader {found.leader or 'none'}, term {ABSENT if found.term is None else found.term}, "
-            f"{found.leader_changes_1h} leader changes in the last hour"
+            f"{view.answering} of {view.voters} voters answer, {margin} more may fail; "
+            f"leader {view.leader or 'none'}, term {ABSENT if view.term is None else view.term}, "
+            f"{view.leader_changes_1h} leader changes in the last hour"
         )
     )
     columns = (
-        *(Column("member"), Column("answers"), Column("read"), Column("term", 1), Column("applied", 3)),
-        *(Column("heard", 2), Column("note", wraps=True)),
+        *(
+            TableColumn("member"),
+            TableColumn("answers"),
+            TableColumn("read"),
+            TableColumn("term", 1),
+            TableColumn("applied", 3),
+        ),
+        *(TableColumn("heard", 2), TableColumn("note", wraps=True)),
     )
     rows: list[tuple[str, ...]] = []
-    for member in found.members:
+    for member in view.members:
         etcd = member.etcd
         if etcd is None:
             rows.append((member.node, ABSENT, ABSENT, ABSENT, ABSENT, duration(member.age_s), "no report yet"))
             continue
         notes = [
-            each for each in (etcd.reason, etcd.read_error, *etcd.alarms, "learner" if etcd.learner else "") if each
+            note for note in (etcd.reason, etcd.read_error, *etcd.alarms, "learner" if etcd.learner else "") if note
         ]
         rows.append(
             (
@@ -296,52 +321,73 @@ def quorum(console: Console, found: QuorumView) -> None:
     table(console, columns, rows, "no node reports an etcd member")
 
 
-def nothing(words: str, about: str | None) -> str:
+def empty_message(message: str, about: str | None) -> str:
     """Return the message for an empty table. With a name filter, add a hint, since a typo gives the same result."""
-    return f"{words} about {about}; `vagusctl nodes` and `links` list the names" if about else words
+    return f"{message} about {about}; `vagusctl nodes` and `links` list the names" if about else message
 
 
-def events(console: Console, found: Sequence[EventEntry], about: str | None = None) -> None:
-    columns = (Column("id", 2), Column("when (UTC)"), Column("subject"), Column("kind", 1), Column("what", wraps=True))
-    rows = [(str(each.id), moment(each.at), each.subject, each.kind, text(each.text, each.severity)) for each in found]
-    table(console, columns, rows, "no events yet" if about is None else nothing("no events", about))
-
-
-def ledger(console: Console, found: Sequence[LedgerEntry]) -> None:
+def print_events(console: Console, entries: Sequence[EventEntry], about: str | None = None) -> None:
     columns = (
-        *(Column("id", 2), Column("when (UTC)"), Column("who", 1), Column("action"), Column("subject")),
-        *(Column("reason", wraps=True), Column("outcome")),
+        TableColumn("id", 2),
+        TableColumn("when (UTC)"),
+        TableColumn("subject"),
+        TableColumn("kind", 1),
+        TableColumn("what", wraps=True),
+    )
+    rows = [
+        (str(event.id), format_time(event.at), event.subject, event.kind, text(event.text, event.severity))
+        for event in entries
+    ]
+    table(console, columns, rows, "no events yet" if about is None else empty_message("no events", about))
+
+
+def print_ledger(console: Console, entries: Sequence[LedgerEntry]) -> None:
+    columns = (
+        *(
+            TableColumn("id", 2),
+            TableColumn("when (UTC)"),
+            TableColumn("who", 1),
+            TableColumn("action"),
+            TableColumn("subject"),
+        ),
+        *(TableColumn("reason", wraps=True), TableColumn("outcome")),
     )
     rows = [
         (
-            *(str(each.id), moment(each.at), each.who, each.action, each.subject),
-            *("; ".join((each.reason, *each.evidence)), each.outcome),
+            *(str(entry.id), format_time(entry.at), entry.who, entry.action, entry.subject),
+            *("; ".join((entry.reason, *entry.evidence)), entry.outcome),
         )
-        for each in found
+        for entry in entries
     ]
     table(console, columns, rows, "no decisions yet")
 
 
-def pauses(console: Console, found: Sequence[PauseView]) -> None:
-    columns = (Column("pause"), Column("of"), Column("ends in"), Column("who", 1), Column("reason", wraps=True))
+def print_pauses(console: Console, views: Sequence[PauseView]) -> None:
+    columns = (
+        TableColumn("pause"),
+        TableColumn("of"),
+        TableColumn("ends in"),
+        TableColumn("who", 1),
+        TableColumn("reason", wraps=True),
+    )
     rows = [
-        (str(each.id), f"{each.scope} {each.target}".strip(), duration(each.expires_s), each.who, each.reason)
-        for each in found
+        (str(pause.id), f"{pause.scope} {pause.target}".strip(), duration(pause.expires_s), pause.who, pause.reason)
+        for pause in views
     ]
     table(console, columns, rows, "no pauses")
 
 
-def windows(console: Console, found: Sequence[WindowView]) -> None:
+def print_windows(console: Console, views: Sequence[WindowView]) -> None:
     columns = (
-        *(Column("id", 1), Column("window (default UTC)"), Column("of"), Column("state")),
-        Column("reason", wraps=True),
+        *(TableColumn("id", 1), TableColumn("window (default UTC)"), TableColumn("of"), TableColumn("state")),
+        TableColumn("reason", wraps=True),
     )
     rows = [
         (
-            *("file" if each.id is None else str(each.id), each.at, _covers(each)),
-            *(text("open", Severity.WARNING) if each.open else "closed", each.reason),
+            *("file" if window.id is None else str(window.id), window.at, _scope_label(window)),
+            *(text("open", Severity.WARNING) if window.open else "closed", window.reason),
         )
-        for each in found
+        for window in views
     ]
     table(console, columns, rows, "no windows; add one with `vagusctl windows add`")
 
@@ -360,29 +406,29 @@ _STEP_STYLES: Final = {
 }
 
 
-def plan(console: Console, found: PlanView) -> None:
+def print_plan(console: Console, view: PlanView) -> None:
     """Print one plan: what it does, its stages, its checks and what blocks it."""
-    number = f"plan {found.id}, " if found.id else ""
-    console.print(text(f"{number}{found.state}: {found.what} ({found.reason})", _PLAN_STYLES[found.state]))
-    if found.outcome:
-        console.print(text(f"stopped {found.outcome}", Severity.WARNING))
+    number = f"plan {view.id}, " if view.id else ""
+    console.print(text(f"{number}{view.state}: {view.what} ({view.reason})", _PLAN_STYLES[view.state]))
+    if view.outcome:
+        console.print(text(f"stopped {view.outcome}", Severity.WARNING))
     columns = (
-        *(Column("stage"), Column("pair"), Column("from", 1), Column("to"), Column("state")),
-        Column("note", wraps=True),
+        *(TableColumn("stage"), TableColumn("pair"), TableColumn("from", 1), TableColumn("to"), TableColumn("state")),
+        TableColumn("note", wraps=True),
     )
     rows = [
         (
             *(str(number) if step is stage.steps[0] else "", step.pair, step.was, step.path),
             *(text(step.state, _STEP_STYLES.get(step.state)), step.reason),
         )
-        for number, stage in enumerate(found.stages, 1)
+        for number, stage in enumerate(view.stages, 1)
         for step in stage.steps
     ]
     table(console, columns, rows, "no pair")
     for title, lines in (
-        ("checked before and after:", found.checks),
-        ("blocked by:", found.stops),
-        ("nothing to do for:", found.skipped),
+        ("checked before and after:", view.checks),
+        ("blocked by:", view.stops),
+        ("nothing to do for:", view.skipped),
     ):
         if lines:
             console.print(title)
@@ -390,19 +436,25 @@ def plan(console: Console, found: PlanView) -> None:
                 console.print(text(f"  {line}"))
 
 
-def plans(console: Console, found: Sequence[PlanView]) -> None:
+def print_plans(console: Console, views: Sequence[PlanView]) -> None:
     columns = (
-        *(Column("plan"), Column("started"), Column("who", 2), Column("what", wraps=True), Column("state")),
-        *(Column("pairs"), Column("reason", 1, wraps=True), Column("note", wraps=True)),
+        *(
+            TableColumn("plan"),
+            TableColumn("started"),
+            TableColumn("who", 2),
+            TableColumn("what", wraps=True),
+            TableColumn("state"),
+        ),
+        *(TableColumn("pairs"), TableColumn("reason", 1, wraps=True), TableColumn("note", wraps=True)),
     )
     rows = []
-    for each in found:
-        steps = [step for stage in each.stages for step in stage.steps]
+    for view in views:
+        steps = [step for stage in view.stages for step in stage.steps]
         done = sum(step.state == "confirmed" for step in steps)
-        state = text(each.state, _PLAN_STYLES[each.state])
-        began = f"{duration(each.age_s)} ago"
+        state = text(view.state, _PLAN_STYLES[view.state])
+        started = f"{duration(view.age_s)} ago"
         rows.append(
-            (str(each.id), began, each.who, each.what, state, f"{done} of {len(steps)}", each.reason, each.outcome)
+            (str(view.id), started, view.who, view.what, state, f"{done} of {len(steps)}", view.reason, view.outcome)
         )
     table(console, columns, rows, "no plans yet")
 
@@ -410,74 +462,86 @@ def plans(console: Console, found: Sequence[PlanView]) -> None:
 _DRILL_STYLES: Final = {"ok": Severity.OK, "aborted": Severity.WARNING, "skipped": Severity.WARNING}
 
 
-def drills(console: Console, found: Sequence[DrillView]) -> None:
+def print_drills(console: Console, views: Sequence[DrillView]) -> None:
     columns = (
-        *(Column("drill"), Column("started", 1), Column("who", 3), Column("pair"), Column("by", 2), Column("state")),
-        *(Column("gap out"), Column("gap back"), Column("note", wraps=True)),
+        *(
+            TableColumn("drill"),
+            TableColumn("started", 1),
+            TableColumn("who", 3),
+            TableColumn("pair"),
+            TableColumn("by", 2),
+            TableColumn("state"),
+        ),
+        *(TableColumn("gap out"), TableColumn("gap back"), TableColumn("note", wraps=True)),
     )
     rows = [
         (
-            *(str(each.id), f"{duration(each.age_s)} ago", each.who, one.pair, one.path),
-            *(text(one.state, _DRILL_STYLES.get(one.state)), gap(one.gap_s), gap(one.gap_back_s), one.reason),
+            *(str(drill.id), f"{duration(drill.age_s)} ago", drill.who, pair.pair, pair.path),
+            *(
+                text(pair.state, _DRILL_STYLES.get(pair.state)),
+                format_gap(pair.gap_s),
+                format_gap(pair.gap_back_s),
+                pair.reason,
+            ),
         )
-        for each in found
-        for one in each.pairs
+        for drill in views
+        for pair in drill.pairs
     ]
     table(console, columns, rows, "no drills since this controller started; start one with `vagusctl drill`")
-    for each in found:
-        if each.outcome:
-            console.print(text(f"drill {each.id} {each.outcome}", Severity.WARNING))
+    for drill in views:
+        if drill.outcome:
+            console.print(text(f"drill {drill.id} {drill.outcome}", Severity.WARNING))
 
 
-def _last_drill(name: str, last: LastDrill, at: float) -> str:
+def _describe_last_drill(name: str, last: LastDrill, at: float) -> str:
     """Describe a pair's last drill. `at` is the controller's time, which may differ from this machine's."""
     when = f" {duration(max((at or time.time()) - last.at, 0))} ago" if last.at else ""
     return f"{name}: last drill{when}: {'ok' if last.ok else 'aborted'}: {last.words}"
 
 
-def gap(seconds: float | None) -> str:
+def format_gap(seconds: float | None) -> str:
     return ABSENT if seconds is None else f"{seconds * 1000:.0f} ms" if seconds else "none"
 
 
-def checks(console: Console, found: Sequence[CheckView]) -> None:
-    columns = (Column("check"), Column("result"), Column("now", wraps=True))
-    rows = [(each.what, "" if each.result == "info" else each.result, each.text) for each in found]
+def print_checks(console: Console, views: Sequence[CheckView]) -> None:
+    columns = (TableColumn("check"), TableColumn("result"), TableColumn("now", wraps=True))
+    rows = [(check.what, "" if check.result == "info" else check.result, check.text) for check in views]
     table(console, columns, rows, "no checks")
 
 
-def why(console: Console, found: WhyView) -> None:
-    verdicts(console, found.verdicts, "no findings")
-    for incident in found.incidents:
+def print_why(console: Console, view: WhyView) -> None:
+    print_verdicts(console, view.verdicts, "no findings")
+    for incident in view.incidents:
         console.print(text(f"incident {incident.id}: {incident.title}", incident.severity))
-        for line in causes(incident):
+        for line in cause_lines(incident):
             console.print(text(f"  {line}"))
-    if found.pairs:
-        links(console, found.pairs)
-    for pair in found.pairs:
+    if view.pairs:
+        print_links(console, view.pairs)
+    for pair in view.pairs:
         if pair.drill is not None:
             severity = None if pair.drill.ok else Severity.WARNING
-            console.print(text(_last_drill(pair.name, pair.drill, found.at), severity))
-    if found.checks:
-        checks(console, found.checks)
+            console.print(text(_describe_last_drill(pair.name, pair.drill, view.at), severity))
+    if view.checks:
+        print_checks(console, view.checks)
     console.print("decisions:")
-    ledger(console, found.ledger)
+    print_ledger(console, view.ledger)
     console.print("events:")
-    events(console, found.events)
+    print_events(console, view.events)
 
 
-def causes(incident: IncidentView) -> list[str]:
+def cause_lines(incident: IncidentView) -> list[str]:
     """Return lines that explain the incident's cause and list what is still unknown."""
     return [f"why: {incident.why}"] * bool(incident.why) + [f"unknown: {doubt}" for doubt in incident.doubts]
 
 
 def event_line(entry: EventEntry) -> Text:
-    return text(f"{moment(entry.at)} UTC {entry.subject} {entry.kind}: {entry.text}", entry.severity)
+    return text(f"{format_time(entry.at)} UTC {entry.subject} {entry.kind}: {entry.text}", entry.severity)
 
 
 def ledger_line(entry: LedgerEntry) -> Text:
     outcome = f" ({entry.outcome})" if entry.outcome else ""
-    return text(f"{moment(entry.at)} UTC {entry.who}: {entry.action} {entry.subject}: {entry.reason}{outcome}")
+    return text(f"{format_time(entry.at)} UTC {entry.who}: {entry.action} {entry.subject}: {entry.reason}{outcome}")
 
 
 def fleet_line(fleet: FleetView) -> Text:
-    return text(f"{moment(fleet.at)} UTC {fleet.summary}", fleet.severity)
+    return text(f"{format_time(fleet.at)} UTC {fleet.summary}", fleet.severity)

@@ -11,18 +11,18 @@ from typing import Annotated, Any, Final
 import typer
 
 from vagus_controller.ctl import tables
-from vagus_controller.ctl.client import NOT_ALLOWED, UNREACHABLE, Client, CtlError, decode
-from vagus_controller.ctl.output import seconds_of
+from vagus_controller.ctl.client import EXIT_FORBIDDEN, EXIT_UNREACHABLE, ApiClient, CtlError, decode
+from vagus_controller.ctl.output import parse_duration
 from vagus_controller.models.upgrades import UpgradesView
 from vagus_controller.upgrade import health_gate
 from vagus_protocol.upgrades import TRIAL_S, Action, Order, State
 
-_EVERY_S: Final = 2.0
+_POLL_INTERVAL_S: Final = 2.0
 # Seconds without news from a node before its upgrade counts as stalled. A node polls for orders every 10 s, and the
 # controller forgets it after a minute.
-_SILENT_S: Final = 30.0
-_WORK_S: Final = 3600.0
-_BY_ITSELF: Final = f"rolls back by itself within {TRIAL_S / 60 + 1:.0f} minutes"
+_STALL_TIMEOUT_S: Final = 30.0
+_ORDER_TIMEOUT_S: Final = 3600.0
+_AUTO_ROLLBACK_NOTE: Final = f"rolls back by itself within {TRIAL_S / 60 + 1:.0f} minutes"
 
 
 def upgrade(
@@ -43,26 +43,26 @@ def upgrade(
     A node that is not healthy afterwards is rolled back, and the rollout stops. Each node must have allowed this:
     vagus-agent upgrade --allow-remote.
     """
-    limits = seconds_of(steady, "--steady"), seconds_of(timeout, "--timeout")
-    rollout = Rollout(context.obj.client(), _say, *limits, force=force.strip())
+    limits = parse_duration(steady, "--steady"), parse_duration(timeout, "--timeout")
+    rollout = RolloutRunner(context.obj.client(), _echo, *limits, force=force.strip())
     try:
         rollout.run(list(dict.fromkeys(nodes or ())), rollback=rollback, dry_run=dry_run)
     except KeyboardInterrupt:
-        _say(f"Interrupted. Run it again to continue; otherwise a node on trial {_BY_ITSELF}.")
+        _echo(f"Interrupted. Run it again to continue; otherwise a node on trial {_AUTO_ROLLBACK_NOTE}.")
         raise
 
 
-def _say(text: str) -> None:
+def _echo(text: str) -> None:
     typer.echo(tables.text(text).plain)
 
 
-class Rollout:
+class RolloutRunner:
     """Upgrades or rolls back nodes one by one. Its methods raise `CtlError` on failure."""
 
     def __init__(
         self,
-        client: Client,
-        say: Callable[[str], None],
+        client: ApiClient,
+        echo: Callable[[str], None],
         steady_s: float,
         timeout_s: float,
         *,
@@ -71,124 +71,126 @@ class Rollout:
         sleep: Callable[[float], None] = time.sleep,
     ) -> None:
         self._client = client
-        self._say = say
+        self._echo = echo
         self._steady_s = steady_s
         self._timeout_s = timeout_s
         self._force = force
         self._clock = clock
         self._sleep = sleep
-        self._noted: set[int] = set()
+        self._noted_incidents: set[int] = set()
 
-    def run(self, named: Sequence[str], *, rollback: bool = False, dry_run: bool = False) -> None:
-        if wait_s := decode(self._client.ask("GET", "/upgrades"), UpgradesView).complete_in_s:
-            self._say(f"The controller has just started: waiting {wait_s:.0f} s for its nodes")
+    def run(self, requested: Sequence[str], *, rollback: bool = False, dry_run: bool = False) -> None:
+        if wait_s := decode(self._client.request("GET", "/upgrades"), UpgradesView).complete_in_s:
+            self._echo(f"The controller has just started: waiting {wait_s:.0f} s for its nodes")
             self._sleep(wait_s)
-        picture, (version, states) = self._picture(), self._offered()
-        known = [node["name"] for node in picture["fleet"]["nodes"]]
-        if unknown := [name for name in named if name not in known]:
-            raise CtlError(f"there is no node {unknown[0]}; there are: {', '.join(known) or 'none'}")
-        names = list(named) or known
+        snapshot, (version, states) = self._fetch_snapshot(), self._fetch_upgrades()
+        fleet_nodes = [node["name"] for node in snapshot["fleet"]["nodes"]]
+        if unknown := [name for name in requested if name not in fleet_nodes]:
+            raise CtlError(f"there is no node {unknown[0]}; there are: {', '.join(fleet_nodes) or 'none'}")
+        names = list(requested) or fleet_nodes
         if rollback:
-            queue, left = self._to_roll_back(names, states)
+            queue, skipped = self._plan_rollback(names, states)
         else:
-            queue, left = self._to_upgrade(names, states, picture, version)
+            queue, skipped = self._plan_upgrade(names, states, snapshot, version)
         if queue:
-            self._say(f"{'Rolling back' if rollback else f'Upgrading to {version}'}: {', '.join(queue)}")
+            self._echo(f"{'Rolling back' if rollback else f'Upgrading to {version}'}: {', '.join(queue)}")
         if queue and dry_run and not rollback:
-            self._check_fit(picture, queue)
+            self._check_ready(snapshot, queue)
         for number, name in enumerate(() if dry_run else queue, 1):
-            self._say(f"[{number}/{len(queue)}] {name}")
+            self._echo(f"[{number}/{len(queue)}] {name}")
             if rollback:
-                self._roll_back(name, health_gate.NOTHING)
+                self._roll_back(name, health_gate.EMPTY_BASELINE)
             else:
                 self._upgrade(name, version, queue[number - 1 :])
-        if left:
+        if skipped:
             command = "rollback" if rollback else "upgrade"
-            why = "runs a controller, or does not ask for orders" if rollback else "does not ask for orders"
+            reason = "runs a controller, or does not ask for orders" if rollback else "does not ask for orders"
             raise CtlError(
-                f"left out, because it {why}: {', '.join(left)}. Run `vagus-agent {command}` there; "
+                f"left out, because it {reason}: {', '.join(skipped)}. Run `vagus-agent {command}` there; "
                 "`vagus-agent upgrade --allow-remote` allows orders"
             )
-        self._say("Dry run: nothing was changed." if dry_run else "Done." if queue else "Nothing to do.")
+        self._echo("Dry run: nothing was changed." if dry_run else "Done." if queue else "Nothing to do.")
 
-    def _to_upgrade(
-        self, names: list[str], states: dict[str, State], picture: health_gate.Picture, version: str
+    def _plan_upgrade(
+        self, names: list[str], states: dict[str, State], snapshot: health_gate.ApiSnapshot, version: str
     ) -> tuple[list[str], list[str]]:
         """Return the nodes to upgrade in order, and the outdated nodes that do not accept remote upgrades."""
         if not version:
             raise CtlError("the controller offers no release: it needs [join]; see docs/maintenance.md#upgrade")
-        if picture["fleet"]["version"] != version:
+        if snapshot["fleet"]["version"] != version:
             raise CtlError(
-                f"the controller runs {picture['fleet']['version']} and offers {version}. Upgrade it first, in the "
+                f"the controller runs {snapshot['fleet']['version']} and offers {version}. Upgrade it first, in the "
                 "release's folder: ./install-release --release . --upgrade"
             )
-        outdated = health_gate.outdated(picture, names, version)
+        outdated = health_gate.outdated(snapshot, names, version)
         on_trial = [name for name in names if name in states and states[name].on_trial]
         due = {*outdated, *on_trial, *(name for name, state in states.items() if state.active != version)}
         queue = [name for name in names if name in states and name in due]
         last = [name for name in queue if states[name].controller]
-        return health_gate.order(queue, next(iter(on_trial), ""), last), [n for n in outdated if n not in states]
+        return health_gate.upgrade_order(queue, next(iter(on_trial), ""), last), [
+            n for n in outdated if n not in states
+        ]
 
-    def _to_roll_back(self, names: list[str], states: dict[str, State]) -> tuple[list[str], list[str]]:
+    def _plan_rollback(self, names: list[str], states: dict[str, State]) -> tuple[list[str], list[str]]:
         """Return the nodes to roll back, and the nodes that must be skipped.
 
         A controller's machine is skipped, because the previous release may not support upgrade orders.
         """
-        left = [name for name in names if name not in states or states[name].controller]
-        able = [name for name in names if name not in left]
-        return [name for name in able if states[name].previous not in ("", states[name].active)], left
+        skipped = [name for name in names if name not in states or states[name].controller]
+        eligible = [name for name in names if name not in skipped]
+        return [name for name in eligible if states[name].previous not in ("", states[name].active)], skipped
 
     def _upgrade(self, name: str, version: str, queue: list[str]) -> None:
-        picture = self._picture()
-        self._check_fit(picture, queue)
-        for incident in picture["fleet"]["incidents"]:
-            if incident["id"] not in self._noted:
-                self._noted.add(incident["id"])
+        snapshot = self._fetch_snapshot()
+        self._check_ready(snapshot, queue)
+        for incident in snapshot["fleet"]["incidents"]:
+            if incident["id"] not in self._noted_incidents:
+                self._noted_incidents.add(incident["id"])
                 text = f"a rollout of {version} goes on although this is open: {self._force}"
-                self._client.ask("POST", f"/incidents/{incident['id']}/note", {"text": text[:1000]})
-        before = health_gate.portrait(picture)
-        order = _new("upgrade")
-        state = self._carry_out(name, order)
-        why = [state.error] if state.error else self._watch(name, version, before, order)
-        if not why:
-            kept = self._carry_out(name, _new("keep"))
-            if kept.error or kept.active != version:
-                raise CtlError(f"{name} did not keep {version}: {kept.error or f'it has {kept.active}'}")
-            self._say(f"  {name} is healthy on {version}")
+                self._client.request("POST", f"/incidents/{incident['id']}/note", {"text": text[:1000]})
+        baseline = health_gate.make_baseline(snapshot)
+        order = _new_order("upgrade")
+        state = self._execute_order(name, order)
+        problems = [state.error] if state.error else self._wait_until_healthy(name, version, baseline, order)
+        if not problems:
+            final_state = self._execute_order(name, _new_order("keep"))
+            if final_state.error or final_state.active != version:
+                raise CtlError(f"{name} did not keep {version}: {final_state.error or f'it has {final_state.active}'}")
+            self._echo(f"  {name} is healthy on {version}")
             return
-        self._say(f"  Failed: {'; '.join(why)}")
+        self._echo(f"  Failed: {'; '.join(problems)}")
         if state.on_trial:
-            state = self._roll_back(name, before)
+            state = self._roll_back(name, baseline)
         raise CtlError(f"{version} failed on {name}, which has {state.active} now. The nodes before it keep {version}")
 
-    def _check_fit(self, picture: health_gate.Picture, queue: list[str]) -> None:
-        if doubt := health_gate.doubt(picture):
-            raise CtlError(f"no upgrade now: {doubt}")
-        if (found := health_gate.hindrances(picture, queue)) and not self._force:
-            raise CtlError(f"no upgrade now: {'; '.join(found)}. Fix that first, or give --force REASON")
+    def _check_ready(self, snapshot: health_gate.ApiSnapshot, queue: list[str]) -> None:
+        if reason := health_gate.observer_problem(snapshot):
+            raise CtlError(f"no upgrade now: {reason}")
+        if (blockers := health_gate.blockers(snapshot, queue)) and not self._force:
+            raise CtlError(f"no upgrade now: {'; '.join(blockers)}. Fix that first, or give --force REASON")
 
-    def _roll_back(self, name: str, before: dict[str, Any]) -> State:
-        self._say("  Rolling back")
-        order = _new("rollback")
-        state = self._carry_out(name, order)
+    def _roll_back(self, name: str, baseline: dict[str, Any]) -> State:
+        self._echo("  Rolling back")
+        order = _new_order("rollback")
+        state = self._execute_order(name, order)
         if state.error:
             raise CtlError(f"{name} could not roll back: {state.error}")
-        if why := self._watch(name, state.active, before, order):
-            raise CtlError(f"{name} is back on {state.active}, but not all is healthy: {'; '.join(why)}")
-        self._say(f"  {name} is healthy on {state.active}")
+        if problems := self._wait_until_healthy(name, state.active, baseline, order):
+            raise CtlError(f"{name} is back on {state.active}, but not all is healthy: {'; '.join(problems)}")
+        self._echo(f"  {name} is healthy on {state.active}")
         return state
 
-    def _carry_out(self, name: str, order: Order) -> State:
+    def _execute_order(self, name: str, order: Order) -> State:
         """Send an order to a node, wait until the node has carried it out, and return its state."""
-        began = heard = self._clock()
+        started_at = last_seen_at = self._clock()
         step = ""
-        while self._clock() - heard < _SILENT_S and self._clock() - began < _WORK_S:
-            self._repeat(name, order)
-            self._sleep(_EVERY_S)
+        while self._clock() - last_seen_at < _STALL_TIMEOUT_S and self._clock() - started_at < _ORDER_TIMEOUT_S:
+            self._resend_order(name, order)
+            self._sleep(_POLL_INTERVAL_S)
             try:
-                state = self._offered()[1].get(name)
+                state = self._fetch_upgrades()[1].get(name)
             except CtlError as error:
-                if error.code != UNREACHABLE:
+                if error.code != EXIT_UNREACHABLE:
                     raise
                 continue
             if state is None:
@@ -196,41 +198,44 @@ class Rollout:
             if state.done == order.id:
                 return state
             if state.step not in ("", step):
-                self._say(f"  {state.step}")
-            heard, step = self._clock(), state.step
+                self._echo(f"  {state.step}")
+            last_seen_at, step = self._clock(), state.step
         raise CtlError(
-            f"{name} has not finished: see `journalctl -u vagus-upgrade` there. If it is on trial, it {_BY_ITSELF}"
+            f"{name} has not finished: see `journalctl -u vagus-upgrade` there. If it is on trial, it {_AUTO_ROLLBACK_NOTE}"
         )
 
-    def _watch(self, name: str, version: str, before: dict[str, Any], order: Order) -> list[str]:
+    def _wait_until_healthy(self, name: str, version: str, baseline: dict[str, Any], order: Order) -> list[str]:
         """Wait for the fleet to be healthy. Return the remaining problems on timeout, or an empty list on success."""
-        self._say(f"  Waiting until the fleet has been healthy for {self._steady_s:.0f} s")
-        watch = health_gate.Watch(before, {name: version}, "", self._steady_s, self._timeout_s, self._clock())
+        self._echo(f"  Waiting until the fleet has been healthy for {self._steady_s:.0f} s")
+        watch = health_gate.HealthWatch(baseline, {name: version}, "", self._steady_s, self._timeout_s, self._clock())
         while True:
-            self._repeat(name, order)
+            self._resend_order(name, order)
             try:
-                verdict = watch.see(self._picture(), "", self._clock())
+                verdict = watch.evaluate(self._fetch_snapshot(), "", self._clock())
             except CtlError as error:
-                verdict = watch.see(None, str(error), self._clock())
+                verdict = watch.evaluate(None, str(error), self._clock())
             if verdict != "wait":
-                return [] if verdict == "healthy" else watch.why()
-            self._sleep(_EVERY_S)
+                return [] if verdict == "healthy" else watch.failure_reasons()
+            self._sleep(_POLL_INTERVAL_S)
 
-    def _repeat(self, name: str, order: Order) -> None:
+    def _resend_order(self, name: str, order: Order) -> None:
         """Send the order again and ignore refusals, since a restarted controller refuses until the node polls."""
         try:
-            self._client.ask("POST", "/upgrades", {"node": name, "id": order.id, "action": order.action})
+            self._client.request("POST", "/upgrades", {"node": name, "id": order.id, "action": order.action})
         except CtlError as error:
-            if error.code == NOT_ALLOWED:
+            if error.code == EXIT_FORBIDDEN:
                 raise
 
-    def _offered(self) -> tuple[str, dict[str, State]]:
-        view = decode(self._client.ask("GET", "/upgrades"), UpgradesView)
+    def _fetch_upgrades(self) -> tuple[str, dict[str, State]]:
+        view = decode(self._client.request("GET", "/upgrades"), UpgradesView)
         return view.version, {node.name: node.state for node in view.nodes}
 
-    def _picture(self) -> health_gate.Picture:
-        return {what: json.loads(self._client.ask("GET", f"/{what}")) for what in ("fleet", "plans", "drills")}
+    def _fetch_snapshot(self) -> health_gate.ApiSnapshot:
+        return {
+            resource: json.loads(self._client.request("GET", f"/{resource}"))
+            for resource in ("fleet", "plans", "drills")
+        }
 
 
-def _new(action: Action) -> Order:
+def _new_order(action: Action) -> Order:
     return Order(id=secrets.token_hex(8), action=action)

@@ -6,21 +6,23 @@ from collections.abc import Iterable, Mapping
 from operator import attrgetter
 from typing import Final
 
+import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
 from vagus_controller.models.records import LedgerEntry
-from vagus_controller.models.views import ABOUT_PERSONS, EventEntry, FleetChange, FleetView
+from vagus_controller.models.views import ACCOUNT_ACTIONS, EventEntry, FleetChange, FleetView
 
-Entry = EventEntry | LedgerEntry
+HistoryEntry = EventEntry | LedgerEntry
 
-_MOST_ENTRIES: Final = 200
+_MAX_ENTRIES: Final = 200
 
 
-class Picture(Struct, frozen=True, kw_only=True):
+class WatchState(Struct, frozen=True, kw_only=True):
     """Everything that `vagusctl watch` knows about the fleet.
 
-    `heard_at` is the time of the controller's last message. `trouble` is the connection error, or "" while connected.
+    `last_message_at` is the time of the controller's last message. `connection_error` is the connection error, or ""
+    while connected.
     """
 
     fleet: FleetView | None = None
@@ -29,31 +31,31 @@ class Picture(Struct, frozen=True, kw_only=True):
     nodes_at: Mapping[str, float] = {}
     pairs_at: Mapping[str, float] = {}
     # Recent events and ledger entries, newest first.
-    entries: tuple[Entry, ...] = ()
-    heard_at: float = 0.0
-    trouble: str = ""
+    entries: tuple[HistoryEntry, ...] = ()
+    last_message_at: float = msgspec.field(name="heard_at", default=0.0)
+    connection_error: str = msgspec.field(name="trouble", default="")
 
 
-def heard(picture: Picture, told: FleetView | FleetChange | Entry | None, now: float) -> Picture:
+def apply_message(state: WatchState, message: FleetView | FleetChange | HistoryEntry | None, now: float) -> WatchState:
     """Return the picture with one stream message applied. None only shows that the controller is alive."""
-    picture = replace(picture, heard_at=now, trouble="")
-    match told:
+    state = replace(state, last_message_at=now, connection_error="")
+    match message:
         case FleetView():
-            return _shown(picture, told, told, now)
-        case FleetChange() if picture.fleet is not None:
-            return _shown(picture, changed(picture.fleet, told), told, now)
+            return _with_fleet(state, message, message, now)
+        case FleetChange() if state.fleet is not None:
+            return _with_fleet(state, apply_change(state.fleet, message), message, now)
         case EventEntry() | LedgerEntry():
-            return with_entries(picture, (told,))
-    return picture
+            return with_entries(state, (message,))
+    return state
 
 
-def with_entries(picture: Picture, entries: Iterable[Entry]) -> Picture:
-    fresh = [each for each in entries if not (isinstance(each, LedgerEntry) and each.action in ABOUT_PERSONS)]
-    newest_first = sorted((*fresh, *picture.entries), key=attrgetter("at"), reverse=True)
-    return replace(picture, entries=tuple(newest_first[:_MOST_ENTRIES]))
+def with_entries(state: WatchState, entries: Iterable[HistoryEntry]) -> WatchState:
+    fresh = [entry for entry in entries if not (isinstance(entry, LedgerEntry) and entry.action in ACCOUNT_ACTIONS)]
+    newest_first = sorted((*fresh, *state.entries), key=attrgetter("at"), reverse=True)
+    return replace(state, entries=tuple(newest_first[:_MAX_ENTRIES]))
 
 
-def changed(fleet: FleetView, change: FleetChange) -> FleetView:
+def apply_change(fleet: FleetView, change: FleetChange) -> FleetView:
     """Apply an incremental change to the fleet view, reproducing the controller's full view."""
     nodes = {node.name: node for node in fleet.nodes} | {node.name: node for node in change.nodes}
     pairs = {pair.name: pair for pair in fleet.pairs} | {pair.name: pair for pair in change.pairs}
@@ -68,10 +70,10 @@ def changed(fleet: FleetView, change: FleetChange) -> FleetView:
     )
 
 
-def _shown(picture: Picture, fleet: FleetView, told: FleetView | FleetChange, now: float) -> Picture:
-    fresh_nodes = {node.name: now - node.drawn_s for node in told.nodes}
-    fresh_pairs = {pair.name: now - pair.drawn_s for pair in told.pairs}
-    if isinstance(told, FleetChange):
-        fresh_nodes = {**picture.nodes_at, **fresh_nodes}
-        fresh_pairs = {**picture.pairs_at, **fresh_pairs}
-    return replace(picture, fleet=fleet, head_at=now, nodes_at=fresh_nodes, pairs_at=fresh_pairs)
+def _with_fleet(state: WatchState, fleet: FleetView, message: FleetView | FleetChange, now: float) -> WatchState:
+    nodes_at = {node.name: now - node.drawn_s for node in message.nodes}
+    pairs_at = {pair.name: now - pair.drawn_s for pair in message.pairs}
+    if isinstance(message, FleetChange):
+        nodes_at = {**state.nodes_at, **nodes_at}
+        pairs_at = {**state.pairs_at, **pairs_at}
+    return replace(state, fleet=fleet, head_at=now, nodes_at=nodes_at, pairs_at=pairs_at)

@@ -30,12 +30,12 @@ import sqlalchemy as sa
 from sqlalchemy.engine import URL, Connection, Engine, make_url
 from sqlalchemy.exc import SQLAlchemyError
 
-from vagus_controller.config import History
+from vagus_controller.config import HistoryConfig
 from vagus_controller.core.fleet.node import NodeState
 from vagus_controller.history import charts, rollup
 from vagus_controller.history.database import Database
-from vagus_controller.history.figures import figures, value_of
-from vagus_controller.history.rollup import HOUR, LEVELS, MINUTE, RAW, Chunk, Level, Sample, Sampler
+from vagus_controller.history.figures import scaled_values, unscale
+from vagus_controller.history.rollup import HOUR, LEVELS, MINUTE, RAW, Chunk, Level, MetricSample, Sampler
 from vagus_controller.models.chart_views import NodeHistory, PairHistory, Sparklines
 from vagus_protocol.codec import decode
 from vagus_protocol.messages import Observed, Report
@@ -44,28 +44,28 @@ log = logging.getLogger("vagus.history")
 
 SCHEMA_VERSION: Final = 1
 # The maximum number of chart points that `best_step` allows.
-MOST_SLOTS: Final = 1500
+MAX_SLOTS: Final = 1500
 # A row's ID combines the node's number, the row's start second, and how often the clock was set back (modulo 8). A
 # node's rows are therefore stored together in time order, and a repeated hour gets its own IDs.
 _PASS_BITS: Final = 3
 _NODE_BITS: Final = 34 + _PASS_BITS
-_TURNS: Final = RAW.record_s
+_SAMPLE_GROUPS: Final = RAW.record_s
 # Limits on the reports queued for the writer, and on one node's samples (15 minutes) kept while the disk fails.
-_MOST_QUEUED: Final = 10_000
-_MOST_WAITING: Final = 90
-_LOOK_S: Final = 1.0
+_MAX_QUEUED: Final = 10_000
+_MAX_WAITING: Final = 90
+_WRITE_INTERVAL_S: Final = 1.0
 # The writer sleeps this long after about half a millisecond of work, so that the event loop can run.
-_BREATH_S: Final = 0.0005
-_AT_A_TIME: Final = 5
+_YIELD_S: Final = 0.0005
+_SAMPLES_PER_YIELD: Final = 5
 _BATCH: Final = 50
-_PRUNE_EVERY_S: Final = 600.0
+_PRUNE_INTERVAL_S: Final = 600.0
 # After the wall clock jumps by more than `_JUMP_S`, no old rows are pruned until it has been steady for `_TRUST_S`.
 _JUMP_S: Final = 60.0
 _TRUST_S: Final = 590.0
-_SHRINK: Final = 0.9
+_SHRINK_FACTOR: Final = 0.9
 # PostgreSQL size estimates: the overhead per row including its index, and a factor for partly filled pages.
 _ROW_BYTES: Final = 60
-_PAGES: Final = 1.15
+_PAGE_OVERHEAD: Final = 1.15
 _STOP_WAIT_S: Final = 5.0
 # Maximum bytes of a row after decompression. The largest real row, for a node with 160 links, is under a megabyte.
 _MAX_EXPANDED: Final = 16 << 20
@@ -100,14 +100,14 @@ _rows = {
 T = TypeVar("T")
 
 
-class _Taken(NamedTuple):
+class _QueuedReport(NamedTuple):
     node: str
     at: int
     report: bytes
     observed: Observed | None
 
 
-class _Move(NamedTuple):
+class _SampleShift(NamedTuple):
     """A clock correction: shift the samples taken from `since` to `until` by `by_s` seconds."""
 
     since: int
@@ -116,46 +116,46 @@ class _Move(NamedTuple):
 
 
 class Archive:
-    """Writes the chart data and implements `Charts` for reading it. Call `start` before use and `stop` to flush."""
+    """Writes the chart data and implements `ChartSource` for reading it. Call `start` before use and `stop` to flush."""
 
-    def __init__(self, store_url: str, settings: History) -> None:
-        self._database = Database(beside(store_url), _metadata, _schema, SCHEMA_VERSION)
+    def __init__(self, store_url: str, settings: HistoryConfig) -> None:
+        self._database = Database(archive_url(store_url), _metadata, _schema, SCHEMA_VERSION)
         self._keep_s = {
             RAW: settings.raw_hours * 3600,
             MINUTE: settings.minute_days * 86400,
             HOUR: settings.hour_days * 86400,
         }
-        self._most_bytes = settings.max_mb * 1_000_000
-        # Returns an upper limit for the time against which rows expire, in case the clock given to `take` is ahead.
-        self.aged: Callable[[], float] = lambda: math.inf
+        self._max_bytes = settings.max_mb * 1_000_000
+        # Returns an upper limit for the time against which rows expire, in case the clock given to `collect` is ahead.
+        self.expiry_clock: Callable[[], float] = lambda: math.inf
         self._engine: Engine | None = None
         # Used only by the event loop.
-        self._turns: list[list[str]] = [[] for _ in range(_TURNS)]
-        self._turn_of: dict[str, int] = {}
+        self._groups: list[list[str]] = [[] for _ in range(_SAMPLE_GROUPS)]
+        self._group_of: dict[str, int] = {}
         self._reported: dict[str, float] = {}
         self._second = 0
         # How often the wall clock was set back.
-        self._turned = 0
+        self._clock_setbacks = 0
         # The offset of the wall clock from the monotonic clock, and the time of its last jump.
-        self._ahead = 0.0
+        self._clock_offset = 0.0
         self._steady_since = 0.0
         # Shared between the event loop and the writer thread.
-        self._queue: deque[_Taken | _Move] = deque(maxlen=_MOST_QUEUED)
+        self._queue: deque[_QueuedReport | _SampleShift] = deque(maxlen=_MAX_QUEUED)
         self._clock = (0.0, 0.0)
         self._stopping = threading.Event()
         # Written by the writer thread, and read by other threads under the lock.
         self._lock = threading.Lock()
-        self._waiting: dict[str, list[Sample]] = {}
-        self._sparks: dict[str, charts.Spark] = {}
-        self._numbers: dict[str, int] = {}
-        self._until = dict.fromkeys((MINUTE, HOUR), 0)
+        self._waiting: dict[str, list[MetricSample]] = {}
+        self._sparks: dict[str, charts.SparkBuffer] = {}
+        self._node_ids: dict[str, int] = {}
+        self._rolled_until = dict.fromkeys((MINUTE, HOUR), 0)
         # Used only by the writer thread.
         self._sampler = Sampler()
-        self._moves: list[_Move] = []
+        self._shifts: list[_SampleShift] = []
         self._restored = False
         self._prune_at = 0.0
         # The fraction of the configured retention that is kept. It drops below 1 when the size limit is reached.
-        self._share = 1.0
+        self._retention_share = 1.0
         self._lost = 0
         self._problem = ""
         self._writer: threading.Thread | None = None
@@ -163,25 +163,25 @@ class Archive:
     @property
     def problem(self) -> str:
         """Why chart data is not being saved and how to fix that; "" if saving works."""
-        return self._problem or self._database.hanging("charts are")
+        return self._problem or self._database.hang_problem("charts are")
 
     @property
     def note(self) -> str:
         """Where chart data is kept while a newer release's database is left untouched; "" in the normal case."""
-        return self._database.note("charts are")
+        return self._database.rollback_note("charts are")
 
     # --- starting and stopping ---------------------------------------------------------------------------------------
 
     def start(self) -> None:
         """Start the writer thread, which opens the database. This does not wait indefinitely for a hung disk."""
-        self._writer = self._database.writer("vagus-history", self._begin, self._work)
+        self._writer = self._database.start_writer("vagus-history", self._try_open, self._run_writer)
 
-    def _begin(self) -> None:
+    def _try_open(self) -> None:
         try:
             self._open()
         except Exception as error:
             # Catch everything here. The writer retries, and then tells bugs apart from disk errors.
-            self._failed(error)
+            self._on_failure(error)
 
     def stop(self) -> None:
         """Flush pending samples and stop the writer; give up after 5 s."""
@@ -197,208 +197,220 @@ class Archive:
             until = {row.level: row.until for row in connection.execute(sa.select(_marks))}
         with self._lock:
             self._engine, previous = engine, self._engine
-            self._numbers = numbers
-            self._until = {level: until.get(level.name, 0) for level in self._until}
+            self._node_ids = numbers
+            self._rolled_until = {level: until.get(level.name, 0) for level in self._rolled_until}
         if previous is not None:
             previous.dispose()
 
     # --- called from the event loop ----------------------------------------------------------------------------------
 
-    def take(self, nodes: Mapping[str, NodeState], now: float, wall: float) -> None:
+    def collect(self, nodes: Mapping[str, NodeState], now: float, wall: float) -> None:
         """Queue the newest unsampled report from a tenth of the nodes. Call this at least once a second."""
-        if abs(wall - now - self._ahead) > _JUMP_S:
+        if abs(wall - now - self._clock_offset) > _JUMP_S:
             self._steady_since = now
-        self._ahead = wall - now
+        self._clock_offset = wall - now
         self._clock = (wall, now - self._steady_since)
         second = max(int(wall), 0)
         if second == self._second:
             return
         if second < self._second:
-            self._turned += 1
-        first = self._second + 1 if 0 < second - self._second <= _TURNS else second
+            self._clock_setbacks += 1
+        first = self._second + 1 if 0 < second - self._second <= _SAMPLE_GROUPS else second
         self._second = second
-        if len(nodes) != len(self._turn_of):
-            for name in sorted(nodes.keys() - self._turn_of.keys()):
-                self._turn_of[name] = len(self._turn_of) % _TURNS
-                self._turns[self._turn_of[name]].append(name)
+        if len(nodes) != len(self._group_of):
+            for name in sorted(nodes.keys() - self._group_of.keys()):
+                self._group_of[name] = len(self._group_of) % _SAMPLE_GROUPS
+                self._groups[self._group_of[name]].append(name)
         for at in range(first, second + 1):
-            for name in self._turns[at % _TURNS]:
+            for name in self._groups[at % _SAMPLE_GROUPS]:
                 state = nodes.get(name)
                 if state is None or state.report_at is None or state.report_at == self._reported.get(name):
                     continue
                 self._reported[name] = state.report_at
-                self._queue.append(_Taken(name, at, state.payload, state.observed))
+                self._queue.append(_QueuedReport(name, at, state.payload, state.observed))
 
-    def move(self, since: float, until: float, by_s: float) -> None:
+    def shift_times(self, since: float, until: float, by_s: float) -> None:
         """Shift the samples stamped from `since` to `until` by `by_s` seconds, after the clock was corrected.
 
         The shift is rounded to whole minutes, so that rows stay aligned.
         """
-        by = round(by_s / RAW.row_s) * RAW.row_s
-        if by:
-            self._queue.append(_Move(math.floor(since), math.ceil(until), by))
+        rounded_s = round(by_s / RAW.row_s) * RAW.row_s
+        if rounded_s:
+            self._queue.append(_SampleShift(math.floor(since), math.ceil(until), rounded_s))
 
     # --- writer thread -----------------------------------------------------------------------------------------------
 
-    def _work(self) -> None:
+    def _run_writer(self) -> None:
         while True:
-            stopping = self._stopping.wait(_LOOK_S)
-            self.work(all_of_it=stopping)
+            stopping = self._stopping.wait(_WRITE_INTERVAL_S)
+            self.write_pending(flush_all=stopping)
             if stopping:
                 return
 
-    def work(self, *, all_of_it: bool = False) -> None:
+    def write_pending(self, *, flush_all: bool = False) -> None:
         """Run one round of the writer: sample the queued reports and write the completed minutes."""
         try:
-            self._sample()
+            self._sample_queued()
             if self._problem or self._engine is None:
                 self._open()
-            self._move_rows()
+            self._apply_shifts()
             self._restore_sparks()
-            self._write(all_of_it=all_of_it)
-            self._recovered()
+            self._write(flush_all=flush_all)
+            self._on_recovery()
         except (SQLAlchemyError, sqlite3.Error) as error:
-            self._failed(error)
+            self._on_failure(error)
         except Exception as error:
             log.exception("history: internal error; keeping charts in memory")
-            self._failed(error)
+            self._on_failure(error)
 
-    def _sample(self) -> None:
-        for number in range(len(self._queue)):
-            if number % _AT_A_TIME == 0:
-                self._stopping.wait(_BREATH_S)
-            taken = self._queue.popleft()
-            if isinstance(taken, _Move):
-                self._moves.append(taken)
+    def _sample_queued(self) -> None:
+        for index in range(len(self._queue)):
+            if index % _SAMPLES_PER_YIELD == 0:
+                self._stopping.wait(_YIELD_S)
+            item = self._queue.popleft()
+            if isinstance(item, _SampleShift):
+                self._shifts.append(item)
                 with self._lock:
                     self._waiting = {
-                        node: [each._replace(at=each.at + taken.by_s * (each.at >= taken.since)) for each in samples]
+                        node: [
+                            waiting_sample._replace(
+                                at=waiting_sample.at + item.by_s * (waiting_sample.at >= item.since)
+                            )
+                            for waiting_sample in samples
+                        ]
                         for node, samples in self._waiting.items()
                     }
                     self._sparks.clear()
                 self._restored = False
                 continue
-            report = decode(taken.report, Report)
+            report = decode(item.report, Report)
             if not isinstance(report, Report):
                 continue
-            found = figures(report, taken.observed)
-            sample = self._sampler.take(taken.node, taken.at, found)
+            values = scaled_values(report, item.observed)
+            sample = self._sampler.create_sample(item.node, item.at, values)
             with self._lock:
-                waiting = self._waiting.setdefault(taken.node, [])
+                waiting = self._waiting.setdefault(item.node, [])
                 waiting.append(sample)
-                if len(waiting) > _MOST_WAITING:
+                if len(waiting) > _MAX_WAITING:
                     del waiting[0]
                     self._lost += 1
-                if "load" in found:
-                    self._sparks.setdefault(taken.node, charts.Spark()).add(taken.at, found["load"])
+                if "load" in values:
+                    self._sparks.setdefault(item.node, charts.SparkBuffer()).add(item.at, values["load"])
 
-    def _move_rows(self) -> None:
+    def _apply_shifts(self) -> None:
         """Apply pending clock corrections: shift the raw rows, and delete their rollups so that they are rebuilt."""
-        while self._moves:
-            since, until, by_s = self._moves[0]
+        while self._shifts:
+            since, until, by_s = self._shifts[0]
             since = max(since, until - int(self._keep_s[RAW]))
-            for level, mark in self._until.items():
-                self._mark(level, min(mark, min(since, since + by_s) // level.row_s * level.row_s))
+            for level, mark in self._rolled_until.items():
+                self._set_mark(level, min(mark, min(since, since + by_s) // level.row_s * level.row_s))
             assert self._engine is not None
-            for number in self._numbers.values():
+            for number in self._node_ids.values():
                 with self._engine.begin() as connection:
-                    rows = [_later(chunk, by_s) for chunk in self._stored(connection, RAW, number, since, until + 1)]
+                    rows = [
+                        _shifted(chunk, by_s) for chunk in self._read_rows(connection, RAW, number, since, until + 1)
+                    ]
                     for level, table in _rows.items():
-                        begin = since // level.row_s * level.row_s
+                        range_start = since // level.row_s * level.row_s
                         ids = table.c.id
-                        old = sa.and_(ids >= _id(number, begin), ids < _id(number, until + 1))
+                        old = sa.and_(ids >= _row_id(number, range_start), ids < _row_id(number, until + 1))
                         connection.execute(sa.delete(table).where(old))
-                    self._insert(connection, RAW, [_row(number, chunk, self._turned) for chunk in rows])
-                self._stopping.wait(_BREATH_S)
-            del self._moves[0]
+                    self._insert(connection, RAW, [_row(number, chunk, self._clock_setbacks) for chunk in rows])
+                self._stopping.wait(_YIELD_S)
+            del self._shifts[0]
 
-    def _mark(self, level: Level, until: int) -> None:
+    def _set_mark(self, level: Level, until: int) -> None:
         assert self._engine is not None
         with self._engine.begin() as connection:
             connection.execute(sa.delete(_marks).where(_marks.c.level == level.name))
             connection.execute(sa.insert(_marks).values(level=level.name, until=until))
         with self._lock:
-            self._until[level] = until
+            self._rolled_until[level] = until
 
-    def _write(self, *, all_of_it: bool) -> None:
+    def _write(self, *, flush_all: bool) -> None:
         """Write the completed minutes to disk, then roll up and prune if that is due."""
         wall, steady_s = self._clock
         minute = int(wall) // RAW.row_s * RAW.row_s
         ready = {
-            node: [sample for sample in samples if all_of_it or sample.at // RAW.row_s * RAW.row_s != minute]
+            node: [sample for sample in samples if flush_all or sample.at // RAW.row_s * RAW.row_s != minute]
             for node, samples in self._waiting.items()
         }
         ready = {node: samples for node, samples in ready.items() if samples}
         for nodes in _batches(sorted(ready)):
             self._flush({node: ready[node] for node in nodes})
-        if ready and not all_of_it:
-            self._roll(MINUTE, RAW, minute)
-            self._roll(HOUR, MINUTE, min(minute, self._until[MINUTE]))
+        if ready and not flush_all:
+            self._roll_up(MINUTE, RAW, minute)
+            self._roll_up(HOUR, MINUTE, min(minute, self._rolled_until[MINUTE]))
             if steady_s >= _TRUST_S and time.monotonic() >= self._prune_at:
-                self._prune(int(min(wall, self.aged())))
-                self._prune_at = time.monotonic() + _PRUNE_EVERY_S
+                self._prune(int(min(wall, self.expiry_clock())))
+                self._prune_at = time.monotonic() + _PRUNE_INTERVAL_S
 
-    def _flush(self, ready: dict[str, list[Sample]]) -> None:
+    def _flush(self, ready: dict[str, list[MetricSample]]) -> None:
         assert self._engine is not None
         rows = []
-        with self._database.asked(), self._engine.begin() as connection:
+        with self._database.track_wait(), self._engine.begin() as connection:
             for node, samples in ready.items():
-                number = self._number(connection, node)
-                for _, some in groupby(samples, lambda sample: sample.at // RAW.row_s):
-                    rows.append(_row(number, rollup.chunk_of(list(some)), self._turned))
-                self._stopping.wait(_BREATH_S)
+                number = self._node_id(connection, node)
+                for _, group in groupby(samples, lambda sample: sample.at // RAW.row_s):
+                    rows.append(_row(number, rollup.build_chunk(list(group)), self._clock_setbacks))
+                self._stopping.wait(_YIELD_S)
             self._insert(connection, RAW, rows)
         with self._lock:
             for node, samples in ready.items():
                 written = set(map(id, samples))
-                left = [sample for sample in self._waiting[node] if id(sample) not in written]
-                if left:
-                    self._waiting[node] = left
+                remaining = [sample for sample in self._waiting[node] if id(sample) not in written]
+                if remaining:
+                    self._waiting[node] = remaining
                 else:
                     del self._waiting[node]
 
-    def _number(self, connection: Connection, node: str) -> int:
-        number = self._numbers.get(node)
+    def _node_id(self, connection: Connection, node: str) -> int:
+        number = self._node_ids.get(node)
         if number is None:
-            number = max(self._numbers.values(), default=0) + 1
+            number = max(self._node_ids.values(), default=0) + 1
             connection.execute(sa.insert(_nodes).values(id=number, name=node))
-            self._numbers[node] = number
+            self._node_ids[node] = number
         return number
 
     def _insert(self, connection: Connection, level: Level, rows: list[dict[str, object]]) -> None:
         if rows:
             connection.execute(self._database.insert(_rows[level]).on_conflict_do_nothing(), rows)
 
-    def _roll(self, level: Level, finer: Level, until: int) -> None:
+    def _roll_up(self, level: Level, finer: Level, until: int) -> None:
         """Roll the finer rows up into `level`, up to the time `until`.
 
         This is idempotent. If a time occurred twice, the row with more samples wins.
         """
         until -= until % level.row_s
         # The mark can lie in the future if a clock that ran ahead was corrected.
-        begin = self._until[level] = min(self._until[level], until)
-        if begin == until:
+        range_start = self._rolled_until[level] = min(self._rolled_until[level], until)
+        if range_start == until:
             return
         assert self._engine is not None
-        for nodes in _batches(sorted(self._numbers)):
+        for nodes in _batches(sorted(self._node_ids)):
             rows = []
             with self._engine.begin() as connection:
                 for node in nodes:
-                    number = self._numbers[node]
-                    chunks = list(self._stored(connection, finer, number, begin, until))
+                    number = self._node_ids[node]
+                    chunks = list(self._read_rows(connection, finer, number, range_start, until))
                     if not chunks:
                         continue
-                    before = {each.start: each for each in self._stored(connection, level, number, begin, until)}
-                    for start, some in groupby(chunks, lambda chunk: chunk.start - chunk.start % level.row_s):
-                        rolled = rollup.roll(some, start, level)
+                    existing = {
+                        stored.start: stored
+                        for stored in self._read_rows(connection, level, number, range_start, until)
+                    }
+                    for start, group in groupby(chunks, lambda chunk: chunk.start - chunk.start % level.row_s):
+                        rolled = rollup.roll_up(group, start, level)
                         if rolled is None:
                             continue
-                        if start in before and sum(before[start].counts) < sum(rolled.counts):
-                            connection.execute(sa.delete(_rows[level]).where(_rows[level].c.id == _id(number, start)))
+                        if start in existing and sum(existing[start].counts) < sum(rolled.counts):
+                            connection.execute(
+                                sa.delete(_rows[level]).where(_rows[level].c.id == _row_id(number, start))
+                            )
                         rows.append(_row(number, rolled))
-                    self._stopping.wait(_BREATH_S)
+                    self._stopping.wait(_YIELD_S)
                 self._insert(connection, level, rows)
-        self._mark(level, until)
+        self._set_mark(level, until)
 
     def _restore_sparks(self) -> None:
         """Load the last hour of sparklines from disk, once the current time is known."""
@@ -407,16 +419,16 @@ class Archive:
             return
         assert self._engine is not None
         since = wall - charts.SPARK_S * charts.SPARK_POINTS
-        for node, number in list(self._numbers.items()):
+        for node, number in list(self._node_ids.items()):
             with self._engine.connect() as connection:
-                chunks = list(self._stored(connection, MINUTE, number, since, wall))
+                chunks = list(self._read_rows(connection, MINUTE, number, since, wall))
             with self._lock:
-                spark = self._sparks.setdefault(node, charts.Spark())
+                spark = self._sparks.setdefault(node, charts.SparkBuffer())
                 for chunk in chunks:
                     for offset, figure in zip(chunk.offsets, chunk.mean.get("load", ()), strict=False):
                         if figure is not None:
                             spark.add(chunk.start + offset, figure)
-            self._stopping.wait(_BREATH_S)
+            self._stopping.wait(_YIELD_S)
         self._restored = True
 
     # --- retention ---------------------------------------------------------------------------------------------------
@@ -426,13 +438,13 @@ class Archive:
 
         PostgreSQL does not release disk space, but reuses it after a vacuum.
         """
-        if self._used_bytes() < _SHRINK * self._most_bytes:
-            self._share = min(self._share / _SHRINK, 1.0)
+        if self._used_bytes() < _SHRINK_FACTOR * self._max_bytes:
+            self._retention_share = min(self._retention_share / _SHRINK_FACTOR, 1.0)
         self._delete_old(wall)
-        while self._used_bytes() > self._most_bytes and self._share > 0.001:
-            self._share *= _SHRINK
+        while self._used_bytes() > self._max_bytes and self._retention_share > 0.001:
+            self._retention_share *= _SHRINK_FACTOR
             self._delete_old(wall)
-        if not self._database.is_sqlite and self._share < 1.0:
+        if not self._database.is_sqlite and self._retention_share < 1.0:
             assert self._engine is not None
             with self._engine.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
                 connection.execute(sa.text(f"vacuum {', '.join(table.name for table in _rows.values())}"))
@@ -440,14 +452,14 @@ class Archive:
     def _delete_old(self, wall: int) -> None:
         assert self._engine is not None
         for level, keep_s in self._keep_s.items():
-            oldest = max(int(wall - keep_s * self._share), 0)
+            oldest = max(int(wall - keep_s * self._retention_share), 0)
             ids = _rows[level].c.id
-            for numbers in _batches(sorted(self._numbers.values())):
+            for numbers in _batches(sorted(self._node_ids.values())):
                 with self._engine.begin() as connection:
                     for number in numbers:
-                        old = sa.and_(ids >= _id(number, 0), ids < _id(number, oldest))
+                        old = sa.and_(ids >= _row_id(number, 0), ids < _row_id(number, oldest))
                         connection.execute(sa.delete(_rows[level]).where(old))
-                self._stopping.wait(_BREATH_S)
+                self._stopping.wait(_YIELD_S)
 
     def _used_bytes(self) -> int:
         assert self._engine is not None
@@ -459,43 +471,43 @@ class Archive:
                 )
                 return (pages - free) * size
             names = [table.name for table in _rows.values()]
-            taken = sum(
+            file_bytes = sum(
                 int(connection.execute(sa.text("select pg_total_relation_size(:name)"), {"name": name}).scalar_one())
                 for name in names
             )
-            if taken <= self._most_bytes:
-                return taken
+            if file_bytes <= self._max_bytes:
+                return file_bytes
             # The files include free space, so estimate the live size from the rows, their index and page overhead.
             sizes = [
                 connection.scalar(sa.select(sa.func.sum(sa.func.pg_column_size(table.c.data) + _ROW_BYTES)))
                 for table in _rows.values()
             ]
-            return min(int(sum(int(size or 0) for size in sizes) * _PAGES), taken)
+            return min(int(sum(int(size or 0) for size in sizes) * _PAGE_OVERHEAD), file_bytes)
 
     # --- the Charts protocol -----------------------------------------------------------------------------------------
 
-    def knows(self, node: str) -> bool:
+    def has_node(self, node: str) -> bool:
         """Return whether the node is in the fleet or may have data on disk."""
-        return node in self._turn_of or node in self._numbers
+        return node in self._group_of or node in self._node_ids
 
     def best_step(self, start: int, end: int) -> int:
-        """Return the finest step that is still retained at `start` and yields at most `MOST_SLOTS` points."""
+        """Return the finest step that is still retained at `start` and yields at most `MAX_SLOTS` points."""
         wall, _ = self._clock
         for level in LEVELS:
-            fits = (end - start) / level.record_s <= MOST_SLOTS
-            if fits and (start >= wall - self._keep_s[level] * self._share - level.row_s or level is HOUR):
+            fits = (end - start) / level.record_s <= MAX_SLOTS
+            if fits and (start >= wall - self._keep_s[level] * self._retention_share - level.row_s or level is HOUR):
                 return level.record_s
-        hours = -(-(end - start) // (HOUR.record_s * MOST_SLOTS))
+        hours = -(-(end - start) // (HOUR.record_s * MAX_SLOTS))
         return HOUR.record_s * hours
 
     def node_history(
         self, node: str, start: int, end: int, step_s: int, *, links: bool = False, peers: Collection[str] = ()
     ) -> NodeHistory:
-        chunks = self._chunks(node, start, end, step_s)
+        chunks = self._load_chunks(node, start, end, step_s)
         return charts.node_history(chunks, node, start, end, step_s, links=links, peers=peers)
 
     def pair_history(self, a: str, b: str, start: int, end: int, step_s: int) -> PairHistory:
-        ends = [(node, self._chunks(node, start, end, step_s)) for node in (a, b)]
+        ends = [(node, self._load_chunks(node, start, end, step_s)) for node in (a, b)]
         return charts.pair_history(ends, start, end, step_s)
 
     def sparklines(self) -> Sparklines:
@@ -506,13 +518,13 @@ class Archive:
             step_s=charts.SPARK_S,
             end=(slot + 1) * charts.SPARK_S,
             nodes={
-                node: [None if mean is None else value_of("load", mean) for mean in means]
+                node: [None if mean is None else unscale("load", mean) for mean in means]
                 for node, means in points.items()
                 if any(mean is not None for mean in means)
             },
         )
 
-    def _chunks(self, node: str, start: int, end: int, step_s: int) -> list[Chunk]:
+    def _load_chunks(self, node: str, start: int, end: int, step_s: int) -> list[Chunk]:
         """Return a node's data for a time range.
 
         This uses the coarsest rows that are fine enough for `step_s`, finer rows for the time not yet rolled up, and
@@ -521,7 +533,7 @@ class Archive:
         # Read memory first, so that a sample that is written meanwhile is seen twice instead of missed.
         with self._lock:
             waiting = list(self._waiting.get(node, ()))
-            number, until, engine = self._numbers.get(node), dict(self._until), self._engine
+            number, until, engine = self._node_ids.get(node), dict(self._rolled_until), self._engine
         chunks: list[Chunk] = []
         seen: set[int] = set()
         if number is not None:
@@ -530,42 +542,46 @@ class Archive:
                     if connection is not None:
                         for level in (HOUR, MINUTE):
                             if step_s >= level.record_s and start < until[level]:
-                                chunks += self._stored(connection, level, number, start, min(end, until[level]))
+                                chunks += self._read_rows(connection, level, number, start, min(end, until[level]))
                                 start = until[level]
-                        raw = list(self._stored(connection, RAW, number, start, end))
+                        raw = list(self._read_rows(connection, RAW, number, start, end))
                         chunks += raw
                         seen = {chunk.start + offset for chunk in raw for offset in chunk.offsets}
             except SQLAlchemyError as error:
-                self._failed(error)
-        left = [sample for sample in waiting if sample.at not in seen]
-        return [*chunks, rollup.chunk_of(left)] if left else chunks
+                self._on_failure(error)
+        remaining = [sample for sample in waiting if sample.at not in seen]
+        return [*chunks, rollup.build_chunk(remaining)] if remaining else chunks
 
-    def _stored(self, connection: Connection, level: Level, number: int, start: int, end: int) -> Iterator[Chunk]:
+    def _read_rows(self, connection: Connection, level: Level, number: int, start: int, end: int) -> Iterator[Chunk]:
         """Yield the node's stored rows that overlap the time from `start` up to, but not including, `end`."""
         ids = _rows[level].c.id
         start -= start % level.row_s
-        query = sa.select(_rows[level].c.data).where(ids >= _id(number, start), ids < _id(number, end)).order_by(ids)
+        query = (
+            sa.select(_rows[level].c.data)
+            .where(ids >= _row_id(number, start), ids < _row_id(number, end))
+            .order_by(ids)
+        )
         for (data,) in connection.execute(query).all():
             try:
-                yield rollup.decode(_expanded(data))
+                yield rollup.decode(_decompress(data))
             except (zlib.error, msgspec.MsgspecError, ValueError, RecursionError) as error:
                 log.warning("history: skipping a corrupt row of %s: %s", self._database.name, error)
 
     # --- error handling ----------------------------------------------------------------------------------------------
 
-    def _failed(self, error: Exception) -> None:
-        problem = self._database.trouble("charts are", error, log)
+    def _on_failure(self, error: Exception) -> None:
+        problem = self._database.report_failure("charts are", error, log)
         with self._lock:
             self._problem = problem
 
-    def _recovered(self) -> None:
+    def _on_recovery(self) -> None:
         if self._problem:
             with self._lock:
                 lost, self._lost, self._problem = self._lost, 0, ""
             log.warning("history: %s works again; the oldest %d samples were lost", self._database.name, lost)
 
 
-def beside(store_url: str) -> URL:
+def archive_url(store_url: str) -> URL:
     """Return the URL of the chart database, given the URL of the event store.
 
     With SQLite this is `vagus-history.db` next to `vagus.db`. With PostgreSQL it is the same database.
@@ -579,7 +595,7 @@ def beside(store_url: str) -> URL:
 
 def sqlite_files(store_url: str) -> list[Path]:
     """Return the SQLite files for events and charts, or an empty list with PostgreSQL."""
-    urls = (make_url(store_url), beside(store_url))
+    urls = (make_url(store_url), archive_url(store_url))
     return [Path(url.database) for url in urls if url.get_backend_name() == "sqlite" and url.database]
 
 
@@ -587,19 +603,19 @@ def _batches(names: Sequence[T]) -> Iterable[Sequence[T]]:
     return (names[at : at + _BATCH] for at in range(0, len(names), _BATCH))
 
 
-def _later(chunk: Chunk, by_s: int) -> Chunk:
+def _shifted(chunk: Chunk, by_s: int) -> Chunk:
     return msgspec.structs.replace(chunk, start=chunk.start + by_s)
 
 
-def _id(number: int, at: int, turned: int = 0) -> int:
-    return (number << _NODE_BITS) + (max(at, 0) << _PASS_BITS) + turned % (1 << _PASS_BITS)
+def _row_id(number: int, at: int, setbacks: int = 0) -> int:
+    return (number << _NODE_BITS) + (max(at, 0) << _PASS_BITS) + setbacks % (1 << _PASS_BITS)
 
 
-def _row(number: int, chunk: Chunk, turned: int = 0) -> dict[str, object]:
-    return {"id": _id(number, chunk.start, turned), "data": zlib.compress(rollup.encode(chunk))}
+def _row(number: int, chunk: Chunk, setbacks: int = 0) -> dict[str, object]:
+    return {"id": _row_id(number, chunk.start, setbacks), "data": zlib.compress(rollup.encode(chunk))}
 
 
-def _expanded(data: bytes) -> bytes:
+def _decompress(data: bytes) -> bytes:
     """Decompress a row. Raise `zlib.error` or `ValueError` if it is corrupt or too large."""
     stream = zlib.decompressobj()
     expanded = stream.decompress(data, _MAX_EXPANDED)

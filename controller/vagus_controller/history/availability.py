@@ -13,10 +13,10 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from vagus_controller.core.clock import SET_SINCE
+from vagus_controller.core.clock import MIN_VALID_TIME
 from vagus_controller.core.detect.link.status import UNUSABLE
-from vagus_controller.core.detect.liveness.facts import State
-from vagus_controller.core.engine import Brain
+from vagus_controller.core.detect.liveness.facts import LivenessState
+from vagus_controller.core.engine import Engine
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.models.views import AvailabilitySlot, AvailabilityView
 from vagus_controller.views.faults import gone_nodes
@@ -25,14 +25,14 @@ from vagus_protocol.json_text import from_json
 SLOT_S: Final = 1800
 # range name → (number of slots, seconds per slot)
 RANGES: Final = {"24h": (48, SLOT_S), "30d": (60, 24 * SLOT_S)}
-_KEPT_SLOTS: Final = 31 * 48
+_MAX_SLOTS: Final = 31 * 48
 # A longer gap between two ticks counts as unobserved time.
-_LONGEST_TICK_S: Final = 5.0
+_MAX_TICK_GAP_S: Final = 5.0
 # A pair with traffic detects an outage within this time. An older last reply means an idle pair that lost nothing.
 _DETECTION_S: Final = 1.0
 
 
-class Sample(NamedTuple):
+class AvailabilitySample(NamedTuple):
     observed_s: float = 0.0
     overlay_down_s: float = 0.0
     traffic_down_s: float = 0.0
@@ -40,93 +40,106 @@ class Sample(NamedTuple):
     pairs_moved: int = 0
 
 
-def _total(samples: Iterable[Sample]) -> Sample:
-    return Sample(*map(sum, zip(Sample(), *samples, strict=True)))
+def _total(samples: Iterable[AvailabilitySample]) -> AvailabilitySample:
+    return AvailabilitySample(*map(sum, zip(AvailabilitySample(), *samples, strict=True)))
 
 
-class Meter:
+class AvailabilityMeter:
     """Turns the controller's verdicts into samples."""
 
     def __init__(self) -> None:
         self._at = -math.inf
         # The times up to which overlay and traffic outages have been counted.
         self._overlay_until = self._traffic_until = 0.0
-        # `_down` holds the pairs whose primary path is unusable, `_dark` those whose traffic is on an unusable path,
-        # and `_moved` those that vagus has moved.
+        # `_down` holds the pairs whose primary path is unusable, `_interrupted` those whose traffic is on an unusable
+        # path, and `_moved` those that vagus has moved.
         self._down: set[Pair] = set()
-        self._dark: set[Pair] = set()
+        self._interrupted: set[Pair] = set()
         self._moved: set[Pair] = set()
 
-    def sample(self, brain: Brain, now: float) -> Sample:
+    def sample(self, engine: Engine, now: float) -> AvailabilitySample:
         """Return the downtime and moves since the last call."""
-        before, self._at = self._at, now
-        intents = brain.failover.intents
-        moved = {pair for pair, each in intents.items() if each.origin in ("auto", "reflex") and not each.drill}
+        previous_at, self._at = self._at, now
+        intents = engine.failover.intents
+        moved = {pair for pair, intent in intents.items() if intent.origin in ("auto", "reflex") and not intent.drill}
         newly_moved, self._moved = moved - self._moved, moved
-        if now - before > _LONGEST_TICK_S or brain.observer.state != "connected" or not brain.fleet.nodes:
+        if now - previous_at > _MAX_TICK_GAP_S or engine.observer.state != "connected" or not engine.fleet.nodes:
             self._overlay_until = self._traffic_until = now
-            return Sample()
-        gone = gone_nodes(brain)
+            return AvailabilitySample()
+        gone = gone_nodes(engine)
         failed = {
             pair: paths
-            for pair in {*brain.links.dead(), *brain.links.hindered()}
-            if gone.isdisjoint(pair) and (paths := _failed_paths(brain, pair, known=pair in self._down))
+            for pair in {*engine.links.dead(), *engine.links.hindered()}
+            if gone.isdisjoint(pair) and (paths := _failed_paths(engine, pair, confirmed=pair in self._down))
         }
-        down = {pair for pair, paths in failed.items() if brain.fleet.paths_of(pair)[0] in paths}
-        dark = {pair for pair, paths in failed.items() if not paths.isdisjoint(_paths_in_use(brain, pair))}
-        began = _began(brain, {pair: failed[pair] for pair in (down - self._down) | (dark - self._dark)}, now)
+        down = {pair for pair, paths in failed.items() if engine.fleet.paths_of(pair)[0] in paths}
+        interrupted = {pair for pair, paths in failed.items() if not paths.isdisjoint(_paths_in_use(engine, pair))}
+        outage_start = _outage_start(
+            engine, {pair: failed[pair] for pair in (down - self._down) | (interrupted - self._interrupted)}, now
+        )
         overlay_s = traffic_s = 0.0
         if down:
-            overlay_s = now - max(self._overlay_until, min(before if self._down else now, began))
+            overlay_s = now - max(self._overlay_until, min(previous_at if self._down else now, outage_start))
             self._overlay_until = now
-        # A move may finish between two ticks, so the pair never appears in `_dark`.
-        restored = (self._dark | (down - self._down)) & moved - dark
-        end = now if dark or self._dark - restored else max((intents[pair].since for pair in restored), default=0.0)
-        start = max(self._traffic_until, min(before if self._dark else now, began))
+        # A move may finish between two ticks, so the pair never appears in `_interrupted`.
+        restored = (self._interrupted | (down - self._down)) & moved - interrupted
+        end = (
+            now
+            if interrupted or self._interrupted - restored
+            else max((intents[pair].since for pair in restored), default=0.0)
+        )
+        start = max(self._traffic_until, min(previous_at if self._interrupted else now, outage_start))
         if end > start:
             traffic_s, self._traffic_until = end - start, end
-        self._down, self._dark = down, dark
-        offline = any(brain.liveness.verdicts[node].state == State.DOWN for node in gone)
-        return Sample(now - before, overlay_s, traffic_s, (now - before) * offline, len(newly_moved))
+        self._down, self._interrupted = down, interrupted
+        offline = any(engine.liveness.verdicts[node].state == LivenessState.DOWN for node in gone)
+        return AvailabilitySample(
+            now - previous_at, overlay_s, traffic_s, (now - previous_at) * offline, len(newly_moved)
+        )
 
 
-def _failed_paths(brain: Brain, pair: Pair, *, known: bool) -> set[str]:
+def _failed_paths(engine: Engine, pair: Pair, *, confirmed: bool) -> set[str]:
     """Return the pair's unusable paths, or an empty set while the cause may be a node that lost power.
 
     That is the case if one end has been silent since the failure and the other has had no reply from it on any path.
-    `known` is true if the pair passed this check before.
+    `confirmed` is true if the pair passed this check before.
     """
-    fleet, paths = brain.fleet, brain.fleet.paths_of(pair)
+    fleet, paths = engine.fleet, engine.fleet.paths_of(pair)
     failed = {
-        path: each.since
+        path: verdict.since
         for path in paths
-        if (each := brain.links.verdicts.get((pair, path))) and each.state in UNUSABLE
+        if (verdict := engine.links.verdicts.get((pair, path))) and verdict.state in UNUSABLE
     }
     since = min(failed.values(), default=math.inf)
-    reports = known or all(node in fleet.nodes and (fleet.nodes[node].report_at or 0.0) >= since for node in pair)
-    return set(failed) if reports or any(_last_reply(brain, pair, path) >= since for path in paths) else set()
+    reports = confirmed or all(node in fleet.nodes and (fleet.nodes[node].report_at or 0.0) >= since for node in pair)
+    return set(failed) if reports or any(_last_reply(engine, pair, path) >= since for path in paths) else set()
 
 
-def _last_reply(brain: Brain, pair: Pair, path: str) -> float:
-    ends = (brain.fleet.link(node, peer, path) for node, peer in (pair, pair[::-1]))
+def _last_reply(engine: Engine, pair: Pair, path: str) -> float:
+    ends = (engine.fleet.link(node, peer, path) for node, peer in (pair, pair[::-1]))
     return max((end.at - end.link.proven_s for end in ends if end and end.link.proven_s is not None), default=-math.inf)
 
 
-def _paths_in_use(brain: Brain, pair: Pair) -> set[str]:
+def _paths_in_use(engine: Engine, pair: Pair) -> set[str]:
     """Return the paths that the reporting ends' kernels use, or the assigned path if neither end reports."""
-    found = set()
+    paths = set()
     for node, peer in (pair, pair[::-1]):
-        state, verdict = brain.fleet.nodes.get(node), brain.liveness.verdicts.get(node)
-        if state is not None and state.observed is not None and verdict is not None and verdict.state == State.FRESH:
-            found.add(state.observed.paths.get(peer, ""))
-    return found - {""} or {brain.failover.intent(brain.fleet, pair).path}
+        state, verdict = engine.fleet.nodes.get(node), engine.liveness.verdicts.get(node)
+        if (
+            state is not None
+            and state.observed is not None
+            and verdict is not None
+            and verdict.state == LivenessState.FRESH
+        ):
+            paths.add(state.observed.paths.get(peer, ""))
+    return paths - {""} or {engine.failover.intent(engine.fleet, pair).path}
 
 
-def _began(brain: Brain, failed: dict[Pair, set[str]], now: float) -> float:
+def _outage_start(engine: Engine, failed: dict[Pair, set[str]], now: float) -> float:
     """Return when these paths failed, or `now` if there are none."""
     links = [(pair, path) for pair, paths in failed.items() for path in paths]
-    detected = min((brain.links.verdicts[link].since for link in links), default=now)
-    replied = max((_last_reply(brain, *link) for link in links), default=now)
+    detected = min((engine.links.verdicts[link].since for link in links), default=now)
+    replied = max((_last_reply(engine, *link) for link in links), default=now)
     return min(detected, max(replied, detected - _DETECTION_S))
 
 
@@ -134,14 +147,14 @@ class Availability:
     """Availability totals for each half hour of wall-clock time."""
 
     def __init__(self) -> None:
-        self._slots: dict[int, Sample] = {}
+        self._slots: dict[int, AvailabilitySample] = {}
 
-    def add(self, at: float, sample: Sample) -> None:
-        if at < SET_SINCE or not sample.observed_s:
+    def add(self, at: float, sample: AvailabilitySample) -> None:
+        if at < MIN_VALID_TIME or not sample.observed_s:
             return
         slot = int(at // SLOT_S)
-        self._slots[slot] = _total((self._slots.get(slot, Sample()), sample))
-        if len(self._slots) > _KEPT_SLOTS:
+        self._slots[slot] = _total((self._slots.get(slot, AvailabilitySample()), sample))
+        if len(self._slots) > _MAX_SLOTS:
             # Drop the slot that was written first. If the clock was ahead, it may not be the earliest in time.
             del self._slots[next(iter(self._slots))]
 
@@ -151,23 +164,25 @@ class Availability:
         per_slot = step_s // SLOT_S
         first = int(at // SLOT_S) + 1 - count * per_slot
         totals = {
-            start * SLOT_S: _total(self._slots.get(start + each, Sample()) for each in range(per_slot))
+            start * SLOT_S: _total(self._slots.get(start + offset, AvailabilitySample()) for offset in range(per_slot))
             for start in range(first, first + count * per_slot, per_slot)
         }
-        slots = tuple(_slot(start, total) for start, total in totals.items())
-        return AvailabilityView(step_s=step_s, total=_slot(first * SLOT_S, _total(totals.values())), slots=slots)
+        slots = tuple(_slot_view(start, total) for start, total in totals.items())
+        return AvailabilityView(step_s=step_s, total=_slot_view(first * SLOT_S, _total(totals.values())), slots=slots)
 
-    def saved(self) -> bytes:
-        return msgspec.json.encode({slot: [round(each, 3) for each in sample] for slot, sample in self._slots.items()})
+    def dump(self) -> bytes:
+        return msgspec.json.encode(
+            {slot: [round(value, 3) for value in sample] for slot, sample in self._slots.items()}
+        )
 
     def restore(self, saved: bytes) -> str:
         """Load saved totals. Return "" on success, or the error message if the data is invalid."""
         try:
-            self._slots = from_json(saved, dict[int, Sample])
+            self._slots = from_json(saved, dict[int, AvailabilitySample])
         except msgspec.MsgspecError as error:
             return str(error)
         return ""
 
 
-def _slot(at: int, sample: Sample) -> AvailabilitySlot:
+def _slot_view(at: int, sample: AvailabilitySample) -> AvailabilitySlot:
     return AvailabilitySlot(at=at, **{name: round(value, 3) for name, value in sample._asdict().items()})

@@ -25,17 +25,17 @@ from sqlalchemy.exc import DBAPIError, SQLAlchemyError
 if TYPE_CHECKING:
     from sqlalchemy.dialects import postgresql
 
-_COMPLAIN_S: Final = 300.0
-_BUSY_S: Final = 2.0
+_LOG_INTERVAL_S: Final = 300.0
+_BUSY_TIMEOUT_S: Final = 2.0
 # A database call that takes longer than this counts as hung. A worn or sleeping disk can take several seconds.
-_HANGS_S: Final = 20.0
+_HANG_TIMEOUT_S: Final = 20.0
 # Maximum seconds that the controller waits for a database at startup.
-START_S: Final = 5.0
+START_TIMEOUT_S: Final = 5.0
 # Maximum number of threads that read at the same time.
-READERS: Final = 8
+MAX_READERS: Final = 8
 # libpq defaults, which the URL can override. Keepalives let the controller notice a dead server, and let the server
 # drop a dead controller's sessions, which would otherwise lock out its next run.
-_POSTGRESQL: Final = {
+_POSTGRESQL_DEFAULTS: Final = {
     "connect_timeout": "2",
     "keepalives_idle": "10",
     "keepalives_interval": "5",
@@ -45,86 +45,86 @@ _POSTGRESQL: Final = {
 }
 
 
-class Unfit(SQLAlchemyError):
+class UnusableDatabase(SQLAlchemyError):
     """The database responds, but this controller must not use it."""
 
 
 class Database:
-    def __init__(self, url: URL, tables: sa.MetaData, version_of: sa.Table, version: int) -> None:
-        """`version_of` is the table that stores the schema version, and `version` is the one this release uses."""
+    def __init__(self, url: URL, tables: sa.MetaData, version_table: sa.Table, version: int) -> None:
+        """`version_table` is the table that stores the schema version, and `version` is the one this release uses."""
         self.is_sqlite = url.get_backend_name() == "sqlite"
         # Select psycopg 3 explicitly, because SQLAlchemy defaults to psycopg2.
         self._url = url if self.is_sqlite else url.set(drivername="postgresql+psycopg")
-        self._given_name = url.database or "" if self.is_sqlite else _without_secrets(url)
+        self._configured_name = url.database or "" if self.is_sqlite else _without_secrets(url)
         # The PostgreSQL application name: a prefix shared by all controllers that use these tables, and a unique
         # suffix.
-        self._kind = f"vagus {version_of.name} "
-        self._client = self._kind + secrets.token_hex(4)
+        self._application_prefix = f"vagus {version_table.name} "
+        self._application_name = self._application_prefix + secrets.token_hex(4)
         self._tables = tables
-        self._version_of = version_of
+        self._version_table = version_table
         self._version = version
         # The database's schema version if a newer release wrote it, else 0.
-        self._newer = 0
-        self._complained = ("", float("-inf"))
+        self._newer_version = 0
+        self._last_logged = ("", float("-inf"))
         # thread ID → the time since which that thread has been waiting for the database
-        self._asked: dict[int, float] = {}
-        self._readers = threading.BoundedSemaphore(READERS)
+        self._waiting_since: dict[int, float] = {}
+        self._readers = threading.BoundedSemaphore(MAX_READERS)
 
     @property
     def name(self) -> str:
         """The file or URL where the data is actually stored, for messages."""
-        if not self._newer:
-            return self._given_name
-        return self._file_beside() if self.is_sqlite else f"{self._given_name}, schema {self._namespace}"
+        if not self._newer_version:
+            return self._configured_name
+        return self._fallback_file() if self.is_sqlite else f"{self._configured_name}, schema {self._namespace}"
 
-    def note(self, what: str) -> str:
+    def rollback_note(self, subject: str) -> str:
         """Return a note that the data is stored next to a newer release's database, or "" if it is not."""
-        if not self._newer:
+        if not self._newer_version:
             return ""
         return (
-            f"{self._given_name}: written by a newer release (schema {self._newer}, this release supports "
-            f"{self._version}) and left unchanged. Until you upgrade again, {what} kept in {self.name}"
+            f"{self._configured_name}: written by a newer release (schema {self._newer_version}, this release supports "
+            f"{self._version}) and left unchanged. Until you upgrade again, {subject} kept in {self.name}"
         )
 
     @contextmanager
     def opened(self) -> Iterator[tuple[Engine, Connection]]:
         """Yield a new engine and a transaction in which all tables exist. The engine is disposed of only on error."""
-        self._newer = self._look_for_newer()
-        engine = self._engine(beside=self._newer > 0)
+        self._newer_version = self._detect_newer_version()
+        engine = self._create_engine(fallback=self._newer_version > 0)
         try:
             with engine.begin() as connection:
                 if not self.is_sqlite:
-                    self._look_around(connection)
-                self._make_tables(connection)
+                    self._check_postgresql(connection)
+                self._create_tables(connection)
                 yield engine, connection
         except BaseException:
             engine.dispose()
             raise
 
-    def _engine(self, *, beside: bool) -> Engine:
+    def _create_engine(self, *, fallback: bool) -> Engine:
         if self.is_sqlite:
-            url = self._url.set(database=self._file_beside()) if beside else self._url
-            engine = sa.create_engine(url, connect_args={"timeout": _BUSY_S})
+            url = self._url.set(database=self._fallback_file()) if fallback else self._url
+            engine = sa.create_engine(url, connect_args={"timeout": _BUSY_TIMEOUT_S})
             sa.event.listen(engine, "connect", _set_up_sqlite)
             return engine
-        given = {name: value for name, value in _POSTGRESQL.items() if name not in self._url.query}
+        defaults = {name: value for name, value in _POSTGRESQL_DEFAULTS.items() if name not in self._url.query}
         engine = sa.create_engine(
-            self._url, pool_pre_ping=True, connect_args={**given, "application_name": self._client}
+            self._url, pool_pre_ping=True, connect_args={**defaults, "application_name": self._application_name}
         )
-        if beside:
+        if fallback:
             # Insert this listener first, so that it runs before SQLAlchemy looks up the default schema.
             sa.event.listen(engine, "connect", self._enter_namespace, insert=True)
         return engine
 
-    def _look_for_newer(self) -> int:
-        found = self._ask_given(sa.select(sa.func.max(self._version_of.c.version)))
-        return found if found > self._version else 0
+    def _detect_newer_version(self) -> int:
+        version = self._query_configured(sa.select(sa.func.max(self._version_table.c.version)))
+        return version if version > self._version else 0
 
     def newest_id(self, table: sa.Table) -> int:
         """Return the highest ID in a newer release's database, so that new rows continue from it; 0 if none."""
-        return self._ask_given(sa.select(sa.func.max(table.c.id))) if self._newer else 0
+        return self._query_configured(sa.select(sa.func.max(table.c.id))) if self._newer_version else 0
 
-    def _ask_given(self, query: sa.Select[Any]) -> int:
+    def _query_configured(self, query: sa.Select[Any]) -> int:
         """Query a number from the configured database without modifying it.
 
         Return 0 if there is no result or the query fails. `opened` reports any real error later.
@@ -133,7 +133,7 @@ class Database:
             # Open the file read-only, because the usual pragmas would modify it.
             engine = sa.create_engine("sqlite://", creator=self._connect_read_only)
         else:
-            engine = self._engine(beside=False)
+            engine = self._create_engine(fallback=False)
         try:
             with engine.connect() as connection:
                 return connection.scalar(query) or 0
@@ -143,9 +143,9 @@ class Database:
             engine.dispose()
 
     def _connect_read_only(self) -> sqlite3.Connection:
-        return sqlite3.connect(f"file:{quote(self._url.database or '')}?mode=ro", timeout=_BUSY_S, uri=True)
+        return sqlite3.connect(f"file:{quote(self._url.database or '')}?mode=ro", timeout=_BUSY_TIMEOUT_S, uri=True)
 
-    def _file_beside(self) -> str:
+    def _fallback_file(self) -> str:
         file = Path(self._url.database or "")
         return str(file.with_name(f"{file.stem}.schema-{self._version}{file.suffix}"))
 
@@ -160,31 +160,35 @@ class Database:
         cursor.close()
         connection.commit()
 
-    def _make_tables(self, connection: Connection) -> None:
-        self._version_of.create(connection, checkfirst=True)
-        found = connection.scalar(sa.select(sa.func.max(self._version_of.c.version)))
-        if found is not None and found > self._version:
+    def _create_tables(self, connection: Connection) -> None:
+        self._version_table.create(connection, checkfirst=True)
+        version = connection.scalar(sa.select(sa.func.max(self._version_table.c.version)))
+        if version is not None and version > self._version:
             # The earlier version check found the database locked, or another program has migrated it since.
-            raise Unfit(f"a newer release has just migrated it to schema {found}")
+            raise UnusableDatabase(f"a newer release has just migrated it to schema {version}")
         self._tables.create_all(connection)
-        if found is None:
-            connection.execute(sa.insert(self._version_of).values(version=self._version))
+        if version is None:
+            connection.execute(sa.insert(self._version_table).values(version=self._version))
 
-    def _look_around(self, connection: Connection) -> None:
-        """Raise `Unfit` if the PostgreSQL database is not UTF-8 or another controller is using it."""
+    def _check_postgresql(self, connection: Connection) -> None:
+        """Raise `UnusableDatabase` if the PostgreSQL database is not UTF-8 or another controller is using it."""
         encoding = connection.scalar(sa.text("select current_setting('server_encoding')"))
         if encoding != "UTF8":
-            raise Unfit(f"its encoding is {encoding}: create the database with ENCODING 'UTF8' TEMPLATE template0")
-        found = connection.execute(
+            raise UnusableDatabase(
+                f"its encoding is {encoding}: create the database with ENCODING 'UTF8' TEMPLATE template0"
+            )
+        other_client = connection.execute(
             sa.text(
                 "select coalesce(host(client_addr), 'this machine') from pg_stat_activity"
                 " where datname = current_database() and starts_with(application_name, :kind)"
                 " and application_name <> :ours limit 1"
             ),
-            {"kind": self._kind, "ours": self._client},
+            {"kind": self._application_prefix, "ours": self._application_name},
         ).scalar()
-        if found is not None:
-            raise Unfit(f"in use by another vagus-controller, from {found}: each controller needs its own database")
+        if other_client is not None:
+            raise UnusableDatabase(
+                f"in use by another vagus-controller, from {other_client}: each controller needs its own database"
+            )
 
     def insert(self, table: sa.Table) -> sqlite.Insert | postgresql.Insert:
         if self.is_sqlite:
@@ -195,85 +199,85 @@ class Database:
         return postgresql.insert(table)
 
     @contextmanager
-    def asked(self) -> Iterator[None]:
+    def track_wait(self) -> Iterator[None]:
         """Track the time that this thread waits for the database, to detect a hang.
 
         Uses may be nested. Each inner one restarts the timer.
         """
         thread = threading.get_ident()
-        among = thread in self._asked
-        self._asked[thread] = time.monotonic()
+        nested = thread in self._waiting_since
+        self._waiting_since[thread] = time.monotonic()
         try:
             yield
         finally:
-            if among:
-                self._asked[thread] = time.monotonic()
+            if nested:
+                self._waiting_since[thread] = time.monotonic()
             else:
-                del self._asked[thread]
+                del self._waiting_since[thread]
 
-    def writer(self, name: str, first: Callable[[], None], then: Callable[[], None]) -> threading.Thread:
-        """Start a thread that runs `first` and then `then`. Return once `first` is done, or after `START_S`."""
-        begun = threading.Event()
+    def start_writer(self, name: str, setup: Callable[[], None], loop: Callable[[], None]) -> threading.Thread:
+        """Start a thread that runs `setup` and then `loop`. Return once `setup` is done, or after `START_TIMEOUT_S`."""
+        ready = threading.Event()
 
         def work() -> None:
-            with self.asked():
-                first()
-            begun.set()
-            then()
+            with self.track_wait():
+                setup()
+            ready.set()
+            loop()
 
         thread = threading.Thread(target=work, name=name, daemon=True)
         thread.start()
-        begun.wait(START_S)
+        ready.wait(START_TIMEOUT_S)
         return thread
 
     @contextmanager
     def reading(self, engine: Engine | None) -> Iterator[Connection | None]:
         """Yield a connection for reading, or None if the database is not open or hangs.
 
-        A hung disk blocks at most `READERS` threads.
+        A hung disk blocks at most `MAX_READERS` threads.
         """
-        if engine is None or self.hangs or not self._readers.acquire(timeout=_HANGS_S):
+        if engine is None or self.is_hung or not self._readers.acquire(timeout=_HANG_TIMEOUT_S):
             yield None
             return
         try:
-            with self.asked(), engine.connect() as connection:
+            with self.track_wait(), engine.connect() as connection:
                 yield connection
         finally:
             self._readers.release()
 
     @property
-    def hangs(self) -> bool:
-        """Whether a thread has been waiting for the database for longer than `_HANGS_S`."""
+    def is_hung(self) -> bool:
+        """Whether a thread has been waiting for the database for longer than `_HANG_TIMEOUT_S`."""
         now = time.monotonic()
-        return any(now - since > _HANGS_S for since in tuple(self._asked.values()))
+        return any(now - since > _HANG_TIMEOUT_S for since in tuple(self._waiting_since.values()))
 
-    def hanging(self, what: str) -> str:
+    def hang_problem(self, subject: str) -> str:
         """Return the problem message for a hung disk, or "" if the database responds."""
         problem = "kept in memory only: the disk is not responding; check dmesg, saving resumes automatically"
-        return f"{self.name}: {what} {problem}" if self.hangs else ""
+        return f"{self.name}: {subject} {problem}" if self.is_hung else ""
 
-    def trouble(self, what: str, error: Exception, log: logging.Logger) -> str:
+    def report_failure(self, subject: str, error: Exception, log: logging.Logger) -> str:
         """Return the problem message for `error`, and log it. A repeated message is logged only occasionally."""
-        words = " ".join((str(error.orig) if isinstance(error, DBAPIError) else str(error)).split())
-        problem = f"{self.name}: {what} kept in memory only: {words}; {_remedy(words)}"
-        text, at = self._complained
+        message = " ".join((str(error.orig) if isinstance(error, DBAPIError) else str(error)).split())
+        problem = f"{self.name}: {subject} kept in memory only: {message}; {_remedy(message)}"
+        text, at = self._last_logged
         now = time.monotonic()
-        if text != problem or now - at >= _COMPLAIN_S:
-            self._complained = (problem, now)
+        if text != problem or now - at >= _LOG_INTERVAL_S:
+            self._last_logged = (problem, now)
             log.error("%s: %s", log.name.rpartition(".")[2], problem)
         return problem
 
 
-def _remedy(words: str) -> str:
-    if "full" in words:
+def _remedy(message: str) -> str:
+    if "full" in message:
         return "free some disk space; saving resumes automatically"
-    if "readonly" in words or "read-only" in words:
+    if "readonly" in message or "read-only" in message:
         return "give this user write access, or remount the disk read-write; saving resumes automatically"
-    if "not a database" in words or "malformed" in words:
+    if "not a database" in message or "malformed" in message:
         return "the file is damaged: move it away with its -wal and -shm files, and vagus creates a new one"
-    if "unable to open" in words:
+    if "unable to open" in message:
         return "create its directory, and give this user write access"
-    if "permission denied" in words or "no schema has been selected" in words:
+    if "permission denied" in message or "no schema has been selected" in message:
         return "make this user the owner of the database; saving resumes automatically"
     return "retrying every few seconds"
 

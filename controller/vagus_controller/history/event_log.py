@@ -13,37 +13,37 @@ import msgspec
 from vagus_controller.api.stream import ChangeFeed
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.fleet.fleet import Notice
-from vagus_controller.history.store import Store
+from vagus_controller.history.store import HistoryStore
 from vagus_controller.models.records import IncidentView, LedgerEntry, Severity
-from vagus_controller.models.views import Change
+from vagus_controller.models.views import HistoryUpdate
 
 log = logging.getLogger("vagus")
 
-# The same warning is recorded at most once per `_COMPLAIN_S`. The number of different warnings per sender is limited
-# too, because garbage input can produce endless variations.
-_COMPLAIN_S: Final = 60.0
-_MOST_COMPLAINTS: Final = 10
+# The same warning is recorded at most once per `_WARNING_INTERVAL_S`. The number of different warnings per sender is
+# limited too, because garbage input can produce endless variations.
+_WARNING_INTERVAL_S: Final = 60.0
+_MAX_WARNINGS_PER_SENDER: Final = 10
 _QUIET: Final = (Severity.OK, Severity.INFO, Severity.UNKNOWN)
 
 
 class EventLog:
-    def __init__(self, store: Store, feed: ChangeFeed, clock: Callable[[], float] = time.time) -> None:
+    def __init__(self, store: HistoryStore, feed: ChangeFeed, clock: Callable[[], float] = time.time) -> None:
         self.clock = clock
         self._store = store
         self._feed = feed
         self._changes = 0
         self._verdicts: dict[tuple[str, str], Verdict] = {}
         # The subjects for which no verdict has been recorded yet.
-        self._untold: set[tuple[str, str]] = set()
+        self._unrecorded: set[tuple[str, str]] = set()
         # sender → first 80 characters of a warning → when it was recorded
-        self._complained: dict[str, dict[str, float]] = {}
+        self._warned_at: dict[str, dict[str, float]] = {}
 
     def event(self, source: str, kind: str, subject: str, text: str, severity: Severity = Severity.INFO) -> None:
         entry = self._store.record_event(
             at=self.clock(), source=source, kind=kind, subject=subject, text=text, severity=severity
         )
         self._changes += 1
-        self._feed.publish(Change(self._changes, "event", entry))
+        self._feed.publish(HistoryUpdate(self._changes, "event", entry))
         line = " ".join(text.splitlines())
         log.log(logging.INFO if severity in _QUIET else logging.WARNING, "%s %s: %s", subject, kind, line)
 
@@ -51,16 +51,18 @@ class EventLog:
         for notice in notices:
             self.event("controller", notice.kind, notice.subject, notice.text, notice.severity)
 
-    def complain(self, who: str, text: str, kind: str = "refused") -> None:
+    def warn(self, who: str, text: str, kind: str = "refused") -> None:
         """Record a warning about bad input, at most once a minute per message and with a limit per sender."""
         now = monotonic()
-        told = {words: at for words, at in self._complained.get(who, {}).items() if now - at < _COMPLAIN_S}
-        if text[:80] in told or len(told) >= _MOST_COMPLAINTS:
+        recent = {prefix: at for prefix, at in self._warned_at.get(who, {}).items() if now - at < _WARNING_INTERVAL_S}
+        if text[:80] in recent or len(recent) >= _MAX_WARNINGS_PER_SENDER:
             return
-        told[text[:80]] = now
-        fresh = {name: kinds for name, kinds in self._complained.items() if now - max(kinds.values()) < _COMPLAIN_S}
-        self._complained = {**fresh, who: told}
-        if len(told) == _MOST_COMPLAINTS:
+        recent[text[:80]] = now
+        active = {
+            name: kinds for name, kinds in self._warned_at.items() if now - max(kinds.values()) < _WARNING_INTERVAL_S
+        }
+        self._warned_at = {**active, who: recent}
+        if len(recent) == _MAX_WARNINGS_PER_SENDER:
             text += "; suppressing further messages about this sender for a minute"
         self.event("controller", kind, who, text, Severity.WARNING)
 
@@ -77,7 +79,7 @@ class EventLog:
             outcome=outcome,
         )
         self._changes += 1
-        self._feed.publish(Change(self._changes, "ledger", entry))
+        self._feed.publish(HistoryUpdate(self._changes, "ledger", entry))
         log.info("%s %s: %s", action, subject, reason)
         return entry
 
@@ -85,7 +87,7 @@ class EventLog:
         """Store the outcome of a ledger entry and publish the entry again."""
         self._store.update_outcome(entry.id, outcome)
         self._changes += 1
-        self._feed.publish(Change(self._changes, "ledger", msgspec.structs.replace(entry, outcome=outcome)))
+        self._feed.publish(HistoryUpdate(self._changes, "ledger", msgspec.structs.replace(entry, outcome=outcome)))
 
     def verdicts(self, verdicts: Iterable[Verdict]) -> None:
         """Record an event for each verdict whose state or severity changed.
@@ -95,19 +97,19 @@ class EventLog:
         """
         for verdict in verdicts:
             key = (verdict.kind, verdict.subject)
-            before = self._verdicts.get(key)
+            previous = self._verdicts.get(key)
             self._verdicts[key] = verdict
-            if before is not None and (before.state, before.severity) == (verdict.state, verdict.severity):
+            if previous is not None and (previous.state, previous.severity) == (verdict.state, verdict.severity):
                 continue
-            untold = before is None or key in self._untold
-            if untold and verdict.severity in (_QUIET if before is None else (Severity.OK,)):
-                self._untold.add(key)
+            unrecorded = previous is None or key in self._unrecorded
+            if unrecorded and verdict.severity in (_QUIET if previous is None else (Severity.OK,)):
+                self._unrecorded.add(key)
                 continue
-            self._untold.discard(key)
+            self._unrecorded.discard(key)
             text = f"{verdict.state}: {verdict.reason}"
             self.event("controller", verdict.kind, verdict.subject, text, verdict.severity)
 
     def incident(self, incident: IncidentView) -> None:
         self._store.record_incident(incident)
         self._changes += 1
-        self._feed.publish(Change(self._changes, "incident", incident))
+        self._feed.publish(HistoryUpdate(self._changes, "incident", incident))

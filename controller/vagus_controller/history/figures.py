@@ -18,43 +18,46 @@ LINK_METRICS: Final = ("rtt", "jitter", "loss")
 ROUTE_METRICS: Final = ("direct", "relayed", "backup")
 
 # The largest magnitude that fits in a signed 32-bit integer.
-_MOST: Final = 2**31 - 1
+_MAX_VALUE: Final = 2**31 - 1
 # Limits on devices, links and name length, because an untrusted report may list thousands.
-_MOST_OF_A_KIND: Final = 16
-_MOST_LINKS: Final = 500
-_LONGEST_NAME: Final = 100
+_MAX_DEVICES: Final = 16
+_MAX_LINKS: Final = 500
+_MAX_NAME_LENGTH: Final = 100
 
 
-def figures(report: Report, observed: Observed | None) -> dict[str, int]:
+def scaled_values(report: Report, observed: Observed | None) -> dict[str, int]:
     """Return the scaled values from a node's report and from the routes that its kernel uses."""
     values: dict[str, float | None] = {}
     for name, metric in METRICS.items():
         value = metric.source(report) if metric.source else None
         if isinstance(value, Mapping):
-            values |= {f"{name}:{of[:_LONGEST_NAME]}": each for of, each in islice(value.items(), _MOST_OF_A_KIND)}
+            values |= {
+                f"{name}:{device[:_MAX_NAME_LENGTH]}": reading
+                for device, reading in islice(value.items(), _MAX_DEVICES)
+            }
         else:
             values[name] = value
-    for link in report.links[:_MOST_LINKS]:
-        which = f"{link.peer}:{link.path}"
-        values["rtt:" + which] = link.rtt_s
-        values["jitter:" + which] = link.jitter_s
-        values["loss:" + which] = link.loss_10s
+    for link in report.links[:_MAX_LINKS]:
+        link_key = f"{link.peer}:{link.path}"
+        values["rtt:" + link_key] = link.rtt_s
+        values["jitter:" + link_key] = link.jitter_s
+        values["loss:" + link_key] = link.loss_10s
     if observed is not None:
-        values |= _routes(report.links[:_MOST_LINKS], observed)
-    return {key: _whole(key, value) for key, value in values.items() if value is not None}
+        values |= _route_flags(report.links[:_MAX_LINKS], observed)
+    return {key: _scale(key, value) for key, value in values.items() if value is not None}
 
 
-def value_of(key: str, figure: float) -> float:
+def unscale(key: str, figure: float) -> float:
     """Convert a stored integer, or a mean of several, back to the metric's unit."""
     return round(figure) / METRICS[key.partition(":")[0]].unit.scale
 
 
-def _whole(key: str, value: float) -> int:
+def _scale(key: str, value: float) -> int:
     number = round(value * METRICS[key.partition(":")[0]].unit.scale)
-    return number if -_MOST <= number <= _MOST else (_MOST if number > 0 else -_MOST)
+    return number if -_MAX_VALUE <= number <= _MAX_VALUE else (_MAX_VALUE if number > 0 else -_MAX_VALUE)
 
 
-def _routes(links: tuple[Link, ...], observed: Observed) -> dict[str, float | None]:
+def _route_flags(links: tuple[Link, ...], observed: Observed) -> dict[str, float | None]:
     """Return flags for how traffic reaches each peer: direct, relayed or over a backup.
 
     If the route is unknown (Tailscale does not report it for idle peers), all three are 0. Their sum is therefore the
@@ -64,17 +67,17 @@ def _routes(links: tuple[Link, ...], observed: Observed) -> dict[str, float | No
     paths: dict[str, list[Link]] = {}
     for link in links:
         paths.setdefault(link.peer, []).append(link)
-    for peer, its_links in paths.items():
+    for peer, peer_links in paths.items():
         used = observed.paths.get(peer)
         if used is None:
             continue
-        way = next((_way(link, link is its_links[0]) for link in its_links if link.path == used), "")
-        values |= {f"{each}:{peer}": each == way for each in ROUTE_METRICS}
+        kind = next((_route_kind(link, link is peer_links[0]) for link in peer_links if link.path == used), "")
+        values |= {f"{metric}:{peer}": metric == kind for metric in ROUTE_METRICS}
     return values
 
 
-def _way(link: Link, first: bool) -> str:
-    if not first or link.relay is Relay.RIDING_BACKUP:
+def _route_kind(link: Link, is_primary: bool) -> str:
+    if not is_primary or link.relay is Relay.RIDING_BACKUP:
         return "backup"
     if link.relay in (Relay.DERP, Relay.PEER_RELAY):
         return "relayed"

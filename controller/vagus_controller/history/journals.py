@@ -8,12 +8,12 @@ from typing import Any, Final, Generic, TypeVar
 import msgspec
 import sqlalchemy as sa
 
-from vagus_controller.core.clock import SET_SINCE
+from vagus_controller.core.clock import MIN_VALID_TIME
 from vagus_controller.models.records import IncidentView, LedgerEntry
-from vagus_controller.models.views import ABOUT_PERSONS, EventEntry, Wanted
+from vagus_controller.models.views import ACCOUNT_ACTIONS, EventEntry, HistoryQuery
 
 # Maximum rows per table (about 5 MB) kept in memory while the disk fails. Beyond this, the oldest are dropped.
-WAITING: Final = 10_000
+MAX_WAITING: Final = 10_000
 
 metadata = sa.MetaData()
 # SQLite uses a column as the rowid only if its type is spelled INTEGER.
@@ -66,45 +66,45 @@ incidents = sa.Table(
 E = TypeVar("E", bound=EventEntry | LedgerEntry | IncidentView)
 
 
-def _concerns(subject: sa.ColumnElement[str], wanted: str) -> sa.ColumnElement[bool]:
+def _concerns(subject: sa.ColumnElement[str], name: str) -> sa.ColumnElement[bool]:
     """Return the SQL equivalent of `views.concerns`."""
     return sa.or_(
-        subject == wanted,
-        subject.startswith(f"{wanted}/", autoescape=True),
-        subject.startswith(f"{wanted}--", autoescape=True),
-        subject.endswith(f"--{wanted}", autoescape=True),
-        subject.contains(f"--{wanted}/", autoescape=True),
+        subject == name,
+        subject.startswith(f"{name}/", autoescape=True),
+        subject.startswith(f"{name}--", autoescape=True),
+        subject.endswith(f"--{name}", autoescape=True),
+        subject.contains(f"--{name}/", autoescape=True),
     )
 
 
-def _is_about(table: sa.Table, wanted: str) -> sa.ColumnElement[bool]:
+def _is_about(table: sa.Table, name: str) -> sa.ColumnElement[bool]:
     """Return the SQL equivalent of `views.is_about`."""
-    found = _concerns(table.c.subject, wanted)
+    condition = _concerns(table.c.subject, name)
     if table is not incidents:
-        return found
+        return condition
     # Search the JSON text for the subjects of the incident's troubles. Node names need no JSON escaping.
     key = '"subject": "'
-    parts = (f'{key}{wanted}"', f"{key}{wanted}/", f"{key}{wanted}--", f'--{wanted}"', f"--{wanted}/")
+    parts = (f'{key}{name}"', f"{key}{name}/", f"{key}{name}--", f'--{name}"', f"--{name}/")
     body = sa.cast(table.c.body, sa.String)
-    return sa.or_(found, table.c.subject == "", *(body.contains(part, autoescape=True) for part in parts))
+    return sa.or_(condition, table.c.subject == "", *(body.contains(part, autoescape=True) for part in parts))
 
 
-def row_of(entry: EventEntry | LedgerEntry | IncidentView) -> dict[str, Any]:
+def to_row(entry: EventEntry | LedgerEntry | IncidentView) -> dict[str, Any]:
     row: dict[str, Any] = msgspec.to_builtins(entry)
     # PostgreSQL cannot store NUL characters in text.
-    row = {name: visible(value) if isinstance(value, str) else value for name, value in row.items()}
+    row = {name: replace_nul(value) if isinstance(value, str) else value for name, value in row.items()}
     if not isinstance(entry, IncidentView):
         return row
     body = {name: row.pop(name) for name in list(row) if name not in incidents.c}
     return {**row, "body": body}
 
 
-def visible(text: str) -> str:
+def replace_nul(text: str) -> str:
     """Return the text as it is stored, with NUL characters replaced."""
     return text.replace("\0", "\N{REPLACEMENT CHARACTER}")
 
 
-def entry_of(row: dict[str, Any], kind: type[E]) -> E:
+def from_row(row: dict[str, Any], kind: type[E]) -> E:
     return msgspec.convert({**row, **row.pop("body", {})}, kind)
 
 
@@ -115,37 +115,37 @@ class Journal(Generic[E]):
         self.table = table
         self.kind = kind
         # Until the database reports its last ID, start above any ID that it can contain, so that IDs only ever grow.
-        self.next_id = int(max(time.time(), SET_SINCE) * 1000)
+        self.next_id = int(max(time.time(), MIN_VALID_TIME) * 1000)
         self.used = False
         self.waiting: dict[int, E] = {}
         self.outcomes: dict[int, str] = {}
         self.lost = 0
 
-    def take_id(self) -> int:
+    def allocate_id(self) -> int:
         self.used = True
         self.next_id += 1
         return self.next_id - 1
 
     def add(self, entry: E) -> E:
         self.waiting[entry.id] = entry
-        while len(self.waiting) > WAITING:
+        while len(self.waiting) > MAX_WAITING:
             del self.waiting[next(iter(self.waiting))]
             self.lost += 1
         return entry
 
-    def written(self, entries: list[E]) -> None:
+    def mark_written(self, entries: list[E]) -> None:
         """Remove written entries from the buffer, except an incident that has changed again since."""
         for entry in entries:
-            number = entry.id
-            if self.waiting.get(number) is entry:
-                del self.waiting[number]
+            entry_id = entry.id
+            if self.waiting.get(entry_id) is entry:
+                del self.waiting[entry_id]
 
-    def selected(self, wanted: Wanted) -> list[E]:
+    def select_waiting(self, wanted: HistoryQuery) -> list[E]:
         """Return the buffered rows that match `wanted`, newest first."""
-        found = filter(wanted.takes, self.waiting.values())
-        return sorted(found, key=lambda entry: -entry.id)[: wanted.limit]
+        matching = filter(wanted.matches, self.waiting.values())
+        return sorted(matching, key=lambda entry: -entry.id)[: wanted.limit]
 
-    def query(self, wanted: Wanted) -> sa.Select[Any]:
+    def query(self, wanted: HistoryQuery) -> sa.Select[Any]:
         columns = self.table.c
         query = sa.select(self.table).order_by(columns.id.desc()).limit(wanted.limit)
         if wanted.before is not None:
@@ -153,7 +153,7 @@ class Journal(Generic[E]):
         if wanted.subject is not None:
             query = query.where(_is_about(self.table, wanted.subject))
         if not wanted.accounts and "action" in columns:
-            query = query.where(columns.action.not_in(ABOUT_PERSONS))
+            query = query.where(columns.action.not_in(ACCOUNT_ACTIONS))
         if wanted.since is not None:
             query = query.where(columns.at >= wanted.since)
         if wanted.until is not None:

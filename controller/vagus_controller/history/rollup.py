@@ -5,8 +5,8 @@
 A chunk holds several records of one node as columns, and is stored as one database row. Each coarser level is built
 from the stored rows of the finer one, so a restart loses nothing and a rollup can safely run twice.
 
-`gather` builds both the rollups and the charts. It accepts chunks in any order and with overlapping times: a wall clock
-that was set back produces two records for one moment, which a chart shows as one.
+`aggregate` builds both the rollups and the charts. It accepts chunks in any order and with overlapping times: a wall
+clock that was set back produces two records for one moment, which a chart shows as one.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ HOUR: Final = Level("hour", 3600, 21600)
 LEVELS: Final = (RAW, MINUTE, HOUR)
 
 
-class Sample(NamedTuple):
+class MetricSample(NamedTuple):
     """A node's metrics at one wall-clock time. Samples with the same keys share one `keys` tuple."""
 
     at: int
@@ -77,17 +77,17 @@ class Sampler:
     def __init__(self) -> None:
         self._keys: dict[str, tuple[str, ...]] = {}
 
-    def take(self, node: str, at: int, figures: dict[str, int]) -> Sample:
+    def create_sample(self, node: str, at: int, figures: dict[str, int]) -> MetricSample:
         keys = self._keys.get(node, ())
         if figures.keys() == set(keys):
             values = array("i", map(figures.__getitem__, keys))
         else:
             keys = self._keys[node] = tuple(figures)
             values = array("i", figures.values())
-        return Sample(at, keys, values)
+        return MetricSample(at, keys, values)
 
 
-def chunk_of(samples: Sequence[Sample]) -> Chunk:
+def build_chunk(samples: Sequence[MetricSample]) -> Chunk:
     """Build a chunk from one or more samples of the same node."""
     start = samples[0].at
     if all(sample.keys is samples[0].keys for sample in samples):
@@ -95,12 +95,12 @@ def chunk_of(samples: Sequence[Sample]) -> Chunk:
         mean: dict[str, list[Figure]] = {key: list(row) for key, row in zip(samples[0].keys, rows, strict=True)}
     else:
         mean = {}
-        for number, sample in enumerate(samples):
+        for index, sample in enumerate(samples):
             for key, value in zip(sample.keys, sample.values, strict=True):
                 column = mean.get(key)
                 if column is None:
                     column = mean[key] = [None] * len(samples)
-                column[number] = value
+                column[index] = value
     return Chunk(start, [sample.at - start for sample in samples], [], mean)
 
 
@@ -116,10 +116,10 @@ class Cells:
         self.counts = [0] * slots
 
     def add(self, slot: int, low: int, mean: int, high: int, count: int) -> None:
-        before, most = self.low[slot], self.high[slot]
-        if before is None or low < before:
+        lowest, highest = self.low[slot], self.high[slot]
+        if lowest is None or low < lowest:
             self.low[slot] = low
-        if most is None or high > most:
+        if highest is None or high > highest:
             self.high[slot] = high
         self.totals[slot] += mean * count
         self.counts[slot] += count
@@ -128,8 +128,8 @@ class Cells:
         return [total / count if count else None for total, count in zip(self.totals, self.counts, strict=True)]
 
 
-def gather(
-    chunks: Iterable[Chunk], start: int, end: int, step: int, wanted: Callable[[str], bool] | None = None
+def aggregate(
+    chunks: Iterable[Chunk], start: int, end: int, step: int, accepts: Callable[[str], bool] | None = None
 ) -> tuple[dict[str, Cells], list[int]]:
     """Aggregate the chunks from `start` up to `end` into slots of `step` seconds.
 
@@ -137,55 +137,59 @@ def gather(
     """
     slots = max(-(-(end - start) // step), 0)
     samples = [0] * slots
-    found: dict[str, Cells] = {}
-    unwanted: set[str] = set()
+    cells_by_key: dict[str, Cells] = {}
+    rejected: set[str] = set()
     for chunk in chunks:
         counts = chunk.counts or [1] * len(chunk.offsets)
         places = []
-        for number, offset in enumerate(chunk.offsets):
+        for index, offset in enumerate(chunk.offsets):
             at = chunk.start + offset
             if start <= at < end:
                 slot = (at - start) // step
-                places.append((number, slot, counts[number]))
-                samples[slot] += counts[number]
+                places.append((index, slot, counts[index]))
+                samples[slot] += counts[index]
         if not places:
             continue
         for key, column in chunk.mean.items():
-            cells = found.get(key)
+            cells = cells_by_key.get(key)
             if cells is None:
-                if key in unwanted:
+                if key in rejected:
                     continue
-                if wanted is not None and not wanted(key):
-                    unwanted.add(key)
+                if accepts is not None and not accepts(key):
+                    rejected.add(key)
                     continue
-                cells = found[key] = Cells(slots)
+                cells = cells_by_key[key] = Cells(slots)
             below, above = chunk.below.get(key), chunk.above.get(key)
-            for number, slot, count in places:
-                mean = column[number]
+            for index, slot, count in places:
+                mean = column[index]
                 if mean is None:
                     continue
                 low, high = mean, mean
                 if below is not None:
-                    low -= below[number] or 0
+                    low -= below[index] or 0
                 if above is not None:
-                    high += above[number] or 0
+                    high += above[index] or 0
                 cells.add(slot, low, mean, high, count)
-    return found, samples
+    return cells_by_key, samples
 
 
-def roll(chunks: Iterable[Chunk], start: int, level: Level) -> Chunk | None:
+def roll_up(chunks: Iterable[Chunk], start: int, level: Level) -> Chunk | None:
     """Aggregate finer chunks into one row of `level` that begins at `start`. Return None if there is no data."""
-    found, samples = gather(chunks, start, start + level.row_s, level.record_s)
-    kept = [slot for slot, count in enumerate(samples) if count]
-    if not kept:
+    cells_by_key, samples = aggregate(chunks, start, start + level.row_s, level.record_s)
+    used_slots = [slot for slot, count in enumerate(samples) if count]
+    if not used_slots:
         return None
-    rolled = Chunk(start, [slot * level.record_s for slot in kept], [samples[slot] for slot in kept], {}, {}, {})
-    for key, cells in found.items():
-        means = [None if (mean := each) is None else round(mean) for each in cells.means()]
-        column = rolled.mean[key] = [means[slot] for slot in kept]
-        lows, highs = [cells.low[slot] for slot in kept], [cells.high[slot] for slot in kept]
+    rolled = Chunk(
+        start, [slot * level.record_s for slot in used_slots], [samples[slot] for slot in used_slots], {}, {}, {}
+    )
+    for key, cells in cells_by_key.items():
+        means = [None if (mean := value) is None else round(mean) for value in cells.means()]
+        column = rolled.mean[key] = [means[slot] for slot in used_slots]
+        lows, highs = [cells.low[slot] for slot in used_slots], [cells.high[slot] for slot in used_slots]
         below = [None if mean is None or low is None else mean - low for mean, low in zip(column, lows, strict=True)]
-        above = [None if mean is None or top is None else top - mean for mean, top in zip(column, highs, strict=True)]
+        above = [
+            None if mean is None or high is None else high - mean for mean, high in zip(column, highs, strict=True)
+        ]
         if any(below):
             rolled.below[key] = below
         if any(above):

@@ -19,12 +19,12 @@ import sqlalchemy as sa
 from sqlalchemy.engine import Engine, make_url
 from sqlalchemy.exc import SQLAlchemyError
 
-from vagus_controller.core.incidents.incident import moved
+from vagus_controller.core.incidents.incident import shift_timestamps
 from vagus_controller.history import journals
 from vagus_controller.history.database import Database
-from vagus_controller.history.journals import E, Journal, entry_of, row_of
+from vagus_controller.history.journals import E, Journal, from_row, to_row
 from vagus_controller.models.records import IncidentView, LedgerEntry, Severity
-from vagus_controller.models.views import EventEntry, Wanted
+from vagus_controller.models.views import EventEntry, HistoryQuery
 
 log = logging.getLogger("vagus.store")
 
@@ -33,30 +33,31 @@ MAX_LIMIT: Final = 1000
 # Maximum rows per transaction, so that saving state never waits for more than a few tens of milliseconds.
 _BATCH: Final = 1000
 # Seconds to wait for more rows before a commit. Fewer commits reduce the wear on an SD card.
-_GATHER_S: Final = 0.1
+_COMMIT_DELAY_S: Final = 0.1
 # Database pages (4 MB in total) to release per vacuum step.
 _VACUUM_PAGES: Final = 1000
 _STOP_WAIT_S: Final = 5.0
-_PRUNE_EVERY_S: Final = 600.0
+_PRUNE_INTERVAL_S: Final = 600.0
 _PRUNE_EVERY_ROWS: Final = 1000
 _RETRY_S: Final = 2.0
 
 
-class _Move(NamedTuple):
+class _RowShift(NamedTuple):
     """A clock correction for the rows with IDs from `first` up to `end` (one value per table).
 
-    Rows with a time later than `above` are shifted by `by_s` seconds. The incidents in `but` are skipped.
+    Rows with a time later than `later_than` are shifted by `by_s` seconds. The incidents in `skip_incidents` are
+    skipped.
     """
 
     first: tuple[int, ...]
     end: tuple[int, ...]
     by_s: float
-    but: Collection[int]
-    above: float = 0.0
+    skip_incidents: Collection[int]
+    later_than: float = 0.0
 
 
-class Store:
-    """Writes the history and implements `views.History` for reading it.
+class HistoryStore:
+    """Writes the history and implements `views.HistoryReader` for reading it.
 
     Call `start` before use and `stop` to flush. All methods are thread-safe.
     """
@@ -74,13 +75,13 @@ class Store:
         self._incidents = Journal(journals.incidents, IncidentView)
         self._journals: tuple[Journal[Any], ...] = (self._events, self._ledger, self._incidents)
         self._unsaved: dict[str, bytes] = {}
-        self._moves: list[_Move] = []
+        self._shifts: list[_RowShift] = []
         self._lock = threading.Lock()
         self._wake = threading.Condition(self._lock)
         self._saved = threading.Condition(self._lock)
         self._stopping = False
         # True if the database must be reopened before the next write, because its file may have been replaced.
-        self._suspect = True
+        self._needs_reopen = True
         self._problem = ""
         self._prune_at = 0.0
         self._prune_rows = 0
@@ -89,25 +90,25 @@ class Store:
     @property
     def problem(self) -> str:
         """Why history is not being saved and how to fix that; "" if saving works."""
-        return self._problem or self._database.hanging("history is")
+        return self._problem or self._database.hang_problem("history is")
 
     @property
     def note(self) -> str:
         """Where history is kept while a newer release's database is left untouched; "" in the normal case."""
-        return self._database.note("events, decisions and incidents are")
+        return self._database.rollback_note("events, decisions and incidents are")
 
     # --- starting and stopping ---------------------------------------------------------------------------------------
 
     def start(self) -> None:
         """Start the writer thread, which opens the database. This does not wait indefinitely for a hung disk."""
-        self._writer = self._database.writer("vagus-store", self._begin, self._work)
+        self._writer = self._database.start_writer("vagus-store", self._try_open, self._run_writer)
 
-    def _begin(self) -> None:
+    def _try_open(self) -> None:
         try:
             self._open()
         except Exception as error:
             # Catch everything here. The writer retries, and then tells bugs apart from disk errors.
-            self._failed(error)
+            self._on_failure(error)
 
     def stop(self) -> None:
         """Flush pending rows and stop the writer; give up after 5 s."""
@@ -117,23 +118,23 @@ class Store:
         if self._writer is not None:
             self._writer.join(_STOP_WAIT_S)
         with self._lock:
-            left = sum(len(journal.waiting) for journal in self._journals)
-        if left:
-            log.error("store: %d rows were not written: %s", left, self._problem or "the disk is too slow")
+            unwritten = sum(len(journal.waiting) for journal in self._journals)
+        if unwritten:
+            log.error("store: %d rows were not written: %s", unwritten, self._problem or "the disk is too slow")
         if self._engine is not None:
             self._engine.dispose()
 
     def _open(self) -> None:
         with self._database.opened() as (engine, connection):
             last = [
-                connection.scalar(sa.select(sa.func.max(each.table.c.id))) or self._database.newest_id(each.table)
-                for each in self._journals
+                connection.scalar(sa.select(sa.func.max(source.table.c.id))) or self._database.newest_id(source.table)
+                for source in self._journals
             ]
         with self._lock:
             for journal, newest in zip(self._journals, last, strict=True):
                 journal.next_id = max(journal.next_id, newest + 1) if journal.used else newest + 1
             self._engine, previous = engine, self._engine
-            self._suspect = False
+            self._needs_reopen = False
         if previous is not None:
             previous.dispose()
 
@@ -145,7 +146,7 @@ class Store:
         with self._lock:
             entry = self._events.add(
                 EventEntry(
-                    id=self._events.take_id(),
+                    id=self._events.allocate_id(),
                     at=at,
                     source=source,
                     kind=kind,
@@ -171,7 +172,7 @@ class Store:
         with self._lock:
             entry = self._ledger.add(
                 LedgerEntry(
-                    id=self._ledger.take_id(),
+                    id=self._ledger.allocate_id(),
                     at=at,
                     who=who,
                     action=action,
@@ -190,14 +191,14 @@ class Store:
             if waiting is not None:
                 self._ledger.waiting[ledger_id] = msgspec.structs.replace(waiting, outcome=outcome)
             self._ledger.outcomes[ledger_id] = outcome
-            while len(self._ledger.outcomes) > journals.WAITING:
+            while len(self._ledger.outcomes) > journals.MAX_WAITING:
                 del self._ledger.outcomes[next(iter(self._ledger.outcomes))]
             self._wake.notify()
 
     def new_incident_id(self, above: int = 0) -> int:
         with self._lock:
             self._incidents.next_id = max(self._incidents.next_id, above + 1)
-            return self._incidents.take_id()
+            return self._incidents.allocate_id()
 
     def record_incident(self, incident: IncidentView) -> None:
         """Record an incident, replacing any earlier version of it."""
@@ -212,14 +213,14 @@ class Store:
         with self._lock:
             return tuple(journal.next_id for journal in self._journals)
 
-    def move(self, first: tuple[int, ...], by_s: float, but: Collection[int]) -> None:
+    def shift_times(self, first: tuple[int, ...], by_s: float, skip_incidents: Collection[int]) -> None:
         """Shift the times of the rows from the IDs `first` onwards by `by_s` seconds, after a clock correction.
 
-        `but` lists the incidents to skip, because the caller records them again.
+        `skip_incidents` lists the incidents to skip, because the caller records them again.
         """
         end = self.next_ids()
         with self._lock:
-            self._moves.append(_Move(first, end, by_s, but))
+            self._shifts.append(_RowShift(first, end, by_s, skip_incidents))
             self._wake.notify()
 
     def correct_later_than(self, at: float) -> None:
@@ -230,14 +231,14 @@ class Store:
         for journal in self._journals:
             columns = journal.table.c
             rows = sa.select(columns.id, columns.at).limit(1)
-            right = rows.where(columns.at <= at)
-            for wrong in self._read(rows.where(columns.at > at).order_by(columns.id)):
-                before = self._read(right.where(columns.id < wrong["id"]).order_by(columns.id.desc()))
-                then = before or self._read(right.order_by(columns.id)) or [{"at": at}]
-                first = tuple(wrong["id"] if each is journal else 0 for each in self._journals)
-                end = tuple(each.next_id if each is journal else 0 for each in self._journals)
+            correct_rows = rows.where(columns.at <= at)
+            for future_row in self._read(rows.where(columns.at > at).order_by(columns.id)):
+                before = self._read(correct_rows.where(columns.id < future_row["id"]).order_by(columns.id.desc()))
+                reference = before or self._read(correct_rows.order_by(columns.id)) or [{"at": at}]
+                first = tuple(future_row["id"] if other is journal else 0 for other in self._journals)
+                end = tuple(other.next_id if other is journal else 0 for other in self._journals)
                 with self._lock:
-                    self._moves.append(_Move(first, end, then[0]["at"] - wrong["at"], (), above=at))
+                    self._shifts.append(_RowShift(first, end, reference[0]["at"] - future_row["at"], (), later_than=at))
                     self._wake.notify()
 
     @property
@@ -247,10 +248,10 @@ class Store:
 
     def newest_at(self, before: int) -> float:
         """Return the time of the newest event with an ID below `before`, or 0.0 if there is none."""
-        newest = self.events(Wanted(1, before=before))
+        newest = self.events(HistoryQuery(1, before=before))
         return newest[0].at if newest else 0.0
 
-    def keep_state(self, key: str, value: bytes) -> None:
+    def save_state(self, key: str, value: bytes) -> None:
         """Store `value` under `key`: in memory at once, and synced to disk soon after.
 
         This does not wait for the disk, because an SD card may take seconds and would delay a failover.
@@ -259,13 +260,13 @@ class Store:
             self._unsaved[key] = value
             self._wake.notify()
 
-    def close_open(self, open_outcomes: Collection[str], words: str) -> None:
-        """Set the outcome to `words` for recent ledger entries that a previous run left in one of `open_outcomes`."""
+    def close_open_outcomes(self, open_outcomes: Collection[str], outcome: str) -> None:
+        """Set the outcome to `outcome` for recent ledger entries that a previous run left in one of `open_outcomes`."""
         ledger = journals.ledger.c
-        newest = sa.select(ledger.id, ledger.outcome).order_by(ledger.id.desc()).limit(journals.WAITING)
+        newest = sa.select(ledger.id, ledger.outcome).order_by(ledger.id.desc()).limit(journals.MAX_WAITING)
         for row in self._read(newest):
             if row["outcome"] in open_outcomes:
-                self.update_outcome(row["id"], words)
+                self.update_outcome(row["id"], outcome)
 
     def wait_for_state(self, key: str, within_s: float) -> bool:
         """Wait until the latest value for `key` is on disk, and return whether it is.
@@ -285,30 +286,30 @@ class Store:
 
     # --- the views.History protocol ----------------------------------------------------------------------------------
 
-    def events(self, wanted: Wanted) -> list[EventEntry]:
+    def events(self, wanted: HistoryQuery) -> list[EventEntry]:
         return self._list(self._events, wanted)
 
-    def ledger(self, wanted: Wanted) -> list[LedgerEntry]:
+    def ledger(self, wanted: HistoryQuery) -> list[LedgerEntry]:
         return self._list(self._ledger, wanted)
 
-    def incidents(self, wanted: Wanted) -> list[IncidentView]:
+    def incidents(self, wanted: HistoryQuery) -> list[IncidentView]:
         return self._list(self._incidents, wanted)
 
     def incident(self, incident_id: int) -> IncidentView | None:
-        found = self.incidents(Wanted(1, before=incident_id + 1))
-        return found[0] if found and found[0].id == incident_id else None
+        views = self.incidents(HistoryQuery(1, before=incident_id + 1))
+        return views[0] if views and views[0].id == incident_id else None
 
-    def _list(self, journal: Journal[E], wanted: Wanted) -> list[E]:
+    def _list(self, journal: Journal[E], wanted: HistoryQuery) -> list[E]:
         wanted = wanted._replace(limit=max(1, min(wanted.limit, MAX_LIMIT)))
         # Read memory first, so that a row that is written meanwhile is seen twice instead of missed.
         with self._lock:
-            waiting = journal.selected(wanted)
+            waiting = journal.select_waiting(wanted)
             outcomes = dict(journal.outcomes)
-        found = {row["id"]: entry_of(row, journal.kind) for row in self._read(journal.query(wanted))}
-        for entry_id in outcomes.keys() & found.keys():
-            found[entry_id] = msgspec.structs.replace(found[entry_id], outcome=outcomes[entry_id])
-        found |= {entry.id: entry for entry in waiting}
-        return [found[entry_id] for entry_id in sorted(found, reverse=True)[: wanted.limit]]
+        by_id = {row["id"]: from_row(row, journal.kind) for row in self._read(journal.query(wanted))}
+        for entry_id in outcomes.keys() & by_id.keys():
+            by_id[entry_id] = msgspec.structs.replace(by_id[entry_id], outcome=outcomes[entry_id])
+        by_id |= {entry.id: entry for entry in waiting}
+        return [by_id[entry_id] for entry_id in sorted(by_id, reverse=True)[: wanted.limit]]
 
     def _read(self, query: sa.Select[Any]) -> list[dict[str, Any]]:
         try:
@@ -318,30 +319,30 @@ class Store:
                 # SQLAlchemy's column names are a subclass of str, which msgspec does not accept as keys.
                 return [{str(name): row[name] for name in row} for row in connection.execute(query).mappings()]
         except (SQLAlchemyError, ValueError) as error:
-            self._failed(error)
+            self._on_failure(error)
             return []
 
     # --- writer thread -----------------------------------------------------------------------------------------------
 
     def _has_work(self) -> bool:
-        waiting = any(each.waiting or each.outcomes for each in self._journals)
-        return bool(waiting or self._unsaved or self._moves or self._problem)
+        waiting = any(journal.waiting or journal.outcomes for journal in self._journals)
+        return bool(waiting or self._unsaved or self._shifts or self._problem)
 
-    def _work(self) -> None:
+    def _run_writer(self) -> None:
         while True:
             with self._lock:
-                self._wake.wait_for(lambda: self._stopping or self._has_work(), _PRUNE_EVERY_S)
-                self._wake.wait_for(lambda: self._stopping or bool(self._unsaved), _GATHER_S)
+                self._wake.wait_for(lambda: self._stopping or self._has_work(), _PRUNE_INTERVAL_S)
+                self._wake.wait_for(lambda: self._stopping or bool(self._unsaved), _COMMIT_DELAY_S)
                 stopping = self._stopping
             try:
-                with self._database.asked():
+                with self._database.track_wait():
                     self._write()
             except (SQLAlchemyError, sqlite3.Error) as error:
                 # Also catch `sqlite3.Error`, because SQLAlchemy does not wrap errors from a raw cursor.
-                self._failed(error)
+                self._on_failure(error)
             except Exception as error:
                 log.exception("store: internal error; keeping history in memory")
-                self._failed(error)
+                self._on_failure(error)
             if stopping:
                 return
             if self._problem:
@@ -349,18 +350,18 @@ class Store:
                     self._wake.wait_for(lambda: self._stopping, _RETRY_S)
 
     def _write(self) -> None:
-        if self._suspect:
+        if self._needs_reopen:
             self._open()
         self._write_state()
         while self._write_batch():
             self._write_state()
-        self._move_rows()
+        self._apply_shifts()
         self._prune_if_due()
-        self._recovered()
+        self._on_recovery()
 
     def _write_state(self) -> None:
         """Write the pending state. Long operations also call this between their steps."""
-        with self._database.asked():
+        with self._database.track_wait():
             self._write_unsaved()
 
     def _write_unsaved(self) -> None:
@@ -407,40 +408,40 @@ class Store:
         with self._engine.begin() as connection:
             for journal, entries in batches:
                 if entries:
-                    connection.execute(self._insert(journal.table), [row_of(entry) for entry in entries])
+                    connection.execute(self._insert(journal.table), [to_row(entry) for entry in entries])
             for entry_id, outcome in outcomes.items():
                 connection.execute(
                     sa.update(journals.ledger)
                     .where(journals.ledger.c.id == entry_id)
-                    .values(outcome=journals.visible(outcome))
+                    .values(outcome=journals.replace_nul(outcome))
                 )
         with self._lock:
             for journal, entries in batches:
-                journal.written(entries)
+                journal.mark_written(entries)
             for entry_id, outcome in outcomes.items():
                 if self._ledger.outcomes.get(entry_id) == outcome:
                     del self._ledger.outcomes[entry_id]
             self._prune_rows += sum(len(entries) for _, entries in batches)
             return any(journal.waiting for journal in self._journals)
 
-    def _move_rows(self) -> None:
+    def _apply_shifts(self) -> None:
         """Apply the pending clock corrections. Call this only after the affected rows are on disk."""
-        while self._moves:
-            move = self._moves[0]
+        while self._shifts:
+            shift = self._shifts[0]
             assert self._engine is not None
             with self._engine.begin() as connection:
-                for journal, first, end in zip(self._journals, move.first, move.end, strict=True):
+                for journal, first, end in zip(self._journals, shift.first, shift.end, strict=True):
                     table = journal.table
-                    which = sa.and_(table.c.id >= first, table.c.id < end, table.c.at > move.above)
+                    condition = sa.and_(table.c.id >= first, table.c.id < end, table.c.at > shift.later_than)
                     if table is not journals.incidents:
-                        connection.execute(sa.update(table).where(which).values(at=table.c.at + move.by_s))
+                        connection.execute(sa.update(table).where(condition).values(at=table.c.at + shift.by_s))
                         continue
-                    for row in connection.execute(sa.select(table).where(which)).mappings().all():
-                        if row["id"] not in move.but:
-                            view = entry_of({str(name): row[name] for name in row}, IncidentView)
-                            values = row_of(moved(view, move.by_s))
+                    for row in connection.execute(sa.select(table).where(condition)).mappings().all():
+                        if row["id"] not in shift.skip_incidents:
+                            view = from_row({str(name): row[name] for name in row}, IncidentView)
+                            values = to_row(shift_timestamps(view, shift.by_s))
                             connection.execute(sa.update(table).where(table.c.id == row["id"]).values(values))
-            del self._moves[0]
+            del self._shifts[0]
 
     def _insert(self, table: sa.Table) -> sa.Insert:
         """Return an insert that is safe to repeat, because a commit that reported failure may have succeeded."""
@@ -461,24 +462,24 @@ class Store:
                 )
             old = table.c.at < self.clock() - self._keep_s
             too_many = table.c.id <= (newest_too_many if newest_too_many is not None else -1)
-            for which in (old, too_many):
-                self._delete(table, which)
+            for condition in (old, too_many):
+                self._delete(table, condition)
         if self._database.is_sqlite:
-            self._give_back()
-        self._prune_at = now + _PRUNE_EVERY_S
+            self._vacuum()
+        self._prune_at = now + _PRUNE_INTERVAL_S
         self._prune_rows = 0
 
-    def _delete(self, table: sa.Table, which: sa.ColumnElement[bool]) -> None:
+    def _delete(self, table: sa.Table, condition: sa.ColumnElement[bool]) -> None:
         """Delete rows in small transactions, so that state and new rows need not wait for one large transaction."""
         assert self._engine is not None
         count = _BATCH
         while count == _BATCH:
-            some = sa.select(table.c.id).where(which).limit(_BATCH)
+            batch = sa.select(table.c.id).where(condition).limit(_BATCH)
             with self._engine.begin() as connection:
-                count = connection.execute(sa.delete(table).where(table.c.id.in_(some))).rowcount
+                count = connection.execute(sa.delete(table).where(table.c.id.in_(batch))).rowcount
             self._write_state()
 
-    def _give_back(self) -> None:
+    def _vacuum(self) -> None:
         """Release free pages to the file system and truncate the WAL, which never shrinks by itself."""
         assert self._engine is not None
         with self._engine.connect() as connection:
@@ -494,15 +495,15 @@ class Store:
 
     # --- error handling ----------------------------------------------------------------------------------------------
 
-    def _failed(self, error: Exception) -> None:
-        problem = self._database.trouble("history is", error, log)
+    def _on_failure(self, error: Exception) -> None:
+        problem = self._database.report_failure("history is", error, log)
         with self._lock:
             self._problem = problem
-            self._suspect = True
+            self._needs_reopen = True
             self._saved.notify_all()
             self._wake.notify()
 
-    def _recovered(self) -> None:
+    def _on_recovery(self) -> None:
         if not self._problem:
             return
         with self._lock:

@@ -10,34 +10,34 @@ from contextlib import suppress
 from ipaddress import ip_network
 from typing import Final
 
-from vagus_controller.config import Join
+from vagus_controller.config import JoinConfig
 from vagus_controller.core.fleet import cards
 from vagus_controller.core.fleet.facts import (
-    Invalid,
+    InvalidCardValue,
 )
 from vagus_controller.core.fleet.text import invalid
-from vagus_controller.joining.settings import TAILSCALE, TUNNEL_PORT
+from vagus_controller.joining.settings import TAILSCALE_NETWORKS, TUNNEL_PORT
 
 # The default networks of k3s (pods, services) and of flannel.
-_CLUSTER: Final = ("10.42.0.0/16", "10.43.0.0/16", "10.244.0.0/16")
-_PRIVATE: Final = tuple(map(ip_network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "192.0.0.0/24")))
+_CLUSTER_NETWORKS: Final = ("10.42.0.0/16", "10.43.0.0/16", "10.244.0.0/16")
+_PRIVATE_NETWORKS: Final = tuple(map(ip_network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "192.0.0.0/24")))
 
 
-def fault(endpoint: str, join: Join) -> str:
+def endpoint_error(endpoint: str, join: JoinConfig) -> str:
     """Return why the backup network cannot use `endpoint`, or "" if it can."""
     try:
         host = cards.endpoint_host(endpoint)
-    except Invalid as error:
+    except InvalidCardValue as error:
         return invalid(error)
     if isinstance(host, str):
         return "it is a Tailscale name, so the backup would fail with Tailscale" if host.endswith(".ts.net") else ""
     if host.is_link_local or host.is_reserved:
         return f"other nodes cannot reach {host}"
     for name, networks in (
-        ("Tailscale's network", TAILSCALE),
+        ("Tailscale's network", TAILSCALE_NETWORKS),
         ("the service network", join.service_networks),
         ("the backup network", join.backup_networks),
-        ("the Kubernetes network", _CLUSTER),
+        ("the Kubernetes network", _CLUSTER_NETWORKS),
     ):
         for network in networks:
             if host in ip_network(network):
@@ -45,31 +45,31 @@ def fault(endpoint: str, join: Join) -> str:
     return ""
 
 
-def guess(join: Join, client: str, addresses: Iterable[str], *, here: bool, port: int = TUNNEL_PORT) -> str:
+def guess(join: JoinConfig, client: str, addresses: Iterable[str], *, is_local: bool, port: int = TUNNEL_PORT) -> str:
     """Guess the endpoint of a machine that has `addresses` and connects from `client`.
 
     Return "" unless the machine looks reachable from everywhere. Every node can reach the controller's own machine
-    (`here`). Any other machine needs a public IPv4 address: a private address works only on its LAN, and home routers
-    block incoming IPv6. The agents discover those two kinds of address on their own.
+    (`is_local`). Any other machine needs a public IPv4 address: a private address works only on its LAN, and home
+    routers block incoming IPv6. The agents discover those two kinds of address on their own.
     """
-    if here:
+    if is_local:
         hosts = [f"[{join.address}]" if ":" in join.address else join.address]
     else:
-        own, seen = _parsed(addresses), _parsed([client])
+        own, seen = _parse_addresses(addresses), _parse_addresses([client])
         if not seen or seen[0] not in own:
             return ""
-        hosts = [str(each) for each in (seen if seen[0].version == 4 else own) if _is_public_ipv4(each)]
+        hosts = [str(candidate) for candidate in (seen if seen[0].version == 4 else own) if _is_public_ipv4(candidate)]
     endpoints = (f"{host}:{port}" for host in hosts)
-    return next((each for each in endpoints if not fault(each, join)), "")
+    return next((candidate for candidate in endpoints if not endpoint_error(candidate, join)), "")
 
 
 def _is_public_ipv4(address: cards.Address) -> bool:
-    return address.version == 4 and not any(address in network for network in _PRIVATE)
+    return address.version == 4 and not any(address in network for network in _PRIVATE_NETWORKS)
 
 
-def _parsed(texts: Iterable[str]) -> list[cards.Address]:
-    found = []
+def _parse_addresses(texts: Iterable[str]) -> list[cards.Address]:
+    addresses = []
     for text in texts:
         with suppress(ValueError):
-            found.append(cards.address(text))
-    return found
+            addresses.append(cards.parse_address(text))
+    return addresses

@@ -12,11 +12,11 @@ from typing import Annotated, Final, NamedTuple
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
-from vagus_controller.config import Config, Join
-from vagus_controller.history.database import START_S
+from vagus_controller.config import Config, JoinConfig
+from vagus_controller.history.database import START_TIMEOUT_S
 from vagus_controller.joining import endpoints, registry, registry_file, replica
-from vagus_controller.joining.provision import archive, keys_file
-from vagus_controller.joining.registry import VALID_S, Entry, Line
+from vagus_controller.joining.provision import build_archive, keys_file
+from vagus_controller.joining.registry import LINE_LIFETIME_S, JoinLine, RegistryEntry
 from vagus_controller.joining.settings import agent_toml, tunnel_port
 from vagus_controller.models.records import Refused
 from vagus_controller.models.views import AddedView, JoiningView, LineView
@@ -27,7 +27,7 @@ from vagus_protocol.signing import broker_password
 _PIN: Final = re.compile(r"sha256//[A-Za-z0-9+/]{43}=")
 # Delays after which the registry is written again. systemd misses a change to the file that happens while it is still
 # creating the broker users for the previous change.
-_REPEAT_S: Final = (5.0, 30.0)
+_REWRITE_DELAYS_S: Final = (5.0, 30.0)
 _SCRIPT: Final = """\
 # Makes this machine a node of a vagus fleet. Nothing runs before all of this has arrived.
 vagus_join() {{
@@ -54,7 +54,7 @@ class Claim(Struct, frozen=True, kw_only=True):
     udp_ports: tuple[int, ...] = ()
 
 
-class Progress(NamedTuple):
+class JoinProgress(NamedTuple):
     """The progress of a joining node.
 
     `heard` is true once it reports and is a member. `others` counts the other members, and `peers` those that are its
@@ -68,52 +68,56 @@ class Progress(NamedTuple):
     proven: int = 0
 
 
-class Surroundings(NamedTuple):
+class FleetHooks(NamedTuple):
     """Callbacks that return all node names, the addresses in use, and a joining node's progress."""
 
     names: Callable[[], Collection[str]]
     addresses: Callable[[], Collection[str]]
-    progress: Callable[[str], Progress]
+    progress: Callable[[str], JoinProgress]
 
 
 class Joiner:
     """Creates and redeems join lines, and keeps the registry of joined nodes.
 
-    `tell(who, action, node, reason)` writes a ledger entry. Without [join] in the settings, every request is refused.
+    `audit(who, action, node, reason)` writes a ledger entry. Without [join] in the settings, every request is refused.
     """
 
     def __init__(
         self,
         config: Config,
         fleet_key: bytes,
-        around: Surroundings,
+        hooks: FleetHooks,
         clock: Callable[[], float],
-        tell: Callable[[str, str, str, str], object],
+        audit: Callable[[str, str, str, str], object],
     ) -> None:
         self._config = config
-        self._key = fleet_key
-        self._around = around
+        self._fleet_key = fleet_key
+        self._hooks = hooks
         self._clock = clock
-        self._tell = tell
+        self._audit = audit
         self._directory = config.http.accounts
         # Why the registry cannot be read or saved, and how to fix that; "" if there is no problem.
         self.problem = ""
         try:
-            found = (
-                registry_file.read_in_time(self._directory, START_S) if config.join is not None else registry.Registry()
+            loaded = (
+                registry_file.read_with_timeout(self._directory, START_TIMEOUT_S)
+                if config.join is not None
+                else registry.Registry()
             )
-        except registry_file.Damaged as error:
-            found, self.problem = None, f"{error}, then restart. Until then no node can be added or removed"
+        except registry_file.CorruptRegistry as error:
+            loaded, self.problem = None, f"{error}, then restart. Until then no node can be added or removed"
         # A registry that could not be read must not be overwritten.
-        self.is_known = found is not None
-        self._registry = found or registry.Registry()
+        self.is_loaded = loaded is not None
+        self._registry = loaded or registry.Registry()
         if (join := config.join) is not None:
             # Drop unusable endpoints, which release 0.2 stored without validation.
             nodes = self._registry.nodes
-            usable = (replace(each, endpoint="") if endpoints.fault(each.endpoint, join) else each for each in nodes)
+            usable = (
+                replace(node, endpoint="") if endpoints.endpoint_error(node.endpoint, join) else node for node in nodes
+            )
             self._registry = replace(self._registry, nodes=tuple(usable))
         self._changed = False
-        self._repeat_at: list[float] = []
+        self._rewrite_at: list[float] = []
 
     # --- operator requests -------------------------------------------------------------------------------------------
 
@@ -125,7 +129,7 @@ class Joiner:
                 site=entry.site,
                 addresses=entry.addresses,
                 joined_at=entry.joined_at,
-                line_ends_in_s=max(entry.line.ends_at - now, 0.0) if _is_open(entry) and entry.line else None,
+                line_ends_in_s=max(entry.line.ends_at - now, 0.0) if _has_unused_line(entry) and entry.line else None,
                 who=entry.who,
                 backup_addresses=entry.inner,
                 endpoint=entry.endpoint,
@@ -142,22 +146,22 @@ class Joiner:
             raise Refused(f"{name} is a user of the broker with other rights: choose another name")
         if not site.isprintable():
             raise Refused(f"site {site!r} has a character that cannot be shown: type it with plain spaces")
-        if endpoint and (fault := endpoints.fault(endpoint, join)):
+        if endpoint and (problem := endpoints.endpoint_error(endpoint, join)):
             raise Refused(
-                f"endpoint {endpoint!r}: {fault}. Use the node's public address and port, or omit the endpoint"
+                f"endpoint {endpoint!r}: {problem}. Use the node's public address and port, or omit the endpoint"
             )
-        pin = self._pin(join.certificate_file)
+        pin = self._read_pin(join.certificate_file)
         self._offered_digest()
         secret = secrets.token_urlsafe(24)
-        asked = tuple(key for key, value in (("site", site), ("endpoint", endpoint)) if value and again)
-        line = Line(secret=registry.digest(secret), ends_at=self._clock() + VALID_S, asked=asked)
-        entry = Entry(name=name, site=site, endpoint=endpoint, who=who, line=line)
-        self._save(registry.invite(self._registry, entry, self._around.names(), again=again))
-        self._tell(who, "add node", name, "created a join line, valid once for an hour")
+        overridden = tuple(key for key, value in (("site", site), ("endpoint", endpoint)) if value and again)
+        line = JoinLine(secret=registry.digest(secret), ends_at=self._clock() + LINE_LIFETIME_S, asked=overridden)
+        entry = RegistryEntry(name=name, site=site, endpoint=endpoint, who=who, line=line)
+        self._save(registry.invite(self._registry, entry, self._hooks.names(), again=again))
+        self._audit(who, "add node", name, "created a join line, valid once for an hour")
         host = f"[{join.address}]" if ":" in join.address else join.address
         # If curl fails, `sh` would get empty input and succeed, so feed it "exit 1" instead.
         command = f"(curl -fsSk --pinnedpubkey '{pin}' https://{host}:{join.port}/{secret} || echo exit 1) | sudo sh"
-        return LineView(name=name, line=command, ends_in_s=VALID_S)
+        return LineView(name=name, line=command, ends_in_s=LINE_LIFETIME_S)
 
     def remove(self, name: str, *, who: str) -> None:
         """Remove a joined node. Raise `KeyError` if it was not added with a join line."""
@@ -165,7 +169,7 @@ class Joiner:
         if name in self._config.nodes:
             raise Refused(f"{name} is listed in the settings file: remove it there")
         self._save(registry.remove(self._registry, name))
-        self._tell(who, "remove node", name, "its broker password is revoked, and the other nodes drop it as a peer")
+        self._audit(who, "remove node", name, "its broker password is revoked, and the other nodes drop it as a peer")
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -177,23 +181,26 @@ class Joiner:
 
     def tick(self, now: float) -> None:
         """Expire old join lines and their broker users, and repeat pending writes. `now` is a monotonic time."""
-        if (left := registry.expire(self._registry, self._clock())) is not self._registry:
-            self._registry, self._repeat_at = left, [now + wait for wait in (0.0, *_REPEAT_S)]
+        if (remaining := registry.expire(self._registry, self._clock())) is not self._registry:
+            self._registry, self._rewrite_at = remaining, [now + wait for wait in (0.0, *_REWRITE_DELAYS_S)]
         elif self._changed:
-            self._changed, self._repeat_at = False, [now + wait for wait in _REPEAT_S]
-        if self._repeat_at and now >= self._repeat_at[0]:
-            self._repeat_at.pop(0)
+            self._changed, self._rewrite_at = False, [now + wait for wait in _REWRITE_DELAYS_S]
+        if self._rewrite_at and now >= self._rewrite_at[0]:
+            self._rewrite_at.pop(0)
             try:
                 registry_file.save(self._directory, self._registry)
             except OSError as error:
-                self.problem, self._repeat_at = _unwritten(error), [now + wait for wait in _REPEAT_S]
+                self.problem, self._rewrite_at = (
+                    _describe_write_error(error),
+                    [now + wait for wait in _REWRITE_DELAYS_S],
+                )
             else:
                 self.problem = ""
 
-    def replicate(self, others: replica.Replica) -> tuple[set[str], set[str]]:
+    def replicate(self, others: replica.RegistryReplica) -> tuple[set[str], set[str]]:
         """Sync the registry with the other controllers, and return the names of the added and removed nodes."""
         before = self._registry
-        if not self.is_known or others.tick(before, self._write) is before:
+        if not self.is_loaded or others.tick(before, self._write) is before:
             return set(), set()
         return set(self.names) - {entry.name for entry in before.nodes}, set(self.removed) - set(before.removed)
 
@@ -203,12 +210,12 @@ class Joiner:
         """Return the shell script for a join line. If the line is refused, the script prints the reason and fails."""
         join = self._settings
         try:
-            entry = registry.by_secret(self._registry, secret, self._clock())
+            entry = registry.find_by_secret(self._registry, secret, self._clock())
             digest = self._offered_digest()
-            version = offered.version(Path(join.release))
+            version = offered.read_version(Path(join.release))
         except Refused as refused:
-            words = f"vagus: nothing was changed: {refused}".replace("'", "’")
-            return f"echo '{words}' >&2\nexit 1\n"
+            message = f"vagus: nothing was changed: {refused}".replace("'", "’")
+            return f"echo '{message}' >&2\nexit 1\n"
         host = f"[{join.address}]" if ":" in join.address else join.address
         parameters = {
             "url": f"https://{host}:{join.port}/{secret}",
@@ -221,80 +228,80 @@ class Joiner:
             "networks": [*map(str, (*join.backup_networks, *(() if join.keep_addresses else join.service_networks)))],
             "asked": entry.line.asked if entry.line else (),
         }
-        return _SCRIPT.format(program=bundle.program("line", parameters))
+        return _SCRIPT.format(program=bundle.build_script("line", parameters))
 
     def release_file(self, secret: str, name: str) -> Path:
         """Return the path of a release file for a joining machine. Raise `Refused` if the secret is not valid."""
-        registry.by_secret(self._registry, secret, self._clock())
-        return offered.file(Path(self._settings.release), name)
+        registry.find_by_secret(self._registry, secret, self._clock())
+        return offered.release_file(Path(self._settings.release), name)
 
-    def claim(self, secret: str, claim: Claim, client: str, *, here: bool) -> bytes:
+    def claim(self, secret: str, claim: Claim, client: str, *, is_local: bool) -> bytes:
         """Redeem a join line and return the machine's /etc/vagus files as a tar archive.
 
-        `client` is the address that the request came from. `here` is true if that is the controller's own machine.
+        `client` is the address that the request came from. `is_local` is true if that is the controller's own machine.
         """
-        join, key = self._settings, self._key
-        port = tunnel_port(flannel_wireguard=claim.flannel_wireguard, taken=claim.udp_ports)
-        found, entry = registry.claim(
+        join, key = self._settings, self._fleet_key
+        port = tunnel_port(flannel_wireguard=claim.flannel_wireguard, used_ports=claim.udp_ports)
+        updated, entry = registry.claim(
             self._registry,
             secret,
             claim.claimant,
             self._clock(),
             networks=([*map(str, join.service_networks)], [*map(str, join.backup_networks)]),
-            taken=self._around.addresses(),
-            endpoint=endpoints.guess(join, client, claim.addresses, here=here, port=port),
-            own=claim.addresses,
+            in_use=self._hooks.addresses(),
+            endpoint=endpoints.guess(join, client, claim.addresses, is_local=is_local, port=port),
+            current_addresses=claim.addresses,
             ipv6=claim.ipv6,
-            # Mark the node as `here` only if this controller runs the first broker, which is the one that nodes reach
-            # over the backup network.
-            here=here and join.brokers[:1] in ((), (join.address,)),
-            kept=claim.tailscale_addresses if join.keep_addresses else None,
+            # Mark the node as `is_local` only if this controller runs the first broker, which is the one that nodes
+            # reach over the backup network.
+            is_local=is_local and join.brokers[:1] in ((), (join.address,)),
+            keep_addresses=claim.tailscale_addresses if join.keep_addresses else None,
         )
-        if found is not self._registry:
+        if updated is not self._registry:
             # Save before answering, so that two machines can never get the same name.
-            self._save(found)
-            self._tell(entry.who, "add node", entry.name, f"joined from {client}")
-        beside = next((each for each in found.nodes if each.here), None)
+            self._save(updated)
+            self._audit(entry.who, "add node", entry.name, f"joined from {client}")
+        broker_node = next((node for node in updated.nodes if node.here), None)
         tailscale = claim.tailscale or join.keep_addresses
         settings = agent_toml(
-            self._config.fleet, join, entry, beside, tailscale=tailscale, port=port, taken=claim.udp_ports
+            self._config.fleet, join, entry, broker_node, tailscale=tailscale, port=port, used_ports=claim.udp_ports
         )
-        own = {"keys.toml": keys_file(key, entry.name), "mqtt-password": broker_password(key, entry.name) + "\n"}
-        return archive(own, Path(self._config.mqtt.ca_file).read_text(), int(self._clock()), settings)
+        files = {"keys.toml": keys_file(key, entry.name), "mqtt-password": broker_password(key, entry.name) + "\n"}
+        return build_archive(files, Path(self._config.mqtt.ca_file).read_text(), int(self._clock()), settings)
 
-    def progress(self, secret: str) -> Progress:
-        return self._around.progress(registry.by_secret(self._registry, secret, self._clock()).name)
+    def progress(self, secret: str) -> JoinProgress:
+        return self._hooks.progress(registry.find_by_secret(self._registry, secret, self._clock()).name)
 
     # --- helpers -----------------------------------------------------------------------------------------------------
 
     @property
-    def _settings(self) -> Join:
+    def _settings(self) -> JoinConfig:
         if self._config.join is None:
             raise Refused("this controller's settings have no [join] table: see docs/install.md")
-        if not self.is_known:
+        if not self.is_loaded:
             raise Refused(
-                self.problem or f"cannot read {self._directory / registry_file.NAME}: the disk is not responding"
+                self.problem or f"cannot read {self._directory / registry_file.FILE_NAME}: the disk is not responding"
             )
         return self._config.join
 
     def _save(self, changed: registry.Registry) -> None:
-        self._write(replica.stamped(self._registry, changed, self._clock()))
+        self._write(replica.with_timestamps(self._registry, changed, self._clock()))
 
     def _write(self, changed: registry.Registry) -> None:
         try:
             registry_file.save(self._directory, changed)
         except OSError as error:
-            raise Refused(_unwritten(error)) from None
+            raise Refused(_describe_write_error(error)) from None
         self._registry, self._changed = changed, True
 
-    def _pin(self, file: str) -> str:
+    def _read_pin(self, file: str) -> str:
         try:
-            found = _PIN.search(Path(file).read_text())
+            match = _PIN.search(Path(file).read_text())
         except OSError as error:
             raise Refused(f"{file}: {error.strerror}; create it with `vagus-controller provision`") from None
-        if found is None:
+        if match is None:
             raise Refused(f"{file} has no public key pin: remove it, then run `vagus-controller provision`")
-        return found[0]
+        return match[0]
 
     def _offered_digest(self) -> str:
         file = Path(self._settings.release) / "SHA256SUMS"
@@ -304,9 +311,9 @@ class Joiner:
             raise Refused(f"there is no release for new nodes: {file}: {error.strerror}; see docs/install.md") from None
 
 
-def _is_open(entry: Entry) -> bool:
+def _has_unused_line(entry: RegistryEntry) -> bool:
     return entry.line is not None and not entry.line.claimant
 
 
-def _unwritten(error: OSError) -> str:
+def _describe_write_error(error: OSError) -> str:
     return f"{error.filename} cannot be written: {error.strerror}. Free some space, or check the disk"

@@ -24,19 +24,19 @@ from vagus_controller.config import Config
 from vagus_controller.joining import registry_file
 from vagus_controller.settings.loader import read_fleet_key
 from vagus_install import authority, mosquitto, plans, record
-from vagus_install.machine import AGENT, BROKER, CONTROLLER, Broker, Failed, File
+from vagus_install.machine import AGENT, BROKER, CONTROLLER, BrokerSpec, InstallError, PlannedFile
 from vagus_install.names import HOME_ASSISTANT, is_reserved
 from vagus_protocol.signing import KEY_BYTES, broker_password, node_key, probe_key
 from vagus_runtime import durable
 
-Say = Callable[[str], None]
+Printer = Callable[[str], None]
 Owners = Mapping[str, tuple[int, int]]
 
 # The broker's certificate includes these addresses, because the controller runs on the same machine.
-_LOCAL: Final = ("127.0.0.1", "::1", "localhost")
+_LOCAL_HOSTS: Final = ("127.0.0.1", "::1", "localhost")
 
 
-def provision(config: Config, directory: Path, addresses: Sequence[str], say: Say) -> None:
+def provision(config: Config, directory: Path, addresses: Sequence[str], echo: Printer) -> None:
     """Create the missing secrets and regenerate the files derived from them.
 
     `addresses` lists where nodes reach the broker. If it is empty, the addresses in the broker's current certificate
@@ -46,32 +46,38 @@ def provision(config: Config, directory: Path, addresses: Sequence[str], say: Sa
     join = config.join
     added = [entry.name for entry in registry_file.read(config.http.accounts).nodes] if join is not None else []
     names = list(dict.fromkeys((*config.nodes, *added)))
-    if join is not None and is_ansibles(directory):
-        _add_users(broker, names, read_fleet_key(Path(config.fleet_key_file)), say)
+    if join is not None and is_managed_by_ansible(directory):
+        _add_users(broker, names, read_fleet_key(Path(config.fleet_key_file)), echo)
         return
     addresses = addresses or _new_addresses(config, broker)
-    _check(config, directory, addresses)
+    _check_preconditions(config, directory, addresses)
     for name in (name for name in names if is_reserved(name, [config.mqtt.username])):
-        say(f"warning: node {name} has the name of a broker user with other rights: rename the node")
+        echo(f"warning: node {name} has the name of a broker user with other rights: rename the node")
     owners = _owners(BROKER, CONTROLLER)
-    key = _fleet_key(Path(config.fleet_key_file), owners, say)
+    key = _ensure_fleet_key(Path(config.fleet_key_file), owners, echo)
 
-    _write(plans.broker(Broker(), str(broker)).files, owners)
+    _write(plans.broker_plan(BrokerSpec(), str(broker)).files, owners)
     if not (broker / "ca.key").exists():
-        new = authority.authority()
+        new_ca = authority.create_ca()
         # Write the key last, so that its presence proves that the CA is complete.
-        _write([File(f"{broker}/ca.pem", new["certificate"]), File(f"{broker}/ca.key", new["key"], 0o600)], owners)
-        say(f"{broker / 'ca.pem'}: new CA, used only for the broker")
+        _write(
+            [
+                PlannedFile(f"{broker}/ca.pem", new_ca["certificate"]),
+                PlannedFile(f"{broker}/ca.key", new_ca["key"], 0o600),
+            ],
+            owners,
+        )
+        echo(f"{broker / 'ca.pem'}: new CA, used only for the broker")
     ca = {"certificate": (broker / "ca.pem").read_text(), "key": (broker / "ca.key").read_text()}
     pair = {}
     if addresses:
-        hosts = list(dict.fromkeys((*_LOCAL, *addresses)))
+        hosts = list(dict.fromkeys((*_LOCAL_HOSTS, *addresses)))
         # Reuse the key, so that key and certificate still match if we are interrupted between the two writes.
-        pair = authority.server(ca, hosts, _text(broker / "key.pem"))
-        say(f"{broker / 'certificate.pem'}: for {', '.join(hosts)}")
+        pair = authority.issue_server_certificate(ca, hosts, _read_text(broker / "key.pem"))
+        echo(f"{broker / 'certificate.pem'}: for {', '.join(hosts)}")
     guests = [HOME_ASSISTANT] if config.home_assistant.enabled else []
     users = {user: broker_password(key, user) for user in (config.mqtt.username, *names, *guests)}
-    described = Broker(
+    spec = BrokerSpec(
         settings="" if (broker / "mosquitto.conf").exists() else mosquitto.settings(),
         acl=mosquitto.acl(
             config.fleet, controller=config.mqtt.username, home_assistant=config.home_assistant.prefix if guests else ""
@@ -80,37 +86,41 @@ def provision(config: Config, directory: Path, addresses: Sequence[str], say: Sa
         **pair,
     )
     files = [
-        *plans.broker(described, str(broker)).files,
-        *(File(f"{broker}/{user}-password", users[user] + "\n", 0o600) for user in guests),
-        File(config.mqtt.password_file, users[config.mqtt.username] + "\n", 0o640, CONTROLLER),
-        File(config.mqtt.ca_file, ca["certificate"]),
-        File(str(nodes), None, 0o700),
+        *plans.broker_plan(spec, str(broker)).files,
+        *(PlannedFile(f"{broker}/{user}-password", users[user] + "\n", 0o600) for user in guests),
+        PlannedFile(config.mqtt.password_file, users[config.mqtt.username] + "\n", 0o640, CONTROLLER),
+        PlannedFile(config.mqtt.ca_file, ca["certificate"]),
+        PlannedFile(str(nodes), None, 0o700),
     ]
-    if join is not None and _lacks(old := _text(Path(join.certificate_file)), join.address, broker):
-        files.append(File(join.certificate_file, authority.pinned(ca, join.address, old), 0o640, CONTROLLER))
-        say(f"{join.certificate_file}: for {join.address}, where new nodes join")
+    if join is not None and _needs_certificate(old := _read_text(Path(join.certificate_file)), join.address, broker):
+        files.append(PlannedFile(join.certificate_file, authority.pinned_pem(ca, join.address, old), 0o640, CONTROLLER))
+        echo(f"{join.certificate_file}: for {join.address}, where new nodes join")
     _write(files, owners)
-    say(f"{broker / 'passwords'}: for {', '.join(users)}")
+    echo(f"{broker / 'passwords'}: for {', '.join(users)}")
 
-    for left in {*nodes.glob("*.tar")} - {nodes / f"{node}.tar" for node in names}:
-        left.unlink()
-    made = int(Path(config.fleet_key_file).stat().st_mtime)
+    for stale in {*nodes.glob("*.tar")} - {nodes / f"{node}.tar" for node in names}:
+        stale.unlink()
+    mtime = int(Path(config.fleet_key_file).stat().st_mtime)
     for node in names:
-        own = {"keys.toml": keys_file(key, node), "mqtt-password": users[node] + "\n"}
-        durable.write(nodes / f"{node}.tar", archive(own, ca["certificate"], made), owner=(0, 0))
-        say(f"{nodes / f'{node}.tar'}")
+        node_files = {"keys.toml": keys_file(key, node), "mqtt-password": users[node] + "\n"}
+        durable.write(nodes / f"{node}.tar", build_archive(node_files, ca["certificate"], mtime), owner=(0, 0))
+        echo(f"{nodes / f'{node}.tar'}")
 
 
 def _new_addresses(config: Config, broker: Path) -> Sequence[str]:
     """Return the addresses for a new broker certificate, or nothing if the current certificate is sufficient."""
-    join, certificate = config.join, _text(broker / "certificate.pem")
-    if join is None or not _lacks(certificate, join.address, broker):
+    join, certificate = config.join, _read_text(broker / "certificate.pem")
+    if join is None or not _needs_certificate(certificate, join.address, broker):
         return ()
     # Include the first address of each backup network, which the controller's machine gets when it becomes a node.
-    return *authority.hosts_of(certificate), join.address, *(str(network[1]) for network in join.backup_networks)
+    return (
+        *authority.certificate_hosts(certificate),
+        join.address,
+        *(str(network[1]) for network in join.backup_networks),
+    )
 
 
-def _lacks(certificate: str, host: str, broker: Path) -> bool:
+def _needs_certificate(certificate: str, host: str, broker: Path) -> bool:
     """Return whether the certificate is missing, or was issued by our CA for another host.
 
     Return False for a certificate that the user supplied, so that it is not replaced automatically.
@@ -118,22 +128,24 @@ def _lacks(certificate: str, host: str, broker: Path) -> bool:
     if not certificate:
         return True
     authority.require()
-    is_for_it = authority.canonical(host) in authority.hosts_of(certificate)
-    return not is_for_it and authority.has_issued(broker / "ca.pem", certificate)
+    covers_host = authority.canonical(host) in authority.certificate_hosts(certificate)
+    return not covers_host and authority.has_issued(broker / "ca.pem", certificate)
 
 
-def _add_users(broker: Path, names: Sequence[str], key: bytes, say: Say) -> None:
+def _add_users(broker: Path, names: Sequence[str], key: bytes, echo: Printer) -> None:
     """Update the password file of a broker that Ansible set up. `names` lists all nodes.
 
     The passwords that Ansible generated for the nodes in its inventory are kept.
     """
     passwords = broker / "passwords"
-    there = {line.partition(":")[0]: line for line in passwords.read_text().splitlines()}
-    ours = {user: mosquitto.password_line(user, broker_password(key, user)) for user in (*there, *names)}
-    lines = {user: ours[user] for user in names} | {user: line for user, line in there.items() if line != ours[user]}
-    described = Broker(passwords="".join(f"{lines[user]}\n" for user in sorted(lines)))
-    _write(plans.broker(described, str(broker)).files, _owners(BROKER))
-    say(f"{passwords}: for {', '.join(sorted(lines))}")
+    existing = {line.partition(":")[0]: line for line in passwords.read_text().splitlines()}
+    derived = {user: mosquitto.password_line(user, broker_password(key, user)) for user in (*existing, *names)}
+    lines = {user: derived[user] for user in names} | {
+        user: line for user, line in existing.items() if line != derived[user]
+    }
+    spec = BrokerSpec(passwords="".join(f"{lines[user]}\n" for user in sorted(lines)))
+    _write(plans.broker_plan(spec, str(broker)).files, _owners(BROKER))
+    echo(f"{passwords}: for {', '.join(sorted(lines))}")
 
 
 def keys_file(fleet_key: bytes, node: str) -> str:
@@ -146,26 +158,28 @@ def keys_file(fleet_key: bytes, node: str) -> str:
 # --- checks that run before anything is written ----------------------------------------------------------------------
 
 
-def _check(config: Config, directory: Path, addresses: Sequence[str]) -> None:
+def _check_preconditions(config: Config, directory: Path, addresses: Sequence[str]) -> None:
     if not config.nodes and config.join is None:
-        raise Failed("nodes: missing from the settings: list every node of the fleet")
+        raise InstallError("nodes: missing from the settings: list every node of the fleet")
     for key in ("username", "password_file", "ca_file"):
         if not getattr(config.mqtt, key):
-            raise Failed(f"mqtt.{key}: missing from the settings; see `vagus-controller example controller.toml`")
+            raise InstallError(f"mqtt.{key}: missing from the settings; see `vagus-controller example controller.toml`")
     broker = directory / "broker"
-    if is_ansibles(directory):
-        raise Failed(f"{broker} is managed by Ansible: change the inventory and run site.yml")
+    if is_managed_by_ansible(directory):
+        raise InstallError(f"{broker} is managed by Ansible: change the inventory and run site.yml")
     authority.require([*addresses, *([config.join.address] if config.join else [])])
     if not addresses and not (broker / "certificate.pem").exists():
-        raise Failed("list every address at which nodes reach the broker: its certificate is only valid for those")
+        raise InstallError(
+            "list every address at which nodes reach the broker: its certificate is only valid for those"
+        )
 
 
-def is_ansibles(directory: Path) -> bool:
+def is_managed_by_ansible(directory: Path) -> bool:
     """Return whether Ansible manages the broker.
 
     The playbooks of releases 0.1 and 0.2 kept no install record, but left a header in the ACL file.
     """
-    acl = _text(directory / "broker/acl")
+    acl = _read_text(directory / "broker/acl")
     return bool(acl) and (BROKER in record.read(directory).ansible or acl.startswith("# Written by Ansible"))
 
 
@@ -173,28 +187,28 @@ def _owners(*names: str) -> dict[str, tuple[int, int]]:
     """Return each service's user and group ID. When not run as root, the current user owns all files."""
     if os.geteuid() != 0:
         return dict.fromkeys(names, (os.geteuid(), os.getegid()))
-    there = {user.pw_name: (user.pw_uid, user.pw_gid) for user in pwd.getpwall()}
-    if missing := [name for name in names if name not in there]:
+    system_users = {user.pw_name: (user.pw_uid, user.pw_gid) for user in pwd.getpwall()}
+    if missing := [name for name in names if name not in system_users]:
         commands = "; ".join(f"useradd --system --no-create-home --shell /usr/sbin/nologin {name}" for name in missing)
-        raise Failed(f"there is no user {' and no user '.join(missing)}: {commands}")
-    return {name: there[name] for name in names}
+        raise InstallError(f"there is no user {' and no user '.join(missing)}: {commands}")
+    return {name: system_users[name] for name in names}
 
 
 # --- files -----------------------------------------------------------------------------------------------------------
 
 
-def _fleet_key(file: Path, owners: Owners, say: Say) -> bytes:
+def _ensure_fleet_key(file: Path, owners: Owners, echo: Printer) -> bytes:
     if not file.exists():
-        _write([File(str(file), secrets.token_hex(KEY_BYTES) + "\n", 0o640, CONTROLLER)], owners)
-        say(f"{file}: new fleet key. Back it up on another machine.")
+        _write([PlannedFile(str(file), secrets.token_hex(KEY_BYTES) + "\n", 0o640, CONTROLLER)], owners)
+        echo(f"{file}: new fleet key. Back it up on another machine.")
     return read_fleet_key(file)
 
 
-def _text(file: Path) -> str:
+def _read_text(file: Path) -> str:
     return file.read_text() if file.exists() else ""
 
 
-def _write(files: Iterable[File], owners: Owners) -> None:
+def _write(files: Iterable[PlannedFile], owners: Owners) -> None:
     """Write files to any path that the settings name, with or without root. Existing directories are not changed."""
     for file in files:
         path, group = Path(file.path), owners.get(file.group, (0, 0))[1]
@@ -208,20 +222,20 @@ def _write(files: Iterable[File], owners: Owners) -> None:
             durable.write(path, file.content.encode(), file.mode, (owners.get(file.owner, (0, 0))[0], group))
 
 
-def archive(own: Mapping[str, str], ca: str, made: int, settings: str = "") -> bytes:
+def build_archive(node_files: Mapping[str, str], ca: str, mtime: int, settings: str = "") -> bytes:
     """Return a tar archive of a node's files. Owners are stored by name, and tar resolves them when unpacking.
 
-    `made` is the modification time of all files. `settings` is the agent.toml for a node that has none yet.
+    `mtime` is the modification time of all files. `settings` is the agent.toml for a node that has none yet.
     """
     members = [("etc/vagus", 0o755, "root", None), ("etc/vagus/ca.pem", 0o644, "root", ca)]
     members += [("etc/vagus/agent.toml", 0o644, "root", settings)] if settings else []
     members += [("etc/vagus/agent", 0o750, AGENT, None)]
-    members += [(f"etc/vagus/agent/{name}", 0o640, AGENT, text) for name, text in own.items()]
+    members += [(f"etc/vagus/agent/{name}", 0o640, AGENT, text) for name, text in node_files.items()]
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w") as tar:
         for name, mode, group, text in members:
             member = tarfile.TarInfo(name)
-            member.mode, member.uname, member.gname, member.mtime = mode, "root", group, made
+            member.mode, member.uname, member.gname, member.mtime = mode, "root", group, mtime
             member.type = tarfile.DIRTYPE if text is None else tarfile.REGTYPE
             content = (text or "").encode()
             member.size = len(content)

@@ -25,17 +25,17 @@ from msgspec.structs import replace
 from vagus_controller.models.records import Refused
 
 VERSION: Final = 1
-VALID_S: Final = 3600.0
+LINE_LIFETIME_S: Final = 3600.0
 # Maximum number of invalid join lines that are remembered, so that an error can explain why a line stopped working.
-_MOST_OVER: Final = 100
-_MOST_RETIRED: Final = 1000
+_MAX_ENDED_LINES: Final = 100
+_MAX_RETIRED: Final = 1000
 
-_ANOTHER: Final = "create a new one on the page or with `vagusctl nodes add`"
+_NEW_LINE_HINT: Final = "create a new one on the page or with `vagusctl nodes add`"
 
-Why = Literal["expired", "replaced", "removed"]
+LineEndReason = Literal["expired", "replaced", "removed"]
 
 
-class Line(Struct, frozen=True, kw_only=True):
+class JoinLine(Struct, frozen=True, kw_only=True):
     """A join line: the one-time command that adds a machine to the fleet.
 
     `secret` is the SHA-256 of the line's secret. `claimant` is the SHA-256 of the key of the machine that used the
@@ -49,7 +49,7 @@ class Line(Struct, frozen=True, kw_only=True):
     asked: tuple[str, ...] = ()
 
 
-class Entry(Struct, frozen=True, kw_only=True):
+class RegistryEntry(Struct, frozen=True, kw_only=True):
     """A node that was invited with a join line, or has joined with one.
 
     `endpoint` is the host:port of its WireGuard, or "" if unknown. `addresses` are its service addresses and `inner`
@@ -60,7 +60,7 @@ class Entry(Struct, frozen=True, kw_only=True):
     site: str = ""
     endpoint: str = ""
     who: str = ""
-    line: Line | None = None
+    line: JoinLine | None = None
     joined_at: float | None = None
     addresses: tuple[str, ...] = ()
     inner: tuple[str, ...] = ()
@@ -78,14 +78,14 @@ class Registry(Struct, frozen=True, kw_only=True):
     """
 
     v: int = VERSION
-    nodes: tuple[Entry, ...] = ()
-    over: dict[str, Why] = {}
+    nodes: tuple[RegistryEntry, ...] = ()
+    over: dict[str, LineEndReason] = {}
     removed: tuple[str, ...] = ()
     retired: tuple[str, ...] = ()
     # Maps a node name to the time it was last added, changed or removed, in Unix milliseconds. See replica.py.
     changed: dict[str, int] = {}
 
-    def find(self, name: str) -> Entry | None:
+    def find(self, name: str) -> RegistryEntry | None:
         return next((entry for entry in self.nodes if entry.name == name), None)
 
 
@@ -93,26 +93,26 @@ def digest(secret: str) -> str:
     return hashlib.sha256(secret.encode()).hexdigest()
 
 
-def invite(registry: Registry, entry: Entry, others: Collection[str], *, again: bool) -> Registry:
+def invite(registry: Registry, entry: RegistryEntry, other_names: Collection[str], *, again: bool) -> Registry:
     """Return the registry with an invitation for `entry`, which carries the new join line.
 
-    `others` are the names that the settings file or other nodes already use. `again` allows inviting a node that has
-    already joined, after its machine or disk was replaced; the node keeps its addresses.
+    `other_names` are the names that the settings file or other nodes already use. `again` allows inviting a node that
+    has already joined, after its machine or disk was replaced; the node keeps its addresses.
     """
-    known = registry.find(entry.name)
-    if known is None and entry.name in others:
+    existing = registry.find(entry.name)
+    if existing is None and entry.name in other_names:
         raise Refused(f"node {entry.name} already exists, and was not added with a join line: choose another name")
-    if known is not None and known.joined_at is not None:
+    if existing is not None and existing.joined_at is not None:
         if not again:
             raise Refused(
                 f"node {entry.name} already exists. If you replaced its disk or hardware, pass --again, or tick the "
                 "box on the page"
             )
         if entry.endpoint:
-            known = replace(known, endpoint=entry.endpoint, guessed=False)
-        entry = replace(known, line=entry.line, who=entry.who, site=entry.site or known.site)
-    registry = _end_line(registry, known, "replaced")
-    return _put(replace(registry, removed=tuple(name for name in registry.removed if name != entry.name)), entry)
+            existing = replace(existing, endpoint=entry.endpoint, guessed=False)
+        entry = replace(existing, line=entry.line, who=entry.who, site=entry.site or existing.site)
+    registry = _end_line(registry, existing, "replaced")
+    return _with_entry(replace(registry, removed=tuple(name for name in registry.removed if name != entry.name)), entry)
 
 
 def expire(registry: Registry, now: float) -> Registry:
@@ -121,9 +121,9 @@ def expire(registry: Registry, now: float) -> Registry:
         if entry.line is not None and entry.line.ends_at <= now:
             registry = _end_line(registry, entry, "expired")
             if entry.joined_at is None:
-                registry = replace(registry, nodes=tuple(each for each in registry.nodes if each.name != entry.name))
+                registry = replace(registry, nodes=tuple(node for node in registry.nodes if node.name != entry.name))
             else:
-                registry = _put(registry, replace(entry, line=None))
+                registry = _with_entry(registry, replace(entry, line=None))
     return registry
 
 
@@ -132,12 +132,12 @@ def remove(registry: Registry, name: str) -> Registry:
     if entry is None:
         raise KeyError(name)
     registry = _end_line(registry, entry, "removed")
-    nodes = tuple(each for each in registry.nodes if each.name != name)
-    retired = (*registry.retired, *entry.addresses)[-_MOST_RETIRED:]
-    return replace(registry, nodes=nodes, removed=(*registry.removed, name)[-_MOST_OVER:], retired=retired)
+    nodes = tuple(node for node in registry.nodes if node.name != name)
+    retired = (*registry.retired, *entry.addresses)[-_MAX_RETIRED:]
+    return replace(registry, nodes=nodes, removed=(*registry.removed, name)[-_MAX_ENDED_LINES:], retired=retired)
 
 
-def by_secret(registry: Registry, secret: str, now: float) -> Entry:
+def find_by_secret(registry: Registry, secret: str, now: float) -> RegistryEntry:
     """Return the node whose join line has this secret. Raises `Refused` if the line is expired or unknown."""
     hashed = digest(secret)
     for entry in registry.nodes:
@@ -147,8 +147,8 @@ def by_secret(registry: Registry, secret: str, now: float) -> Entry:
             return entry
     else:
         if registry.over.get(hashed) != "expired":
-            raise Refused(f"this line is no longer valid: the node was removed, or has a newer line; {_ANOTHER}")
-    raise Refused(f"this line has expired: it is valid for an hour; {_ANOTHER}")
+            raise Refused(f"this line is no longer valid: the node was removed, or has a newer line; {_NEW_LINE_HINT}")
+    raise Refused(f"this line has expired: it is valid for an hour; {_NEW_LINE_HINT}")
 
 
 def claim(
@@ -158,21 +158,21 @@ def claim(
     now: float,
     *,
     networks: tuple[Sequence[str], Sequence[str]],
-    taken: Collection[str],
+    in_use: Collection[str],
     endpoint: str,
-    here: bool,
-    kept: Sequence[str] | None = None,
-    own: Collection[str] = (),
+    is_local: bool,
+    keep_addresses: Sequence[str] | None = None,
+    current_addresses: Collection[str] = (),
     ipv6: bool = True,
-) -> tuple[Registry, Entry]:
+) -> tuple[Registry, RegistryEntry]:
     """Let a machine join with a line's secret, and return the new registry and the node's entry.
 
     `claimant` is the SHA-256 of the machine's own key. `networks` holds the service networks and the backup networks,
-    and `taken` the addresses already used in them. `endpoint` is the guessed WireGuard endpoint, used if the operator
-    gave none. `kept` lists the machine's own addresses in a fleet whose nodes keep them. `own` lists all addresses that
-    the machine has now, and `ipv6` is whether it supports IPv6.
+    and `in_use` the addresses already used in them. `endpoint` is the guessed WireGuard endpoint, used if the operator
+    gave none. `keep_addresses` lists the machine's own addresses in a fleet whose nodes keep them. `current_addresses`
+    lists all addresses that the machine has now, and `ipv6` is whether it supports IPv6.
     """
-    entry = by_secret(registry, secret, now)
+    entry = find_by_secret(registry, secret, now)
     assert entry.line is not None
     line = entry.line
     if not claimant:
@@ -184,73 +184,79 @@ def claim(
             f"this line was already used by another machine, which joined as {entry.name}. If you do not recognise "
             f"that machine, remove it: vagusctl nodes remove {entry.name}"
         )
-    used = {*taken, *(address for each in registry.nodes for address in (*each.addresses, *each.inner))}
+    used = {*in_use, *(address for item in registry.nodes for address in (*item.addresses, *item.inner))}
     if not ipv6:
-        service, backup = ([each for each in family if ":" not in each] for family in networks)
+        service, backup = ([item for item in family if ":" not in item] for family in networks)
         if not service or not backup:
             raise Refused(
                 "this machine has no IPv6, which the fleet's networks need: turn it on, then run the line again"
             )
         networks = service, backup
-        addresses, inner = (tuple(each for each in had if ":" not in each) for had in (entry.addresses, entry.inner))
+        addresses, inner = (
+            tuple(item for item in assigned if ":" not in item) for assigned in (entry.addresses, entry.inner)
+        )
         entry = replace(entry, addresses=addresses, inner=inner)
-    if kept is not None:
+    if keep_addresses is not None:
         # Tailscale gives a machine with a new disk new addresses.
-        addresses = _own(kept, networks[0], used - set(entry.addresses))
-        entry = replace(entry, addresses=addresses, inner=entry.inner or _free(networks[1], used, 1 if here else 2))
+        addresses = _pick_own_addresses(keep_addresses, networks[0], used - set(entry.addresses))
+        entry = replace(
+            entry,
+            addresses=addresses,
+            inner=entry.inner or _allocate_addresses(networks[1], used, 1 if is_local else 2),
+        )
     elif not entry.addresses:
         # Host number 1 is reserved for the controller's machine. A removed machine may get its old addresses back.
-        retired = () if here else [each for each in registry.retired if each not in own]
-        addresses = _free((*networks[0], *networks[1]), used, 1 if here else 2, retired)
+        retired = () if is_local else [item for item in registry.retired if item not in current_addresses]
+        addresses = _allocate_addresses((*networks[0], *networks[1]), used, 1 if is_local else 2, retired)
         entry = replace(entry, addresses=addresses[: len(networks[0])], inner=addresses[len(networks[0]) :])
     if entry.guessed or not entry.endpoint:
         entry = replace(entry, endpoint=endpoint, guessed=bool(endpoint))
-    entry = replace(entry, line=replace(line, claimant=claimant), joined_at=now, here=here)
-    return _put(registry, entry), entry
+    entry = replace(entry, line=replace(line, claimant=claimant), joined_at=now, here=is_local)
+    return _with_entry(registry, entry), entry
 
 
-def _own(texts: Sequence[str], networks: Sequence[str], taken: Collection[str]) -> tuple[str, ...]:
+def _pick_own_addresses(texts: Sequence[str], networks: Sequence[str], in_use: Collection[str]) -> tuple[str, ...]:
     """Pick the machine's own address in `networks` for each address family, IPv4 first."""
-    found: dict[int, str] = {}
+    by_version: dict[int, str] = {}
     for text in texts:
         with suppress(ValueError):
             if "%" not in text and any(ip_address(text) in ip_network(network) for network in networks):
-                found.setdefault(ip_address(text).version, str(ip_address(text)))
-    if not found:
+                by_version.setdefault(ip_address(text).version, str(ip_address(text)))
+    if not by_version:
         raise Refused(
             f"this machine has no Tailscale address in {' or '.join(networks)}: run `tailscale up`, then the same "
             "line again"
         )
-    if used := [address for address in found.values() if address in taken]:
+    if used := [address for address in by_version.values() if address in in_use]:
         raise Refused(f"another node has the address {used[0]}: remove that node first, with `vagusctl nodes remove`")
-    return tuple(found[version] for version in sorted(found))
+    return tuple(by_version[version] for version in sorted(by_version))
 
 
-def _free(
-    networks: Sequence[str], taken: Collection[str], first: int, retired: Collection[str] = ()
+def _allocate_addresses(
+    networks: Sequence[str], in_use: Collection[str], first: int, retired: Collection[str] = ()
 ) -> tuple[str, ...]:
     """Return a free address in each network, all with the same host number.
 
     Host number 1 belongs to the controller's machine, because all nodes expect the broker there. `retired` addresses
     are used only when no others are left.
     """
-    found = [ip_network(network) for network in networks]
-    for number in range(first, min(network.num_addresses for network in found) - 1):
-        addresses = tuple(str(network[number]) for network in found)
-        if not set(addresses) & {*taken, *retired}:
+    parsed = [ip_network(network) for network in networks]
+    for number in range(first, min(network.num_addresses for network in parsed) - 1):
+        addresses = tuple(str(network[number]) for network in parsed)
+        if not set(addresses) & {*in_use, *retired}:
             return addresses
     if retired:
-        return _free(networks, taken, first)
+        return _allocate_addresses(networks, in_use, first)
     raise Refused(f"{' or '.join(networks)} has no free address left: see [join] in the controller's settings")
 
 
-def _put(registry: Registry, entry: Entry) -> Registry:
-    others = (each for each in registry.nodes if each.name != entry.name)
-    return replace(registry, nodes=tuple(sorted((*others, entry), key=lambda each: each.name)))
+def _with_entry(registry: Registry, entry: RegistryEntry) -> Registry:
+    others = (node for node in registry.nodes if node.name != entry.name)
+    return replace(registry, nodes=tuple(sorted((*others, entry), key=lambda node: node.name)))
 
 
-def _end_line(registry: Registry, entry: Entry | None, why: Why) -> Registry:
+def _end_line(registry: Registry, entry: RegistryEntry | None, reason: LineEndReason) -> Registry:
     if entry is None or entry.line is None:
         return registry
-    kept = list(registry.over.items())[1 - _MOST_OVER :]
-    return replace(registry, over={**dict(kept), entry.line.secret: why})
+    recent = list(registry.over.items())[1 - _MAX_ENDED_LINES :]
+    return replace(registry, over={**dict(recent), entry.line.secret: reason})

@@ -17,10 +17,10 @@ from vagus_runtime import text
 from vagus_runtime.durable import write
 from vagus_runtime.settings import ConfigError
 
-NAME = "nodes.json"
+FILE_NAME = "nodes.json"
 
 
-class Damaged(ConfigError):
+class CorruptRegistry(ConfigError):
     """The registry file exists but cannot be read."""
 
 
@@ -29,38 +29,38 @@ def read(directory: Path) -> Registry:
 
     Raise `ConfigError` if the file is invalid or comes from a newer release. Ignoring such a file would lock nodes out.
     """
-    path = directory / NAME
+    path = directory / FILE_NAME
     try:
-        found = from_json(text.decode(text.read(path)[0]), Registry)
-    except text.Missing:
+        registry = from_json(text.decode(text.read(path)[0]), Registry)
+    except text.MissingFile:
         return Registry()
-    except (text.Unusable, msgspec.MsgspecError) as error:
-        raise Damaged([f"{path}: damaged ({error}): restore it from a backup"]) from None
-    if found.v > VERSION:
+    except (text.UnusableFile, msgspec.MsgspecError) as error:
+        raise CorruptRegistry([f"{path}: damaged ({error}): restore it from a backup"]) from None
+    if registry.v > VERSION:
         raise ConfigError([f"{path}: written by a newer vagus-controller: upgrade to that version"])
-    if strange := [entry.name for entry in found.nodes if not is_name(entry.name)]:
-        raise ConfigError([f"{path}: {strange[0]!r} is not a valid node name"])
-    return found
+    if invalid_names := [entry.name for entry in registry.nodes if not is_name(entry.name)]:
+        raise ConfigError([f"{path}: {invalid_names[0]!r} is not a valid node name"])
+    return registry
 
 
-def read_in_time(directory: Path, seconds: float) -> Registry | None:
-    """Read the registry like `read`, but return None if the disk does not respond within `seconds`."""
-    found: list[Registry | ConfigError] = []
+def read_with_timeout(directory: Path, timeout_s: float) -> Registry | None:
+    """Read the registry like `read`, but return None if the disk does not respond within `timeout_s`."""
+    results: list[Registry | ConfigError] = []
 
     def work() -> None:
         try:
-            found.append(read(directory))
+            results.append(read(directory))
         except ConfigError as error:
-            found.append(error)
+            results.append(error)
 
     reader = threading.Thread(target=work, name="nodes", daemon=True)
     reader.start()
-    reader.join(seconds)
-    if found and isinstance(found[0], ConfigError):
-        raise found[0]
-    return found[0] if found else None  # type: ignore[return-value]
+    reader.join(timeout_s)
+    if results and isinstance(results[0], ConfigError):
+        raise results[0]
+    return results[0] if results else None  # type: ignore[return-value]
 
 
 def save(directory: Path, registry: Registry) -> None:
     """Write the registry and sync it to disk. Raise `OSError` on failure."""
-    write(directory / NAME, msgspec.json.format(msgspec.json.encode(registry), indent=1) + b"\n")
+    write(directory / FILE_NAME, msgspec.json.format(msgspec.json.encode(registry), indent=1) + b"\n")

@@ -12,7 +12,7 @@ from collections.abc import Callable
 import msgspec
 from msgspec.structs import replace
 
-from vagus_controller.config import Broker, Config, Mqtt
+from vagus_controller.config import BrokerConfig, Config, MqttConfig
 from vagus_controller.joining.registry import VERSION, Registry
 from vagus_controller.models.records import Refused
 from vagus_protocol import topics
@@ -26,47 +26,49 @@ def has_standby(config: Config) -> bool:
     return config.join is not None and len(config.join.brokers) > 1
 
 
-def with_standbys(config: Config) -> Mqtt:
+def with_standbys(config: Config) -> MqttConfig:
     """Return the MQTT settings with the other controllers' brokers added, in the order that the nodes use."""
     join = config.join
     if join is None or not join.brokers:
         return config.mqtt
-    brokers: list[Broker] = []
+    brokers: list[BrokerConfig] = []
     for host in join.brokers:
-        brokers += config.mqtt.brokers if host == join.address else [Broker(host=host, port=join.broker_port, tls=True)]
+        brokers += (
+            config.mqtt.brokers if host == join.address else [BrokerConfig(host=host, port=join.broker_port, tls=True)]
+        )
     return replace(config.mqtt, brokers=tuple(dict.fromkeys(brokers)))
 
 
-def stamped(before: Registry, after: Registry, now: float) -> Registry:
+def with_timestamps(before: Registry, after: Registry, now: float) -> Registry:
     """Return `after` with a timestamp for each node that changed.
 
     A new timestamp is always later than the one it replaces, even if the controllers' clocks disagree.
     """
-    old, new = ({entry.name: entry for entry in each.nodes} for each in (before, after))
+    old, new = ({entry.name: entry for entry in registry.nodes} for registry in (before, after))
     names = sorted(name for name in {*old, *new} if old.get(name) != new.get(name))
     stamps = {name: max(int(now * 1000), before.changed.get(name, 0) + 1) for name in names}
     return replace(after, changed=before.changed | stamps)
 
 
-def merged(ours: Registry, theirs: Registry) -> Registry:
-    """Merge two registries node by node. Return `ours` itself if `theirs` has no later change."""
-    later = {name: stamp for name, stamp in theirs.changed.items() if stamp > ours.changed.get(name, 0)}
+def merge(local: Registry, remote: Registry) -> Registry:
+    """Merge two registries node by node. Return `local` itself if `remote` has no later change."""
+    later = {name: stamp for name, stamp in remote.changed.items() if stamp > local.changed.get(name, 0)}
     if not later:
-        return ours
-    nodes = [entry for entry in ours.nodes if entry.name not in later]
-    nodes += [entry for entry in theirs.nodes if entry.name in later]
-    removed = [name for name in ours.removed if name not in later] + [name for name in theirs.removed if name in later]
-    retired = tuple(dict.fromkeys((*ours.retired, *theirs.retired)))
+        return local
+    nodes = [entry for entry in local.nodes if entry.name not in later]
+    nodes += [entry for entry in remote.nodes if entry.name in later]
+    removed = [name for name in local.removed if name not in later] + [name for name in remote.removed if name in later]
+    retired = tuple(dict.fromkeys((*local.retired, *remote.retired)))
     return replace(
-        ours,
+        local,
         retired=retired,
-        nodes=tuple(sorted(nodes, key=lambda each: each.name)),
+        nodes=tuple(sorted(nodes, key=lambda node: node.name)),
         removed=tuple(removed),
-        changed=ours.changed | later,
+        changed=local.changed | later,
     )
 
 
-class Replica:
+class RegistryReplica:
     """Exchanges the node list with the other controllers over MQTT.
 
     `publish(topic, payload)` sends a retained message, and returns False if the broker is not connected.
@@ -79,46 +81,46 @@ class Replica:
         self._publish = publish
         self._published: Registry | None = None
         # Node lists received from other controllers and not yet merged, by topic.
-        self._heard: dict[str, Registry] = {}
+        self._received: dict[str, Registry] = {}
         self.subscriptions = ((topics.node_list(config.fleet, "+"), 1),) if has_standby(config) else ()
 
-    def new_session(self) -> None:
+    def reset_session(self) -> None:
         self._published = None
 
-    def hear(self, topic: str, payload: bytes) -> str:
+    def receive(self, topic: str, payload: bytes) -> str:
         """Store another controller's node list for merging. Return why it was rejected, or "" if it was not."""
         if not payload:
             return ""
-        found = open_node_list(payload, self._key, self._fleet)
-        if isinstance(found, Rejected):
-            return found.reason
+        node_list = open_node_list(payload, self._key, self._fleet)
+        if isinstance(node_list, Rejected):
+            return node_list.reason
         try:
-            theirs = from_json(found.content, Registry)
+            remote = from_json(node_list.content, Registry)
         except msgspec.MsgspecError as error:
             return str(error)
-        if theirs.v > VERSION:
+        if remote.v > VERSION:
             return "a newer release wrote it"
-        self._heard[topic] = theirs
+        self._received[topic] = remote
         return ""
 
-    def tick(self, ours: Registry, save: Callable[[Registry], None]) -> Registry:
+    def tick(self, local: Registry, save: Callable[[Registry], None]) -> Registry:
         """Merge the received node lists, publish the result if it changed, and return it.
 
         If `save` raises `Refused`, the list stays unchanged and the next tick tries again.
         """
         if not self.subscriptions:
-            return ours
-        found = ours
-        for theirs in self._heard.values():
-            found = merged(found, theirs)
+            return local
+        combined = local
+        for remote in self._received.values():
+            combined = merge(combined, remote)
         try:
-            if found is not ours:
-                save(found)
+            if combined is not local:
+                save(combined)
         except Refused:
-            return ours
-        self._heard.clear()
-        if found != self._published:
-            nodes = NodeList(v=1, fleet=self._fleet, content=msgspec.json.encode(found).decode())
+            return local
+        self._received.clear()
+        if combined != self._published:
+            nodes = NodeList(v=1, fleet=self._fleet, content=msgspec.json.encode(combined).decode())
             if self._publish(self._topic, seal_node_list(nodes, self._key)):
-                self._published = found
-        return found
+                self._published = combined
+        return combined

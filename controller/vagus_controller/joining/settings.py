@@ -6,16 +6,16 @@ from collections.abc import Collection
 from ipaddress import ip_address
 from itertools import count
 
-from vagus_controller.config import Join
-from vagus_controller.joining.registry import Entry
+from vagus_controller.config import JoinConfig
+from vagus_controller.joining.registry import RegistryEntry
 from vagus_install import settings, toml_text
 from vagus_install.machine import TUNNEL_KEY
 
 INTERFACE = "wg-vagus"
 TUNNEL_PORT = 51820
-TAILSCALE = ("100.64.0.0/10", "fd7a:115c:a1e0::/48")
+TAILSCALE_NETWORKS = ("100.64.0.0/10", "fd7a:115c:a1e0::/48")
 
-_HEAD = (
+_HEADER = (
     "# Generated when this machine joined the fleet; you can edit it. All settings: vagus-agent example agent.toml\n"
 )
 _COMMENTS = {
@@ -26,21 +26,21 @@ _COMMENTS = {
 
 def agent_toml(
     fleet: str,
-    join: Join,
-    entry: Entry,
-    here: Entry | None,
+    join: JoinConfig,
+    entry: RegistryEntry,
+    broker_node: RegistryEntry | None,
     *,
     tailscale: bool,
     port: int = TUNNEL_PORT,
-    taken: Collection[int] = (),
+    used_ports: Collection[int] = (),
 ) -> str:
     """Return the text of agent.toml for the node `entry`.
 
-    `here` is the node on the broker's own machine, or None if that has not joined. `port` is the WireGuard listen port,
-    used if the node has an endpoint. `taken` lists UDP ports that other programs use.
+    `broker_node` is the node on the broker's own machine, or None if that has not joined. `port` is the WireGuard
+    listen port, used if the node has an endpoint. `used_ports` lists UDP ports that other programs use.
     """
-    port = port if entry.endpoint else _free(own_port(entry.inner[0]), taken)
-    overlay = {"name": settings.OVERLAY, "interface": "tailscale0", "networks": TAILSCALE}
+    port = port if entry.endpoint else _free_port(nat_port(entry.inner[0]), used_ports)
+    overlay = {"name": settings.OVERLAY, "interface": "tailscale0", "networks": TAILSCALE_NETWORKS}
     backup = {
         "name": settings.BACKUP,
         "interface": INTERFACE,
@@ -49,10 +49,12 @@ def agent_toml(
         "tunnel": {"addresses": entry.inner, "key_file": TUNNEL_KEY, "port": port if port != TUNNEL_PORT else None},
     }
     first, *standbys = join.brokers or (join.address,)
-    brokers = [settings.broker(host, join.broker_port) for host in ("127.0.0.1" if entry.here else first, *standbys)]
-    if here is not None and not entry.here:
-        brokers.insert(0, settings.broker(here.inner[0], join.broker_port, here.name))
-    tables = settings.tables(
+    brokers = [
+        settings.broker_entry(host, join.broker_port) for host in ("127.0.0.1" if entry.here else first, *standbys)
+    ]
+    if broker_node is not None and not entry.here:
+        brokers.insert(0, settings.broker_entry(broker_node.inner[0], join.broker_port, broker_node.name))
+    tables = settings.agent_tables(
         fleet,
         entry.name,
         entry.site,
@@ -64,22 +66,22 @@ def agent_toml(
         cluster=join.keep_addresses,
         containers=join.keep_addresses,
     )
-    return _HEAD + toml_text.written(tables, _COMMENTS)
+    return _HEADER + toml_text.dumps(tables, _COMMENTS)
 
 
-def tunnel_port(*, flannel_wireguard: bool, taken: Collection[int] = ()) -> int:
+def tunnel_port(*, flannel_wireguard: bool, used_ports: Collection[int] = ()) -> int:
     """Return the WireGuard listen port for a node with an endpoint.
 
     flannel's wireguard-native backend occupies ports 51820 and 51821.
     """
-    return _free(51822, taken) if flannel_wireguard or TUNNEL_PORT in taken else TUNNEL_PORT
+    return _free_port(51822, used_ports) if flannel_wireguard or TUNNEL_PORT in used_ports else TUNNEL_PORT
 
 
-def _free(first: int, taken: Collection[int]) -> int:
-    return next(port for port in count(first) if port not in taken)
+def _free_port(first: int, used_ports: Collection[int]) -> int:
+    return next(port for port in count(first) if port not in used_ports)
 
 
-def own_port(tunnel_address: str) -> int:
+def nat_port(tunnel_address: str) -> int:
     """Return the WireGuard listen port for a node behind NAT, such as 52002 for 10.88.0.2.
 
     Each node gets its own port, because nodes with the same port would compete for it at a shared router. The range

@@ -18,26 +18,26 @@ from urllib.parse import quote
 
 from msgspec.structs import replace
 
-from vagus_controller.accounts.files import SESSIONS
+from vagus_controller.accounts.files import SESSIONS_FILE
 from vagus_controller.config import Config
 from vagus_controller.history.archive import sqlite_files
 from vagus_controller.joining import registry_file
-from vagus_controller.joining.provision import Say
+from vagus_controller.joining.provision import Printer
 from vagus_controller.maintenance import backup_file
-from vagus_controller.maintenance.backup_file import MAX_BYTES, Item, Manifest
+from vagus_controller.maintenance.backup_file import MAX_BYTES, Manifest, ManifestItem
 from vagus_controller.maintenance.machine import as_owner_of
 from vagus_controller.models.records import Refused
 from vagus_controller.settings.loader import load, load_fleet_key
-from vagus_controller.settings.store import URLS
+from vagus_controller.settings.store import URLS_DIRECTORY
 from vagus_install import record
 from vagus_install.machine import BROKER, CONTROLLER, UNITS
 from vagus_protocol import __version__
 from vagus_runtime.durable import replacing
 
-_TRIES: Final = 5
+_MAX_ATTEMPTS: Final = 5
 
 
-def back_up(settings: Path, target: Path, say: Say, *, standby_settings: str = "") -> None:
+def back_up(settings: Path, target: Path, echo: Printer, *, standby_settings: str = "") -> None:
     """Write a backup of this controller to `target`.
 
     If `standby_settings` is given, the file is meant for a standby controller: it contains these settings and no
@@ -48,17 +48,17 @@ def back_up(settings: Path, target: Path, say: Say, *, standby_settings: str = "
     load_fleet_key(config)
     registry_file.read(config.http.accounts)
     _check_target(target)
-    say("Reading settings, keys and accounts")
-    contents: dict[str, bytes | Path] = {**_consistent(settings, config)}
+    echo("Reading settings, keys and accounts")
+    contents: dict[str, bytes | Path] = {**_read_consistently(settings, config)}
     if standby_settings:
         contents[str(settings)] = standby_settings.encode()
     installed = record.read(settings.parent)
-    work = target.with_name(f".{target.name}.databases")
-    shutil.rmtree(work, ignore_errors=True)
+    work_dir = target.with_name(f".{target.name}.databases")
+    shutil.rmtree(work_dir, ignore_errors=True)
     try:
-        work.mkdir(mode=0o700)
+        work_dir.mkdir(mode=0o700)
         if not standby_settings:
-            contents |= _snapshots(config, work, say)
+            contents |= _copy_databases(config, work_dir, echo)
         manifest = Manifest(
             v=backup_file.VERSION,
             release=__version__,
@@ -67,24 +67,24 @@ def back_up(settings: Path, target: Path, say: Say, *, standby_settings: str = "
             standby=bool(standby_settings),
             written={path: digests for path, digests in installed.written.items() if path in contents},
             ansible=tuple(service for service in installed.ansible if service in (BROKER, CONTROLLER)),
-            items=_items(contents),
+            items=_manifest_items(contents),
         )
-        say(f"Writing {target}")
+        echo(f"Writing {target}")
         with replacing(target, owner=(0, 0)) as stream:
             backup_file.write(stream, manifest, contents)
             backup_file.verify(stream, target)
     except OSError as error:
         raise Refused(f"{target} cannot be written: {error.strerror}. Free some space, or name another file") from None
     finally:
-        shutil.rmtree(work, ignore_errors=True)
+        shutil.rmtree(work_dir, ignore_errors=True)
     size = max(target.stat().st_size / 1e6, 0.1)
-    say(f"Done: fleet {config.fleet}, {len(contents)} files, {size:.1f} MB. It holds all keys: keep it secret.")
+    echo(f"Done: fleet {config.fleet}, {len(contents)} files, {size:.1f} MB. It holds all keys: keep it secret.")
 
 
 def state_files(config: Config) -> list[Path]:
     """Return the paths of the controller's state files, apart from its databases."""
     folder = config.http.accounts
-    return sorted((*folder.glob("[!.]*.json"), *(folder / URLS).glob("[!.]*")))
+    return sorted((*folder.glob("[!.]*.json"), *(folder / URLS_DIRECTORY).glob("[!.]*")))
 
 
 def _check_target(target: Path) -> None:
@@ -99,27 +99,27 @@ def _is_gzip_or_empty(file: Path) -> bool:
         return stream.read(2) in (b"\x1f\x8b", b"")
 
 
-def _consistent(settings: Path, config: Config) -> dict[str, bytes]:
+def _read_consistently(settings: Path, config: Config) -> dict[str, bytes]:
     """Read all files to back up as one consistent snapshot.
 
     Every file is replaced atomically, so two identical readings in a row show the state of a single moment.
     """
-    before = None
-    for _ in range(_TRIES):
-        now: dict[str, bytes] = {}
-        for path in _paths(settings, config):
+    previous = None
+    for _ in range(_MAX_ATTEMPTS):
+        current: dict[str, bytes] = {}
+        for path in _backup_paths(settings, config):
             with suppress(FileNotFoundError), as_owner_of(path.parent):
-                if path.stat().st_size + sum(map(len, now.values())) > MAX_BYTES:
+                if path.stat().st_size + sum(map(len, current.values())) > MAX_BYTES:
                     raise Refused(f"{path} is too large: settings and keys may take {MAX_BYTES >> 20} MB. Move it away")
                 if path.is_file():
-                    now[os.path.normpath(path)] = path.read_bytes()
-        if now == before:
-            return now
-        before = now
+                    current[os.path.normpath(path)] = path.read_bytes()
+        if current == previous:
+            return current
+        previous = current
     raise Refused("the controller's files keep changing: try again")
 
 
-def _paths(settings: Path, config: Config) -> Iterator[Path]:
+def _backup_paths(settings: Path, config: Config) -> Iterator[Path]:
     mqtt, http = config.mqtt, config.http
     named = [config.fleet_key_file, mqtt.password_file, mqtt.ca_file, mqtt.cert_file, mqtt.key_file]
     named += [http.token_file, http.password_file, *(channel.url_file for channel in config.notify.channel)]
@@ -132,17 +132,17 @@ def _paths(settings: Path, config: Config) -> Iterator[Path]:
         yield from (settings.parent / folder).glob("[!.]*")
     for unit in ("vagus-broker", "vagus-controller"):
         yield from Path(UNITS).glob(f"{unit}.service.d/*.conf")
-    yield from (path for path in state_files(config) if path.name != SESSIONS)
+    yield from (path for path in state_files(config) if path.name != SESSIONS_FILE)
 
 
-def _snapshots(config: Config, work: Path, say: Say) -> dict[str, Path]:
+def _copy_databases(config: Config, work_dir: Path, echo: Printer) -> dict[str, Path]:
     databases = sqlite_files(config.store.url)
     if not databases:
-        say("The history is in PostgreSQL, and not in this backup: use pg_dump")
+        echo("The history is in PostgreSQL, and not in this backup: use pg_dump")
     copies = {}
     for database in filter(Path.exists, databases):
-        say(f"Copying {database}")
-        copy = work / database.name
+        echo(f"Copying {database}")
+        copy = work_dir / database.name
         try:
             with closing(sqlite3.connect(copy)) as target:
                 target.execute("pragma journal_mode = off")
@@ -154,17 +154,17 @@ def _snapshots(config: Config, work: Path, say: Say) -> dict[str, Path]:
                     source.backup(target)
         except sqlite3.Error as error:
             if error.sqlite_errorcode & 0xFF not in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
-                raise Refused(f"{database} cannot be copied to {work.parent}: {error}") from None
-            say(f"{database} is damaged ({error}), and not in this backup")
+                raise Refused(f"{database} cannot be copied to {work_dir.parent}: {error}") from None
+            echo(f"{database} is damaged ({error}), and not in this backup")
         else:
             copies[os.path.normpath(database)] = copy
     return copies
 
 
-def _items(contents: Mapping[str, bytes | Path]) -> tuple[Item, ...]:
+def _manifest_items(contents: Mapping[str, bytes | Path]) -> tuple[ManifestItem, ...]:
     """Return the manifest entries for `contents`, with each folder listed before the files in it."""
     folders = {parent for path in contents for parent in Path(path).parents[:-1]}
-    items = [_item(folder) for folder in sorted(folders)]
+    items = [_manifest_item(folder) for folder in sorted(folders)]
     for path, content in contents.items():
         if isinstance(content, bytes):
             size, digest = len(content), hashlib.sha256(content)
@@ -172,14 +172,14 @@ def _items(contents: Mapping[str, bytes | Path]) -> tuple[Item, ...]:
             with content.open("rb") as stream:
                 size, digest = content.stat().st_size, hashlib.file_digest(stream, "sha256")
         database = isinstance(content, Path)
-        items.append(replace(_item(Path(path)), size=size, sha256=digest.hexdigest(), database=database))
+        items.append(replace(_manifest_item(Path(path)), size=size, sha256=digest.hexdigest(), database=database))
     return tuple(items)
 
 
-def _item(path: Path) -> Item:
-    found = path.stat()
+def _manifest_item(path: Path) -> ManifestItem:
+    info = path.stat()
     user = group = ""
     with suppress(KeyError):
-        user = pwd.getpwuid(found.st_uid).pw_name
-        group = grp.getgrgid(found.st_gid).gr_name
-    return Item(path=str(path), mode=stat.S_IMODE(found.st_mode) & 0o777, user=user, group=group)
+        user = pwd.getpwuid(info.st_uid).pw_name
+        group = grp.getgrgid(info.st_gid).gr_name
+    return ManifestItem(path=str(path), mode=stat.S_IMODE(info.st_mode) & 0o777, user=user, group=group)

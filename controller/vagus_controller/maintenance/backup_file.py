@@ -17,7 +17,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from vagus_controller.maintenance import tar_reader
-from vagus_controller.maintenance.tar_reader import Member
+from vagus_controller.maintenance.tar_reader import TarMember
 from vagus_controller.models.records import Refused
 from vagus_protocol import __version__
 from vagus_protocol.json_text import from_json
@@ -27,12 +27,12 @@ _MANIFEST: Final = "vagus-backup.json"
 _MAX_MANIFEST: Final = 4 << 20
 # Maximum total size of all backed-up files except the databases, because a restore holds them in memory.
 MAX_BYTES: Final = 128 << 20
-_BLOCK: Final = 1 << 20
+_BLOCK_BYTES: Final = 1 << 20
 
 _AbsolutePath = Annotated[str, Meta(max_length=4096, pattern=r"^(/(?!\.\.?(/|$))[^/\x00]+)+$")]
 
 
-class Item(Struct, frozen=True, kw_only=True):
+class ManifestItem(Struct, frozen=True, kw_only=True):
     """A file in the backup, or a folder if `sha256` is empty.
 
     Owners are stored by name, because user and group IDs differ between machines.
@@ -47,12 +47,12 @@ class Item(Struct, frozen=True, kw_only=True):
     database: bool = False
 
 
-class _Version(Struct, frozen=True, kw_only=True):
+class _ManifestHeader(Struct, frozen=True, kw_only=True):
     v: int
     release: Annotated[str, Meta(max_length=64)]
 
 
-class Manifest(_Version, frozen=True, kw_only=True):
+class Manifest(_ManifestHeader, frozen=True, kw_only=True):
     """The table of contents of a backup.
 
     `settings` is the path of controller.toml. `standby` means that the backup was made for a standby controller and has
@@ -64,7 +64,7 @@ class Manifest(_Version, frozen=True, kw_only=True):
     standby: bool = False
     written: dict[str, list[str]] = {}
     ansible: tuple[str, ...] = ()
-    items: tuple[Item, ...]
+    items: tuple[ManifestItem, ...]
 
 
 def write(stream: IO[bytes], manifest: Manifest, contents: Mapping[str, bytes | Path]) -> None:
@@ -88,12 +88,12 @@ def verify(stream: IO[bytes], name: Path) -> tuple[Manifest, dict[str, bytes]]:
     manifest, contents = None, {}
     stream.seek(0)
     if not stream.read(1):
-        raise _foreign(name)
+        raise _not_a_backup_error(name)
     try:
         stream.seek(0)
         with gzip.GzipFile(fileobj=stream, mode="rb") as plain:
             members = tar_reader.members(plain)
-            manifest = _manifest(next(members, None), name)
+            manifest = _read_manifest(next(members, None), name)
             missing = {item.path: item for item in manifest.items if item.sha256}
             for source in members:
                 path = f"/{source.name}"
@@ -101,7 +101,7 @@ def verify(stream: IO[bytes], name: Path) -> tuple[Manifest, dict[str, bytes]]:
                 if item is None or item.size != source.size:
                     raise ValueError(f"{path!r} does not match the manifest")
                 digest = hashlib.sha256()
-                while block := source.read(_BLOCK if item.database else MAX_BYTES):
+                while block := source.read(_BLOCK_BYTES if item.database else MAX_BYTES):
                     digest.update(block)
                     if not item.database:
                         contents[path] = block
@@ -112,18 +112,18 @@ def verify(stream: IO[bytes], name: Path) -> tuple[Manifest, dict[str, bytes]]:
             if missing or manifest.settings not in contents:
                 raise ValueError(f"{next(iter(missing), manifest.settings)} is missing")
             # Read past tar's padding to the end, where gzip verifies its checksum, which also covers the manifest.
-            if len(plain.read(_BLOCK)) == _BLOCK:
+            if len(plain.read(_BLOCK_BYTES)) == _BLOCK_BYTES:
                 raise ValueError("data follows the last file")
     except (ValueError, EOFError, zlib.error, gzip.BadGzipFile, tarfile.TarError) as error:
         if manifest is None and isinstance(error, gzip.BadGzipFile | tarfile.TarError):
-            raise _foreign(name) from None
+            raise _not_a_backup_error(name) from None
         raise Refused(
             f"{name} is damaged or incomplete ({str(error)[:300]}): copy it again, or use an older backup"
         ) from None
     return manifest, contents
 
 
-def files(stream: IO[bytes]) -> Iterator[tuple[str, Member]]:
+def files(stream: IO[bytes]) -> Iterator[tuple[str, TarMember]]:
     """Yield the path and content of each file in a backup that has passed `verify`."""
     stream.seek(0)
     with gzip.GzipFile(fileobj=stream, mode="rb") as plain:
@@ -132,22 +132,24 @@ def files(stream: IO[bytes]) -> Iterator[tuple[str, Member]]:
         yield from ((f"/{member.name}", member) for member in members)
 
 
-def _manifest(first: Member | None, name: Path) -> Manifest:
+def _read_manifest(first: TarMember | None, name: Path) -> Manifest:
     if first is None or first.name != _MANIFEST or first.size > _MAX_MANIFEST:
-        raise _foreign(name)
+        raise _not_a_backup_error(name)
     data = first.read()
-    made = from_json(data, _Version)
-    if made.v > VERSION or _series(made.release) > _series(__version__):
-        raise Refused(f"{name} was made by vagus {made.release}, and this is {__version__}: install that release first")
+    header = from_json(data, _ManifestHeader)
+    if header.v > VERSION or _minor_version(header.release) > _minor_version(__version__):
+        raise Refused(
+            f"{name} was made by vagus {header.release}, and this is {__version__}: install that release first"
+        )
     manifest = from_json(data, Manifest)
     if sum(item.size for item in manifest.items if not item.database) > MAX_BYTES:
         raise ValueError(f"its settings and keys exceed {MAX_BYTES >> 20} MB")
     return manifest
 
 
-def _series(release: str) -> list[int]:
+def _minor_version(release: str) -> list[int]:
     return [int(number) for number in re.findall(r"\d+", release)[:2]]
 
 
-def _foreign(name: Path) -> Refused:
+def _not_a_backup_error(name: Path) -> Refused:
     return Refused(f"{name} is not a vagus backup: name a file that `vagus-controller backup` made")

@@ -6,16 +6,16 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
-from vagus_controller.config import Config, Http
-from vagus_controller.joining.provision import Say
+from vagus_controller.config import Config, HttpConfig
+from vagus_controller.joining.provision import Printer
 from vagus_controller.settings.loader import ConfigError, load
-from vagus_controller.settings.store import URLS
+from vagus_controller.settings.store import URLS_DIRECTORY
 from vagus_runtime import bug_report
 
 
-def collect(settings: Path, target: Path, say: Say) -> None:
+def collect(settings: Path, target: Path, echo: Printer) -> None:
     """Write a bug report to `target`. This also works with broken settings or a stopped controller."""
-    http, options = Http(), []
+    http, options = HttpConfig(), []
     with suppress(ConfigError):
         config = load(settings)
         http, options = config.http, ["--url", config.http.local_url, "--token-file", config.http.token_file]
@@ -27,6 +27,6 @@ def collect(settings: Path, target: Path, say: Say) -> None:
         *([str(programs / "vagusctl"), *options, *view.split()] for view in views),
         ["df", "-h", str(http.accounts)],
     ]
-    secrets = [Path(http.token_file), *(http.accounts / URLS).glob("*")]
+    secrets = [Path(http.token_file), *(http.accounts / URLS_DIRECTORY).glob("*")]
     units = ("vagus-controller", "vagus-broker", "vagus-provision")
-    bug_report.write(target, settings, Config, commands, units, secrets, say)
+    bug_report.write(target, settings, Config, commands, units, secrets, echo)

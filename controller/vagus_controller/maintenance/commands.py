@@ -11,7 +11,7 @@ NAMES: Final = ("backup", "restore", "rotate-keys", "standby", "report", "bug-re
 _REPORT_KEYS: Final = ("interval_s", "mounts", "processes")
 
 
-def add(commands: Any, shared: argparse.ArgumentParser) -> None:
+def add_commands(commands: Any, shared: argparse.ArgumentParser) -> None:
     """Add the maintenance commands to the subparsers `commands`. The parent parser `shared` provides --config."""
     backup = commands.add_parser("backup", parents=[shared], help="write settings, keys and history into one file")
     backup.add_argument("file", type=Path, metavar="FILE", help="such as vagus-backup.tar.gz")
@@ -23,20 +23,22 @@ def add(commands: Any, shared: argparse.ArgumentParser) -> None:
     restore.add_argument("--force", action="store_true", help="replace another fleet's controller, or other keys")
 
     keys = commands.add_parser("rotate-keys", parents=[shared], help="change all keys, on every node too")
-    how = keys.add_mutually_exclusive_group()
-    how.add_argument("--ssh-user", default="root", metavar="USER", help="root, or a user with passwordless sudo")
-    how.add_argument("--no-ssh", action="store_true", help="only write each node's file, for you to copy")
+    ssh_group = keys.add_mutually_exclusive_group()
+    ssh_group.add_argument("--ssh-user", default="root", metavar="USER", help="root, or a user with passwordless sudo")
+    ssh_group.add_argument("--no-ssh", action="store_true", help="only write each node's file, for you to copy")
     keys.add_argument("--skip", action="append", default=[], metavar="NODE", help="leave this node or standby out")
     keys.add_argument("--force", action="store_true", help="also while traffic is off primary, or failover is paused")
     keys.add_argument("--receive", action="store_true", help=argparse.SUPPRESS)
 
     standby = commands.add_parser("standby", help="add or remove a second controller with its own broker")
     actions = standby.add_subparsers(dest="action", required=True)
-    new = actions.add_parser("add", parents=[shared], help="announce it, and write the file that `restore` takes there")
-    new.add_argument("address", metavar="ADDRESS", help="where nodes reach that machine: a name or an address")
-    new.add_argument("file", type=Path, metavar="FILE", help="such as standby.tar.gz")
-    gone = actions.add_parser("remove", parents=[shared], help="stop using the controller at this address")
-    gone.add_argument("address", metavar="ADDRESS")
+    add_parser = actions.add_parser(
+        "add", parents=[shared], help="announce it, and write the file that `restore` takes there"
+    )
+    add_parser.add_argument("address", metavar="ADDRESS", help="where nodes reach that machine: a name or an address")
+    add_parser.add_argument("file", type=Path, metavar="FILE", help="such as standby.tar.gz")
+    remove_parser = actions.add_parser("remove", parents=[shared], help="stop using the controller at this address")
+    remove_parser.add_argument("address", metavar="ADDRESS")
 
     report = commands.add_parser("report", parents=[shared], help="show or change what all agents report")
     report.add_argument("--mounts", nargs="*", metavar="PATH", help="file systems whose usage is reported")
@@ -53,37 +55,39 @@ def run(options: argparse.Namespace) -> bool:
     from vagus_controller.maintenance import backup, bug_report, keys, machine, reporting, restore, standby
 
     if options.command == "restore":
-        with machine.exclusively():
-            return restore.restore(options.file, options.address, options.release.absolute(), _say, force=options.force)
+        with machine.maintenance_lock():
+            return restore.restore(
+                options.file, options.address, options.release.absolute(), _echo, force=options.force
+            )
     settings = options.config.absolute()
     if options.command == "bug-report":
-        bug_report.collect(settings, options.file, _say)
+        bug_report.collect(settings, options.file, _echo)
         return True
     if options.command == "report" and not (changes := _report_changes(options)):
-        reporting.show(settings, _say)
+        reporting.show(settings, _echo)
         return True
-    with machine.exclusively():
+    with machine.maintenance_lock():
         if options.command == "backup":
-            backup.back_up(settings, options.file.absolute(), _say)
+            backup.back_up(settings, options.file.absolute(), _echo)
         elif options.command == "report":
-            reporting.change(settings, changes, _say)
+            reporting.change(settings, changes, _echo)
         elif options.command == "standby" and options.action == "add":
-            standby.add(settings, options.address, options.file.absolute(), _say)
+            standby.add(settings, options.address, options.file.absolute(), _echo)
         elif options.command == "standby":
-            standby.remove(settings, options.address, _say)
+            standby.remove(settings, options.address, _echo)
         elif options.receive:
             keys.receive(settings, sys.stdin.buffer.read())
         else:
             user = None if options.no_ssh else options.ssh_user
-            return keys.rotate(settings, _say, user=user, skip=options.skip, force=options.force)
+            return keys.rotate(settings, _echo, user=user, skip=options.skip, force=options.force)
     return True
 
 
 def _report_changes(options: argparse.Namespace) -> dict[str, object]:
-    given = {key: getattr(options, key) for key in _REPORT_KEYS}
-    return {key: value for key, value in given.items() if value is not None or options.reset}
+    values = {key: getattr(options, key) for key in _REPORT_KEYS}
+    return {key: value for key, value in values.items() if value is not None or options.reset}
 
 
-def _say(text: str) -> None:
+def _echo(text: str) -> None:
     sys.stdout.write(text + "\n")
     sys.stdout.flush()

@@ -22,9 +22,9 @@ import msgspec
 
 from vagus_controller.config import Config
 from vagus_controller.joining import registry_file
-from vagus_controller.joining.provision import Say, is_ansibles, provision
+from vagus_controller.joining.provision import Printer, is_managed_by_ansible, provision
 from vagus_controller.maintenance import live, machine
-from vagus_controller.maintenance.remote import Shell
+from vagus_controller.maintenance.remote import RootShell
 from vagus_controller.models.records import Refused
 from vagus_controller.settings.loader import ConfigError, load, load_fleet_key, read_fleet_key
 from vagus_install import authority
@@ -38,18 +38,18 @@ from vagus_runtime.settings import read_toml
 _AGENT_SETTINGS: Final = "/etc/vagus/agent.toml"
 # The paths to which a node's key archive unpacks its keys, MQTT password and CA certificate.
 _AGENT_FILES: Final = ("/etc/vagus/agent/keys.toml", "/etc/vagus/agent/mqtt-password", "/etc/vagus/ca.pem")
-_AT_ONCE: Final = 128
+_MAX_PARALLEL: Final = 128
 
 
-class Keys(msgspec.Struct, frozen=True):
+class FleetKeys(msgspec.Struct, frozen=True):
     fleet: str
     fleet_key: str
     authority: str
     authority_key: str
 
 
-class _Node(NamedTuple):
-    shell: Shell
+class _RemoteNode(NamedTuple):
+    shell: RootShell
     roster_file: str
 
 
@@ -57,58 +57,60 @@ def pending_folder(settings: Path) -> Path:
     return settings.parent / ".new-keys"
 
 
-def rotate(settings: Path, say: Say, *, user: str | None, skip: Collection[str], force: bool) -> bool:
+def rotate(settings: Path, echo: Printer, *, user: str | None, skip: Collection[str], force: bool) -> bool:
     """Rotate all keys, and return whether every node that was not skipped is reporting again.
 
     `user` is the ssh login; None skips all other machines. Raises `Refused`, `ConfigError` and `OSError`.
     """
-    config, pending = _checked(settings), pending_folder(settings)
+    config, pending = _load_checked(settings), pending_folder(settings)
     added = registry_file.read(config.http.accounts).nodes if config.join is not None else ()
     hosts = {name: [name] for name in config.nodes}
     hosts |= {entry.name: [entry.name, *entry.addresses[:1]] for entry in added if entry.joined_at is not None}
-    others = [each for each in config.join.brokers if each != config.join.address] if config.join is not None else []
+    others = [item for item in config.join.brokers if item != config.join.address] if config.join is not None else []
     if unknown := sorted(set(skip) - {*hosts, *others}):
         raise Refused(f"--skip {unknown[0]}: no such node or standby; there are {', '.join((*hosts, *others))}")
-    own = _own_node(config)
-    skipped = {*skip, *((each for each in (*hosts, *others) if each != own) if user is None else ())}
+    own_node = _own_node(config)
+    skipped = {*skip, *((item for item in (*hosts, *others) if item != own_node) if user is None else ())}
     if pending.exists():
-        say("Continuing the key change that was interrupted")
+        echo("Continuing the key change that was interrupted")
     elif not force:
-        _check_calm(config)
+        _require_idle_fleet(config)
     with ExitStack() as stack:
         sockets = Path(stack.enter_context(tempfile.TemporaryDirectory()))
 
-        def shell(names: list[str]) -> Shell:
-            made = Shell(names, user or "", sockets)
-            stack.callback(made.close)
-            return made
+        def open_shell(names: list[str]) -> RootShell:
+            connection = RootShell(names, user or "", sockets)
+            stack.callback(connection.close)
+            return connection
 
-        say("1/4  Connecting")
-        shells = {name: shell([] if name == own else each) for name, each in hosts.items() if name not in skipped}
-        standbys = {address: shell([address]) for address in others if address not in skipped}
-        nodes = _connect(config, shells, standbys, say)
-        say("2/4  Making new keys")
-        keys, old = _pending(config, pending)
-        say("3/4  Installing them, and restarting all agents at once")
-        failed = _switch(settings, config, keys, old, nodes, standbys)
+        echo("1/4  Connecting")
+        shells = {
+            name: open_shell([] if name == own_node else item) for name, item in hosts.items() if name not in skipped
+        }
+        standbys = {address: open_shell([address]) for address in others if address not in skipped}
+        nodes = _connect(config, shells, standbys, echo)
+        echo("2/4  Making new keys")
+        keys, old_key = _load_or_create_keys(config, pending)
+        echo("3/4  Installing them, and restarting all agents at once")
+        failed = _distribute_keys(settings, config, keys, old_key, nodes, standbys)
     if failed:
-        lines = "".join(f"{name}: {why}\n" for name, why in failed.items())
+        lines = "".join(f"{name}: {reason}\n" for name, reason in failed.items())
         raise Refused(f"{lines}the others have their new keys. Run this again, with --skip for what stays out of reach")
     (pending / "old.key").unlink()
     shutil.rmtree(pending)
-    say("4/4  Waiting for the nodes")
-    missing = live.wait_for(config, nodes, say)
-    _conclude(settings, config, sorted(skipped & hosts.keys()), sorted(skipped - hosts.keys()), say)
+    echo("4/4  Waiting for the nodes")
+    missing = live.wait_for_nodes(config, nodes, echo)
+    _print_next_steps(settings, config, sorted(skipped & hosts.keys()), sorted(skipped - hosts.keys()), echo)
     if missing:
-        say(f"Not back yet: {', '.join(missing)}. `vagus-agent doctor` on a node shows why.")
+        echo(f"Not back yet: {', '.join(missing)}. `vagus-agent doctor` on a node shows why.")
     return not missing
 
 
 def receive(settings: Path, data: bytes) -> None:
     """Install the keys that `rotate` sent to this standby, and leave its controller stopped."""
-    config = _checked(settings)
+    config = _load_checked(settings)
     try:
-        keys = from_json(data, Keys)
+        keys = from_json(data, FleetKeys)
     except msgspec.MsgspecError as error:
         raise Refused(
             f"--receive is for another controller's rotate-keys, and this is not its input: {error}"
@@ -119,13 +121,13 @@ def receive(settings: Path, data: bytes) -> None:
     _install(settings, config, keys)
 
 
-def _checked(settings: Path) -> Config:
+def _load_checked(settings: Path) -> Config:
     config = load(settings)
-    if is_ansibles(settings.parent):
+    if is_managed_by_ansible(settings.parent):
         raise Refused("Ansible manages this fleet's keys: run `ansible-playbook rotate-keys.yml`")
     if not (settings.parent / "broker/ca.key").exists():
         raise Refused("vagus did not set up this fleet's broker: see docs/maintenance.md#change-keys-without-ansible")
-    if not authority.hosts_of((settings.parent / "broker/certificate.pem").read_text()):
+    if not authority.certificate_hosts((settings.parent / "broker/certificate.pem").read_text()):
         raise Refused(f"{settings.parent}/broker/certificate.pem is damaged: `vagus-controller provision` makes one")
     return config
 
@@ -133,24 +135,26 @@ def _checked(settings: Path) -> Config:
 def _own_node(config: Config) -> str:
     """Return the name of the fleet's node on this machine, or "" if there is none."""
     with suppress(ConfigError):
-        own = read_toml(Path(_AGENT_SETTINGS))
-        if own.get("fleet") == config.fleet:
-            return str(own.get("node"))
+        agent_settings = read_toml(Path(_AGENT_SETTINGS))
+        if agent_settings.get("fleet") == config.fleet:
+            return str(agent_settings.get("node"))
     return ""
 
 
-def _check_calm(config: Config) -> None:
+def _require_idle_fleet(config: Config) -> None:
     try:
-        fleet = live.fleet(config)
+        fleet = live.fetch_fleet(config)
     except Refused as refused:
         raise Refused(f"nothing was changed: {refused}. To change the keys anyway, add --force") from None
     moved = [pair.name for pair in fleet.pairs if pair.paths and pair.assigned != pair.paths[0].path]
     if moved or fleet.pauses:
-        why = f"{', '.join(moved)} is off primary" if moved else "failover is paused"
-        raise Refused(f"nothing was changed: {why}. Wait until that is over, or add --force")
+        reason = f"{', '.join(moved)} is off primary" if moved else "failover is paused"
+        raise Refused(f"nothing was changed: {reason}. Wait until that is over, or add --force")
 
 
-def _connect(config: Config, shells: Mapping[str, Shell], standbys: Mapping[str, Shell], say: Say) -> dict[str, _Node]:
+def _connect(
+    config: Config, shells: Mapping[str, RootShell], standbys: Mapping[str, RootShell], echo: Printer
+) -> dict[str, _RemoteNode]:
     """Connect to every node and standby, and verify that each is the expected machine.
 
     A host name may resolve to another machine, which must not get any key. Connections are opened one at a time,
@@ -158,16 +162,16 @@ def _connect(config: Config, shells: Mapping[str, Shell], standbys: Mapping[str,
     """
     nodes, failed = {}, {}
     for name, shell in (*shells.items(), *standbys.items()):
-        say(f"     {name}")
+        echo(f"     {name}")
         try:
             if name in shells:
-                nodes[name] = _Node(shell, _roster_file(shell, config.fleet, name))
-            elif _settings_of(shell, "/etc/vagus/controller.toml").get("fleet") != config.fleet:
+                nodes[name] = _RemoteNode(shell, _roster_file(shell, config.fleet, name))
+            elif _read_remote_settings(shell, "/etc/vagus/controller.toml").get("fleet") != config.fleet:
                 raise Refused(f"that machine is no controller of fleet {config.fleet}")
         except Refused as refused:
             failed[name] = refused
     if failed:
-        lines = "".join(f"{name}: {why}\n" for name, why in failed.items())
+        lines = "".join(f"{name}: {reason}\n" for name, reason in failed.items())
         raise Refused(
             f"{lines}nothing was changed. Log in as another user with --ssh-user, or leave machines out with --skip or "
             "--no-ssh and bring them their keys yourself"
@@ -175,46 +179,54 @@ def _connect(config: Config, shells: Mapping[str, Shell], standbys: Mapping[str,
     return nodes
 
 
-def _settings_of(shell: Shell, path: str) -> dict[str, object]:
+def _read_remote_settings(shell: RootShell, path: str) -> dict[str, object]:
     try:
         return tomllib.loads(text.decode(shell.run(f"cat {path}")))
-    except (text.Unusable, ValueError, RecursionError) as error:
+    except (text.UnusableFile, ValueError, RecursionError) as error:
         raise Refused(f"its {path} cannot be read: {error}") from None
 
 
-def _roster_file(shell: Shell, fleet: str, name: str) -> str:
-    found = _settings_of(shell, _AGENT_SETTINGS)
-    if (found.get("fleet"), found.get("node")) != (fleet, name):
-        raise Refused(f"that machine is node {found.get('node')} of fleet {found.get('fleet')}")
-    mqtt = found.get("mqtt")
-    files = (found.get("keys_file"), *(mqtt.get(key) for key in ("password_file", "ca_file") if isinstance(mqtt, dict)))
+def _roster_file(shell: RootShell, fleet: str, name: str) -> str:
+    agent_settings = _read_remote_settings(shell, _AGENT_SETTINGS)
+    if (agent_settings.get("fleet"), agent_settings.get("node")) != (fleet, name):
+        raise Refused(f"that machine is node {agent_settings.get('node')} of fleet {agent_settings.get('fleet')}")
+    mqtt = agent_settings.get("mqtt")
+    files = (
+        agent_settings.get("keys_file"),
+        *(mqtt.get(key) for key in ("password_file", "ca_file") if isinstance(mqtt, dict)),
+    )
     if files != _AGENT_FILES:
         raise Refused(f"its keys are not in {', '.join(_AGENT_FILES)}")
-    return f"{found.get('state_dir', '/var/lib/vagus-agent')}/roster.json"
+    return f"{agent_settings.get('state_dir', '/var/lib/vagus-agent')}/roster.json"
 
 
-def _pending(config: Config, folder: Path) -> tuple[Keys, bytes]:
+def _load_or_create_keys(config: Config, folder: Path) -> tuple[FleetKeys, bytes]:
     """Return the new keys and the old fleet key, creating the new keys unless an interrupted rotation left them."""
     if not (folder / "old.key").exists():
         shutil.rmtree(folder, ignore_errors=True)
         folder.mkdir(mode=0o700)
-        for part, content in authority.authority().items():
+        for part, content in authority.create_ca().items():
             durable.write(folder / part, content.encode())
         durable.write(folder / "fleet.key", secrets.token_hex(KEY_BYTES).encode())
         # Write old.key last, because its presence marks the folder as complete.
         durable.write(folder / "old.key", load_fleet_key(config).hex().encode())
-    made = ((folder / name).read_text() for name in ("fleet.key", "certificate", "key"))
-    return Keys(config.fleet, *made), read_fleet_key(folder / "old.key")
+    contents = ((folder / name).read_text() for name in ("fleet.key", "certificate", "key"))
+    return FleetKeys(config.fleet, *contents), read_fleet_key(folder / "old.key")
 
 
-def _switch(
-    settings: Path, config: Config, keys: Keys, old: bytes, nodes: Mapping[str, _Node], standbys: Mapping[str, Shell]
+def _distribute_keys(
+    settings: Path,
+    config: Config,
+    keys: FleetKeys,
+    old_key: bytes,
+    nodes: Mapping[str, _RemoteNode],
+    standbys: Mapping[str, RootShell],
 ) -> dict[str, str]:
     """Install the new keys on all machines, and return the error message for each machine that failed.
 
     All controllers are stopped while some agents have the old keys and others the new ones.
     """
-    new = bytes.fromhex(keys.fleet_key)
+    new_key = bytes.fromhex(keys.fleet_key)
 
     def to_standby(address: str) -> None:
         standbys[address].run(
@@ -225,24 +237,26 @@ def _switch(
         shell, file = nodes[name].shell, shlex.quote(nodes[name].roster_file)
         shell.run("tar -x -m -C / && sync -f /etc/vagus", (settings.parent / f"nodes/{name}.tar").read_bytes())
         # Re-sign the saved roster with the new key, so that the agent keeps its peers and routes across the restart.
-        roster = open_roster(shell.run(f"cat {file} 2>/dev/null || true"), node_key(old, name), config.fleet, name)
+        roster = open_roster(shell.run(f"cat {file} 2>/dev/null || true"), node_key(old_key, name), config.fleet, name)
         if isinstance(roster, Roster):
-            shell.run(f"runuser -u vagus-agent -- tee {file} >/dev/null", seal_roster(roster, node_key(new, name)))
+            shell.run(f"runuser -u vagus-agent -- tee {file} >/dev/null", seal_roster(roster, node_key(new_key, name)))
 
     machine.stop(CONTROLLER)
     try:
-        failed = _on_each(standbys, to_standby)
+        failed = _run_parallel(standbys, to_standby)
         _install(settings, config, keys)
-        failed |= _on_each(nodes, to_node)
+        failed |= _run_parallel(nodes, to_node)
         ready = nodes.keys() - failed.keys()
-        failed |= _on_each(ready, lambda name: nodes[name].shell.run("systemctl restart vagus-agent"))
+        failed |= _run_parallel(ready, lambda name: nodes[name].shell.run("systemctl restart vagus-agent"))
     finally:
         machine.systemctl("start", BROKER, CONTROLLER)
-        restarted = _on_each(standbys, lambda address: standbys[address].run(f"systemctl start {BROKER} {CONTROLLER}"))
+        restarted = _run_parallel(
+            standbys, lambda address: standbys[address].run(f"systemctl start {BROKER} {CONTROLLER}")
+        )
     return restarted | failed
 
 
-def _on_each(names: Collection[str], work: Callable[[str], object]) -> dict[str, str]:
+def _run_parallel(names: Collection[str], work: Callable[[str], object]) -> dict[str, str]:
     def attempt(name: str) -> str:
         try:
             work(name)
@@ -250,13 +264,13 @@ def _on_each(names: Collection[str], work: Callable[[str], object]) -> dict[str,
             return str(refused)
         return ""
 
-    with ThreadPoolExecutor(_AT_ONCE) as pool:
-        return {name: why for name, why in zip(names, pool.map(attempt, names), strict=True) if why}
+    with ThreadPoolExecutor(_MAX_PARALLEL) as pool:
+        return {name: reason for name, reason in zip(names, pool.map(attempt, names), strict=True) if reason}
 
 
-def _install(settings: Path, config: Config, keys: Keys) -> None:
+def _install(settings: Path, config: Config, keys: FleetKeys) -> None:
     broker = settings.parent / "broker"
-    names = authority.hosts_of((broker / "certificate.pem").read_text())
+    names = authority.certificate_hosts((broker / "certificate.pem").read_text())
     durable.write(broker / "ca.pem", keys.authority.encode(), 0o644)
     durable.write(broker / "ca.key", keys.authority_key.encode(), 0o600)
     key_file = Path(config.fleet_key_file)
@@ -272,12 +286,14 @@ def _install(settings: Path, config: Config, keys: Keys) -> None:
     machine.systemctl("start", BROKER)
 
 
-def _conclude(settings: Path, config: Config, nodes: list[str], standbys: list[str], say: Say) -> None:
-    say("The keys are changed. Older backups and unused lines no longer work: make a new backup.")
+def _print_next_steps(settings: Path, config: Config, nodes: list[str], standbys: list[str], echo: Printer) -> None:
+    echo("The keys are changed. Older backups and unused lines no longer work: make a new backup.")
     if nodes:
-        say(f"Locked out until they get their keys: {', '.join(nodes)}. Copy {settings.parent}/nodes/NODE.tar to each:")
-        say("  sudo tar -x -C / -f NODE.tar && sudo systemctl restart vagus-agent")
+        echo(
+            f"Locked out until they get their keys: {', '.join(nodes)}. Copy {settings.parent}/nodes/NODE.tar to each:"
+        )
+        echo("  sudo tar -x -C / -f NODE.tar && sudo systemctl restart vagus-agent")
     for address in standbys:
-        say(f"Make the controller at {address} again: `vagus-controller standby add`, then `restore --force` there.")
+        echo(f"Make the controller at {address} again: `vagus-controller standby add`, then `restore --force` there.")
     if config.home_assistant.enabled:
-        say(f"Home Assistant needs {settings.parent}/broker/homeassistant-password and {config.mqtt.ca_file} again.")
+        echo(f"Home Assistant needs {settings.parent}/broker/homeassistant-password and {config.mqtt.ca_file} again.")

@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Final
 
 from vagus_controller.config import Config
-from vagus_controller.ctl.client import Client, CtlError, decode
-from vagus_controller.joining.provision import Say
+from vagus_controller.ctl.client import ApiClient, CtlError, decode
+from vagus_controller.joining.provision import Printer
 from vagus_controller.models.records import Refused
 from vagus_controller.models.views import FleetView, LineView, NodeView
 from vagus_runtime.settings import ConfigError, read_line
@@ -18,30 +18,30 @@ from vagus_runtime.settings import ConfigError, read_line
 WAIT_S: Final = 90.0
 
 
-def fleet(config: Config) -> FleetView:
+def fetch_fleet(config: Config) -> FleetView:
     """Fetch the fleet's current state from the controller. Raises `Refused` on failure."""
     try:
-        return decode(_client(config).ask("GET", "/fleet"), FleetView)
+        return decode(_client(config).request("GET", "/fleet"), FleetView)
     except (CtlError, ConfigError) as error:
         raise Refused(str(error)) from None
 
 
-def line_again(config: Config, node: str, endpoint: str) -> str:
+def request_rejoin_line(config: Config, node: str, endpoint: str) -> str:
     """Request a join line with which a new machine replaces `node`. Raises `Refused` on failure."""
     try:
         return decode(
-            _client(config).ask("POST", "/joining", {"name": node, "again": True, "endpoint": endpoint}), LineView
+            _client(config).request("POST", "/joining", {"name": node, "again": True, "endpoint": endpoint}), LineView
         ).line
     except (CtlError, ConfigError) as error:
         raise Refused(str(error)) from None
 
 
-def started(config: Config) -> FleetView:
+def wait_until_started(config: Config) -> FleetView:
     """Wait until the controller answers, and return the fleet's state. Raises `Refused` on timeout."""
     deadline = time.monotonic() + WAIT_S
     while True:
         try:
-            return fleet(config)
+            return fetch_fleet(config)
         except Refused:
             if time.monotonic() > deadline:
                 raise Refused("the controller does not start: see `journalctl -u vagus-controller`") from None
@@ -52,19 +52,19 @@ def is_reporting(node: NodeView) -> bool:
     return node.online and node.report_age_s is not None
 
 
-def wait_for(
-    config: Config, names: Collection[str], say: Say, ready: Callable[[NodeView], bool] = is_reporting
+def wait_for_nodes(
+    config: Config, names: Collection[str], echo: Printer, ready: Callable[[NodeView], bool] = is_reporting
 ) -> list[str]:
     """Wait for the named nodes, printing each as it becomes ready. Return the names that timed out."""
     missing, deadline = set(names), time.monotonic() + WAIT_S
     while missing and time.monotonic() < deadline:
-        for node in started(config).nodes:
+        for node in wait_until_started(config).nodes:
             if node.name in missing and ready(node):
                 missing.remove(node.name)
-                say(f"  {len(names) - len(missing)}/{len(names)} {node.name}")
+                echo(f"  {len(names) - len(missing)}/{len(names)} {node.name}")
         time.sleep(1 if missing else 0)
     return sorted(missing)
 
 
-def _client(config: Config) -> Client:
-    return Client(config.http.local_url, read_line(Path(config.http.token_file), secret=True))
+def _client(config: Config) -> ApiClient:
+    return ApiClient(config.http.local_url, read_line(Path(config.http.token_file), secret=True))

@@ -12,13 +12,13 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from vagus_controller.config import Config, Join
+from vagus_controller.config import Config, JoinConfig
 from vagus_controller.joining import endpoints
 from vagus_controller.models.records import Refused
 from vagus_controller.settings.loader import ConfigError, load
 from vagus_install import authority, names
 from vagus_install.machine import MAINTENANCE_LOCK
-from vagus_install.system import System
+from vagus_install.system import LocalSystem
 from vagus_runtime import durable
 from vagus_runtime.service_user import acting_as
 
@@ -26,7 +26,7 @@ BROKER_DATABASE: Final = Path("/var/lib/vagus-broker/mosquitto.db")
 
 
 @contextmanager
-def exclusively() -> Iterator[None]:
+def maintenance_lock() -> Iterator[None]:
     """Hold the maintenance lock, so that only one maintenance command runs at a time.
 
     For example, a backup made during a key rotation would contain keys that no node has.
@@ -46,12 +46,12 @@ def as_owner_of(folder: Path) -> AbstractContextManager[None]:
     name = ""
     with suppress(KeyError, OSError):
         # Use the outermost folder that root does not own, because any folder below it may be a symlink too.
-        owners = (each.stat().st_uid for each in (*reversed(folder.parents), folder))
+        owners = (path.stat().st_uid for path in (*reversed(folder.parents), folder))
         name = pwd.getpwuid(next(filter(None, owners), 0)).pw_name
     return acting_as("" if name == "root" else name)
 
 
-def parsed_settings(data: bytes, name: str) -> Config:
+def parse_settings(data: bytes, name: str) -> Config:
     """Parse controller settings from bytes. Errors call the file `name`. Raises `ConfigError`."""
     with tempfile.NamedTemporaryFile() as file:
         file.write(data)
@@ -59,24 +59,24 @@ def parsed_settings(data: bytes, name: str) -> Config:
         try:
             return load(Path(file.name))
         except ConfigError as error:
-            raise ConfigError([each.replace(file.name, name) for each in error.mistakes]) from None
+            raise ConfigError([line.replace(file.name, name) for line in error.errors]) from None
 
 
 def write_settings(settings: Path, text: str) -> None:
     """Validate `text`, then write it to the settings file. Invalid settings leave the file unchanged."""
-    parsed_settings(text.encode(), f"{settings} (not changed)")
+    parse_settings(text.encode(), f"{settings} (not changed)")
     durable.write(settings.resolve(), text.encode(), stat.S_IMODE(settings.stat().st_mode))
 
 
-def checked_address(address: str, join: Join | None = None) -> str:
+def validate_address(address: str, join: JoinConfig | None = None) -> str:
     """Validate a host name or address and return its canonical form.
 
     If `join` is given, the address must also be reachable while Tailscale is down. Raises `Refused`.
     """
     if not names.is_host(address):
         raise Refused(f"{address!r} is neither an address nor a host name")
-    if join is not None and (fault := endpoints.fault(f"{url_host(address)}:{join.port}", join)):
-        raise Refused(f"{address}: {fault}. Give the machine's public name or address")
+    if join is not None and (problem := endpoints.endpoint_error(f"{url_host(address)}:{join.port}", join)):
+        raise Refused(f"{address}: {problem}. Give the machine's public name or address")
     return authority.canonical(address)
 
 
@@ -85,11 +85,11 @@ def url_host(address: str) -> str:
 
 
 def systemctl(*arguments: str) -> None:
-    System().run("systemctl", *arguments)
+    LocalSystem().run("systemctl", *arguments)
 
 
 def stop(*units: str) -> None:
     """Stop systemd units, skipping any that are not installed."""
     for unit in units:
-        if System().call("systemctl", "cat", unit).returncode == 0:
+        if LocalSystem().call("systemctl", "cat", unit).returncode == 0:
             systemctl("stop", unit)

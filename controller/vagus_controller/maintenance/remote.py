@@ -11,11 +11,11 @@ from typing import Final
 from vagus_controller.models.records import Refused
 
 # Timeout for one command, in seconds. It leaves the user enough time to type an ssh password.
-_PATIENCE_S: Final = 120.0
+_COMMAND_TIMEOUT_S: Final = 120.0
 _SSH_FAILED: Final = 255
 
 
-class Shell:
+class RootShell:
     """A root shell on one machine.
 
     `hosts` are the machine's names, tried in order; an empty list means this machine. `sockets` is a folder for ssh's
@@ -26,26 +26,28 @@ class Shell:
         self._hosts = list(hosts)
         self._user = user
         options = ("ControlMaster=auto", f"ControlPath={sockets}/%C", "ControlPersist=900", "ConnectTimeout=10")
-        self._ssh = ["ssh", "-T", "-l", user, *(word for option in options for word in ("-o", option))]
+        self._ssh = ["ssh", "-T", "-l", user, *(argument for option in options for argument in ("-o", option))]
 
-    def run(self, script: str, given: bytes = b"") -> bytes:
-        """Run `script` with `given` on stdin and return its output. Raises `Refused` if it fails."""
+    def run(self, script: str, stdin: bytes = b"") -> bytes:
+        """Run `script` with `stdin` on stdin and return its output. Raises `Refused` if it fails."""
         command = ["sh", "-ec", script]
         remote = shlex.join(command if self._user == "root" else ["sudo", "-n", *command])
         failures = []
         for host in self._hosts or [""]:
             argv = [*self._ssh, "--", host, remote] if host else command
             try:
-                done = subprocess.run(argv, input=given, capture_output=True, timeout=_PATIENCE_S, check=False)
+                result = subprocess.run(argv, input=stdin, capture_output=True, timeout=_COMMAND_TIMEOUT_S, check=False)
             except subprocess.TimeoutExpired:
-                raise Refused(f"no answer within {_PATIENCE_S:g} s") from None
+                raise Refused(f"no answer within {_COMMAND_TIMEOUT_S:g} s") from None
             except FileNotFoundError:
                 raise Refused("ssh is not installed: apt-get install openssh-client") from None
-            if done.returncode == 0:
+            if result.returncode == 0:
                 self._hosts = [host] if host else []
-                return done.stdout
-            failures += done.stderr.decode(errors="replace").strip().splitlines()[-1:] or ["it failed without a reason"]
-            if done.returncode != _SSH_FAILED:
+                return result.stdout
+            failures += result.stderr.decode(errors="replace").strip().splitlines()[-1:] or [
+                "it failed without a reason"
+            ]
+            if result.returncode != _SSH_FAILED:
                 break
         raise Refused("; ".join(failures))
 

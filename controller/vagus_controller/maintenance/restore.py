@@ -12,46 +12,46 @@ from typing import IO, Final, NamedTuple
 
 from vagus_controller.config import Config
 from vagus_controller.joining import registry_file
-from vagus_controller.joining.provision import Say, is_ansibles
+from vagus_controller.joining.provision import Printer, is_managed_by_ansible
 from vagus_controller.maintenance import backup_file, keys, live, machine
 from vagus_controller.maintenance.backup import back_up, state_files
-from vagus_controller.maintenance.backup_file import Item, Manifest
+from vagus_controller.maintenance.backup_file import Manifest, ManifestItem
 from vagus_controller.maintenance.setup import set_up
-from vagus_controller.maintenance.tar_reader import Member
+from vagus_controller.maintenance.tar_reader import TarMember
 from vagus_controller.models.records import Refused
 from vagus_controller.settings.loader import ConfigError, load, read_fleet_key
 from vagus_install import authority, consent, plans, record, survey
-from vagus_install.apply import Run
-from vagus_install.machine import BROKER, CONTROLLER, Broker, Controller, Found
-from vagus_install.system import System
-from vagus_install.toml_text import edited
+from vagus_install.apply import InstallRun
+from vagus_install.machine import BROKER, CONTROLLER, BrokerSpec, ControllerSpec, HostFacts
+from vagus_install.system import LocalSystem
+from vagus_install.toml_text import set_values
 from vagus_runtime import durable, text
 
 _BACKUPS: Final = Path("/var/backups")
 
 
-class Plan(NamedTuple):
+class RestorePlan(NamedTuple):
     """A verified backup, ready to be restored.
 
-    `contents` holds all files except the databases, as they will be written. `former` is the controller's previous
-    address, or "" if the address does not change.
+    `contents` holds all files except the databases, as they will be written. `former_address` is the controller's
+    previous address, or "" if the address does not change.
     """
 
     manifest: Manifest
     contents: Mapping[str, bytes]
     config: Config
     address: str
-    former: str
+    former_address: str
 
     @property
     def settings(self) -> Path:
         return Path(self.manifest.settings)
 
-    def has(self, name: str) -> bool:
+    def has_file(self, name: str) -> bool:
         return str(self.settings.parent / name) in self.contents
 
 
-def restore(file: Path, address: str, release: Path, say: Say, *, force: bool) -> bool:
+def restore(file: Path, address: str, release: Path, echo: Printer, *, force: bool) -> bool:
     """Restore a backup, start the controller, and return whether all nodes are reporting again.
 
     `address` is the controller's new address, or "" to keep it. Raises `Refused`, `ConfigError` and `OSError`.
@@ -59,37 +59,37 @@ def restore(file: Path, address: str, release: Path, say: Say, *, force: bool) -
     if not file.is_file():
         raise Refused(f"{file}: no such file. Name a file that `vagus-controller backup` made")
     with file.open("rb") as stream:
-        say(f"1/4  Checking {file}")
+        echo(f"1/4  Checking {file}")
         try:
-            plan = read(stream, file, address)
-            foreign = check_occupant(plan, force=force)
+            plan = plan_restore(stream, file, address)
+            foreign = check_existing_controller(plan, force=force)
             _check_machine(plan, release)
         except Refused as refused:
             raise Refused(f"nothing was changed: {refused}") from None
-        _keep_occupant(plan.settings, say, force=force)
-        say(f"2/4  Restoring fleet {plan.config.fleet} as of {plan.manifest.made_at}")
+        _back_up_existing(plan.settings, echo, force=force)
+        echo(f"2/4  Restoring fleet {plan.config.fleet} as of {plan.manifest.made_at}")
         for user in (BROKER, CONTROLLER):
-            Run(System()).add_user(user)
+            InstallRun(LocalSystem()).add_user(user)
         machine.stop("vagus-provision.path", "vagus-provision.service", CONTROLLER, BROKER)
         if foreign:
             # Drop the broker's retained messages, which are signed with another key.
             machine.BROKER_DATABASE.unlink(missing_ok=True)
         unpack(stream, plan)
-    say("3/4  Starting broker and controller")
-    _start(plan, release, lambda text: say(f"     {text.strip()}"))
-    live.started(plan.config)
+    echo("3/4  Starting broker and controller")
+    _start_services(plan, release, lambda text: echo(f"     {text.strip()}"))
+    live.wait_until_started(plan.config)
     if not plan.manifest.standby:
-        _rejoin(plan, say)
-    return _await_nodes(plan, say)
+        _rejoin(plan, echo)
+    return _await_nodes(plan, echo)
 
 
-def read(stream: IO[bytes], file: Path, address: str) -> Plan:
+def plan_restore(stream: IO[bytes], file: Path, address: str) -> RestorePlan:
     """Verify a backup and plan its restore without changing anything. Raises `Refused` and `ConfigError`."""
     manifest, contents = backup_file.verify(stream, file)
-    where = f"{file}: {manifest.settings}"
-    config = machine.parsed_settings(contents[manifest.settings], where)
+    label = f"{file}: {manifest.settings}"
+    config = machine.parse_settings(contents[manifest.settings], label)
     join, former = config.join, ""
-    address = address and machine.checked_address(address, join)
+    address = address and machine.validate_address(address, join)
     if manifest.standby:
         assert join is not None
         if address not in ("", join.address):
@@ -99,15 +99,15 @@ def read(stream: IO[bytes], file: Path, address: str) -> Plan:
         if address in join.brokers:
             raise Refused(f"{address} is a standby of this fleet: it needs no restore, and leads by itself")
         former = join.address
-        moved = {
+        changes = {
             "address": address,
-            "brokers": [address if each == former else each for each in join.brokers or (former,)],
-            "former_brokers": [*(each for each in join.former_brokers if each != address), former],
+            "brokers": [address if host == former else host for host in join.brokers or (former,)],
+            "former_brokers": [*(host for host in join.former_brokers if host != address), former],
         }
-        contents[manifest.settings] = edited(text.decode(contents[manifest.settings]), "join", moved).encode()
-        config = machine.parsed_settings(contents[manifest.settings], where)
-    plan = Plan(manifest, contents, config, address, former)
-    if address and not plan.has("broker/ca.key"):
+        contents[manifest.settings] = set_values(text.decode(contents[manifest.settings]), "join", changes).encode()
+        config = machine.parse_settings(contents[manifest.settings], label)
+    plan = RestorePlan(manifest, contents, config, address, former)
+    if address and not plan.has_file("broker/ca.key"):
         raise Refused(
             f"{file} has no authority to make a certificate for {address}. Restore without --address; then, with "
             "Ansible, change the inventory and run site.yml"
@@ -115,30 +115,32 @@ def read(stream: IO[bytes], file: Path, address: str) -> Plan:
     return plan
 
 
-def check_occupant(plan: Plan, *, force: bool) -> bool:
+def check_existing_controller(plan: RestorePlan, *, force: bool) -> bool:
     """Return whether this machine already is a controller with another fleet, key or name than the backup.
 
     Without `force`, such a mismatch raises `Refused`.
     """
     try:
-        there = load(plan.settings)
-        key = read_fleet_key(Path(there.fleet_key_file))
+        existing = load(plan.settings)
+        key = read_fleet_key(Path(existing.fleet_key_file))
     except ConfigError:
         return False
-    if there.fleet != plan.config.fleet:
-        why = f"this machine is the controller of fleet {there.fleet}, and the backup is of fleet {plan.config.fleet}"
+    if existing.fleet != plan.config.fleet:
+        reason = (
+            f"this machine is the controller of fleet {existing.fleet}, and the backup is of fleet {plan.config.fleet}"
+        )
     elif key.hex() not in text.decode(plan.contents.get(os.path.normpath(plan.config.fleet_key_file), b"")).lower():
-        why = "this controller has other keys than the backup, and nodes with those keys would be locked out"
-    elif there.name != plan.config.name:
-        why = f"this machine is controller {there.name}, and the file is for controller {plan.config.name}"
+        reason = "this controller has other keys than the backup, and nodes with those keys would be locked out"
+    elif existing.name != plan.config.name:
+        reason = f"this machine is controller {existing.name}, and the file is for controller {plan.config.name}"
     else:
         return False
     if not force:
-        raise Refused(f"{why}. To replace it, add --force")
+        raise Refused(f"{reason}. To replace it, add --force")
     return True
 
 
-def unpack(stream: IO[bytes], plan: Plan) -> None:
+def unpack(stream: IO[bytes], plan: RestorePlan) -> None:
     """Write the backup's files to disk. The controller must be stopped.
 
     The settings file is written last, so that an interrupted restore can simply be repeated.
@@ -161,7 +163,7 @@ def unpack(stream: IO[bytes], plan: Plan) -> None:
             stale.unlink(missing_ok=True)
     shutil.rmtree(keys.pending_folder(plan.settings), ignore_errors=True)
 
-    def write(name: str, source: Member | None) -> None:
+    def write(name: str, source: TarMember | None) -> None:
         item, path = items[name], Path(name)
         owner = _owner(item)
         with machine.as_owner_of(path.parent), durable.replacing(path, item.mode, owner) as target:
@@ -176,29 +178,29 @@ def unpack(stream: IO[bytes], plan: Plan) -> None:
     write(plan.manifest.settings, None)
 
 
-def _owner(item: Item) -> tuple[int, int]:
+def _owner(item: ManifestItem) -> tuple[int, int]:
     """Return the user and group IDs for a restored file, or root's if this machine lacks the names."""
-    return System().ids(item.user, item.group) or (0, 0)
+    return LocalSystem().ids(item.user, item.group) or (0, 0)
 
 
-def _check_machine(plan: Plan, release: Path) -> None:
-    system = System()
+def _check_machine(plan: RestorePlan, release: Path) -> None:
+    system = LocalSystem()
     system.require_root_and_systemd()
     system.shipped()
-    needed = ("mosquitto", "openssl") if plan.has("broker/mosquitto.conf") else ()
+    needed = ("mosquitto", "openssl") if plan.has_file("broker/mosquitto.conf") else ()
     if missing := " ".join(name for name in needed if not system.has(name)):
         raise Refused(f"install what the broker needs: apt-get install -y {missing}")
     join = plan.config.join
     if (
         join is not None
-        and plan.has("broker/ca.key")
+        and plan.has_file("broker/ca.key")
         and not _is_release(release)
         and not _is_release(Path(join.release))
     ):
         raise Refused(f"new nodes need a release, and {release} is none: name its folder with --release")
     databases = [item for item in plan.manifest.items if item.database]
     if databases:
-        folder = next(each for each in Path(databases[0].path).parents if each.exists())
+        folder = next(parent for parent in Path(databases[0].path).parents if parent.exists())
         size, free = sum(item.size for item in databases), shutil.disk_usage(folder).free
         if size > free:
             raise Refused(f"the history needs {size >> 20} MB in {folder}, which has {free >> 20} MB: free some space")
@@ -208,77 +210,83 @@ def _is_release(folder: Path) -> bool:
     return (folder / "SHA256SUMS").exists() and (folder / "release.json").exists()
 
 
-def _keep_occupant(settings: Path, say: Say, *, force: bool) -> None:
+def _back_up_existing(settings: Path, echo: Printer, *, force: bool) -> None:
     """Back up the existing controller before replacing it, in case the user named the wrong file."""
     if not settings.exists():
         return
-    kept = _BACKUPS / f"vagus-before-restore-{time.strftime('%Y%m%d-%H%M%S', time.gmtime())}.tar.gz"
+    backup_path = _BACKUPS / f"vagus-before-restore-{time.strftime('%Y%m%d-%H%M%S', time.gmtime())}.tar.gz"
     try:
         _BACKUPS.mkdir(exist_ok=True)
-        back_up(settings, kept, lambda _: None)
+        back_up(settings, backup_path, lambda _: None)
     except ConfigError:
-        say("     What is here now is damaged, and is replaced without a copy")
+        echo("     What is here now is damaged, and is replaced without a copy")
     except Refused as refused:
         if not force:
             raise Refused(f"nothing was changed: {refused}. To restore without that copy, add --force") from None
     else:
-        say(f"     What is here now is kept in {kept}")
+        echo(f"     What is here now is kept in {backup_path}")
 
 
-def _start(plan: Plan, release: Path, say: Say) -> None:
-    system, join = System(), plan.config.join
-    with record.changing(system) as installed:
+def _start_services(plan: RestorePlan, release: Path, echo: Printer) -> None:
+    system, join = LocalSystem(), plan.config.join
+    with record.edit(system) as installed:
         installed.written |= plan.manifest.written
         installed.ansible = sorted({*installed.ansible, *plan.manifest.ansible})
-    if plan.has("broker/ca.key") and not is_ansibles(plan.settings.parent):
-        known = authority.hosts_of((plan.settings.parent / "broker/certificate.pem").read_text())
-        names = [*known, plan.address] if plan.address else []
-        set_up(None, names, release, plan.settings, say, consent.asker(yes=False))
+    if plan.has_file("broker/ca.key") and not is_managed_by_ansible(plan.settings.parent):
+        certified_hosts = authority.certificate_hosts((plan.settings.parent / "broker/certificate.pem").read_text())
+        names = [*certified_hosts, plan.address] if plan.address else []
+        set_up(None, names, release, plan.settings, echo, consent.make_confirm(yes=False))
         return
     # Ansible or the user manages this broker's keys, so only the systemd units are installed.
-    run, shipped = Run(system, say=say), system.shipped()
-    if plan.has("broker/mosquitto.conf"):
-        run.apply(plans.broker(Broker(unit=shipped[f"{BROKER}.service"])))
-    run.apply(plans.controller(Controller("", joins=join is not None), shipped, Found(survey.backs_off(system))))
+    run, shipped = InstallRun(system, echo=echo), system.shipped()
+    if plan.has_file("broker/mosquitto.conf"):
+        run.apply(plans.broker_plan(BrokerSpec(unit=shipped[f"{BROKER}.service"])))
+    run.apply(
+        plans.controller_plan(
+            ControllerSpec("", joins=join is not None), shipped, HostFacts(survey.supports_backoff(system))
+        )
+    )
 
 
-def _rejoin(plan: Plan, say: Say) -> None:
+def _rejoin(plan: RestorePlan, echo: Printer) -> None:
     """Join this machine as the node that ran on the lost controller machine, which usually relayed for the others."""
     if plan.config.join is None or (plan.settings.parent / "agent.toml").exists():
         return
     for entry in registry_file.read(plan.config.http.accounts).nodes:
         if entry.here:
-            say(f"     The old machine was node {entry.name} too: this one takes its place")
-            old, new = (f"{machine.url_host(each)}:" for each in (plan.former, plan.address))
-            endpoint = entry.endpoint.replace(old, new) if plan.former and entry.endpoint.startswith(old) else ""
+            echo(f"     The old machine was node {entry.name} too: this one takes its place")
+            old, new = (f"{machine.url_host(address)}:" for address in (plan.former_address, plan.address))
+            endpoint = (
+                entry.endpoint.replace(old, new) if plan.former_address and entry.endpoint.startswith(old) else ""
+            )
             try:
-                line = live.line_again(plan.config, entry.name, endpoint)
-                joined = subprocess.run(["sh", "-c", line], check=False).returncode
+                line = live.request_rejoin_line(plan.config, entry.name, endpoint)
+                exit_code = subprocess.run(["sh", "-c", line], check=False).returncode
             except Refused as refused:
-                say(f"     {refused}")
-                joined = 1
-            if joined != 0:
-                say(f"     That failed. Later, paste the line of `vagusctl nodes add {entry.name} --again` here")
+                echo(f"     {refused}")
+                exit_code = 1
+            if exit_code != 0:
+                echo(f"     That failed. Later, paste the line of `vagusctl nodes add {entry.name} --again` here")
 
 
-def _await_nodes(plan: Plan, say: Say) -> bool:
+def _await_nodes(plan: RestorePlan, echo: Printer) -> bool:
     config, join = plan.config, plan.config.join
     added = registry_file.read(config.http.accounts).nodes if join is not None else ()
     names = {*config.nodes, *(entry.name for entry in added if entry.joined_at is not None)}
-    say(f"4/4  Waiting up to {live.WAIT_S:g} s for the nodes; Ctrl-C ends only the waiting")
-    missing = live.wait_for(config, names, say)
-    if plan.former and join is not None and len(join.brokers) > 1:
-        say("The standby still has the old address: make it again with `vagus-controller standby add`.")
-    if plan.former and plan.former in config.http.url:
-        say(f"http.url in {plan.settings} still names {plan.former}.")
+    echo(f"4/4  Waiting up to {live.WAIT_S:g} s for the nodes; Ctrl-C ends only the waiting")
+    missing = live.wait_for_nodes(config, names, echo)
+    if plan.former_address and join is not None and len(join.brokers) > 1:
+        echo("The standby still has the old address: make it again with `vagus-controller standby add`.")
+    if plan.former_address and plan.former_address in config.http.url:
+        echo(f"http.url in {plan.settings} still names {plan.former_address}.")
     if not missing:
-        say(f"Controller {config.name} runs, and all {len(names)} nodes report to it.")
+        echo(f"Controller {config.name} runs, and all {len(names)} nodes report to it.")
         return True
-    say(f"The controller runs. Not back yet: {', '.join(missing)}.")
-    if plan.former:
-        say("It keeps sending them its new address, over Tailscale. On a node with release 0.2, or out of reach, run:")
-        say(f'  sudo sed -i \'s/"{plan.former}"/"{plan.address}"/\' /etc/vagus/agent.toml')
-        say("  sudo systemctl restart vagus-agent")
+    echo(f"The controller runs. Not back yet: {', '.join(missing)}.")
+    if plan.former_address:
+        echo("It keeps sending them its new address, over Tailscale. On a node with release 0.2, or out of reach, run:")
+        echo(f'  sudo sed -i \'s/"{plan.former_address}"/"{plan.address}"/\' /etc/vagus/agent.toml')
+        echo("  sudo systemctl restart vagus-agent")
     else:
-        say("`vagus-agent doctor` on a node shows why. If this machine has a new name or address, add --address.")
+        echo("`vagus-agent doctor` on a node shows why. If this machine has a new name or address, add --address.")
     return False

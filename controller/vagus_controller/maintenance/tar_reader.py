@@ -15,48 +15,48 @@ _MAX_EXTENDED: Final = 8192
 _SKIP_BYTES: Final = 1 << 20
 
 
-class Member:
+class TarMember:
     """A file in a tar archive. It can be read until the next file is requested."""
 
     def __init__(self, stream: io.BufferedIOBase, name: str, size: int) -> None:
         self.name, self.size = name, size
-        self._stream, self._left = stream, size
+        self._stream, self._remaining = stream, size
 
-    def read(self, most: int = -1, /) -> bytes:
-        count = self._left if most < 0 else min(most, self._left)
-        self._left -= count
-        return _exactly(self._stream, count)
+    def read(self, limit: int = -1, /) -> bytes:
+        count = self._remaining if limit < 0 else min(limit, self._remaining)
+        self._remaining -= count
+        return _read_exactly(self._stream, count)
 
 
-def members(stream: io.BufferedIOBase) -> Iterator[Member]:
+def members(stream: io.BufferedIOBase) -> Iterator[TarMember]:
     """Yield the files of the archive. Raises ValueError, EOFError and tarfile.HeaderError."""
-    while (header := _header(stream)) is not None:
+    while (header := _read_header(stream)) is not None:
         extended: dict[str, str] = {}
         if header.type in (tarfile.XHDTYPE, tarfile.GNUTYPE_LONGNAME):
-            extended = _extended(stream, header)
-            if (header := _header(stream)) is None:
+            extended = _read_extended(stream, header)
+            if (header := _read_header(stream)) is None:
                 raise ValueError("an extended tar header has no file")
         name, size = extended.get("path", header.name), int(extended.get("size", header.size))
         if header.type not in (tarfile.REGTYPE, tarfile.AREGTYPE) or size < 0:
             raise ValueError(f"{name[:100]!r} is not a regular file")
-        member = Member(stream, name, size)
+        member = TarMember(stream, name, size)
         yield member
         while member.read(_SKIP_BYTES):
             pass
-        _exactly(stream, -size % tarfile.BLOCKSIZE)
+        _read_exactly(stream, -size % tarfile.BLOCKSIZE)
 
 
-def _header(stream: io.BufferedIOBase) -> tarfile.TarInfo | None:
+def _read_header(stream: io.BufferedIOBase) -> tarfile.TarInfo | None:
     """Return the next header, or None at the end of the archive."""
-    block = _exactly(stream, tarfile.BLOCKSIZE)
+    block = _read_exactly(stream, tarfile.BLOCKSIZE)
     return tarfile.TarInfo.frombuf(block, "utf-8", "surrogateescape") if any(block) else None
 
 
-def _extended(stream: io.BufferedIOBase, header: tarfile.TarInfo) -> dict[str, str]:
+def _read_extended(stream: io.BufferedIOBase, header: tarfile.TarInfo) -> dict[str, str]:
     """Return the values of a pax header, or the path of a GNU long-name header."""
     if not 0 <= header.size <= _MAX_EXTENDED:
         raise ValueError(f"a tar header has {header.size} bytes, and the limit is {_MAX_EXTENDED}")
-    data = _exactly(stream, header.size + -header.size % tarfile.BLOCKSIZE)[: header.size]
+    data = _read_exactly(stream, header.size + -header.size % tarfile.BLOCKSIZE)[: header.size]
     if header.type == tarfile.GNUTYPE_LONGNAME:
         return {"path": data.rstrip(b"\0").decode(errors="surrogateescape")}
     values = {}
@@ -71,7 +71,7 @@ def _extended(stream: io.BufferedIOBase, header: tarfile.TarInfo) -> dict[str, s
     return values
 
 
-def _exactly(stream: io.BufferedIOBase, count: int) -> bytes:
+def _read_exactly(stream: io.BufferedIOBase, count: int) -> bytes:
     data = stream.read(count)
     if len(data) < count:
         raise EOFError("the archive ends too early")

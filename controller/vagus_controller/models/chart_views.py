@@ -96,10 +96,10 @@ class Sparklines(View, frozen=True, kw_only=True):
     nodes: dict[str, list[float | None]]
 
 
-class Charts(Protocol):
+class ChartSource(Protocol):
     """The API's read access to chart data. It is thread-safe, and times are Unix timestamps."""
 
-    def knows(self, node: str) -> bool: ...
+    def has_node(self, node: str) -> bool: ...
     def best_step(self, start: int, end: int) -> int: ...
     def node_history(
         self, node: str, start: int, end: int, step_s: int, *, links: bool = False, peers: Collection[str] = ()

@@ -22,8 +22,8 @@ def seconds(value: float) -> str:
     if value < 59.5 * 60:
         return f"{value / 60:.0f} min"
     if value < _DAY_S - 30:
-        return _two(round(value / 60), 60, "h", "min")
-    return _two(round(value / 3600), 24, "d", "h")
+        return _format_two_units(round(value / 60), 60, "h", "min")
+    return _format_two_units(round(value / 3600), 24, "d", "h")
 
 
 def duration(value: float) -> str:
@@ -31,6 +31,6 @@ def duration(value: float) -> str:
     return f"{value * 1000:.0f} ms" if value < 0.9995 else seconds(value)
 
 
-def _two(count: int, per: int, large: str, small: str) -> str:
+def _format_two_units(count: int, per: int, large: str, small: str) -> str:
     whole, rest = divmod(count, per)
     return f"{whole} {large} {rest} {small}" if rest else f"{whole} {large}"

@@ -12,24 +12,24 @@ from vagus_protocol.messages import Relay
 UNNAMED_RELAY: Final = {Relay.DERP: "DERP", Relay.PEER_RELAY: "peer relay"}
 
 
-def ms(value: float) -> str:
+def format_ms(value: float) -> str:
     """Format a duration given in seconds as milliseconds, or in larger units from about 10 s upward."""
     if value >= 9.95:
         return seconds(value)
     return f"{value * 1000:.0f} ms"
 
 
-def some(lines: list[str], most: int = 8) -> tuple[str, ...]:
-    """Return at most `most` lines, followed by "and N more" if any were left out."""
-    if len(lines) <= most:
+def limit_lines(lines: list[str], limit: int = 8) -> tuple[str, ...]:
+    """Return at most `limit` lines, followed by "and N more" if any were left out."""
+    if len(lines) <= limit:
         return tuple(lines)
-    return (*lines[:most], f"and {len(lines) - most} more")
+    return (*lines[:limit], f"and {len(lines) - limit} more")
 
 
-def some_of(names: Iterable[str], most: int = 3) -> str:
-    """Join at most `most` names with commas, followed by "and N more" if any were left out."""
-    every = list(names)
-    return ", ".join(every[:most]) + (f" and {len(every) - most} more" if len(every) > most else "")
+def join_limited(names: Iterable[str], limit: int = 3) -> str:
+    """Join at most `limit` names with commas, followed by "and N more" if any were left out."""
+    items = list(names)
+    return ", ".join(items[:limit]) + (f" and {len(items) - limit} more" if len(items) > limit else "")
 
 
 def count(number: int, noun: str) -> str:

@@ -12,9 +12,9 @@ from typing import Final, Literal
 from msgspec import Struct
 
 # Limits on operators' requests: the duration of a pause in seconds, and the length of a reason.
-SHORTEST_PAUSE_S: Final = 1.0
-LONGEST_PAUSE_S: Final = 30 * 86_400.0
-LONGEST_REASON: Final = 1000
+MIN_PAUSE_S: Final = 1.0
+MAX_PAUSE_S: Final = 30 * 86_400.0
+MAX_REASON_LENGTH: Final = 1000
 
 # The part of the fleet that a fault affects. "sites" means the links between two sites.
 FaultScope = Literal["pair", "node", "site", "sites", "fleet"]
@@ -101,7 +101,7 @@ class PlanView(View, frozen=True, kw_only=True):
     age_s: float = 0.0
 
 
-class PlanAsk(Struct, frozen=True, kw_only=True):
+class PlanRequest(Struct, frozen=True, kw_only=True):
     """A request to move pairs to `path`, or each to its primary path if `path` is "".
 
     Either name the `pairs`, or set `scope` to select all pairs with a node in the fleet, or in the site or node named
@@ -118,7 +118,7 @@ class PlanAsk(Struct, frozen=True, kw_only=True):
     dry_run: bool = False
 
 
-class DrillAsk(Struct, frozen=True, kw_only=True):
+class DrillRequest(Struct, frozen=True, kw_only=True):
     """A request to run a drill.
 
     Depending on `scope`, it covers the pair "a--b" named by `target`, all pairs with a node at the site named by
@@ -289,7 +289,7 @@ class LedgerEntry(View, frozen=True, kw_only=True):
     """A recorded decision or command, which may also be a decision not to act.
 
     `action` is failover, failback, switchover, adopt, revert, hold, recommend, plan, drill, pause, resume, settings,
-    refuse, acknowledge, note, resolve, test, or one of the account actions in `ABOUT_PERSONS`.
+    refuse, acknowledge, note, resolve, test, or one of the account actions in `ACCOUNT_ACTIONS`.
     """
 
     id: int

@@ -12,7 +12,7 @@ from typing import Final, Literal, NamedTuple, Protocol
 from msgspec import Struct
 
 from vagus_controller.models.records import (
-    DrillAsk,
+    DrillRequest,
     DrillView,
     FaultScope,
     IncidentBrief,
@@ -20,7 +20,7 @@ from vagus_controller.models.records import (
     LastDrill,
     LedgerEntry,
     PauseView,
-    PlanAsk,
+    PlanRequest,
     PlanView,
     Severity,
     View,
@@ -428,7 +428,7 @@ class Snapshot(Protocol):
     def pairs(self) -> Sequence[Pair]: ...
     def node(self, name: str) -> NodeView: ...
     def pair(self, pair: Pair) -> PairView: ...
-    def stirred(self, since: int) -> tuple[Iterable[str], Iterable[Pair], int]:
+    def changed_since(self, since: int) -> tuple[Iterable[str], Iterable[Pair], int]:
         """Return the nodes and pairs whose state may have changed, and a new change counter.
 
         `since` is the counter that an earlier call returned.
@@ -448,7 +448,7 @@ class EventEntry(View, frozen=True, kw_only=True):
 
 
 # Ledger actions that concern accounts rather than the fleet: sign-ins, sign-outs, and user and token changes.
-ABOUT_PERSONS: Final = ("sign-in", "sign-out", "accounts")
+ACCOUNT_ACTIONS: Final = ("sign-in", "sign-out", "accounts")
 
 
 class CheckView(View, frozen=True, kw_only=True):
@@ -476,28 +476,28 @@ class WhyView(View, frozen=True, kw_only=True):
     events: list[EventEntry]
 
 
-def concerns(subject: str, wanted: str) -> bool:
-    """Return whether a history row about `subject` is relevant to `wanted`.
+def concerns(subject: str, target: str) -> bool:
+    """Return whether a history row about `subject` is relevant to `target`.
 
     A node matches all its pairs, and a pair matches all its links.
     """
     pair = subject.partition("/")[0]
-    return wanted in (subject, pair) or pair.startswith(f"{wanted}--") or pair.endswith(f"--{wanted}")
+    return target in (subject, pair) or pair.startswith(f"{target}--") or pair.endswith(f"--{target}")
 
 
-def is_about(entry: EventEntry | LedgerEntry | IncidentView, wanted: str) -> bool:
-    """Return whether a history entry is relevant to the subject `wanted`.
+def is_about(entry: EventEntry | LedgerEntry | IncidentView, target: str) -> bool:
+    """Return whether a history entry is relevant to the subject `target`.
 
     An incident matches the subjects of all its troubles, and a fleet-wide incident matches every subject.
     """
     if not isinstance(entry, IncidentView):
-        return concerns(entry.subject, wanted)
+        return concerns(entry.subject, target)
     subjects = (entry.subject, *(trouble.subject for trouble in entry.troubles))
-    return entry.subject == "" or any(concerns(each, wanted) for each in subjects)
+    return entry.subject == "" or any(concerns(subject, target) for subject in subjects)
 
 
 def is_about_accounts(entry: EventEntry | LedgerEntry | IncidentView) -> bool:
-    return isinstance(entry, LedgerEntry) and entry.action in ABOUT_PERSONS
+    return isinstance(entry, LedgerEntry) and entry.action in ACCOUNT_ACTIONS
 
 
 class Operator(Protocol):
@@ -515,9 +515,9 @@ class Operator(Protocol):
     def switchover(self, pair: str, path: str, *, who: str, reason: str, force: bool = False) -> LedgerEntry: ...
     def failback(self, pair: str, *, who: str, reason: str) -> LedgerEntry: ...
     def approve(self, pair: str, *, who: str, reason: str) -> LedgerEntry: ...
-    def plan(self, ask: PlanAsk, *, who: str) -> PlanView: ...
+    def plan(self, ask: PlanRequest, *, who: str) -> PlanView: ...
     def plans(self) -> tuple[PlanView, ...]: ...
-    def drill(self, ask: DrillAsk, *, who: str) -> DrillView: ...
+    def drill(self, ask: DrillRequest, *, who: str) -> DrillView: ...
     def drills(self) -> tuple[DrillView, ...]: ...
     def pause(self, scope: str, target: str, *, who: str, reason: str, for_s: float) -> PauseView: ...
     def resume(self, pause_id: int, *, who: str) -> None: ...
@@ -566,7 +566,7 @@ class LineView(View, frozen=True, kw_only=True):
     ends_in_s: float
 
 
-class Gate(Protocol):
+class Enrolment(Protocol):
     """The interface for adding and removing nodes while the controller runs.
 
     Methods raise `Refused`, or KeyError for a node that was not added with a join line.
@@ -577,11 +577,11 @@ class Gate(Protocol):
     def remove(self, name: str, *, who: str) -> None: ...
 
 
-class Wanted(NamedTuple):
+class HistoryQuery(NamedTuple):
     """A query for history entries, newest first.
 
     It selects at most `limit` entries with IDs below `before` that are relevant to `subject` (see `is_about`). `since`
-    (inclusive) and `until` (exclusive) are Unix timestamps. `accounts` also includes the actions in `ABOUT_PERSONS`.
+    (inclusive) and `until` (exclusive) are Unix timestamps. `accounts` also includes the actions in `ACCOUNT_ACTIONS`.
     """
 
     limit: int
@@ -591,7 +591,7 @@ class Wanted(NamedTuple):
     until: float | None = None
     accounts: bool = True
 
-    def takes(self, entry: EventEntry | LedgerEntry | IncidentView) -> bool:
+    def matches(self, entry: EventEntry | LedgerEntry | IncidentView) -> bool:
         """Return whether `entry` matches this query, ignoring `limit`."""
         return (
             (self.before is None or entry.id < self.before)
@@ -602,16 +602,16 @@ class Wanted(NamedTuple):
         )
 
 
-class History(Protocol):
+class HistoryReader(Protocol):
     """The API's read access to the history store. Lists are ordered newest first."""
 
-    def events(self, wanted: Wanted) -> list[EventEntry]: ...
-    def ledger(self, wanted: Wanted) -> list[LedgerEntry]: ...
-    def incidents(self, wanted: Wanted) -> list[IncidentView]: ...
+    def events(self, wanted: HistoryQuery) -> list[EventEntry]: ...
+    def ledger(self, wanted: HistoryQuery) -> list[LedgerEntry]: ...
+    def incidents(self, wanted: HistoryQuery) -> list[IncidentView]: ...
     def incident(self, incident_id: int) -> IncidentView | None: ...
 
 
-class Change(Struct, frozen=True):
+class HistoryUpdate(Struct, frozen=True):
     """A history entry for the SSE stream. `topic` is event, ledger or incident, and `data` is the matching view."""
 
     id: int

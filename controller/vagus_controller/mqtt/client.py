@@ -27,23 +27,23 @@ from paho.mqtt.enums import CallbackAPIVersion, MQTTErrorCode
 from paho.mqtt.reasoncodes import ReasonCode
 
 from vagus_controller import config
-from vagus_protocol.brokers import CONNECT_S, KEEPALIVE_S, RETURN_SOON_S, Rotation, Said, Silence
+from vagus_protocol.brokers import CONNECT_S, KEEPALIVE_S, RETURN_SOON_S, LogRateLimiter, Rotation, SilenceDetector
 from vagus_runtime import names, tls
-from vagus_runtime.settings import ConfigError, doubt_of, read_line
-from vagus_runtime.text import Unusable
+from vagus_runtime.settings import ConfigError, read_line, typography_hint
+from vagus_runtime.text import UnusableFile
 
 log = logging.getLogger(__name__)
 
-GOODBYE_S: Final = 1.0
+DISCONNECT_TIMEOUT_S: Final = 1.0
 # TCP_USER_TIMEOUT: the kernel also drops a connection whose data stays unacknowledged, so no dead socket lingers.
 USER_TIMEOUT_MS: Final = 3000
 RECEIVE_BYTES: Final = 256 * 1024
 # Number of messages handled before yielding to the event loop; about 5 ms of work.
-BATCH: Final = 100
+BATCH_SIZE: Final = 100
 NOT_AUTHORIZED: Final = ("Bad user name or password", "Not authorized", "Banned")
 
 
-class Unreachable(Exception):
+class BrokerUnreachable(Exception):
     """A connection attempt failed. The message names the broker and what to check.
 
     `refused` is True if only an operator can fix the cause, such as a wrong password.
@@ -54,7 +54,7 @@ class Unreachable(Exception):
         self.refused = refused
 
 
-class _Client(mqtt.Client):
+class _BufferedMqttClient(mqtt.Client):
     """A paho client for a single connection, with a receive buffer that saves paho's four system calls per message.
 
     Messages bypass paho's `on_message` callback. paho holds a lock during that callback, and a failing publish inside
@@ -62,12 +62,12 @@ class _Client(mqtt.Client):
     """
 
     def __init__(self, protocol: str, client_id: str, on_message: Callable[[str, bytes, bool], None]) -> None:
-        five = protocol == "5"
+        is_v5 = protocol == "5"
         super().__init__(
             CallbackAPIVersion.VERSION2,
             client_id=client_id,
-            protocol=mqtt.MQTTv5 if five else mqtt.MQTTv311,
-            clean_session=None if five else True,
+            protocol=mqtt.MQTTv5 if is_v5 else mqtt.MQTTv311,
+            clean_session=None if is_v5 else True,
             reconnect_on_failure=False,
         )
         self.suppress_exceptions = True
@@ -77,22 +77,24 @@ class _Client(mqtt.Client):
         self.refused_filters: list[int] = []
         # Set by `BrokerSession` while the next batch of messages is already scheduled in the event loop.
         self.resuming = False
-        self.silence = Silence(monotonic())
-        self.on_connect = self._connected
-        self.on_subscribe = self._subscribed
-        self.on_socket_open = self._tune
+        self.silence = SilenceDetector(monotonic())
+        self.on_connect = self._record_connack
+        self.on_subscribe = self._record_suback
+        self.on_socket_open = self._set_socket_options
         self._deliver = on_message
         self._buffer = b""
-        self._at = 0
+        self._offset = 0
 
-    def _connected(self, _client: mqtt.Client, _data: Any, _flags: Any, reason: ReasonCode, _props: Any) -> None:
+    def _record_connack(self, _client: mqtt.Client, _data: Any, _flags: Any, reason: ReasonCode, _props: Any) -> None:
         self.connack = reason
 
-    def _subscribed(self, _client: mqtt.Client, _data: Any, _mid: int, reasons: list[ReasonCode], _props: Any) -> None:
+    def _record_suback(
+        self, _client: mqtt.Client, _data: Any, _mid: int, reasons: list[ReasonCode], _props: Any
+    ) -> None:
         self.subscribed = True
         self.refused_filters = [number for number, reason in enumerate(reasons) if reason.is_failure]
 
-    def _tune(self, _client: mqtt.Client, _data: Any, sock: Any) -> None:
+    def _set_socket_options(self, _client: mqtt.Client, _data: Any, sock: Any) -> None:
         # Without TCP_NODELAY, a command waits 40 ms or more for the previous one to be acknowledged.
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, USER_TIMEOUT_MS)
@@ -106,16 +108,16 @@ class _Client(mqtt.Client):
         return self._ssl_context.wrap_socket(tcp_sock, server_hostname=self._host)
 
     def _sock_recv(self, bufsize: int) -> bytes:
-        at = self._at
-        if at == len(self._buffer):
-            self._buffer, self._at = b"", 0
+        offset = self._offset
+        if offset == len(self._buffer):
+            self._buffer, self._offset = b"", 0
             self._buffer = super()._sock_recv(RECEIVE_BYTES)
-            self.silence.heard(monotonic())
-            at = 0
-        self._at = at + bufsize
-        data = self._buffer[at : at + bufsize]
+            self.silence.on_received(monotonic())
+            offset = 0
+        self._offset = offset + bufsize
+        data = self._buffer[offset : offset + bufsize]
         if len(data) < bufsize:
-            self._at = len(self._buffer)
+            self._offset = len(self._buffer)
         return data
 
     def _handle_publish(self) -> MQTTErrorCode:
@@ -125,16 +127,16 @@ class _Client(mqtt.Client):
         """
         packet, flags = self._in_packet["packet"], self._in_packet["command"]
         qos = flags >> 1 & 3
-        topic_ends = 2 + int.from_bytes(packet[:2])
-        properties_at = topic_ends + (2 if qos else 0)
-        plain = self._protocol == mqtt.MQTTv5 and packet[properties_at : properties_at + 1] == b"\0"
-        if qos > 1 or not plain:
+        topic_end = 2 + int.from_bytes(packet[:2])
+        properties_at = topic_end + (2 if qos else 0)
+        has_no_properties = self._protocol == mqtt.MQTTv5 and packet[properties_at : properties_at + 1] == b"\0"
+        if qos > 1 or not has_no_properties:
             return super()._handle_publish()
-        topic = packet[2:topic_ends].decode(errors="replace")
+        topic = packet[2:topic_end].decode(errors="replace")
         self._deliver(topic, bytes(packet[properties_at + 1 :]), flags & 1 == 1)
         if qos == 0:
             return MQTTErrorCode.MQTT_ERR_SUCCESS
-        return self._send_puback(int.from_bytes(packet[topic_ends:properties_at]))
+        return self._send_puback(int.from_bytes(packet[topic_end:properties_at]))
 
     def _handle_on_message(self, message: mqtt.MQTTMessage) -> None:
         self._deliver(bytes(message._topic).decode(errors="replace"), bytes(message.payload), message.retain)
@@ -153,7 +155,7 @@ class _Client(mqtt.Client):
     @property
     def buffered(self) -> bool:
         """Return whether data that the selector cannot see is waiting in the receive buffer or the TLS layer."""
-        if self._at < len(self._buffer):
+        if self._offset < len(self._buffer):
             return True
         sock = self.socket()
         return isinstance(sock, ssl.SSLSocket) and sock.pending() > 0
@@ -183,7 +185,7 @@ class BrokerSession:
 
     def __init__(
         self,
-        settings: config.Mqtt,
+        settings: config.MqttConfig,
         *,
         client_id: str,
         subscriptions: tuple[tuple[str, int], ...],
@@ -205,14 +207,14 @@ class BrokerSession:
         self._on_failed = on_failed
         self._return_soon = return_soon
         self._rotation = Rotation(len(settings.brokers))
-        self._said = Said()
-        self._client: _Client | None = None
+        self._log_limiter = LogRateLimiter()
+        self._client: _BufferedMqttClient | None = None
         self._settled = asyncio.Event()
-        self._over = asyncio.Event()
-        self._reason = ""
-        self._marked = False
+        self._ended = asyncio.Event()
+        self._end_reason = ""
+        self._barrier_sent = False
         self._task: asyncio.Task[None] | None = None
-        self._looking: asyncio.Task[_Client | None] | None = None
+        self._preferred_attempt: asyncio.Task[_BufferedMqttClient | None] | None = None
 
     @property
     def connected(self) -> bool:
@@ -235,11 +237,11 @@ class BrokerSession:
         self._task = asyncio.get_running_loop().create_task(self._run(), name="broker session")
 
     async def stop(self) -> None:
-        """Disconnect cleanly, waiting at most `GOODBYE_S` for pending messages.
+        """Disconnect cleanly, waiting at most `DISCONNECT_TIMEOUT_S` for pending messages.
 
         The broker does not publish the last will, so the caller should publish a goodbye first.
         """
-        for task in (self._task, self._looking):
+        for task in (self._task, self._preferred_attempt):
             if task is not None:
                 task.cancel()
                 with contextlib.suppress(asyncio.CancelledError):
@@ -247,7 +249,7 @@ class BrokerSession:
         client, self._client = self._client, None
         if client is None:
             return
-        deadline = monotonic() + GOODBYE_S
+        deadline = monotonic() + DISCONNECT_TIMEOUT_S
         while client.unconfirmed and client.socket() is not None and monotonic() < deadline:  # noqa: ASYNC110 paho has no event
             await asyncio.sleep(0.005)
         client.disconnect()
@@ -264,7 +266,7 @@ class BrokerSession:
         if client is None or client.socket() is None:
             return False
         client.publish(topic, payload, qos=qos, retain=retain)
-        return self._check(client)
+        return self._check_connection(client)
 
     async def barrier(self) -> None:
         """Wait until there is a session and its broker has delivered all retained messages.
@@ -283,46 +285,50 @@ class BrokerSession:
                 await asyncio.sleep(wait_s)
             client = await self._attempt(index)
             while client is not None:
-                self._rotation.connected(monotonic(), index, random.random())
+                self._rotation.on_connected(monotonic(), index, random.random())
                 index, client = await self._serve(index, client)
 
-    async def _attempt(self, index: int) -> _Client | None:
+    async def _attempt(self, index: int) -> _BufferedMqttClient | None:
         try:
-            return await _on_a_thread(lambda: self._open(index))
+            return await _run_in_thread(lambda: self._open(index))
         except Exception as error:
-            if not isinstance(error, Unreachable):
-                error = Unreachable(f"broker {self._settings.brokers[index].host}: {type(error).__name__}: {error}")
-            self._rotation.failed(monotonic(), index, random.random(), refused=error.refused)
+            if not isinstance(error, BrokerUnreachable):
+                error = BrokerUnreachable(
+                    f"broker {self._settings.brokers[index].host}: {type(error).__name__}: {error}"
+                )
+            self._rotation.on_failed(monotonic(), index, random.random(), refused=error.refused)
             self._on_failed(str(error))
             if error.refused:
                 self._on_refused(f"mqtt: {error}")
                 return None
             _, wait_s = self._rotation.next(monotonic())
-            self._say(f"broker {index}", logging.WARNING, f"mqtt: {error}", f"; next attempt in {max(wait_s, 0):.1f} s")
+            self._log_limited(
+                f"broker {index}", logging.WARNING, f"mqtt: {error}", f"; next attempt in {max(wait_s, 0):.1f} s"
+            )
             return None
 
-    async def _look(self, index: int) -> _Client | None:
+    async def _try_preferred(self, index: int) -> _BufferedMqttClient | None:
         """Try to connect to a more preferred broker. Return the client, or None if the attempt fails."""
         try:
-            return await _on_a_thread(lambda: self._open(index))
+            return await _run_in_thread(lambda: self._open(index))
         except Exception as error:
             log.debug("mqtt: still disconnected: %s", error)
             return None
 
-    def _open(self, index: int) -> _Client:
-        """Connect to a broker and return the client once CONNECT is accepted. Raises `Unreachable`.
+    def _open(self, index: int) -> _BufferedMqttClient:
+        """Connect to a broker and return the client once CONNECT is accepted. Raises `BrokerUnreachable`.
 
         This call blocks for up to `CONNECT_S`, and as long again for each of TLS, name resolution and every additional
         address of the broker.
         """
         broker, settings = self._settings.brokers[index], self._settings
-        place = f"broker {broker.host}:{broker.port}"
-        client = _Client(settings.protocol, self._client_id, self._message)
+        label = f"broker {broker.host}:{broker.port}"
+        client = _BufferedMqttClient(settings.protocol, self._client_id, self._handle_message)
         client.will_set(*self._will, qos=1, retain=True)
         if settings.username:
-            client.username_pw_set(settings.username, _password(settings.password_file) or None)
+            client.username_pw_set(settings.username, _read_password(settings.password_file) or None)
         if broker.tls:
-            client.tls_set_context(_tls(settings))
+            client.tls_set_context(_tls_context(settings))
         try:
             client.connect(broker.host, broker.port, keepalive=KEEPALIVE_S)
             deadline = monotonic() + CONNECT_S
@@ -333,77 +339,77 @@ class BrokerSession:
                 if client.buffered or poller.poll(max(deadline - monotonic(), 0.0) * 1000):
                     client.loop_read()
         except ssl.SSLError as error:
-            why = tls.clock_trouble(error) or f"{tls.reason(error)}; check mqtt.ca_file and the host name"
-            raise Unreachable(f"{place}: TLS failed: {why}") from None
+            cause = tls.clock_hint(error) or f"{tls.reason(error)}; check mqtt.ca_file and the host name"
+            raise BrokerUnreachable(f"{label}: TLS failed: {cause}") from None
         except OSError as error:
-            raise Unreachable(f"{place}: {error.strerror or error or type(error).__name__}") from None
+            raise BrokerUnreachable(f"{label}: {error.strerror or error or type(error).__name__}") from None
         if client.connack is None:
-            gone = client.socket() is None
+            closed = client.socket() is None
             client.close()
-            if gone:
-                other = "3.1.1" if settings.protocol == "5" else "5"
-                raise Unreachable(
-                    f'{place} closed the connection on CONNECT; does it need mqtt.protocol = "{other}", or TLS?'
+            if closed:
+                other_protocol = "3.1.1" if settings.protocol == "5" else "5"
+                raise BrokerUnreachable(
+                    f'{label} closed the connection on CONNECT; does it need mqtt.protocol = "{other_protocol}", or TLS?'
                 )
-            raise Unreachable(
-                f"{place} does not respond to CONNECT: it is frozen, or does not support MQTT {settings.protocol}"
+            raise BrokerUnreachable(
+                f"{label} does not respond to CONNECT: it is frozen, or does not support MQTT {settings.protocol}"
             )
         if client.connack.is_failure:
             client.close()
-            word = client.connack.getName()
-            if word not in NOT_AUTHORIZED:
-                raise Unreachable(f"{place} refused the connection: {word}")
-            named = settings.password_file
-            file = f" ({named}{doubt_of(Path(named))})" if named else ""
-            raise Unreachable(
-                f"{place} rejected user {settings.username!r} ({word}); check mqtt.username and "
-                f"mqtt.password_file{file}",
+            reason = client.connack.getName()
+            if reason not in NOT_AUTHORIZED:
+                raise BrokerUnreachable(f"{label} refused the connection: {reason}")
+            password_file = settings.password_file
+            file_hint = f" ({password_file}{typography_hint(Path(password_file))})" if password_file else ""
+            raise BrokerUnreachable(
+                f"{label} rejected user {settings.username!r} ({reason}); check mqtt.username and "
+                f"mqtt.password_file{file_hint}",
                 refused=True,
             )
         return client
 
-    async def _serve(self, index: int, client: _Client) -> tuple[int, _Client | None]:
+    async def _serve(self, index: int, client: _BufferedMqttClient) -> tuple[int, _BufferedMqttClient | None]:
         """Run one session until it ends.
 
         Return the broker index and client of the session that replaces it. The client is None if there is no
         replacement.
         """
         broker = self._settings.brokers[index]
-        place = f"broker {broker.host}:{broker.port}"
-        look, target = None, 0
+        label = f"broker {broker.host}:{broker.port}"
+        attempt, target = None, 0
         self._attach(client)
-        log.info("mqtt: session with %s", place)
-        self._call(self._on_session, True, f"session with {place}")
+        log.info("mqtt: session with %s", label)
+        self._notify_session(self._on_session, True, f"session with {label}")
         while True:
-            over = await self._tick(client)
+            ended = await self._tick(client)
             if self._return_soon:
-                self._rotation.hurry(monotonic(), RETURN_SOON_S)
-            if look is None and not over and (earlier := self._rotation.earlier(monotonic())) is not None:
-                target, look = earlier, asyncio.create_task(self._look(earlier))
-                self._looking = look
-            if look is not None and (over or look.done()):
+                self._rotation.expedite_return(monotonic(), RETURN_SOON_S)
+            if attempt is None and not ended and (preferred := self._rotation.preferred_due(monotonic())) is not None:
+                target, attempt = preferred, asyncio.create_task(self._try_preferred(preferred))
+                self._preferred_attempt = attempt
+            if attempt is not None and (ended or attempt.done()):
                 # If the session ends during the attempt, the new connection may have displaced it (same broker,
                 # different address), so wait for the result.
-                successor, look = await look, None
+                successor, attempt = await attempt, None
                 if successor is not None:
                     self._detach(client)
                     return target, successor
-                self._rotation.stayed(monotonic(), random.random())
-            if over:
+                self._rotation.on_return_failed(monotonic(), random.random())
+            if ended:
                 break
         self._detach(client)
-        self._rotation.lost(monotonic(), random.random())
-        self._say("session", logging.WARNING, f"mqtt: {place}: {self._reason}; reconnecting")
-        self._call(self._on_session, False, f"{place}: {self._reason}")
+        self._rotation.on_lost(monotonic(), random.random())
+        self._log_limited("session", logging.WARNING, f"mqtt: {label}: {self._end_reason}; reconnecting")
+        self._notify_session(self._on_session, False, f"{label}: {self._end_reason}")
         return index, None
 
-    async def _tick(self, client: _Client) -> bool:
+    async def _tick(self, client: _BufferedMqttClient) -> bool:
         """Wait briefly for the session to end, then handle keepalive pings. Return True if the session has ended."""
         wait_s = min(max(client.silence.deadline() - monotonic(), 0.001), 0.5)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(wait_s):
-                await self._over.wait()
-        if self._over.is_set():
+                await self._ended.wait()
+        if self._ended.is_set():
             return True
         client.loop_misc()
         match client.silence.check(monotonic()):
@@ -411,60 +417,60 @@ class BrokerSession:
                 client._send_pingreq()
             case "silent":
                 self._end("silent")
-        return not self._check(client) or self._over.is_set()
+        return not self._check_connection(client) or self._ended.is_set()
 
-    def _attach(self, client: _Client) -> None:
+    def _attach(self, client: _BufferedMqttClient) -> None:
         sock = client.socket()
-        self._over.clear()
+        self._ended.clear()
         self._settled.clear()
-        self._reason, self._marked = "", False
+        self._end_reason, self._barrier_sent = "", False
         if sock is None:
             self._end("connection lost")
             return
         loop, fd = asyncio.get_running_loop(), sock.fileno()
 
-        def closing(*_: Any) -> None:
+        def on_close(*_: Any) -> None:
             # Unregister the descriptor before it is closed, because the next socket may reuse its number.
             loop.remove_reader(fd)
             loop.remove_writer(fd)
 
-        client.on_socket_close = closing
+        client.on_socket_close = on_close
         self._client = client
-        loop.add_reader(fd, self._readable, client)
+        loop.add_reader(fd, self._on_readable, client)
         client.subscribe(list(self._subscriptions))
         if client.buffered:
             self._drain(client)
 
-    def _detach(self, client: _Client) -> None:
+    def _detach(self, client: _BufferedMqttClient) -> None:
         client.close()
         self._client = None
         self._settled.clear()
 
-    def _readable(self, client: _Client) -> None:
+    def _on_readable(self, client: _BufferedMqttClient) -> None:
         if not client.resuming:
             self._drain(client)
 
-    def _resume(self, client: _Client) -> None:
+    def _resume(self, client: _BufferedMqttClient) -> None:
         client.resuming = False
         self._drain(client)
 
-    def _drain(self, client: _Client) -> None:
+    def _drain(self, client: _BufferedMqttClient) -> None:
         """Handle one batch of messages, and schedule any remaining buffered data for the next loop iteration."""
-        for _ in range(BATCH):
+        for _ in range(BATCH_SIZE):
             if not client.read_one() or not client.buffered:
                 break
-        if client.subscribed and not self._marked:
-            self._mark(client)
-        if self._check(client) and client.buffered:
+        if client.subscribed and not self._barrier_sent:
+            self._send_barrier(client)
+        if self._check_connection(client) and client.buffered:
             client.resuming = True
             asyncio.get_running_loop().call_soon(self._resume, client)
 
-    def _writable(self, client: _Client) -> None:
+    def _on_writable(self, client: _BufferedMqttClient) -> None:
         client.loop_write()
-        if self._check(client) and not client.want_write() and (sock := client.socket()) is not None:
+        if self._check_connection(client) and not client.want_write() and (sock := client.socket()) is not None:
             asyncio.get_running_loop().remove_writer(sock.fileno())
 
-    def _check(self, client: _Client) -> bool:
+    def _check_connection(self, client: _BufferedMqttClient) -> bool:
         """Return whether the connection is still open, and schedule writing of data that the kernel has not accepted.
 
         Call this after any operation that may have written to the socket.
@@ -475,46 +481,50 @@ class BrokerSession:
                 self._end("connection lost")
             return False
         if client.want_write():
-            asyncio.get_running_loop().add_writer(sock.fileno(), self._writable, client)
+            asyncio.get_running_loop().add_writer(sock.fileno(), self._on_writable, client)
         return True
 
     def _end(self, reason: str) -> None:
-        self._reason = self._reason or reason
-        self._over.set()
+        self._end_reason = self._end_reason or reason
+        self._ended.set()
 
-    def _mark(self, client: _Client) -> None:
-        self._marked = True
+    def _send_barrier(self, client: _BufferedMqttClient) -> None:
+        self._barrier_sent = True
         for number in client.refused_filters:
             name = self._subscriptions[number][0]
-            self._say(name, logging.WARNING, f"mqtt: subscription to {name} refused; check the broker's ACL")
+            self._log_limited(name, logging.WARNING, f"mqtt: subscription to {name} refused; check the broker's ACL")
         self.publish(self._will[0], self._own_presence, retain=self._own_presence is not self._will[1])
 
-    def _message(self, topic: str, payload: bytes, retained: bool) -> None:
+    def _handle_message(self, topic: str, payload: bytes, retained: bool) -> None:
         try:
             self._on_message(topic, payload, retained)
             if topic == self._will[0] and not retained:
                 self._settled.set()
         except Exception as error:
-            self._say("message", logging.ERROR, f"mqtt: failed to process a message: {type(error).__name__}: {error}")
+            self._log_limited(
+                "message", logging.ERROR, f"mqtt: failed to process a message: {type(error).__name__}: {error}"
+            )
 
-    def _call(self, callback: Callable[[bool, str], None], connected: bool, reason: str) -> None:
+    def _notify_session(self, callback: Callable[[bool, str], None], connected: bool, reason: str) -> None:
         try:
             callback(connected, reason)
         except Exception as error:
-            self._say("session callback", logging.ERROR, f"mqtt: on_session failed: {type(error).__name__}: {error}")
+            self._log_limited(
+                "session callback", logging.ERROR, f"mqtt: on_session failed: {type(error).__name__}: {error}"
+            )
 
-    def _say(self, key: str, level: int, text: str, detail: str = "") -> None:
+    def _log_limited(self, key: str, level: int, text: str, detail: str = "") -> None:
         """Log `text`, but at most once a minute while it stays the same. Changes in `detail` are ignored."""
-        if self._said.due(monotonic(), key, text):
+        if self._log_limiter.due(monotonic(), key, text):
             log.log(level, "%s%s", text, detail)
 
 
-async def _on_a_thread(work: Callable[[], _Client]) -> _Client:
+async def _run_in_thread(work: Callable[[], _BufferedMqttClient]) -> _BufferedMqttClient:
     """Run `work` on its own daemon thread, so that a hanging DNS lookup blocks neither the event loop nor exit."""
     loop = asyncio.get_running_loop()
-    future: asyncio.Future[_Client] = loop.create_future()
+    future: asyncio.Future[_BufferedMqttClient] = loop.create_future()
 
-    def deliver(client: _Client | None, error: Exception | None) -> None:
+    def deliver(client: _BufferedMqttClient | None, error: Exception | None) -> None:
         if future.done():
             if client is not None:
                 client.close()
@@ -536,18 +546,18 @@ async def _on_a_thread(work: Callable[[], _Client]) -> _Client:
     return await future
 
 
-def _password(file: str) -> str:
+def _read_password(file: str) -> str:
     """Return the password in `file`. It is read on every attempt, because the file may be replaced at run time."""
     if not file:
         return ""
     try:
         return read_line(Path(file))
     except ConfigError as error:
-        raise Unreachable(f"cannot read mqtt.password_file {error}", refused=True) from None
+        raise BrokerUnreachable(f"cannot read mqtt.password_file {error}", refused=True) from None
 
 
-def _tls(settings: config.Mqtt) -> ssl.SSLContext:
+def _tls_context(settings: config.MqttConfig) -> ssl.SSLContext:
     try:
         return tls.context(settings.ca_file, settings.cert_file, settings.key_file)
-    except Unusable as error:
-        raise Unreachable(f"mqtt: TLS: {error}", refused=True) from None
+    except UnusableFile as error:
+        raise BrokerUnreachable(f"mqtt: TLS: {error}", refused=True) from None

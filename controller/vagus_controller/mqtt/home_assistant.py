@@ -10,26 +10,26 @@ import logging
 from collections.abc import Callable
 from typing import Final
 
-from vagus_controller.config import HomeAssistant
+from vagus_controller.config import HomeAssistantConfig
 from vagus_controller.models.views import FleetView
 from vagus_controller.mqtt import home_assistant_messages
 
 log = logging.getLogger("vagus.assistant")
 
 # Maximum number of messages published per round, so that other work is not delayed. The rest waits a round.
-_MOST: Final = 200
+_MAX_MESSAGES_PER_ROUND: Final = 200
 
 
-class Assistant:
-    def __init__(self, fleet: str, settings: HomeAssistant, publish: Callable[[str, bytes], bool]) -> None:
+class HomeAssistant:
+    def __init__(self, fleet: str, settings: HomeAssistantConfig, publish: Callable[[str, bytes], bool]) -> None:
         """`publish` sends a retained message, and returns False if it could not."""
         self.subscriptions = home_assistant_messages.filters(fleet, settings.prefix)
         self._fleet = fleet
         self._settings = settings
         self._publish = publish
-        self._heard: dict[str, bytes] = {}
+        self._retained: dict[str, bytes] = {}
         # The messages published in the last round, and whether the broker rejected all of them.
-        self._told: dict[str, bytes] = {}
+        self._published: dict[str, bytes] = {}
         self._refused = False
 
     @property
@@ -39,37 +39,39 @@ class Assistant:
         That is the case if the integration is disabled and cleaned up, or if the broker rejected this session's
         messages.
         """
-        return self._refused or not (self._settings.enabled or self._heard)
+        return self._refused or not (self._settings.enabled or self._retained)
 
-    def new_session(self) -> None:
+    def reset_session(self) -> None:
         """Reset the state for a new MQTT session, in which the broker redelivers its retained messages."""
-        self._heard, self._told, self._refused = {}, {}, False
+        self._retained, self._published, self._refused = {}, {}, False
 
-    def take(self, topic: str, payload: bytes) -> bool:
+    def receive(self, topic: str, payload: bytes) -> bool:
         """Record a message if its topic is one of the fleet's Home Assistant topics, and return whether it is.
 
         The broker also echoes the messages that this controller publishes.
         """
-        if not home_assistant_messages.owns(self._fleet, self._settings.prefix, topic):
+        if not home_assistant_messages.owns_topic(self._fleet, self._settings.prefix, topic):
             return False
         if payload:
-            self._heard[topic] = payload
+            self._retained[topic] = payload
         else:
-            self._heard.pop(topic, None)
+            self._retained.pop(topic, None)
         return True
 
-    def keep(self, view: FleetView) -> None:
+    def sync(self, view: FleetView) -> None:
         """Publish the differences between `view` and the broker's retained messages.
 
         The leading controller calls this periodically, once it has received all retained messages.
         """
-        wanted = (
-            home_assistant_messages.retained(view, self._settings.prefix, self._heard) if self._settings.enabled else {}
+        desired = (
+            home_assistant_messages.retained(view, self._settings.prefix, self._retained)
+            if self._settings.enabled
+            else {}
         )
-        news = [(topic, b"") for topic in self._heard.keys() - wanted.keys()]
-        news += [(topic, payload) for topic, payload in wanted.items() if self._heard.get(topic) != payload]
-        told = dict(news[:_MOST])
-        if told and told == self._told:
+        updates = [(topic, b"") for topic in self._retained.keys() - desired.keys()]
+        updates += [(topic, payload) for topic, payload in desired.items() if self._retained.get(topic) != payload]
+        batch = dict(updates[:_MAX_MESSAGES_PER_ROUND])
+        if batch and batch == self._published:
             self._refused = True
             log.warning(
                 "Home Assistant: the broker rejects its messages; allow this controller to read and write %s/# in the "
@@ -77,7 +79,7 @@ class Assistant:
                 self._settings.prefix,
             )
             return
-        self._told = told
-        for topic, payload in told.items():
+        self._published = batch
+        for topic, payload in batch.items():
             if not self._publish(topic, payload):
                 return

@@ -27,37 +27,42 @@ _QUORUM: Final = ["none", "healthy", "at-risk", "churning", "lost", "unknown"]
 
 def filters(fleet: str, prefix: str) -> tuple[tuple[str, int], ...]:
     """Return the (filter, QoS) subscriptions for the Home Assistant topics that only this fleet writes."""
-    return ((f"{prefix}/+/{_own(fleet)}/+/config", 1), (topics.assistant(fleet, "#"), 1))
+    return ((f"{prefix}/+/{_device_id(fleet)}/+/config", 1), (topics.assistant(fleet, "#"), 1))
 
 
-def owns(fleet: str, prefix: str, topic: str) -> bool:
+def owns_topic(fleet: str, prefix: str, topic: str) -> bool:
     if topic.startswith(topics.assistant(fleet, "")):
         return True
     parts = topic.removeprefix(f"{prefix}/").split("/")
-    return topic.startswith(f"{prefix}/") and len(parts) == 4 and parts[1] == _own(fleet) and parts[3] == "config"
+    return topic.startswith(f"{prefix}/") and len(parts) == 4 and parts[1] == _device_id(fleet) and parts[3] == "config"
 
 
-def retained(view: FleetView, prefix: str, known: Container[str] = ()) -> dict[str, bytes]:
-    """Return the payload to retain for each Home Assistant topic. `known` holds the topics already retained."""
-    return {topic: msgspec.json.encode(payload) for topic, payload in _messages(view, prefix, known)}
+def retained(view: FleetView, prefix: str, retained_topics: Container[str] = ()) -> dict[str, bytes]:
+    """Return the payload to retain for each Home Assistant topic. `retained_topics` holds the topics already retained."""
+    return {topic: msgspec.json.encode(payload) for topic, payload in _messages(view, prefix, retained_topics)}
 
 
-def _messages(view: FleetView, prefix: str, known: Container[str]) -> Iterator[tuple[str, dict[str, Any]]]:
-    own, state = _own(view.fleet), topics.assistant(view.fleet, "fleet")
+def _messages(view: FleetView, prefix: str, retained_topics: Container[str]) -> Iterator[tuple[str, dict[str, Any]]]:
+    device_id, state = _device_id(view.fleet), topics.assistant(view.fleet, "fleet")
 
-    def config(component: str, thing: str, device: dict[str, Any], state: str, **more: Any) -> tuple[str, Any]:
-        topic = f"{prefix}/{component}/{own}/{thing}/config"
+    def config(component: str, object_id: str, device: dict[str, Any], state: str, **extra: Any) -> tuple[str, Any]:
+        topic = f"{prefix}/{component}/{device_id}/{object_id}/config"
         return topic, {
-            "unique_id": f"{own}_{thing}",
+            "unique_id": f"{device_id}_{object_id}",
             "state_topic": state,
             "availability_topic": topics.controller(view.fleet, view.controller),
             "availability_template": _LEADS,
             "device": device,
             "origin": {"name": "vagus", "sw_version": view.version},
-            **more,
+            **extra,
         }
 
-    device = {"identifiers": [own], "name": f"vagus {view.fleet}", "manufacturer": "vagus", "sw_version": view.version}
+    device = {
+        "identifiers": [device_id],
+        "name": f"vagus {view.fleet}",
+        "manufacturer": "vagus",
+        "sw_version": view.version,
+    }
     yield state, _fleet_state(view)
     yield config(
         *("sensor", "health", device, state),
@@ -84,18 +89,23 @@ def _messages(view: FleetView, prefix: str, known: Container[str]) -> Iterator[t
         json_attributes_template="{{ {'reason': value_json.quorum_reason, 'margin': value_json.margin} | tojson }}",
     )
     for node in view.nodes:
-        thing, state = f"node_{_id(node.name)}", topics.assistant(view.fleet, f"nodes/{node.name}")
-        its = {"identifiers": [f"{own}_{thing}"], "name": node.name, "manufacturer": "vagus", "via_device": own}
+        object_id, state = f"node_{_escape_id(node.name)}", topics.assistant(view.fleet, f"nodes/{node.name}")
+        node_device = {
+            "identifiers": [f"{device_id}_{object_id}"],
+            "name": node.name,
+            "manufacturer": "vagus",
+            "via_device": device_id,
+        }
         values = _node_state(node)
         yield state, values
         yield config(
-            *("binary_sensor", f"{thing}_online", its, state),
+            *("binary_sensor", f"{object_id}_online", node_device, state),
             name="Online",
             device_class="connectivity",
             value_template="{{ 'ON' if value_json.online else 'OFF' }}",
         )
         yield config(
-            *("sensor", f"{thing}_load", its, state),
+            *("sensor", f"{object_id}_load", node_device, state),
             name="Load per core",
             state_class="measurement",
             suggested_display_precision=1,
@@ -103,7 +113,7 @@ def _messages(view: FleetView, prefix: str, known: Container[str]) -> Iterator[t
         )
         for sensor in SENSORS:
             topic, payload = config(
-                *("sensor", f"{thing}_{sensor.name}", its, state),
+                *("sensor", f"{object_id}_{sensor.name}", node_device, state),
                 name=sensor.title,
                 state_class="measurement",
                 unit_of_measurement=sensor.unit.symbol,
@@ -112,13 +122,13 @@ def _messages(view: FleetView, prefix: str, known: Container[str]) -> Iterator[t
             if sensor.unit.device_class:
                 payload["device_class"] = sensor.unit.device_class
             # Once announced, an entity stays while its node is silent or a reading is missing.
-            if sensor.name in values or topic in known:
+            if sensor.name in values or topic in retained_topics:
                 yield topic, payload
     for pair in view.pairs if len(view.pairs) <= MAX_PAIRS else ():
         state = topics.assistant(view.fleet, f"pairs/{pair.name}")
         yield state, _pair_state(pair)
         yield config(
-            *("sensor", f"pair_{_id(pair.name)}", device, state),
+            *("sensor", f"pair_{_escape_id(pair.name)}", device, state),
             name=f"{pair.nodes[0]} – {pair.nodes[1]}",
             value_template="{{ value_json.path }}",
             json_attributes_topic=state,
@@ -144,7 +154,9 @@ def _node_state(node: NodeView) -> dict[str, Any]:
     system = node.report.system if node.report is not None and node.online else None
     if system is None:
         return {"online": node.online, "load": None}
-    readings = {each.name: each.rounded(system.sensors[each.name]) for each in SENSORS if each.name in system.sensors}
+    readings = {
+        sensor.name: sensor.rounded(system.sensors[sensor.name]) for sensor in SENSORS if sensor.name in system.sensors
+    }
     return {"online": node.online, "load": round(system.load1 / system.cores, 1), **readings}
 
 
@@ -157,10 +169,10 @@ def _pair_state(pair: PairView) -> dict[str, Any]:
     return {"path": path, "status": pair.status, "reason": pair.reason}
 
 
-def _own(fleet: str) -> str:
-    return f"vagus_{_id(fleet)}"
+def _device_id(fleet: str) -> str:
+    return f"vagus_{_escape_id(fleet)}"
 
 
-def _id(name: str) -> str:
+def _escape_id(name: str) -> str:
     """Escape a name without collisions for a Home Assistant topic, which allows only letters, digits, _ and -."""
     return name.replace("_", "__").replace(".", "_d")

@@ -11,29 +11,31 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
-from vagus_controller.config import Join
+from vagus_controller.config import JoinConfig
 from vagus_protocol.messages import BrokerAddress, Redirect
 from vagus_protocol.signing import node_key, seal_redirect
 
 # The agents' default `probe.port`.
 _PORT: Final = 5180
-_EVERY_S: Final = 5.0
+_INTERVAL_S: Final = 5.0
 
 
-def meeting_point(join: Join, session: str) -> BrokerAddress:
+def advertised_broker(join: JoinConfig, connected_broker: str) -> BrokerAddress:
     """Return the address at which nodes can reach the broker that this controller is connected to.
 
-    `session` is that broker as HOST:PORT. A standby must not send nodes to its own broker, where there may be no
-    leader.
+    `connected_broker` is that broker as HOST:PORT. A standby must not send nodes to its own broker, where there may be
+    no leader.
     """
-    host = next((each for each in join.brokers if session == f"{each}:{join.broker_port}"), join.address)
+    host = next(
+        (candidate for candidate in join.brokers if connected_broker == f"{candidate}:{join.broker_port}"), join.address
+    )
     return BrokerAddress(host=host, port=join.broker_port)
 
 
 async def run(
     fleet: str,
     fleet_key: bytes,
-    join: Join,
+    join: JoinConfig,
     session: Callable[[], str],
     absent: Callable[[], Mapping[str, Sequence[str]]],
 ) -> None:
@@ -43,10 +45,10 @@ async def run(
     not reporting, with their service addresses.
     """
     while True:
-        await asyncio.sleep(_EVERY_S)
+        await asyncio.sleep(_INTERVAL_S)
         if not session():
             continue
-        broker = meeting_point(join, session())
+        broker = advertised_broker(join, session())
         for node, addresses in absent().items():
             datagram = seal_redirect(Redirect(v=1, fleet=fleet, node=node, broker=broker), node_key(fleet_key, node))
             for address in addresses:

@@ -16,114 +16,121 @@ from time import monotonic
 from typing import Final
 
 from vagus_controller.config import Channel
-from vagus_controller.core.incidents.notifications import Notice
+from vagus_controller.core.incidents.notifications import Notification
 from vagus_controller.models.durations import seconds
 from vagus_controller.models.records import Severity
 from vagus_controller.models.views import ChannelView, NotificationTest
-from vagus_controller.notify.sender import TIMEOUT_S, Sender
+from vagus_controller.notify.sender import TIMEOUT_S, AppriseSender
 
 log = logging.getLogger("vagus.notify")
 
 _RETRY_S: Final = 5.0
-_RETRY_MOST_S: Final = 300.0
-_MOST_WAITING: Final = 100
+_MAX_RETRY_S: Final = 300.0
+_MAX_WAITING: Final = 100
 # A notification that is delayed by this many seconds or more mentions the delay.
 _LATE_S: Final = 60.0
 _STOP_WAIT_S: Final = 2.0
 
 
-class Messenger:
+class Dispatcher:
     """Queues notifications and delivers them to all channels.
 
-    `persist` must block until the notices from `unsent` are on disk. `sent` is called with each delivered notice. Both
-    run in the channels' threads.
+    `persist` must block until the notices from `unsent` are on disk. `on_sent` is called with each delivered notice.
+    Both run in the channels' threads.
     """
 
     def __init__(
         self,
         channels: Iterable[Channel],
         persist: Callable[[], None],
-        sent: Callable[[Notice], None],
+        on_sent: Callable[[Notification], None],
         timeout_s: float = TIMEOUT_S,
         clock: Callable[[], float] = time.time,
     ) -> None:
-        self._line: Callable[[Channel], _Line] = lambda channel: _Line(channel, persist, sent, timeout_s, clock)
-        self._lines = {channel.name: self._line(channel) for channel in channels}
+        self._make_worker: Callable[[Channel], _ChannelWorker] = lambda channel: _ChannelWorker(
+            channel, persist, on_sent, timeout_s, clock
+        )
+        self._workers = {channel.name: self._make_worker(channel) for channel in channels}
         self._started = False
 
     def reconfigure(self, channels: Iterable[Channel]) -> None:
         """Replace the set of channels. A channel that remains keeps its queue, and sends it to its new URL."""
-        before, self._lines = self._lines, {}
+        previous, self._workers = self._workers, {}
         for channel in channels:
-            line = before.pop(channel.name, None)
-            if line is None:
-                line = self._line(channel)
+            worker = previous.pop(channel.name, None)
+            if worker is None:
+                worker = self._make_worker(channel)
                 if self._started:
-                    line.thread.start()
+                    worker.thread.start()
             else:
-                line.renew(channel)
-            self._lines[channel.name] = line
-        for gone in before.values():
-            gone.stop()
+                worker.reconfigure(channel)
+            self._workers[channel.name] = worker
+        for removed in previous.values():
+            removed.stop()
 
     def start(self) -> None:
         self._started = True
-        for line in self._lines.values():
-            line.thread.start()
+        for worker in self._workers.values():
+            worker.thread.start()
 
     def stop(self) -> None:
         """Stop all channels, and wait up to two seconds for deliveries in progress."""
-        for line in self._lines.values():
-            line.stop()
-        until = monotonic() + _STOP_WAIT_S
-        for line in self._lines.values():
-            if line.thread.is_alive():
-                line.thread.join(max(0.0, until - monotonic()))
+        for worker in self._workers.values():
+            worker.stop()
+        deadline = monotonic() + _STOP_WAIT_S
+        for worker in self._workers.values():
+            if worker.thread.is_alive():
+                worker.thread.join(max(0.0, deadline - monotonic()))
 
-    def send(self, notices: Iterable[Notice]) -> list[Notice]:
+    def send(self, notifications: Iterable[Notification]) -> list[Notification]:
         """Queue the notices, and return any older notices that were dropped because a queue was full."""
-        return [old for each in notices if each.channel in self._lines for old in self._lines[each.channel].add(each)]
+        return [
+            old
+            for notification in notifications
+            if notification.channel in self._workers
+            for old in self._workers[notification.channel].add(notification)
+        ]
 
     def test(self, channel: str) -> Future[NotificationTest]:
         """Queue a test notification for `channel`. Raises `KeyError` if the channel is unknown."""
-        return self._lines[channel].test()
+        return self._workers[channel].test()
 
-    def unsent(self) -> list[Notice]:
+    def unsent(self) -> list[Notification]:
         """Return the notices that are queued or currently being sent."""
-        return [notice for line in self._lines.values() for notice in line.unsent()]
+        return [notification for worker in self._workers.values() for notification in worker.unsent()]
 
     def views(self, quiet: Callable[[str], str]) -> tuple[ChannelView, ...]:
-        return tuple(line.view(quiet(name)) for name, line in self._lines.items())
+        return tuple(worker.view(quiet(name)) for name, worker in self._workers.items())
 
     def problems(self) -> list[str]:
-        return [line.problem() for line in self._lines.values() if line.failure]
+        return [worker.problem() for worker in self._workers.values() if worker.failure]
 
 
-class _Line:
+class _ChannelWorker:
     """The queue and delivery thread of one channel. Only that thread uses the Apprise service."""
 
     def __init__(
         self,
         channel: Channel,
         persist: Callable[[], None],
-        sent: Callable[[Notice], None],
+        on_sent: Callable[[Notification], None],
         timeout_s: float,
         clock: Callable[[], float],
     ) -> None:
         self.channel = channel
-        self.thread = threading.Thread(target=self._work, name=f"vagus-notify-{channel.name}", daemon=True)
+        self.thread = threading.Thread(target=self._run, name=f"vagus-notify-{channel.name}", daemon=True)
         self.failure = ""
         self._persist = persist
-        self._told = sent
-        self._sender = Sender(timeout_s)
+        self._on_sent = on_sent
+        self._sender = AppriseSender(timeout_s)
         self._clock = clock
         self._lock = threading.Lock()
         self._wake = threading.Condition(self._lock)
         # The newest undelivered notice of each incident, by incident ID.
-        self._waiting: dict[int, Notice] = {}
+        self._waiting: dict[int, Notification] = {}
         self._tests: list[Future[NotificationTest]] = []
         self._stopping = False
-        self._try_at = 0.0
+        self._retry_at = 0.0
         self._failures = 0
         self._sent = self._failed = self._dropped = 0
         self._sent_at: float | None = None
@@ -131,11 +138,11 @@ class _Line:
 
     # --- Methods that any thread may call ----------------------------------------------------------------------------
 
-    def add(self, notice: Notice) -> list[Notice]:
+    def add(self, notification: Notification) -> list[Notification]:
         with self._lock:
-            self._waiting.pop(notice.incident, None)
-            self._waiting[notice.incident] = notice
-            dropped = [self._waiting.pop(incident) for incident in list(self._waiting)[:-_MOST_WAITING]]
+            self._waiting.pop(notification.incident, None)
+            self._waiting[notification.incident] = notification
+            dropped = [self._waiting.pop(incident) for incident in list(self._waiting)[:-_MAX_WAITING]]
             self._dropped += len(dropped)
             self._wake.notify()
         return dropped
@@ -147,14 +154,14 @@ class _Line:
             self._wake.notify()
         return future
 
-    def renew(self, channel: Channel) -> None:
+    def reconfigure(self, channel: Channel) -> None:
         """Apply new channel settings, which also reloads the URL and resets the retry delay."""
         with self._lock:
             self.channel = channel
-            self._try_at, self._failures = 0.0, 0
+            self._retry_at, self._failures = 0.0, 0
             self._wake.notify()
 
-    def unsent(self) -> list[Notice]:
+    def unsent(self) -> list[Notification]:
         with self._lock:
             return list(self._waiting.values())
 
@@ -192,29 +199,29 @@ class _Line:
 
     # --- Methods that run in the delivery thread ---------------------------------------------------------------------
 
-    def _work(self) -> None:
+    def _run(self) -> None:
         self.failure = self._sender.set_up(self.channel)
         while True:
             with self._lock:
-                self._wake.wait_for(lambda: self._stopping or bool(self._tests) or self._is_due(), self._pause())
+                self._wake.wait_for(lambda: self._stopping or bool(self._tests) or self._is_due(), self._wait_s())
                 if self._stopping:
                     return
                 tests, self._tests = self._tests, []
-                found = next(iter(self._waiting.values())) if not tests and self._is_due() else None
+                due = next(iter(self._waiting.values())) if not tests and self._is_due() else None
             for test in tests:
-                test.set_result(self._try_test())
-            if found is not None:
-                self._try(found)
+                test.set_result(self._send_test())
+            if due is not None:
+                self._deliver(due)
 
     def _is_due(self) -> bool:
-        return bool(self._waiting) and monotonic() >= self._try_at
+        return bool(self._waiting) and monotonic() >= self._retry_at
 
-    def _pause(self) -> float | None:
-        return max(self._try_at - monotonic(), 0.0) if self._waiting else None
+    def _wait_s(self) -> float | None:
+        return max(self._retry_at - monotonic(), 0.0) if self._waiting else None
 
-    def _try_test(self) -> NotificationTest:
+    def _send_test(self) -> NotificationTest:
         title = "vagus: test notification"
-        notice = Notice(
+        notification = Notification(
             channel=self.channel.name,
             incident=0,
             what="began",
@@ -222,40 +229,40 @@ class _Line:
             title=title,
             text=f"If you can read this, {self.channel.name} works.",
         )
-        began = monotonic()
-        failure = self._sender.send(self.channel, notice)
-        self._note(failure)
-        detail = failure or f"delivered in {seconds(monotonic() - began)}"
+        started_at = monotonic()
+        failure = self._sender.send(self.channel, notification)
+        self._record_result(failure)
+        detail = failure or f"delivered in {seconds(monotonic() - started_at)}"
         return NotificationTest(channel=self.channel.name, delivered=not failure, detail=detail)
 
-    def _try(self, notice: Notice) -> None:
+    def _deliver(self, notification: Notification) -> None:
         if not self._failures:
             # Save the state before sending, so that the recovery notice still follows if the controller restarts.
             self._persist()
-        waited = 0.0 if notice.at is None else self._clock() - notice.at
-        late = (f"\n(Delivery was delayed by {seconds(waited)}.)") if waited >= _LATE_S else ""
-        failure = self._sender.send(self.channel, notice, late)
+        waited = 0.0 if notification.at is None else self._clock() - notification.at
+        delay_note = (f"\n(Delivery was delayed by {seconds(waited)}.)") if waited >= _LATE_S else ""
+        failure = self._sender.send(self.channel, notification, delay_note)
         with self._lock:
-            if not failure and self._waiting.get(notice.incident) is notice:
-                del self._waiting[notice.incident]
-        self._note(failure)
+            if not failure and self._waiting.get(notification.incident) is notification:
+                del self._waiting[notification.incident]
+        self._record_result(failure)
         if not failure:
-            self._told(notice)
+            self._on_sent(notification)
             self._persist()
 
-    def _note(self, failure: str) -> None:
+    def _record_result(self, failure: str) -> None:
         with self._lock:
-            before, self.failure = self.failure, failure
+            previous, self.failure = self.failure, failure
             if failure:
                 self._failed += 1
                 self._failed_at = self._clock()
-                self._try_at = monotonic() + min(_RETRY_S * 2**self._failures, _RETRY_MOST_S)
+                self._retry_at = monotonic() + min(_RETRY_S * 2**self._failures, _MAX_RETRY_S)
                 self._failures = min(self._failures + 1, 10)
             else:
                 self._sent += 1
                 self._sent_at = self._clock()
-                self._try_at, self._failures = 0.0, 0
-        if failure and not before:
+                self._retry_at, self._failures = 0.0, 0
+        if failure and not previous:
             log.warning("%s", self.problem())
-        elif before and not failure:
+        elif previous and not failure:
             log.info("notification channel %s works again", self.channel.name)

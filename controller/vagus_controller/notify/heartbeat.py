@@ -22,7 +22,7 @@ from urllib.parse import urlsplit
 
 from msgspec.structs import replace
 
-from vagus_controller.config import Heartbeat
+from vagus_controller.config import HeartbeatConfig
 from vagus_controller.models.views import HeartbeatView
 from vagus_runtime import threads
 from vagus_runtime.settings import ConfigError, read_line
@@ -42,13 +42,13 @@ class HeartbeatSender:
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
-        self._settings: Heartbeat | None = None
+        self._settings: HeartbeatConfig | None = None
         self._result = HeartbeatView()
         self._working_since: float | None = None
         self._started_at = -math.inf
         self._request: asyncio.Task[None] | None = None
 
-    def reconfigure(self, settings: Heartbeat | None) -> None:
+    def reconfigure(self, settings: HeartbeatConfig | None) -> None:
         if settings == self._settings:
             return
         self.cancel()
@@ -84,27 +84,27 @@ class HeartbeatSender:
         if self._settings is not None and self._working_since is not None:
             await asyncio.wait([self._start(self._settings, monotonic())])
 
-    def _start(self, settings: Heartbeat, now: float) -> asyncio.Task[None]:
+    def _start(self, settings: HeartbeatConfig, now: float) -> asyncio.Task[None]:
         if self._request is None or self._request.done():
             self._started_at = now
             self._request = asyncio.create_task(self._send(settings))
         return self._request
 
-    async def _send(self, settings: Heartbeat) -> None:
+    async def _send(self, settings: HeartbeatConfig) -> None:
         try:
             # Read the files outside the timeout, so that a hanging disk blocks one thread instead of one per attempt.
-            url, tls = await threads.run("heartbeat", lambda: (heartbeat_url(settings), _prepare()))
+            url, tls = await threads.run("heartbeat", lambda: (heartbeat_url(settings), _load_http_client()))
             async with asyncio.timeout(TIMEOUT_S):
-                failure = await _get(url, tls)
+                failure = await _ping(url, tls)
         except Exception as error:
-            failure = _describe(error)
+            failure = _describe_failure(error)
         if failure:
             self._result = replace(self._result, state="fails", failure=failure, last_failed_at=self._clock())
         else:
             self._result = replace(self._result, state="works", failure="", last_sent_at=self._clock())
 
 
-def heartbeat_url(settings: Heartbeat) -> str:
+def heartbeat_url(settings: HeartbeatConfig) -> str:
     """Return the validated heartbeat URL. Raises `ConfigError`, whose message never includes the URL."""
     url = settings.url.strip() or read_line(Path(settings.url_file), secret=True)
     try:
@@ -118,7 +118,7 @@ def heartbeat_url(settings: Heartbeat) -> str:
 
 
 @cache
-def _prepare() -> ssl.SSLContext:
+def _load_http_client() -> ssl.SSLContext:
     """Import the HTTP client and load the system's CA certificates, both of which would stall the event loop."""
     import httpx
 
@@ -130,25 +130,25 @@ def _prepare() -> ssl.SSLContext:
     return tls
 
 
-async def _get(url: str, tls: ssl.SSLContext) -> str:
+async def _ping(url: str, tls: ssl.SSLContext) -> str:
     """Send one heartbeat. Return why it was rejected, or "" if it was accepted."""
     import httpx
 
     headers = {"User-Agent": "vagus", "Accept-Encoding": "identity"}
     async with (
         httpx.AsyncClient(verify=tls, timeout=None, headers=headers) as client,
-        client.stream("GET", url) as reply,
+        client.stream("GET", url) as response,
     ):
-        if reply.is_redirect:
+        if response.is_redirect:
             # Do not follow redirects: a redirect to a sign-in page would end in a misleading 200.
-            return f"HTTP {reply.status_code}, a redirect: use the final URL"
-        if not reply.is_success:
-            return f"HTTP {reply.status_code}: check the URL, and that the monitor is active"
-        refused = _REFUSAL.match(await anext(reply.aiter_raw(), b""))
+            return f"HTTP {response.status_code}, a redirect: use the final URL"
+        if not response.is_success:
+            return f"HTTP {response.status_code}: check the URL, and that the monitor is active"
+        refused = _REFUSAL.match(await anext(response.aiter_raw(), b""))
         return "the service does not know this monitor: check the URL" if refused else ""
 
 
-def _describe(error: BaseException) -> str:
+def _describe_failure(error: BaseException) -> str:
     """Describe a failed request without using the library's message, which may contain the secret URL."""
     cause: BaseException | None = error
     while cause is not None:

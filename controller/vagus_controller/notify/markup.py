@@ -19,26 +19,29 @@ _MENTION: Final = re.compile(r"(?<![^\W_])@|@(?=everyone|here)")
 _ZERO_WIDTH: Final = "\u200b"
 
 
-def message(service: Any, title: str, body: str) -> dict[str, Any]:
+def format_message(service: Any, title: str, body: str) -> dict[str, Any]:
     """Return the arguments for an Apprise service's `notify` method, using plain text if the service accepts it."""
-    form = service.resolve_format("text")
+    body_format = service.resolve_format("text")
     plugin = type(service).__name__.removeprefix("Notify")
     title = " ".join(title.split())
     title_in_body = service.title_maxlen <= 0
     if plugin == "Zulip":
         # Zulip's Markdown has no escape syntax, so send the body as a code block.
         body = f"```text\n{body.replace('`', '`' + _ZERO_WIDTH)}\n```"
-    elif form == "markdown" or plugin in _RENDER_MARKDOWN:
-        title, body = _markdown(title) if title_in_body or plugin in _RENDER_TITLE else title, _markdown(body)
-    elif form == "html":
-        title, body = _html(title) if title_in_body else title, _html(body)
-    return {"title": title, "body": body, "body_format": form}
+    elif body_format == "markdown" or plugin in _RENDER_MARKDOWN:
+        title, body = (
+            _escape_markdown(title) if title_in_body or plugin in _RENDER_TITLE else title,
+            _escape_markdown(body),
+        )
+    elif body_format == "html":
+        title, body = _escape_html(title) if title_in_body else title, _escape_html(body)
+    return {"title": title, "body": body, "body_format": body_format}
 
 
-def _html(text: str) -> str:
+def _escape_html(text: str) -> str:
     return "<br/>".join(html.escape(text, quote=False).splitlines())
 
 
-def _markdown(text: str) -> str:
+def _escape_markdown(text: str) -> str:
     text = _INLINE.sub(r"\\\g<0>", _MENTION.sub("@" + _ZERO_WIDTH, text))
     return "  \n".join(_BLOCK.sub(r"\1\3\\\2\4", line) for line in text.splitlines())

@@ -15,16 +15,16 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from vagus_controller.config import Channel, Config, Heartbeat, Notify, Threshold, Window
+from vagus_controller.config import Channel, Config, HeartbeatConfig, NotifyConfig, Threshold, Window
 from vagus_controller.core.failover.windows_text import covered
 from vagus_controller.models.hours import parse
 from vagus_controller.models.names import name_key
 from vagus_controller.models.records import Refused
 from vagus_protocol.messages import WindowOrder
 
-_MOST_VERSIONS: Final = 50
-_MOST_WINDOWS: Final = 200
-_MOST_CHANNELS: Final = 50
+_MAX_VERSIONS: Final = 50
+_MAX_WINDOWS: Final = 200
+_MAX_CHANNELS: Final = 50
 
 
 class Additions(Struct, frozen=True, kw_only=True):
@@ -36,14 +36,14 @@ class Additions(Struct, frozen=True, kw_only=True):
     windows: dict[int, Window] = {}
     channels: tuple[Channel, ...] = ()
     thresholds: tuple[Threshold, ...] = ()
-    heartbeat: Heartbeat | None = None
+    heartbeat: HeartbeatConfig | None = None
 
     def channel(self, name: str) -> Channel:
         """Return the notification channel with this name. Raises KeyError if there is none."""
-        return {each.name: each for each in self.channels}[name]
+        return {entry.name: entry for entry in self.channels}[name]
 
 
-class Version(Struct, frozen=True, kw_only=True):
+class SettingsVersion(Struct, frozen=True, kw_only=True):
     """One version of the settings made on the web page or with vagusctl.
 
     `at` is when it was created, as a Unix timestamp. `what` describes the change from the previous version.
@@ -56,14 +56,14 @@ class Version(Struct, frozen=True, kw_only=True):
     additions: Additions
 
 
-class Versions(Struct, frozen=True, kw_only=True):
+class SettingsHistory(Struct, frozen=True, kw_only=True):
     """The most recent settings versions, oldest first. `v` is the format version of the file that stores them."""
 
     v: int = 1
-    kept: tuple[Version, ...] = ()
+    kept: tuple[SettingsVersion, ...] = ()
 
     @property
-    def now(self) -> Additions:
+    def current(self) -> Additions:
         return self.kept[-1].additions if self.kept else Additions()
 
     @property
@@ -75,50 +75,50 @@ class Versions(Struct, frozen=True, kw_only=True):
         """Return the settings of a version. Version 0 is always empty; any other unknown number raises KeyError."""
         if number == 0:
             return Additions()
-        return {each.number: each.additions for each in self.kept}[number]
+        return {version.number: version.additions for version in self.kept}[number]
 
-    def next(self, additions: Additions, *, at: float, who: str, what: str) -> Versions:
-        new = Version(number=self.number + 1, at=at, who=who, what=what, additions=additions)
-        return replace(self, kept=(*self.kept, new)[-_MOST_VERSIONS:])
+    def with_version(self, additions: Additions, *, at: float, who: str, what: str) -> SettingsHistory:
+        new = SettingsVersion(number=self.number + 1, at=at, who=who, what=what, additions=additions)
+        return replace(self, kept=(*self.kept, new)[-_MAX_VERSIONS:])
 
 
 # A function that takes the current settings and the new version's number, and returns the changed settings. It may
 # raise `Refused` or KeyError.
-Change = Callable[[Additions, int], Additions]
+SettingsChange = Callable[[Additions, int], Additions]
 
 
-def merged(filed: Config, additions: Additions) -> Config:
-    """Return the effective configuration: the settings file (`filed`) combined with `additions`."""
-    of_file = filed.failover.windows
-    windows = (*of_file, *(each for each in additions.windows.values() if each not in of_file))
-    names = {each.name for each in filed.notify.channel}
-    channels = (*filed.notify.channel, *(each for each in additions.channels if each.name not in names))
-    scopes = {scope_of(each) for each in filed.thresholds}
-    thresholds = (*filed.thresholds, *(each for each in additions.thresholds if scope_of(each) not in scopes))
+def merge(file_config: Config, additions: Additions) -> Config:
+    """Return the effective configuration: the settings file (`file_config`) combined with `additions`."""
+    file_windows = file_config.failover.windows
+    windows = (*file_windows, *(item for item in additions.windows.values() if item not in file_windows))
+    names = {item.name for item in file_config.notify.channel}
+    channels = (*file_config.notify.channel, *(item for item in additions.channels if item.name not in names))
+    scopes = {scope_key(item) for item in file_config.thresholds}
+    thresholds = (*file_config.thresholds, *(item for item in additions.thresholds if scope_key(item) not in scopes))
     return replace(
-        filed,
-        failover=replace(filed.failover, windows=windows),
-        notify=Notify(channel=channels),
+        file_config,
+        failover=replace(file_config.failover, windows=windows),
+        notify=NotifyConfig(channel=channels),
         thresholds=thresholds,
-        heartbeat=filed.heartbeat or additions.heartbeat,
+        heartbeat=file_config.heartbeat or additions.heartbeat,
     )
 
 
-def scope_of(threshold: Threshold) -> tuple[str, str]:
+def scope_key(threshold: Threshold) -> tuple[str, str]:
     return threshold.scope, name_key(threshold.target)
 
 
-def add_window(window: Window, filed: Config) -> Change:
-    def change(before: Additions, number: int) -> Additions:
-        if window in (*filed.failover.windows, *before.windows.values()):
+def add_window(window: Window, file_config: Config) -> SettingsChange:
+    def change(current: Additions, number: int) -> Additions:
+        if window in (*file_config.failover.windows, *current.windows.values()):
             raise Refused(f"a window {window.at} for {covered(window)} with this reason already exists")
-        if len(before.windows) >= _MOST_WINDOWS:
+        if len(current.windows) >= _MAX_WINDOWS:
             raise Refused(
-                f"limit of {_MOST_WINDOWS} windows reached: remove some, or use one window for a site or the fleet"
+                f"limit of {_MAX_WINDOWS} windows reached: remove some, or use one window for a site or the fleet"
             )
         # Windows adopted from another leader keep that leader's IDs, which may exceed our version number.
-        window_id = max(number, max(before.windows, default=0) + 1)
-        return replace(before, windows=before.windows | {window_id: window})
+        window_id = max(number, max(current.windows, default=0) + 1)
+        return replace(current, windows=current.windows | {window_id: window})
 
     return change
 
@@ -126,79 +126,81 @@ def add_window(window: Window, filed: Config) -> Change:
 def as_orders(windows: dict[int, Window]) -> tuple[WindowOrder, ...]:
     """Convert maintenance windows to the form in which they are handed over to the next leader."""
     return tuple(
-        WindowOrder(id=key, at=each.at, reason=each.reason, scope=each.scope, target=each.target)
-        for key, each in windows.items()
+        WindowOrder(id=key, at=window.at, reason=window.reason, scope=window.scope, target=window.target)
+        for key, window in windows.items()
     )
 
 
-def of_another(orders: tuple[WindowOrder, ...]) -> Change:
+def adopt_windows(orders: tuple[WindowOrder, ...]) -> SettingsChange:
     """Return a change that replaces our maintenance windows with another leader's.
 
     Windows whose schedule this release cannot parse are skipped.
     """
     windows = {}
-    for each in orders:
+    for order in orders:
         with suppress(ValueError):
-            parse(each.at)
-            windows[each.id] = Window(at=each.at, reason=each.reason, scope=each.scope, target=each.target)
-    return lambda before, _number: replace(before, windows=windows)
+            parse(order.at)
+            windows[order.id] = Window(at=order.at, reason=order.reason, scope=order.scope, target=order.target)
+    return lambda current, _number: replace(current, windows=windows)
 
 
-def remove_window(window_id: int) -> Change:
-    def change(before: Additions, _number: int) -> Additions:
-        if window_id not in before.windows:
+def remove_window(window_id: int) -> SettingsChange:
+    def change(current: Additions, _number: int) -> Additions:
+        if window_id not in current.windows:
             raise KeyError(window_id)
-        return replace(before, windows={key: each for key, each in before.windows.items() if key != window_id})
+        return replace(current, windows={key: window for key, window in current.windows.items() if key != window_id})
 
     return change
 
 
-def add_channel(channel: Channel) -> Change:
-    def change(before: Additions, _number: int) -> Additions:
-        if any(each.name == channel.name for each in before.channels):
+def add_channel(channel: Channel) -> SettingsChange:
+    def change(current: Additions, _number: int) -> Additions:
+        if any(existing.name == channel.name for existing in current.channels):
             raise Refused(f"channel {channel.name} already exists: change it, or choose another name")
-        if len(before.channels) >= _MOST_CHANNELS:
-            raise Refused(f"limit of {_MOST_CHANNELS} channels reached: remove some")
-        return replace(before, channels=(*before.channels, channel))
+        if len(current.channels) >= _MAX_CHANNELS:
+            raise Refused(f"limit of {_MAX_CHANNELS} channels reached: remove some")
+        return replace(current, channels=(*current.channels, channel))
 
     return change
 
 
-def change_channel(channel: Channel) -> Change:
-    def change(before: Additions, _number: int) -> Additions:
-        before.channel(channel.name)
-        channels = (channel if each.name == channel.name else each for each in before.channels)
-        return replace(before, channels=tuple(channels))
+def change_channel(channel: Channel) -> SettingsChange:
+    def change(current: Additions, _number: int) -> Additions:
+        current.channel(channel.name)
+        channels = (channel if existing.name == channel.name else existing for existing in current.channels)
+        return replace(current, channels=tuple(channels))
 
     return change
 
 
-def remove_channel(name: str) -> Change:
-    def change(before: Additions, _number: int) -> Additions:
-        before.channel(name)
-        return replace(before, channels=tuple(each for each in before.channels if each.name != name))
+def remove_channel(name: str) -> SettingsChange:
+    def change(current: Additions, _number: int) -> Additions:
+        current.channel(name)
+        return replace(current, channels=tuple(channel for channel in current.channels if channel.name != name))
 
     return change
 
 
-def set_threshold(threshold: Threshold) -> Change:
+def set_threshold(threshold: Threshold) -> SettingsChange:
     """Return a change that sets a threshold, replacing any earlier one for the same scope and target."""
 
-    def change(before: Additions, _number: int) -> Additions:
-        others = tuple(each for each in before.thresholds if scope_of(each) != scope_of(threshold))
-        return replace(before, thresholds=(*others, threshold))
+    def change(current: Additions, _number: int) -> Additions:
+        others = tuple(existing for existing in current.thresholds if scope_key(existing) != scope_key(threshold))
+        return replace(current, thresholds=(*others, threshold))
 
     return change
 
 
-def remove_threshold(scope: str, target: str) -> Change:
-    def change(before: Additions, _number: int) -> Additions:
-        others = tuple(each for each in before.thresholds if scope_of(each) != (scope, name_key(target)))
-        if others == before.thresholds:
+def remove_threshold(scope: str, target: str) -> SettingsChange:
+    def change(current: Additions, _number: int) -> Additions:
+        others = tuple(
+            threshold for threshold in current.thresholds if scope_key(threshold) != (scope, name_key(target))
+        )
+        if others == current.thresholds:
             raise Refused(
                 f"{f'{scope} {target}' if target else 'the fleet'} has no thresholds to remove: specify a value to "
                 "set one"
             )
-        return replace(before, thresholds=others)
+        return replace(current, thresholds=others)
 
     return change

@@ -11,37 +11,43 @@ from vagus_controller.config import Config
 
 # Settings that a reload applies at once. All others were used to open sessions, sockets and databases.
 # `failover.quality` also needs a restart, because measurements that were collected over minutes depend on it.
-_LIVE: Final = frozenset(
+_RELOADABLE: Final = frozenset(
     {"liveness", "load", "thresholds", "failover", "drill", "report", "notify", "heartbeat", "log_level"}
 )
 
 
-class Reload(NamedTuple):
+class ReloadPlan(NamedTuple):
     """The result of reloading the settings file.
 
-    `config` is the new effective configuration. `changed` names the settings that took effect, and `waiting` the
+    `config` is the new effective configuration. `changed` names the settings that took effect, and `needs_restart` the
     changed settings that need a restart.
     """
 
     config: Config
     changed: tuple[str, ...]
-    waiting: tuple[str, ...]
+    needs_restart: tuple[str, ...]
 
 
-def plan(running: Config, read: Config) -> Reload:
-    """Compare the `running` configuration with `read`, the validated new file, and decide what applies now."""
+def plan(running: Config, loaded: Config) -> ReloadPlan:
+    """Compare the `running` configuration with `loaded`, the validated new file, and decide what applies now."""
     quality = running.failover.quality
-    live = {key: getattr(read, key) for key in _LIVE} | {"failover": replace(read.failover, quality=quality)}
-    now = replace(running, **live)
-    return Reload(now, tuple(_names(running, now, "")), tuple(_names(now, read, "")))
+    live = {key: getattr(loaded, key) for key in _RELOADABLE} | {"failover": replace(loaded.failover, quality=quality)}
+    effective = replace(running, **live)
+    return ReloadPlan(
+        effective, tuple(_changed_keys(running, effective, "")), tuple(_changed_keys(effective, loaded, ""))
+    )
 
 
-def _names(running: object, read: object, key: str) -> list[str]:
+def _changed_keys(running: object, loaded: object, key: str) -> list[str]:
     """Return the dotted names of the settings that differ, descending into tables of the same type."""
-    if running == read:
+    if running == loaded:
         return []
-    if not isinstance(running, Struct) or type(running) is not type(read):
+    if not isinstance(running, Struct) or type(running) is not type(loaded):
         return [key]
     names = (field.name for field in fields(running))
     prefix = f"{key}." if key else ""
-    return [each for name in names for each in _names(getattr(running, name), getattr(read, name), prefix + name)]
+    return [
+        changed_key
+        for name in names
+        for changed_key in _changed_keys(getattr(running, name), getattr(loaded, name), prefix + name)
+    ]

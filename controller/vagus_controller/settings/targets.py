@@ -6,20 +6,20 @@ from collections.abc import Iterator, Mapping
 
 from vagus_controller.config import Config
 from vagus_controller.models.names import name_key
-from vagus_controller.settings.additions import scope_of
+from vagus_controller.settings.additions import scope_key
 
 
-def unmatched(config: Config, sites: Mapping[str, str]) -> list[str]:
+def unmatched_warnings(config: Config, sites: Mapping[str, str]) -> list[str]:
     """Return a warning for each unknown site or node, and for each threshold that a duplicate entry overrides.
 
     `sites` maps each node to its site.
     """
     known = {"node": set(sites), "site": set(map(name_key, sites.values()))}
-    last = {scope_of(each): each for each in config.thresholds}
+    last = {scope_key(threshold): threshold for threshold in config.thresholds}
     overridden = [
-        f'thresholds: {each.scope} "{each.target}" is listed twice, and only the last entry applies; merge them'
-        for each in config.thresholds
-        if each is not last[scope_of(each)]
+        f'thresholds: {threshold.scope} "{threshold.target}" is listed twice, and only the last entry applies; merge them'
+        for threshold in config.thresholds
+        if threshold is not last[scope_key(threshold)]
     ]
     return overridden + [
         f'{setting}: {scope} "{name}" matches no node; check the spelling'
@@ -31,8 +31,10 @@ def unmatched(config: Config, sites: Mapping[str, str]) -> list[str]:
 def _targets(config: Config) -> Iterator[tuple[str, str, str]]:
     for channel in config.notify.channel:
         yield from ((f"notification channel {channel.name}", "site", site) for site in channel.sites)
-    yield from (("thresholds", each.scope, each.target) for each in config.thresholds)
-    yield from ((f"maintenance window {each.at}", each.scope, each.target) for each in config.failover.windows)
+    yield from (("thresholds", section.scope, section.target) for section in config.thresholds)
+    yield from (
+        (f"maintenance window {section.at}", section.scope, section.target) for section in config.failover.windows
+    )
     for group in config.http.public_status.group if config.http.public_status else ():
         for scope, names in (("site", group.sites), ("node", group.nodes)):
             yield from ((f"status page group {group.name}", scope, name) for name in names)

@@ -11,23 +11,23 @@ from vagus_controller.settings.additions import Additions
 def as_toml(additions: Additions) -> str:
     """Return `additions` as TOML, omitting values that equal their defaults."""
     tables: list[tuple[str, Section | None]] = [
-        *(("[[failover.windows]]", each) for each in additions.windows.values()),
-        *(("[[notify.channel]]", each) for each in additions.channels),
-        *(("[[thresholds]]", each) for each in additions.thresholds),
+        *(("[[failover.windows]]", section) for section in additions.windows.values()),
+        *(("[[notify.channel]]", section) for section in additions.channels),
+        *(("[[thresholds]]", section) for section in additions.thresholds),
         ("[heartbeat]", additions.heartbeat),
     ]
-    return "\n".join(_table(header, each) for header, each in tables if each is not None)
+    return "\n".join(_format_table(header, section) for header, section in tables if section is not None)
 
 
-def _table(header: str, table: Section) -> str:
+def _format_table(header: str, table: Section) -> str:
     fields = ((field, getattr(table, field.name)) for field in msgspec.structs.fields(table))
-    lines = (f"{field.name} = {_value(value)}\n" for field, value in fields if value != field.default)
+    lines = (f"{field.name} = {_format_value(value)}\n" for field, value in fields if value != field.default)
     return f"{header}\n{''.join(lines)}"
 
 
-def _value(value: object) -> str:
+def _format_value(value: object) -> str:
     if isinstance(value, tuple):
-        return f"[{', '.join(map(_value, value))}]"
+        return f"[{', '.join(map(_format_value, value))}]"
     if isinstance(value, bool):
         return "true" if value else "false"
     # A JSON string is also a valid TOML string, except that TOML requires DEL to be escaped.

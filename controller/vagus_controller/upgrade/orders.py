@@ -19,12 +19,12 @@ from vagus_protocol.codec import Rejected
 from vagus_protocol.signing import node_key
 from vagus_protocol.upgrades import Answer, Order, State, Status
 
-ORDER_S: Final = 30.0
-HEARD_S: Final = 60.0
-_STRANGER: Final = "this node's key is not one of this fleet, or the controller does not know the node"
+ORDER_TTL_S: Final = 30.0
+STATE_TTL_S: Final = 60.0
+_UNKNOWN_NODE_ERROR: Final = "this node's key is not one of this fleet, or the controller does not know the node"
 
 
-class Offer(NamedTuple):
+class OfferedRelease(NamedTuple):
     version: str = ""
     digest: str = ""
 
@@ -43,7 +43,7 @@ class Upgrades:
         fleet_key: bytes = b"",
         names: Callable[[], Collection[str]] = tuple,
         record: Callable[[str, str, str, str], object] = lambda *_: None,
-        now: float = -HEARD_S,
+        now: float = -STATE_TTL_S,
     ) -> None:
         self._release = release
         self._fleet_key = fleet_key
@@ -54,61 +54,63 @@ class Upgrades:
         self._states: dict[str, tuple[State, float]] = {}
         self._orders: dict[str, tuple[Order, float]] = {}
 
-    def offer(self) -> Offer:
+    def offer(self) -> OfferedRelease:
         if self._release is None:
-            return Offer()
+            return OfferedRelease()
         try:
-            version = offered.version(self._release)
-            return Offer(version, hashlib.sha256((self._release / "SHA256SUMS").read_bytes()).hexdigest())
+            version = offered.read_version(self._release)
+            return OfferedRelease(version, hashlib.sha256((self._release / "SHA256SUMS").read_bytes()).hexdigest())
         except (OSError, Refused):
-            return Offer()
+            return OfferedRelease()
 
     def file(self, name: str) -> Path:
         """Return the path of a file of the release. Raises Refused and OSError."""
         assert self._release is not None
-        return offered.file(self._release, name)
+        return offered.release_file(self._release, name)
 
     # --- Requests from nodes -----------------------------------------------------------------------------------------
 
-    def admit(self, node: str, token: str) -> None:
+    def check_token(self, node: str, token: str) -> None:
         """Check a node's download token. Raises `Refused` if it is invalid."""
-        if not hmac.compare_digest(token.encode(errors="replace"), upgrades.download_token(self._key(node)).encode()):
-            raise Refused(_STRANGER)
+        if not hmac.compare_digest(
+            token.encode(errors="replace"), upgrades.download_token(self._node_key(node)).encode()
+        ):
+            raise Refused(_UNKNOWN_NODE_ERROR)
 
-    def hear(self, node: str, payload: bytes, now: float) -> Status:
+    def receive_status(self, node: str, payload: bytes, now: float) -> Status:
         """Verify and record a node's status message. Raises `Refused` for an unknown node or a bad signature."""
-        status = upgrades.open_sealed(payload, Status, self._key(node))
+        status = upgrades.open_sealed(payload, Status, self._node_key(node))
         if isinstance(status, Rejected):
-            raise Refused(_STRANGER)
+            raise Refused(_UNKNOWN_NODE_ERROR)
         if status.state is not None:
             self._states[node] = status.state, now
         return status
 
-    def answer(self, node: str, status: Status, offer: Offer, now: float) -> bytes:
-        order = self._order(node, now) if status.state is not None else None
+    def answer(self, node: str, status: Status, offer: OfferedRelease, now: float) -> bytes:
+        order = self._pending_order(node, now) if status.state is not None else None
         answer = Answer(nonce=status.nonce, version=offer.version, digest=offer.digest, order=order)
-        return upgrades.seal(answer, self._key(node))
+        return upgrades.seal(answer, self._node_key(node))
 
-    def _key(self, node: str) -> bytes:
+    def _node_key(self, node: str) -> bytes:
         if node not in self._names():
-            raise Refused(_STRANGER)
+            raise Refused(_UNKNOWN_NODE_ERROR)
         return node_key(self._fleet_key, node)
 
     # --- Requests from operators -------------------------------------------------------------------------------------
 
-    def view(self, offer: Offer, now: float) -> UpgradesView:
-        heard = sorted((name, state) for name, (state, at) in self._states.items() if now - at < HEARD_S)
-        nodes = tuple(FollowerView(name=name, state=state) for name, state in heard)
+    def view(self, offer: OfferedRelease, now: float) -> UpgradesView:
+        recent = sorted((name, state) for name, (state, at) in self._states.items() if now - at < STATE_TTL_S)
+        nodes = tuple(FollowerView(name=name, state=state) for name, state in recent)
         return UpgradesView(version=offer.version, nodes=nodes, complete_in_s=max(self._complete_at - now, 0.0))
 
     def order(self, node: str, order: Order, who: str, now: float) -> None:
         """Give or renew an order for a node. Raises `Refused` if the node does not poll for orders."""
         if node not in self._states:
             raise Refused(f"{node} does not ask for orders: `vagus-agent upgrade --allow-remote` on it allows them")
-        if order != self._order(node, now):
+        if order != self._pending_order(node, now):
             self._record(who, "upgrade", node, f"ordered: {order.action}; it has {self._states[node][0].active}")
         self._orders[node] = order, now
 
-    def _order(self, node: str, now: float) -> Order | None:
-        given = self._orders.get(node)
-        return given[0] if given is not None and now - given[1] < ORDER_S else None
+    def _pending_order(self, node: str, now: float) -> Order | None:
+        pending = self._orders.get(node)
+        return pending[0] if pending is not None and now - pending[1] < ORDER_TTL_S else None

@@ -10,20 +10,20 @@ from vagus_controller.models.records import Refused
 from vagus_protocol.json_text import from_json
 
 
-class _About(msgspec.Struct):
+class _ReleaseInfo(msgspec.Struct):
     version: str
 
 
-def version(folder: Path) -> str:
+def read_version(folder: Path) -> str:
     """Return the release's version. Raises Refused and OSError."""
     manifest = folder / "release.json"
     try:
-        return from_json(manifest.read_bytes(), _About).version
+        return from_json(manifest.read_bytes(), _ReleaseInfo).version
     except msgspec.DecodeError as error:
         raise Refused(f"{manifest} on the controller is corrupt ({error}): copy the release there again") from None
 
 
-def file(folder: Path, name: str) -> Path:
+def release_file(folder: Path, name: str) -> Path:
     """Return the path of a file that SHA256SUMS lists. Raises Refused and OSError."""
     sums = (folder / "SHA256SUMS").read_text(errors="replace")
     if name != "SHA256SUMS" and name not in {line.partition("  ")[2] for line in sums.splitlines()}:

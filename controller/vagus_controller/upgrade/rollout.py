@@ -10,21 +10,21 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from vagus_controller.config import Http
+from vagus_controller.config import HttpConfig
 from vagus_controller.models.records import Refused
 from vagus_controller.models.upgrades import RolloutView
 
 _VAGUSCTL: Final = (sys.executable, "-I", "-X", "utf8", "-c", "from vagus_controller.ctl import main; main()")
-_LINES: Final = 200
+_MAX_LINES: Final = 200
 
 
-class Rollout:
+class RolloutProcess:
     """Runs one rollout at a time. `record(who, action, subject, reason)` writes a ledger entry."""
 
-    def __init__(self, http: Http, record: Callable[[str, str, str, str], object] = lambda *_: None) -> None:
+    def __init__(self, http: HttpConfig, record: Callable[[str, str, str, str], object] = lambda *_: None) -> None:
         self._command = (*_VAGUSCTL, "--url", http.local_url, "--token-file", http.token_file, "upgrade")
         self._record = record
-        self._lines: deque[str] = deque(maxlen=_LINES)
+        self._lines: deque[str] = deque(maxlen=_MAX_LINES)
         self._task: asyncio.Task[int] | None = None
         self._process: asyncio.subprocess.Process | None = None
 

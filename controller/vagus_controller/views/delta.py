@@ -2,7 +2,7 @@
 
 Each view is compared with the version that was last sent, so many small changes cannot add up unnoticed. A change of
 state, path or proof is sent at the next poll. A change of measurements or wording is sent only if a user would notice
-it, and no sooner than `_CALM_S` after the previous update.
+it, and no sooner than `_MIN_INTERVAL_S` after the previous update.
 
 Building views costs more than comparing them, so each poll builds a bounded number: those marked as changed, those that
 are unhealthy, and a rotating share that covers all the rest within `_ROUND_S`. A small fleet is checked completely on
@@ -24,29 +24,29 @@ from vagus_protocol.messages import Link, Report
 
 _T = TypeVar("_T")
 
-_CALM_S: Final = 2.0
+_MIN_INTERVAL_S: Final = 2.0
 _ROUND_S: Final = 5.0
-_MOST: Final = 300
+_MAX_PER_POLL: Final = 300
 # Up to this many nodes, and this many pairs, are all checked on every poll.
-_FEW: Final = 60
+_SMALL_FLEET: Final = 60
 # A value higher than any real change counter, used to fetch the current counter without any changes.
-_ALL_ALONG: Final = 2**63
+_LATEST_CURSOR: Final = 2**63
 # The smallest changes of round-trip time (relative and absolute) and of loss that a user would notice.
 _RTT_SHARE: Final = 0.1
 _RTT_S: Final = 0.001
 _LOSS: Final = 0.01
 # Fields of the fleet view that change constantly, and are ignored when views are compared.
-_AGES: Final = frozenset(
+_VOLATILE_FIELDS: Final = frozenset(
     ("since_s", "age_s", "uptime_s", "at", "expires_s", "read_s", "db_bytes", "raft_index", "applied_index")
 )
 
 
-class _ToldNode(NamedTuple):
+class _SentNode(NamedTuple):
     view: NodeView
     at: float
 
 
-class _ToldPair(NamedTuple):
+class _SentPair(NamedTuple):
     view: PairView
     at: float
 
@@ -54,50 +54,50 @@ class _ToldPair(NamedTuple):
 class Deltas:
     """Tracks what subscribers have been sent, and computes the updates for them.
 
-    `look` and `rest` may be called in any order. All times are monotonic.
+    `poll` and `backfill` may be called in any order. All times are monotonic.
     """
 
     def __init__(self) -> None:
-        self._nodes: dict[str, _ToldNode] = {}
-        self._pairs: dict[Pair, _ToldPair] = {}
+        self._nodes: dict[str, _SentNode] = {}
+        self._pairs: dict[Pair, _SentPair] = {}
         # The nodes and pairs that were unhealthy when last sent. They are checked on every poll.
-        self._uneasy_nodes: set[str] = set()
-        self._uneasy_pairs: set[Pair] = set()
+        self._unhealthy_nodes: set[str] = set()
+        self._unhealthy_pairs: set[Pair] = set()
         self._head: FleetView | None = None
         self._head_at = 0.0
-        self._stirs = 0
-        self._looked_at = 0.0
+        self._change_cursor = 0
+        self._polled_at = 0.0
         # The positions at which the rotating check of all nodes and pairs continues.
         self._next_node = self._next_pair = 0
 
-    def look(self, snapshot: Snapshot, now: float) -> FleetChange | None:
+    def poll(self, snapshot: Snapshot, now: float) -> FleetChange | None:
         """Poll the snapshot, and return the update for subscribers, or None if nothing needs to be sent."""
-        gone = self._take_leave(snapshot)
-        share = min((now - self._looked_at) / _ROUND_S, 1.0)
-        self._looked_at = now
-        names, pairs, self._stirs = snapshot.stirred(self._stirs)
-        some_names, self._next_node = _turn(snapshot.names, self._next_node, share)
-        some_pairs, self._next_pair = _turn(snapshot.pairs, self._next_pair, share)
-        # Nodes and pairs beyond the `_MOST` limit are picked up later by the rotating check.
-        nodes = dict.fromkeys((*islice((*names, *self._uneasy_nodes), _MOST), *some_names))
-        links = dict.fromkeys((*islice((*pairs, *self._uneasy_pairs), _MOST), *some_pairs))
+        gone = self._prune_removed(snapshot)
+        share = min((now - self._polled_at) / _ROUND_S, 1.0)
+        self._polled_at = now
+        names, pairs, self._change_cursor = snapshot.changed_since(self._change_cursor)
+        name_batch, self._next_node = _next_batch(snapshot.names, self._next_node, share)
+        pair_batch, self._next_pair = _next_batch(snapshot.pairs, self._next_pair, share)
+        # Nodes and pairs beyond the `_MAX_PER_POLL` limit are picked up later by the rotating check.
+        nodes = dict.fromkeys((*islice((*names, *self._unhealthy_nodes), _MAX_PER_POLL), *name_batch))
+        links = dict.fromkeys((*islice((*pairs, *self._unhealthy_pairs), _MAX_PER_POLL), *pair_batch))
         return self._compare(snapshot, snapshot.head, nodes, links, gone, now)
 
-    def rest(self, snapshot: Snapshot, now: float, most: int) -> FleetChange | None:
-        """Return an update with the head and up to `most` nodes and `most` pairs that were never sent.
+    def backfill(self, snapshot: Snapshot, now: float, limit: int) -> FleetChange | None:
+        """Return an update with the head and up to `limit` nodes and `limit` pairs that were never sent.
 
         Once none are left, the views that were sent describe the whole fleet.
         """
-        names = tuple(islice((name for name in snapshot.names if name not in self._nodes), most))
-        pairs = tuple(islice((pair for pair in snapshot.pairs if pair not in self._pairs), most))
+        names = tuple(islice((name for name in snapshot.names if name not in self._nodes), limit))
+        pairs = tuple(islice((pair for pair in snapshot.pairs if pair not in self._pairs), limit))
         if self._head is None:
             # Every view is being built now, so the next poll starts a new rotation and need not rebuild them.
-            self._looked_at = now
-            *_, self._stirs = snapshot.stirred(_ALL_ALONG)
+            self._polled_at = now
+            *_, self._change_cursor = snapshot.changed_since(_LATEST_CURSOR)
         # While more batches follow, reuse a recently sent head, because building one visits every node.
-        just_told = self._head if now - self._head_at < _CALM_S and (names or pairs) else None
-        head = just_told or snapshot.head
-        return self._compare(snapshot, head, names, pairs, self._take_leave(snapshot), now)
+        recent_head = self._head if now - self._head_at < _MIN_INTERVAL_S and (names or pairs) else None
+        head = recent_head or snapshot.head
+        return self._compare(snapshot, head, names, pairs, self._prune_removed(snapshot), now)
 
     def _compare(
         self,
@@ -109,17 +109,21 @@ class Deltas:
         now: float,
     ) -> FleetChange | None:
         gone_nodes, gone_pairs = gone
-        nodes = [node for name in names if (node := self._node(snapshot, name, now)) is not None]
-        links = [link for pair in pairs if (link := self._pair(snapshot, pair, now)) is not None]
-        still = self._head is not None and now - self._head_at < _CALM_S and _alike(self._head, head)
-        if still and not (nodes or links or gone_nodes or gone_pairs):
+        nodes = [node for name in names if (node := self._node_update(snapshot, name, now)) is not None]
+        links = [link for pair in pairs if (link := self._pair_update(snapshot, pair, now)) is not None]
+        head_unchanged = (
+            self._head is not None
+            and now - self._head_at < _MIN_INTERVAL_S
+            and _equal_ignoring_volatile(self._head, head)
+        )
+        if head_unchanged and not (nodes or links or gone_nodes or gone_pairs):
             return None
         self._head, self._head_at = head, now
         return FleetChange(
             head=head, nodes=tuple(nodes), pairs=tuple(links), gone_nodes=gone_nodes, gone_pairs=gone_pairs
         )
 
-    def _take_leave(self, snapshot: Snapshot) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    def _prune_removed(self, snapshot: Snapshot) -> tuple[tuple[str, ...], tuple[str, ...]]:
         """Forget the nodes and pairs that have left the fleet, and return their names."""
         gone_nodes: set[str] = set()
         gone_pairs: set[Pair] = set()
@@ -131,143 +135,147 @@ class Deltas:
             del self._nodes[name]
         for pair in gone_pairs:
             del self._pairs[pair]
-        self._uneasy_nodes -= gone_nodes
-        self._uneasy_pairs -= gone_pairs
+        self._unhealthy_nodes -= gone_nodes
+        self._unhealthy_pairs -= gone_pairs
         return tuple(sorted(gone_nodes)), tuple(sorted("--".join(pair) for pair in gone_pairs))
 
-    def _node(self, snapshot: Snapshot, name: str, now: float) -> NodeView | None:
-        told, view = self._nodes.get(name), snapshot.node(name)
-        if told is not None and _node_waits(told, view, now - told.at):
+    def _node_update(self, snapshot: Snapshot, name: str, now: float) -> NodeView | None:
+        sent, view = self._nodes.get(name), snapshot.node(name)
+        if sent is not None and _can_skip_node(sent, view, now - sent.at):
             return None
-        self._nodes[name] = _ToldNode(view, now)
-        (self._uneasy_nodes.discard if _node_easy(view) else self._uneasy_nodes.add)(name)
-        return lean(view)
+        self._nodes[name] = _SentNode(view, now)
+        (self._unhealthy_nodes.discard if _is_node_healthy(view) else self._unhealthy_nodes.add)(name)
+        return without_links(view)
 
-    def _pair(self, snapshot: Snapshot, pair: Pair, now: float) -> PairView | None:
-        told, view = self._pairs.get(pair), snapshot.pair(pair)
-        if told is not None and _pair_waits(told, view, now - told.at):
+    def _pair_update(self, snapshot: Snapshot, pair: Pair, now: float) -> PairView | None:
+        sent, view = self._pairs.get(pair), snapshot.pair(pair)
+        if sent is not None and _can_skip_pair(sent, view, now - sent.at):
             return None
-        self._pairs[pair] = _ToldPair(view, now)
-        (self._uneasy_pairs.discard if _pair_easy(view) else self._uneasy_pairs.add)(pair)
+        self._pairs[pair] = _SentPair(view, now)
+        (self._unhealthy_pairs.discard if _is_pair_healthy(view) else self._unhealthy_pairs.add)(pair)
         return view
 
 
-def lean(node: NodeView) -> NodeView:
+def without_links(node: NodeView) -> NodeView:
     """Return the node's view without the links in its report, which the pair views already contain."""
     if node.report is None or not node.report.links:
         return node
     return replace(node, report=replace(node.report, links=()))
 
 
-def _turn(all_of: Sequence[_T], start: int, share: float) -> tuple[list[_T], int]:
-    """Return the next batch of a rotation through `all_of`, and the index at which the following batch starts."""
-    count = len(all_of)
-    if count <= _FEW:
-        return list(all_of), 0
+def _next_batch(items: Sequence[_T], start: int, share: float) -> tuple[list[_T], int]:
+    """Return the next batch of a rotation through `items`, and the index at which the following batch starts."""
+    count = len(items)
+    if count <= _SMALL_FLEET:
+        return list(items), 0
     start = start if start < count else 0
-    end = start + min(max(int(count * share), _FEW), _MOST)
-    return list(all_of[start:end]), end if end < count else 0
+    end = start + min(max(int(count * share), _SMALL_FLEET), _MAX_PER_POLL)
+    return list(items[start:end]), end if end < count else 0
 
 
 # --- comparing a view with the one last sent -------------------------------------------------------------------------
 
 
-def _node_waits(told: _ToldNode, view: NodeView, passed: float) -> bool:
+def _can_skip_node(sent: _SentNode, view: NodeView, elapsed_s: float) -> bool:
     """Return whether a node's update can be skipped, because it is insignificant or not yet due."""
-    return not _node_news(told.view, view) and (passed < _CALM_S or _node_same(told.view, view))
-
-
-def _pair_waits(told: _ToldPair, view: PairView, passed: float) -> bool:
-    return not _pair_news(told.view, view, passed) and (passed < _CALM_S or _pair_same(told.view, view))
-
-
-def _node_easy(view: NodeView) -> bool:
-    return not view.drift and all(each.severity is Severity.OK for each in view.verdicts)
-
-
-def _node_news(told: NodeView, view: NodeView) -> bool:
-    return (
-        [(each.state, each.severity) for each in told.verdicts]
-        != [(each.state, each.severity) for each in view.verdicts]
-        or told.online != view.online
-        or told.drift != view.drift
-        or [each.pairs for each in told.relaying] != [each.pairs for each in view.relaying]
-        or told.observed != view.observed
-        or (told.report is None) != (view.report is None)
+    return not _node_state_changed(sent.view, view) and (
+        elapsed_s < _MIN_INTERVAL_S or _same_node_details(sent.view, view)
     )
 
 
-def _node_same(told: NodeView, view: NodeView) -> bool:
+def _can_skip_pair(sent: _SentPair, view: PairView, elapsed_s: float) -> bool:
+    return not _pair_state_changed(sent.view, view, elapsed_s) and (
+        elapsed_s < _MIN_INTERVAL_S or _same_pair_details(sent.view, view)
+    )
+
+
+def _is_node_healthy(view: NodeView) -> bool:
+    return not view.drift and all(each.severity is Severity.OK for each in view.verdicts)
+
+
+def _node_state_changed(sent: NodeView, view: NodeView) -> bool:
     return (
-        _same_report(told.report, view.report)
-        and told.relaying == view.relaying
-        and [each.reason for each in told.verdicts] == [each.reason for each in view.verdicts]
-        and (told.epoch, told.generation, told.version, told.site)
+        [(each.state, each.severity) for each in sent.verdicts]
+        != [(each.state, each.severity) for each in view.verdicts]
+        or sent.online != view.online
+        or sent.drift != view.drift
+        or [each.pairs for each in sent.relaying] != [each.pairs for each in view.relaying]
+        or sent.observed != view.observed
+        or (sent.report is None) != (view.report is None)
+    )
+
+
+def _same_node_details(sent: NodeView, view: NodeView) -> bool:
+    return (
+        _same_report(sent.report, view.report)
+        and sent.relaying == view.relaying
+        and [each.reason for each in sent.verdicts] == [each.reason for each in view.verdicts]
+        and (sent.epoch, sent.generation, sent.version, sent.site)
         == (view.epoch, view.generation, view.version, view.site)
     )
 
 
-def _same_report(told: Report | None, report: Report | None) -> bool:
-    if told is None or report is None:
-        return told is report
-    return told is report or (told.seq == report.seq and told.session == report.session)
+def _same_report(sent: Report | None, report: Report | None) -> bool:
+    if sent is None or report is None:
+        return sent is report
+    return sent is report or (sent.seq == report.seq and sent.session == report.session)
 
 
-def _pair_easy(view: PairView) -> bool:
+def _is_pair_healthy(view: PairView) -> bool:
     return view.status == "settled" and all(path.verdict.severity is Severity.OK and path.proven for path in view.paths)
 
 
-def _pair_news(told: PairView, view: PairView, passed: float) -> bool:
+def _pair_state_changed(sent: PairView, view: PairView, elapsed_s: float) -> bool:
     return (
-        told.status != view.status
-        or told.assigned != view.assigned
-        or told.observed != view.observed
-        or told.origin != view.origin
-        or told.drill != view.drill
-        or told.move_warnings != view.move_warnings
-        or told.since_s + passed - view.since_s > 1.0
-        or len(told.paths) != len(view.paths)
-        or any(_path_news(before, path) for before, path in zip(told.paths, view.paths, strict=True))
+        sent.status != view.status
+        or sent.assigned != view.assigned
+        or sent.observed != view.observed
+        or sent.origin != view.origin
+        or sent.drill != view.drill
+        or sent.move_warnings != view.move_warnings
+        or sent.since_s + elapsed_s - view.since_s > 1.0
+        or len(sent.paths) != len(view.paths)
+        or any(_path_state_changed(before, path) for before, path in zip(sent.paths, view.paths, strict=True))
     )
 
 
-def _path_news(told: PathView, path: PathView) -> bool:
+def _path_state_changed(sent: PathView, path: PathView) -> bool:
     return (
-        told.verdict.state != path.verdict.state
-        or told.verdict.severity != path.verdict.severity
-        or told.proven != path.proven
-        or told.path != path.path
-        or (told.transport, told.relayed_by) != (path.transport, path.relayed_by)
-        or _end_news(told.ends[0].link, path.ends[0].link)
-        or _end_news(told.ends[1].link, path.ends[1].link)
+        sent.verdict.state != path.verdict.state
+        or sent.verdict.severity != path.verdict.severity
+        or sent.proven != path.proven
+        or sent.path != path.path
+        or (sent.transport, sent.relayed_by) != (path.transport, path.relayed_by)
+        or _end_state_changed(sent.ends[0].link, path.ends[0].link)
+        or _end_state_changed(sent.ends[1].link, path.ends[1].link)
     )
 
 
-def _end_news(told: Link | None, link: Link | None) -> bool:
-    if told is None or link is None:
-        return told is not link
+def _end_state_changed(sent: Link | None, link: Link | None) -> bool:
+    if sent is None or link is None:
+        return sent is not link
     return (
-        told.state is not link.state
-        or told.relay is not link.relay
-        or (told.transport, told.relayed_by) != (link.transport, link.relayed_by)
-        or told.peer_state is not link.peer_state
-        or told.obstacle != link.obstacle
+        sent.state is not link.state
+        or sent.relay is not link.relay
+        or (sent.transport, sent.relayed_by) != (link.transport, link.relayed_by)
+        or sent.peer_state is not link.peer_state
+        or sent.obstacle != link.obstacle
     )
 
 
-def _pair_same(told: PairView, view: PairView) -> bool:
-    return told.reason == view.reason and all(
+def _same_pair_details(sent: PairView, view: PairView) -> bool:
+    return sent.reason == view.reason and all(
         (before.unproven, before.metered, before.idle_interval_s) == (path.unproven, path.metered, path.idle_interval_s)
         and before.verdict.reason == path.verdict.reason
         and before.verdict.evidence == path.verdict.evidence
-        and _near(before.ends[0], path.ends[0])
-        and _near(before.ends[1], path.ends[1])
-        for before, path in zip(told.paths, view.paths, strict=True)
+        and _similar_ends(before.ends[0], path.ends[0])
+        and _similar_ends(before.ends[1], path.ends[1])
+        for before, path in zip(sent.paths, view.paths, strict=True)
     )
 
 
-def _near(told: LinkEnd, end: LinkEnd) -> bool:
-    before, link = told.link, end.link
+def _similar_ends(sent: LinkEnd, end: LinkEnd) -> bool:
+    before, link = sent.link, end.link
     if before is None or link is None:
         return before is link
     step = max(_RTT_SHARE * (before.rtt_s or 0.0), _RTT_S)
@@ -280,10 +288,14 @@ def _near(told: LinkEnd, end: LinkEnd) -> bool:
     )
 
 
-def _alike(a: object, b: object) -> bool:
-    """Return whether two views are equal apart from the constantly changing fields in `_AGES`."""
+def _equal_ignoring_volatile(a: object, b: object) -> bool:
+    """Return whether two views are equal apart from the constantly changing fields in `_VOLATILE_FIELDS`."""
     if isinstance(a, Struct) and type(a) is type(b):
-        return all(_alike(getattr(a, name), getattr(b, name)) for name in a.__struct_fields__ if name not in _AGES)
+        return all(
+            _equal_ignoring_volatile(getattr(a, name), getattr(b, name))
+            for name in a.__struct_fields__
+            if name not in _VOLATILE_FIELDS
+        )
     if isinstance(a, tuple) and isinstance(b, tuple):
-        return len(a) == len(b) and all(map(_alike, a, b))
+        return len(a) == len(b) and all(map(_equal_ignoring_volatile, a, b))
     return a == b

@@ -14,9 +14,9 @@ from typing import Final, Literal, NamedTuple
 from vagus_controller.core.detect.kubernetes import text as kubernetes
 from vagus_controller.core.detect.link.status import DEAD, UNUSABLE, Condition
 from vagus_controller.core.detect.link.text import obstacles
-from vagus_controller.core.detect.liveness.facts import State
+from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.verdict import RANK, LinkFacts, QuorumFacts, Verdict
-from vagus_controller.core.engine import Brain
+from vagus_controller.core.engine import Engine
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.models.records import FaultScope, IncidentBrief, Severity
 from vagus_controller.models.views import FaultKind, FaultView
@@ -26,83 +26,99 @@ from vagus_protocol.messages import LinkState
 
 # Seconds by which an etcd election may be seen before the verdict on the fault that caused it.
 _VERDICT_LAGS_S: Final = 15.0
-_MOST_TARGETS: Final = 200
-_MOST_INCIDENTS: Final = 20
-_IN_SUMMARY: Final = 3
+_MAX_TARGETS: Final = 200
+_MAX_INCIDENTS: Final = 20
+_MAX_IN_SUMMARY: Final = 3
 _BAD: Final = (Severity.WARNING, Severity.CRITICAL)
 
 
-class _Fault(NamedTuple):
+class _FaultDraft(NamedTuple):
     """A fault while it is being assembled.
 
-    `began` is a monotonic time. `dark` lists the pairs whose traffic is lost. `etcd` is a clause about etcd's state.
+    `started_at` is a monotonic time. `cut_pairs` lists the pairs whose traffic is lost. `etcd` is a clause about etcd's
+    state.
     """
 
     kind: FaultKind
     severity: Severity
-    words: text.Words
+    wording: text.FaultText
     scope: FaultScope = "fleet"
     targets: tuple[str, ...] = ()
     nodes: tuple[str, ...] = ()
-    began: float | None = None
+    started_at: float | None = None
     path: str = ""
     pairs: int = 0
     hit_traffic: bool = False
-    dark: Sequence[Pair] = ()
+    cut_pairs: Sequence[Pair] = ()
     etcd: str = ""
     incident: int | None = None
 
 
-def faults(brain: Brain, now: float, at: float = 0.0, incidents: Sequence[IncidentBrief] = ()) -> tuple[FaultView, ...]:
+def find_faults(
+    engine: Engine, now: float, at: float = 0.0, incidents: Sequence[IncidentBrief] = ()
+) -> tuple[FaultView, ...]:
     """Return the current faults, most severe first. `at` is a Unix timestamp, used for maintenance windows."""
-    if brain.observer.state != "connected":
-        words = text.controller(brain.observer, brain.certificates.verdict)
-        return (_view(_Fault("controller", brain.observer.severity, words, began=brain.observer.since), now),)
-    if not brain.fleet.nodes:
+    if engine.observer.state != "connected":
+        wording = text.controller(engine.observer, engine.certificates.verdict)
+        return (
+            _view(_FaultDraft("controller", engine.observer.severity, wording, started_at=engine.observer.since), now),
+        )
+    if not engine.fleet.nodes:
         return ()
-    links = _Links(brain, now, at)
-    found = [*_absent_nodes(brain, links.lost_relays), *links.faults(), *_machines(brain), *_settings(brain, at)]
-    found += _cluster(brain)
-    found = _with_incidents(brain, _with_etcd(brain, _worst_first(found), now), incidents, now)
-    return tuple(_view(each, now) for each in _worst_first(found))
+    links = _LinkFaults(engine, now, at)
+    drafts = [
+        *_absent_nodes(engine, links.lost_relays),
+        *links.faults(),
+        *_machine_faults(engine),
+        *_settings_faults(engine, at),
+    ]
+    drafts += _cluster_faults(engine)
+    drafts = _with_incidents(engine, _with_etcd(engine, _worst_first(drafts), now), incidents, now)
+    return tuple(_view(draft, now) for draft in _worst_first(drafts))
 
 
-def headline(brain: Brain, found: Sequence[FaultView]) -> tuple[str, Severity]:
+def headline(engine: Engine, faults: Sequence[FaultView]) -> tuple[str, Severity]:
     """Return a one-line summary of the fleet's health, and its severity."""
-    if found:
-        return text.summary([each.text for each in found[:_IN_SUMMARY]]), found[0].severity
-    if not brain.fleet.nodes:
+    if faults:
+        return text.summary([fault.text for fault in faults[:_MAX_IN_SUMMARY]]), faults[0].severity
+    if not engine.fleet.nodes:
         return text.NO_NODES, Severity.UNKNOWN
-    return text.all_well(len(brain.fleet.nodes), len(brain.fleet.pairs()), brain.quorum_verdict.state), Severity.OK
+    return text.all_healthy(
+        len(engine.fleet.nodes), len(engine.fleet.pairs()), engine.quorum_verdict.state
+    ), Severity.OK
 
 
-def gone_nodes(brain: Brain) -> set[str]:
+def gone_nodes(engine: Engine) -> set[str]:
     """Return the nodes that are down or offline. Their dead links are no evidence of a network problem."""
-    return {name for name, each in brain.liveness.verdicts.items() if each.state in (State.DOWN, State.OFFLINE)}
+    return {
+        name
+        for name, verdict in engine.liveness.verdicts.items()
+        if verdict.state in (LivenessState.DOWN, LivenessState.OFFLINE)
+    }
 
 
 def _worst(severities: Iterable[Severity]) -> Severity:
     return max(severities, key=RANK.index)
 
 
-def _worst_first(found: list[_Fault]) -> list[_Fault]:
-    return sorted(found, key=lambda each: -RANK.index(each.severity))
+def _worst_first(drafts: list[_FaultDraft]) -> list[_FaultDraft]:
+    return sorted(drafts, key=lambda draft: -RANK.index(draft.severity))
 
 
-def _view(fault: _Fault, now: float) -> FaultView:
+def _view(fault: _FaultDraft, now: float) -> FaultView:
     return FaultView(
         kind=fault.kind,
         severity=fault.severity,
-        title=fault.words.cause,
-        text=text.sentence(fault.words, fault.etcd),
-        advice=fault.words.advice,
-        label=fault.words.label,
+        title=fault.wording.cause,
+        text=text.sentence(fault.wording, fault.etcd),
+        advice=fault.wording.advice,
+        label=fault.wording.label,
         scope=fault.scope,
-        targets=fault.targets[:_MOST_TARGETS],
+        targets=fault.targets[:_MAX_TARGETS],
         nodes=fault.nodes,
         path=fault.path,
         pairs=fault.pairs,
-        since_s=None if fault.began is None else max(now - fault.began, 0.0),
+        since_s=None if fault.started_at is None else max(now - fault.started_at, 0.0),
         incident=fault.incident,
     )
 
@@ -117,104 +133,116 @@ def _by_state(verdicts: Iterable[Verdict]) -> Iterable[list[Verdict]]:
     return same.values()
 
 
-def _of_nodes(kind: FaultKind, verdicts: Sequence[Verdict], words: text.Words) -> _Fault:
-    nodes = tuple(each.subject for each in verdicts)
-    return _Fault(
+def _node_fault(kind: FaultKind, verdicts: Sequence[Verdict], wording: text.FaultText) -> _FaultDraft:
+    nodes = tuple(verdict.subject for verdict in verdicts)
+    return _FaultDraft(
         kind,
         verdicts[0].severity,
-        words,
+        wording,
         "node",
         nodes,
         nodes,
-        min(each.since for each in verdicts),
-        hit_traffic=verdicts[0].state == State.DOWN,
+        min(verdict.since for verdict in verdicts),
+        hit_traffic=verdicts[0].state == LivenessState.DOWN,
     )
 
 
-def _absent_nodes(brain: Brain, lost_relays: Counter[str]) -> Iterator[_Fault]:
-    site_of = brain.fleet.site_of
-    away = (each for each in brain.liveness.verdicts.values() if each.state not in (State.FRESH, State.LATE))
-    for same in _by_state(away):
-        sizes, absent = Counter(map(site_of, brain.fleet.nodes)), Counter(site_of(each.subject) for each in same)
+def _absent_nodes(engine: Engine, lost_relays: Counter[str]) -> Iterator[_FaultDraft]:
+    site_of = engine.fleet.site_of
+    absent_verdicts = (
+        verdict
+        for verdict in engine.liveness.verdicts.values()
+        if verdict.state not in (LivenessState.FRESH, LivenessState.LATE)
+    )
+    for same in _by_state(absent_verdicts):
+        sizes, absent = Counter(map(site_of, engine.fleet.nodes)), Counter(site_of(verdict.subject) for verdict in same)
         sites = tuple(sorted(site for site, number in absent.items() if site and 1 < number == sizes[site]))
-        whole = [each for each in same if site_of(each.subject) in sites]
-        rest = [each for each in same if site_of(each.subject) not in sites]
+        whole = [verdict for verdict in same if site_of(verdict.subject) in sites]
+        rest = [verdict for verdict in same if site_of(verdict.subject) not in sites]
         parts: tuple[tuple[FaultScope, tuple[str, ...], list[Verdict]], ...] = (
             ("site", sites, whole),
-            ("node", tuple(each.subject for each in rest), rest),
+            ("node", tuple(verdict.subject for verdict in rest), rest),
         )
         for scope, targets, verdicts in parts:
             if verdicts:
-                relayed = sum(lost_relays[each.subject] for each in verdicts)
-                fault = _of_nodes("liveness", verdicts, text.liveness(scope, targets, verdicts, relayed))
+                relayed = sum(lost_relays[verdict.subject] for verdict in verdicts)
+                fault = _node_fault("liveness", verdicts, text.liveness(scope, targets, verdicts, relayed))
                 yield fault._replace(scope=scope, targets=targets, pairs=relayed)
 
 
-def _machines(brain: Brain) -> Iterator[_Fault]:
-    gone = gone_nodes(brain)
+def _machine_faults(engine: Engine) -> Iterator[_FaultDraft]:
+    gone = gone_nodes(engine)
     for same in _by_state(
-        each for node, each in brain.load.verdicts.items() if each.severity in _BAD and node not in gone
+        verdict for node, verdict in engine.load.verdicts.items() if verdict.severity in _BAD and node not in gone
     ):
-        yield _of_nodes("load", same, text.load(same))
-    for same in _by_state(each for each in brain.machines.verdicts.values() if each.severity is not Severity.OK):
-        yield _of_nodes("machine", same, text.machine(same))
+        yield _node_fault("load", same, text.load(same))
+    for same in _by_state(
+        verdict for verdict in engine.machines.verdicts.values() if verdict.severity is not Severity.OK
+    ):
+        yield _node_fault("machine", same, text.machine(same))
     drift = {
         name: state.observed.drift[0]
-        for name, state in brain.fleet.nodes.items()
+        for name, state in engine.fleet.nodes.items()
         if state.observed is not None and state.observed.drift and name not in gone
     }
     if nodes := tuple(sorted(drift)):
-        yield _Fault("drift", Severity.WARNING, text.drift(nodes, drift[nodes[0]]), "node", nodes, nodes)
+        yield _FaultDraft("drift", Severity.WARNING, text.drift(nodes, drift[nodes[0]]), "node", nodes, nodes)
 
 
-def _cluster(brain: Brain) -> Iterator[_Fault]:
+def _cluster_faults(engine: Engine) -> Iterator[_FaultDraft]:
     for kind, label in kubernetes.LABEL.items():
-        if same := [each for each in brain.cluster.differences if each.kind is kind]:
-            nodes = tuple(each.node for each in same)
-            words = text.Words(kubernetes.headline(same), kubernetes.remedy(same[0]).replace("`", ""), label=label)
-            yield _Fault("cluster", same[0].severity, words, "node", nodes, nodes)
+        if same := [difference for difference in engine.cluster.differences if difference.kind is kind]:
+            nodes = tuple(difference.node for difference in same)
+            wording = text.FaultText(
+                kubernetes.headline(same), kubernetes.remedy(same[0]).replace("`", ""), label=label
+            )
+            yield _FaultDraft("cluster", same[0].severity, wording, "node", nodes, nodes)
 
 
-def _settings(brain: Brain, at: float) -> Iterator[_Fault]:
-    if (certificates := brain.certificates.verdict).severity is not Severity.OK:
-        yield _Fault("certificate", certificates.severity, text.certificate(certificates))
-    pauses = [(each.scope, each.target) for each in brain.pauses.standing]
-    windows = [(each.scope, each.target) for each in brain.failover.windows.open(at)]
+def _settings_faults(engine: Engine, at: float) -> Iterator[_FaultDraft]:
+    if (certificates := engine.certificates.verdict).severity is not Severity.OK:
+        yield _FaultDraft("certificate", certificates.severity, text.certificate(certificates))
+    pauses = [(each.scope, each.target) for each in engine.pauses.active]
+    windows = [(each.scope, each.target) for each in engine.failover.windows.open(at)]
     if pauses or windows:
-        yield _Fault("pause", Severity.INFO, text.paused(pauses, windows))
+        yield _FaultDraft("pause", Severity.INFO, text.paused(pauses, windows))
 
 
 # --- links -----------------------------------------------------------------------------------------------------------
 
 
-class _Links:
+class _LinkFaults:
     """Groups the problems of the fleet's links into faults.
 
     `lost_relays` maps each offline node to the number of other pairs that lost a path which it relayed.
     """
 
-    def __init__(self, brain: Brain, now: float, at: float) -> None:
-        self._brain, self._now, self._at = brain, now, at
-        self._gone = gone_nodes(brain)
-        self._grouping = Grouping(self._present, brain.fleet.site_of)
+    def __init__(self, engine: Engine, now: float, at: float) -> None:
+        self._engine, self._now, self._at = engine, now, at
+        self._gone = gone_nodes(engine)
+        self._grouping = Grouping(self._present_pairs, engine.fleet.site_of)
         self.lost_relays: Counter[str] = Counter()
         # Maps (path, link state) to the affected pairs.
         self._troubles: dict[tuple[str, str], list[Pair]] = defaultdict(list)
         # The pairs that have no usable path.
         self._lost: set[Pair] = set()
         self._explained: set[Pair] = set()
-        for pair in dict.fromkeys((*brain.links.dead(), *brain.links.hindered())):
+        for pair in dict.fromkeys((*engine.links.dead(), *engine.links.hindered())):
             if self._gone.isdisjoint(pair):
                 self._classify(pair)
 
-    def _present(self) -> list[Pair]:
-        return [pair for pair in self._brain.fleet.pairs() if self._gone.isdisjoint(pair)]
+    def _present_pairs(self) -> list[Pair]:
+        return [pair for pair in self._engine.fleet.pairs() if self._gone.isdisjoint(pair)]
 
     def _classify(self, pair: Pair) -> None:
-        brain = self._brain
-        paths = brain.fleet.paths_of(pair)
-        verdicts = {path: found for path in paths if (found := brain.links.verdicts.get((pair, path))) is not None}
-        unusable = {path: each for path, each in verdicts.items() if each.state in UNUSABLE}
+        engine = self._engine
+        paths = engine.fleet.paths_of(pair)
+        verdicts = {
+            path: link_verdict
+            for path in paths
+            if (link_verdict := engine.links.verdicts.get((pair, path))) is not None
+        }
+        unusable = {path: verdict for path, verdict in verdicts.items() if verdict.state in UNUSABLE}
         if unusable:
             self._explained.add(pair)
         if unusable and len(unusable) == len(paths):
@@ -222,31 +250,31 @@ class _Links:
             return
         for path, verdict in unusable.items():
             relays = self._gone.intersection(verdict.facts.relays if isinstance(verdict.facts, LinkFacts) else ())
-            if relays and brain.failover.intent(brain.fleet, pair).path != path:
+            if relays and engine.failover.intent(engine.fleet, pair).path != path:
                 self.lost_relays[min(relays)] += 1
             else:
                 self._troubles[path, Condition.DOWN if verdict.state in DEAD else verdict.state].append(pair)
-        if not unusable and (doubtful := [path for path, each in verdicts.items() if each.severity in _BAD]):
-            grave = (Condition.RIDING_BACKUP, Condition.UNPROVEN)
-            path = next((path for path in doubtful if verdicts[path].state in grave), doubtful[0])
+        if not unusable and (doubtful := [path for path, verdict in verdicts.items() if verdict.severity in _BAD]):
+            serious = (Condition.RIDING_BACKUP, Condition.UNPROVEN)
+            path = next((path for path in doubtful if verdicts[path].state in serious), doubtful[0])
             state = verdicts[path].state
-            self._troubles[path, state if state in grave else Condition.UP].append(pair)
+            self._troubles[path, state if state in serious else Condition.UP].append(pair)
 
-    def faults(self) -> Iterator[_Fault]:
-        brain, groups = self._brain, self._grouping.groups
+    def faults(self) -> Iterator[_FaultDraft]:
+        engine, groups = self._engine, self._grouping.groups
         yield from self._failures()
-        moved = [pair for pair, intent in brain.failover.intents.items() if intent.origin != "default"]
+        moved = [pair for pair, intent in engine.failover.intents.items() if intent.origin != "default"]
         for group in groups([pair for pair in moved if self._is_unexplained(pair) and self._is_moved(pair)]):
-            primary = brain.fleet.paths_of(group.pairs[0])[0]
-            words = text.on_backup(group.scope, group.targets, primary, self._traffic(group.pairs, primary))
-            began = min(brain.failover.intents[pair].since for pair in group.pairs)
-            yield self._fault("move", Severity.INFO, words, group)._replace(began=began, path=primary)
-        for group in groups(list(filter(self._is_unexplained, brain.failover.recommended()))):
+            primary = engine.fleet.paths_of(group.pairs[0])[0]
+            wording = text.on_backup(group.scope, group.targets, primary, self._traffic(group.pairs, primary))
+            started_at = min(engine.failover.intents[pair].since for pair in group.pairs)
+            yield self._fault("move", Severity.INFO, wording, group)._replace(started_at=started_at, path=primary)
+        for group in groups(list(filter(self._is_unexplained, engine.failover.recommended()))):
             yield self._fault("approval", Severity.WARNING, text.approval(group.scope, group.targets), group)
-        for group in groups([pair for pair in brain.fleet.pairs() if len(brain.fleet.paths_of(pair)) < 2]):
+        for group in groups([pair for pair in engine.fleet.pairs() if len(engine.fleet.paths_of(pair)) < 2]):
             yield self._fault("single-path", Severity.INFO, text.single_path(group.scope, group.targets), group)
 
-    def _failures(self) -> Iterator[_Fault]:
+    def _failures(self) -> Iterator[_FaultDraft]:
         """Yield one fault for each group of failing links with a common cause.
 
         Pairs without any usable path are first grouped with each other. The remaining ones may join a group of pairs
@@ -256,75 +284,80 @@ class _Links:
         for group in groups(lost):
             if group.scope != "pair":
                 lost -= set(group.pairs)
-                yield self._trouble(group, "", Condition.DOWN)
+                yield self._link_fault(group, "", Condition.DOWN)
         for (path, state), pairs in self._troubles.items():
-            also = [pair for pair in lost if state == Condition.DOWN and self._brain.fleet.paths_of(pair)[0] == path]
+            also = [pair for pair in lost if state == Condition.DOWN and self._engine.fleet.paths_of(pair)[0] == path]
             for group in groups([*pairs, *also]):
                 if group.scope != "pair":
                     lost -= set(group.pairs)
-                    yield self._trouble(group, path, state)
+                    yield self._link_fault(group, path, state)
                 elif own := [pair for pair in group.pairs if pair not in lost]:
-                    yield self._trouble(pair_by_pair(own), path, state)
+                    yield self._link_fault(pair_by_pair(own), path, state)
         if lost:
-            yield self._trouble(pair_by_pair(sorted(lost)), "", Condition.DOWN)
+            yield self._link_fault(pair_by_pair(sorted(lost)), "", Condition.DOWN)
 
-    def _began(self, pair: Pair, paths: Sequence[str]) -> float:
+    def _failed_at(self, pair: Pair, paths: Sequence[str]) -> float:
         """Return when a pair's links failed, preferring the times that the agents report.
 
         A verdict's own start time resets when "down" turns into "direct but dead".
         """
-        brain = self._brain
-        ends = [brain.fleet.link(node, peer, path) for node, peer in (pair, pair[::-1]) for path in paths]
+        engine = self._engine
+        ends = [engine.fleet.link(node, peer, path) for node, peer in (pair, pair[::-1]) for path in paths]
         down = [end.at - end.link.since_s for end in ends if end is not None and end.link.state is LinkState.DOWN]
-        return max(down) if down else max(brain.links.verdicts[pair, path].since for path in paths)
+        return max(down) if down else max(engine.links.verdicts[pair, path].since for path in paths)
 
     def _is_unexplained(self, pair: Pair) -> bool:
-        return pair not in self._explained and self._gone.isdisjoint(pair) and self._brain.fleet.has(pair)
+        return pair not in self._explained and self._gone.isdisjoint(pair) and self._engine.fleet.has(pair)
 
     def _is_moved(self, pair: Pair) -> bool:
-        paths = self._brain.fleet.paths_of(pair)
-        return bool(paths) and self._brain.failover.intents[pair].path != paths[0]
+        paths = self._engine.fleet.paths_of(pair)
+        return bool(paths) and self._engine.failover.intents[pair].path != paths[0]
 
-    def _fault(self, kind: FaultKind, severity: Severity, words: text.Words, group: Group) -> _Fault:
-        nodes = _members(self._brain, group.scope, group.targets)
-        return _Fault(kind, severity, words, group.scope, group.targets, nodes, pairs=len(group.pairs))
+    def _fault(self, kind: FaultKind, severity: Severity, wording: text.FaultText, group: Group) -> _FaultDraft:
+        nodes = _members(self._engine, group.scope, group.targets)
+        return _FaultDraft(kind, severity, wording, group.scope, group.targets, nodes, pairs=len(group.pairs))
 
-    def _trouble(self, group: Group, path: str, state: str) -> _Fault:
-        brain, first = self._brain, group.pairs[0]
-        paths = brain.fleet.paths_of(first)
-        began = self._began(first, [path] if path else paths)
-        links = (brain.links.judge(brain.fleet, first, each, self._now) for each in ([path] if path else paths))
+    def _link_fault(self, group: Group, path: str, state: str) -> _FaultDraft:
+        engine, first = self._engine, group.pairs[0]
+        paths = engine.fleet.paths_of(first)
+        started_at = self._failed_at(first, [path] if path else paths)
+        links = (engine.links.status(engine.fleet, first, each, self._now) for each in ([path] if path else paths))
         obstacle = next(filter(None, map(obstacles, links)), "")
         tailscale = path == paths[0] and any(self._runs_tailscale(node) for node in first)
         check = text.link_check(group.scope, group.targets, path, obstacle, tailscale=tailscale)
         traffic = self._traffic(group.pairs if state in UNUSABLE else [], path)
-        words = text.link(group.scope, group.targets, path, state, len(group.pairs), traffic, check)
+        wording = text.link(group.scope, group.targets, path, state, len(group.pairs), traffic, check)
         lost = not path or traffic.stuck or (traffic.moving and state != Condition.DOWN)
-        fault = self._fault("link", Severity.CRITICAL if lost else Severity.WARNING, words, group)
+        fault = self._fault("link", Severity.CRITICAL if lost else Severity.WARNING, wording, group)
         return fault._replace(
-            began=began, path=path, hit_traffic=bool(lost or traffic.moved), dark=group.pairs if lost else ()
+            started_at=started_at,
+            path=path,
+            hit_traffic=bool(lost or traffic.moved),
+            cut_pairs=group.pairs if lost else (),
         )
 
     def _runs_tailscale(self, node: str) -> bool:
-        state = self._brain.fleet.nodes.get(node)
+        state = self._engine.fleet.nodes.get(node)
         return state is not None and state.report is not None and state.report.tailscale is not None
 
-    def _traffic(self, pairs: list[Pair], path: str) -> text.Traffic:
+    def _traffic(self, pairs: list[Pair], path: str) -> text.TrafficSummary:
         """Count how many of `pairs` have left the failing `path`, are moving, or are stuck on it."""
-        brain = self._brain
-        intents = {pair: brain.failover.intent(brain.fleet, pair) for pair in pairs}
-        still = {pair for pair, intent in intents.items() if intent.path == path or pair in self._lost}
-        holds = [told for pair in sorted(still - self._lost) if (told := brain.failover.waiting(pair)) is not None]
-        stuck = len(holds) + len(still & self._lost)
-        moved = {pair: intent for pair, intent in intents.items() if pair not in still and intent.origin != "default"}
+        engine = self._engine
+        intents = {pair: engine.failover.intent(engine.fleet, pair) for pair in pairs}
+        unmoved = {pair for pair, intent in intents.items() if intent.path == path or pair in self._lost}
+        holds = [
+            decision for pair in sorted(unmoved - self._lost) if (decision := engine.failover.waiting(pair)) is not None
+        ]
+        stuck = len(holds) + len(unmoved & self._lost)
+        moved = {pair: intent for pair, intent in intents.items() if pair not in unmoved and intent.origin != "default"}
         failback: Literal["auto", "operator", "resume"] = "auto"
         if all(intent.origin == "operator" for intent in moved.values()):
             failback = "operator"
         elif self._is_paused({node for pair in moved for node in pair}):
             failback = "resume"
-        return text.Traffic(
+        return text.TrafficSummary(
             moved=Counter(intent.path for intent in moved.values()),
-            moving=len(still) - stuck,
+            moving=len(unmoved) - stuck,
             stuck=stuck,
             blocker=(holds[0].brief or holds[0].reason) if holds else "",
             awaits_approval=bool(holds) and holds[0].kind == "recommend",
@@ -332,96 +365,104 @@ class _Links:
         )
 
     def _is_paused(self, nodes: set[str]) -> bool:
-        brain = self._brain
-        held = [(each.scope, each.target) for each in brain.pauses.standing]
-        held += [(each.scope, each.target) for each in brain.failover.windows.open(self._at)]
-        return any(scope == "fleet" or not nodes.isdisjoint(_members(brain, scope, (name,))) for scope, name in held)
+        engine = self._engine
+        held = [(each.scope, each.target) for each in engine.pauses.active]
+        held += [(each.scope, each.target) for each in engine.failover.windows.open(self._at)]
+        return any(scope == "fleet" or not nodes.isdisjoint(_members(engine, scope, (name,))) for scope, name in held)
 
 
-def _members(brain: Brain, scope: str, targets: tuple[str, ...]) -> tuple[str, ...]:
+def _members(engine: Engine, scope: str, targets: tuple[str, ...]) -> tuple[str, ...]:
     """Return the nodes that a fault with this scope and these targets is attributed to."""
     if scope == "site":
-        return tuple(sorted(node for node in brain.fleet.nodes if brain.fleet.site_of(node) in targets))
+        return tuple(sorted(node for node in engine.fleet.nodes if engine.fleet.site_of(node) in targets))
     return targets if scope == "node" else ()
 
 
 # --- etcd and incidents ----------------------------------------------------------------------------------------------
 
 
-def _with_etcd(brain: Brain, found: list[_Fault], now: float) -> list[_Fault]:
+def _with_etcd(engine: Engine, drafts: list[_FaultDraft], now: float) -> list[_FaultDraft]:
     """Add etcd's state to the faults.
 
     An etcd problem is merged into the fault that caused it, or becomes a fault of its own. A healthy etcd is mentioned
     once, in the first fault that affected traffic.
     """
-    verdict, voters = brain.quorum_verdict, brain.quorum.findings.voters
+    verdict, voters = engine.quorum_verdict, engine.quorum.findings.voters
     working = tuple(each.node or each.name for each in voters if each.etcd is not None)
     missing = tuple(each.node or each.name for each in voters if each.etcd is None and not each.excused)
-    etcd = text.Etcd(verdict.state, len(voters), working, missing)
+    etcd = text.EtcdSummary(verdict.state, len(voters), working, missing)
     if verdict.severity in (Severity.OK, Severity.INFO):
-        first = next((each for each in found if each.hit_traffic and each.severity in _BAD), None)
-        if first is None or first.began is None or (first.dark and not _election_would_show(brain, first.began, now)):
-            return found
-        outcome = text.etcd_outcome(etcd._replace(leader=_leader_since(brain, first.began, now)))
-        return [each._replace(etcd=outcome) if each is first else each for each in found]
+        first = next((each for each in drafts if each.hit_traffic and each.severity in _BAD), None)
+        if (
+            first is None
+            or first.started_at is None
+            or (first.cut_pairs and not _election_would_show(engine, first.started_at, now))
+        ):
+            return drafts
+        outcome = text.etcd_outcome(etcd._replace(leader=_leader_since(engine, first.started_at, now)))
+        return [each._replace(etcd=outcome) if each is first else each for each in drafts]
 
-    def explains(fault: _Fault) -> bool:
+    def explains(fault: _FaultDraft) -> bool:
         if isinstance(verdict.facts, QuorumFacts) and verdict.facts.finding_leads:
             return False
         if missing:
-            return fault.kind == "liveness" and gone_nodes(brain) >= set(missing) <= set(fault.nodes)
-        return verdict.state == "lost" and any(set(pair) <= set(working) for pair in fault.dark)
+            return fault.kind == "liveness" and gone_nodes(engine) >= set(missing) <= set(fault.nodes)
+        return verdict.state == "lost" and any(set(pair) <= set(working) for pair in fault.cut_pairs)
 
-    cause = next(filter(explains, found), None)
+    cause = next(filter(explains, drafts), None)
     if cause is None or not (outcome := text.etcd_outcome(etcd)):
         silent = tuple(
             node
             for node in missing
-            if node in brain.fleet.nodes.keys() - gone_nodes(brain) and verdict.state != "unknown"
+            if node in engine.fleet.nodes.keys() - gone_nodes(engine) and verdict.state != "unknown"
         )
         return [
-            _Fault("quorum", verdict.severity, text.quorum(verdict, etcd), "fleet", (), silent, verdict.since),
-            *found,
+            _FaultDraft("quorum", verdict.severity, text.quorum(verdict, etcd), "fleet", (), silent, verdict.since),
+            *drafts,
         ]
-    words = cause.words._replace(advice=f"{cause.words.advice} {text.etcd_advice(etcd)}".rstrip())
-    joined = cause._replace(severity=_worst((cause.severity, verdict.severity)), words=words, etcd=outcome)
-    return [joined, *(each for each in found if each is not cause)]
+    wording = cause.wording._replace(advice=f"{cause.wording.advice} {text.etcd_advice(etcd)}".rstrip())
+    joined = cause._replace(severity=_worst((cause.severity, verdict.severity)), wording=wording, etcd=outcome)
+    return [joined, *(each for each in drafts if each is not cause)]
 
 
-def _leader_since(brain: Brain, began: float, now: float) -> Literal["", "kept", "elected"]:
-    changed_at = brain.quorum.leader_changed_at
-    if changed_at is not None and changed_at >= began - _VERDICT_LAGS_S:
+def _leader_since(engine: Engine, started_at: float, now: float) -> Literal["", "kept", "elected"]:
+    changed_at = engine.quorum.leader_changed_at
+    if changed_at is not None and changed_at >= started_at - _VERDICT_LAGS_S:
         return "elected"
-    witnessed = began - brain.started > _VERDICT_LAGS_S and brain.quorum_verdict.since < began
-    return "kept" if witnessed and _election_would_show(brain, began, now) else ""
+    witnessed = started_at - engine.started > _VERDICT_LAGS_S and engine.quorum_verdict.since < started_at
+    return "kept" if witnessed and _election_would_show(engine, started_at, now) else ""
 
 
-def _election_would_show(brain: Brain, began: float, now: float) -> bool:
-    """Return whether the reports would show by now if a fault that began at `began` had cost etcd its leader."""
-    return now - began >= brain.quorum.election_timers.election_shows_s
+def _election_would_show(engine: Engine, started_at: float, now: float) -> bool:
+    """Return whether the reports would show by now if a fault that began at `started_at` had cost etcd its leader."""
+    return now - started_at >= engine.quorum.election_timers.election_visible_s
 
 
-def _with_incidents(brain: Brain, found: list[_Fault], incidents: Sequence[IncidentBrief], now: float) -> list[_Fault]:
+def _with_incidents(
+    engine: Engine, drafts: list[_FaultDraft], incidents: Sequence[IncidentBrief], now: float
+) -> list[_FaultDraft]:
     """Link faults to their incidents, and add a fault for each incident that has none, such as a lossy link."""
-    found = list(found)
-    for brief in [each for each in incidents if each.troubles][:_MOST_INCIDENTS]:
+    drafts = list(drafts)
+    for brief in [each for each in incidents if each.troubles][:_MAX_INCIDENTS]:
         cause = brief.cause
         scope: FaultScope = "fleet" if cause.scope == "apart" else cause.scope
         targets = (cause.target,) if scope != "fleet" else ()
-        nodes = _members(brain, scope, targets)
-        same = [index for index, each in enumerate(found) if _stands_for(each, brief)]
-        exact = [index for index in same if {*targets, *nodes} & {*found[index].targets, *found[index].nodes}]
+        nodes = _members(engine, scope, targets)
+        same = [index for index, each in enumerate(drafts) if _matches_incident(each, brief)]
+        exact = [index for index in same if {*targets, *nodes} & {*drafts[index].targets, *drafts[index].nodes}]
         for index in exact or same:
-            found[index] = found[index]._replace(incident=found[index].incident or brief.id)
+            drafts[index] = drafts[index]._replace(incident=drafts[index].incident or brief.id)
         if not same:
-            words = text.incident(brief)
-            found.append(
-                _Fault("incident", brief.severity, words, scope, targets, nodes, now - brief.age_s, incident=brief.id)
+            wording = text.incident(brief)
+            drafts.append(
+                _FaultDraft(
+                    "incident", brief.severity, wording, scope, targets, nodes, now - brief.age_s, incident=brief.id
+                )
             )
-    return found
+    return drafts
 
 
-def _stands_for(fault: _Fault, brief: IncidentBrief) -> bool:
+def _matches_incident(fault: _FaultDraft, brief: IncidentBrief) -> bool:
     cause = brief.cause
     match cause.kind:
         case "link" if cause.state in (*UNUSABLE, Condition.UNPROVEN, Condition.RIDING_BACKUP, Condition.UP):
@@ -429,7 +470,7 @@ def _stands_for(fault: _Fault, brief: IncidentBrief) -> bool:
         case "link":
             return fault.kind == "link" and cause.target in fault.targets
         case "stuck":
-            return cause.state != "unfit" and bool(fault.dark)
+            return cause.state != "unfit" and bool(fault.cut_pairs)
         case "quorum":
             return fault.kind == "quorum" or bool(fault.etcd)
         case "machine" if cause.scope == "fleet":

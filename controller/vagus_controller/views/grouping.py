@@ -8,13 +8,13 @@ from functools import cached_property
 from typing import Final, NamedTuple
 
 from vagus_controller.core.fleet.fleet import Pair
-from vagus_controller.core.incidents.scopes import SHARE
+from vagus_controller.core.incidents.scopes import MIN_SCOPE_SHARE
 from vagus_controller.models.records import FaultScope
 
 # If several scopes explain the same number of pairs, the one listed first is chosen.
 _NARROWEST_FIRST: Final[tuple[FaultScope, ...]] = ("node", "site", "sites", "fleet")
 # Maximum number of grouping rounds, each of which recounts all pairs. Pairs left over are listed individually.
-_ROUNDS: Final = 12
+_MAX_ROUNDS: Final = 12
 
 _Place = tuple[FaultScope, str]
 
@@ -35,37 +35,39 @@ def pair_by_pair(pairs: list[Pair]) -> Group:
 
 
 class Grouping:
-    """Groups failing pairs by their common cause. `every` returns all pairs that could be affected."""
+    """Groups failing pairs by their common cause. `all_pairs` returns all pairs that could be affected."""
 
-    def __init__(self, every: Callable[[], Iterable[Pair]], site_of: Callable[[str], str]) -> None:
-        self._every = every
+    def __init__(self, all_pairs: Callable[[], Iterable[Pair]], site_of: Callable[[str], str]) -> None:
+        self._all_pairs = all_pairs
         self._site_of = site_of
 
     @cached_property
     def _sizes(self) -> Counter[_Place]:
-        return self._count(self._every())
+        return self._count(self._all_pairs())
 
     @cached_property
     def _has_sites(self) -> bool:
-        return any(self._site_of(a) != self._site_of(b) for a, b in self._every())
+        return any(self._site_of(a) != self._site_of(b) for a, b in self._all_pairs())
 
     def groups(self, pairs: Collection[Pair]) -> list[Group]:
         """Partition `pairs` into groups, with at most one group per scope."""
-        left = sorted(pairs)
-        found: dict[FaultScope, tuple[list[str], list[Pair]]] = {}
-        for _ in range(_ROUNDS):
-            counts = self._count(left) if len(left) > 1 else {}
-            covered = [place for place, count in counts.items() if count >= max(2, SHARE * self._sizes[place])]
+        remaining = sorted(pairs)
+        by_scope: dict[FaultScope, tuple[list[str], list[Pair]]] = {}
+        for _ in range(_MAX_ROUNDS):
+            counts = self._count(remaining) if len(remaining) > 1 else {}
+            covered = [
+                place for place, count in counts.items() if count >= max(2, MIN_SCOPE_SHARE * self._sizes[place])
+            ]
             if not covered:
                 break
-            scope, target = min(covered, key=lambda each: (-counts[each], _NARROWEST_FIRST.index(each[0]), each[1]))
-            targets, members = found.setdefault(scope, ([], []))
+            scope, target = min(covered, key=lambda place: (-counts[place], _NARROWEST_FIRST.index(place[0]), place[1]))
+            targets, members = by_scope.setdefault(scope, ([], []))
             targets += [target] if target else []
-            taken = {pair for pair in left if self._contains((scope, target), pair)}
-            members += sorted(taken)
-            left = [pair for pair in left if pair not in taken]
-        shared = [Group(scope, tuple(sorted(targets)), members) for scope, (targets, members) in found.items()]
-        return [*shared, pair_by_pair(left)] if left else shared
+            matched = {pair for pair in remaining if self._contains((scope, target), pair)}
+            members += sorted(matched)
+            remaining = [pair for pair in remaining if pair not in matched]
+        shared = [Group(scope, tuple(sorted(targets)), members) for scope, (targets, members) in by_scope.items()]
+        return [*shared, pair_by_pair(remaining)] if remaining else shared
 
     def _count(self, pairs: Iterable[Pair]) -> Counter[_Place]:
         return Counter(place for pair in pairs for place in self._places(pair))

@@ -6,7 +6,7 @@ from typing import Final, Literal
 
 from vagus_controller.core.detect.kubernetes import text
 from vagus_controller.core.detect.verdict import RANK
-from vagus_controller.core.engine import Brain
+from vagus_controller.core.engine import Engine
 from vagus_controller.models.records import Severity
 from vagus_controller.models.survival import KubernetesNodeView, KubernetesView, RiskView
 
@@ -17,9 +17,9 @@ _STATUS: Final[dict[bool | None, Literal["Ready", "NotReady", "Unknown"]]] = {
 }
 
 
-def kubernetes_view(brain: Brain) -> KubernetesView:
-    cluster = brain.cluster
-    nodes = tuple(_node(brain, name) for name in cluster.nodes)
+def kubernetes_view(engine: Engine) -> KubernetesView:
+    cluster = engine.cluster
+    nodes = tuple(_node(engine, name) for name in cluster.nodes)
     errors = tuple(f"{name}: {error}" for name, error in cluster.errors.items())
     if cluster.current:
         summary = text.summary(sum(each.status == "Ready" for each in nodes), len(nodes), cluster.differences)
@@ -31,12 +31,12 @@ def kubernetes_view(brain: Brain) -> KubernetesView:
     return KubernetesView(summary=summary, severity=severity, current=cluster.current, nodes=nodes, errors=errors)
 
 
-def _node(brain: Brain, name: str) -> KubernetesNodeView:
-    node, verdict = brain.cluster.nodes[name], brain.liveness.verdicts.get(name)
+def _node(engine: Engine, name: str) -> KubernetesNodeView:
+    node, verdict = engine.cluster.nodes[name], engine.liveness.verdicts.get(name)
     liveness = verdict.state if verdict is not None else ""
     differences = tuple(
         RiskView(code=each.kind, severity=each.severity, text=f"{text.describe(each)}.", remedy=text.remedy(each))
-        for each in brain.cluster.differences
+        for each in engine.cluster.differences
         if each.node == name
     )
     plain = Severity.OK if node.ready else Severity.WARNING

@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from vagus_controller.core.detect.link.status import UNUSABLE
-from vagus_controller.core.detect.quorum.detector import Quorum
+from vagus_controller.core.detect.quorum.detector import QuorumDetector
 from vagus_controller.core.detect.verdict import Verdict
-from vagus_controller.core.engine import Brain
+from vagus_controller.core.engine import Engine
 from vagus_controller.core.failover.decision import Candidate
 from vagus_controller.core.failover.policy import Pair
 from vagus_controller.core.failover.policy_text import unproven
@@ -34,10 +34,10 @@ from vagus_controller.models.views import (
     VerdictView,
     WindowView,
 )
-from vagus_controller.views.faults import faults, headline
+from vagus_controller.views.faults import find_faults, headline
 
 
-class Snapshot:
+class EngineSnapshot:
     """Implements `views.Snapshot` by building views on demand from the controller's core.
 
     A snapshot is valid only until the core is called again. `at` (a Unix timestamp), `broker` (the connected broker)
@@ -45,66 +45,72 @@ class Snapshot:
     """
 
     def __init__(
-        self, brain: Brain, now: float, *, at: float = 0.0, broker: str = "", incidents: tuple[IncidentBrief, ...] = ()
+        self,
+        engine: Engine,
+        now: float,
+        *,
+        at: float = 0.0,
+        broker: str = "",
+        incidents: tuple[IncidentBrief, ...] = (),
     ) -> None:
-        self._brain = brain
+        self._engine = engine
         self._now = now
         self._at = at
         self._broker = broker
         self._incidents = incidents
-        self.names: Sequence[str] = sorted(brain.fleet.nodes)
-        self.pairs: Sequence[Pair] = brain.fleet.pairs()
+        self.names: Sequence[str] = sorted(engine.fleet.nodes)
+        self.pairs: Sequence[Pair] = engine.fleet.pairs()
 
     @property
     def head(self) -> FleetView:
-        brain, now = self._brain, self._now
-        found = faults(brain, now, self._at, self._incidents)
-        text, severity = headline(brain, found)
+        engine, now = self._engine, self._now
+        current_faults = find_faults(engine, now, self._at, self._incidents)
+        text, severity = headline(engine, current_faults)
         return FleetView(
-            fleet=brain.config.fleet,
-            controller=brain.config.name,
-            version=brain.version,
-            epoch=brain.leadership.epoch,
-            mode=brain.config.failover.mode,
+            fleet=engine.config.fleet,
+            controller=engine.config.name,
+            version=engine.version,
+            epoch=engine.leadership.epoch,
+            mode=engine.config.failover.mode,
             summary=text,
             severity=severity,
-            observer=shown(brain.observer, now),
-            certificates=shown(brain.certificates.verdict, now),
+            observer=verdict_view(engine.observer, now),
+            certificates=verdict_view(engine.certificates.verdict, now),
             broker=self._broker,
-            uptime_s=now - brain.started,
+            uptime_s=now - engine.started,
             at=self._at,
             nodes=(),
             pairs=(),
-            quorum=quorum_view(brain.quorum, brain.quorum_verdict, brain.fleet, now),
-            pauses=tuple(pause.view(now) for pause in brain.pauses.standing),
+            quorum=quorum_view(engine.quorum, engine.quorum_verdict, engine.fleet, now),
+            pauses=tuple(pause.view(now) for pause in engine.pauses.active),
             incidents=self._incidents,
-            faults=found,
-            leads=brain.leadership.leads,
-            standing=brain.leadership.reason,
+            faults=current_faults,
+            leads=engine.leadership.leads,
+            standing=engine.leadership.reason,
             windows=tuple(
-                WindowView(scope=one.scope, target=one.target, at=one.at, reason=one.reason)
-                for one in brain.failover.windows.open(self._at)
+                WindowView(scope=window.scope, target=window.target, at=window.at, reason=window.reason)
+                for window in engine.failover.windows.open(self._at)
             ),
         )
 
     def node(self, name: str) -> NodeView:
-        return _node(self._brain, name, self._now)
+        return _node_view(self._engine, name, self._now)
 
     def pair(self, pair: Pair) -> PairView:
-        return _pair(self._brain, pair, self._now)
+        return _pair_view(self._engine, pair, self._now)
 
-    def whole(self) -> FleetView:
+    def full_view(self) -> FleetView:
         return replace(self.head, nodes=tuple(map(self.node, self.names)), pairs=tuple(map(self.pair, self.pairs)))
 
-    def stirred(self, since: int) -> tuple[list[str], list[Pair], int]:
-        fleet = self._brain.fleet
-        names, count = fleet.stirred(since)
+    def changed_since(self, since: int) -> tuple[list[str], list[Pair], int]:
+        fleet = self._engine.fleet
+        names, count = fleet.changed_since(since)
         pairs = (pair for name in names for pair in fleet.pairs_of(name) if fleet.has(pair))
-        moved = (pair for pair in self._brain.failover.intents if fleet.has(pair))
+        moved = (pair for pair in self._engine.failover.intents if fleet.has(pair))
         return names, list(dict.fromkeys((*moved, *pairs))), count
 
 
-def shown(verdict: Verdict, now: float) -> VerdictView:
+def verdict_view(verdict: Verdict, now: float) -> VerdictView:
     return VerdictView(
         kind=verdict.kind,
         subject=verdict.subject,
@@ -116,22 +122,22 @@ def shown(verdict: Verdict, now: float) -> VerdictView:
     )
 
 
-def quorum_view(quorum: Quorum, verdict: Verdict, fleet: Fleet, now: float) -> QuorumView:
+def quorum_view(quorum: QuorumDetector, verdict: Verdict, fleet: Fleet, now: float) -> QuorumView:
     """Return the view of etcd's quorum as of its last evaluation."""
-    found = quorum.findings
+    findings = quorum.findings
     return QuorumView(
-        verdict=shown(verdict, now),
-        leader=found.leader,
-        term=found.term,
-        voters=len(found.voters),
-        answering=sum(voter.etcd is not None for voter in found.voters),
-        margin=found.margin,
-        members=tuple(_member(fleet, name, now) for name in found.members),
+        verdict=verdict_view(verdict, now),
+        leader=findings.leader,
+        term=findings.term,
+        voters=len(findings.voters),
+        answering=sum(voter.etcd is not None for voter in findings.voters),
+        margin=findings.margin,
+        members=tuple(_member_view(fleet, name, now) for name in findings.members),
         leader_changes_1h=quorum.changes_1h(now),
     )
 
 
-def _member(fleet: Fleet, name: str, now: float) -> MemberView:
+def _member_view(fleet: Fleet, name: str, now: float) -> MemberView:
     state = fleet.nodes.get(name)
     etcd = state.report.etcd if state is not None and state.report is not None else None
     if etcd is None or state is None or state.report_at is None:
@@ -140,27 +146,27 @@ def _member(fleet: Fleet, name: str, now: float) -> MemberView:
 
 
 def summary(
-    brain: Brain, now: float, at: float = 0.0, incidents: tuple[IncidentBrief, ...] = ()
+    engine: Engine, now: float, at: float = 0.0, incidents: tuple[IncidentBrief, ...] = ()
 ) -> tuple[str, Severity]:
     """Return a one-line summary of the fleet's health, worst fault first, and its severity."""
-    return headline(brain, faults(brain, now, at, incidents))
+    return headline(engine, find_faults(engine, now, at, incidents))
 
 
-def _node(brain: Brain, name: str, now: float) -> NodeView:
-    state = brain.fleet.nodes[name]
+def _node_view(engine: Engine, name: str, now: float) -> NodeView:
+    state = engine.fleet.nodes[name]
     presence, report, observed = state.presence, state.report, state.observed
     unknown = VerdictView(
         kind="load", subject=name, state="unknown", severity=Severity.UNKNOWN, reason="no report yet", since_s=0.0
     )
-    load = brain.load.verdicts.get(name)
-    liveness, machine = brain.liveness.verdicts.get(name), brain.machines.verdicts.get(name)
+    load = engine.load.verdicts.get(name)
+    liveness, machine = engine.liveness.verdicts.get(name), engine.machines.verdicts.get(name)
     return NodeView(
         name=name,
         site=state.site,
         online=presence is not None and presence.online,
-        liveness=shown(liveness, now) if liveness is not None else unknown,
-        load=shown(load, now) if load is not None else unknown,
-        machine=shown(machine, now) if machine is not None and machine.severity is not Severity.OK else None,
+        liveness=verdict_view(liveness, now) if liveness is not None else unknown,
+        load=verdict_view(load, now) if load is not None else unknown,
+        machine=verdict_view(machine, now) if machine is not None and machine.severity is not Severity.OK else None,
         version=presence.version if presence is not None else "",
         reflex=presence.reflex if presence is not None else "",
         addresses=presence.addresses if presence is not None else (),
@@ -173,26 +179,26 @@ def _node(brain: Brain, name: str, now: float) -> NodeView:
         observed=observed.paths if observed is not None else {},
         drift=observed.drift if observed is not None else (),
         report=report,
-        relaying=_relaying(brain, name, now),
+        relaying=_relaying(engine, name, now),
     )
 
 
-def _relaying(brain: Brain, name: str, now: float) -> tuple[RelayView, ...]:
-    state, links = brain.fleet.nodes[name], brain.links.relayed_by(name)
-    heard = state.report_at is not None and now - state.report_at <= brain.fleet.silent_after(state)
-    counters = state.report.relayed if heard and state.report is not None else ()
-    found = []
-    for path in sorted({path for _, path in links} | {each.path for each in counters}):
-        counted = [each for each in counters if each.path == path]
-        found.append(
+def _relaying(engine: Engine, name: str, now: float) -> tuple[RelayView, ...]:
+    state, links = engine.fleet.nodes[name], engine.links.relayed_by(name)
+    is_reporting = state.report_at is not None and now - state.report_at <= engine.fleet.silent_after(state)
+    counters = state.report.relayed if is_reporting and state.report is not None else ()
+    views = []
+    for path in sorted({path for _, path in links} | {counter.path for counter in counters}):
+        counted = [counter for counter in counters if counter.path == path]
+        views.append(
             RelayView(
                 path=path,
-                pairs=tuple("--".join(pair) for pair, over in links if over == path),
-                bytes=sum(each.bytes for each in counted) if counted else None,
-                bps=sum(each.bps for each in counted) if counted else None,
+                pairs=tuple("--".join(pair) for pair, link_path in links if link_path == path),
+                bytes=sum(counter.bytes for counter in counted) if counted else None,
+                bps=sum(counter.bps for counter in counted) if counted else None,
             )
         )
-    return tuple(found)
+    return tuple(views)
 
 
 def agent_view(fleet: Fleet, name: str) -> AgentView:
@@ -222,8 +228,8 @@ def agent_view(fleet: Fleet, name: str) -> AgentView:
     )
 
 
-def _pair(brain: Brain, pair: Pair, now: float) -> PairView:
-    failover, fleet = brain.failover, brain.fleet
+def _pair_view(engine: Engine, pair: Pair, now: float) -> PairView:
+    failover, fleet = engine.failover, engine.fleet
     intent = failover.intent(fleet, pair)
     observed = []
     for node, peer in (pair, pair[::-1]):
@@ -233,7 +239,7 @@ def _pair(brain: Brain, pair: Pair, now: float) -> PairView:
     waiting = failover.waiting(pair)
     if waiting is not None:
         status, reason = ("recommended" if waiting.kind == "recommend" else "waiting"), waiting.reason
-    elif intent.trial_from or brain.plans.moving(pair):
+    elif intent.trial_from or engine.plans.is_moving(pair):
         status = "moving"
     elif intent.origin == "operator":
         status = "held"
@@ -245,24 +251,25 @@ def _pair(brain: Brain, pair: Pair, now: float) -> PairView:
         status=status,
         origin=intent.origin,
         reason=reason,
-        since_s=max(now - intent.since, 0.0) if intent.since else now - brain.started,
-        paths=tuple(_path(brain, each, now) for each in failover.candidates(fleet, pair, now).values()),
-        drill=brain.drills.last.get(pair),
+        since_s=max(now - intent.since, 0.0) if intent.since else now - engine.started,
+        paths=tuple(_path_view(engine, each, now) for each in failover.candidates(fleet, pair, now).values()),
+        drill=engine.drills.last.get(pair),
         move_warnings=tuple(
-            MoveWarning(code=each.finding.code, text=describe(each)) for each in unprotected.of_pair(fleet, pair)
+            MoveWarning(code=each.finding.code, text=describe(each))
+            for each in unprotected.findings_for_pair(fleet, pair)
         ),
     )
 
 
-def _path(brain: Brain, candidate: Candidate, now: float) -> PathView:
+def _path_view(engine: Engine, candidate: Candidate, now: float) -> PathView:
     pair, path, connected = candidate.link.pair, candidate.link.path, candidate.link.connection
-    verdict = brain.links.verdicts.get((pair, path))
-    fleet, (a, b) = brain.fleet, pair
+    verdict = engine.links.verdicts.get((pair, path))
+    fleet, (a, b) = engine.fleet, pair
     offers = [state.path_offer(path) for node in pair if (state := fleet.nodes.get(node)) is not None]
     first, second = fleet.link(a, b, path), fleet.link(b, a, path)
     return PathView(
         path=path,
-        verdict=shown(verdict, now) if verdict is not None else _not_looked_at(pair, path),
+        verdict=verdict_view(verdict, now) if verdict is not None else _unevaluated_verdict(pair, path),
         ends=(
             LinkEnd(node=a, link=first.link if first is not None else None),
             LinkEnd(node=b, link=second.link if second is not None else None),
@@ -270,14 +277,14 @@ def _path(brain: Brain, candidate: Candidate, now: float) -> PathView:
         proven=candidate.proven,
         unproven="" if candidate.proven else unproven(candidate),
         unusable=candidate.link.condition in UNUSABLE,
-        idle_interval_s=fleet.every_s(pair, path),
+        idle_interval_s=fleet.probe_interval_s(pair, path),
         metered=any(offer is not None and offer.metered for offer in offers),
         transport=connected.transport,
         relayed_by=", ".join(connected.relays),
     )
 
 
-def _not_looked_at(pair: Pair, path: str) -> VerdictView:
+def _unevaluated_verdict(pair: Pair, path: str) -> VerdictView:
     return VerdictView(
         kind="link",
         subject=f"{pair[0]}--{pair[1]}/{path}",

@@ -24,17 +24,17 @@ def tap(name: str) -> int:
     return device
 
 
-def main(seconds: float, one: int, two: int) -> None:
-    under_way: deque[tuple[float, int, bytes]] = deque()
+def main(seconds: float, tap_a: int, tap_b: int) -> None:
+    in_flight: deque[tuple[float, int, bytes]] = deque()
     while True:
-        wait = max(0.0, under_way[0][0] - time.monotonic()) if under_way else None
-        for device in select.select([one, two], [], [], wait)[0]:
+        wait = max(0.0, in_flight[0][0] - time.monotonic()) if in_flight else None
+        for device in select.select([tap_a, tap_b], [], [], wait)[0]:
             with contextlib.suppress(OSError):  # The tap is drained or down.
                 while True:
                     frame = os.read(device, 65536)
-                    under_way.append((time.monotonic() + seconds, two if device == one else one, frame))
-        while under_way and under_way[0][0] <= time.monotonic():
-            _, device, frame = under_way.popleft()
+                    in_flight.append((time.monotonic() + seconds, tap_b if device == tap_a else tap_a, frame))
+        while in_flight and in_flight[0][0] <= time.monotonic():
+            _, device, frame = in_flight.popleft()
             with contextlib.suppress(OSError):
                 os.write(device, frame)
 

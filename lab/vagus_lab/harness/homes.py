@@ -15,16 +15,16 @@ from collections.abc import Mapping, Sequence
 from ipaddress import ip_address, ip_network
 from typing import Any
 
-from vagus_controller.config import Join
+from vagus_controller.config import JoinConfig
 from vagus_controller.joining import settings as joining
-from vagus_controller.joining.registry import Entry
+from vagus_controller.joining.registry import RegistryEntry
 from vagus_lab.harness import hosts, services, tailscale_rules
-from vagus_lab.harness.faults import FAULTS, ROUTER_FAULTS, do_fault
-from vagus_lab.harness.hosts import HERE, INTERFACE, NETWORKS, PORT, Host, HostSpec, PathName
+from vagus_lab.harness.faults import FAULTS, ROUTER_FAULTS, inject_fault
+from vagus_lab.harness.hosts import HERE, INTERFACE, NETWORKS, PORT, HostSpec, LabHost, PathName
 from vagus_lab.harness.lab import Lab
-from vagus_lab.harness.namespaces import LabError, Process, weigh
+from vagus_lab.harness.namespaces import LabError, LabProcess, set_cpu_weight
 from vagus_lab.harness.routers import Router, RouterSpec, uplink_script
-from vagus_lab.polling import PATIENCE_S
+from vagus_lab.polling import DEFAULT_TIMEOUT_S
 
 _SERVICE_NETWORKS = ("10.118.0.0/24", "fd76::/64")
 _RELAY_ALIASES = ip_network("240.0.0.0/4")
@@ -54,10 +54,10 @@ class HomesLab(Lab):
         self.routers: dict[str, Router] = {}
 
     def close(self) -> None:
-        with contextlib.ExitStack() as rest:
-            rest.callback(super().close)
+        with contextlib.ExitStack() as stack:
+            stack.callback(super().close)
             for router in self.routers.values():
-                rest.callback(router.close)
+                stack.callback(router.close)
 
     def router(self, site: str) -> Router:
         if site not in self.routers:
@@ -65,7 +65,7 @@ class HomesLab(Lab):
         return self.routers[site]
 
     def fault(self, name: str, *args: str) -> object:
-        return do_fault(self, name, *args, known={**FAULTS, **ROUTER_FAULTS})
+        return inject_fault(self, name, *args, available={**FAULTS, **ROUTER_FAULTS})
 
     def renumber(self, site: str) -> None:
         """Give the home a new public address, and update the overlay's endpoints.
@@ -78,32 +78,32 @@ class HomesLab(Lab):
 
     # --- network -----------------------------------------------------------------------------------------------------
 
-    def _set_up(self, fresh: Sequence[Host]) -> None:
+    def _set_up(self, new_hosts: Sequence[LabHost]) -> None:
         if self._cgroup is not None:
             # The internet and the public hosts forward packets for the whole fleet. With only one Pi's CPU share they
             # would delay all traffic.
-            for name in ("internet", *(host.name for host in fresh if host.site not in self._homes)):
-                weigh(self._cgroup / name, len(self.hosts))
+            for name in ("internet", *(host.name for host in new_hosts if host.site not in self._homes)):
+                set_cpu_weight(self._cgroup / name, len(self.hosts))
         for index, (site, spec) in enumerate(self._homes.items(), 1):
             if site not in self.routers:
                 self.routers[site] = Router(site, index, spec, self.internet)
                 self.routers[site].power_on()
-        for host in fresh:
+        for host in new_hosts:
             self._connect(host)
-        self._shell((host, self._network(host)) for host in fresh)
+        self._shell((host, self._network(host)) for host in new_hosts)
         self._apply_faults()
-        self._start_overlay(fresh)
+        self._start_overlay(new_hosts)
 
-    def _connect(self, host: Host) -> None:
+    def _connect(self, host: LabHost) -> None:
         if host.site in self.routers:
             self.routers[host.site].plug_in(host)
             return
-        self.internet.wire([host])
+        self.internet.connect([host])
         if delay_s := self._delays.get(host.site):
             self.internet.delay(host, delay_s)
         self._shell([(host, uplink_script(host.underlay, host.underlay6))])
 
-    def _network(self, host: Host) -> str:
+    def _network(self, host: LabHost) -> str:
         """Return the script that sets up the host's service addresses and firewall.
 
         The firewall admits Tailscale and the ports listed in docs/networks.md.
@@ -131,8 +131,8 @@ table inet firewall {{
 }}
 END"""
 
-    def _start_overlay(self, fresh: Sequence[Host]) -> None:
-        for host in fresh:
+    def _start_overlay(self, new_hosts: Sequence[LabHost]) -> None:
+        for host in new_hosts:
             if host.site in self.routers:
                 self.routers[host.site].map_port(self._overlay_endpoint(host)[1], host, PORT["overlay"])
             host.start_tunnel("overlay")
@@ -140,14 +140,14 @@ END"""
             state = self._localapi_file(host)
             host.python(HERE / "localapi_standin.py", "/run/tailscale/tailscaled.sock", state, name="localapi")
         rules = f"{tailscale_rules.rules_script('add', self.ipv6)}\n{tailscale_rules.filter_script(drop=True)}"
-        self._shell((host, f"{self._tunnel(host, 'overlay')}\n{rules}") for host in fresh)
+        self._shell((host, f"{self._tunnel(host, 'overlay')}\n{rules}") for host in new_hosts)
 
-    def _overlay_endpoint(self, host: Host) -> tuple[str, int]:
+    def _overlay_endpoint(self, host: LabHost) -> tuple[str, int]:
         if host.site in self.routers:
             return self.routers[host.site].public, PORT["overlay"] + host.number
         return super()._overlay_endpoint(host)
 
-    def _endpoint(self, host: Host, peer: Host, path: PathName) -> str:
+    def _endpoint(self, host: LabHost, peer: LabHost, path: PathName) -> str:
         if host.site == peer.site or tuple(sorted((host.name, peer.name))) in self._relayed:
             return super()._endpoint(host, peer, path)
         return "{}:{}".format(*self._overlay_endpoint(peer))
@@ -162,30 +162,30 @@ END"""
         faults += [(flow, f"meta length > {size - _TUNNEL_OVERHEAD}") for flow, size in self._narrow.items()]
         scripts = dict.fromkeys(self.hosts.values(), "flush chain inet lab faults\n")
         for (path, sender, receiver), condition in faults:
-            four, six = sender.tunnel_addresses(path)
-            for source in (f"ip saddr {{ {four}, {sender.service} }}", f"ip6 saddr {{ {six}, {sender.service6} }}"):
+            ipv4, ipv6 = sender.tunnel_addresses(path)
+            for source in (f"ip saddr {{ {ipv4}, {sender.service} }}", f"ip6 saddr {{ {ipv6}, {sender.service6} }}"):
                 rule = f"iifname {self.interfaces[path]} {source} {condition} drop"
                 scripts[receiver] += f"add rule inet lab faults {rule}\n"
         return self._nft(scripts)
 
     @staticmethod
-    def _nft(scripts: Mapping[Host, str]) -> float:
+    def _nft(scripts: Mapping[LabHost, str]) -> float:
         """Apply the nftables scripts in all running hosts almost simultaneously, and return the time just before."""
-        waiting = {host: host.popen(["nft", "-f", "-"], stdin=subprocess.PIPE) for host in scripts if host.alive}
-        at = time.monotonic()
-        for host, nft in waiting.items():
+        processes = {host: host.popen(["nft", "-f", "-"], stdin=subprocess.PIPE) for host in scripts if host.alive}
+        applied_at = time.monotonic()
+        for host, nft in processes.items():
             assert nft.stdin is not None
             with nft.stdin:
                 nft.stdin.write(scripts[host])
-        for host, nft in waiting.items():
-            if nft.wait(PATIENCE_S):
+        for host, nft in processes.items():
+            if nft.wait(DEFAULT_TIMEOUT_S):
                 raise LabError(f"{host.name}: nft refused:\n{scripts[host]}")
-        return at
+        return applied_at
 
     # --- agents ------------------------------------------------------------------------------------------------------
 
-    def _entry(self, host: Host) -> Entry:
-        return Entry(
+    def _entry(self, host: LabHost) -> RegistryEntry:
+        return RegistryEntry(
             name=host.name,
             site=host.site,
             addresses=(host.service, host.service6),
@@ -194,16 +194,16 @@ END"""
             here="broker" in host.roles,
         )
 
-    def _join_settings(self) -> Join:
-        return Join(
-            address=self.the("broker").underlay,
+    def _join_settings(self) -> JoinConfig:
+        return JoinConfig(
+            address=self.host_with_role("broker").underlay,
             service_networks=tuple(map(ip_network, _SERVICE_NETWORKS)),
             backup_networks=tuple(map(ip_network, NETWORKS["backup"])),
         )
 
-    def agent_settings(self, host: Host, over: services.Settings | None = None) -> dict[str, Any]:
+    def agent_settings(self, host: LabHost, overrides: services.Settings | None = None) -> dict[str, Any]:
         """Return the settings that the controller generates for a joining node, with paths in the host's directory."""
-        broker = self.the("broker")
+        broker = self.host_with_role("broker")
         entries = self._entry(host), self._entry(broker)
         text = joining.agent_toml(
             services.FLEET, self._join_settings(), *entries, tailscale=True, port=self.tunnel_port
@@ -214,14 +214,14 @@ END"""
         settings["mqtt"]["password_file"] = str(host.directory / "password")
         if "etcd" in host.roles:
             settings["etcd"] = {"endpoint": "127.0.0.1:2379"}
-        return services.merge(services.merge(settings, self._agent_settings), over or {})
+        return services.merge(services.merge(settings, self._agent_settings), overrides or {})
 
-    def controller_settings(self, over: services.Settings | None = None) -> dict[str, Any]:
+    def controller_settings(self, overrides: services.Settings | None = None) -> dict[str, Any]:
         """Return controller settings without a list of nodes, so that nodes become known by joining."""
-        return super().controller_settings({"nodes": None, **(over or {})})
+        return super().controller_settings({"nodes": None, **(overrides or {})})
 
     @staticmethod
-    def _run_agent(host: Host) -> Process:
+    def _run_agent(host: LabHost) -> LabProcess:
         """Bring the tunnel up and then run the agent, as the units vagus-tunnel and vagus-agent do."""
         services.write_private(host.directory / "wireguard.key", host.key["backup"].private + "\n")
         # `tunnel up` runs in its own session, so that wireguard-go survives a signal sent to the agent.
@@ -234,16 +234,16 @@ END"""
 
         The value is "" if the endpoint is missing or unknown.
         """
-        found = {}
-        for host in (one for one in self.hosts.values() if one.alive):
-            shown = host.run(["wg", "show", self.interfaces["backup"], "endpoints"], check=False).stdout
-            endpoints = dict(line.split() for line in shown.splitlines())
+        result = {}
+        for host in (candidate for candidate in self.hosts.values() if candidate.alive):
+            output = host.run(["wg", "show", self.interfaces["backup"], "endpoints"], check=False).stdout
+            endpoints = dict(line.split() for line in output.splitlines())
             for peer in self.others(host):
                 address = endpoints.get(peer.key["backup"].public, "").rpartition(":")[0].strip("[]")
-                found[host.name, peer.name] = self._transport(host, peer, address)
-        return found
+                result[host.name, peer.name] = self._transport(host, peer, address)
+        return result
 
-    def _transport(self, host: Host, peer: Host, address: str) -> str:
+    def _transport(self, host: LabHost, peer: LabHost, address: str) -> str:
         if host.site == peer.site and address in (peer.underlay, peer.underlay6):
             return "lan"
         if address in (self._overlay_endpoint(peer)[0], peer.underlay6):

@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Literal
 
 from vagus_lab.harness import tailscale_rules
-from vagus_lab.harness.namespaces import Namespace, Process
-from vagus_lab.polling import PATIENCE_S
+from vagus_lab.harness.namespaces import LabProcess, Namespace
+from vagus_lab.polling import DEFAULT_TIMEOUT_S
 
 PathName = Literal["overlay", "backup"]
 HERE = Path(__file__).parent
@@ -64,7 +64,7 @@ class TunnelKey:
 
 
 @dataclasses.dataclass(frozen=True)
-class Pings:
+class PingResult:
     """The result of a series of pings.
 
     `rtts` holds round-trip times in seconds, with None for an unanswered ping. `errors` describes ICMP errors and
@@ -79,7 +79,7 @@ class Pings:
         return len([rtt for rtt in self.rtts if rtt is not None])
 
 
-class Host(Namespace):
+class LabHost(Namespace):
     """A `Namespace` with addresses and roles.
 
     `number` counts from 1. If `cgnat` is true, the host uses its overlay addresses as its service addresses.
@@ -100,16 +100,16 @@ class Host(Namespace):
         self.roles = frozenset(spec.roles)
         self.agent = spec.agent
         self.number = number
-        self.underlay = _nth("198.18.0.0", number)
-        self.underlay6 = _nth("2001:db8::", number)
-        self.service = _nth("10.118.0.0", number)
-        self.service6 = _nth("fd76::", number)
-        self.overlay = _nth("100.64.0.0", number)
-        self.overlay6 = _nth("fd7a:115c:a1e0::", number)
+        self.underlay = _nth_address("198.18.0.0", number)
+        self.underlay6 = _nth_address("2001:db8::", number)
+        self.service = _nth_address("10.118.0.0", number)
+        self.service6 = _nth_address("fd76::", number)
+        self.overlay = _nth_address("100.64.0.0", number)
+        self.overlay6 = _nth_address("fd7a:115c:a1e0::", number)
         if cgnat:
             self.service, self.service6 = self.overlay, self.overlay6
-        self.backup = _nth("10.60.0.0", number)
-        self.backup6 = _nth("fd60::", number)
+        self.backup = _nth_address("10.60.0.0", number)
+        self.backup6 = _nth_address("fd60::", number)
         # Networks behind this host. Both tunnels also carry their traffic.
         self.prefixes: Sequence[str] = ()
         self.key: Mapping[PathName, TunnelKey] = {"overlay": keys[0], "backup": keys[1]}
@@ -119,12 +119,15 @@ class Host(Namespace):
 
     def ping(
         self, address: str, *, count: int = 3, interval_s: float = 0.05, timeout_s: float = 10.0, source: str = ""
-    ) -> Pings:
+    ) -> PingResult:
         argv = [sys.executable, "-I", "-S", str(HERE / "ping.py"), address, count, interval_s, timeout_s, source]
-        done = self.run([str(one) for one in argv if one != ""], timeout_s=count * interval_s + timeout_s + PATIENCE_S)
-        return Pings(**json.loads(done.stdout))
+        result = self.run(
+            [str(argument) for argument in argv if argument != ""],
+            timeout_s=count * interval_s + timeout_s + DEFAULT_TIMEOUT_S,
+        )
+        return PingResult(**json.loads(result.stdout))
 
-    def listens(self, port: int) -> bool:
+    def is_listening(self, port: int) -> bool:
         """Return whether a TCP socket listens on `port` in the host."""
         for table in ("tcp", "tcp6"):
             for line in Path(f"/proc/{self.pid}/net/{table}").read_text().splitlines()[1:]:
@@ -133,7 +136,7 @@ class Host(Namespace):
                     return True
         return False
 
-    def hog(self, tasks: int = 25, seconds: float = 60.0, *, name: str = "hog", nice: int = 0) -> Process:
+    def hog(self, tasks: int = 25, seconds: float = 60.0, *, name: str = "hog", nice: int = 0) -> LabProcess:
         """Start `tasks` busy-looping processes called `name`, which exit after `seconds`.
 
         All hosts share one kernel, so every host sees the load and the CPU pressure, but only this host sees the
@@ -143,11 +146,11 @@ class Host(Namespace):
         busy.parent.mkdir(exist_ok=True)
         if not busy.exists():
             busy.symlink_to(shutil.which("dash") or "/bin/sh")
-        one = f"timeout --foreground {seconds} nice -n {nice} {busy} -c 'while :; do :; done'"
-        script = f"i=0; while [ $i -lt {tasks} ]; do i=$((i+1)); {one} & done; wait"
+        loop = f"timeout --foreground {seconds} nice -n {nice} {busy} -c 'while :; do :; done'"
+        script = f"i=0; while [ $i -lt {tasks} ]; do i=$((i+1)); {loop} & done; wait"
         return self.spawn(["sh", "-c", script], name=name)
 
-    def start_tunnel(self, path: PathName) -> Process:
+    def start_tunnel(self, path: PathName) -> LabProcess:
         # A killed wireguard-go leaves its socket behind, which would be mistaken for the new daemon's.
         Path(f"/proc/{self.pid}/root/run/wireguard/{INTERFACE[path]}.sock").unlink(missing_ok=True)
         # One Go thread is enough for the lab, and leaves the CPU to the programs under test.
@@ -158,7 +161,7 @@ class Host(Namespace):
 # --- shell scripts that set up a host --------------------------------------------------------------------------------
 
 
-def network_script(host: Host, ipv6: bool, *, cgnat_drop: bool = True) -> str:
+def network_script(host: LabHost, ipv6: bool, *, cgnat_drop: bool = True) -> str:
     """Return a script that sets up the underlay, default route, service addresses and Tailscale's rules."""
     sysctl = "net.ipv6.conf.all.accept_dad=0 net.ipv6.conf.default.accept_dad=0 net.ipv6.conf.default.accept_ra=0"
     if not ipv6:
@@ -168,14 +171,14 @@ def network_script(host: Host, ipv6: bool, *, cgnat_drop: bool = True) -> str:
         "link set wan0 up",
         f"route add default via {INTERNET} dev wan0",
         f"addr add {host.service}/32 dev lo",
-        *(f"rule add pref {pref} {what}" for pref, what in tailscale_rules.RULES),
+        *(f"rule add pref {pref} {selector}" for pref, selector in tailscale_rules.RULES),
     ]
     if ipv6:
         batch += [
             f"addr add {host.underlay6}/64 dev wan0 nodad",
             f"-6 route add default via {INTERNET6} dev wan0",
             f"addr add {host.service6}/128 dev lo nodad",
-            *(f"-6 rule add pref {pref} {what}" for pref, what in tailscale_rules.RULES),
+            *(f"-6 rule add pref {pref} {selector}" for pref, selector in tailscale_rules.RULES),
         ]
     return "\n".join(
         (
@@ -188,7 +191,11 @@ def network_script(host: Host, ipv6: bool, *, cgnat_drop: bool = True) -> str:
 
 
 def tunnel_script(
-    host: Host, peers: Iterable[Host], path: PathName, ipv6: bool, endpoint: Callable[[Host, Host, PathName], str]
+    host: LabHost,
+    peers: Iterable[LabHost],
+    path: PathName,
+    ipv6: bool,
+    endpoint: Callable[[LabHost, LabHost, PathName], str],
 ) -> str:
     """Return a script that gives a started wireguard-go its keys, peers, addresses and routes.
 
@@ -200,12 +207,12 @@ def tunnel_script(
         allowed = [*peer.tunnel_addresses(path), peer.service, peer.service6, *peer.prefixes]
         conf += ["[Peer]", f"PublicKey = {peer.key[path].public}", f"AllowedIPs = {', '.join(allowed)}"]
         conf.append(f"Endpoint = {endpoint(host, peer, path)}")
-    four, six = host.tunnel_addresses(path)
+    address4, address6 = host.tunnel_addresses(path)
     # Tailscale uses a /32 address and one route per peer in table 52. Plain WireGuard puts its whole network on the
     # interface.
-    batch = [f"addr add {four}/{32 if path == 'overlay' else 16} dev {device}"]
+    batch = [f"addr add {address4}/{32 if path == 'overlay' else 16} dev {device}"]
     if ipv6:
-        batch.append(f"addr add {six}/{128 if path == 'overlay' else 64} dev {device} nodad")
+        batch.append(f"addr add {address6}/{128 if path == 'overlay' else 64} dev {device} nodad")
     batch.append(f"link set {device} mtu {MTU[path]} up")
     if path == "overlay":
         batch += [f"route add {peer.overlay} dev {device} table 52" for peer in peers]
@@ -229,7 +236,7 @@ def tunnel_script(
     )
 
 
-def service_routes(host: Host, peers: Iterable[Host], path: PathName, ipv6: bool) -> list[str]:
+def service_routes(host: LabHost, peers: Iterable[LabHost], path: PathName, ipv6: bool) -> list[str]:
     """Return `ip` commands that route the peers' service addresses over `path`, in Tailscale's table 52."""
     routes = []
     for peer in peers:
@@ -244,9 +251,9 @@ def ip_batch(lines: Sequence[str]) -> str:
 
     Commands that start with -6 get a separate batch, because a batch has only one address family.
     """
-    four = [line for line in lines if not line.startswith("-6 ")]
-    six = [line.removeprefix("-6 ") for line in lines if line.startswith("-6 ")]
-    parts = (("ip", four), ("ip -6", six))
+    lines4 = [line for line in lines if not line.startswith("-6 ")]
+    lines6 = [line.removeprefix("-6 ") for line in lines if line.startswith("-6 ")]
+    parts = (("ip", lines4), ("ip -6", lines6))
     return "\n".join(f"{ip} -batch - <<'END'\n" + "\n".join(batch) + "\nEND" for ip, batch in parts if batch)
 
 
@@ -254,9 +261,9 @@ def tunnel_keys(count: int) -> list[TunnelKey]:
     private = [base64.b64encode(os.urandom(32)).decode() for _ in range(count)]
     script = "while read -r key; do echo $key | wg pubkey; done"
     argv = ["sh", "-ec", script]
-    done = subprocess.run(argv, input="\n".join(private) + "\n", capture_output=True, text=True, check=True)
-    return [TunnelKey(*pair) for pair in zip(private, done.stdout.split(), strict=True)]
+    result = subprocess.run(argv, input="\n".join(private) + "\n", capture_output=True, text=True, check=True)
+    return [TunnelKey(*pair) for pair in zip(private, result.stdout.split(), strict=True)]
 
 
-def _nth(base: str, number: int) -> str:
+def _nth_address(base: str, number: int) -> str:
     return str(ipaddress.ip_address(base) + number)

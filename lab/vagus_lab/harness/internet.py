@@ -14,9 +14,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
-from vagus_lab.harness.hosts import HERE, INTERNET, INTERNET6, PORT, Host, PathName
+from vagus_lab.harness.hosts import HERE, INTERNET, INTERNET6, PORT, LabHost, PathName
 from vagus_lab.harness.namespaces import LabError, Namespace
-from vagus_lab.polling import PATIENCE_S, until
+from vagus_lab.polling import DEFAULT_TIMEOUT_S, until
 
 MAX_HOSTS = 200
 _RELAY_PORTS = 20000
@@ -49,15 +49,15 @@ ip link set inet0 up
 """
 
 
-class Flow(NamedTuple):
+class PathFlow(NamedTuple):
     """The packets from one host to another over one path."""
 
     path: PathName
-    src: Host
-    dst: Host
+    src: LabHost
+    dst: LabHost
 
 
-class Subscriber(Protocol):
+class InternetSubscriber(Protocol):
     """A host or router that is connected directly to the internet."""
 
     number: int
@@ -72,15 +72,15 @@ class Internet(Namespace):
     def set_up(self) -> None:
         self.run(["sh", "-ec", _SETUP], input=_NFT)
 
-    def guard(self, four: str, six: str) -> None:
-        """Also count and drop unencrypted packets to the networks `four` (IPv4) and `six` (IPv6)."""
+    def guard(self, ipv4: str, ipv6: str) -> None:
+        """Also count and drop unencrypted packets to the networks `ipv4` (IPv4) and `ipv6` (IPv6)."""
         lines = (
-            f"add rule bridge lab prerouting ip daddr {four} goto leaked",
-            f"add rule bridge lab prerouting ip6 daddr {six} goto leaked",
+            f"add rule bridge lab prerouting ip daddr {ipv4} goto leaked",
+            f"add rule bridge lab prerouting ip6 daddr {ipv6} goto leaked",
         )
         self.run(["nft", "-f", "-"], input="\n".join(lines) + "\n")
 
-    def wire(self, hosts: Iterable[Subscriber]) -> None:
+    def connect(self, hosts: Iterable[InternetSubscriber]) -> None:
         """Give each host a `wan0` interface whose other end is attached to the bridge."""
         hosts = tuple(hosts)
         links = [f"link add h{host.number} type veth peer name wan0 netns {host.pid}" for host in hosts]
@@ -90,13 +90,13 @@ class Internet(Namespace):
         # Delete old veth ends first. A killed host's end remains until the kernel has cleared its namespace, which can
         # take seconds.
         old = "\n".join(f"link del h{host.number}" for host in hosts)
-        subprocess.run(argv, check=False, input=old, capture_output=True, text=True, timeout=PATIENCE_S)
+        subprocess.run(argv, check=False, input=old, capture_output=True, text=True, timeout=DEFAULT_TIMEOUT_S)
         argv.remove("-force")
-        done = subprocess.run(
-            argv, check=False, input="\n".join(links), capture_output=True, text=True, timeout=PATIENCE_S
+        result = subprocess.run(
+            argv, check=False, input="\n".join(links), capture_output=True, text=True, timeout=DEFAULT_TIMEOUT_S
         )
-        if done.returncode != 0:
-            raise LabError(f"internet: {done.stderr.strip()}")
+        if result.returncode != 0:
+            raise LabError(f"internet: {result.stderr.strip()}")
 
     def route(self, prefix6: str, via: str) -> None:
         """Route a home's IPv6 prefix to its router, and enable IP forwarding between all subscribers."""
@@ -105,8 +105,8 @@ class Internet(Namespace):
         settings += [f"net.bridge.bridge-nf-call-{tables}=0" for tables in ("iptables", "ip6tables")]
         self.run(["sh", "-ec", f"sysctl -eqw {' '.join(settings)}\nip route add {prefix6} via {via}"])
 
-    def delay(self, subscriber: Subscriber, seconds: float) -> None:
-        """Delay a subscriber's packets by `seconds` in each direction. Call this again after every `wire`."""
+    def delay(self, subscriber: InternetSubscriber, seconds: float) -> None:
+        """Delay a subscriber's packets by `seconds` in each direction. Call this again after every `connect`."""
         n = subscriber.number
         script = f"ip link set h{n} master br{n}"
         if f"distance{n}" not in self.processes:
@@ -121,7 +121,7 @@ ip link set b{n} master inet0 up
 {script}"""
         self.run(["sh", "-ec", script])
 
-    def filter(self, cut: Iterable[Flow], loss: Mapping[Flow, float], narrow: Mapping[Flow, int]) -> float:
+    def filter(self, cut: Iterable[PathFlow], loss: Mapping[PathFlow, float], narrow: Mapping[PathFlow, int]) -> float:
         """Replace all drop rules in one transaction.
 
         Flows in `cut` lose every packet. `loss` maps a flow to the fraction of packets to drop, and `narrow` maps a
@@ -129,31 +129,31 @@ ip link set b{n} master inet0 up
         takes a few milliseconds.
         """
         lines = ["flush set bridge lab cut", "flush chain bridge lab loss"]
-        if elements := [" . ".join(one) for flow in cut for one in _matches(flow)]:
+        if elements := [" . ".join(entry) for flow in cut for entry in _matches(flow)]:
             lines.append("add element bridge lab cut {" + ", ".join(elements) + "}")
         for flow, share in loss.items():
             for src, dst, port in _matches(flow):
-                what = f"ip saddr {src} ip daddr {dst} udp dport {port}"
-                lines.append(f"add rule bridge lab loss {what} numgen random mod 10000 < {round(share * 10000)} drop")
+                match = f"ip saddr {src} ip daddr {dst} udp dport {port}"
+                lines.append(f"add rule bridge lab loss {match} numgen random mod 10000 < {round(share * 10000)} drop")
         for flow, size in narrow.items():
             for src, dst, port in _matches(flow):
-                what = f"ip saddr {src} ip daddr {dst} udp dport {port}"
-                lines.append(f"add rule bridge lab loss {what} ip length > {size} drop")
+                match = f"ip saddr {src} ip daddr {dst} udp dport {port}"
+                lines.append(f"add rule bridge lab loss {match} ip length > {size} drop")
         nft = self.popen(["nft", "-f", "-"], stdin=subprocess.PIPE, stderr=subprocess.PIPE)
-        at = time.monotonic()
+        applied_at = time.monotonic()
         _, error = nft.communicate("\n".join(lines) + "\n", 10)
         if nft.returncode != 0:
             raise LabError(f"internet: nft: {error.strip()}")
-        return at
+        return applied_at
 
     def leaks(self) -> int:
         """Return the number of packets to service addresses that left a host unencrypted."""
         rules = json.loads(self.run(["nft", "-j", "list", "chain", "bridge", "lab", "leaked"]).stdout)["nftables"]
         [packets] = [
             step["counter"]["packets"]
-            for one in rules
-            if "rule" in one
-            for step in one["rule"]["expr"]
+            for entry in rules
+            if "rule" in entry
+            for step in entry["rule"]["expr"]
             if "counter" in step
         ]
         return int(packets)
@@ -161,13 +161,13 @@ ip link set b{n} master inet0 up
     # --- relay -------------------------------------------------------------------------------------------------------
 
     def relay(
-        self, a: Host, b: Host, ends: Sequence[tuple[str, int]], delay_s: float, jitter_s: float, loss: float
+        self, a: LabHost, b: LabHost, ends: Sequence[tuple[str, int]], delay_s: float, jitter_s: float, loss: float
     ) -> None:
         """Relay a pair's overlay traffic once its endpoints point to `relay_port`.
 
         A second call replaces the delay, jitter and loss.
         """
-        self._tell(
+        self._send_to_relay(
             op="add",
             address=INTERNET,
             ends=ends,
@@ -177,10 +177,10 @@ ip link set b{n} master inet0 up
             loss=loss,
         )
 
-    def stop_relay(self, a: Host, b: Host) -> None:
-        self._tell(op="remove", ports=[relay_port(a, b), relay_port(b, a)])
+    def stop_relay(self, a: LabHost, b: LabHost) -> None:
+        self._send_to_relay(op="remove", ports=[relay_port(a, b), relay_port(b, a)])
 
-    def _tell(self, **command: object) -> None:
+    def _send_to_relay(self, **command: object) -> None:
         if self._relay is None:
             argv = [sys.executable, "-I", "-S", str(HERE / "relay.py")]
             self._relay = self.popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
@@ -192,12 +192,12 @@ ip link set b{n} master inet0 up
             raise LabError("the relay ended: are its ports free in the internet namespace?")
 
 
-def relay_port(src: Host, dst: Host) -> int:
+def relay_port(src: LabHost, dst: LabHost) -> int:
     """Return the relay port to which `src` sends its packets for `dst`."""
     return _RELAY_PORTS + (src.number - 1) * MAX_HOSTS + dst.number - 1
 
 
-def _matches(flow: Flow) -> Sequence[tuple[str, str, str]]:
+def _matches(flow: PathFlow) -> Sequence[tuple[str, str, str]]:
     """Return the (source, destination, port) tuples that match the flow's direct and relayed packets."""
     direct = (flow.src.underlay, flow.dst.underlay, str(PORT[flow.path]))
     if flow.path == "backup":

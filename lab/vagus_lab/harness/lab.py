@@ -33,11 +33,11 @@ from typing import Any
 
 from vagus_demo import forward
 from vagus_lab.harness import faults, hosts, services, tailscale_rules
-from vagus_lab.harness.hosts import HERE, INTERFACE, INTERNET, NETWORKS, PORT, Host, HostSpec, PathName
-from vagus_lab.harness.internet import MAX_HOSTS, Flow, Internet, relay_port
-from vagus_lab.harness.namespaces import LabError, Process, cpu_cgroups, remove_cgroup, start_time, weigh
+from vagus_lab.harness.hosts import HERE, INTERFACE, INTERNET, NETWORKS, PORT, HostSpec, LabHost, PathName
+from vagus_lab.harness.internet import MAX_HOSTS, Internet, PathFlow, relay_port
+from vagus_lab.harness.namespaces import LabError, LabProcess, cpu_cgroups, remove_cgroup, set_cpu_weight, start_time
 from vagus_lab.harness.services import Settings, merge
-from vagus_lab.polling import PATIENCE_S
+from vagus_lab.polling import DEFAULT_TIMEOUT_S
 
 _PREFIX = "vagus-lab-"
 _PROGRAMS = {"unshare": "util-linux", "ip": "iproute2", "nft": "nftables", "wireguard-go": "wireguard-go"} | {
@@ -73,7 +73,7 @@ class Lab:
             raise LabError(f"1 to {MAX_HOSTS} hosts with different names, please; got {names}")
         self.ipv6 = ipv6
         self.tls = tls
-        self.hosts: dict[str, Host] = {}
+        self.hosts: dict[str, LabHost] = {}
         self.urls: dict[str, str] = {}
         self.token = secrets.token_urlsafe(24)
         # The web page password of the user `operator`.
@@ -84,9 +84,9 @@ class Lab:
         self._static_routes = static_routes
         self._agent_settings = agent or {}
         self._controller_settings = controller or {}
-        self._cut: set[Flow] = set()
-        self._loss: dict[Flow, float] = {}
-        self._narrow: dict[Flow, int] = {}
+        self._cut: set[PathFlow] = set()
+        self._loss: dict[PathFlow, float] = {}
+        self._narrow: dict[PathFlow, int] = {}
         self._relayed: set[tuple[str, str]] = set()
         self._cut_since: dict[tuple[str, str], float] = {}
         self._overlay_off: set[str] = set()
@@ -107,7 +107,7 @@ class Lab:
         if os.geteuid() != 0:
             raise LabError("the lab makes network namespaces: run it as root")
         for program, package in _PROGRAMS.items():
-            services.need(program, package)
+            services.require_program(program, package)
         sweep()
         self.dir.mkdir(mode=0o755)
         (self.dir / "owner").write_text(json.dumps({"pid": os.getpid(), "start": start_time(os.getpid())}))
@@ -138,14 +138,14 @@ class Lab:
         for url in [*self._forwards]:
             self.unpublish(url)
         # The callbacks run in reverse order, and each one runs even if an earlier one fails.
-        with contextlib.ExitStack() as rest:
-            rest.callback(self._forget)
+        with contextlib.ExitStack() as stack:
+            stack.callback(self._remove_files)
             if self._cgroup is not None:
-                rest.callback(remove_cgroup, self._cgroup)
+                stack.callback(remove_cgroup, self._cgroup)
             for host in (self.internet, *reversed(self.hosts.values())):
-                rest.callback(host.close)
+                stack.callback(host.close)
 
-    def _forget(self) -> None:
+    def _remove_files(self) -> None:
         if os.environ.get("VAGUS_LAB_KEEP"):
             (self.dir / "owner").unlink()
         else:
@@ -159,12 +159,12 @@ class Lab:
         for number, spec in enumerate(self._specs, 1):
             cgroup = self._cgroup / spec.name if self._cgroup is not None else None
             own = keys[2 * number - 2 : 2 * number]
-            self.hosts[spec.name] = Host(spec, number, self.dir / spec.name, cgroup, own, cgnat=self._cgnat)
+            self.hosts[spec.name] = LabHost(spec, number, self.dir / spec.name, cgroup, own, cgnat=self._cgnat)
         self.internet.start()
         for host in self.hosts.values():
             host.start()
         if self._cgroup is not None:
-            weigh(self._cgroup, int(os.environ.get("VAGUS_LAB_WEIGHT", "1")))
+            set_cpu_weight(self._cgroup, int(os.environ.get("VAGUS_LAB_WEIGHT", "1")))
         self.internet.ready()
         self.internet.set_up()
         if self._cgnat:
@@ -173,10 +173,10 @@ class Lab:
             host.ready()
         self._set_up(tuple(self.hosts.values()))
 
-    def _set_up(self, fresh: Sequence[Host]) -> None:
+    def _set_up(self, new_hosts: Sequence[LabHost]) -> None:
         """Connect running hosts to the internet and bring up their tunnels, in parallel."""
-        self.internet.wire(fresh)
-        for host in fresh:
+        self.internet.connect(new_hosts)
+        for host in new_hosts:
             for path in INTERFACE:
                 host.start_tunnel(path)
             self._write_localapi(host)
@@ -185,29 +185,29 @@ class Lab:
                 host,
                 "\n".join((self._network(host), *(self._tunnel(host, path) for path in INTERFACE))),
             )
-            for host in fresh
+            for host in new_hosts
         )
         if self._static_routes:
-            self.static_routes("overlay", *(host.name for host in fresh))
-        for host in fresh:
+            self.static_routes("overlay", *(host.name for host in new_hosts))
+        for host in new_hosts:
             socket_path, state = "/run/tailscale/tailscaled.sock", self._localapi_file(host)
             host.python(HERE / "localapi_standin.py", socket_path, state, name="localapi")
 
-    def _network(self, host: Host) -> str:
+    def _network(self, host: LabHost) -> str:
         return hosts.network_script(host, self.ipv6, cgnat_drop=host.name not in self._drop_lifted)
 
-    def _tunnel(self, host: Host, path: PathName) -> str:
+    def _tunnel(self, host: LabHost, path: PathName) -> str:
         return hosts.tunnel_script(host, self.others(host), path, self.ipv6, self._endpoint)
 
     @staticmethod
-    def _shell(scripts: Iterable[tuple[Host, str]]) -> None:
+    def _shell(scripts: Iterable[tuple[LabHost, str]]) -> None:
         """Run a shell script in each host, in parallel."""
         running = [
             (host, host.popen(["sh", "-ec", script], stdout=subprocess.PIPE, stderr=subprocess.STDOUT))
             for host, script in scripts
         ]
         for host, child in running:
-            out, _ = child.communicate(timeout=PATIENCE_S)
+            out, _ = child.communicate(timeout=DEFAULT_TIMEOUT_S)
             if child.returncode != 0:
                 raise LabError(f"{host.name}: set-up: {out.strip()[:2000]}")
 
@@ -222,33 +222,33 @@ class Lab:
 
     # --- hosts by name -----------------------------------------------------------------------------------------------
 
-    def __getitem__(self, name: str) -> Host:
+    def __getitem__(self, name: str) -> LabHost:
         try:
             return self.hosts[name]
         except KeyError:
             raise LabError(f"no host {name!r}; there are {', '.join(self.hosts)}") from None
 
-    def process(self, host: str, name: str) -> Process:
+    def process(self, host: str, name: str) -> LabProcess:
         """Return the host's process called `name`, such as "agent", "mosquitto" or "wireguard-overlay"."""
-        found = self[host].processes.get(name)
-        if found is None:
+        process = self[host].processes.get(name)
+        if process is None:
             raise LabError(f"{host} runs no {name!r}; it runs {', '.join(self[host].processes)}")
-        return found
+        return process
 
-    def others(self, host: Host) -> list[Host]:
+    def others(self, host: LabHost) -> list[LabHost]:
         return [peer for peer in self.hosts.values() if peer is not host]
 
-    def with_role(self, role: str) -> list[Host]:
+    def with_role(self, role: str) -> list[LabHost]:
         return [host for host in self.hosts.values() if role in host.roles]
 
-    def the(self, role: str) -> Host:
+    def host_with_role(self, role: str) -> LabHost:
         """Return the only host with `role`. Raise `LabError` unless there is exactly one."""
-        found = self.with_role(role)
-        if len(found) != 1:
-            raise LabError(f"exactly one host with role {role!r} is needed; there are {len(found)}")
-        return found[0]
+        matching = self.with_role(role)
+        if len(matching) != 1:
+            raise LabError(f"exactly one host with role {role!r} is needed; there are {len(matching)}")
+        return matching[0]
 
-    def _select(self, names: Sequence[str]) -> list[Host]:
+    def _select(self, names: Sequence[str]) -> list[LabHost]:
         return [self[name] for name in names] if names else list(self.hosts.values())
 
     def _pairs(self, a: str | None, b: str | None) -> list[tuple[str, str]]:
@@ -265,7 +265,7 @@ class Lab:
 
     def fault(self, name: str, *args: str) -> object:
         """Inject a fault by name, with command-line arguments. `faults.FAULTS` lists the faults."""
-        return faults.do_fault(self, name, *args)
+        return faults.inject_fault(self, name, *args)
 
     def cut(self, path: PathName, a: str | None = None, b: str | None = None, *, one_way: bool = False) -> float:
         """Silently drop all packets of `path` for one pair, for all pairs of `a`, or for every pair.
@@ -274,7 +274,7 @@ class Lab:
         time a few milliseconds before the cut took effect.
         """
         flows = self._flows(path, a, b, one_way)
-        return self._filter(lambda: self._cut.update(flows))
+        return self._change_faults(lambda: self._cut.update(flows))
 
     def loss(
         self, path: PathName, share: float, a: str | None = None, b: str | None = None, *, one_way: bool = False
@@ -288,16 +288,16 @@ class Lab:
                 if share > 0:
                     self._loss[flow] = share
 
-        return self._filter(change)
+        return self._change_faults(change)
 
     def narrow(
         self, path: PathName, size: int, a: str | None = None, b: str | None = None, *, one_way: bool = False
     ) -> float:
         """Create an MTU black hole: silently drop packets of `path` larger than `size` bytes outside the tunnel."""
         flows = self._flows(path, a, b, one_way)
-        return self._filter(lambda: self._narrow.update(dict.fromkeys(flows, size)))
+        return self._change_faults(lambda: self._narrow.update(dict.fromkeys(flows, size)))
 
-    def mend(self, path: PathName = "overlay", a: str | None = None, b: str | None = None) -> float:
+    def restore(self, path: PathName = "overlay", a: str | None = None, b: str | None = None) -> float:
         """End all cuts, losses, black holes and relaying on `path` for one pair, all pairs of `a`, or every pair."""
         flows = self._flows(path, a, b, False)
         if path == "overlay":
@@ -309,7 +309,7 @@ class Lab:
                 self._loss.pop(flow, None)
                 self._narrow.pop(flow, None)
 
-        return self._filter(change)
+        return self._change_faults(change)
 
     def degrade(
         self,
@@ -330,11 +330,11 @@ class Lab:
             self.internet.relay(self[x], self[y], ends, delay_s, jitter_s, loss)
         self._repoint(pairs, to_relay=True)
 
-    def _overlay_endpoint(self, host: Host) -> tuple[str, int]:
+    def _overlay_endpoint(self, host: LabHost) -> tuple[str, int]:
         """Return the public address and port of the host's overlay tunnel."""
         return host.underlay, PORT["overlay"]
 
-    def _endpoint(self, host: Host, peer: Host, path: PathName) -> str:
+    def _endpoint(self, host: LabHost, peer: LabHost, path: PathName) -> str:
         if path == "overlay" and _pair(host.name, peer.name) in self._relayed:
             return f"{INTERNET}:{relay_port(host, peer)}"
         return f"{peer.underlay}:{PORT[path]}"
@@ -356,24 +356,24 @@ class Lab:
             self._shell((self[name], "\n".join(lines)) for name, lines in scripts.items())
             self._write_localapis()
 
-    def _flows(self, path: PathName, a: str | None, b: str | None, one_way: bool) -> list[Flow]:
+    def _flows(self, path: PathName, a: str | None, b: str | None, one_way: bool) -> list[PathFlow]:
         if path not in INTERFACE:
             raise LabError(f"no path {path!r}; there are {', '.join(INTERFACE)}")
         pairs = self._pairs(a, b)
         if one_way:
             if a is None:
                 raise LabError("one way needs a host to start from")
-            return [Flow(path, self[a], self[y if x == a else x]) for x, y in pairs]
-        return [Flow(path, self[x], self[y]) for pair in pairs for x, y in (pair, pair[::-1])]
+            return [PathFlow(path, self[a], self[y if x == a else x]) for x, y in pairs]
+        return [PathFlow(path, self[x], self[y]) for pair in pairs for x, y in (pair, pair[::-1])]
 
-    def _filter(self, change: Callable[[], None]) -> float:
+    def _change_faults(self, change: Callable[[], None]) -> float:
         with self._lock:
             change()
-            at = self._apply_faults()
+            timestamp = self._apply_faults()
             cut = {_pair(flow.src.name, flow.dst.name) for flow in self._cut if flow.path == "overlay"}
-            self._cut_since = {pair: self._cut_since.get(pair, at) for pair in cut}
+            self._cut_since = {pair: self._cut_since.get(pair, timestamp) for pair in cut}
             self._write_localapis()
-            return at
+            return timestamp
 
     def _apply_faults(self) -> float:
         return self.internet.filter(self._cut, self._loss, self._narrow)
@@ -385,41 +385,41 @@ class Lab:
             for host in self._select(names)
         )
 
-    def overlay_gone(self, name: str) -> float:
+    def kill_overlay(self, name: str) -> float:
         """Kill the host's overlay daemon, which removes its interface and routes. Return the monotonic time."""
-        at = time.monotonic()
+        timestamp = time.monotonic()
         self.process(name, "wireguard-overlay").kill()
         self._overlay_off.add(name)
         self._write_localapi(self[name])
-        return at
+        return timestamp
 
-    def tailscale_ends(self, name: str, how: tailscale_rules.End) -> float:
+    def end_tailscale(self, name: str, mode: tailscale_rules.EndMode) -> float:
         """Simulate Tailscale being stopped, killed or logged out, with the same leftovers as the real one.
 
-        Return the monotonic time. `overlay_back` restores the overlay.
+        Return the monotonic time. `restart_overlay` restores the overlay.
         """
-        at, script = time.monotonic(), ""
-        if how == "logged out":
+        timestamp, script = time.monotonic(), ""
+        if mode == "logged out":
             script = tailscale_rules.log_out_script(self.ipv6)
         else:
-            at = self.overlay_gone(name)
-        if how == "stopped":
+            timestamp = self.kill_overlay(name)
+        if mode == "stopped":
             script = tailscale_rules.rules_script("del", self.ipv6)
-        if how != "killed":
+        if mode != "killed":
             script += "\n" + tailscale_rules.no_filter_script()
         self._shell([(self[name], script)])
         self._overlay_off.add(name)
         self._write_localapi(self[name])
-        return at
+        return timestamp
 
-    def cgnat_drop(self, drop: bool, *names: str) -> None:
+    def set_cgnat_drop(self, drop: bool, *names: str) -> None:
         """Add or remove Tailscale's rule that drops 100.64.0.0/10 on other interfaces, on `names` (default: all)."""
-        wanted = self._select(names)
-        for host in wanted:
+        selected = self._select(names)
+        for host in selected:
             (self._drop_lifted.discard if drop else self._drop_lifted.add)(host.name)
-        self._shell((host, tailscale_rules.filter_script(drop=drop)) for host in wanted)
+        self._shell((host, tailscale_rules.filter_script(drop=drop)) for host in selected)
 
-    def overlay_back(self, name: str) -> float:
+    def restart_overlay(self, name: str) -> float:
         host = self[name]
         if not self.process(name, "wireguard-overlay").alive:
             host.start_tunnel("overlay")
@@ -440,9 +440,9 @@ class Lab:
 
     def kill_host(self, name: str) -> float:
         """Simulate a power cut: kill everything in the host but keep its directory. Return the monotonic time."""
-        at = time.monotonic()
+        timestamp = time.monotonic()
         self[name].close()
-        return at
+        return timestamp
 
     def boot_host(self, name: str) -> None:
         """Boot a killed host with its tunnels, broker and agent. Its etcd member has lost its data and stays down."""
@@ -461,14 +461,14 @@ class Lab:
     # --- the Tailscale stand-in --------------------------------------------------------------------------------------
 
     @staticmethod
-    def _localapi_file(host: Host) -> Path:
+    def _localapi_file(host: LabHost) -> Path:
         return host.directory / "localapi.json"
 
     def _write_localapis(self) -> None:
         for host in self.hosts.values():
             self._write_localapi(host)
 
-    def _write_localapi(self, host: Host) -> None:
+    def _write_localapi(self, host: LabHost) -> None:
         """Write the overlay's current state to the file that the host's Tailscale stand-in serves."""
         families = 2 if self.ipv6 else 1
         own = [host.overlay, host.overlay6][:families]
@@ -496,44 +496,44 @@ class Lab:
             "peers": peers,
         }
         target = self._localapi_file(host)
-        fresh = target.with_suffix(".new")
-        fresh.write_text(json.dumps(state))
-        fresh.rename(target)
+        staging = target.with_suffix(".new")
+        staging.write_text(json.dumps(state))
+        staging.rename(target)
 
     # --- broker ------------------------------------------------------------------------------------------------------
 
-    def start_broker(self) -> Process:
+    def start_broker(self) -> LabProcess:
         """Start mosquitto on all addresses of the broker host, and wait until it accepts connections."""
-        host = self.the("broker")
+        host = self.host_with_role("broker")
         directory = host.directory / "broker"
         if not directory.exists():
             directory.mkdir()
             addresses = [host.underlay, host.backup, host.overlay, host.service, "127.0.0.1"]
             services.write_broker(directory, self.passwords, addresses, self.tls)
         process = host.spawn(["mosquitto", "-c", str(directory / "mosquitto.conf")], name="mosquitto")
-        _wait(lambda: host.listens(services.MQTT_PORT), PATIENCE_S, "mosquitto does not listen", process)
+        _wait(lambda: host.is_listening(services.MQTT_PORT), DEFAULT_TIMEOUT_S, "mosquitto does not listen", process)
         return process
 
     def kill_broker(self) -> float:
         """Kill mosquitto with SIGKILL and return the monotonic time. `start_broker` restarts it."""
-        at = time.monotonic()
-        self.process(self.the("broker").name, "mosquitto").kill()
-        return at
+        timestamp = time.monotonic()
+        self.process(self.host_with_role("broker").name, "mosquitto").kill()
+        return timestamp
 
     # --- etcd --------------------------------------------------------------------------------------------------------
 
-    def start_etcd(self, *flags: str, wait_s: float = PATIENCE_S) -> float:
+    def start_etcd(self, *flags: str, wait_s: float = DEFAULT_TIMEOUT_S) -> float:
         """Start all etcd members and return the seconds until all were healthy.
 
         The service addresses must already be routed.
         """
-        began = time.monotonic()
+        started_at = time.monotonic()
         members = [self.restart_etcd(host.name, *flags) for host in self.with_role("etcd")]
         for host, process in zip(self.with_role("etcd"), members, strict=True):
             self._wait_etcd(host, wait_s, process)
-        return time.monotonic() - began
+        return time.monotonic() - started_at
 
-    def _wait_etcd(self, host: Host, wait_s: float, process: Process) -> None:
+    def _wait_etcd(self, host: LabHost, wait_s: float, process: LabProcess) -> None:
         argv = ["etcdctl", "--endpoints", "http://127.0.0.1:2379", "--command-timeout=2s", "endpoint", "health"]
 
         def healthy() -> bool:
@@ -541,7 +541,7 @@ class Lab:
 
         _wait(healthy, wait_s, f"{host.name}: etcd is not healthy", process)
 
-    def restart_etcd(self, name: str, *flags: str) -> Process:
+    def restart_etcd(self, name: str, *flags: str) -> LabProcess:
         """Start an etcd member with its existing data, without waiting for it.
 
         `flags` are extra etcd options, which also apply to later restarts of this member.
@@ -554,13 +554,13 @@ class Lab:
 
     # --- agents and controller ---------------------------------------------------------------------------------------
 
-    def agent_settings(self, host: Host, over: Settings | None = None) -> dict[str, Any]:
-        """Return the host's agent.toml as a dict: the defaults, merged with the lab's `agent` and then `over`."""
+    def agent_settings(self, host: LabHost, overrides: Settings | None = None) -> dict[str, Any]:
+        """Return the host's agent.toml as a dict: the defaults, merged with the lab's `agent` and then `overrides`."""
         peers = [peer for peer in self.others(host) if peer.agent]
-        base = services.agent_settings(host, peers, self.the("broker"), ipv6=self.ipv6, tls=self.tls)
-        return merge(merge(base, self._agent_settings), over or {})
+        base = services.agent_settings(host, peers, self.host_with_role("broker"), ipv6=self.ipv6, tls=self.tls)
+        return merge(merge(base, self._agent_settings), overrides or {})
 
-    def write_agent(self, host: Host, settings: Settings | None = None) -> Path:
+    def write_agent(self, host: LabHost, settings: Settings | None = None) -> Path:
         """Write the agent's configuration, keys and password, and return the configuration's path."""
         services.write_keys(host.directory / "keys.toml", self.fleet_key, host.name)
         services.write_private(host.directory / "password", self.passwords[host.name] + "\n")
@@ -569,45 +569,47 @@ class Lab:
         services.write_private(config, services.to_toml(self.agent_settings(host, settings)))
         return config
 
-    def start_agents(self, *names: str, settings: Settings | None = None) -> list[Process]:
+    def start_agents(self, *names: str, settings: Settings | None = None) -> list[LabProcess]:
         """Configure and start the real agent on `names` (default: all agent hosts), without waiting for it."""
-        wanted = [host for host in self._select(names) if host.agent]
-        for host in wanted:
+        selected = [host for host in self._select(names) if host.agent]
+        for host in selected:
             self.write_agent(host, settings)
-        return [self._run_agent(host) for host in wanted]
+        return [self._run_agent(host) for host in selected]
 
     @staticmethod
-    def _run_agent(host: Host) -> Process:
+    def _run_agent(host: LabHost) -> LabProcess:
         config = str(host.directory / "agent.toml")
         return host.spawn([*services.command("vagus-agent"), "run", "--config", config], name="agent")
 
-    def wait_routed(self, timeout_s: float = PATIENCE_S) -> float:
+    def wait_routed(self, timeout_s: float = DEFAULT_TIMEOUT_S) -> float:
         """Wait until every agent has routed all its peers over a tunnel, and return the seconds that took."""
-        began = time.monotonic()
-        for host in (one for one in self.hosts.values() if one.agent):
+        started_at = time.monotonic()
+        for host in (candidate for candidate in self.hosts.values() if candidate.agent):
             peers = [peer for peer in self.others(host) if peer.agent]
             script = "; ".join(f"ip route get {peer.service}" for peer in peers)
 
-            def routed(host: Host = host, script: str = script, count: int = len(peers)) -> bool:
+            def routed(host: LabHost = host, script: str = script, count: int = len(peers)) -> bool:
                 out = host.run(["sh", "-c", script], check=False).stdout
                 return (
                     sum(f"dev {device} " in line for line in out.splitlines() for device in self.interfaces.values())
                     == count
                 )
 
-            left = timeout_s - (time.monotonic() - began)
-            _wait(routed, left, f"{host.name}: peers are not routed", self.process(host.name, "agent"))
-        return time.monotonic() - began
+            remaining_s = timeout_s - (time.monotonic() - started_at)
+            _wait(routed, remaining_s, f"{host.name}: peers are not routed", self.process(host.name, "agent"))
+        return time.monotonic() - started_at
 
-    def controller_settings(self, over: Settings | None = None) -> dict[str, Any]:
-        """Return controller.toml as a dict: the defaults, merged with the lab's `controller` and then `over`."""
+    def controller_settings(self, overrides: Settings | None = None) -> dict[str, Any]:
+        """Return controller.toml as a dict: the defaults, merged with the lab's `controller` and then `overrides`."""
         nodes = [host.name for host in self.hosts.values() if host.agent]
-        base = services.controller_settings(self.the("controller"), nodes, self.the("broker"), tls=self.tls)
-        return merge(merge(base, self._controller_settings), over or {})
+        base = services.controller_settings(
+            self.host_with_role("controller"), nodes, self.host_with_role("broker"), tls=self.tls
+        )
+        return merge(merge(base, self._controller_settings), overrides or {})
 
     def write_controller(self, settings: Settings | None = None) -> Path:
         """Write the controller's configuration, fleet key, passwords and token, and return the configuration's path."""
-        directory = self.the("controller").directory / "controller"
+        directory = self.host_with_role("controller").directory / "controller"
         directory.mkdir(exist_ok=True)
         services.write_private(directory / "fleet.key", self.fleet_key.hex() + "\n")
         services.write_private(directory / "password", self.passwords["controller"] + "\n")
@@ -617,25 +619,27 @@ class Lab:
         services.write_private(config, services.to_toml(self.controller_settings(settings)))
         return config
 
-    def start_controller(self, *, settings: Settings | None = None, port: int = 0, wait_s: float = PATIENCE_S) -> str:
+    def start_controller(
+        self, *, settings: Settings | None = None, port: int = 0, wait_s: float = DEFAULT_TIMEOUT_S
+    ) -> str:
         """Start the real controller and return the URL of its web page, reachable from outside the lab.
 
         `port` is the outside port on 127.0.0.1; 0 picks a free one. A second call restarts a killed controller at the
         same URL.
         """
-        host = self.the("controller")
+        host = self.host_with_role("controller")
         config = self.write_controller(settings)
         process = host.spawn([*services.command("vagus-controller"), "run", "--config", str(config)], name="controller")
         if "controller" not in self.urls:
             self.urls["controller"] = self.publish(host, services.HTTP_PORT, port=port)
-        _wait(lambda: host.listens(services.HTTP_PORT), wait_s, "the controller does not listen", process)
+        _wait(lambda: host.is_listening(services.HTTP_PORT), wait_s, "the controller does not listen", process)
         return self.urls["controller"]
 
     def kill_controller(self) -> float:
         """Kill the controller with SIGKILL and return the monotonic time. `start_controller` restarts it."""
-        at = time.monotonic()
-        self.process(self.the("controller").name, "controller").kill()
-        return at
+        timestamp = time.monotonic()
+        self.process(self.host_with_role("controller").name, "controller").kill()
+        return timestamp
 
     def cut_controller(self, cut: bool = True) -> float:
         """Silently drop the controller's MQTT traffic, or let it pass again. Return the monotonic time.
@@ -643,17 +647,17 @@ class Lab:
         On the broker's host the controller connects over 127.0.0.1, so no agent is affected. On any other host, that
         host's agent loses the broker too.
         """
-        host = self.the("controller")
-        where = "ip saddr 127.0.0.1 ip daddr 127.0.0.1" if host is self.the("broker") else "meta l4proto tcp"
+        host = self.host_with_role("controller")
+        match = "ip saddr 127.0.0.1 ip daddr 127.0.0.1" if host is self.host_with_role("broker") else "meta l4proto tcp"
         ports = f"{{ {services.MQTT_PORT}, {services.MQTT_TLS_PORT} }}"
         lines = ["flush chain inet lab broker-in"]
         if cut:
-            lines += [f"add rule inet lab broker-in {where} tcp {side} {ports} drop" for side in ("sport", "dport")]
-        at = time.monotonic()
+            lines += [f"add rule inet lab broker-in {match} tcp {side} {ports} drop" for side in ("sport", "dport")]
+        timestamp = time.monotonic()
         host.run(["nft", "-f", "-"], input="\n".join(lines) + "\n")
-        return at
+        return timestamp
 
-    def publish(self, host: Host, inner_port: int, *, port: int = 0) -> str:
+    def publish(self, host: LabHost, inner_port: int, *, port: int = 0) -> str:
         """Forward a local port outside the lab to 127.0.0.1:`inner_port` in the host, and return the URL."""
         try:
             server = socket.create_server(("127.0.0.1", port))
@@ -690,8 +694,8 @@ class Lab:
             data=None if body is None else json.dumps(body).encode(),
             headers={"Authorization": f"Bearer {self.token}", "Content-Type": "application/json"},
         )
-        with urllib.request.urlopen(request, timeout=timeout_s) as answer:
-            return json.loads(answer.read() or b"null")
+        with urllib.request.urlopen(request, timeout=timeout_s) as response:
+            return json.loads(response.read() or b"null")
 
 
 def sweep() -> list[str]:
@@ -702,10 +706,10 @@ def sweep() -> list[str]:
     swept = []
     for owner in Path(tempfile.gettempdir()).glob(f"{_PREFIX}*/owner"):
         try:
-            who: Mapping[str, Any] = json.loads(owner.read_text())
+            owner_info: Mapping[str, Any] = json.loads(owner.read_text())
         except (OSError, ValueError):
             continue  # Another lab is writing the file or has just removed it.
-        if who["start"] == start_time(who["pid"]):
+        if owner_info["start"] == start_time(owner_info["pid"]):
             continue
         if (root := cpu_cgroups()) is not None:
             cgroup = root / owner.parent.name
@@ -727,12 +731,12 @@ def _exit_on_sigterm(number: int, frame: FrameType | None) -> None:
     sys.exit(128 + number)
 
 
-def _wait(ready: Callable[[], bool], timeout_s: float, problem: str, process: Process) -> None:
-    began = time.monotonic()
+def _wait(ready: Callable[[], bool], timeout_s: float, problem: str, process: LabProcess) -> None:
+    started_at = time.monotonic()
     while not ready():
         if not process.alive:
             raise LabError(f"{process.name} ended with {process.returncode}:\n{process.tail()}")
-        waited = time.monotonic() - began
+        waited = time.monotonic() - started_at
         if waited > timeout_s:
             raise LabError(f"{problem} after {timeout_s} s:\n{process.tail()}")
         time.sleep(min(max(0.05, waited / 4), 0.25))

@@ -11,24 +11,24 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, NamedTuple
 
-from vagus_lab.harness.hosts import HERE, Host
+from vagus_lab.harness.hosts import HERE, LabHost
 from vagus_lab.harness.lab import Lab
-from vagus_lab.harness.namespaces import LabError, Process
+from vagus_lab.harness.namespaces import LabError, LabProcess
 from vagus_lab.harness.stream import ARRIVAL
-from vagus_lab.polling import PATIENCE_S
+from vagus_lab.polling import DEFAULT_TIMEOUT_S
 
 _SCRIPT = HERE / "stream.py"
 _ports = itertools.count(15000)
 
 
-class Arrival(NamedTuple):
+class DatagramArrival(NamedTuple):
     seq: int
     arrived: float
     sent: float
 
 
 @dataclasses.dataclass(frozen=True)
-class Gap:
+class TrafficGap:
     """An interval in monotonic time in which nothing arrived. `lost` counts the datagrams that never arrived."""
 
     start: float
@@ -46,11 +46,11 @@ class Receipt(NamedTuple):
     received: float
 
 
-class _Measure:
+class _Measurement:
     """Base class for a measurement that starts processes in lab hosts on entry and kills them on exit."""
 
     def __init__(self) -> None:
-        self._processes: list[Process] = []
+        self._processes: list[LabProcess] = []
 
     def __enter__(self) -> Any:
         self._start()
@@ -68,23 +68,23 @@ class _Measure:
         for process in self._processes:
             process.kill()
 
-    def _run(self, host: Host, *args: object) -> Process:
+    def _run(self, host: LabHost, *args: object) -> LabProcess:
         process = host.python(_SCRIPT, *args, name=f"{args[0]}-{next(_ports)}")
         self._processes.append(process)
         return process
 
-    def _wait(self, ready: Callable[[], object], timeout_s: float, what: str) -> None:
+    def _wait(self, ready: Callable[[], object], timeout_s: float, description: str) -> None:
         deadline = time.monotonic() + timeout_s
         while not ready():
             for process in self._processes:
                 if not process.alive:
-                    raise LabError(f"{what}: {process.name} ended with {process.returncode}:\n{process.tail()}")
+                    raise LabError(f"{description}: {process.name} ended with {process.returncode}:\n{process.tail()}")
             if time.monotonic() > deadline:
-                raise LabError(f"{what}: nothing after {timeout_s} s")
+                raise LabError(f"{description}: nothing after {timeout_s} s")
             time.sleep(0.05)
 
 
-class UdpStream(_Measure):
+class UdpStream(_Measurement):
     """Sends a datagram every `interval_s` from the service address of host `a` to that of host `b`."""
 
     def __init__(self, lab: Lab, a: str, b: str, *, interval_s: float = 0.005, ipv6: bool = False) -> None:
@@ -99,51 +99,57 @@ class UdpStream(_Measure):
         self._file.touch()
         self._run(self._b, "udp-recv", dst, self._port, self._file)
         self._run(self._a, "udp-send", src, dst, self._port, self.interval_s)
-        self._wait(self._file_grows, PATIENCE_S, f"UDP {self._a.name} → {self._b.name}")
+        self._wait(self._has_arrivals, DEFAULT_TIMEOUT_S, f"UDP {self._a.name} → {self._b.name}")
 
-    def _file_grows(self) -> bool:
+    def _has_arrivals(self) -> bool:
         return self._file.stat().st_size > 0
 
-    def arrivals(self) -> list[Arrival]:
+    def arrivals(self) -> list[DatagramArrival]:
         data = self._file.read_bytes()
-        return [Arrival(*one) for one in ARRIVAL.iter_unpack(data[: len(data) // ARRIVAL.size * ARRIVAL.size])]
+        return [
+            DatagramArrival(*fields) for fields in ARRIVAL.iter_unpack(data[: len(data) // ARRIVAL.size * ARRIVAL.size])
+        ]
 
-    def gap(self, at: float, until: float | None = None) -> Gap:
-        """Return the longest gap that overlaps [`at`, `until`]; `until` defaults to now.
+    def gap(self, since: float, until: float | None = None) -> TrafficGap:
+        """Return the longest gap that overlaps [`since`, `until`]; `until` defaults to now.
 
         If the stream has not resumed, the gap extends to `until`.
         """
         # Take the time before reading the file. Reading a long file takes tens of milliseconds, which must not count as
         # a gap.
         until = time.monotonic() if until is None else until
-        return worst_gap(self.arrivals(), at, until)
+        return worst_gap(self.arrivals(), since, until)
 
-    def lost_s(self, at: float) -> float:
-        """Return the seconds of traffic lost since `at`: the number of missing datagrams times the interval.
+    def lost_s(self, since: float) -> float:
+        """Return the seconds of traffic lost since `since`: the number of missing datagrams times the interval.
 
         Unlike `gap`, this ignores stalls of the test machine, which delay datagrams but lose none.
         """
         now = time.monotonic()
-        self._wait(lambda: self.arrivals()[-1].sent > now, PATIENCE_S, f"UDP {self._a.name} → {self._b.name}")
-        numbers = [one.seq for one in self.arrivals()]
-        first = max((one.seq for one in self.arrivals() if one.sent < at), default=-1)
-        return (max(numbers) - first - len({one for one in numbers if one > first})) * self.interval_s
+        self._wait(lambda: self.arrivals()[-1].sent > now, DEFAULT_TIMEOUT_S, f"UDP {self._a.name} → {self._b.name}")
+        numbers = [arrival.seq for arrival in self.arrivals()]
+        first = max((arrival.seq for arrival in self.arrivals() if arrival.sent < since), default=-1)
+        return (max(numbers) - first - len({arrival for arrival in numbers if arrival > first})) * self.interval_s
 
 
-def worst_gap(arrivals: Sequence[Arrival], at: float, until: float) -> Gap:
-    """Return the longest gap between arrivals that overlaps [`at`, `until`], with its number of lost datagrams."""
-    worst = Gap(at, at)
-    for one, two in itertools.pairwise(arrivals):
-        if two.arrived >= at and one.arrived <= until and two.arrived - one.arrived > worst.seconds:
-            worst = Gap(one.arrived, two.arrived, max(0, two.seq - one.seq - 1))
+def worst_gap(arrivals: Sequence[DatagramArrival], since: float, until: float) -> TrafficGap:
+    """Return the longest gap between arrivals that overlaps [`since`, `until`], with its number of lost datagrams."""
+    worst = TrafficGap(since, since)
+    for previous, current in itertools.pairwise(arrivals):
+        if (
+            current.arrived >= since
+            and previous.arrived <= until
+            and current.arrived - previous.arrived > worst.seconds
+        ):
+            worst = TrafficGap(previous.arrived, current.arrived, max(0, current.seq - previous.seq - 1))
     if not arrivals:
-        return Gap(at, until)
+        return TrafficGap(since, until)
     if until - arrivals[-1].arrived > worst.seconds:
-        worst = Gap(arrivals[-1].arrived, until)
+        worst = TrafficGap(arrivals[-1].arrived, until)
     return worst
 
 
-class TcpStream(_Measure):
+class TcpStream(_Measurement):
     """A single TCP connection between service addresses that is never reopened. The server echoes each chunk."""
 
     def __init__(self, lab: Lab, a: str, b: str, *, interval_s: float = 0.1, ipv6: bool = False) -> None:
@@ -157,10 +163,10 @@ class TcpStream(_Measure):
         src, dst = self._addresses
         self._file.touch()
         server = self._run(self._b, "tcp-serve", dst, self._port)
-        self._wait(lambda: self._b.listens(self._port), PATIENCE_S, f"TCP server on {self._b.name}")
+        self._wait(lambda: self._b.is_listening(self._port), DEFAULT_TIMEOUT_S, f"TCP server on {self._b.name}")
         self._server_log = server.log
         self._client = self._run(self._a, "tcp-send", src, dst, self._port, self.interval_s, self._file)
-        self._wait(self.receipts, PATIENCE_S, f"TCP {self._a.name} → {self._b.name}")
+        self._wait(self.receipts, DEFAULT_TIMEOUT_S, f"TCP {self._a.name} → {self._b.name}")
 
     def _lines(self) -> list[Any]:
         return list(_json_lines(self._file))
@@ -187,13 +193,15 @@ class TcpStream(_Measure):
     def receipts(self) -> list[Receipt]:
         return [Receipt(*line) for line in self._lines() if isinstance(line, list)]
 
-    def stall(self, at: float, until: float | None = None) -> Gap:
-        """Return the longest gap between echoes that overlaps [`at`, `until`]; `until` defaults to now."""
+    def stall(self, since: float, until: float | None = None) -> TrafficGap:
+        """Return the longest gap between echoes that overlaps [`since`, `until`]; `until` defaults to now."""
         until = time.monotonic() if until is None else until
-        return worst_gap([Arrival(one.seq, one.received, one.sent) for one in self.receipts()], at, until)
+        return worst_gap(
+            [DatagramArrival(receipt.seq, receipt.received, receipt.sent) for receipt in self.receipts()], since, until
+        )
 
 
-class Reading(NamedTuple):
+class EtcdReading(NamedTuple):
     """The result of polling one etcd member once.
 
     `read_s` is None if the linearizable read failed, and `error` then gives the reason. `leader` is "" if the member
@@ -208,7 +216,7 @@ class Reading(NamedTuple):
     error: str
 
 
-class EtcdWatch(_Measure):
+class EtcdWatch(_Measurement):
     """Polls each etcd member from its own host every `interval_s`, with a linearizable read and a leader query."""
 
     def __init__(self, lab: Lab, *, interval_s: float = 0.2, timeout_s: float = 2.0) -> None:
@@ -222,27 +230,28 @@ class EtcdWatch(_Measure):
         for host in self._hosts:
             self._files[host.name].touch()
             self._run(host, "etcd-watch", self._interval_s, self._timeout_s, self._files[host.name])
-        self._wait(lambda: all(file.stat().st_size for file in self._files.values()), PATIENCE_S, "etcd watch")
+        self._wait(lambda: all(file.stat().st_size for file in self._files.values()), DEFAULT_TIMEOUT_S, "etcd watch")
 
-    def readings(self, since: float = 0.0, until: float | None = None) -> list[Reading]:
-        found = [
-            Reading(member, *(line[key] for key in ("t", "read_s", "leader", "term", "error")))
+    def readings(self, since: float = 0.0, until: float | None = None) -> list[EtcdReading]:
+        results = [
+            EtcdReading(member, *(line[key] for key in ("t", "read_s", "leader", "term", "error")))
             for member, file in self._files.items()
             for line in _json_lines(file)
         ]
         return sorted(
-            (one for one in found if one.t >= since and (until is None or one.t <= until)), key=lambda one: one.t
+            (reading for reading in results if reading.t >= since and (until is None or reading.t <= until)),
+            key=lambda reading: reading.t,
         )
 
-    def failed_reads(self, since: float = 0.0, until: float | None = None) -> list[Reading]:
-        return [one for one in self.readings(since, until) if one.read_s is None]
+    def failed_reads(self, since: float = 0.0, until: float | None = None) -> list[EtcdReading]:
+        return [reading for reading in self.readings(since, until) if reading.read_s is None]
 
     def leaders(self, since: float = 0.0, until: float | None = None) -> set[tuple[str, int]]:
         """Return every (leader, term) that any member reported.
 
         A single element means that the leader never changed. The leader "0" means no leader.
         """
-        return {(one.leader, one.term) for one in self.readings(since, until) if one.leader}
+        return {(reading.leader, reading.term) for reading in self.readings(since, until) if reading.leader}
 
 
 def _json_lines(file: Path) -> Iterator[Any]:

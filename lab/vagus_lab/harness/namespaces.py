@@ -20,11 +20,11 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import IO
 
-from vagus_lab.polling import PATIENCE_S
+from vagus_lab.polling import DEFAULT_TIMEOUT_S
 
 _CLONE_NEWPID = 0x20000000
 _libc = ctypes.CDLL(None, use_errno=True)
-_spawning = threading.Lock()
+_spawn_lock = threading.Lock()
 
 # This script gives a host its own /proc, /sys, /run, boot id and machine id. The machine id is stored in the host's
 # directory and must be unique, because two machines with the same id count as clones. `/proc/self` is read before the
@@ -59,7 +59,7 @@ def _setns(fd: int, kind: int) -> None:
         raise LabError(f"setns: {os.strerror(errno)}; the lab needs root with CAP_SYS_ADMIN")
 
 
-class Process:
+class LabProcess:
     """A process in a lab host that logs to a file. Signals go to its whole process group."""
 
     def __init__(self, name: str, argv: Sequence[str], popen: subprocess.Popen[bytes], log: Path) -> None:
@@ -97,9 +97,9 @@ class Process:
     def kill(self) -> None:
         """Send SIGKILL and wait for the process to exit."""
         self.signal(signal.SIGKILL)
-        self._popen.wait(PATIENCE_S)
+        self._popen.wait(DEFAULT_TIMEOUT_S)
 
-    def stop(self, timeout_s: float = PATIENCE_S) -> int:
+    def stop(self, timeout_s: float = DEFAULT_TIMEOUT_S) -> int:
         """Send SIGTERM, then SIGKILL after `timeout_s`. Return the exit status."""
         self.signal(signal.SIGCONT)
         self.signal(signal.SIGTERM)
@@ -128,7 +128,7 @@ class Namespace:
     def __init__(self, name: str, directory: Path, cgroup: Path | None = None) -> None:
         self.name = name
         self.directory = directory
-        self.processes: dict[str, Process] = {}
+        self.processes: dict[str, LabProcess] = {}
         self.frozen = False
         self._cgroup = cgroup
         self._children: list[subprocess.Popen[str]] = []
@@ -202,7 +202,7 @@ class Namespace:
             command = ["sh", "-c", 'echo 0 > "$0" && exec "$@"', str(self._cgroup / "cgroup.procs"), *command]
         # Only children can enter a PID namespace, so this thread switches the namespace for its children while it
         # forks. The returned PID is then the command's own, with no nsenter process in between to swallow signals.
-        with _spawning:
+        with _spawn_lock:
             own = os.open("/proc/thread-self/ns/pid", os.O_RDONLY)
             try:
                 _setns(self._pid_fd, _CLONE_NEWPID)
@@ -222,7 +222,7 @@ class Namespace:
             finally:
                 os.close(own)
             # Update the list under the lock. A child lost in a race would never be reaped, and PID 1 could not exit.
-            self._children = [*(one for one in self._children if one.poll() is None), child]
+            self._children = [*(process for process in self._children if process.poll() is None), child]
         return child
 
     def run(
@@ -232,7 +232,7 @@ class Namespace:
         check: bool = True,
         input: str | None = None,
         env: Mapping[str, str] | None = None,
-        timeout_s: float = PATIENCE_S,
+        timeout_s: float = DEFAULT_TIMEOUT_S,
     ) -> subprocess.CompletedProcess[str]:
         """Run `argv` in the host and wait for it. With `check`, a failure raises `LabError` with its output."""
         child = self.popen(
@@ -252,7 +252,7 @@ class Namespace:
             raise LabError(f"{self.name}: {' '.join(argv)}: exit {child.returncode}: {(err or out).strip()[:2000]}")
         return subprocess.CompletedProcess(list(argv), child.returncode, out, err)
 
-    def spawn(self, argv: Sequence[str], *, name: str, env: Mapping[str, str] | None = None) -> Process:
+    def spawn(self, argv: Sequence[str], *, name: str, env: Mapping[str, str] | None = None) -> LabProcess:
         """Start a daemon called `name` that logs to `<name>.log` in the host's directory."""
         old = self.processes.get(name)
         if old is not None and old.alive:
@@ -260,11 +260,11 @@ class Namespace:
         log = self.directory / f"{name}.log"
         with log.open("ab") as out:
             child = self.popen(argv, env=env, stdout=out, stderr=subprocess.STDOUT, text=False)
-        process = Process(name, argv, child, log)  # type: ignore[arg-type]
+        process = LabProcess(name, argv, child, log)  # type: ignore[arg-type]
         self.processes[name] = process
         return process
 
-    def python(self, script: str | Path, *args: object, name: str, env: Mapping[str, str] | None = None) -> Process:
+    def python(self, script: str | Path, *args: object, name: str, env: Mapping[str, str] | None = None) -> LabProcess:
         """Start a Python script that needs only the standard library. Isolated mode makes it start in 20 ms."""
         return self.spawn([sys.executable, "-I", "-S", str(script), *map(str, args)], name=name, env=env)
 
@@ -272,26 +272,26 @@ class Namespace:
 
     def pids(self) -> list[int]:
         """Return the outside PIDs of all processes in the host except its PID 1."""
-        want = os.fstat(self._pid_fd)
-        found = []
+        own_namespace = os.fstat(self._pid_fd)
+        result = []
         for entry in os.listdir("/proc"):
             if not entry.isdigit() or int(entry) == self.pid:
                 continue
             try:
-                got = os.stat(f"/proc/{entry}/ns/pid")
+                namespace = os.stat(f"/proc/{entry}/ns/pid")
             except OSError:
                 continue  # The process exited during the scan.
-            if (got.st_dev, got.st_ino) == (want.st_dev, want.st_ino):
-                found.append(int(entry))
-        return found
+            if (namespace.st_dev, namespace.st_ino) == (own_namespace.st_dev, own_namespace.st_ino):
+                result.append(int(entry))
+        return result
 
     def freeze(self) -> None:
         """Send SIGSTOP to every process in the host, repeating until no new process appears."""
         self.frozen = True
         seen: set[int] = set()
-        while fresh := set(self.pids()) - seen:
-            self._signal_all(fresh, signal.SIGSTOP)
-            seen |= fresh
+        while new_pids := set(self.pids()) - seen:
+            self._signal_all(new_pids, signal.SIGSTOP)
+            seen |= new_pids
 
     def thaw(self) -> None:
         self.frozen = False
@@ -316,10 +316,10 @@ class Namespace:
             init.kill()
         # PID 1 can exit only after we have reaped our children in its namespace. On a busy machine, removing a tunnel
         # device can take many seconds.
-        deadline = time.monotonic() + PATIENCE_S
-        while left := [one.pid for one in (*self._children, init) if one.poll() is None]:
+        deadline = time.monotonic() + DEFAULT_TIMEOUT_S
+        while remaining := [process.pid for process in (*self._children, init) if process.poll() is None]:
             if time.monotonic() > deadline:
-                raise LabError(f"{self.name}: {left} not gone {PATIENCE_S:.0f} s after SIGKILL")
+                raise LabError(f"{self.name}: {remaining} not gone {DEFAULT_TIMEOUT_S:.0f} s after SIGKILL")
             time.sleep(0.002)
         for child in (*self._children, init):
             for pipe in (child.stdin, child.stdout, child.stderr):
@@ -337,11 +337,11 @@ class Namespace:
             remove_cgroup(self._cgroup)
 
 
-def weigh(cgroup: Path, terminals: int) -> None:
-    """Set the cgroup's CPU weight to `terminals` times the default, which is the share of one terminal session."""
-    for name, one in (("cpu.shares", 1024), ("cpu.weight", 100)):
+def set_cpu_weight(cgroup: Path, factor: int) -> None:
+    """Set the cgroup's CPU weight to `factor` times the default, which is the share of one terminal session."""
+    for name, default in (("cpu.shares", 1024), ("cpu.weight", 100)):
         if (cgroup / name).exists():
-            (cgroup / name).write_text(str(one * terminals))
+            (cgroup / name).write_text(str(default * factor))
 
 
 def remove_cgroup(cgroup: Path) -> None:

@@ -22,7 +22,7 @@ def attributes() -> bytes:
     return struct.pack("<QII", 60, 0, 0) + times_and_sizes + struct.pack("<7I", 0o40755, 2, 0, 0, 0, 4096, 0)
 
 
-def answer(kind: int) -> bytes:
+def reply_body(kind: int) -> bytes:
     """Return the reply body for a FUSE request of type `kind`, or b"" if the type is not supported."""
     if kind == INIT:
         return struct.pack("<4I2HI2H", 7, 31, 1 << 16, 0, 12, 10, 1 << 16, 1, 16).ljust(64, b"\0")
@@ -46,7 +46,7 @@ def main(directory: str, gone: str) -> None:
         _, kind, number, _ = REQUEST.unpack_from(request)
         if kind in (FORGET, BATCH_FORGET) or os.path.exists(gone):
             continue
-        body = answer(kind)
+        body = reply_body(kind)
         os.write(device, struct.pack("<IiQ", 16 + len(body), 0 if body else -errno.ENOSYS, number) + body)
 
 

@@ -21,14 +21,14 @@ import sys
 from typing import Any
 
 
-class Side(asyncio.DatagramProtocol):
+class RelaySide(asyncio.DatagramProtocol):
     def __init__(self, end: tuple[str, int], delay_s: float, jitter_s: float, loss: float) -> None:
         self.end = end
         self.delay_s = delay_s
         self.jitter_s = jitter_s
         self.loss = loss
         self.transport: asyncio.DatagramTransport | None = None
-        self.other: Side | None = None
+        self.other: RelaySide | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = transport  # type: ignore[assignment]
@@ -50,7 +50,7 @@ async def main() -> None:
     loop = asyncio.get_running_loop()
     reader = asyncio.StreamReader()
     await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
-    sides: dict[int, Side] = {}
+    sides: dict[int, RelaySide] = {}
     while line := await reader.readline():
         command = json.loads(line)
         for port in command["ports"]:
@@ -65,7 +65,7 @@ async def main() -> None:
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
                 sock.setblocking(False)
                 sock.bind((command["address"], port))
-                side = Side(tuple(end), command["delay_s"], command["jitter_s"], command["loss"])
+                side = RelaySide(tuple(end), command["delay_s"], command["jitter_s"], command["loss"])
                 await loop.create_datagram_endpoint(lambda side=side: side, sock=sock)  # type: ignore[misc]
                 sides[port] = side
                 pair.append(side)

@@ -23,11 +23,11 @@ import time
 from ipaddress import ip_address
 from typing import Literal
 
-from vagus_lab.harness.hosts import INTERNET, INTERNET6, Host
+from vagus_lab.harness.hosts import INTERNET, INTERNET6, LabHost
 from vagus_lab.harness.internet import MAX_HOSTS, Internet
 from vagus_lab.harness.namespaces import LabError, Namespace
-from vagus_lab.harness.services import need
-from vagus_lab.polling import PATIENCE_S
+from vagus_lab.harness.services import require_program
+from vagus_lab.polling import DEFAULT_TIMEOUT_S
 
 _LAN = "192.168.1"
 # The network between the carrier's NAT and the home's own router.
@@ -71,7 +71,7 @@ class Router(Namespace):
         if spec.double:
             self._nats.append(Namespace(f"{self.name}-inner", self.directory.with_name(f"{self.name}-inner")))
 
-    def lease(self, host: Host) -> None:
+    def lease(self, host: LabHost) -> None:
         """Set the host's `underlay` and `underlay6` to its LAN addresses, which stay the same on every call."""
         last = self._leases.setdefault(host.name, 10 + len(self._leases))
         host.underlay, host.underlay6 = f"{_LAN}.{last}", f"{self._prefix6}{last}"
@@ -80,7 +80,7 @@ class Router(Namespace):
         for nat in self._nats:
             nat.start()
             nat.ready()
-        self._internet.wire([self])
+        self._internet.connect([self])
         self._internet.route(f"{self._prefix6}/64", self._public6)
         if self.spec.delay_s:
             self._internet.delay(self, self.spec.delay_s)
@@ -91,27 +91,27 @@ class Router(Namespace):
         onward = f"ip route add {self._prefix6}/64 via fd72::2"
         _shell(self, uplink, _nat_script(self.spec, _CARRIER, "fd72::"), onward)
         inner = self._nats[-1]
-        _cable(self, "inner", inner)
+        _connect_veth(self, "inner", inner)
         _shell(inner, _client_script(_CARRIER, "fd72::", 2), _nat_script(RouterSpec(), _LAN, self._prefix6))
 
-    def plug_in(self, host: Host) -> None:
+    def plug_in(self, host: LabHost) -> None:
         """Connect a running host to the LAN through its `wan0`, with addresses and default routes."""
         self.lease(host)
-        _cable(self._nats[-1], f"h{host.number}", host)
+        _connect_veth(self._nats[-1], f"h{host.number}", host)
         _shell(host, _client_script(_LAN, self._prefix6 if self.spec.ipv6 else "", self._leases[host.name]))
 
-    def forward(self, port: int, host: Host, to: int, protocol: Literal["udp", "tcp"] = "udp") -> str:
-        """Forward a public port through all NATs to the host's port `to`, and return the public "address:port"."""
+    def forward(self, port: int, host: LabHost, host_port: int, protocol: Literal["udp", "tcp"] = "udp") -> str:
+        """Forward a public port through all NATs to the host's port `host_port`, and return the public "address:port"."""
         for nat in self._nats:
-            target = f"{host.underlay}:{to}" if nat is self._nats[-1] else f"{_CARRIER}.2:{port}"
+            target = f"{host.underlay}:{host_port}" if nat is self._nats[-1] else f"{_CARRIER}.2:{port}"
             nat.run(["nft", f"add rule inet home ports iifname wan0 {protocol} dport {port} dnat ip to {target}"])
         return f"{self.public}:{port}"
 
-    def map_port(self, port: int, host: Host, to: int) -> None:
+    def map_port(self, port: int, host: LabHost, host_port: int) -> None:
         """Forward a public UDP port to the host and use it for outgoing packets too, as NAT-PMP does."""
-        self.forward(port, host, to)
+        self.forward(port, host, host_port)
         for nat in self._nats:
-            address, source = (host.underlay, to) if nat is self._nats[-1] else (f"{_CARRIER}.2", port)
+            address, source = (host.underlay, host_port) if nat is self._nats[-1] else (f"{_CARRIER}.2", port)
             rule = f"oifname wan0 ip saddr {address} udp sport {source} masquerade to :{port}"
             nat.run(["nft", f"insert rule inet home postrouting {rule}"])
 
@@ -127,15 +127,15 @@ class Router(Namespace):
             self.public = str(ip_address(self.public) + 1)
             _shell(self, "ip -4 addr flush dev wan0", uplink_script(self.public, self._public6))
         for nat in self._nats:
-            nat.run([need("conntrack", "conntrack"), "-F"])
+            nat.run([require_program("conntrack", "conntrack"), "-F"])
         self.run(["nft", "flush chain inet home power"])
         return time.monotonic()
 
     def block(self, other: Router) -> float:
         """Silently drop all packets between the two homes, even after an address change. Return the monotonic time."""
-        at = time.monotonic()
+        blocked_at = time.monotonic()
         self._blocklist("add", other)
-        return at
+        return blocked_at
 
     def unblock(self, other: Router) -> float:
         self._blocklist("add", other)  # Add first, because nft cannot delete a missing element.
@@ -155,16 +155,16 @@ class Router(Namespace):
             super().close()
 
 
-def uplink_script(four: str, six: str) -> str:
+def uplink_script(ipv4: str, ipv6: str) -> str:
     """Return a script that puts public addresses on `wan0`.
 
     The gateway is the only neighbour, so the internet counts as one hop.
     """
     return f"""{_NO_DAD}
 ip link set wan0 up
-ip addr add {four}/32 dev wan0
+ip addr add {ipv4}/32 dev wan0
 ip route add default via {INTERNET} dev wan0 onlink
-ip addr replace {six}/64 dev wan0 nodad
+ip addr replace {ipv6}/64 dev wan0 nodad
 ip -6 route replace default via {INTERNET6}"""
 
 
@@ -211,16 +211,16 @@ sysctl -qw {timeout}={spec.udp_timeout_s} {timeout}_stream={spec.udp_timeout_s}
 sysctl -eqw net.bridge.bridge-nf-call-iptables=0 net.bridge.bridge-nf-call-ip6tables=0"""
 
 
-def _shell(where: Namespace, *scripts: str) -> None:
-    where.run(["sh", "-ec", "\n".join(scripts)])
+def _shell(namespace: Namespace, *scripts: str) -> None:
+    namespace.run(["sh", "-ec", "\n".join(scripts)])
 
 
-def _cable(router: Namespace, port: str, client: Namespace) -> None:
+def _connect_veth(router: Namespace, port: str, client: Namespace) -> None:
     # Delete the old veth first. A killed host's veth remains until the kernel has cleared its namespace.
     router.run(["ip", "link", "del", port], check=False)
     # Enter only the router's network namespace, because the client's PID is not valid in the router's PID namespace.
     argv = ["nsenter", f"--net=/proc/{router.pid}/ns/net", "ip", "link", "add", port, "up", "master", "lan0"]
     argv += ["type", "veth", "peer", "wan0", "netns", str(client.pid)]
-    done = subprocess.run(argv, check=False, capture_output=True, text=True, timeout=PATIENCE_S)
-    if done.returncode:
-        raise LabError(f"{router.name}: cannot connect {client.name}: {done.stderr.strip()}")
+    result = subprocess.run(argv, check=False, capture_output=True, text=True, timeout=DEFAULT_TIMEOUT_S)
+    if result.returncode:
+        raise LabError(f"{router.name}: cannot connect {client.name}: {result.stderr.strip()}")

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from vagus_lab.harness.hosts import INTERFACE, NETWORKS, Host
+from vagus_lab.harness.hosts import INTERFACE, NETWORKS, LabHost
 from vagus_lab.harness.namespaces import LabError
 from vagus_protocol import signing, topics
 
@@ -23,10 +23,10 @@ EXAMPLE_ACL = Path(__file__).parents[3] / "controller/vagus_controller/examples/
 Settings = Mapping[str, Any]
 
 
-def merge(base: Settings, over: Settings) -> dict[str, Any]:
-    """Return `base` merged with `over`. Tables merge recursively, None removes a key, and other values replace."""
+def merge(base: Settings, overrides: Settings) -> dict[str, Any]:
+    """Return `base` merged with `overrides`. Tables merge recursively, None removes a key, and other values replace."""
     merged = dict(base)
-    for key, value in over.items():
+    for key, value in overrides.items():
         if value is None:
             merged.pop(key, None)
         elif isinstance(value, Mapping) and isinstance(merged.get(key), Mapping):
@@ -36,30 +36,34 @@ def merge(base: Settings, over: Settings) -> dict[str, Any]:
     return merged
 
 
-def _value(value: Any) -> str:
+def _toml_value(value: Any) -> str:
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, int | float):
         return repr(value)
     if isinstance(value, Mapping):
-        return "{" + ", ".join(f"{_key(key)} = {_value(one)}" for key, one in value.items()) + "}"
+        return "{" + ", ".join(f"{_toml_key(key)} = {_toml_value(item)}" for key, item in value.items()) + "}"
     if isinstance(value, Sequence) and not isinstance(value, str):
-        return "[" + ", ".join(_value(one) for one in value) + "]"
+        return "[" + ", ".join(_toml_value(item) for item in value) + "]"
     escaped = str(value).replace("\\", "\\\\").replace('"', '\\"')
     return f'"{escaped}"'
 
 
-def _key(key: str) -> str:
-    return key if key.replace("_", "").replace("-", "").isalnum() else _value(key)
+def _toml_key(key: str) -> str:
+    return key if key.replace("_", "").replace("-", "").isalnum() else _toml_value(key)
 
 
 def to_toml(settings: Settings) -> str:
     """Render nested dicts, lists and scalars as TOML. Tables below the top level are written inline."""
     plain = {key: value for key, value in settings.items() if not isinstance(value, Mapping)}
-    lines = [f"{_key(key)} = {_value(value)}" for key, value in plain.items()]
+    lines = [f"{_toml_key(key)} = {_toml_value(value)}" for key, value in plain.items()]
     for key, table in settings.items():
         if isinstance(table, Mapping):
-            lines += ["", f"[{_key(key)}]", *(f"{_key(name)} = {_value(value)}" for name, value in table.items())]
+            lines += [
+                "",
+                f"[{_toml_key(key)}]",
+                *(f"{_toml_key(name)} = {_toml_value(value)}" for name, value in table.items()),
+            ]
     return "\n".join(lines) + "\n"
 
 
@@ -68,11 +72,11 @@ def write_private(path: Path, text: str) -> None:
     path.write_text(text)
 
 
-def need(program: str, package: str) -> str:
-    found = shutil.which(program)
-    if found is None:
+def require_program(program: str, package: str) -> str:
+    path = shutil.which(program)
+    if path is None:
         raise LabError(f"{program} is missing: apt-get install {package}")
-    return found
+    return path
 
 
 def command(name: str) -> list[str]:
@@ -91,10 +95,12 @@ def write_broker(directory: Path, passwords: Mapping[str, str], addresses: Seque
 
     With `tls`, also create a CA and a certificate for `addresses`.
     """
-    mosquitto = need("mosquitto", "mosquitto")
+    mosquitto = require_program("mosquitto", "mosquitto")
     password_file = directory / "passwords"
     write_private(password_file, "".join(f"{user}:{password}\n" for user, password in passwords.items()))
-    subprocess.run([need("mosquitto_passwd", "mosquitto"), "-U", str(password_file)], check=True, capture_output=True)
+    subprocess.run(
+        [require_program("mosquitto_passwd", "mosquitto"), "-U", str(password_file)], check=True, capture_output=True
+    )
     acl_file = directory / "acl"
     write_private(acl_file, EXAMPLE_ACL.read_text().replace("vagus/1/home/", f"{topics.ROOT}/{FLEET}/"))
     data = directory / "data"
@@ -115,7 +121,7 @@ def write_broker(directory: Path, passwords: Mapping[str, str], addresses: Seque
         f"listener {MQTT_PORT}",
     ]
     if tls:
-        _certificates(directory, addresses)
+        _write_certificates(directory, addresses)
         lines += [
             f"listener {MQTT_TLS_PORT}",
             f"cafile {directory}/ca.pem",
@@ -127,8 +133,8 @@ def write_broker(directory: Path, passwords: Mapping[str, str], addresses: Seque
     return [mosquitto, "-c", str(conf)]
 
 
-def _certificates(directory: Path, addresses: Sequence[str]) -> None:
-    openssl = need("openssl", "openssl")
+def _write_certificates(directory: Path, addresses: Sequence[str]) -> None:
+    openssl = require_program("openssl", "openssl")
     key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "30"]
     (directory / "san.cnf").write_text("subjectAltName=" + ",".join(f"IP:{address}" for address in addresses) + "\n")
     steps = [
@@ -153,9 +159,9 @@ def _certificates(directory: Path, addresses: Sequence[str]) -> None:
         ],
     ]
     for step in steps:
-        done = subprocess.run([openssl, *step], check=False, cwd=directory, capture_output=True, text=True)
-        if done.returncode != 0:
-            raise LabError(f"openssl {step[0]}: {done.stderr.strip()}")
+        result = subprocess.run([openssl, *step], check=False, cwd=directory, capture_output=True, text=True)
+        if result.returncode != 0:
+            raise LabError(f"openssl {step[0]}: {result.stderr.strip()}")
 
 
 # --- etcd ----------------------------------------------------------------------------------------------------------
@@ -166,9 +172,9 @@ def etcd_command(name: str, address: str, members: Mapping[str, str], data: str)
 
     The member uses etcd's default timers: a 100 ms heartbeat and a 1 s election timeout.
     """
-    cluster = ",".join(f"{member}=http://{where}:2380" for member, where in members.items())
+    cluster = ",".join(f"{member}=http://{member_address}:2380" for member, member_address in members.items())
     return [
-        need("etcd", "etcd-server"),
+        require_program("etcd", "etcd-server"),
         f"--name={name}",
         f"--data-dir={data}",
         f"--listen-peer-urls=http://{address}:2380",
@@ -185,7 +191,7 @@ def etcd_command(name: str, address: str, members: Mapping[str, str], data: str)
 # --- agents and controller -----------------------------------------------------------------------------------------
 
 
-def broker_addresses(host: Host, broker: Host, tls: bool) -> list[dict[str, Any]]:
+def broker_addresses(host: LabHost, broker: LabHost, tls: bool) -> list[dict[str, Any]]:
     """Return the broker addresses that `host` should try, in order: backup, public, overlay."""
     base = {"port": MQTT_TLS_PORT if tls else MQTT_PORT, "tls": tls}
     if host is broker:
@@ -197,7 +203,9 @@ def broker_addresses(host: Host, broker: Host, tls: bool) -> list[dict[str, Any]
     ]
 
 
-def agent_settings(host: Host, peers: Iterable[Host], broker: Host, *, ipv6: bool, tls: bool) -> dict[str, Any]:
+def agent_settings(
+    host: LabHost, peers: Iterable[LabHost], broker: LabHost, *, ipv6: bool, tls: bool
+) -> dict[str, Any]:
     """Return agent.toml as a dict, with all files in the host's directory."""
     settings: dict[str, Any] = {
         "fleet": FLEET,
@@ -232,18 +240,18 @@ def agent_settings(host: Host, peers: Iterable[Host], broker: Host, *, ipv6: boo
     return settings
 
 
-def _addresses(host: Host, ipv6: bool) -> list[str]:
+def _addresses(host: LabHost, ipv6: bool) -> list[str]:
     return [host.service, host.service6] if ipv6 else [host.service]
 
 
-def controller_settings(host: Host, nodes: Iterable[str], broker: Host, *, tls: bool) -> dict[str, Any]:
+def controller_settings(host: LabHost, nodes: Iterable[str], broker: LabHost, *, tls: bool) -> dict[str, Any]:
     """Return controller.toml as a dict, with all files in the host's `controller` directory."""
     directory = host.directory / "controller"
     # On the broker's host the controller connects to localhost. The local agent uses another address, so a test can cut
     # off the controller alone.
     brokers = [{"host": "127.0.0.1", "port": MQTT_TLS_PORT if tls else MQTT_PORT, "tls": tls}]
     if host is not broker:
-        brokers = [{key: one[key] for key in ("host", "port", "tls")} for one in broker_addresses(host, broker, tls)]
+        brokers = [{key: item[key] for key in ("host", "port", "tls")} for item in broker_addresses(host, broker, tls)]
     settings: dict[str, Any] = {
         "fleet": FLEET,
         "name": CONTROLLER,

@@ -65,14 +65,14 @@ def udp_recv(address: str, port: int, file: str) -> None:
             # Use the kernel's receive timestamp, so that time spent waiting for the disk or a CPU does not count as a
             # gap.
             data, ancillary, _, _ = sock.recvmsg(64, socket.CMSG_SPACE(_TIMESPEC.size))
-            held = 0.0
+            queued_s = 0.0
             for _, kind, value in ancillary:
                 if kind == _SO_TIMESTAMPNS:
                     seconds, nanoseconds = _TIMESPEC.unpack(value)
-                    held = time.time() - seconds - nanoseconds / 1e9
+                    queued_s = time.time() - seconds - nanoseconds / 1e9
             if len(data) == _DATAGRAM.size:
                 seq, sent = _DATAGRAM.unpack(data)
-                out.write(ARRIVAL.pack(seq, time.monotonic() - held, sent))
+                out.write(ARRIVAL.pack(seq, time.monotonic() - queued_s, sent))
 
 
 def tcp_serve(address: str, port: int) -> None:
@@ -82,9 +82,9 @@ def tcp_serve(address: str, port: int) -> None:
         while True:
             for key, _ in selector.select():
                 if key.fileobj is server:
-                    client, who = server.accept()
+                    client, peer = server.accept()
                     client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                    print(f"{time.monotonic():.6f} connection from {who[0]} {who[1]}", flush=True)
+                    print(f"{time.monotonic():.6f} connection from {peer[0]} {peer[1]}", flush=True)
                     selector.register(client, selectors.EVENT_READ)
                     continue
                 client = key.fileobj  # type: ignore[assignment]
@@ -127,10 +127,10 @@ def tcp_send(src: str, dst: str, port: int, interval_s: float, file: str) -> Non
                 if not data:
                     raise ConnectionResetError("the other end closed")
                 pending += data
-                whole = len(pending) // _CHUNK.size * _CHUNK.size
-                for number, sent in _CHUNK.iter_unpack(pending[:whole]):
+                complete = len(pending) // _CHUNK.size * _CHUNK.size
+                for number, sent in _CHUNK.iter_unpack(pending[:complete]):
                     print(json.dumps([number, sent, now]), file=out)
-                pending = pending[whole:]
+                pending = pending[complete:]
         except OSError as error:
             print(json.dumps({"ended": str(error), "at": time.monotonic()}), file=out)
             raise SystemExit(1) from None
@@ -142,31 +142,31 @@ def etcd_watch(interval_s: float, timeout_s: float, file: str) -> None:
     A range read is linearizable by default, and the status call returns the leader.
     """
 
-    def ask(path: str, body: str) -> dict[str, object]:
+    def post(path: str, body: str) -> dict[str, object]:
         connection = http.client.HTTPConnection("127.0.0.1", 2379, timeout=timeout_s)
         try:
             connection.request("POST", path, body)
-            answer = connection.getresponse()
-            text = answer.read().decode(errors="replace")
-            if answer.status != 200:
-                raise OSError(f"{answer.status} {text[:200]}")
-            found: dict[str, object] = json.loads(text)
-            return found
+            response = connection.getresponse()
+            text = response.read().decode(errors="replace")
+            if response.status != 200:
+                raise OSError(f"{response.status} {text[:200]}")
+            parsed: dict[str, object] = json.loads(text)
+            return parsed
         finally:
             connection.close()
 
     with open(file, "a", buffering=1) as out:
 
         def step(_: int) -> None:
-            began = time.monotonic()
-            line: dict[str, object] = {"t": began, "read_s": None, "leader": "", "term": 0, "error": ""}
+            started_at = time.monotonic()
+            line: dict[str, object] = {"t": started_at, "read_s": None, "leader": "", "term": 0, "error": ""}
             try:
-                ask("/v3/kv/range", '{"key": "dmFndXM="}')
-                line["read_s"] = time.monotonic() - began
+                post("/v3/kv/range", '{"key": "dmFndXM="}')
+                line["read_s"] = time.monotonic() - started_at
             except (OSError, http.client.HTTPException, ValueError) as error:
                 line["error"] = f"read: {error or type(error).__name__}"
             try:
-                status = ask("/v3/maintenance/status", "{}")
+                status = post("/v3/maintenance/status", "{}")
                 line["leader"], line["term"] = str(status.get("leader", "")), int(str(status.get("raftTerm", 0)))
             except (OSError, http.client.HTTPException, ValueError) as error:
                 line["error"] = line["error"] or f"status: {error or type(error).__name__}"
@@ -176,19 +176,19 @@ def etcd_watch(interval_s: float, timeout_s: float, file: str) -> None:
 
 
 def main() -> None:
-    what, *args = sys.argv[1:]
-    if what == "udp-send":
+    command, *args = sys.argv[1:]
+    if command == "udp-send":
         udp_send(args[0], args[1], int(args[2]), float(args[3]))
-    elif what == "udp-recv":
+    elif command == "udp-recv":
         udp_recv(args[0], int(args[1]), args[2])
-    elif what == "tcp-serve":
+    elif command == "tcp-serve":
         tcp_serve(args[0], int(args[1]))
-    elif what == "tcp-send":
+    elif command == "tcp-send":
         tcp_send(args[0], args[1], int(args[2]), float(args[3]), args[4])
-    elif what == "etcd-watch":
+    elif command == "etcd-watch":
         etcd_watch(float(args[0]), float(args[1]), args[2])
     else:
-        raise SystemExit(f"unknown: {what}\n{__doc__}")
+        raise SystemExit(f"unknown: {command}\n{__doc__}")
 
 
 if __name__ == "__main__":

@@ -12,9 +12,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Literal
 
 if TYPE_CHECKING:
-    from vagus_lab.harness.hosts import Host
+    from vagus_lab.harness.hosts import LabHost
 
-End = Literal["stopped", "killed", "logged out"]
+EndMode = Literal["stopped", "killed", "logged out"]
 
 # Tailscale's ip rules: its own marked packets use the main table, and routes to its peers are in table 52.
 RULES = (
@@ -46,10 +46,10 @@ def rules_script(verb: Literal["add", "del"], ipv6: bool) -> str:
     """Return an idempotent script that adds or deletes Tailscale's ip rules."""
     lines = []
     for ip in ("ip", "ip -6")[: 2 if ipv6 else 1]:
-        for pref, what in RULES:
+        for pref, selector in RULES:
             lines.append(f"{ip} rule del pref {pref} 2>/dev/null || true")
             if verb == "add":
-                lines.append(f"{ip} rule add pref {pref} {what}")
+                lines.append(f"{ip} rule add pref {pref} {selector}")
     return "\n".join(lines)
 
 
@@ -73,7 +73,7 @@ def log_out_script(ipv6: bool) -> str:
     return "\n".join(lines)
 
 
-def what_stands(host: Host) -> tuple[bool, bool, bool]:
+def remaining_state(host: LabHost) -> tuple[bool, bool, bool]:
     """Return whether the host has the tailscale0 interface, Tailscale's ip rules, and the chain ts-input."""
     device = host.run(["ip", "link", "show", "tailscale0"], check=False).returncode == 0
     rules = "lookup 52" in host.run(["ip", "rule"]).stdout

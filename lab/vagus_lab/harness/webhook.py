@@ -8,14 +8,14 @@ import sys
 port, file = int(sys.argv[1]), sys.argv[2]
 
 
-class Hook(http.server.BaseHTTPRequestHandler):
+class WebhookHandler(http.server.BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         body = self.rfile.read(int(self.headers["content-length"]))
-        with open(file, "ab") as told:
-            told.write(body.replace(b"\n", b" ") + b"\n")
+        with open(file, "ab") as log:
+            log.write(body.replace(b"\n", b" ") + b"\n")
         self.send_response(200)
         self.send_header("content-length", "0")
         self.end_headers()
 
 
-http.server.ThreadingHTTPServer(("127.0.0.1", port), Hook).serve_forever()
+http.server.ThreadingHTTPServer(("127.0.0.1", port), WebhookHandler).serve_forever()

@@ -6,42 +6,42 @@ from collections.abc import Callable, Iterable
 from functools import cache
 from itertools import combinations
 
-from vagus_controller.config import Failover as FailoverSettings
-from vagus_controller.core.detect.link.detector import Links
-from vagus_controller.core.detect.liveness.detector import Liveness
+from vagus_controller.config import FailoverConfig as FailoverSettings
+from vagus_controller.core.detect.link.detector import LinkDetector
+from vagus_controller.core.detect.liveness.detector import LivenessDetector
 from vagus_controller.core.detect.load.detector import LoadDetector
-from vagus_controller.core.detect.machine.detector import Machines
-from vagus_controller.core.detect.quorum.detector import Quorum
+from vagus_controller.core.detect.machine.detector import MachineDetector
+from vagus_controller.core.detect.quorum.detector import QuorumDetector
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.failover.decision import Decision, Situation
-from vagus_controller.core.failover.policy import Failover
+from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.incidents.lifecycle import Incidents
-from vagus_controller.core.incidents.scopes import judge
+from vagus_controller.core.incidents.scopes import classify_verdict
 from vagus_controller.models.records import IncidentView, LedgerEntry, Severity
 from vagus_lab.offline import messages as build
 from vagus_protocol.messages import Link, PeerOffer, Stalls, Throttling, Unprotected, Unwritten
 
 TICK_S = 0.5
-EVERY_S = 2.0
+REPORT_INTERVAL_S = 2.0
 WALL = 1_900_000_000.0
 CITIES = {"austin": ("austin-1", "austin-2"), "tokyo": ("tokyo-1", "tokyo-2"), "berlin": ("berlin-1", "berlin-2")}
 # Cache the builders, because messages are immutable and a test sends the same few over and over.
 _link, _system, _member = cache(build.link), cache(build.system), cache(build.member)
 
 
-def coded(view: IncidentView) -> str:
+def incident_code(view: IncidentView) -> str:
     """Summarize an incident's cause and consequences from its facts, so that rewording a title breaks no test."""
     cause = view.cause
-    where = "/".join(each for each in (cause.target or ("" if cause.kind == "quorum" else "*"), cause.path) if each)
-    lasting = [each for each in view.troubles if not each.over] or view.troubles
-    quorum = [each.state for each in lasting if each.kind == "quorum" and cause.kind != "quorum"]
-    stuck = sum(each.state == "stuck" for each in lasting) if cause.kind == "link" else 0
-    more = [f"+ quorum {state}" for state in quorum] + [f"+ {stuck} stuck"] * bool(stuck)
-    return " ".join(each for each in (cause.kind, where, cause.state, *more) if each)
+    location = "/".join(item for item in (cause.target or ("" if cause.kind == "quorum" else "*"), cause.path) if item)
+    ongoing = [item for item in view.troubles if not item.over] or view.troubles
+    quorum = [item.state for item in ongoing if item.kind == "quorum" and cause.kind != "quorum"]
+    stuck = sum(item.state == "stuck" for item in ongoing) if cause.kind == "link" else 0
+    consequences = [f"+ quorum {state}" for state in quorum] + [f"+ {stuck} stuck"] * bool(stuck)
+    return " ".join(item for item in (cause.kind, location, cause.state, *consequences) if item)
 
 
-class IncidentWorld:
+class IncidentHarness:
     """A fleet whose nodes report every 2 s, and immediately when one of their links changes.
 
     `sites` maps each site to its nodes. `pairs` lists the nodes that are peers (default: all), and `members` the etcd
@@ -65,14 +65,14 @@ class IncidentWorld:
     ) -> None:
         self.site_of = {node: site for site, nodes in sites.items() for node in nodes}
         self.names = tuple(sorted(self.site_of))
-        known = list(pairs) if pairs is not None else list(combinations(self.names, 2))
-        self.pairs = [(min(pair), max(pair)) for pair in known]
+        peer_pairs = list(pairs) if pairs is not None else list(combinations(self.names, 2))
+        self.pairs = [(min(pair), max(pair)) for pair in peer_pairs]
         self.peers = {
             name: [peer for pair in self.pairs if name in pair for peer in pair if peer != name] for name in self.names
         }
         self.members = members
         self.dead: set[tuple[Pair, str]] = set()
-        self.sick: dict[tuple[Pair, str], str] = {}
+        self.link_states: dict[tuple[Pair, str], str] = {}
         self.down: set[str] = set()
         self.mute: set[str] = set()
         self.stopped: set[str] = set()
@@ -81,32 +81,32 @@ class IncidentWorld:
         self.unprotected: dict[str, tuple[Unprotected, ...] | None] = {}
         self.unwritten: dict[str, Unwritten] = {}
         self.wifi: set[str] = set()
-        self.held: dict[Pair, tuple[int, int]] = {}
+        self.stall_counts: dict[Pair, tuple[int, int]] = {}
         self.etcd: dict[str, str] = {}
         self.unfit: dict[Pair, str] = {}
         self.alarms: tuple[str, ...] = ()
         self.term = 2
         self.unknown_for_s = 600.0
-        self.world = build.World(*self.names)
-        self.config = self.world.config
-        self.fleet = self.world.fleet
-        self.links = Links(self.config)
-        self.failover = Failover(FailoverSettings(), self.links)
-        self.liveness = Liveness(self.config)
+        self.fleet_harness = build.FleetHarness(*self.names)
+        self.config = self.fleet_harness.config
+        self.fleet = self.fleet_harness.fleet
+        self.links = LinkDetector(self.config)
+        self.failover = FailoverPolicy(FailoverSettings(), self.links)
+        self.liveness = LivenessDetector(self.config)
         self.load = LoadDetector(self.config)
-        self.machines = Machines()
-        self.quorum = Quorum(self.config)
-        self.ids = 0
+        self.machines = MachineDetector()
+        self.quorum = QuorumDetector(self.config)
+        self.last_id = 0
         self.verdicts: dict[tuple[str, str], Verdict] = {}
-        self.told: list[IncidentView] = []
-        self.incidents = self.life()
-        self._said: dict[str, tuple[Link, ...]] = {}
+        self.published: list[IncidentView] = []
+        self.incidents = self.new_incident_tracker()
+        self._last_links: dict[str, tuple[Link, ...]] = {}
         self._seq = 0
         for name in self.names:
             self.fleet.on_presence(self.presence(name), self.now)
         self.run(20.0)
 
-    def life(self) -> Incidents:
+    def new_incident_tracker(self) -> Incidents:
         return Incidents(
             self.fleet,
             self.failover,
@@ -117,12 +117,12 @@ class IncidentWorld:
         )
 
     def new_id(self, above: int) -> int:
-        self.ids = max(self.ids, above) + 1
-        return self.ids
+        self.last_id = max(self.last_id, above) + 1
+        return self.last_id
 
     @property
     def now(self) -> float:
-        return self.world.now
+        return self.fleet_harness.now
 
     def presence(self, name: str):  # type: ignore[no-untyped-def]
         offers = tuple(PeerOffer(name=peer, addresses=(), paths=build.PATHS) for peer in self.peers[name])
@@ -137,38 +137,38 @@ class IncidentWorld:
     def heal(self) -> None:
         for name in self.stopped:
             self.fleet.on_presence(self.presence(name), self.now)
-        for each in (self.dead, self.sick, self.down, self.mute, self.stopped, self.busy, self.etcd):
-            each.clear()
+        for faults in (self.dead, self.link_states, self.down, self.mute, self.stopped, self.busy, self.etcd):
+            faults.clear()
 
     def stop(self, name: str) -> None:
         self.stopped.add(name)
         self.fleet.on_presence(build.goodbye(name), self.now)
 
     def _links(self, name: str) -> tuple[Link, ...]:
-        found = []
+        links = []
         for peer in self.peers[name]:
             pair = (name, peer) if name < peer else (peer, name)
             for path in build.PATHS:
                 silent = peer in self.down or peer in self.stopped or (pair, path) in self.dead
-                state = "down" if silent else self.sick.get((pair, path), "up")
+                state = "down" if silent else self.link_states.get((pair, path), "up")
                 since_s = self.unknown_for_s if state == "unknown" else 0.0
-                found.append(_link(peer, path, state, reason="no answer" if silent else "", since_s=since_s))
-        return tuple(found)
+                links.append(_link(peer, path, state, reason="no answer" if silent else "", since_s=since_s))
+        return tuple(links)
 
-    def _speak(self) -> None:
-        beat = round((self.now - 100.0) / TICK_S) % round(EVERY_S / TICK_S) == 0
+    def _send_reports(self) -> None:
+        report_due = round((self.now - 100.0) / TICK_S) % round(REPORT_INTERVAL_S / TICK_S) == 0
         for name in self.names:
             if name in self.down or name in self.mute or name in self.stopped:
                 continue
             links = self._links(name)
-            if not beat and links == self._said.get(name):
+            if not report_due and links == self._last_links.get(name):
                 continue
-            self._said[name] = links
-            self.world.seq[name] += 1
+            self._last_links[name] = links
+            self.fleet_harness.seq[name] += 1
             busy = name in self.busy
             report = build.report(
                 name,
-                self.world.seq[name],
+                self.fleet_harness.seq[name],
                 links=links,
                 system=_system(
                     runnable=40 if busy else 1,
@@ -179,7 +179,7 @@ class IncidentWorld:
                 ),
                 stalls=tuple(
                     Stalls(peer=pair[1 - pair.index(name)], count=counts[pair.index(name)], longest_s=2.0)
-                    for pair, counts in self.held.items()
+                    for pair, counts in self.stall_counts.items()
                     if name in pair
                 ),
                 unwritten=self.unwritten.get(name),
@@ -192,37 +192,37 @@ class IncidentWorld:
 
     def _etcd(self, name: str):  # type: ignore[no-untyped-def]
         others = [member for member in self.members if member != name]
-        how = self.etcd.get(name, "reads")
-        if how == "reads":
+        mode = self.etcd.get(name, "reads")
+        if mode == "reads":
             return _member(name, *others, term=self.term, alarms=self.alarms)
         return _member(name, *others, read_s=None, read_error="timed out", leader_id="", term=self.term)
 
     # --- time ------------------------------------------------------------------------------------------------------
 
     def tick(self) -> list[IncidentView]:
-        self.world.pass_time(TICK_S)
-        self._speak()
+        self.fleet_harness.advance(TICK_S)
+        self._send_reports()
         observer = self.liveness.controller(self.fleet, self.now)
         self.liveness.evaluate(self.fleet, self.now)
         self.links.evaluate(self.fleet, self.now)
         quorum = self.quorum.evaluate(self.fleet, self.now)
-        news = (
+        verdicts = (
             observer,
             quorum,
-            *self.liveness.news,
-            *self.load.take_news(),
-            *self.machines.take_news(),
-            *self.links.news,
+            *self.liveness.updates,
+            *self.load.pop_updates(),
+            *self.machines.pop_updates(),
+            *self.links.updates,
         )
-        for verdict in news:
+        for verdict in verdicts:
             self.verdicts[verdict.kind, verdict.subject] = verdict
         self.decide()
-        self.incidents.verdicts([self.heard(verdict) for verdict in news])
-        told = self.incidents.tick(self.now, WALL + self.now)
-        self.told += told
-        return told
+        self.incidents.on_verdicts([self.transform_verdict(verdict) for verdict in verdicts])
+        changed = self.incidents.tick(self.now, WALL + self.now)
+        self.published += changed
+        return changed
 
-    def heard(self, verdict: Verdict) -> Verdict:
+    def transform_verdict(self, verdict: Verdict) -> Verdict:
         """Return the verdict to pass to the incident logic. Subclasses can override this to alter it."""
         return verdict
 
@@ -235,13 +235,13 @@ class IncidentWorld:
             members=self.quorum.members(self.fleet),
             paused=lambda _: None,
         )
-        pairs = dict.fromkeys((*self.links.judged, *self.failover.due(self.fleet)))
+        pairs = dict.fromkeys((*self.links.checked, *self.failover.due(self.fleet)))
         for decision in self.failover.evaluate(self.fleet, situation, self.now, list(pairs)):
             self._seq += 1
             if decision.moves:
                 self.failover.record(decision, self.now)
-                self.failover.confirmed(decision.pair, self.now)
-            self.incidents.acted(self.entry(decision), self.now)
+                self.failover.confirm(decision.pair, self.now)
+            self.incidents.on_action(self.entry(decision), self.now)
 
     def entry(self, decision: Decision) -> LedgerEntry:
         return LedgerEntry(
@@ -255,21 +255,21 @@ class IncidentWorld:
             outcome="done at both ends" if decision.moves else "",
         )
 
-    def run(self, seconds: float, each: Callable[[], None] | None = None) -> None:
+    def run(self, seconds: float, after_tick: Callable[[], None] | None = None) -> None:
         for _ in range(round(seconds / TICK_S)):
             self.tick()
-            if each is not None:
-                each()
+            if after_tick is not None:
+                after_tick()
 
     def restart(self) -> None:
         """Restart the controller. It restores its saved incidents and relearns everything else from the reports."""
-        saved = self.incidents.saved(self.now)
-        self.links, self.liveness = Links(self.config), Liveness(self.config)
+        saved = self.incidents.dump_state(self.now)
+        self.links, self.liveness = LinkDetector(self.config), LivenessDetector(self.config)
         self.failover.links = self.links
-        self.load, self.quorum = LoadDetector(self.config), Quorum(self.config)
-        self.machines = Machines()
+        self.load, self.quorum = LoadDetector(self.config), QuorumDetector(self.config)
+        self.machines = MachineDetector()
         self.verdicts.clear()
-        self.incidents = self.life()
+        self.incidents = self.new_incident_tracker()
         assert self.incidents.restore(saved, self.now) == ""
 
     # --- queries -----------------------------------------------------------------------------------------------------
@@ -280,20 +280,20 @@ class IncidentWorld:
 
     @property
     def titles(self) -> list[str]:
-        return [each.title for each in self.open]
+        return [view.title for view in self.open]
 
     @property
-    def found(self) -> list[str]:
-        """The open incidents as sorted `coded` summaries."""
-        return sorted(coded(each) for each in self.open)
+    def open_codes(self) -> list[str]:
+        """The open incidents as sorted `incident_code` summaries."""
+        return sorted(incident_code(view) for view in self.open)
 
-    def the_one(self) -> IncidentView:
+    def only_incident(self) -> IncidentView:
         assert len(self.open) == 1, self.titles
         return self.open[0]
 
-    def bad(self) -> set[tuple[str, str]]:
+    def bad_verdicts(self) -> set[tuple[str, str]]:
         """Return the (kind, subject) of every current verdict that the incident logic judges as bad."""
-        return {key for key, verdict in self.verdicts.items() if judge(verdict) == "bad"}
+        return {key for key, verdict in self.verdicts.items() if classify_verdict(verdict) == "bad"}
 
     def severities(self) -> dict[int, Severity]:
-        return {each.id: each.severity for each in self.open}
+        return {view.id: view.severity for view in self.open}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from vagus_controller.config import Broker, Config, Mqtt
+from vagus_controller.config import BrokerConfig, Config, MqttConfig
 from vagus_controller.core.fleet.fleet import Fleet, Notice
 from vagus_protocol.messages import (
     LAST_WILL,
@@ -30,7 +30,7 @@ def config(**changes: Any) -> Config:
     settings: dict[str, Any] = {
         "fleet": "test",
         "name": "brain",
-        "mqtt": Mqtt(brokers=(Broker(host="127.0.0.1"),)),
+        "mqtt": MqttConfig(brokers=(BrokerConfig(host="127.0.0.1"),)),
         "fleet_key_file": "/nowhere",
     }
     return Config(**(settings | changes))
@@ -47,7 +47,7 @@ def links(*peers: str, state: str = "up") -> tuple[Link, ...]:
 
 
 def system(**changes: Any) -> System:
-    figures: dict[str, Any] = {
+    fields: dict[str, Any] = {
         "cores": 4,
         "load1": 1.6,
         "load5": 1.6,
@@ -56,7 +56,7 @@ def system(**changes: Any) -> System:
         "runnable": 1,
         "blocked": 0,
     }
-    return System(**(figures | changes))
+    return System(**(fields | changes))
 
 
 def report(node: str, seq: int = 0, **changes: Any) -> Report:
@@ -84,7 +84,7 @@ def goodbye(node: str) -> Presence:
     return Presence(v=1, node=node, online=False, reason="stopped", session=f"{node}-s1")
 
 
-def event(node: str, peer: str, *told: Link, seq: int = 1, age_s: float = 0.0, session: str = "") -> Event:
+def event(node: str, peer: str, *peer_links: Link, seq: int = 1, age_s: float = 0.0, session: str = "") -> Event:
     return Event(
         v=1,
         node=node,
@@ -94,7 +94,7 @@ def event(node: str, peer: str, *told: Link, seq: int = 1, age_s: float = 0.0, s
         text="link changed",
         age_s=age_s,
         peer=peer,
-        links=told,
+        links=peer_links,
     )
 
 
@@ -118,7 +118,7 @@ def member(node: str, *others: str, learners: tuple[str, ...] = (), **changes: A
     return Etcd(**(fields | changes))
 
 
-class World:
+class FleetHarness:
     """A fully meshed fleet that connects at 100 s. `now` advances only when the test advances it."""
 
     def __init__(self, *names: str, **settings: Any) -> None:
@@ -131,35 +131,35 @@ class World:
         self.notices: list[Notice] = []
         self.fleet.on_session(True, self.now, "test")
         for name in names:
-            self.tell(presence(name, *self.peers(name)))
+            self.deliver(presence(name, *self.peers(name)))
 
     def peers(self, name: str) -> tuple[str, ...]:
         return tuple(other for other in self.names if other != name)
 
-    def tell(self, message: Presence | Report | Event | Observed) -> list[Notice]:
+    def deliver(self, message: Presence | Report | Event | Observed) -> list[Notice]:
         if isinstance(message, Event):
             self.event_seq[message.node] = message.seq
-        take: Any = {
+        handler: Any = {
             Presence: self.fleet.on_presence,
             Report: self.fleet.on_report,
             Event: self.fleet.on_event,
             Observed: self.fleet.on_observed,
         }[type(message)]
-        notices = list(take(message, self.now))
+        notices = list(handler(message, self.now))
         self.notices += notices
         return notices
 
     def report(self, name: str, **changes: Any) -> list[Notice]:
         """Deliver the node's next report. All its links are up unless `changes` overrides them."""
         self.seq[name] += 1
-        said = {"links": links(*self.peers(name)), "event_seq": self.event_seq[name]}
-        return self.tell(report(name, self.seq[name], **(said | changes)))
+        defaults = {"links": links(*self.peers(name)), "event_seq": self.event_seq[name]}
+        return self.deliver(report(name, self.seq[name], **(defaults | changes)))
 
-    def reports(self, *names: str, **changes: Any) -> None:
+    def report_all(self, *names: str, **changes: Any) -> None:
         for name in names or self.names:
             self.report(name, **changes)
 
-    def pass_time(self, seconds: float) -> float:
+    def advance(self, seconds: float) -> float:
         self.now += seconds
         return self.now
 
@@ -168,5 +168,5 @@ class World:
         end = self.now + seconds
         while self.now < end:
             self.now = min(self.now + 2.0, end)
-            self.reports(*names, **changes)
+            self.report_all(*names, **changes)
         return self.now

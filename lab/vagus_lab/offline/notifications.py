@@ -6,14 +6,14 @@ from typing import Any
 
 import msgspec
 
-from vagus_controller.config import Channel, Notify, Window
+from vagus_controller.config import Channel, NotifyConfig, Window
 from vagus_controller.core.detect.verdict import Facts, Verdict
 from vagus_controller.core.failover.windows import Windows
-from vagus_controller.core.incidents.notifications import Notice, Notices, Saved
+from vagus_controller.core.incidents.notifications import Notification, NotificationPolicy, NotificationState
 from vagus_controller.models.records import Severity
-from vagus_lab.offline.incidents import TICK_S, IncidentWorld, coded
+from vagus_lab.offline.incidents import TICK_S, IncidentHarness, incident_code
 
-FOUR = {"austin": ("austin-1",), "tokyo": ("tokyo-1", "tokyo-2"), "berlin": ("berlin-1",)}
+FOUR_NODES = {"austin": ("austin-1",), "tokyo": ("tokyo-1", "tokyo-2"), "berlin": ("berlin-1",)}
 # A Sunday, 12:00 UTC.
 NOON = 1_899_979_200.0
 
@@ -22,85 +22,92 @@ def channel(name: str = "ops", **changes: Any) -> Channel:
     return Channel(name=name, url="json://127.0.0.1", **changes)
 
 
-class Desk:
-    """Turns an `IncidentWorld`'s incidents into notifications. `wall` is the wall-clock time at the start."""
+class NotificationHarness:
+    """Turns an `IncidentHarness`'s incidents into notifications. `wall` is the wall-clock time at the start."""
 
     def __init__(
         self,
         *channels: Channel,
         windows: tuple[Window, ...] = (),
         wall: float = NOON,
-        world: IncidentWorld | None = None,
+        incident_harness: IncidentHarness | None = None,
     ) -> None:
-        self.world = world or IncidentWorld(FOUR)
+        self.incident_harness = incident_harness or IncidentHarness(FOUR_NODES)
         self.channels = channels or (channel(),)
         self.windows = windows
-        self.ahead = wall - self.world.now
+        self.wall_offset = wall - self.incident_harness.now
         self.leads = True
         self.epoch = 1
-        self.told: list[Notice] = []
-        # A wording-independent summary of each notice in `told`: its type and its `coded` incident.
-        self.found: list[str] = []
-        self.notices = self.life()
+        self.sent: list[Notification] = []
+        # A wording-independent summary of each notice in `sent`: its type and its `incident_code` incident.
+        self.sent_codes: list[str] = []
+        self.notifier = self.new_notifier()
 
-    def life(self) -> Notices:
-        settings = Notify(channel=self.channels)
-        where = self.world.site_of
-        return Notices(
-            settings, Windows(self.windows), lambda node: where.get(node, ""), "harbour", "https://v.example"
+    def new_notifier(self) -> NotificationPolicy:
+        settings = NotifyConfig(channel=self.channels)
+        site_of = self.incident_harness.site_of
+        return NotificationPolicy(
+            settings, Windows(self.windows), lambda node: site_of.get(node, ""), "harbour", "https://v.example"
         )
 
-    def run(self, seconds: float) -> list[Notice]:
-        before = len(self.told)
+    def run(self, seconds: float) -> list[Notification]:
+        before = len(self.sent)
         for _ in range(round(seconds / TICK_S)):
-            changed = self.world.tick()
-            now = self.world.now
-            notices = self.notices.tick(changed, now, now + self.ahead, leads=self.leads)
-            self.told += notices
-            self.found += [f"{each.what}: {coded(self.world.incidents.find(each.incident, now))}" for each in notices]
-        return self.told[before:]
+            changed = self.incident_harness.tick()
+            now = self.incident_harness.now
+            notifications = self.notifier.tick(changed, now, now + self.wall_offset, leads=self.leads)
+            self.sent += notifications
+            self.sent_codes += [
+                f"{notification.what}: {incident_code(self.incident_harness.incidents.find(notification.incident, now))}"
+                for notification in notifications
+            ]
+        return self.sent[before:]
 
-    def skip(self, seconds: float) -> list[Notice]:
+    def skip(self, seconds: float) -> list[Notification]:
         """Let time pass in long steps, while every verdict stays as it is."""
-        before = len(self.told)
+        before = len(self.sent)
         for _ in range(round(seconds / 10.0)):
-            self.world.world.pass_time(10.0)
-            now, wall = self.world.now, self.world.now + self.ahead
-            self.told += self.notices.tick(
-                self.world.incidents.tick(now, wall), now, wall, leads=self.leads, epoch=self.epoch
+            self.incident_harness.fleet_harness.advance(10.0)
+            now, wall = self.incident_harness.now, self.incident_harness.now + self.wall_offset
+            self.sent += self.notifier.tick(
+                self.incident_harness.incidents.tick(now, wall), now, wall, leads=self.leads, epoch=self.epoch
             )
-        return self.told[before:]
+        return self.sent[before:]
 
-    def hear(self, seconds: float) -> list[str]:
+    def collect_codes(self, seconds: float) -> list[str]:
         """Run for `seconds` and return the summaries of the new notices, leaving out resolutions."""
-        before = len(self.found)
+        before = len(self.sent_codes)
         self.run(seconds)
-        return [each for each in self.found[before:] if not each.startswith("over: ")]
+        return [code for code in self.sent_codes[before:] if not code.startswith("over: ")]
 
     def restart(self) -> None:
-        saved = msgspec.json.decode(msgspec.json.encode(self.notices.saved(self.world.now)), type=Saved)
-        self.world.restart()
-        self.notices = self.life()
-        self.notices.restore(saved, self.world.incidents.every(self.world.now), self.world.now)
+        saved = msgspec.json.decode(
+            msgspec.json.encode(self.notifier.snapshot(self.incident_harness.now)), type=NotificationState
+        )
+        self.incident_harness.restart()
+        self.notifier = self.new_notifier()
+        self.notifier.restore(
+            saved, self.incident_harness.incidents.reports(self.incident_harness.now), self.incident_harness.now
+        )
 
 
-class Feed(Desk):
-    """A `Desk` that takes verdicts from the test instead of the detectors, so that days pass quickly."""
+class VerdictFeedHarness(NotificationHarness):
+    """A `NotificationHarness` that takes verdicts from the test instead of the detectors, so that days pass quickly."""
 
-    run = Desk.skip
+    run = NotificationHarness.skip
 
-    def say(
+    def set_verdict(
         self, kind: Any, subject: str, state: str, severity: Severity = Severity.WARNING, facts: Facts | None = None
     ) -> None:
-        self.world.incidents.verdicts(
-            [Verdict(kind, subject, state, severity, "", (), self.world.now, facts or Facts())]
+        self.incident_harness.incidents.on_verdicts(
+            [Verdict(kind, subject, state, severity, "", (), self.incident_harness.now, facts or Facts())]
         )
 
     def restart(self) -> None:
         super().restart()
         self.epoch += 1
-        self.say("controller", self.world.config.name, "connected", Severity.OK)
+        self.set_verdict("controller", self.incident_harness.config.name, "connected", Severity.OK)
 
 
-def whats(notices: list[Notice]) -> list[str]:
-    return [notice.what for notice in notices]
+def notification_kinds(notifications: list[Notification]) -> list[str]:
+    return [notification.what for notification in notifications]

@@ -25,11 +25,11 @@ from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from vagus_controller.config import Join
+from vagus_controller.config import JoinConfig
 from vagus_controller.joining import settings as joining
-from vagus_lab.fleet import Wire, until
-from vagus_lab.harness.hosts import Host
-from vagus_lab.harness.namespaces import Process
+from vagus_lab.fleet import LabMqttClient, until
+from vagus_lab.harness.hosts import LabHost
+from vagus_lab.harness.namespaces import LabProcess
 from vagus_lab.harness.services import FLEET, command
 from vagus_lab.tailscale.fleet import HERE, build
 from vagus_lab.tailscale.flows import PORT
@@ -51,7 +51,7 @@ _NO_LOOP: Final = (
 _numbers = count()
 
 
-class Flow(NamedTuple):
+class TcpFlow(NamedTuple):
     """A TCP connection to test. `pod` is the kind of the client's pod, or "" for the host itself."""
 
     client: str
@@ -61,11 +61,11 @@ class Flow(NamedTuple):
     port: int = PORT
 
 
-def pod_address(kind: str, host: Host) -> str:
+def pod_address(kind: str, host: LabHost) -> str:
     return f"10.{KINDS[kind]}.{host.number}.2"
 
 
-def service(kind: str, host: Host) -> str:
+def cluster_ip(kind: str, host: LabHost) -> str:
     """Return the cluster IP of the host's pod of this kind.
 
     With an empty `kind`, the cluster IP leads to the host itself, like the one of an API server.
@@ -73,7 +73,7 @@ def service(kind: str, host: Host) -> str:
     return f"10.43.{KINDS.get(kind, 1)}.{host.number}"
 
 
-def node_port(kind: str, host: Host) -> int:
+def node_port(kind: str, host: LabHost) -> int:
     return 30000 + 100 * (KINDS.get(kind, 41) - 40) + host.number
 
 
@@ -88,17 +88,17 @@ class ClusterLab(ReferenceLab):
 
     # --- the cluster before vagus is installed -----------------------------------------------------------------------
 
-    def _network(self, host: Host) -> str:
+    def _network(self, host: LabHost) -> str:
         """Return the network script without service addresses, and with the pod firewall rules from the k3s manual."""
         lines = [line for line in super()._network(host).splitlines() if " dev lo" not in line]
         rules = (f"{chain} ip {end} 10.40.0.0/13 accept" for chain, end in _POD_RULES)
         lines += ["sysctl -qw net.ipv4.ip_forward=1", *(f"nft add rule inet firewall {rule}" for rule in rules)]
         return "\n".join((*lines, f"nft '{_NO_LOOP}'"))
 
-    def _firewall_mode(self, host: Host) -> str:
+    def _firewall_mode(self, host: LabHost) -> str:
         return "nftables" if host.name in _NFTABLES_MODE else "iptables"
 
-    def _join(self, host: Host) -> None:
+    def _join(self, host: LabHost) -> None:
         if host.name in self.without_tailscale:
             return
         self.start_tailscaled(host)
@@ -110,7 +110,7 @@ class ClusterLab(ReferenceLab):
             list(pool.map(self._start_node, self.hosts.values()))
         self.start_etcd(*K3S_TIMERS)
 
-    def _start_node(self, host: Host) -> None:
+    def _start_node(self, host: LabHost) -> None:
         for kind in self.kinds:
             self.start_flannel(host, kind)
             subnet, mtu = f"10.{KINDS[kind]}.{host.number}", _MTU[kind]
@@ -125,9 +125,9 @@ class ClusterLab(ReferenceLab):
             host.run(["sh", "-ec", script])
         self._start_services(host)
         host.python(HERE / "flows.py", "serve", *self.kinds, name="serve")
-        until(lambda: host.listens(PORT), f"the echo server of {host.name}")
+        until(lambda: host.is_listening(PORT), f"the echo server of {host.name}")
 
-    def start_flannel(self, host: Host, kind: str) -> None:
+    def start_flannel(self, host: LabHost, kind: str) -> None:
         """Start the host's flannel for this kind of pod network, or restart it if it is running."""
         if running := host.processes.get(f"flannel-{kind}"):
             running.stop()
@@ -149,7 +149,7 @@ class ClusterLab(ReferenceLab):
         leases.mkdir(exist_ok=True)
         host.run(["sh", "-ec", f"mkdir -p /run/flannel; rm -f {file}"])
         argv = [self._flannel, json.dumps(config), f"10.{KINDS[kind]}.{host.number}.0/24", "tailscale0", leases, file]
-        flannel = host.spawn([str(each) for each in argv], name=f"flannel-{kind}")
+        flannel = host.spawn([str(argument) for argument in argv], name=f"flannel-{kind}")
         # Each flannel empties the chains of these names when it starts, and fills them in the background.
         chains = (("nat", "FLANNEL-POSTRTG", "MASQUERADE"), ("filter", "FLANNEL-FWD", "accept"))
         filled = [f"nft list chain ip {table} {chain} | grep -qi {rule}" for table, chain, rule in chains]
@@ -159,7 +159,7 @@ class ClusterLab(ReferenceLab):
         for table, chain, _ in chains:
             host.run(["nft", "rename", "chain", "ip", table, chain, f"{chain}-{next(_numbers)}"])
 
-    def _start_services(self, host: Host) -> None:
+    def _start_services(self, host: LabHost) -> None:
         """Install kube-proxy's NAT rules. They masquerade all service traffic except from a pod to a cluster IP."""
         rules = [
             *(f":{chain} -" for chain in ("KUBE-SERVICES", "KUBE-POSTROUTING")),
@@ -175,29 +175,29 @@ class ClusterLab(ReferenceLab):
             for kind in ("", *self.kinds):
                 dnat = f"-j DNAT --to {pod_address(kind, peer) if kind else peer.service}:{PORT}"
                 rules += [
-                    f"-A KUBE-SERVICES -p tcp -d {service(kind, peer)} {dnat}",
+                    f"-A KUBE-SERVICES -p tcp -d {cluster_ip(kind, peer)} {dnat}",
                     f"-A KUBE-SERVICES -p tcp --dport {node_port(kind, peer)} -m addrtype --dst-type LOCAL {dnat}",
                 ]
         host.run(["iptables-restore", "--noflush"], input="\n".join(("*nat", *rules, "COMMIT\n")))
 
-    def flows(self, client: str, server: str, outsider: str) -> Iterator[Flow]:
+    def flows(self, client: str, server: str, outsider: str) -> Iterator[TcpFlow]:
         """Yield every kind of connection from `client` to `server`. `outsider` connects to the client's NodePorts."""
-        there, via = self[server], self[client].service
+        target, via = self[server], self[client].service
         pair = f"{client}>{server}"
-        yield Flow(client, f"{pair} host", "", there.service)
-        yield Flow(client, f"{pair} host IPv6", "", there.service6)
-        yield Flow(client, f"{pair} host to API service", "", service("", there))
+        yield TcpFlow(client, f"{pair} host", "", target.service)
+        yield TcpFlow(client, f"{pair} host IPv6", "", target.service6)
+        yield TcpFlow(client, f"{pair} host to API service", "", cluster_ip("", target))
         for kind in self.kinds:
-            yield Flow(client, f"{pair} {kind} pod to pod", kind, pod_address(kind, there))
-            yield Flow(client, f"{pair} {kind} pod to service", kind, service(kind, there))
-            yield Flow(client, f"{pair} {kind} pod to API server", kind, service("", there))
-            yield Flow(client, f"{pair} {kind} host to pod", "", pod_address(kind, there))
-            yield Flow(outsider, f"{outsider}>{pair} {kind} NodePort", "", via, node_port(kind, there))
+            yield TcpFlow(client, f"{pair} {kind} pod to pod", kind, pod_address(kind, target))
+            yield TcpFlow(client, f"{pair} {kind} pod to service", kind, cluster_ip(kind, target))
+            yield TcpFlow(client, f"{pair} {kind} pod to API server", kind, cluster_ip("", target))
+            yield TcpFlow(client, f"{pair} {kind} host to pod", "", pod_address(kind, target))
+            yield TcpFlow(outsider, f"{outsider}>{pair} {kind} NodePort", "", via, node_port(kind, target))
 
     # --- vagus -------------------------------------------------------------------------------------------------------
 
-    def _join_settings(self) -> Join:
-        networks = tuple(map(ip_network, joining.TAILSCALE))
+    def _join_settings(self) -> JoinConfig:
+        networks = tuple(map(ip_network, joining.TAILSCALE_NETWORKS))
         return replace(super()._join_settings(), service_networks=networks, keep_addresses=True)
 
     def install(self) -> None:
@@ -207,41 +207,45 @@ class ClusterLab(ReferenceLab):
         until(lambda: all("10.4" in host.run(["ip", "rule"]).stdout for host in self.hosts.values()), "rule 5190")
         self._nft(dict.fromkeys(self.hosts.values(), "delete table ip no-loop\n"))
 
-    def _run_agent(self, host: Host) -> Process:
+    def _run_agent(self, host: LabHost) -> LabProcess:
         """Put the service addresses on `lo`, as the vagus-address@ units do, and then start the agent."""
         for address in (host.service, host.service6):
             host.run(["ip", "address", "replace", address, "dev", "lo"])
         return super()._run_agent(host)
 
-    def vagus_agent(self, host: Host, *arguments: str) -> str:
+    def vagus_agent(self, host: LabHost, *arguments: str) -> str:
         argv = [*command("vagus-agent"), *arguments, "--config", str(host.directory / "agent.toml")]
-        done = host.run(argv, check=False)
-        return done.stdout + done.stderr
+        result = host.run(argv, check=False)
+        return result.stdout + result.stderr
 
     def reports(self) -> dict[str, Report]:
         """Wait for the next report of every node, and return the reports by node."""
-        with Wire(self, "controller", f"{topics.ROOT}/{FLEET}/nodes/+/report") as wire:
+        with LabMqttClient(self, "controller", f"{topics.ROOT}/{FLEET}/nodes/+/report") as client:
 
-            def heard() -> dict[str, Report]:
-                return {each.node: each for each in (decode(one.payload, Report) for one in wire.heard)}
+            def latest_reports() -> dict[str, Report]:
+                return {
+                    report.node: report for report in (decode(message.payload, Report) for message in client.received)
+                }
 
-            until(lambda: heard().keys() == self.hosts.keys(), "a report of every node")
-            return heard()
+            until(lambda: latest_reports().keys() == self.hosts.keys(), "a report of every node")
+            return latest_reports()
 
     def until_pods_are_proven(self) -> None:
         """Wait until each node reports no risks, and a working link to every peer in every pod network."""
         proven = {kind: ((), ["up"] * (len(self.hosts) - 1)) for kind in self.kinds}
 
         def unproven() -> dict[str, object]:
-            found = {
-                name: {each.backend: (each.risks, [link.state for link in each.links]) for each in report.pods}
+            by_node = {
+                name: {
+                    network.backend: (network.risks, [link.state for link in network.links]) for network in report.pods
+                }
                 for name, report in self.reports().items()
             }
-            return {name: states for name, states in found.items() if states != proven}
+            return {name: states for name, states in by_node.items() if states != proven}
 
         until(lambda: not unproven(), unproven)
 
-    def uninstall(self, host: Host) -> None:
+    def uninstall(self, host: LabHost) -> None:
         """Uninstall vagus from the host by following the manual's steps, without systemd."""
         host.run(["nft", _NO_LOOP])
         host.processes["agent"].stop()
@@ -251,7 +255,7 @@ class ClusterLab(ReferenceLab):
             host.run(["ip", "address", "delete", address, "dev", "lo"])
 
 
-class Flows:
+class TcpFlows:
     """A set of TCP connections that are opened once and stay open until the lab closes."""
 
     def __init__(self, lab: ClusterLab) -> None:
@@ -259,7 +263,7 @@ class Flows:
         self._files: list[Path] = []
         self._names: set[str] = set()
 
-    def open(self, flows: Sequence[Flow], label: str = "") -> None:
+    def open(self, flows: Sequence[TcpFlow], label: str = "") -> None:
         for client in {flow.client for flow in flows}:
             own = {f"{label}{flow.name}": flow for flow in flows if flow.client == client}
             arguments = [f"{name},{flow.pod},{flow.address},{flow.port}" for name, flow in own.items()]
@@ -268,7 +272,7 @@ class Flows:
             self._files.append(file)
             self._names.update(own)
 
-    def all_pass(self) -> None:
+    def assert_all_pass(self) -> None:
         """Wait until every connection has carried newly sent data. Fail if any connection has ended."""
         since = time.monotonic()
 

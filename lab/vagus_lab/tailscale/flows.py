@@ -21,16 +21,16 @@ from pathlib import Path
 PORT = 7000
 # A chunk is larger than one full TCP segment, so that a wrong MTU breaks the connection.
 _CHUNK = bytes(1400)
-_EVERY_S = 0.5
+_INTERVAL_S = 0.5
 
 
 def _socket(pod: str, family: int) -> socket.socket:
     setns = ctypes.CDLL(None).setns
     with open("/proc/thread-self/ns/net") as host, open(f"/run/netns/{pod}" if pod else host.name) as inside:
         assert setns(inside.fileno(), 0) == 0
-        made = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+        sock = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
         assert setns(host.fileno(), 0) == 0
-    return made
+    return sock
 
 
 async def _echo(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -59,7 +59,7 @@ async def _hold(states: dict[str, float | str], name: str, pod: str, address: st
             writer.write(_CHUNK)
             await reader.readexactly(len(_CHUNK))
             states[name] = sent
-            await asyncio.sleep(_EVERY_S)
+            await asyncio.sleep(_INTERVAL_S)
     except (OSError, EOFError) as error:
         states[name] = repr(error)
 
@@ -70,7 +70,7 @@ async def connect(file: Path, flows: list[str]) -> None:
         for flow in flows:
             tasks.create_task(_hold(states, *flow.split(",")))
         while True:
-            await asyncio.sleep(_EVERY_S)
+            await asyncio.sleep(_INTERVAL_S)
             file.with_suffix(".new").write_text(json.dumps(states))
             file.with_suffix(".new").replace(file)
 

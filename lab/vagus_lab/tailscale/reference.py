@@ -22,9 +22,9 @@ from typing import Any, Final
 
 from vagus_lab.fleet import fleet, until
 from vagus_lab.harness.homes import HomesLab
-from vagus_lab.harness.hosts import PORT, Host, HostSpec
+from vagus_lab.harness.hosts import PORT, HostSpec, LabHost
 from vagus_lab.harness.routers import CARRIER_GRADE, RouterSpec
-from vagus_lab.polling import PATIENCE_S
+from vagus_lab.polling import DEFAULT_TIMEOUT_S
 from vagus_lab.tailscale.fleet import TailscaleLab
 
 HOMES: Final = {
@@ -68,12 +68,12 @@ class ReferenceLab(HomesLab, TailscaleLab):
         routers = {site: homes[site] if distances else replace(homes[site], delay_s=0.0) for site in _PIS[size]}
         super().__init__(specs, routers, _CLOUDS if distances else {}, **{"controller": _CONTROLLER, **options})
 
-    def _start_overlay(self, fresh: Sequence[Host]) -> None:
-        self._prepare_tailnet(fresh)
+    def _start_overlay(self, new_hosts: Sequence[LabHost]) -> None:
+        self._prepare_tailnet(new_hosts)
         with ThreadPoolExecutor(5) as pool:
-            list(pool.map(self._join, fresh))
+            list(pool.map(self._join, new_hosts))
 
-    def start_etcd(self, *flags: str, wait_s: float = PATIENCE_S) -> float:
+    def start_etcd(self, *flags: str, wait_s: float = DEFAULT_TIMEOUT_S) -> float:
         """Ping between all etcd members, then start etcd.
 
         Members dial each other at the same moment. If that is their first contact, Tailscale can leave a pair dead for
@@ -95,7 +95,7 @@ class ReferenceLab(HomesLab, TailscaleLab):
     def start_cluster(self) -> None:
         """Start etcd on service addresses that Tailscale routes, as in a fleet before vagus is installed."""
 
-        def routed(host: Host) -> bool:
+        def routed(host: LabHost) -> bool:
             routes = host.run(["ip", "route", "show", "table", "52"], check=False).stdout.split()
             return all(peer.service in routes for peer in self.others(host))
 
@@ -109,17 +109,17 @@ class ReferenceLab(HomesLab, TailscaleLab):
         self.start_cluster()
         self.start_broker()
         self.start_controller()
-        began = time.monotonic()
+        started_at = time.monotonic()
         self.start_agents(*names)
-        return began
+        return started_at
 
-    def tailscale_dies(self) -> float:
+    def cut_tailscale(self) -> float:
         """Silently cut Tailscale everywhere, including its servers, DERP and LAN traffic. Return the monotonic time."""
         self.internet.processes["control"].freeze()
         chain = f"chain input {{ type filter hook input priority -20; udp dport {PORT['overlay']} drop; }}"
         return self._nft(dict.fromkeys(self.hosts.values(), f"table inet outage {{\n{chain}\n}}\n"))
 
-    def tailscale_returns(self) -> float:
+    def restore_tailscale(self) -> float:
         self.internet.processes["control"].thaw()
         return self._nft(dict.fromkeys(self.hosts.values(), "table inet outage\ndelete table inet outage\n"))
 
@@ -128,7 +128,7 @@ class ReferenceLab(HomesLab, TailscaleLab):
         return {
             tuple(pair["nodes"])
             for pair in fleet(self)["pairs"]
-            if any(one["path"] == path and one["proven"] for one in pair["paths"])
+            if any(entry["path"] == path and entry["proven"] for entry in pair["paths"])
         }
 
     def best_transport(self, a: str, b: str) -> str:
@@ -137,9 +137,13 @@ class ReferenceLab(HomesLab, TailscaleLab):
         if len(sites) == 1:
             return "lan"
         routers = [self.routers[site].spec for site in sites if site in self.routers]
-        direct = len(routers) < 2 or all(one.ipv6 for one in routers) or not any(one.hard for one in routers)
+        direct = (
+            len(routers) < 2 or all(router.ipv6 for router in routers) or not any(router.hard for router in routers)
+        )
         return "direct" if direct else "relayed"
 
     def detours(self) -> dict[tuple[str, str], str]:
         """Return the entries of `transports` that are worse than the routers allow."""
-        return {ends: one for ends, one in self.transports().items() if one != self.best_transport(*ends)}
+        return {
+            ends: transport for ends, transport in self.transports().items() if transport != self.best_transport(*ends)
+        }

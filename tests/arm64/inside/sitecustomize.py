@@ -17,7 +17,7 @@ _socket = socket.socket.__init__
 _popen = subprocess.Popen.__init__
 
 
-def _copied(self, family=-1, type=-1, proto=-1, fileno=None):
+def _socket_init(self, family=-1, type=-1, proto=-1, fileno=None):
     _socket(self, family, type, proto, fileno)
     if fileno is None and family == socket.AF_NETLINK:
         copy = fcntl.fcntl(self.fileno(), fcntl.F_DUPFD_CLOEXEC, 0)
@@ -25,10 +25,10 @@ def _copied(self, family=-1, type=-1, proto=-1, fileno=None):
         _socket(self, family, type, proto, copy)
 
 
-def _on_the_same_core(self, *args, env=None, **more):
+def _popen_init(self, *args, env=None, **kwargs):
     core = {name: value for name, value in os.environ.items() if name == "QEMU_CPU"}
-    _popen(self, *args, env=None if env is None else {**env, **core}, **more)
+    _popen(self, *args, env=None if env is None else {**env, **core}, **kwargs)
 
 
-socket.socket.__init__ = _copied
-subprocess.Popen.__init__ = _on_the_same_core
+socket.socket.__init__ = _socket_init
+subprocess.Popen.__init__ = _popen_init

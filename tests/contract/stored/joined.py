@@ -14,15 +14,15 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from vagus_lab.fleet import THREE, fleet, until
+from vagus_lab.fleet import THREE_HOSTS, fleet, until
 from vagus_lab.harness import Lab
-from vagus_lab.harness.hosts import Host
+from vagus_lab.harness.hosts import LabHost
 from vagus_lab.harness.services import command
 
 STATE = "/var/lib/vagus-controller"
 AGENT_STATE = "/var/lib/vagus-agent"
 UNBOOTED = (sys.executable, str(Path(__file__).with_name("unbooted.py")))
-QUESTIONS = [f"/api/v1/{name}" for name in ("joining", "settings/versions", "windows", "thresholds", "notifications")]
+API_PATHS = [f"/api/v1/{name}" for name in ("joining", "settings/versions", "windows", "thresholds", "notifications")]
 UNITS = ("vagus-agent.service", "vagus-address@.service", "vagus-tunnel.service")
 JOIN = """
 [join]
@@ -42,7 +42,7 @@ password_file = "/etc/vagus/controller/mqtt-password"
 ca_file = "/etc/vagus/ca.pem"
 brokers = [{{ host = "127.0.0.1", port = 8883, tls = true }}]
 """
-_OWN_FILES = f"""
+_PRIVATE_MOUNTS = f"""
 mkdir /run/upper /run/work /run/release
 mount -t overlay overlay -o lowerdir=/etc,upperdir=/run/upper,workdir=/run/work /etc
 mount -t tmpfs tmpfs /var/lib
@@ -67,16 +67,16 @@ printf '{SUBNET_ENV}' >/run/flannel/subnet.env
 
 
 def record(folder: Path) -> None:
-    with Lab(THREE) as lab:
+    with Lab(THREE_HOSTS) as lab:
         for host in lab.hosts.values():
             lab.process(host.name, "wireguard-backup").kill()
-            host.run(["sh", "-ec", _OWN_FILES])
+            host.run(["sh", "-ec", _PRIVATE_MOUNTS])
         vps = lab["vps"]
         settings = _CONTROLLER + JOIN.format(address=vps.underlay) + 'release = "/run/release"\n'
         vps.run(["tee", "/etc/vagus/controller.toml"], input=settings)
         vps.run([*UNBOOTED, "controller"])
         vps.spawn([*command("vagus-controller"), "run"], name="controller")
-        until(lambda: vps.listens(8118) and vps.listens(8119), "the controller listens")
+        until(lambda: vps.is_listening(8118) and vps.is_listening(8119), "the controller listens")
         lab.urls["controller"] = lab.publish(vps, 8118)
         lab.token = vps.run(["cat", f"{STATE}/token"]).stdout.strip()
         for name in ("vps", "pi1", "pi2"):
@@ -90,12 +90,12 @@ def record(folder: Path) -> None:
             host.run([*command("vagus-agent"), "tunnel", "up"])
             host.spawn([*command("vagus-agent"), "run"], name="agent")
         until(lambda: sum(path["proven"] for pair in fleet(lab)["pairs"] for path in pair["paths"]) == 3, lab.logs)
-        _use_the_page(lab)
-        shown = {question: lab.api(question) for question in QUESTIONS}
+        _add_web_settings(lab)
+        responses = {api_path: lab.api(api_path) for api_path in API_PATHS}
         # Whether a window is open depends on the time of the request, so do not record it.
-        del shown["/api/v1/windows"][0]["open"]
-        until(lambda: f"{AGENT_STATE}/pod-subnets.json" in _files(node, AGENT_STATE), lab.logs)
-        history = {question: lab.api(question) for question in ("/api/v1/ledger", "/api/v1/users")}
+        del responses["/api/v1/windows"][0]["open"]
+        until(lambda: f"{AGENT_STATE}/pod-subnets.json" in _read_files(node, AGENT_STATE), lab.logs)
+        history = {api_path: lab.api(api_path) for api_path in ("/api/v1/ledger", "/api/v1/users")}
         vps.run([*command("vagus-controller"), "backup", "/run/backup.tar.gz"])
         (folder / "backup.tar.gz").write_bytes(base64.b64decode(vps.run(["base64", "/run/backup.tar.gz"]).stdout))
         # Also record replaced join lines and a removed node in nodes.json.
@@ -103,25 +103,27 @@ def record(folder: Path) -> None:
             lab.api("/api/v1/joining", method="POST", body={"name": "gone"})
         lab.api("/api/v1/joining/gone", method="DELETE")
         installed = json.loads(node.run(["cat", "/etc/vagus/installed.json"]).stdout)
-        found = {
-            "controller": _files(vps, *(f"{STATE}/{name}" for name in ("nodes.json", "settings.json", "channels"))),
-            "node": _files(node, "/etc/vagus", AGENT_STATE),
-            "installed_files": _files(node, *installed["written"]),
+        recording = {
+            "controller": _read_files(
+                vps, *(f"{STATE}/{name}" for name in ("nodes.json", "settings.json", "channels"))
+            ),
+            "node": _read_files(node, "/etc/vagus", AGENT_STATE),
+            "installed_files": _read_files(node, *installed["written"]),
             "units": {unit: node.run([*command("vagus-agent"), "example", unit]).stdout for unit in UNITS},
             "allowed_ips": node.run(["wg", "show", "wg-vagus", "allowed-ips"]).stdout,
-            "shown": shown,
+            "shown": responses,
             "shown_at_backup": history,
         }
-    (folder / "joined.json").write_text(json.dumps(found, indent=1, ensure_ascii=False) + "\n")
+    (folder / "joined.json").write_text(json.dumps(recording, indent=1, ensure_ascii=False) + "\n")
 
 
-def _join(lab: Lab, host: Host) -> None:
+def _join(lab: Lab, host: LabHost) -> None:
     line = lab.api("/api/v1/joining", method="POST", body={"name": host.name, "site": "Zürich"})["line"]
     parameters = {"url": re.findall(r"https://\S+", line)[0], "ca": lab["vps"].run(["cat", "/etc/vagus/ca.pem"]).stdout}
     host.run([*UNBOOTED, "node"], input=json.dumps(parameters), env={"no_proxy": "*"})
 
 
-def _use_the_page(lab: Lab) -> None:
+def _add_web_settings(lab: Lab) -> None:
     window = {"at": "sun 02:00-04:00", "reason": "router firmware ☕", "scope": "node", "target": "pi1"}
     channel = {"name": "ops", "severities": ["critical"], "url": "json://127.0.0.1:9/hook"}
     lab.api("/api/v1/windows", method="POST", body=window)
@@ -129,6 +131,6 @@ def _use_the_page(lab: Lab) -> None:
     lab.api("/api/v1/notifications", method="POST", body=channel)
 
 
-def _files(host: Host, *paths: str) -> dict[str, Any]:
+def _read_files(host: LabHost, *paths: str) -> dict[str, Any]:
     names = sorted(host.run(["find", *paths, "-type", "f"]).stdout.split())
     return {name: host.run(["cat", name]).stdout for name in names}

@@ -35,7 +35,7 @@ from pathlib import Path
 from typing import Any
 
 STORED = Path(__file__).parent
-KEPT = ("vagus.db", "vagus.db-wal", "vagus-history.db", "vagus-history.db-wal", "accounts.json", "sessions.json")
+STATE_FILES = ("vagus.db", "vagus.db-wal", "vagus-history.db", "vagus-history.db-wal", "accounts.json", "sessions.json")
 DATABASES = ("vagus.db", "vagus-history.db")
 PASSWORD = "a password of ben's"
 VAULT_PASSWORD = "the vault's password"
@@ -44,45 +44,47 @@ VAULT_PASSWORD = "the vault's password"
 # --- Querying a controller -------------------------------------------------------------------------------------------
 
 
-def ask(url: str, token: str, path: str) -> Any:
+def api_get(url: str, token: str, path: str) -> Any:
     request = urllib.request.Request(url + path, headers={"Authorization": f"Bearer {token}"})
-    with urllib.request.urlopen(request, timeout=20) as answer:
-        return json.loads(answer.read())
+    with urllib.request.urlopen(request, timeout=20) as response:
+        return json.loads(response.read())
 
 
-def same(one: Any, other: Any) -> Any:
+def common_parts(first: Any, second: Any) -> Any:
     """Return the parts that two responses share, which drops changing values such as ages and countdowns."""
-    if isinstance(one, dict) and isinstance(other, dict):
+    if isinstance(first, dict) and isinstance(second, dict):
         return {
-            key: same(value, other[key]) for key, value in one.items() if key in other and _alike(value, other[key])
+            key: common_parts(value, second[key])
+            for key, value in first.items()
+            if key in second and _is_comparable(value, second[key])
         }
-    if isinstance(one, list) and isinstance(other, list) and len(one) == len(other):
-        return [same(*each) for each in zip(one, other, strict=True)]
-    return one
+    if isinstance(first, list) and isinstance(second, list) and len(first) == len(second):
+        return [common_parts(*items) for items in zip(first, second, strict=True)]
+    return first
 
 
-def _alike(one: Any, other: Any) -> bool:
-    if isinstance(one, dict | list):
-        return type(one) is type(other) and (isinstance(one, dict) or len(one) == len(other))
-    return bool(one == other)
+def _is_comparable(first: Any, second: Any) -> bool:
+    if isinstance(first, dict | list):
+        return type(first) is type(second) and (isinstance(first, dict) or len(first) == len(second))
+    return bool(first == second)
 
 
 # --- Generating data to record ---------------------------------------------------------------------------------------
 
 
-def live(folder: Path) -> dict[str, Any]:
+def run_fleet(folder: Path) -> dict[str, Any]:
     """Run a fleet and copy its controller's and an agent's files to `folder`.
 
     Return the API paths to request and the credentials for them.
     """
-    from vagus_lab.fleet import THREE, begin, running, settled_on, until, until_settled
+    from vagus_lab.fleet import THREE_HOSTS, running_fleet, settled_on, start_operation, until, until_settled
 
     charts = tempfile.mkdtemp()
-    hours = _hours(Path(charts))
-    with running(THREE, controller={"load": {"enter_per_core": 1000.0}}) as lab:
+    charts_start = _generate_charts(Path(charts))
+    with running_fleet(THREE_HOSTS, controller={"load": {"enter_per_core": 1000.0}}) as lab:
         # Give the controller eight hours of chart data from 2023.
         lab.kill_controller()
-        directory = lab.the("controller").directory / "controller"
+        directory = lab.host_with_role("controller").directory / "controller"
         for file in directory.glob("vagus-history.db*"):
             file.unlink()
         shutil.copy(Path(charts) / "vagus-history.db", directory)
@@ -95,7 +97,9 @@ def live(folder: Path) -> dict[str, Any]:
         token = post("tokens", name="prometheus", role="viewer")["secret"]
         post("tokens", name="deploy until 2036", role="operator", expires_in_s=3e8)
         session = sign_in(lab.urls["controller"], "ben", PASSWORD)
-        begin(lab, "switchover", {"pair": "pi1--pi2", "path": "backup", "reason": "work on the router: café ☕, 100 %"})
+        start_operation(
+            lab, "switchover", {"pair": "pi1--pi2", "path": "backup", "reason": "work on the router: café ☕, 100 %"}
+        )
         until_settled(lab, "backup", [("pi1", "pi2")])
         post("pauses", scope="node", target="vps", reason="a new disk", for_s=600_000)
         lab.cut("overlay", "pi1", "vps")
@@ -103,15 +107,15 @@ def live(folder: Path) -> dict[str, Any]:
         incident = until(lambda: lab.api("/api/v1/incidents"), "an incident")[0]["id"]
         post(f"incidents/{incident}/acknowledge")
         post(f"incidents/{incident}/note", text="the provider's ticket is 4711\nsecond line")
-        lab.mend("overlay")
-        lab.mend("backup")
+        lab.restore("overlay")
+        lab.restore("backup")
         until(lambda: not lab.api("/api/v1/incidents"), "it is over", 150)
         lab.kill_host("pi2")
         until(lambda: lab.api("/api/v1/incidents"), "another one")
-        wait = time.monotonic() + 70
-        until(lambda: time.monotonic() > wait, "a minute of charts", 90)
+        deadline = time.monotonic() + 70
+        until(lambda: time.monotonic() > deadline, "a minute of charts", 90)
         lab.kill_controller()
-        for name in KEPT:
+        for name in STATE_FILES:
             with contextlib.suppress(FileNotFoundError):
                 shutil.copy(directory / name, folder)
         (folder / "agent").mkdir()
@@ -119,7 +123,7 @@ def live(folder: Path) -> dict[str, Any]:
             shutil.copy(file, folder / "agent")
         now = int(time.time())
     # Exclude the entries that a controller adds at its next start.
-    events, decisions = (newest(folder, table) + 1 for table in ("events", "ledger"))
+    events, decisions = (newest_id(folder, table) + 1 for table in ("events", "ledger"))
     return {
         "at": now,
         "fleet_key": lab.fleet_key.hex(),
@@ -135,13 +139,13 @@ def live(folder: Path) -> dict[str, Any]:
             "/api/v1/pauses",
             f"/api/v1/nodes/pi1/history?since={now - 600}&until={now}&step=10&links=true",
             f"/api/v1/links/pi1--pi2/history?since={now - 600}&until={now}&step=60",
-            f"/api/v1/nodes/a/history?since={hours}&until={hours + 8 * 3600}&step=3600",
-            f"/api/v1/nodes/a/history?since={hours}&until={hours + 3600}&step=60",
+            f"/api/v1/nodes/a/history?since={charts_start}&until={charts_start + 8 * 3600}&step=3600",
+            f"/api/v1/nodes/a/history?since={charts_start}&until={charts_start + 3600}&step=60",
         ],
     }
 
 
-def newest(folder: Path, table: str) -> int:
+def newest_id(folder: Path, table: str) -> int:
     with tempfile.TemporaryDirectory() as copy:
         for file in folder.glob("vagus.db*"):
             shutil.copy(file, copy)
@@ -149,17 +153,17 @@ def newest(folder: Path, table: str) -> int:
             return int(database.execute(f"select max(id) from {table}").fetchone()[0])
 
 
-def _hours(folder: Path) -> int:
+def _generate_charts(folder: Path) -> int:
     """Generate eight hours of chart data in virtual time, and return their start time."""
     from unit import archive_world
     from vagus_controller.history import archive
 
-    archive._BREATH_S = 0.0  # type: ignore[misc]
-    site = archive_world.Site(archive_world.Charts(folder / "vagus.db"), "a")
+    archive._YIELD_S = 0.0  # type: ignore[misc]
+    site = archive_world.ArchiveHarness(archive_world.ChartDatabaseFile(folder / "vagus.db"), "a")
     for hour in range(8):
         site.load = 1.0 + hour / 2
         site.run(3600, every=10)
-    site.archive.work(all_of_it=True)
+    site.archive.write_pending(flush_all=True)
     site.archive.stop()
     return archive_world.START
 
@@ -171,94 +175,95 @@ def sign_in(url: str, user: str, password: str) -> str:
     form = urllib.parse.urlencode({"user": user, "password": password, "next": "/account"}).encode()
     with contextlib.suppress(urllib.error.HTTPError):
         browser.open(f"{url}/login", form, timeout=10).close()
-    return next(each.value or "" for each in cookies if each.path == "/")
+    return next(cookie.value or "" for cookie in cookies if cookie.path == "/")
 
 
 # --- Recording the API's responses -----------------------------------------------------------------------------------
 
 
 @contextlib.contextmanager
-def controller(folder: Path, fleet_key: str, store: str = "", more: str = "") -> Iterator[Any]:
-    """Run a controller with a broker but no nodes on a copy of `folder`. `more` holds extra settings."""
-    from contract.controller import Controller
+def run_controller(folder: Path, fleet_key: str, store: str = "", extra_settings: str = "") -> Iterator[Any]:
+    """Run a controller with a broker but no nodes on a copy of `folder`. `extra_settings` holds extra settings."""
+    from contract.controller import ControllerProcess
     from vagus_lab.mosquitto import Mosquitto
 
     with Mosquitto() as broker, tempfile.TemporaryDirectory() as name:
-        own = Path(name)
-        for each in (*KEPT, "nodes.json", "settings.json"):
-            if (folder / each).exists():
-                shutil.copy(folder / each, own)
-        one = Controller(broker, own)
-        (own / "fleet.key").write_text(fleet_key + "\n")
+        work_dir = Path(name)
+        for file_name in (*STATE_FILES, "nodes.json", "settings.json"):
+            if (folder / file_name).exists():
+                shutil.copy(folder / file_name, work_dir)
+        process = ControllerProcess(broker, work_dir)
+        (work_dir / "fleet.key").write_text(fleet_key + "\n")
         # Use very long retention, so that the recorded data has not expired when a test runs years later.
-        one.write(
-            "store.keep_days = 36500\nhistory = { raw_hours = 168, minute_days = 366, hour_days = 36500 }\n" + more
+        process.write_settings(
+            "store.keep_days = 36500\nhistory = { raw_hours = 168, minute_days = 366, hour_days = 36500 }\n"
+            + extra_settings
         )
         if store:
-            settings = own / "controller.toml"
-            settings.write_text(settings.read_text().replace(f"sqlite:///{own}/vagus.db", store))
-        one.start()
+            settings = work_dir / "controller.toml"
+            settings.write_text(settings.read_text().replace(f"sqlite:///{work_dir}/vagus.db", store))
+        process.start()
         try:
-            yield one
+            yield process
         finally:
-            one.stop()
+            process.stop()
 
 
-def answers(one: Any, questions: list[str]) -> dict[str, Any]:
+def fetch_responses(process: Any, api_paths: list[str]) -> dict[str, Any]:
     """Request each API path and return the responses, without the fields that an open incident regenerates."""
     from contract.controller import TOKEN
 
-    url, deadline = f"http://127.0.0.1:{one.port}", time.monotonic() + 30
+    url, deadline = f"http://127.0.0.1:{process.port}", time.monotonic() + 30
     while True:
         try:
-            ask(url, TOKEN, "/api/v1/me")
+            api_get(url, TOKEN, "/api/v1/me")
             break
         except OSError:
-            assert time.monotonic() < deadline, one.log
-            assert one.process.poll() is None, one.log
+            assert time.monotonic() < deadline, process.log
+            assert process.process.poll() is None, process.log
             time.sleep(0.05)
-    found = {question: ask(url, TOKEN, question) for question in questions}
-    for incident in found.get("/api/v1/incidents?show=all", ()):
+    responses = {api_path: api_get(url, TOKEN, api_path) for api_path in api_paths}
+    for incident in responses.get("/api/v1/incidents?show=all", ()):
         if incident["state"] == "open":
             for name in ("title", "why", "doubts", "did"):
                 del incident[name]
             for trouble in incident["troubles"]:
                 del trouble["state"], trouble["reason"]
-    return found
+    return responses
 
 
-def shown(folder: Path, about: dict[str, Any]) -> dict[str, Any]:
-    found = []
+def stable_responses(folder: Path, metadata: dict[str, Any]) -> dict[str, Any]:
+    runs = []
     for _ in range(2):
-        with controller(folder, about["fleet_key"]) as one:
-            found.append(answers(one, about["questions"]))
-    return {question: same(answer, found[1][question]) for question, answer in found[0].items()}
+        with run_controller(folder, metadata["fleet_key"]) as process:
+            runs.append(fetch_responses(process, metadata["questions"]))
+    return {api_path: common_parts(response, runs[1][api_path]) for api_path, response in runs[0].items()}
 
 
 # --- Other stored files ----------------------------------------------------------------------------------------------
 
 
-def postgresql(folder: Path) -> bytes:
+def dump_postgresql(folder: Path) -> bytes:
     """Return a PostgreSQL dump of this release's tables, filled with the SQLite rows in `folder`."""
     import sqlalchemy as sa
 
-    from contract.postgresql import PostgresPlace, PostgreSQL
-    from vagus_controller.config import History
+    from contract.postgresql import PostgresDatabase, PostgreSQL
+    from vagus_controller.config import HistoryConfig
     from vagus_controller.history.archive import Archive
-    from vagus_controller.history.store import Store
+    from vagus_controller.history.store import HistoryStore
 
     with PostgreSQL() as server, tempfile.TemporaryDirectory() as copy:
-        place = PostgresPlace(server)
-        for made in (Store(place.url, 36500.0, 10**6), Archive(place.url, History())):
-            made.start()
-            made.stop()
-        target = sa.create_engine(place.url.replace("postgresql:", "postgresql+psycopg:"))
+        database = PostgresDatabase(server)
+        for storage in (HistoryStore(database.url, 36500.0, 10**6), Archive(database.url, HistoryConfig())):
+            storage.start()
+            storage.stop()
+        target = sa.create_engine(database.url.replace("postgresql:", "postgresql+psycopg:"))
         tables = sa.MetaData()
         tables.reflect(target)
         for name in DATABASES:
-            for each in KEPT:
-                if each.startswith(name):
-                    shutil.copy(folder / each, copy)
+            for file_name in STATE_FILES:
+                if file_name.startswith(name):
+                    shutil.copy(folder / file_name, copy)
             source = sa.create_engine(f"sqlite:///{copy}/{name}")
             with source.connect() as old, target.begin() as new:
                 for table in tables.sorted_tables:
@@ -269,43 +274,52 @@ def postgresql(folder: Path) -> bytes:
                             new.execute(sa.insert(table), rows)
             source.dispose()
         target.dispose()
-        dump = [server._programs / "pg_dump", "--no-owner", "--inserts", "-h", server.folder, "-U", "vagus", place.name]
+        dump = [
+            server._programs / "pg_dump",
+            "--no-owner",
+            "--inserts",
+            "-h",
+            server.folder,
+            "-U",
+            "vagus",
+            database.name,
+        ]
         return subprocess.run(dump, check=True, capture_output=True, timeout=60).stdout
 
 
-def secrets(folder: Path) -> None:
+def record_secrets(folder: Path) -> None:
     from ansible.parsing.vault import VaultLib, VaultSecret
 
     from vagus_inventory import secret_file
-    from vagus_inventory.secrets import completed
+    from vagus_inventory.secrets import generate_missing
 
-    made, _ = completed(
+    values, _ = generate_missing(
         {},
         users=["controller", "pi1", "vps"],
         tunnels=["pi1", "vps"],
         hosts=["vps.example", "192.0.2.1"],
         random=lambda count: bytes(range(count)),
     )
-    secret_file.write(folder / "secrets.yml", made, None)
+    secret_file.write(folder / "secrets.yml", values, None)
     vault = VaultLib([("default", VaultSecret(VAULT_PASSWORD.encode()))])
     (folder / "secrets-vaulted.yml").write_bytes(vault.encrypt((folder / "secrets.yml").read_text()))
 
 
-def release(folder: Path) -> None:
+def record_release(folder: Path) -> None:
     """Build a release for this machine, and save its metadata and installation record to `folder`."""
     from build_release import SOURCE, build
     from install_release import RECORD, Tree, this_node
-    from wheelhouse import Target, Wheelhouse, default_cache
+    from wheelhouse import BuildTarget, Wheelhouse, default_cache
 
     node = this_node()
     with tempfile.TemporaryDirectory() as name:
-        target = Target(node.platform, node.python)
-        house = Wheelhouse(default_cache(), lambda text: None)
-        made = build(house, SOURCE, Path(name), [target], may_compile=False)
+        target = BuildTarget(node.platform, node.python)
+        wheelhouse = Wheelhouse(default_cache(), lambda text: None)
+        release_dir = build(wheelhouse, SOURCE, Path(name), [target], may_compile=False)
         (folder / "locks").mkdir(parents=True)
-        for each in ("release.json", "SHA256SUMS", f"locks/{target}.txt"):
-            shutil.copy(made / each, folder / each)
-        version, tree = json.loads((made / "release.json").read_text())["version"], Tree(Path(name))
+        for file_name in ("release.json", "SHA256SUMS", f"locks/{target}.txt"):
+            shutil.copy(release_dir / file_name, folder / file_name)
+        version, tree = json.loads((release_dir / "release.json").read_text())["version"], Tree(Path(name))
         tree.path(version).mkdir(parents=True)
         tree.write_record(version, node, ["agent"], {"vagus": "ab" * 32})
         shutil.copy(tree.path(version) / RECORD, folder)
@@ -317,22 +331,22 @@ def record(directory: Path) -> None:
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         joined.record(folder)
-        about = live(folder)
-        about["shown"] = shown(folder, about)
+        metadata = run_fleet(folder)
+        metadata["shown"] = stable_responses(folder, metadata)
         directory.mkdir(parents=True)
         packed = io.BytesIO()
         with tarfile.open(fileobj=packed, mode="w") as tar:
-            for each in KEPT:
-                if (folder / each).exists():
-                    tar.add(folder / each, each)
+            for file_name in STATE_FILES:
+                if (folder / file_name).exists():
+                    tar.add(folder / file_name, file_name)
         (directory / "controller.tar.xz").write_bytes(lzma.compress(packed.getvalue(), preset=9))
-        (directory / "shown.json").write_text(json.dumps(about, indent=0, ensure_ascii=False) + "\n")
+        (directory / "shown.json").write_text(json.dumps(metadata, indent=0, ensure_ascii=False) + "\n")
         shutil.copytree(folder / "agent", directory / "agent")
-        (directory / "postgresql.sql.xz").write_bytes(lzma.compress(postgresql(folder), preset=9))
-        for each in ("joined.json", "backup.tar.gz"):
-            shutil.copy(folder / each, directory)
-        secrets(directory)
-        release(directory / "release")
+        (directory / "postgresql.sql.xz").write_bytes(lzma.compress(dump_postgresql(folder), preset=9))
+        for file_name in ("joined.json", "backup.tar.gz"):
+            shutil.copy(folder / file_name, directory)
+        record_secrets(directory)
+        record_release(directory / "release")
 
 
 if __name__ == "__main__":

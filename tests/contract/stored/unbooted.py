@@ -15,14 +15,14 @@ from subprocess import CompletedProcess
 from vagus_controller.maintenance import restore
 from vagus_controller.maintenance import setup as controller
 from vagus_install import consent, line, node, outside
-from vagus_install.apply import Run
-from vagus_install.machine import CONTROLLER_TOML, CURRENT, Shipped
-from vagus_install.system import System
+from vagus_install.apply import InstallRun
+from vagus_install.machine import CONTROLLER_TOML, CURRENT, ShippedFiles
+from vagus_install.system import LocalSystem
 
 REPOSITORY = Path(__file__).parents[3]
 
 
-class Unbooted(System):
+class UnbootedSystem(LocalSystem):
     """A machine on which systemctl does nothing, and whose active release is this repository."""
 
     def call(self, *command: str) -> CompletedProcess[str]:
@@ -35,28 +35,28 @@ class Unbooted(System):
     def require_root_and_systemd(self) -> None:
         pass
 
-    def shipped(self) -> Shipped:
+    def shipped(self) -> ShippedFiles:
         return {file.name: file.read_text() for file in REPOSITORY.glob("*/vagus_*/examples/*")}
 
 
 def set_up_controller() -> None:
     """Do what `vagus-controller setup` does with an existing settings file."""
-    controller.System = Unbooted
-    controller.set_up(None, (), Path("/nonexistent"), Path(CONTROLLER_TOML), print, consent.asker(yes=True))
+    controller.LocalSystem = UnbootedSystem
+    controller.set_up(None, (), Path("/nonexistent"), Path(CONTROLLER_TOML), print, consent.make_confirm(yes=True))
 
 
 def join() -> None:
     """Do what the join line does after the download. The line's parameters arrive on standard input."""
     line.PARAMETERS.update(json.load(sys.stdin))
-    run = Run(Unbooted())
-    node.apply(run, line.claim(run.system, line.make_key(run)), run.system.shipped())
-    list(consent.carry_out(run, [outside.open_interface("ufw", line.INTERFACE)], consent.asker(yes=True)))
+    run = InstallRun(UnbootedSystem())
+    node.apply(run, line.claim(run.system, line.create_key(run)), run.system.shipped())
+    list(consent.run_steps(run, [outside.open_interface("ufw", line.INTERFACE)], consent.make_confirm(yes=True)))
 
 
 def unpack(file: Path) -> None:
     """Do what `vagus-controller restore` does before it starts the units."""
     with file.open("rb") as stream:
-        restore.unpack(stream, restore.read(stream, file, ""))
+        restore.unpack(stream, restore.plan_restore(stream, file, ""))
 
 
 if __name__ == "__main__":

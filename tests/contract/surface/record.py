@@ -31,7 +31,7 @@ SURFACE = Path(__file__).parent
 REPOSITORY = SURFACE.parents[2]
 PROGRAMS = ("agent", "controller")
 # Optional settings that the example files omit.
-MORE: dict[str, dict[str, Any]] = {
+EXTRA_SETTINGS: dict[str, dict[str, Any]] = {
     "agent": {
         "etcd": {"endpoint": "127.0.0.1:2379"},
         "checks": [{"name": "etcd-austin", "tcp": "10.99.0.2:2380", "peer": "austin"}],
@@ -49,105 +49,107 @@ MORE: dict[str, dict[str, Any]] = {
 }
 
 
-def surface(tree: Path) -> dict[str, Any]:
-    """Describe the public interface, except for the allowed values of settings, which `accepted` finds."""
-    described, metrics = served()
-    found = {
-        "commands": commands(tree),
-        "settings": {name: dict(sorted(settings(name))) for name in PROGRAMS},
-        **described,
+def describe_surface(tree: Path) -> dict[str, Any]:
+    """Describe the public interface, except for the allowed values of settings, which `accepted_values` finds."""
+    api, metrics = describe_api()
+    interface = {
+        "commands": describe_commands(tree),
+        "settings": {name: dict(sorted(describe_settings(name))) for name in PROGRAMS},
+        **api,
         "metrics": metrics,
-        "ansible": ansible(tree),
+        "ansible": describe_ansible(tree),
     }
-    return dict(json.loads(json.dumps(found)))
+    return dict(json.loads(json.dumps(interface)))
 
 
 # --- Commands --------------------------------------------------------------------------------------------------------
 
 
-class _Caught(BaseException):
+class _ParserCaptured(BaseException):
     """Aborts a program just before it parses its arguments, and carries its parser."""
 
 
-def _catch(parser: Any, *_: Any, **__: Any) -> None:
-    raise _Caught(parser)
+def _capture(parser: Any, *_: Any, **__: Any) -> None:
+    raise _ParserCaptured(parser)
 
 
-def parser_of(start: Callable[[], object]) -> Any:
+def capture_parser(start: Callable[[], object]) -> Any:
     import typer
 
-    real = argparse.ArgumentParser.parse_args, typer.Typer.__call__, sys.argv, sys.path[:]
-    argparse.ArgumentParser.parse_args = typer.Typer.__call__ = _catch  # type: ignore[assignment, method-assign]
+    originals = argparse.ArgumentParser.parse_args, typer.Typer.__call__, sys.argv, sys.path[:]
+    argparse.ArgumentParser.parse_args = typer.Typer.__call__ = _capture  # type: ignore[assignment, method-assign]
     sys.argv = ["program"]
     try:
         start()
-    except _Caught as caught:
+    except _ParserCaptured as caught:
         return caught.args[0]
     finally:
-        argparse.ArgumentParser.parse_args, typer.Typer.__call__, sys.argv, sys.path[:] = real  # type: ignore[method-assign]
+        argparse.ArgumentParser.parse_args, typer.Typer.__call__, sys.argv, sys.path[:] = originals  # type: ignore[method-assign]
     raise AssertionError("it reads no command line")
 
 
-def commands(tree: Path) -> dict[str, Any]:
+def describe_commands(tree: Path) -> dict[str, Any]:
     """Return the options and arguments of every command, keyed by command name."""
     import typer
 
-    found: dict[str, Any] = {}
+    options: dict[str, Any] = {}
     project = tomllib.loads((tree / "pyproject.toml").read_text())["project"]
     for name, entry in project["scripts"].items():
         module, _, function = entry.partition(":")
-        parser = parser_of(getattr(importlib.import_module(module), function))
+        parser = capture_parser(getattr(importlib.import_module(module), function))
         if isinstance(parser, typer.Typer):
-            found |= _click(typer.main.get_command(parser), name)
+            options |= _describe_click(typer.main.get_command(parser), name)
         else:
-            found |= _argparse(parser, name)
+            options |= _describe_argparse(parser, name)
     programs = {"install-release": tree / "packaging/release/install_release.py"}
     for script in sorted((tree / "scripts").iterdir()):
-        runs = re.search(r'"\$ROOT/(\S+\.py)" "\$@"', script.read_text())
-        if runs:
-            programs[f"scripts/{script.name}"] = tree / runs[1]
+        match = re.search(r'"\$ROOT/(\S+\.py)" "\$@"', script.read_text())
+        if match:
+            programs[f"scripts/{script.name}"] = tree / match[1]
         elif script.name != "lib":
-            found[f"scripts/{script.name}"] = {}
+            options[f"scripts/{script.name}"] = {}
     for name, file in programs.items():
-        found |= _argparse(parser_of(lambda file=file: runpy.run_path(str(file), run_name="__main__")), name)
-    return found
+        options |= _describe_argparse(
+            capture_parser(lambda file=file: runpy.run_path(str(file), run_name="__main__")), name
+        )
+    return options
 
 
-def _argparse(parser: argparse.ArgumentParser, name: str) -> dict[str, Any]:
-    found: dict[str, Any] = {name: {}}
+def _describe_argparse(parser: argparse.ArgumentParser, name: str) -> dict[str, Any]:
+    options: dict[str, Any] = {name: {}}
     for action in parser._actions:
         if isinstance(action, argparse._SubParsersAction):
-            for command, inner in action.choices.items():
-                found |= _argparse(inner, f"{name} {command}")
+            for command, subparser in action.choices.items():
+                options |= _describe_argparse(subparser, f"{name} {command}")
         elif not isinstance(action, argparse._HelpAction):
-            takes = {0: "nothing", None: "one", "?": "one or none", "+": "some", "*": "any"}.get(action.nargs, "some")
-            about = _about(takes, action.required, action.choices, action.default)
-            for flag in action.option_strings or [_next(found[name])]:
-                found[name][flag] = about
-    return found
+            arity = {0: "nothing", None: "one", "?": "one or none", "+": "some", "*": "any"}.get(action.nargs, "some")
+            spec = _describe_option(arity, action.required, action.choices, action.default)
+            for flag in action.option_strings or [_next_argument(options[name])]:
+                options[name][flag] = spec
+    return options
 
 
-def _click(command: Any, name: str) -> dict[str, Any]:
-    found: dict[str, Any] = {name: {}}
+def _describe_click(command: Any, name: str) -> dict[str, Any]:
+    options: dict[str, Any] = {name: {}}
     for parameter in command.params:
         if parameter.name in ("help", "install_completion", "show_completion"):
             continue
         is_flag = getattr(parameter, "is_flag", False)
-        takes = "nothing" if is_flag else "any" if parameter.nargs == -1 or parameter.multiple else "one"
-        about = _about(takes, parameter.required, _choices(parameter), parameter.default)
+        arity = "nothing" if is_flag else "any" if parameter.nargs == -1 or parameter.multiple else "one"
+        spec = _describe_option(arity, parameter.required, _choices(parameter), parameter.default)
         if parameter.envvar:
-            about["environment"] = parameter.envvar
+            spec["environment"] = parameter.envvar
         is_option = parameter.param_type_name == "option"
-        for flag in [*parameter.opts, *parameter.secondary_opts] if is_option else [_next(found[name])]:
-            found[name][flag] = about
-    for inner, each in getattr(command, "commands", {}).items():
-        found |= _click(each, f"{name} {inner}")
-    return found
+        for flag in [*parameter.opts, *parameter.secondary_opts] if is_option else [_next_argument(options[name])]:
+            options[name][flag] = spec
+    for subname, subcommand in getattr(command, "commands", {}).items():
+        options |= _describe_click(subcommand, f"{name} {subname}")
+    return options
 
 
-def _next(found: dict[str, Any]) -> str:
+def _next_argument(options: dict[str, Any]) -> str:
     """Return the name of the next positional argument. These are identified by position."""
-    return f"argument {1 + sum(each.startswith('argument') for each in found)}"
+    return f"argument {1 + sum(name.startswith('argument') for name in options)}"
 
 
 def _choices(parameter: Any) -> Any:
@@ -158,44 +160,47 @@ def _choices(parameter: Any) -> Any:
     return get_args(kind) if get_origin(kind) is Literal else list(kind) if isinstance(kind, EnumType) else None
 
 
-def _about(takes: str, required: bool, choices: Any, default: Any) -> dict[str, Any]:
-    about: dict[str, Any] = {"takes": takes}
+def _describe_option(arity: str, required: bool, choices: Any, default: Any) -> dict[str, Any]:
+    spec: dict[str, Any] = {"takes": arity}
     if required:
-        about["required"] = True
+        spec["required"] = True
     if choices:
-        about["choices"] = [str(getattr(each, "value", each)) for each in choices]
+        spec["choices"] = [str(getattr(choice, "value", choice)) for choice in choices]
     if default is not None and not isinstance(default, bool) and str(default).startswith(("/etc/", "/opt/", "http")):
-        about["default"] = str(default)
-    return about
+        spec["default"] = str(default)
+    return spec
 
 
 # --- Settings --------------------------------------------------------------------------------------------------------
 
 
-def settings(name: str) -> Iterator[tuple[str, Any]]:
+def describe_settings(name: str) -> Iterator[tuple[str, Any]]:
     """Yield each setting's key and default, or "required" if it has none. `[]` marks a list of tables."""
-    yield from _keys(importlib.import_module(f"vagus_{name}.config").Config, "")
+    yield from _setting_keys(importlib.import_module(f"vagus_{name}.config").Config, "")
 
 
-def _keys(kind: type[msgspec.Struct], within: str) -> Iterator[tuple[str, Any]]:
+def _setting_keys(kind: type[msgspec.Struct], prefix: str) -> Iterator[tuple[str, Any]]:
     for field in msgspec.structs.fields(kind):
-        key, inner, many = within + field.encode_name, _table(field.type), get_origin(field.type) is tuple
-        if inner is None or many:
+        key, inner, is_list = prefix + field.encode_name, _struct_type(field.type), get_origin(field.type) is tuple
+        if inner is None or is_list:
             default = "required" if field.required else field.default
             yield key, msgspec.to_builtins({} if default is msgspec.NODEFAULT else default, enc_hook=str)
         if inner is not None:
-            yield from _keys(inner, f"{key}[]." if many else f"{key}.")
+            yield from _setting_keys(inner, f"{key}[]." if is_list else f"{key}.")
 
 
-def _parts(kind: Any) -> tuple[Any, ...]:
+def _member_types(kind: Any) -> tuple[Any, ...]:
     return get_args(kind) if isinstance(kind, types.UnionType) or get_origin(kind) is tuple else (kind,)
 
 
-def _table(kind: Any) -> type[msgspec.Struct] | None:
-    return next((each for each in _parts(kind) if isinstance(each, type) and issubclass(each, msgspec.Struct)), None)
+def _struct_type(kind: Any) -> type[msgspec.Struct] | None:
+    return next(
+        (member for member in _member_types(kind) if isinstance(member, type) and issubclass(member, msgspec.Struct)),
+        None,
+    )
 
 
-def judge(name: str, example: dict[str, Any], key: str, value: Any) -> str:
+def check_setting(name: str, example: dict[str, Any], key: str, value: Any) -> str:
     """Run `check-config` on `example` with `key` set to `value`. Return the error, or "" if it passes."""
     import tomli_w
 
@@ -204,139 +209,148 @@ def judge(name: str, example: dict[str, Any], key: str, value: Any) -> str:
         *parents, last = key.split(".")
         table = document
         for step in parents:
-            many = step.endswith("[]")
-            table = table.setdefault(step.removesuffix("[]"), [{}] if many else {})
-            table = table[0] if many else table
+            is_list = step.endswith("[]")
+            table = table.setdefault(step.removesuffix("[]"), [{}] if is_list else {})
+            table = table[0] if is_list else table
         table[last] = value
     main = importlib.import_module(f"vagus_{name}.__main__").main
-    said = io.StringIO()
+    output = io.StringIO()
     with tempfile.NamedTemporaryFile("w", suffix=".toml") as file:
         file.write(tomli_w.dumps(document))
         file.flush()
-        with contextlib.redirect_stdout(said), contextlib.redirect_stderr(said):
+        with contextlib.redirect_stdout(output), contextlib.redirect_stderr(output):
             code = main(["check-config", "--no-files", "--config", file.name])
-        return said.getvalue().replace(file.name, "") if code else ""
+        return output.getvalue().replace(file.name, "") if code else ""
 
 
-def accepted(name: str, example: dict[str, Any]) -> dict[str, list[Any]]:
+def accepted_values(name: str, example: dict[str, Any]) -> dict[str, list[Any]]:
     """Return accepted values for each key: the minimum and maximum of a number, and every valid choice."""
-    found: dict[str, list[Any]] = {}
+    values_by_key: dict[str, list[Any]] = {}
 
-    def try_all(kind: type[msgspec.Struct], within: str) -> None:
+    def try_all(kind: type[msgspec.Struct], prefix: str) -> None:
         for field in msgspec.structs.fields(kind):
-            key, inner = within + field.encode_name, _table(field.type)
+            key, inner = prefix + field.encode_name, _struct_type(field.type)
             if inner is not None:
                 try_all(inner, f"{key}[]." if get_origin(field.type) is tuple else f"{key}.")
                 continue
             values: list[Any] = []
-            for part in _parts(field.type):
+            for part in _member_types(field.type):
                 if get_origin(part) is Literal:
-                    many = get_origin(field.type) is tuple
-                    words = [[each] if many else each for each in get_args(part)]
-                    values += [each for each in words if not judge(name, example, key, each)]
+                    is_list = get_origin(field.type) is tuple
+                    choices = [[candidate] if is_list else candidate for candidate in get_args(part)]
+                    values += [candidate for candidate in choices if not check_setting(name, example, key, candidate)]
                 elif part is bool:
-                    values += [each for each in (True, False) if not judge(name, example, key, each)]
+                    values += [
+                        candidate for candidate in (True, False) if not check_setting(name, example, key, candidate)
+                    ]
                 elif part in (int, float) and get_origin(field.type) is not tuple:
                     values += _extremes(name, example, key, part)
             if values:
-                found[key] = values
+                values_by_key[key] = values
 
     try_all(importlib.import_module(f"vagus_{name}.config").Config, "")
-    return found
+    return values_by_key
 
 
 def _extremes(name: str, example: dict[str, Any], key: str, kind: type) -> list[Any]:
     """Find a numeric setting's minimum and maximum from the numbers in its out-of-range error."""
-    found = []
-    for beyond, pick in ((-(10**12), min), (10**12, max)):
-        said = judge(name, example, key, kind(beyond))
-        named = {kind(float(each)) for each in re.findall(r"-?\d+(?:\.\d+)?(?:e[+-]?\d+)?", said.partition(": ")[2])}
-        sound = [each for each in named if not judge(name, example, key, each)] if said else [kind(beyond)]
-        found += [pick(sound)] if sound and pick(sound) not in found else []
-    return found
+    limits = []
+    for out_of_range, pick in ((-(10**12), min), (10**12, max)):
+        error = check_setting(name, example, key, kind(out_of_range))
+        numbers = {
+            kind(float(number)) for number in re.findall(r"-?\d+(?:\.\d+)?(?:e[+-]?\d+)?", error.partition(": ")[2])
+        }
+        valid = (
+            [number for number in numbers if not check_setting(name, example, key, number)]
+            if error
+            else [kind(out_of_range)]
+        )
+        limits += [pick(valid)] if valid and pick(valid) not in limits else []
+    return limits
 
 
 # --- Routes and metrics ----------------------------------------------------------------------------------------------
 
 
-def served() -> tuple[dict[str, Any], dict[str, list[str]]]:
+def describe_api() -> tuple[dict[str, Any], dict[str, list[str]]]:
     """Return the routes with their schemas, and the metrics with their labels for a fleet that has them all."""
     import httpx
     from prometheus_client.core import GaugeMetricFamily
 
     from browser import samples
-    from contract.fleet_samples import TOKEN, MemoryOperator, Running
-    from vagus_controller.config import PublicStatus
+    from contract.fleet_samples import TOKEN, ApiServer, MemoryOperator
+    from vagus_controller.config import PublicStatusConfig
 
     metrics: dict[str, list[str]] = {}
-    real = GaugeMetricFamily.__init__
+    original_init = GaugeMetricFamily.__init__
 
-    def noted(family: Any, name: str, *more: Any, **named: Any) -> None:
-        real(family, name, *more, **named)
+    def record_family(family: Any, name: str, *args: Any, **kwargs: Any) -> None:
+        original_init(family, name, *args, **kwargs)
         metrics[name] = sorted(family._labelnames)
 
     with tempfile.TemporaryDirectory() as folder:
-        status = PublicStatus(title="Harbour")
-        running = Running(Path(folder) / "vagus.db", MemoryOperator(samples.bad_hour()), public_status=status)
+        status = PublicStatusConfig(title="Harbour")
+        api_server = ApiServer(Path(folder) / "vagus.db", MemoryOperator(samples.troubled()), public_status=status)
         bearer = {"Authorization": f"Bearer {TOKEN}"}
-        with running, httpx.Client(base_url=running.url, headers=bearer, timeout=20) as client:
+        with api_server, httpx.Client(base_url=api_server.url, headers=bearer, timeout=20) as client:
             document = client.get("/api/v1/openapi.json").json()
-            with mock.patch.object(GaugeMetricFamily, "__init__", noted):
+            with mock.patch.object(GaugeMetricFamily, "__init__", record_family):
                 text = client.get("/metrics").text
             metrics = {name: labels for name, labels in metrics.items() if f"# TYPE {name} gauge" in text}
-        others = {
+        pages = {
             f"{method} {route.path_format}"
-            for route in running._app.routes
+            for route in api_server._app.routes
             for method in getattr(route, "methods", ())
             if method in ("GET", "POST") and not route.path_format.startswith(("/api/", "/static/"))
         }
     routes = {
-        f"{method.upper()} {path}": _operation(operation)
+        f"{method.upper()} {path}": _describe_operation(operation)
         for path, methods in document["paths"].items()
         for method, operation in methods.items()
         if isinstance(operation, dict)
     }
-    schemas = {name: _schema(schema) for name, schema in document["components"]["schemas"].items()}
-    return {"pages": sorted(others), "routes": routes, "schemas": schemas}, metrics
+    schemas = {name: _condense_schema(schema) for name, schema in document["components"]["schemas"].items()}
+    return {"pages": sorted(pages), "routes": routes, "schemas": schemas}, metrics
 
 
-def _operation(operation: dict[str, Any]) -> dict[str, Any]:
-    found: dict[str, Any] = {}
-    for each in operation.get("parameters", []):
-        found.setdefault("parameters", {})[each["name"]] = {
-            "required": each.get("required", False),
-            "takes": _schema(each["schema"]),
+def _describe_operation(operation: dict[str, Any]) -> dict[str, Any]:
+    summary: dict[str, Any] = {}
+    for parameter in operation.get("parameters", []):
+        summary.setdefault("parameters", {})[parameter["name"]] = {
+            "required": parameter.get("required", False),
+            "takes": _condense_schema(parameter["schema"]),
         }
     for body in operation.get("requestBody", {}).get("content", {}).values():
-        found["body"] = _schema(body["schema"])
-    for code, answer in operation["responses"].items():
-        for content in answer.get("content", {}).values() if code < "400" else ():
-            found["answer"] = _schema(content["schema"])
-    return found
+        summary["body"] = _condense_schema(body["schema"])
+    for code, response in operation["responses"].items():
+        for content in response.get("content", {}).values() if code < "400" else ():
+            summary["answer"] = _condense_schema(content["schema"])
+    return summary
 
 
-def _schema(schema: dict[str, Any]) -> Any:
+def _condense_schema(schema: dict[str, Any]) -> Any:
     """Condense a JSON schema and drop its descriptions. A plain type becomes "string", a reference "@Name"."""
     if "$ref" in schema:
         return "@" + schema["$ref"].rpartition("/")[2]
     for key in ("anyOf", "oneOf"):
         if key in schema:
-            return {"any": [_schema(each) for each in schema[key]]}
+            return {"any": [_condense_schema(subschema) for subschema in schema[key]]}
     if "const" in schema or "enum" in schema:
         return {"words": schema.get("enum", [schema.get("const")])}
     if isinstance(schema.get("type"), list):
-        return {"any": [_schema({**schema, "type": each}) for each in schema["type"]]}
+        return {"any": [_condense_schema({**schema, "type": subschema}) for subschema in schema["type"]]}
     if "properties" in schema:
         required = schema.get("required", [])
         fields = {
-            name + ("" if name in required else "?"): _schema(each) for name, each in schema["properties"].items()
+            name + ("" if name in required else "?"): _condense_schema(subschema)
+            for name, subschema in schema["properties"].items()
         }
         return {"fields": fields}
     if schema.get("type") == "array":
         items = schema.get("items") or (schema.get("prefixItems") or [{}])[0]
-        return {"list": _schema(items)}
+        return {"list": _condense_schema(items)}
     if isinstance(schema.get("additionalProperties"), dict):
-        return {"map": _schema(schema["additionalProperties"])}
+        return {"map": _condense_schema(schema["additionalProperties"])}
     bounds = {key: schema[key] for key in ("minimum", "maximum", "minLength", "maxLength", "pattern") if key in schema}
     kind = schema.get("type", "anything")
     return {"is": kind, **bounds} if bounds else kind
@@ -345,14 +359,14 @@ def _schema(schema: dict[str, Any]) -> Any:
 # --- Ansible ------------------------------------------------------------------------------------------------------
 
 
-def ansible(tree: Path) -> dict[str, Any]:
+def describe_ansible(tree: Path) -> dict[str, Any]:
     """Return the playbooks and the specification of every Ansible variable."""
     files = [*sorted((tree / "ansible/roles").glob("*/meta/argument_specs.yml")), tree / "ansible/variables.yml"]
     variables = {
-        name: {key: about[key] for key in ("type", "elements", "required", "choices", "default") if key in about}
+        name: {key: spec[key] for key in ("type", "elements", "required", "choices", "default") if key in spec}
         for file in files
         for entry in yaml.safe_load(file.read_text())["argument_specs"].values()
-        for name, about in (entry.get("options") or {}).items()
+        for name, spec in (entry.get("options") or {}).items()
     }
     plays = [
         file.name
@@ -365,26 +379,26 @@ def ansible(tree: Path) -> dict[str, Any]:
 # --- Writing a readable file -----------------------------------------------------------------------------------------
 
 
-def text_of(value: Any, depth: int = 3) -> str:
+def format_json(value: Any, depth: int = 3) -> str:
     """Format `value` as JSON with one line per key, down to `depth` levels."""
     if depth == 0 or not isinstance(value, dict) or not value:
         return json.dumps(value, ensure_ascii=False)
-    lines = (f"{json.dumps(key, ensure_ascii=False)}: {text_of(each, depth - 1)}" for key, each in value.items())
+    lines = (f"{json.dumps(key, ensure_ascii=False)}: {format_json(child, depth - 1)}" for key, child in value.items())
     return "{\n" + ",\n".join(lines) + "\n}"
 
 
 def record(version: str, tree: Path = REPOSITORY) -> None:
-    found = surface(tree)
-    found["examples"] = {}
-    found["accepted"] = {}
+    interface = describe_surface(tree)
+    interface["examples"] = {}
+    interface["accepted"] = {}
     for name in PROGRAMS:
         example = tomllib.loads((tree / f"{name}/vagus_{name}/examples/{name}.toml").read_text())
-        for table, more in MORE[name].items():
-            example[table] = {**example.get(table, {}), **more} if isinstance(more, dict) else more
-        assert not (said := judge(name, example, "", None)), said
-        found["examples"][name] = example
-        found["accepted"][name] = accepted(name, example)
-    (SURFACE / f"{version}.json").write_text(text_of(found) + "\n")
+        for table, extra in EXTRA_SETTINGS[name].items():
+            example[table] = {**example.get(table, {}), **extra} if isinstance(extra, dict) else extra
+        assert not (error := check_setting(name, example, "", None)), error
+        interface["examples"][name] = example
+        interface["accepted"][name] = accepted_values(name, example)
+    (SURFACE / f"{version}.json").write_text(format_json(interface) + "\n")
 
 
 if __name__ == "__main__":

@@ -21,65 +21,70 @@ PROBE_KEY, NODE_KEY = signing.probe_key(KEY), signing.node_key(KEY, NODE)
 PATH = "backup"
 
 
-def written() -> dict[str, bytes]:
-    """Return one sample of each format. The first word of a sample's name tells `meaning` how to decode it."""
+def encode_samples() -> dict[str, bytes]:
+    """Return one sample of each format. The first word of a sample's name tells `decode_sample` how to decode it."""
     sender, receiver = probe.name_hash("austin"), probe.name_hash(NODE)
-    four, six = Endpoint(ip_address("192.0.2.1"), 51820), Endpoint(ip_address("2001:db8::1"), 51821)
+    ipv4, ipv6 = Endpoint(ip_address("192.0.2.1"), 51820), Endpoint(ip_address("2001:db8::1"), 51821)
     pings = {
         "plain": Ping(sender, 1),
         "keepalive": Ping(sender, 2**64 - 1, keepalive=True),
         "without candidates": Ping(sender, 3, candidates=()),
-        "with candidates": Ping(sender, 4, candidates=(four, six)),
-        "pong": Ping(sender, 4, pong=True, observed=six, candidates=(four,)),
+        "with candidates": Ping(sender, 4, candidates=(ipv4, ipv6)),
+        "pong": Ping(sender, 4, pong=True, observed=ipv6, candidates=(ipv4,)),
     }
     views = ((probe.path_hash(PATH), LinkState.UP),)
-    beat = probe.Packet(probe.Kind.BEAT, sender, receiver, probe.own_boot(5), 6, 7, 8, 9, 10, views)
+    beat = probe.Packet(probe.Kind.BEAT, sender, receiver, probe.make_boot(5), 6, 7, 8, 9, 10, views)
     firewall = ports.Firewall(kind="nftables", interface="wg-vagus", chain="inet filter input", explicit=True)
     enclosed = {
         "query": ports.Query(id=1, address="10.99.0.1", port=2380, blocked=(2380,)),
         "answer": ports.Answer(id=1, listening=True, overloaded=True, route=PATH, firewall=firewall),
     }
     state = upgrades.State(active="0.3.0", previous="0.2.0", on_trial=True, step="Downloading", done="7", error="none")
-    answer = upgrades.Answer(nonce="1", version="0.3.1", digest="ab" * 32, order=upgrades.Order(id="8", action="keep"))
+    response = upgrades.Answer(
+        nonce="1", version="0.3.1", digest="ab" * 32, order=upgrades.Order(id="8", action="keep")
+    )
     return {
         **{f"ping {name}": discovery.pack(ping, PROBE_KEY, NODE, PATH) for name, ping in pings.items()},
         "probe beat": probe.pack(beat, PROBE_KEY),
         "probe padded": probe.pack(beat._replace(kind=probe.Kind.WIDE), PROBE_KEY, 200),
         **{
-            f"ports {name}": probe.enclose(sender, receiver, encode(each), PROBE_KEY) for name, each in enclosed.items()
+            f"ports {name}": probe.enclose(sender, receiver, encode(message), PROBE_KEY)
+            for name, message in enclosed.items()
         },
         "compressed report": compression.compress(encode(build.report(NODE))),
         "topic compressed": topics.compressed(FLEET, NODE).encode(),
         "status of an upgrade": upgrades.seal(upgrades.Status(nonce="1", state=state), NODE_KEY),
-        "answer to that status": upgrades.seal(answer, NODE_KEY),
+        "answer to that status": upgrades.seal(response, NODE_KEY),
         "token for downloads": upgrades.download_token(NODE_KEY).encode(),
     }
 
 
-def meaning(name: str, data: bytes) -> Any:
+def decode_sample(name: str, data: bytes) -> Any:
     """Decode a sample with this release's code, and return it as JSON values."""
     match name.split()[0]:
         case "ping":
-            read: Any = discovery.unpack(data, PROBE_KEY, NODE, PATH)
+            decoded: Any = discovery.unpack(data, PROBE_KEY, NODE, PATH)
         case "probe":
-            read = probe.unpack(data, PROBE_KEY)
+            decoded = probe.unpack(data, PROBE_KEY)
         case "ports":
-            read = (
+            decoded = (
                 probe.unpack(data, PROBE_KEY),
                 msgspec.json.decode(probe.enclosed(data), type=ports.Query | ports.Answer),
             )
         case "compressed":
-            read = compression.expand(data)
+            decoded = compression.expand(data)
         case "topic":
-            read = topics.parse_compressed(data.decode())
+            decoded = topics.parse_compressed(data.decode())
         case "status":
-            read = upgrades.open_sealed(data, upgrades.Status, NODE_KEY)
+            decoded = upgrades.open_sealed(data, upgrades.Status, NODE_KEY)
         case "answer":
-            read = upgrades.open_sealed(data, upgrades.Answer, NODE_KEY)
+            decoded = upgrades.open_sealed(data, upgrades.Answer, NODE_KEY)
         case _:
-            read = data.decode()
-    return msgspec.to_builtins(dump(read), enc_hook=str)
+            decoded = data.decode()
+    return msgspec.to_builtins(dump(decoded), enc_hook=str)
 
 
 def recording() -> dict[str, Any]:
-    return {name: {"bytes": data.hex(), "meaning": meaning(name, data)} for name, data in written().items()}
+    return {
+        name: {"bytes": data.hex(), "meaning": decode_sample(name, data)} for name, data in encode_samples().items()
+    }

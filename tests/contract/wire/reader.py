@@ -18,11 +18,11 @@ _BOUNDS = {"minimum": "ge", "maximum": "le", "maxLength": "max_length", "maxItem
 _OTHER = {"type", "default", "items", "propertyNames", "additionalProperties"}
 
 
-class Reader:
+class SchemaDecoder:
     def __init__(self, schemas: dict[str, Any]) -> None:
         self._named = cache(lambda name: self._type(schemas[name]))
 
-    def read(self, kind: str, payload: str) -> Any:
+    def decode(self, kind: str, payload: str) -> Any:
         """Decode a payload, and return the same form as side.py does for ["read", kind, payload]."""
         try:
             return dump(msgspec.json.decode(payload, type=self._named(kind)))
@@ -30,7 +30,9 @@ class Reader:
             return {"rejected": str(error)}
 
     def _struct(self, properties: dict[str, Any], **options: bool) -> Any:
-        fields = [(name, self._type(one), one.get("default", msgspec.NODEFAULT)) for name, one in properties.items()]
+        fields = [
+            (name, self._type(schema), schema.get("default", msgspec.NODEFAULT)) for name, schema in properties.items()
+        ]
         return msgspec.defstruct("Message", fields, kw_only=True, **options)
 
     def _type(self, schema: dict[str, Any]) -> Any:

@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Any
 
 from contract.wire import datagrams
-from unit.brain_world import KEY, NODES, Floor
+from unit.brain_world import KEY, NODES, ControllerHarness
 from vagus_lab.offline import messages as build
 from vagus_protocol import __version__, topics
 from vagus_protocol.codec import encode
@@ -31,12 +31,12 @@ from vagus_protocol.signing import node_key, seal_card
 
 WIRE = Path(__file__).parent
 PROTOCOL = WIRE.parents[2] / "protocol"
-WRITTEN = ("samples", "sealed", "packets", "topics")
+SAMPLE_KINDS = ("samples", "sealed", "packets", "topics")
 
 
-def ask(protocol: Path, requests: list[Any]) -> list[Any]:
+def run_codec(protocol: Path, requests: list[Any]) -> list[Any]:
     """Run side.py with the `vagus_protocol` package in the directory `protocol`, and return its responses."""
-    done = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-B", str(WIRE / "side.py")],
         input=json.dumps(requests),
         env={"PYTHONPATH": str(protocol), "PYTHONUTF8": "1"},
@@ -45,21 +45,21 @@ def ask(protocol: Path, requests: list[Any]) -> list[Any]:
         timeout=60,
         check=False,
     )
-    assert done.returncode == 0, done.stderr
-    answers: list[Any] = json.loads(done.stdout)
-    return answers
+    assert result.returncode == 0, result.stderr
+    responses: list[Any] = json.loads(result.stdout)
+    return responses
 
 
-def written(protocol: Path) -> dict[str, Any]:
-    return dict(zip(WRITTEN, ask(protocol, [[what] for what in WRITTEN]), strict=True))
+def encode_samples(protocol: Path) -> dict[str, Any]:
+    return dict(zip(SAMPLE_KINDS, run_codec(protocol, [[kind] for kind in SAMPLE_KINDS]), strict=True))
 
 
-def frames(said: dict[str, Any]) -> list[list[str]]:
+def decode_requests(messages: dict[str, Any]) -> list[list[str]]:
     """Return side.py requests that decode the formats without a schema: signed messages, packets and topics."""
     return [
-        *(["open", kind, payload] for kind, payload in said["sealed"]),
-        *(["unpack", packet] for packet in said["packets"]),
-        *(["parse", topic] for topic in said["topics"]),
+        *(["open", kind, payload] for kind, payload in messages["sealed"]),
+        *(["unpack", packet] for packet in messages["packets"]),
+        *(["parse", topic] for topic in messages["topics"]),
     ]
 
 
@@ -69,36 +69,36 @@ def member(node: str) -> Member:
     return Member(name=node, addresses=(f"10.99.0.{ord(node)}",), paths=paths, tunnels={"backup": tunnel})
 
 
-class Recorded(Floor):
+class RecordingHarness(ControllerHarness):
     """A simulated fleet that keeps the latest message of each node topic."""
 
     def __init__(self) -> None:
         self.broker: dict[str, bytes] = {}
         super().__init__()
 
-    def say(self, node: str, leaf: Any, message: Any) -> None:
+    def receive(self, node: str, leaf: Any, message: Any) -> None:
         if isinstance(message, Presence):
-            peers, own = (peer for peer in NODES if peer != node), member(node)
-            card = seal_card(Card(v=1, fleet="test", member=own), node_key(KEY, node))
-            message = build.presence(node, *peers, version=__version__, addresses=own.addresses, card=card)
+            peers, entry = (peer for peer in NODES if peer != node), member(node)
+            card = seal_card(Card(v=1, fleet="test", member=entry), node_key(KEY, node))
+            message = build.presence(node, *peers, version=__version__, addresses=entry.addresses, card=card)
         self.broker[topics.node("test", node, leaf)] = encode(message)
-        super().say(node, leaf, message)
+        super().receive(node, leaf, message)
 
 
 def conversation() -> list[tuple[str, str]]:
-    floor = Recorded()
-    floor.commands.switchover("a--b", "backup", floor.now, who="ann", reason="work on the router")
-    floor.run(2)
-    floor.event("a", "b")
-    floor.commands.pause("node", "c", floor.now, who="ben", reason="a new disk", for_s=3600.0)
-    floor.commands.switchover("b--c", "backup", floor.now, who="ann", reason="the other end of it")
-    retained = floor.broker | floor.outbox.retained
+    harness = RecordingHarness()
+    harness.commands.switchover("a--b", "backup", harness.now, who="ann", reason="work on the router")
+    harness.run(2)
+    harness.event("a", "b")
+    harness.commands.pause("node", "c", harness.now, who="ben", reason="a new disk", for_s=3600.0)
+    harness.commands.switchover("b--c", "backup", harness.now, who="ann", reason="the other end of it")
+    retained = harness.broker | harness.outbox.retained
     return [(topic, payload.decode()) for topic, payload in sorted(retained.items())]
 
 
 def record_reader(directory: Path, protocol: Path) -> None:
     """Write schemas.json and meanings.json, with one line per entry."""
-    schemas, *meanings = ask(protocol, [["schemas"], *frames(written(protocol))])
+    schemas, *meanings = run_codec(protocol, [["schemas"], *decode_requests(encode_samples(protocol))])
     types = ",\n".join(f'"{name}": {json.dumps(schema)}' for name, schema in schemas.items())
     (directory / "schemas.json").write_text("{\n" + types + "\n}\n")
     (directory / "meanings.json").write_text("[\n" + ",\n".join(map(json.dumps, meanings)) + "\n]\n")
@@ -107,9 +107,13 @@ def record_reader(directory: Path, protocol: Path) -> None:
 def record(directory: Path) -> None:
     directory.mkdir()
     record_reader(directory, PROTOCOL)
-    recordings = {"messages": written(PROTOCOL), "conversation": conversation(), "datagrams": datagrams.recording()}
-    for name, found in recordings.items():
-        (directory / f"{name}.json").write_text(json.dumps(found, indent=0, ensure_ascii=False) + "\n")
+    recordings = {
+        "messages": encode_samples(PROTOCOL),
+        "conversation": conversation(),
+        "datagrams": datagrams.recording(),
+    }
+    for name, content in recordings.items():
+        (directory / f"{name}.json").write_text(json.dumps(content, indent=0, ensure_ascii=False) + "\n")
 
 
 if __name__ == "__main__":

@@ -2,8 +2,8 @@
 
     PYTHONPATH=<the directory that holds its vagus_protocol> python side.py <requests.json >answers.json
 
-Each request is a list; see `answer`. A decoded message is returned with all fields, including defaults. An invalid one
-is returned as {"rejected": reason}.
+Each request is a list; see `handle_request`. A decoded message is returned with all fields, including defaults. An
+invalid one is returned as {"rejected": reason}.
 """
 
 from __future__ import annotations
@@ -26,8 +26,8 @@ FLEET, NODE = "home", "tokyo"
 
 def schemas() -> dict[str, Any]:
     """Return the JSON Schema of every message and nested type, by name."""
-    _, found = msgspec.json.schema_components([getattr(messages, kind) for kind in KINDS], ref_template="{name}")
-    for name, schema in found.items():
+    _, components = msgspec.json.schema_components([getattr(messages, kind) for kind in KINDS], ref_template="{name}")
+    for name, schema in components.items():
         part = getattr(messages, name)
         assert not hasattr(part, "__post_init__"), f"{name} checks what no schema records"
         if "prefixItems" in schema:
@@ -35,7 +35,7 @@ def schemas() -> dict[str, Any]:
             schema["names"] = part.__struct_fields__
         del schema["title"]
         schema.pop("description", None)
-    return found
+    return components
 
 
 def samples() -> list[tuple[str, str]]:
@@ -47,23 +47,23 @@ def samples() -> list[tuple[str, str]]:
     return [
         (kind, encode(value).decode())
         for kind in KINDS
-        for value in _values(inspect.type_info(getattr(messages, kind)))
+        for value in _sample_values(inspect.type_info(getattr(messages, kind)))
     ]
 
 
-def _values(info: Any) -> list[Any]:
+def _sample_values(info: Any) -> list[Any]:
     """Return sample values of a type, with a typical value first."""
     match info:
         case inspect.StructType():
-            return _structs(info)
+            return _sample_structs(info)
         case inspect.StrType(pattern=str()):
             return ["tokyo-1", "a" * 63]
-        case inspect.StrType(max_length=most):
-            return ["words ✓", "x" * (most or 2000)]
-        case inspect.IntType(ge=least, le=most):
-            return [1, *(bound for bound in (least, most) if bound is not None)]
-        case inspect.FloatType(ge=least, le=most):
-            return [0.5, *(float(bound) for bound in (least, most) if bound is not None)]
+        case inspect.StrType(max_length=maximum):
+            return ["words ✓", "x" * (maximum or 2000)]
+        case inspect.IntType(ge=minimum, le=maximum):
+            return [1, *(bound for bound in (minimum, maximum) if bound is not None)]
+        case inspect.FloatType(ge=minimum, le=maximum):
+            return [0.5, *(float(bound) for bound in (minimum, maximum) if bound is not None)]
         case inspect.BytesType():
             return [b"\0\xff", b""]
         case inspect.BoolType():
@@ -75,27 +75,32 @@ def _values(info: Any) -> list[Any]:
         case inspect.EnumType(cls=cls):
             return list(cls)
         case inspect.VarTupleType(item_type=item):
-            plain, *others = _values(item)
-            return [(plain, plain), (), *((other,) for other in others)]
+            typical, *others = _sample_values(item)
+            return [(typical, typical), (), *((other,) for other in others)]
         case inspect.DictType(key_type=keys, value_type=value):
-            (key, *other_keys), (plain, *others) = _values(keys), _values(value)
-            return [{key: plain}, {}, *({other: plain} for other in other_keys), *({key: other} for other in others)]
+            (key, *other_keys), (typical, *others) = _sample_values(keys), _sample_values(value)
+            return [
+                {key: typical},
+                {},
+                *({other: typical} for other in other_keys),
+                *({key: other} for other in others),
+            ]
         case inspect.UnionType(types=types):
-            return [value for part in types for value in _values(part)]
+            return [value for part in types for value in _sample_values(part)]
     raise TypeError(f"no samples of {info}: tell side.py what to take")
 
 
-def _structs(info: inspect.StructType) -> list[Any]:
-    values = {field.name: _values(field.type) for field in info.fields}
+def _sample_structs(info: inspect.StructType) -> list[Any]:
+    values = {field.name: _sample_values(field.type) for field in info.fields}
     bare = {field.name: values[field.name][0] for field in info.fields if field.required}
-    full = {name: found[0] for name, found in values.items()}
-    changed = [bare | {name: other} for name, found in values.items() for other in found[1:]]
+    full = {name: options[0] for name, options in values.items()}
+    changed = [bare | {name: other} for name, options in values.items() for other in options[1:]]
     return [info.cls(**fields) for fields in (full, bare, *changed)]
 
 
-def _first(kind: str, **changes: Any) -> Any:
-    plain = _values(inspect.type_info(getattr(messages, kind)))[0]
-    return msgspec.structs.replace(plain, fleet=FLEET, **changes)
+def _typical(kind: str, **changes: Any) -> Any:
+    typical = _sample_values(inspect.type_info(getattr(messages, kind)))[0]
+    return msgspec.structs.replace(typical, fleet=FLEET, **changes)
 
 
 def seal(kind: str, message: Any) -> str:
@@ -109,12 +114,12 @@ def seal(kind: str, message: Any) -> str:
 
 
 def sealed() -> list[tuple[str, str]]:
-    member = msgspec.structs.replace(_first("Card").member, name=NODE)
+    member = msgspec.structs.replace(_typical("Card").member, name=NODE)
     changes = {"Desired": {"node": NODE}, "Orders": {}, "Card": {"member": member}, "Roster": {"node": NODE}}
-    return [(kind, seal(kind, _first(kind, **fields))) for kind, fields in changes.items()]
+    return [(kind, seal(kind, _typical(kind, **fields))) for kind, fields in changes.items()]
 
 
-def opened(kind: str, payload: bytes) -> Any:
+def open_signed(kind: str, payload: bytes) -> Any:
     if kind == "Desired":
         return signing.open_sealed(payload, signing.node_key(KEY, NODE), FLEET, NODE)
     if kind == "Card":
@@ -127,12 +132,14 @@ def opened(kind: str, payload: bytes) -> Any:
 def packets() -> list[str]:
     """Return probe packets of each kind that all releases accept, with and without link states."""
     key, views = signing.probe_key(KEY), tuple((probe.path_hash(state), state) for state in messages.LinkState)
-    made = []
-    for kind in (each for each in probe.Kind if each.name != "BEAT"):
-        for seen in (views, ()):
+    encoded = []
+    for kind in (member for member in probe.Kind if member.name != "BEAT"):
+        for link_states in (views, ()):
             names = (probe.name_hash("tokyo"), probe.name_hash("austin"), probe.name_hash("boot"))
-            made.append(probe.pack(probe.Packet(kind, *names, 2**32 - 1, 2**64 - 1, 7, 8, 9, seen), key).hex())
-    return made
+            encoded.append(
+                probe.pack(probe.Packet(kind, *names, 2**32 - 1, 2**64 - 1, 7, 8, 9, link_states), key).hex()
+            )
+    return encoded
 
 
 def all_topics() -> list[str]:
@@ -149,17 +156,17 @@ def dump(value: Any) -> Any:
     if isinstance(value, msgspec.Struct):
         return {name: dump(getattr(value, name)) for name in value.__struct_fields__}
     if isinstance(value, dict):
-        return {key: dump(each) for key, each in value.items()}
+        return {key: dump(item) for key, item in value.items()}
     if isinstance(value, tuple) and hasattr(value, "_fields"):
         return {type(value).__name__: {name: dump(getattr(value, name)) for name in value._fields}}
     if isinstance(value, tuple | list):
-        return [dump(each) for each in value]
+        return [dump(item) for item in value]
     if isinstance(value, bytes):
         return value.hex()
     return value.value if isinstance(value, Enum) else value
 
 
-def answer(request: list[str]) -> Any:
+def handle_request(request: list[str]) -> Any:
     match request:
         case ["schemas"]:
             return schemas()
@@ -170,9 +177,9 @@ def answer(request: list[str]) -> Any:
         case ["sealed"]:
             return sealed()
         case ["open", kind, payload]:
-            return dump(opened(kind, payload.encode()))
+            return dump(open_signed(kind, payload.encode()))
         case ["reseal", kind, payload]:
-            return seal(kind, opened(kind, payload.encode()))
+            return seal(kind, open_signed(kind, payload.encode()))
         case ["packets"]:
             return packets()
         case ["unpack", packet]:
@@ -185,4 +192,4 @@ def answer(request: list[str]) -> Any:
 
 
 if __name__ == "__main__":
-    json.dump([answer(request) for request in json.load(sys.stdin)], sys.stdout)
+    json.dump([handle_request(request) for request in json.load(sys.stdin)], sys.stdout)

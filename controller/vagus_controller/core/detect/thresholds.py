@@ -25,28 +25,30 @@ class Thresholds:
         self.reconfigure(settings)
 
     def reconfigure(self, settings: tuple[Threshold, ...]) -> None:
-        self._set: dict[tuple[str, str], Threshold] = {(each.scope, name_key(each.target)): each for each in settings}
-        self._known: dict[tuple[str, str], Limits] = {}
+        self._by_scope: dict[tuple[str, str], Threshold] = {
+            (setting.scope, name_key(setting.target)): setting for setting in settings
+        }
+        self._cache: dict[tuple[str, str], Limits] = {}
 
-    def of(self, node: str) -> Limits:
-        if not self._set:
+    def for_node(self, node: str) -> Limits:
+        if not self._by_scope:
             return NO_LIMITS
         site = self._site_of(node)
-        found = self._known.get((node, site))
-        if found is None:
-            found = self._known[node, site] = self._find(node, site)
-        return found
+        limits = self._cache.get((node, site))
+        if limits is None:
+            limits = self._cache[node, site] = self._resolve(node, site)
+        return limits
 
-    def between(self, a: str, b: str) -> Limits:
+    def for_pair(self, a: str, b: str) -> Limits:
         """Return the limits for the links between two nodes, using the stricter of both ends' values."""
-        if not self._set:
+        if not self._by_scope:
             return NO_LIMITS
-        one, other = self.of(a), self.of(b)
-        return {**one, **{key: min(value, one.get(key, value)) for key, value in other.items()}}
+        first, second = self.for_node(a), self.for_node(b)
+        return {**first, **{key: min(value, first.get(key, value)) for key, value in second.items()}}
 
-    def _find(self, node: str, site: str) -> Limits:
+    def _resolve(self, node: str, site: str) -> Limits:
         widest_first = (("fleet", ""), ("site", name_key(site)), ("node", node))
-        tables = [self._set[scope] for scope in widest_first if scope in self._set]
+        tables = [self._by_scope[scope] for scope in widest_first if scope in self._by_scope]
         return {key: value for table in tables for key, value in table.limits.items()}
 
 

@@ -11,7 +11,7 @@ from vagus_protocol.messages import Relay
 
 # "stuck" marks a pair that must fail over and cannot, or that failed its last drill. It comes from the failover policy,
 # not from a detector.
-Kind = Literal["liveness", "controller", "link", "quorum", "load", "machine", "store", "stuck", "certificate"]
+VerdictKind = Literal["liveness", "controller", "link", "quorum", "load", "machine", "store", "stuck", "certificate"]
 # Severities, ordered from best to worst.
 RANK: Final = (Severity.OK, Severity.INFO, Severity.UNKNOWN, Severity.WARNING, Severity.CRITICAL)
 # A state that stays unknown for this long becomes a warning: by default no channel receives "unknown".
@@ -104,7 +104,7 @@ class Verdict(msgspec.Struct, frozen=True, gc=False):
     time at which the current state began.
     """
 
-    kind: Kind
+    kind: VerdictKind
     subject: str
     state: str
     severity: Severity
@@ -114,9 +114,9 @@ class Verdict(msgspec.Struct, frozen=True, gc=False):
     facts: Facts = _NO_FACTS
 
 
-def follow(
+def next_verdict(
     previous: Verdict | None,
-    kind: Kind,
+    kind: VerdictKind,
     subject: str,
     state: str,
     severity: Severity,
@@ -143,38 +143,38 @@ class Hysteresis:
     detected, while a burst shorter than `enter_s` is not.
     """
 
-    __slots__ = ("_evidence_s", "_last", "_shown", "active", "enter_s", "leave_s")
+    __slots__ = ("_evidence_s", "_sampled_at", "_was_present", "active", "enter_s", "leave_s")
 
     def __init__(self, enter_s: float, leave_s: float) -> None:
         self.enter_s = enter_s
         self.leave_s = leave_s
         self.active = False
         self._evidence_s = 0.0
-        self._last: float | None = None
-        self._shown = False
+        self._sampled_at: float | None = None
+        self._was_present = False
 
     def update(self, entering: bool, leaving: bool, now: float) -> bool:
         """Add one sample and return `active`.
 
         `entering` and `leaving` are both false while the value lies between the two thresholds.
         """
-        step = 0.0 if self._last is None else max(0.0, now - self._last)
-        self._last = now
-        shown = leaving if self.active else entering
-        if shown:
-            if self._shown:
+        step = 0.0 if self._sampled_at is None else max(0.0, now - self._sampled_at)
+        self._sampled_at = now
+        present = leaving if self.active else entering
+        if present:
+            if self._was_present:
                 self._evidence_s += step
             if self._evidence_s >= (self.leave_s if self.active else self.enter_s):
                 self.active = not self.active
                 self._evidence_s = 0.0
-                shown = False
+                present = False
         elif self._evidence_s:
             self._evidence_s = max(0.0, self._evidence_s - step)
-        self._shown = shown
+        self._was_present = present
         return self.active
 
-    def forget(self) -> None:
+    def reset(self) -> None:
         """Discard the evidence gathered so far. Call this after a gap in the samples."""
         self._evidence_s = 0.0
-        self._last = None
-        self._shown = False
+        self._sampled_at = None
+        self._was_present = False

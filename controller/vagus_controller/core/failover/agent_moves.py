@@ -20,9 +20,9 @@ _IN_FLIGHT_S: Final = 2.0
 _CAUSE_WITHIN_S: Final = 10.0
 
 
-class _Move(NamedTuple):
+class _AgentMove(NamedTuple):
     path: str
-    heard_at: float
+    announced_at: float
     # True if the agent was following this controller when it first announced the move.
     was_led: bool
 
@@ -30,15 +30,15 @@ class _Move(NamedTuple):
 class AgentMoves:
     def __init__(self) -> None:
         # node → peer → the move that the node's newest `Observed` contains
-        self._moves: dict[str, dict[str, _Move]] = {}
+        self._moves: dict[str, dict[str, _AgentMove]] = {}
         # The time at which either end last reported each link as down.
         self._down_at: dict[tuple[Pair, str], float] = {}
 
     def on_observed(self, observed: Observed, now: float, *, was_led: bool) -> None:
         """Record when each of the node's own moves was first announced."""
-        known = self._moves.get(observed.node, {})
+        previous = self._moves.get(observed.node, {})
         self._moves[observed.node] = {
-            peer: known[peer] if peer in known and known[peer].path == path else _Move(path, now, was_led)
+            peer: previous[peer] if peer in previous and previous[peer].path == path else _AgentMove(path, now, was_led)
             for peer, path in observed.reflex.items()
         }
 
@@ -51,11 +51,11 @@ class AgentMoves:
         if move is None or not move.was_led:
             return False
         state = fleet.nodes[node]
-        has_reported = state.report_at is not None and state.report_at >= move.heard_at + _IN_FLIGHT_S
-        return not has_reported and now - move.heard_at <= fleet.silent_after(state)
+        has_reported = state.report_at is not None and state.report_at >= move.announced_at + _IN_FLIGHT_S
+        return not has_reported and now - move.announced_at <= fleet.silent_after(state)
 
-    def followed_outage(self, node: str, peer: str, left: str) -> bool:
-        """Return whether an end reported the path `left` as down around the time of the node's move."""
+    def followed_outage(self, node: str, peer: str, old_path: str) -> bool:
+        """Return whether an end reported the path `old_path` as down around the time of the node's move."""
         move = self._moves.get(node, {}).get(peer)
-        down_at = self._down_at.get((ordered(node, peer), left))
-        return move is not None and down_at is not None and down_at >= move.heard_at - _CAUSE_WITHIN_S
+        down_at = self._down_at.get((ordered(node, peer), old_path))
+        return move is not None and down_at is not None and down_at >= move.announced_at - _CAUSE_WITHIN_S

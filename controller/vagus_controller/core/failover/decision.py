@@ -7,13 +7,13 @@ from typing import Literal, NamedTuple
 
 from msgspec import Struct
 
-from vagus_controller.core.detect.link.status import Judgement
+from vagus_controller.core.detect.link.status import LinkStatus
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.failover.pauses import Pause
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_protocol.messages import Origin
 
-Kind = Literal["failover", "failback", "switchover", "adopt", "revert", "recommend", "hold", "drill"]
+DecisionKind = Literal["failover", "failback", "switchover", "adopt", "revert", "recommend", "hold", "drill"]
 
 
 class Intent(Struct, frozen=True, kw_only=True):
@@ -47,7 +47,7 @@ class FailedTrial(NamedTuple):
 class Candidate(NamedTuple):
     """A path considered as the target of a move."""
 
-    link: Judgement
+    link: LinkStatus
     trial: FailedTrial | None
 
     @property
@@ -62,7 +62,7 @@ class Candidate(NamedTuple):
         """
         return self.link.proven and not self.backs_off
 
-    def can_replace(self, other: Judgement) -> bool:
+    def can_replace(self, other: LinkStatus) -> bool:
         return self.link.can_replace(other) and not self.backs_off
 
 
@@ -83,7 +83,7 @@ class Decision(Struct, frozen=True, kw_only=True):
     the pair leaves.
     """
 
-    kind: Kind
+    kind: DecisionKind
     pair: Pair
     path: str
     origin: Origin
@@ -111,7 +111,7 @@ class Decision(Struct, frozen=True, kw_only=True):
 class PlanSummary(NamedTuple):
     """A summary of a plan. `pairs` is the number of pairs that it moves, and `pair` is the first of them."""
 
-    kinds: frozenset[Kind]
+    kinds: frozenset[DecisionKind]
     paths: frozenset[str]
     pair: Pair
     pairs: int

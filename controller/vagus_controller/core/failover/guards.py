@@ -14,16 +14,16 @@ from msgspec import Struct
 
 from vagus_controller import config
 from vagus_controller.core.detect.verdict import Verdict
-from vagus_controller.core.failover.damping import Damping, Flaps
+from vagus_controller.core.failover.damping import FlapDamper, Flaps
 from vagus_controller.core.failover.decision import CoolDown, Decision, PlanSummary, Situation
 from vagus_controller.core.failover.pauses import Pause
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 
-_MOVES_A_PAIR: Final = 4
+_MOVES_PER_PAIR: Final = 4
 
 
-class Name(StrEnum):
+class GuardName(StrEnum):
     CONTROLLER = "controller"
     OPT_OUT = "opt-out"
     PAUSE = "pause"
@@ -42,15 +42,15 @@ class ClockNotSet(Struct, frozen=True):
     """The wall clock is not set, so maintenance windows cannot be applied."""
 
 
-class Moves(NamedTuple):
+class MoveCount(NamedTuple):
     made: int
-    most: int
+    limit: int
     window_s: float
 
 
-class Share(NamedTuple):
+class DegradedShare(NamedTuple):
     degraded: int
-    most: int
+    limit: int
     pairs: int
 
 
@@ -59,18 +59,29 @@ class Flapping(NamedTuple):
     urgent: bool
 
 
-Facts = Verdict | OptOut | Pause | config.Window | ClockNotSet | Moves | Share | Flapping | PlanSummary | CoolDown
+GuardFacts = (
+    Verdict
+    | OptOut
+    | Pause
+    | config.Window
+    | ClockNotSet
+    | MoveCount
+    | DegradedShare
+    | Flapping
+    | PlanSummary
+    | CoolDown
+)
 
 
 class Guard(NamedTuple):
     """The result of one guard. `facts` holds what the guard found, if anything."""
 
-    name: Name
+    name: GuardName
     blocks: bool = False
-    facts: Facts | None = None
+    facts: GuardFacts | None = None
 
 
-class Context(Struct, frozen=True, kw_only=True):
+class GuardContext(Struct, frozen=True, kw_only=True):
     """The inputs to the guards.
 
     `moves` counts the automatic moves in the rate-limit window, including those that are approved but not started.
@@ -78,10 +89,10 @@ class Context(Struct, frozen=True, kw_only=True):
     an agent moved the pair to its current path on its own.
     """
 
-    settings: config.Failover
+    settings: config.FailoverConfig
     fleet: Fleet
     situation: Situation
-    damping: Damping
+    damping: FlapDamper
     windows: Windows
     moves: int
     degraded: int
@@ -89,104 +100,108 @@ class Context(Struct, frozen=True, kw_only=True):
     now: float
 
 
-def guards(context: Context, pair: Pair, wish: Decision | None) -> Iterator[Guard]:
-    """Yield each guard's result for `wish`, or for a non-urgent move if `wish` is None."""
-    yield from standing(context, pair)
-    yield _limit(context)
-    yield _share(context, wish)
-    yield _flaps(context, pair, wish)
+def check_guards(context: GuardContext, pair: Pair, proposal: Decision | None) -> Iterator[Guard]:
+    """Yield each guard's result for `proposal`, or for a non-urgent move if `proposal` is None."""
+    yield from check_blanket_guards(context, pair)
+    yield _check_move_limit(context)
+    yield _check_degraded_share(context, proposal)
+    yield _check_flaps(context, pair, proposal)
 
 
-def standing(context: Context, pair: Pair) -> Iterator[Guard]:
+def check_blanket_guards(context: GuardContext, pair: Pair) -> Iterator[Guard]:
     """Yield the results of the guards that forbid every automatic move, whatever its reason."""
-    yield _observer(context)
-    yield _opt_out(context, pair)
-    yield _pause(context, pair)
-    yield _window(context, pair)
+    yield _check_controller(context)
+    yield _check_opt_out(context, pair)
+    yield _check_pause(context, pair)
+    yield _check_window(context, pair)
 
 
-def recommended(
-    context: Context, pair: Pair, wish: Decision
+def approval_setting(
+    context: GuardContext, pair: Pair, proposal: Decision
 ) -> Literal["mode", "quality.mode", "quality.members"] | None:
-    """Return the [failover] setting that requires an operator to approve `wish`, or None."""
-    if wish.kind not in ("failover", "failback"):
+    """Return the [failover] setting that requires an operator to approve `proposal`, or None."""
+    if proposal.kind not in ("failover", "failback"):
         return None
     if context.settings.mode == "recommend":
         return "mode"
     quality = context.settings.quality
     members = context.situation.members.issuperset(pair)
-    if wish.degraded and (quality.members if members else quality.mode) == "recommend":
+    if proposal.degraded and (quality.members if members else quality.mode) == "recommend":
         return "quality.members" if members else "quality.mode"
     return None
 
 
-def busy(context: Context, wish: Decision | None) -> Guard:
+def check_running_plan(context: GuardContext, proposal: Decision | None) -> Guard:
     plan = context.situation.busy
-    return Guard(Name.PLAN, plan is not None and (wish is None or not wish.urgent), plan)
+    return Guard(GuardName.PLAN, plan is not None and (proposal is None or not proposal.urgent), plan)
 
 
-def _observer(context: Context) -> Guard:
+def _check_controller(context: GuardContext) -> Guard:
     controller = context.situation.controller
-    return Guard(Name.CONTROLLER, controller.state != "connected", controller)
+    return Guard(GuardName.CONTROLLER, controller.state != "connected", controller)
 
 
-def holds(context: Context, node: str) -> bool:
+def is_held(context: GuardContext, node: str) -> bool:
     """Return whether an opt-out, a pause or a maintenance window keeps the node's pairs from moving."""
-    return bool(_opted_out(context, node) or context.situation.paused(node) or _window_over(context, node))
+    return bool(_has_opted_out(context, node) or context.situation.paused(node) or _covering_window(context, node))
 
 
-def _opted_out(context: Context, node: str) -> bool:
+def _has_opted_out(context: GuardContext, node: str) -> bool:
     state = context.fleet.nodes.get(node)
     return state is not None and state.presence is not None and not state.presence.automatic
 
 
-def _opt_out(context: Context, pair: Pair) -> Guard:
+def _check_opt_out(context: GuardContext, pair: Pair) -> Guard:
     for node in pair:
-        if _opted_out(context, node):
-            return Guard(Name.OPT_OUT, not context.alone(pair), OptOut(node))
-    return Guard(Name.OPT_OUT)
+        if _has_opted_out(context, node):
+            return Guard(GuardName.OPT_OUT, not context.alone(pair), OptOut(node))
+    return Guard(GuardName.OPT_OUT)
 
 
-def _pause(context: Context, pair: Pair) -> Guard:
+def _check_pause(context: GuardContext, pair: Pair) -> Guard:
     pause = context.situation.paused(pair[0]) or context.situation.paused(pair[1])
-    return Guard(Name.PAUSE, pause is not None, pause)
+    return Guard(GuardName.PAUSE, pause is not None, pause)
 
 
-def _window_over(context: Context, node: str) -> config.Window | None:
+def _covering_window(context: GuardContext, node: str) -> config.Window | None:
     windows = context.windows
-    return windows.over(node, context.fleet.site_of(node), context.situation.wall) if windows else None
+    return windows.covering(node, context.fleet.site_of(node), context.situation.wall) if windows else None
 
 
-def _window(context: Context, pair: Pair) -> Guard:
+def _check_window(context: GuardContext, pair: Pair) -> Guard:
     for node in pair:
-        if window := _window_over(context, node):
-            return Guard(Name.WINDOW, blocks=True, facts=window)
-    if context.windows and not context.windows.knows(context.situation.wall):
-        return Guard(Name.WINDOW, facts=ClockNotSet())
-    return Guard(Name.WINDOW)
+        if window := _covering_window(context, node):
+            return Guard(GuardName.WINDOW, blocks=True, facts=window)
+    if context.windows and not context.windows.is_clock_set(context.situation.wall):
+        return Guard(GuardName.WINDOW, facts=ClockNotSet())
+    return Guard(GuardName.WINDOW)
 
 
-def most_moves(context: Context) -> int:
-    most = context.settings.max_moves
-    if most == config.Failover().max_moves:
+def move_limit(context: GuardContext) -> int:
+    limit = context.settings.max_moves
+    if limit == config.FailoverConfig().max_moves:
         # Scale the default limit with the fleet: a fleet-wide overlay outage moves every pair away and back.
-        most = max(most, _MOVES_A_PAIR * len(context.fleet.pairs()))
-    return most
+        limit = max(limit, _MOVES_PER_PAIR * len(context.fleet.pairs()))
+    return limit
 
 
-def _limit(context: Context) -> Guard:
-    most = most_moves(context)
-    return Guard(Name.LIMIT, context.moves >= most, Moves(context.moves, most, context.settings.moves_window_s))
+def _check_move_limit(context: GuardContext) -> Guard:
+    limit = move_limit(context)
+    return Guard(
+        GuardName.LIMIT, context.moves >= limit, MoveCount(context.moves, limit, context.settings.moves_window_s)
+    )
 
 
-def _share(context: Context, wish: Decision | None) -> Guard:
+def _check_degraded_share(context: GuardContext, proposal: Decision | None) -> Guard:
     pairs = len(context.fleet.pairs())
-    most = max(int(pairs * context.settings.quality.most_share), 1)
-    blocks = wish is not None and wish.degraded and context.degraded > most
-    return Guard(Name.SHARE, blocks, Share(context.degraded, most, pairs))
+    limit = max(int(pairs * context.settings.quality.most_share), 1)
+    blocks = proposal is not None and proposal.degraded and context.degraded > limit
+    return Guard(GuardName.SHARE, blocks, DegradedShare(context.degraded, limit, pairs))
 
 
-def _flaps(context: Context, pair: Pair, wish: Decision | None) -> Guard:
+def _check_flaps(context: GuardContext, pair: Pair, proposal: Decision | None) -> Guard:
     flaps = context.damping.flaps(pair, context.now)
-    can_wait = wish is None or not (wish.urgent or wish.quorumless)
-    return Guard(Name.FLAPS, flaps.left_s > 0 and can_wait, Flapping(flaps, wish is not None and wish.urgent))
+    can_wait = proposal is None or not (proposal.urgent or proposal.quorumless)
+    return Guard(
+        GuardName.FLAPS, flaps.left_s > 0 and can_wait, Flapping(flaps, proposal is not None and proposal.urgent)
+    )

@@ -8,7 +8,15 @@ from vagus_controller.config import Window
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.failover import pauses_text
 from vagus_controller.core.failover.decision import CoolDown, PlanSummary
-from vagus_controller.core.failover.guards import ClockNotSet, Flapping, Guard, Moves, Name, OptOut, Share
+from vagus_controller.core.failover.guards import (
+    ClockNotSet,
+    DegradedShare,
+    Flapping,
+    Guard,
+    GuardName,
+    MoveCount,
+    OptOut,
+)
 from vagus_controller.core.failover.pauses import Pause
 from vagus_controller.core.failover.windows_text import maintenance
 from vagus_controller.core.moves import plans_text
@@ -21,10 +29,10 @@ APPROVAL: Final = {
     "quality.members": "failover.quality.members is recommend",
 }
 _NOTHING_FOUND: Final = {
-    Name.OPT_OUT: "both nodes allow automatic moves",
-    Name.PAUSE: "no pause covers either node",
-    Name.WINDOW: "no open window covers either node",
-    Name.PLAN: "none",
+    GuardName.OPT_OUT: "both nodes allow automatic moves",
+    GuardName.PAUSE: "no pause covers either node",
+    GuardName.WINDOW: "no open window covers either node",
+    GuardName.PLAN: "none",
 }
 
 
@@ -45,11 +53,17 @@ def describe(guard: Guard) -> str:
             return maintenance(facts)
         case ClockNotSet():
             return "the clock is not set, so maintenance windows are ignored"
-        case Moves(made, most, window_s):
+        case MoveCount(made, maximum, window_s):
             within = f"automatic moves in {seconds(window_s)}"
-            return f"{made} {within}, which is the limit: investigate first" if blocks else f"{made} of {most} {within}"
-        case Share(degraded, most, pairs):
-            limit = f"more than {most}: this suggests a common cause, investigate first" if blocks else f"limit {most}"
+            return (
+                f"{made} {within}, which is the limit: investigate first" if blocks else f"{made} of {maximum} {within}"
+            )
+        case DegradedShare(degraded, maximum, pairs):
+            limit = (
+                f"more than {maximum}: this suggests a common cause, investigate first"
+                if blocks
+                else f"limit {maximum}"
+            )
             return f"{degraded} of {pairs} pairs moved or would move for poor quality alone, {limit}"
         case Flapping():
             return _flapping(facts, blocks)
@@ -65,9 +79,9 @@ def brief(guard: Guard) -> str:
             return BLIND
         case OptOut(node):
             return f"{node}'s own configuration forbids automatic moves"
-        case Moves():
+        case MoveCount():
             return "the limit of automatic moves is reached"
-        case Share():
+        case DegradedShare():
             return "too many pairs are degraded at once"
         case Flapping(flaps):
             return f"damped for another {seconds(flaps.left_s)}: its paths are flapping"

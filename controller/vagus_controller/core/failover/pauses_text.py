@@ -5,24 +5,24 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from vagus_controller.models.durations import seconds
-from vagus_controller.models.records import SHORTEST_PAUSE_S
+from vagus_controller.models.records import MIN_PAUSE_S
 
 if TYPE_CHECKING:
     from vagus_controller.core.failover.pauses import Pause
 
-BAD_DURATION: Final = f"a pause must last between {SHORTEST_PAUSE_S:.0f} s and 30 days"
-OVER: Final = "the pause expired"
+BAD_DURATION: Final = f"a pause must last between {MIN_PAUSE_S:.0f} s and 30 days"
+EXPIRED: Final = "the pause expired"
 
 
-def covers(pause: Pause) -> str:
+def scope_name(pause: Pause) -> str:
     return "the fleet" if pause.scope == "fleet" else f"{pause.scope} {pause.target}"
 
 
 def describe(pause: Pause) -> str:
-    return f"{covers(pause)} paused by {pause.who}: {pause.reason or 'no reason given'}"
+    return f"{scope_name(pause)} paused by {pause.who}: {pause.reason or 'no reason given'}"
 
 
-def begun(pause: Pause, for_s: float) -> str:
+def started(pause: Pause, for_s: float) -> str:
     return f"{pause.reason or 'no reason given'}, for {seconds(for_s)}"
 
 
@@ -31,7 +31,7 @@ def ended(pause: Pause) -> str:
 
 
 def stops_drill(pause: Pause) -> str:
-    return f"{pause.who} paused {covers(pause)}"
+    return f"{pause.who} paused {scope_name(pause)}"
 
 
 def stops_plan(pause: Pause, *, inherited: bool = False) -> str:
@@ -49,12 +49,12 @@ def bad_scope(scope: str, target: str) -> str:
     return f"{scope!r} is not a valid scope: use fleet, site or node"
 
 
-def covered_already(known: Pause, now: float) -> str:
+def covered_already(existing: Pause, now: float) -> str:
     return (
-        f"pause {known.id} by {known.who} already covers {covers(known)} for {seconds(known.until - now)}: to shorten "
+        f"pause {existing.id} by {existing.who} already covers {scope_name(existing)} for {seconds(existing.until - now)}: to shorten "
         "it, end that pause first"
     )
 
 
-def too_many(most: int) -> str:
-    return f"limit of {most} pauses reached: end some, or pause a whole site or the fleet instead"
+def too_many(limit: int) -> str:
+    return f"limit of {limit} pauses reached: end some, or pause a whole site or the fleet instead"

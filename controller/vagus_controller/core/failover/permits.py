@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from vagus_controller.core.failover.guards import Context, holds, most_moves
+from vagus_controller.core.failover.guards import GuardContext, is_held, move_limit
 from vagus_controller.core.fleet.fleet import Pair
 
 
@@ -24,7 +24,7 @@ class Permits(NamedTuple):
     # True if the failover mode is "auto", even while the limit on moves withdraws the permits.
     automatic: bool = False
 
-    def cover(self, pair: Pair) -> bool:
+    def covers(self, pair: Pair) -> bool:
         return self.granted and self.would_fail_over(pair)
 
     def would_fail_over(self, pair: Pair) -> bool:
@@ -32,11 +32,11 @@ class Permits(NamedTuple):
         return self.automatic and self.held.isdisjoint(pair) and pair not in self.backing_off
 
 
-def grant(context: Context, backing_off: frozenset[Pair]) -> Permits:
+def grant(context: GuardContext, backing_off: frozenset[Pair]) -> Permits:
     """Compute the current permits. `backing_off` holds the pairs with a path that recently failed a trial."""
     if context.settings.mode != "auto":
         return Permits()
     # All pairs may use their permits at once, so the limit on moves must have room for all of them.
-    granted = context.moves + len(context.fleet.pairs()) <= most_moves(context)
-    held = frozenset(node for node in context.fleet.nodes if holds(context, node))
+    granted = context.moves + len(context.fleet.pairs()) <= move_limit(context)
+    held = frozenset(node for node in context.fleet.nodes if is_held(context, node))
     return Permits(granted, held, backing_off, automatic=True)

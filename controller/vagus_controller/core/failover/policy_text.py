@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from vagus_controller.core.detect.link import text as link
 from vagus_controller.core.detect.link.impairments import Impairment
-from vagus_controller.core.detect.link.status import Judgement
+from vagus_controller.core.detect.link.status import LinkStatus
 from vagus_controller.core.failover import guards_text
 from vagus_controller.core.failover.decision import Candidate, Decision, NoQuorum
 from vagus_controller.core.failover.guards import Guard
@@ -19,8 +19,8 @@ Hold = tuple[str, str]
 def unproven(candidate: Candidate) -> str:
     """Explain why a candidate path is not proven, or return "" if it is."""
     if candidate.backs_off and (trial := candidate.trial) is not None:
-        ago, left = seconds(trial.ago_s), seconds(trial.retry_s)
-        return f"it failed its trial {ago} ago: {trial.reason}; retrying in {left}"
+        ago, old_path = seconds(trial.ago_s), seconds(trial.retry_s)
+        return f"it failed its trial {ago} ago: {trial.reason}; retrying in {old_path}"
     return link.unproven(candidate.link)
 
 
@@ -28,33 +28,37 @@ def limitation(target: Candidate) -> str:
     return f"{target.link.path} is not proven between {' and '.join(target.link.pair)}, because {unproven(target)}"
 
 
-def _trouble(here: Judgement, without_quorum: NoQuorum | None) -> tuple[str, ...]:
+def _trouble(current: LinkStatus, without_quorum: NoQuorum | None) -> tuple[str, ...]:
     if without_quorum is None:
-        return link.failure(here)
+        return link.failure(current)
     quorum, lasted_s = without_quorum
-    return f"is {here.condition} and etcd has had no quorum for {lasted_s:.1f} s", link.describe(here)[0], quorum.reason
-
-
-def escape(here: Judgement, target: Judgement, without_quorum: NoQuorum | None) -> Move:
-    trouble = _trouble(here, without_quorum)
-    if target.proven:
-        return f"{here.path} {trouble[0]}; {target.path} is proven from both ends", trouble[1:]
-    last_resort = f"{target.path} is the last resort, although it {link.FAILURE[target.usability]}"
-    return f"{here.path} {trouble[0]}; {last_resort}", (*trouble[1:], link.unproven(target))
-
-
-def stuck(here: Judgement, others: Iterable[Candidate], without_quorum: NoQuorum | None) -> Hold:
-    why_not = "; ".join(f"{each.link.path} is not proven, because {unproven(each)}" for each in others)
     return (
-        f"{here.path} {_trouble(here, without_quorum)[0]}, but {why_not or 'no other path is better'}",
-        f"{here.path} {link.FAILURE.get(here.usability, 'is impaired')} and no other path is proven",
+        f"is {current.condition} and etcd has had no quorum for {lasted_s:.1f} s",
+        link.describe(current)[0],
+        quorum.reason,
     )
 
 
-def relief(here: Judgement, troubles: Iterable[Impairment], target: Judgement) -> Move:
-    trouble = link.impairments(here.figures, troubles)
-    evidence = tuple(f"{each.path}: {link.reading(each.figures.reading)}" for each in (here, target))
-    return f"{here.path} {trouble}; {target.path} is proven and has been clearly better", evidence
+def escape(current: LinkStatus, target: LinkStatus, without_quorum: NoQuorum | None) -> Move:
+    trouble = _trouble(current, without_quorum)
+    if target.proven:
+        return f"{current.path} {trouble[0]}; {target.path} is proven from both ends", trouble[1:]
+    last_resort = f"{target.path} is the last resort, although it {link.FAILURE[target.usability]}"
+    return f"{current.path} {trouble[0]}; {last_resort}", (*trouble[1:], link.unproven(target))
+
+
+def stuck(current: LinkStatus, others: Iterable[Candidate], without_quorum: NoQuorum | None) -> Hold:
+    reasons = "; ".join(f"{candidate.link.path} is not proven, because {unproven(candidate)}" for candidate in others)
+    return (
+        f"{current.path} {_trouble(current, without_quorum)[0]}, but {reasons or 'no other path is better'}",
+        f"{current.path} {link.FAILURE.get(current.usability, 'is impaired')} and no other path is proven",
+    )
+
+
+def relief(current: LinkStatus, troubles: Iterable[Impairment], target: LinkStatus) -> Move:
+    trouble = link.impairments(current.figures, troubles)
+    evidence = tuple(f"{status.path}: {link.reading(status.figures.reading)}" for status in (current, target))
+    return f"{current.path} {trouble}; {target.path} is proven and has been clearly better", evidence
 
 
 def failback(path: str, good_s: float, comes_before: str) -> str:
@@ -62,27 +66,27 @@ def failback(path: str, good_s: float, comes_before: str) -> str:
     return f"{path} has been proven from both ends for {seconds(good_s)}{nearer}"
 
 
-def brief_outage(left: str, taken: str) -> str:
-    return f"{left} was down briefly and the traffic has left it; {taken} is proven from both ends"
+def brief_outage(old_path: str, chosen: str) -> str:
+    return f"{old_path} was down briefly and the traffic has left it; {chosen} is proven from both ends"
 
 
-def adopted(node: str, peer: str, path: str, left: Judgement) -> Move:
+def adopted(node: str, peer: str, path: str, old_path: LinkStatus) -> Move:
     reason = f"{node} moved {peer} to {path} on its own: adopted"
-    if not left.unusable:
+    if not old_path.unusable:
         return reason, ()
-    failure = link.failure(left)
-    return f"{reason}; {left.path} {failure[0]}", failure[1:]
+    failure = link.failure(old_path)
+    return f"{reason}; {old_path.path} {failure[0]}", failure[1:]
 
 
-def reverted(node: str, peer: str, taken: Candidate, assigned: Judgement) -> str:
-    path = taken.link.path
-    why = "the policy is to revert" if taken.proven else f"{path} is not proven ({unproven(taken)})"
-    return f"{node} moved {peer} to {path} on its own: reverted to {assigned.path}, {why}"
+def reverted(node: str, peer: str, chosen: Candidate, assigned: LinkStatus) -> str:
+    path = chosen.link.path
+    reason = "the policy is to revert" if chosen.proven else f"{path} is not proven ({unproven(chosen)})"
+    return f"{node} moved {peer} to {path} on its own: reverted to {assigned.path}, {reason}"
 
 
-def stranded(node: str, peer: str, taken: Candidate) -> Hold:
+def stranded(node: str, peer: str, chosen: Candidate) -> Hold:
     return (
-        f"{node} moved {peer} to {taken.link.path} on its own, and neither path is proven: {unproven(taken)}",
+        f"{node} moved {peer} to {chosen.link.path} on its own, and neither path is proven: {unproven(chosen)}",
         "an agent moved it on its own, and neither path is proven",
     )
 
@@ -95,10 +99,12 @@ def rolled_back(path: str, reason: str) -> str:
     return f"the move to {path} was rolled back: {reason}"
 
 
-def recommended(wish: Decision) -> Hold:
-    return f"recommends {wish.kind} to {wish.path}: {wish.reason}", "waiting for an operator's approval"
+def recommended(proposal: Decision) -> Hold:
+    return f"recommends {proposal.kind} to {proposal.path}: {proposal.reason}", "waiting for an operator's approval"
 
 
-def blocked(wish: Decision, guard: Guard) -> Hold:
-    reason = f"{wish.kind} to {wish.path} blocked: {guards_text.describe(guard)}; needed because {wish.reason}"
+def blocked(proposal: Decision, guard: Guard) -> Hold:
+    reason = (
+        f"{proposal.kind} to {proposal.path} blocked: {guards_text.describe(guard)}; needed because {proposal.reason}"
+    )
     return reason, guards_text.brief(guard)

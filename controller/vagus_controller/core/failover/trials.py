@@ -14,43 +14,43 @@ from vagus_controller.core.failover.decision import FailedTrial
 from vagus_controller.core.fleet.fleet import Pair
 
 _RETRY_S: Final = 10.0
-_MOST_RETRY_S: Final = 600.0
+_MAX_RETRY_S: Final = 600.0
 # Maximum backoff while the current path is dead, when a retry cannot make things worse.
-_MOST_RETRY_OF_DEAD_S: Final = 60.0
-# After this many doublings, `_RETRY_S` exceeds `_MOST_RETRY_S`.
-_MOST_DOUBLINGS: Final = 6
+_MAX_RETRY_WHEN_DEAD_S: Final = 60.0
+# After this many doublings, `_RETRY_S` exceeds `_MAX_RETRY_S`.
+_MAX_DOUBLINGS: Final = 6
 
 
 def retry_s(failures: int) -> float:
     """Return the backoff in seconds after `failures` consecutive failures."""
-    return min(_RETRY_S * 2.0 ** min(failures - 1, _MOST_DOUBLINGS), _MOST_RETRY_S)
+    return min(_RETRY_S * 2.0 ** min(failures - 1, _MAX_DOUBLINGS), _MAX_RETRY_S)
 
 
-class _Failed(Struct, frozen=True):
+class _FailureStreak(Struct, frozen=True):
     """A run of `count` consecutive failed trials. `at` is the time of the last one."""
 
     count: int
     at: float
     reason: str
 
-    def until(self, dead: bool = False) -> float:
-        return self.at + min(retry_s(self.count), _MOST_RETRY_OF_DEAD_S if dead else _MOST_RETRY_S)
+    def retry_at(self, dead: bool = False) -> float:
+        return self.at + min(retry_s(self.count), _MAX_RETRY_WHEN_DEAD_S if dead else _MAX_RETRY_S)
 
 
 class Trials:
     def __init__(self) -> None:
-        self._failed: dict[tuple[Pair, str], _Failed] = {}
+        self._failed: dict[tuple[Pair, str], _FailureStreak] = {}
 
-    def failed(self, pair: Pair, path: str, reason: str, now: float) -> None:
-        before = self._failed.get((pair, path))
-        self._failed[pair, path] = _Failed(before.count + 1 if before is not None else 1, now, reason)
+    def record_failure(self, pair: Pair, path: str, reason: str, now: float) -> None:
+        previous = self._failed.get((pair, path))
+        self._failed[pair, path] = _FailureStreak(previous.count + 1 if previous is not None else 1, now, reason)
 
-    def succeeded(self, pair: Pair, path: str) -> None:
+    def record_success(self, pair: Pair, path: str) -> None:
         self._failed.pop((pair, path), None)
 
     def backing_off(self, now: float) -> frozenset[Pair]:
         """Return the pairs with a path that they may not try yet, even to leave a dead path."""
-        return frozenset(pair for (pair, _), failed in self._failed.items() if now < failed.until(dead=True))
+        return frozenset(pair for (pair, _), failed in self._failed.items() if now < failed.retry_at(dead=True))
 
     def last_failure(self, pair: Pair, path: str, now: float, *, dead: bool) -> FailedTrial | None:
         """Return the path's last failed trial, or None if none failed since the last success.
@@ -60,4 +60,4 @@ class Trials:
         failed = self._failed.get((pair, path))
         if failed is None:
             return None
-        return FailedTrial(failed.count, now - failed.at, max(failed.until(dead) - now, 0.0), failed.reason)
+        return FailedTrial(failed.count, now - failed.at, max(failed.retry_at(dead) - now, 0.0), failed.reason)

@@ -6,7 +6,7 @@ This is the only failover rule that depends on the wall clock. No window applies
 from __future__ import annotations
 
 from vagus_controller import config
-from vagus_controller.core.clock import SET_SINCE
+from vagus_controller.core.clock import MIN_VALID_TIME
 from vagus_controller.models.hours import parse
 from vagus_controller.models.names import same_name
 
@@ -21,12 +21,12 @@ class Windows:
 
     def open(self, wall: float | None) -> list[config.Window]:
         """Return the maintenance windows that are open at Unix time `wall`."""
-        if wall is None or not self.knows(wall):
+        if wall is None or not self.is_clock_set(wall):
             return []
         minute = int(wall // 60)
-        return [window for window, times in self._windows if times.has(minute)]
+        return [window for window, times in self._windows if times.contains(minute)]
 
-    def over(self, node: str, site: str, wall: float | None) -> config.Window | None:
+    def covering(self, node: str, site: str, wall: float | None) -> config.Window | None:
         """Return the maintenance window that covers `node` or its `site` at Unix time `wall`, or None."""
         for window in self.open(wall):
             if window.scope == "fleet" or same_name(window.target, site if window.scope == "site" else node):
@@ -34,9 +34,9 @@ class Windows:
         return None
 
     @staticmethod
-    def knows(wall: float | None) -> bool:
+    def is_clock_set(wall: float | None) -> bool:
         """Return whether `wall` comes from a clock that has been set."""
-        return wall is not None and wall >= SET_SINCE
+        return wall is not None and wall >= MIN_VALID_TIME
 
     def __bool__(self) -> bool:
         return bool(self._windows)

@@ -15,9 +15,9 @@ from msgspec.structs import replace
 
 from vagus_controller.core.fleet.facts import (
     CardFault,
-    Flaw,
-    Ignored,
-    Invalid,
+    CardFlaw,
+    IgnoredCardValue,
+    InvalidCardValue,
 )
 from vagus_protocol.codec import encode
 from vagus_protocol.messages import Card, Member, Tunnel
@@ -33,7 +33,7 @@ _NUMBER: Final = re.compile(r"[0-9]+|0x[0-9a-f]*")
 _KEY: Final = re.compile(r"[A-Za-z0-9+/]{43}=")
 
 
-class Checked(NamedTuple):
+class CheckedCard(NamedTuple):
     """The result of validating a card.
 
     `member` is the usable part of the card, or None if it was rejected. `faults` lists what was dropped and why.
@@ -43,7 +43,7 @@ class Checked(NamedTuple):
     faults: tuple[CardFault, ...]
 
 
-def check(member: Member) -> Checked:
+def validate(member: Member) -> CheckedCard:
     """Validate and normalise a node's card.
 
     An invalid address or key rejects the whole card. An invalid endpoint or LAN address is only dropped, because the
@@ -52,72 +52,72 @@ def check(member: Member) -> Checked:
     faults: list[CardFault] = []
     try:
         if len(encode(Card(v=1, fleet="", member=member))) > _MAX_BYTES:
-            raise Invalid(Flaw.TOO_LARGE, _MAX_BYTES)
+            raise InvalidCardValue(CardFlaw.TOO_LARGE, _MAX_BYTES)
         usable = replace(
             member,
-            addresses=_addresses(member.addresses),
-            paths={path: _addresses(addresses) for path, addresses in member.paths.items()},
-            tunnels={path: _tunnel(path, tunnel, faults) for path, tunnel in member.tunnels.items()},
+            addresses=_normalise_addresses(member.addresses),
+            paths={path: _normalise_addresses(addresses) for path, addresses in member.paths.items()},
+            tunnels={path: _normalise_tunnel(path, tunnel, faults) for path, tunnel in member.tunnels.items()},
         )
-    except Invalid as error:
-        return Checked(None, (error,))
-    return Checked(usable, tuple(faults))
+    except InvalidCardValue as error:
+        return CheckedCard(None, (error,))
+    return CheckedCard(usable, tuple(faults))
 
 
-def address(text: str) -> Address:
-    """Parse an IP address. Raise `Invalid` if it is malformed or another machine cannot send to it."""
+def parse_address(text: str) -> Address:
+    """Parse an IP address. Raise `InvalidCardValue` if it is malformed or another machine cannot send to it."""
     try:
-        found = ip_address(text)
+        parsed = ip_address(text)
     except ValueError:
-        raise Invalid(Flaw.NO_ADDRESS, text) from None
-    if isinstance(found, IPv6Address):
-        if found.scope_id is not None:
-            raise Invalid(Flaw.SCOPED, text)
-        found = found.ipv4_mapped or found
-    if found.is_unspecified or found.is_loopback or found.is_multicast or str(found) == "255.255.255.255":
-        raise Invalid(Flaw.UNREACHABLE, found)
-    return found
+        raise InvalidCardValue(CardFlaw.NO_ADDRESS, text) from None
+    if isinstance(parsed, IPv6Address):
+        if parsed.scope_id is not None:
+            raise InvalidCardValue(CardFlaw.SCOPED, text)
+        parsed = parsed.ipv4_mapped or parsed
+    if parsed.is_unspecified or parsed.is_loopback or parsed.is_multicast or str(parsed) == "255.255.255.255":
+        raise InvalidCardValue(CardFlaw.UNREACHABLE, parsed)
+    return parsed
 
 
 def endpoint_host(endpoint: str) -> Address | str:
-    """Return the IP address or lower-case host name in HOST:PORT. Raise `Invalid` if it is not usable."""
+    """Return the IP address or lower-case host name in HOST:PORT. Raise `InvalidCardValue` if it is not usable."""
     parts = _ENDPOINT.fullmatch(endpoint)
     if parts is None or not 0 < int(parts["port"]) < 65536:
-        raise Invalid(Flaw.NO_ENDPOINT)
+        raise InvalidCardValue(CardFlaw.NO_ENDPOINT)
     host = parts["ipv6"] or parts["host"]
     if parts["ipv6"]:
-        return address(host)
+        return parse_address(host)
     try:
         name = host.encode("idna").decode().lower().removesuffix(".")
     except UnicodeError:
         name = ""
     if not _HOST_NAME.fullmatch(name):
-        raise Invalid(Flaw.NO_HOST_NAME, host)
+        raise InvalidCardValue(CardFlaw.NO_HOST_NAME, host)
     last = name.rpartition(".")[2]
     if last == "localhost":
-        raise Invalid(Flaw.UNREACHABLE, name)
-    return address(host) if _NUMBER.fullmatch(last) else name
+        raise InvalidCardValue(CardFlaw.UNREACHABLE, name)
+    return parse_address(host) if _NUMBER.fullmatch(last) else name
 
 
-def _addresses(texts: Iterable[str]) -> tuple[str, ...]:
-    return tuple(dict.fromkeys(str(address(text)) for text in texts))
+def _normalise_addresses(texts: Iterable[str]) -> tuple[str, ...]:
+    return tuple(dict.fromkeys(str(parse_address(text)) for text in texts))
 
 
-def _tunnel(path: str, tunnel: Tunnel, faults: list[CardFault]) -> Tunnel:
+def _normalise_tunnel(path: str, tunnel: Tunnel, faults: list[CardFault]) -> Tunnel:
     if not _KEY.fullmatch(tunnel.key):
-        raise Invalid(Flaw.BAD_KEY, path)
+        raise InvalidCardValue(CardFlaw.BAD_KEY, path)
     endpoint, lan = tunnel.endpoint, []
     if endpoint:
         try:
             endpoint_host(endpoint)
-        except Invalid as error:
-            faults.append(Ignored(path, error, endpoint))
+        except InvalidCardValue as error:
+            faults.append(IgnoredCardValue(path, error, endpoint))
             endpoint = ""
     for text in tunnel.lan:
         try:
-            lan.append(str(address(text)))
-        except Invalid as error:
-            faults.append(Ignored(path, error))
+            lan.append(str(parse_address(text)))
+        except InvalidCardValue as error:
+            faults.append(IgnoredCardValue(path, error))
     # Normalise the key: its last base64 character has two unused bits, so four strings encode the same key.
     key = b64encode(b64decode(tunnel.key)).decode()
     return replace(tunnel, key=key, endpoint=endpoint, relay=tunnel.relay and bool(endpoint), lan=tuple(lan))

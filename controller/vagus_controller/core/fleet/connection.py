@@ -13,7 +13,7 @@ RELAYED: Final = (Relay.DERP, Relay.PEER_RELAY)
 NOT_CONNECTED: Final = (LinkState.DOWN, LinkState.UNKNOWN)
 
 
-class Connection(NamedTuple):
+class TunnelConnection(NamedTuple):
     """How a pair is connected over one path.
 
     `transport` is "" if unknown. `relays` holds the sorted relay names; the two ends may use different relays.
@@ -25,17 +25,17 @@ class Connection(NamedTuple):
     tailscale_relay: Relay | None = None
 
 
-UNKNOWN: Final = Connection()
-_LAN: Final = Connection("lan")
-_DIRECT: Final = Connection("direct")
+UNKNOWN: Final = TunnelConnection()
+_LAN: Final = TunnelConnection("lan")
+_DIRECT: Final = TunnelConnection("direct")
 
 
-def connection(ends: Iterable[LinkSeen | None]) -> Connection:
+def current_connection(ends: Iterable[LinkSeen | None]) -> TunnelConnection:
     """Return the connection as reported by the ends that currently receive probe replies."""
-    return claimed([end.link for end in ends if end is not None and end.link.state not in NOT_CONNECTED])
+    return reported_connection([end.link for end in ends if end is not None and end.link.state not in NOT_CONNECTED])
 
 
-def claimed(links: list[Link]) -> Connection:
+def reported_connection(links: list[Link]) -> TunnelConnection:
     """Return the connection that the tunnels report, whether or not packets get through.
 
     If the two ends disagree, the less direct connection wins.
@@ -43,7 +43,7 @@ def claimed(links: list[Link]) -> Connection:
     if relayed := [link for link in links if link.transport == Transport.RELAYED or link.relay in RELAYED]:
         kind = next((link.relay for link in relayed if link.relay in RELAYED), None)
         names = sorted({link.relayed_by for link in relayed} - {""})
-        return Connection("relayed", tuple(names or ([UNNAMED_RELAY[kind]] if kind else [])), kind)
+        return TunnelConnection("relayed", tuple(names or ([UNNAMED_RELAY[kind]] if kind else [])), kind)
     transports = [link.transport for link in links]
     if Transport.DIRECT in transports:
         return _DIRECT

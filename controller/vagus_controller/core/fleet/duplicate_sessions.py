@@ -16,52 +16,52 @@ from typing import Final
 
 # A duplicate is certain after the replaced session has alternated with the current one this many times. The count
 # restarts after `_WITHIN_S` without a message from the replaced session.
-_ENOUGH: Final = 3
+_MIN_ALTERNATIONS: Final = 3
 _WITHIN_S: Final = 60.0
 # A duplicate is over once the second agent has been silent this long; an agent waits at most 5 s between reconnects.
 # The time grows to twice the gap between its turns, because each agent may be on a different broker and only
 # occasionally retry a preferred one.
-_LEAST_S: Final = 20.0
-_MOST_S: Final = 100.0
-_INTERVALS: Final = 4.0
+_MIN_TIMEOUT_S: Final = 20.0
+_MAX_TIMEOUT_S: Final = 100.0
+_TIMEOUT_INTERVALS: Final = 4.0
 
 
 class DuplicateSessions:
     """Tracks the evidence that two agents use one node's name.
 
-    `heard_at` is when the replaced session last sent a new message. `spoke` is true if that was the node's latest
+    `seen_at` is when the replaced session last sent a new message. `sent_last` is true if that was the node's latest
     message. `two_machines` is true if the agents run on different machines.
     """
 
-    __slots__ = ("_lasts_s", "_sure", "_turns", "heard_at", "spoke", "two_machines")
+    __slots__ = ("_alternations", "_confirmed", "_timeout_s", "seen_at", "sent_last", "two_machines")
 
     def __init__(self) -> None:
-        self.heard_at = -math.inf
-        self.spoke = False
+        self.seen_at = -math.inf
+        self.sent_last = False
         self.two_machines = False
-        self._turns = 0
-        self._sure = False
-        self._lasts_s = _LEAST_S
+        self._alternations = 0
+        self._confirmed = False
+        self._timeout_s = _MIN_TIMEOUT_S
 
-    def heard(self, since: float, other_boot: bool, now: float) -> bool:
+    def record(self, since: float, other_boot: bool, now: float) -> bool:
         """Record a message from the replaced session and return whether a duplicate is certain.
 
         `since` is the time at which the current session took over.
         """
-        if now - self.heard_at > max(_WITHIN_S, self._lasts_s):
-            self._turns, self._sure, self._lasts_s = 0, False, _LEAST_S
-        gap = now - max(self.heard_at, since)
-        self._lasts_s = min(max(self._lasts_s, 2 * gap), _MOST_S)
-        self._turns += not self.spoke
-        self._sure = self._sure or self._turns >= _ENOUGH
-        self.spoke, self.heard_at = True, now
+        if now - self.seen_at > max(_WITHIN_S, self._timeout_s):
+            self._alternations, self._confirmed, self._timeout_s = 0, False, _MIN_TIMEOUT_S
+        gap = now - max(self.seen_at, since)
+        self._timeout_s = min(max(self._timeout_s, 2 * gap), _MAX_TIMEOUT_S)
+        self._alternations += not self.sent_last
+        self._confirmed = self._confirmed or self._alternations >= _MIN_ALTERNATIONS
+        self.sent_last, self.seen_at = True, now
         self.two_machines = other_boot
-        return self._sure
+        return self._confirmed
 
-    def believed(self) -> None:
+    def confirm(self) -> None:
         """Mark the duplicate as certain: the replaced session has resumed while the current one is silent."""
-        self.spoke, self._sure = False, True
+        self.sent_last, self._confirmed = False, True
 
-    def last(self, interval_s: float, now: float) -> bool:
+    def is_active(self, interval_s: float, now: float) -> bool:
         """Return whether two agents are still using the name."""
-        return self._sure and now - self.heard_at <= max(self._lasts_s, _INTERVALS * interval_s)
+        return self._confirmed and now - self.seen_at <= max(self._timeout_s, _TIMEOUT_INTERVALS * interval_s)

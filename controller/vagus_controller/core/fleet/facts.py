@@ -6,19 +6,19 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 
-class Session(NamedTuple):
+class SessionChange(NamedTuple):
     connected: bool
     reason: str
 
 
-class Gap(NamedTuple):
+class ReportGap(NamedTuple):
     """Reports are missing between the sequence numbers `before` and `after`."""
 
     before: int
     after: int
 
 
-class Dropped(NamedTuple):
+class DroppedEvents(NamedTuple):
     events: int
 
 
@@ -41,10 +41,10 @@ class Arrival(Enum):
     RESTARTED = auto()
 
 
-News = Session | Gap | Dropped | Offline | Reboot | TwoAgents | Arrival
+FleetEvent = SessionChange | ReportGap | DroppedEvents | Offline | Reboot | TwoAgents | Arrival
 
 
-class Flaw(Enum):
+class CardFlaw(Enum):
     TOO_LARGE = auto()
     NO_ADDRESS = auto()
     SCOPED = auto()
@@ -54,27 +54,27 @@ class Flaw(Enum):
     BAD_KEY = auto()
 
 
-class Invalid(ValueError):
+class InvalidCardValue(ValueError):
     """An invalid value in a node's card. `value` is the address, name, path or limit concerned."""
 
-    def __init__(self, flaw: Flaw, value: object = "") -> None:
+    def __init__(self, flaw: CardFlaw, value: object = "") -> None:
         super().__init__(flaw, value)
         self.flaw, self.value = flaw, str(value)
 
 
-class Ignored(NamedTuple):
+class IgnoredCardValue(NamedTuple):
     """An invalid value that was dropped from a card: a path's endpoint, or a LAN address if `endpoint` is None."""
 
     path: str
-    error: Invalid
+    error: InvalidCardValue
     endpoint: str | None = None
 
 
-class Taken(NamedTuple):
+class ClaimConflict(NamedTuple):
     """An address or key in a card that already belongs to another node."""
 
     owner: str
     claim: str
 
 
-CardFault = Invalid | Ignored | Taken
+CardFault = InvalidCardValue | IgnoredCardValue | ClaimConflict

@@ -24,16 +24,16 @@ from vagus_controller.core.fleet import text
 from vagus_controller.core.fleet.duplicate_sessions import DuplicateSessions
 from vagus_controller.core.fleet.facts import (
     Arrival,
-    Dropped,
-    Gap,
-    News,
+    DroppedEvents,
+    FleetEvent,
     Offline,
     Reboot,
-    Session,
+    ReportGap,
+    SessionChange,
     TwoAgents,
 )
 from vagus_controller.core.fleet.node import DEFAULT_INTERVAL_S, NO_SEQ, LinkSeen, NodeState
-from vagus_controller.core.fleet.rtt_baseline import Trip
+from vagus_controller.core.fleet.rtt_baseline import RttBaseline
 from vagus_controller.models.records import Severity
 from vagus_protocol.messages import Event, EventKind, Observed, Presence, Report
 
@@ -42,8 +42,8 @@ Pair = tuple[str, str]
 
 # Minimum seconds between two notices of the same kind about the same node.
 _REPEAT_S: Final = 60.0
-_OLD_SESSIONS: Final = 8
-_MAX_NOTED: Final = 4096
+_MAX_OLD_SESSIONS: Final = 8
+_MAX_RATE_LIMITED: Final = 4096
 # Retained presence messages arrive within this time after connecting. They do not mean that a node just joined.
 _RETAINED_S: Final = 5.0
 
@@ -53,12 +53,12 @@ class Notice(NamedTuple):
 
     kind: NoticeKind
     subject: str
-    news: News
+    event: FleetEvent
     severity: Severity
 
     @property
     def text(self) -> str:
-        return text.describe(self.subject, self.news)
+        return text.describe(self.subject, self.event)
 
 
 class Fleet:
@@ -81,22 +81,22 @@ class Fleet:
         self._sorted_pairs: list[Pair] | None = []
         self._paths: dict[Pair, list[str]] = {}
         # node → each peer that the node lists → the paths that it offers to that peer
-        self._named: dict[str, dict[str, tuple[str, ...]]] = {}
+        self._offered_paths: dict[str, dict[str, tuple[str, ...]]] = {}
         # node → the nodes that list it as a peer
         self._watchers: dict[str, set[str]] = {}
-        # node → the value of `_stir_count` at the node's last change, ordered from oldest to newest change
-        self._stirs: dict[str, int] = {}
-        self._stir_count = 0
+        # node → the value of `_change_count` at the node's last change, ordered from oldest to newest change
+        self._changed_at: dict[str, int] = {}
+        self._change_count = 0
         # The shortest and longest report intervals seen from any node.
-        self._least_interval_s = self.most_interval_s = DEFAULT_INTERVAL_S
-        self._noted: dict[tuple[str, str], float] = {}
+        self._min_interval_s = self.max_interval_s = DEFAULT_INTERVAL_S
+        self._last_notice_at: dict[tuple[str, str], float] = {}
         # Multiplier for the timeouts of silent nodes. It rises above 1 when the controller itself runs late.
-        self.patience = 1.0
+        self.timeout_factor = 1.0
         # node → the nodes that have the same machine ID but run on another machine
         self.clones: dict[str, tuple[str, ...]] = {}
         # machine ID → the nodes that report this ID
         self._machines: dict[str, set[str]] = {}
-        self._trips: dict[tuple[Pair, str], Trip] = {}
+        self._baselines: dict[tuple[Pair, str], RttBaseline] = {}
 
     # --- incoming messages -------------------------------------------------------------------------------------------
 
@@ -106,7 +106,7 @@ class Fleet:
             return ()
         self.connected, self.session_at, self.session_reason = connected, now, reason
         severity = Severity.INFO if connected else Severity.CRITICAL
-        return (Notice("session", self.config.name, Session(connected, reason), severity),)
+        return (Notice("session", self.config.name, SessionChange(connected, reason), severity),)
 
     def on_failed_attempt(self, reason: str) -> None:
         """Record why connecting failed, which is more useful than the reason why the last session ended."""
@@ -121,13 +121,13 @@ class Fleet:
             self._nodes.setdefault(name, NodeState(name))
             self._sorted = False
             for state in self._nodes.values():
-                self._place(state)
-            self._stir(name)
+                self._update_topology(state)
+            self._mark_dirty(name)
 
     def on_sleep(self, slept_s: float, now: float) -> None:
         """Treat a controller stall like a new broker session, because the next messages were queued during it."""
         if self.connected:
-            self.session_at, self.session_reason = now, text.woke(slept_s)
+            self.session_at, self.session_reason = now, text.after_stall(slept_s)
 
     def on_report(self, report: Report, now: float, payload: bytes = b"") -> tuple[Notice, ...]:
         """Store a node's report. `payload` is the encoded report, if the caller has it."""
@@ -138,9 +138,9 @@ class Fleet:
             and report.session == state.session
             and report.boot_id == state.boot_id
             and report.dropped_events == state.dropped_events
-            and state.says_only_figures(report)
+            and state.only_metrics_changed(report)
         ):
-            state.take(report, payload, now)
+            state.store_report(report, payload, now)
             return ()
         return self._on_unusual_report(report, now, payload)
 
@@ -150,31 +150,33 @@ class Fleet:
         state = self._admit(report.node, now, notices)
         if state is None:
             return tuple(notices)
-        if not self._takes_session(state, report.session, report.seq, report.boot_id, now, notices):
+        if not self._accept_session(state, report.session, report.seq, report.boot_id, now, notices):
             return tuple(notices)
-        if report.seq <= state.seq and not self._silent(state, now):
+        if report.seq <= state.seq and not self._is_silent(state, now):
             return tuple(notices)
         lost = report.seq - state.seq - 1
-        if state.seq >= 0 and lost > 0 and not self._deaf_since(state.report_at):
+        if state.seq >= 0 and lost > 0 and not self._was_disconnected_since(state.report_at):
             state.lost_reports += lost
-            if self._is_due("gap", state.name, now):
-                notices.append(Notice("gap", state.name, Gap(state.seq, report.seq), Severity.INFO))
-        if report.dropped_events > state.dropped_events and self._is_due("dropped", state.name, now):
+            if self._allow_notice("gap", state.name, now):
+                notices.append(Notice("gap", state.name, ReportGap(state.seq, report.seq), Severity.INFO))
+        if report.dropped_events > state.dropped_events and self._allow_notice("dropped", state.name, now):
             notices.append(
-                Notice("dropped", state.name, Dropped(report.dropped_events - state.dropped_events), Severity.WARNING)
+                Notice(
+                    "dropped", state.name, DroppedEvents(report.dropped_events - state.dropped_events), Severity.WARNING
+                )
             )
         state.dropped_events = report.dropped_events
-        state.take(report, payload, now)
-        state.note(report)
-        self._least_interval_s = min(self._least_interval_s, state.interval_s)
-        self.most_interval_s = max(self.most_interval_s, state.interval_s)
+        state.store_report(report, payload, now)
+        state.set_reference(report)
+        self._min_interval_s = min(self._min_interval_s, state.interval_s)
+        self.max_interval_s = max(self.max_interval_s, state.interval_s)
         peers: dict[str, tuple[str, ...]] = {}
         for link in report.links:
             peers[link.peer] = (*peers.get(link.peer, ()), link.path)
         if not peers.items() <= state.known_peers.items():
             state.known_peers = {**state.known_peers, **peers}
-            self._place(state)
-        self._stir(state.name)
+            self._update_topology(state)
+        self._mark_dirty(state.name)
         return tuple(notices)
 
     def on_presence(self, presence: Presence, now: float) -> tuple[Notice, ...]:
@@ -182,28 +184,28 @@ class Fleet:
         state = self._admit(presence.node, now, notices)
         if state is None:
             return tuple(notices)
-        before = state.presence
+        previous = state.presence
         if state.duplicates is not None and presence.online and presence.session == state.session:
-            state.duplicates.spoke = False
-        if before == presence:
+            state.duplicates.sent_last = False
+        if previous == presence:
             return tuple(notices)
         if presence.session in state._old_sessions and not presence.online:
             return tuple(notices)  # the last will of a replaced session
-        if not self._takes_session(state, presence.session, NO_SEQ, presence.boot_id, now, notices):
+        if not self._accept_session(state, presence.session, NO_SEQ, presence.boot_id, now, notices):
             state._duplicate_presence = presence
             return tuple(notices)
-        if presence.online and state.said_goodbye:
+        if presence.online and state.stopped_cleanly:
             state.started_at = now
-        if presence.online or before is None:
+        if presence.online or previous is None:
             state.presence = presence
-            self._place(state)
+            self._update_topology(state)
         else:
             # A last will or shutdown message may omit paths and peers, so keep those from the online message.
-            state.presence = replace(before, session=presence.session, online=False, reason=presence.reason)
+            state.presence = replace(previous, session=presence.session, online=False, reason=presence.reason)
         state.presence_at = now
-        self._find_clones(before, state.presence)
-        self._stir(state.name)
-        if not presence.online and before is not None and before.online:
+        self._update_clones(previous, state.presence)
+        self._mark_dirty(state.name)
+        if not presence.online and previous is not None and previous.online:
             severity = Severity.WARNING if presence.is_last_will else Severity.INFO
             notices.append(Notice("offline", state.name, Offline(presence.reason), severity))
         return tuple(notices)
@@ -219,15 +221,15 @@ class Fleet:
         if event.session != state.session:
             return tuple(notices)
         at = now - event.age_s
-        told = state._events.get(event.peer)
-        if event.seq <= (state.event_seq if told is None else told[0]):
+        previous = state._events.get(event.peer)
+        if event.seq <= (state.event_seq if previous is None else previous[0]):
             return tuple(notices)
         links = tuple(link for link in event.links if link.peer == event.peer)
         state._events[event.peer] = (event.seq, at, links)
         if state.offers(event.peer) is None:
             state.known_peers[event.peer] = tuple(link.path for link in links)
-            self._place(state)
-        self._stir(state.name)
+            self._update_topology(state)
+        self._mark_dirty(state.name)
         return tuple(notices)
 
     def on_observed(self, observed: Observed, now: float) -> tuple[Notice, ...]:
@@ -241,7 +243,7 @@ class Fleet:
         newer = last is None or (observed.epoch, observed.generation) > (last.epoch, last.generation)
         if newer or observed.session not in state._old_sessions:
             state.observed = observed
-            self._stir(state.name)
+            self._mark_dirty(state.name)
         return tuple(notices)
 
     # --- queries -----------------------------------------------------------------------------------------------------
@@ -272,7 +274,7 @@ class Fleet:
 
     def is_fresh(self, state: NodeState, now: float) -> bool:
         """Return whether the node's latest report is recent and its agent has not shut down since."""
-        if state.report_at is None or state.said_goodbye:
+        if state.report_at is None or state.stopped_cleanly:
             return False
         return now - state.report_at <= self.late_after(state)
 
@@ -281,34 +283,34 @@ class Fleet:
         state = self._nodes.get(node)
         return None if state is None else state.link(peer, path)
 
-    def trip(self, pair: Pair, path: str) -> Trip:
+    def rtt_baseline(self, pair: Pair, path: str) -> RttBaseline:
         """Return the round-trip baseline of the pair's path, creating it if necessary."""
-        known = self._trips.get((pair, path))
-        if known is None:
-            known = self._trips[pair, path] = Trip()
-        return known
+        baseline = self._baselines.get((pair, path))
+        if baseline is None:
+            baseline = self._baselines[pair, path] = RttBaseline()
+        return baseline
 
-    def forget_trip(self, pair: Pair, path: str) -> None:
-        self._trips.pop((pair, path), None)
+    def drop_rtt_baseline(self, pair: Pair, path: str) -> None:
+        self._baselines.pop((pair, path), None)
 
-    def believed(self, node: str, peer: str, path: str, now: float) -> LinkSeen | None:
+    def current_link(self, node: str, peer: str, path: str, now: float) -> LinkSeen | None:
         """Return the same as `link`, but None if the node's agent has shut down or the data is stale."""
         state = self._nodes.get(node)
         if state is None:
             return None
         seen = state.link(peer, path)
-        if seen is None or now - seen.at > self.silent_after(state) or state.said_goodbye:
+        if seen is None or now - seen.at > self.silent_after(state) or state.stopped_cleanly:
             return None
         return seen
 
-    def every_s(self, pair: Pair, path: str) -> float | None:
+    def probe_interval_s(self, pair: Pair, path: str) -> float | None:
         """Return the link's idle probe interval in seconds at the slower end, or None if neither end reported it."""
-        told = [
-            state.every_s(path, seen.link if (seen := state.link(peer, path)) is not None else None)
+        intervals = [
+            state.probe_interval_s(path, seen.link if (seen := state.link(peer, path)) is not None else None)
             for node, peer in (pair, pair[::-1])
             if (state := self._nodes.get(node)) is not None
         ]
-        return max((each for each in told if each is not None), default=None)
+        return max((interval for interval in intervals if interval is not None), default=None)
 
     def proven_age(self, node: str, peer: str, path: str, now: float) -> float | None:
         """Return the seconds since `node` last had a reply from `peer` over `path`, or None if no reply is known."""
@@ -328,7 +330,7 @@ class Fleet:
 
     def pairs_of(self, node: str) -> list[Pair]:
         """Return the pairs that include `node`, sorted."""
-        peers = self._named.get(node, {}).keys() | self._watchers.get(node, set())
+        peers = self._offered_paths.get(node, {}).keys() | self._watchers.get(node, set())
         return [(node, peer) if node < peer else (peer, node) for peer in sorted(peers)]
 
     def paths_of(self, pair: Pair) -> list[str]:
@@ -336,12 +338,12 @@ class Fleet:
 
         If only one end has reported its paths so far, return those.
         """
-        found = self._paths.get(pair)
-        if found is None:
-            found = self._find_paths(pair)
+        paths = self._paths.get(pair)
+        if paths is None:
+            paths = self._find_paths(pair)
             if pair in self._pairs:
-                self._paths[pair] = found
-        return found
+                self._paths[pair] = paths
+        return paths
 
     def watchers(self, node: str) -> list[str]:
         """Return the nodes that list `node` as a peer, sorted."""
@@ -352,21 +354,21 @@ class Fleet:
         watchers = (self._nodes.get(name) for name in self.watchers(node))
         return [state for state in watchers if state is not None and self.is_fresh(state, now)]
 
-    def stirred(self, since: int) -> tuple[list[str], int]:
+    def changed_since(self, since: int) -> tuple[list[str], int]:
         """Return the nodes that changed in more than their measurements, and a cursor for the next call.
 
         `since` is the cursor from the previous call, or 0 for the first call.
         """
         names = []
-        for name, count in reversed(self._stirs.items()):
+        for name, count in reversed(self._changed_at.items()):
             if count <= since:
                 break
             names.append(name)
-        return names, self._stir_count
+        return names, self._change_count
 
     def overdue(self, now: float) -> list[NodeState]:
         """Return the nodes that may be late or have never reported. All other nodes are certainly on time."""
-        limit = now - self.config.liveness.late_intervals * self._least_interval_s
+        limit = now - self.config.liveness.late_intervals * self._min_interval_s
         return [state for state in self._nodes.values() if state.report_at is None or state.report_at < limit]
 
     # --- internals ---------------------------------------------------------------------------------------------------
@@ -379,39 +381,39 @@ class Fleet:
         state = self._nodes.get(name)
         if state is None:
             if self._expected:
-                if self._is_due("refused", name, now):
+                if self._allow_notice("refused", name, now):
                     notices.append(Notice("refused", name, Arrival.REFUSED, Severity.WARNING))
                 return None
             state = self._nodes[name] = NodeState(name)
             self._sorted = False
         if state.first_seen is None:
             state.first_seen = now
-            self._place(state)
-            self._stir(name)
+            self._update_topology(state)
+            self._mark_dirty(name)
             if self.connected and self.session_at is not None and now - self.session_at > _RETAINED_S:
                 notices.append(Notice("joined", name, Arrival.JOINED, Severity.INFO))
         return state
 
-    def _takes_session(
+    def _accept_session(
         self, state: NodeState, session: str, seq: int, boot_id: str, now: float, notices: list[Notice]
     ) -> bool:
         """Return whether a message from `session` should be accepted, and switch the node to that session if so."""
-        back = session != state.session and session in state._old_sessions
-        if back:
-            new = seq > state._old_sessions[session]
-            if new or seq == NO_SEQ:
-                self._hear_duplicate(state, session, boot_id, now, notices)
-            if not self._silent(state, now):
+        returning = session != state.session and session in state._old_sessions
+        if returning:
+            is_new = seq > state._old_sessions[session]
+            if is_new or seq == NO_SEQ:
+                self._record_duplicate(state, session, boot_id, now, notices)
+            if not self._is_silent(state, now):
                 state._old_sessions[session] = max(seq, state._old_sessions[session])
                 return False
-            if new and state.duplicates is not None:
-                state.duplicates.believed()
+            if is_new and state.duplicates is not None:
+                state.duplicates.confirm()
             del state._old_sessions[session]
         if session != state.session:
-            known = state.session != ""
-            if known:
+            had_session = state.session != ""
+            if had_session:
                 state._old_sessions[state.session] = state.seq
-                while len(state._old_sessions) > _OLD_SESSIONS:
+                while len(state._old_sessions) > _MAX_OLD_SESSIONS:
                     del state._old_sessions[next(iter(state._old_sessions))]
             state.session, state.session_at = session, now
             state.seq = NO_SEQ
@@ -420,126 +422,132 @@ class Fleet:
             state._events = {}
             if state._duplicate_presence is not None and state._duplicate_presence.session == session:
                 state.presence, state.presence_at, state._duplicate_presence = state._duplicate_presence, now, None
-            self._place(state)
-            if known and not back and (not boot_id or boot_id == state.boot_id):
+            self._update_topology(state)
+            if had_session and not returning and (not boot_id or boot_id == state.boot_id):
                 notices.append(Notice("restart", state.name, Arrival.RESTARTED, Severity.INFO))
         if boot_id and boot_id != state.boot_id:
             state.rebooted_at = None
             if boot_id in state._old_boots:
                 # A machine never returns to an earlier boot ID, so a second machine must be using this node's name.
-                if not back:
-                    self._hear_duplicate(state, session, boot_id, now, notices)
+                if not returning:
+                    self._record_duplicate(state, session, boot_id, now, notices)
             elif state.boot_id:
-                clean, away_s = state.said_goodbye, now - max(state.report_at or 0.0, state.presence_at or 0.0)
+                clean, away_s = state.stopped_cleanly, now - max(state.report_at or 0.0, state.presence_at or 0.0)
                 notices.append(
                     Notice("reboot", state.name, Reboot(clean), Severity.INFO if clean else Severity.WARNING)
                 )
                 if not clean and away_s <= self.silent_after(state):
                     # Flag only quick reboots. After a longer absence the node was already reported as silent.
                     state.rebooted_at, state.away_s = now, away_s
-            state._old_boots = (*state._old_boots, state.boot_id)[-_OLD_SESSIONS:]
+            state._old_boots = (*state._old_boots, state.boot_id)[-_MAX_OLD_SESSIONS:]
             state.boot_id = boot_id
         return True
 
-    def _hear_duplicate(self, state: NodeState, session: str, boot_id: str, now: float, notices: list[Notice]) -> None:
+    def _record_duplicate(
+        self, state: NodeState, session: str, boot_id: str, now: float, notices: list[Notice]
+    ) -> None:
         """Handle a new message from a replaced session, which suggests two agents with the same name."""
         if state.duplicates is None:
             state.duplicates = DuplicateSessions()
         other_boot = bool(boot_id and state.boot_id and boot_id != state.boot_id)
-        if state.duplicates.heard(state.session_at, other_boot, now):
-            self._stir(state.name)
-            if self._is_due("duplicate", state.name, now):
-                news = TwoAgents((state.session, session), state.duplicates.two_machines)
-                notices.append(Notice("duplicate", state.name, news, Severity.CRITICAL))
+        if state.duplicates.record(state.session_at, other_boot, now):
+            self._mark_dirty(state.name)
+            if self._allow_notice("duplicate", state.name, now):
+                event = TwoAgents((state.session, session), state.duplicates.two_machines)
+                notices.append(Notice("duplicate", state.name, event, Severity.CRITICAL))
 
-    def _silent(self, state: NodeState, now: float) -> bool:
-        heard = max(state.report_at or 0.0, state.presence_at or 0.0)
-        return now - heard > self.silent_after(state)
+    def _is_silent(self, state: NodeState, now: float) -> bool:
+        seen_at = max(state.report_at or 0.0, state.presence_at or 0.0)
+        return now - seen_at > self.silent_after(state)
 
-    def _deaf_since(self, heard_at: float | None) -> bool:
+    def _was_disconnected_since(self, seen_at: float | None) -> bool:
         """Return whether the controller's own broker connection was interrupted, which could explain lost reports."""
-        return heard_at is None or self.session_at is None or self.session_at > heard_at or not self.connected
+        return seen_at is None or self.session_at is None or self.session_at > seen_at or not self.connected
 
-    def _is_due(self, kind: str, name: str, now: float) -> bool:
+    def _allow_notice(self, kind: str, name: str, now: float) -> bool:
         """Rate-limit notices: return whether this kind of notice may be sent for the node now."""
         key = (kind, name)
-        noted = self._noted.get(key)
-        if noted is not None and now - noted < _REPEAT_S:
+        last_at = self._last_notice_at.get(key)
+        if last_at is not None and now - last_at < _REPEAT_S:
             return False
-        if len(self._noted) >= _MAX_NOTED:
-            self._noted = {other: at for other, at in self._noted.items() if now - at < _REPEAT_S}
-            if len(self._noted) >= _MAX_NOTED:
+        if len(self._last_notice_at) >= _MAX_RATE_LIMITED:
+            self._last_notice_at = {other: at for other, at in self._last_notice_at.items() if now - at < _REPEAT_S}
+            if len(self._last_notice_at) >= _MAX_RATE_LIMITED:
                 return False
-        self._noted[key] = now
+        self._last_notice_at[key] = now
         return True
 
-    def _stir(self, name: str) -> None:
-        self._stirs.pop(name, None)
-        self._stir_count += 1
-        self._stirs[name] = self._stir_count
+    def _mark_dirty(self, name: str) -> None:
+        self._changed_at.pop(name, None)
+        self._change_count += 1
+        self._changed_at[name] = self._change_count
 
-    def _place(self, state: NodeState) -> None:
+    def _update_topology(self, state: NodeState) -> None:
         """Update the pairs and paths from the peers that this node currently lists."""
         name = state.name
-        before = self._named.get(name)
+        previous = self._offered_paths.get(name)
         offered = {offer.name for offer in state.presence.peers} if state.presence is not None else set()
-        named = {
+        peers = {
             peer: state.offers(peer) or ()
             for peer in offered.union(state.known_peers)
             if peer != name and peer not in self._removed and (not self._expected or peer in self._expected)
         }
-        if named == before or (before is None and not state.has_named_peers):
+        if peers == previous or (previous is None and not state.has_named_peers):
             return
-        self._named[name] = named
+        self._offered_paths[name] = peers
         self.topology += 1
-        for peer in (before or {}).keys() - named.keys():
+        for peer in (previous or {}).keys() - peers.keys():
             self._watchers[peer].discard(name)
-            if name not in self._named.get(peer, {}):
+            if name not in self._offered_paths.get(peer, {}):
                 pair = (name, peer) if name < peer else (peer, name)
                 self._pairs.discard(pair)
                 self._paths.pop(pair, None)
-        for peer in named:
+        for peer in peers:
             self._watchers.setdefault(peer, set()).add(name)
         self._pairs.update(pairs := self.pairs_of(name))
         for pair in pairs:
             self._paths.pop(pair, None)
         self._sorted_pairs = None
 
-    def _find_clones(self, before: Presence | None, after: Presence) -> None:
+    def _update_clones(self, before: Presence | None, after: Presence) -> None:
         """Update `clones` after a node's presence changed.
 
         Two agents on the same machine also share a boot ID, so they do not count as clones.
         """
         for machine in {before.machine if before is not None else "", after.machine} - {""}:
             # `_machines` may lack this ID: a duplicate session's presence is accepted later without passing here.
-            known = self._machines.setdefault(machine, set())
+            names = self._machines.setdefault(machine, set())
             if machine == after.machine:
-                known.add(after.node)
+                names.add(after.node)
             else:
-                known.discard(after.node)
+                names.discard(after.node)
                 self.clones.pop(after.node, None)
-            if not known:
+            if not names:
                 del self._machines[machine]
-            said = {name: self._nodes[name].presence for name in known}
-            found = {name: each for name, each in said.items() if each is not None and each.machine == machine}
-            for name, mine in found.items():
+            presences = {name: self._nodes[name].presence for name in names}
+            matching = {
+                name: presence
+                for name, presence in presences.items()
+                if presence is not None and presence.machine == machine
+            }
+            for name, own in matching.items():
                 others = tuple(
                     sorted(
                         other.node
-                        for other in found.values()
-                        if other.node != name and other.boot_id != mine.boot_id and other.online
+                        for other in matching.values()
+                        if other.node != name and other.boot_id != own.boot_id and other.online
                     )
                 )
                 if others != self.clones.get(name, ()):
                     self.clones[name] = others
-                    self._stir(name)
+                    self._mark_dirty(name)
 
     def _find_paths(self, pair: Pair) -> list[str]:
         ends = [(self._nodes.get(node), peer) for node, peer in (pair, pair[::-1])]
-        heard = [
+        offers = [
             (state.offers(peer) or ()) if state is not None and state.has_named_peers else None for state, peer in ends
         ]
-        first, second = heard
+        first, second = offers
         if first is None or second is None:
             return list(first or second or ())
         return [path for path in first if path in second]

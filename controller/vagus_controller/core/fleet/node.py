@@ -13,8 +13,8 @@ from vagus_protocol.messages import Link, Observed, PathOffer, Presence, Report
 DEFAULT_INTERVAL_S: Final = 2.0
 # A node's announced report interval is clamped to this range. With 0 the node would always count as silent, and with
 # 1e9 never.
-_LEAST_INTERVAL_S: Final = 0.2
-_MOST_INTERVAL_S: Final = 300.0
+_MIN_INTERVAL_S: Final = 0.2
+_MAX_INTERVAL_S: Final = 300.0
 # The sequence number before a session's first report. It is -2 so that adding 1 gives no valid number.
 NO_SEQ: Final = -2
 
@@ -30,12 +30,12 @@ class NodeState:
     """The latest known state of one node. Times are monotonic arrival times, and None means never."""
 
     __slots__ = (
-        "_before",
         "_duplicate_presence",
         "_events",
         "_index",
         "_old_boots",
         "_old_sessions",
+        "_reference",
         "_report",
         "away_s",
         "boot_id",
@@ -96,7 +96,7 @@ class NodeState:
         self.payload = b""
         self._report: Report | None = None
         # The latest report that changed more than measurements.
-        self._before: Report | None = None
+        self._reference: Report | None = None
         # Seconds between the node's reports.
         self.interval_s = DEFAULT_INTERVAL_S
         # (peer, path) → the link in the latest report; built on first use
@@ -128,12 +128,12 @@ class NodeState:
 
     @property
     def runs_etcd(self) -> bool:
-        if self._before is not None and self._before.etcd is not None:
+        if self._reference is not None and self._reference.etcd is not None:
             return True
         return self.presence is not None and self.presence.etcd_member
 
     @property
-    def said_goodbye(self) -> bool:
+    def stopped_cleanly(self) -> bool:
         """Whether the node's latest message announced a clean shutdown."""
         presence = self.presence
         return presence is not None and not (presence.online or presence.is_last_will) and self._offline
@@ -167,7 +167,7 @@ class NodeState:
                     return offer
         return None
 
-    def every_s(self, path: str, link: Link | None) -> float | None:
+    def probe_interval_s(self, path: str, link: Link | None) -> float | None:
         """Return the idle probe interval in seconds. Agents of release 0.1 report it per path instead of per link."""
         if link is not None and link.every_s is not None:
             return link.every_s
@@ -175,48 +175,48 @@ class NodeState:
         return offer.idle_interval_s if offer is not None else None
 
     def link(self, peer: str, path: str) -> LinkSeen | None:
-        told = self._events.get(peer)
-        if told is not None:
-            for link in told[2]:
+        event = self._events.get(peer)
+        if event is not None:
+            for link in event[2]:
                 if link.path == path:
-                    return LinkSeen(link, told[1])
+                    return LinkSeen(link, event[1])
         if self.report_at is None:
             return None
         index = self._index
         if index is None:
             links = self.report.links if self.report is not None else ()
             index = self._index = {(link.peer, link.path): link for link in links}
-        found = index.get((peer, path))
-        return None if found is None else LinkSeen(found, self.report_at)
+        reported = index.get((peer, path))
+        return None if reported is None else LinkSeen(reported, self.report_at)
 
-    def take(self, report: Report, payload: bytes, now: float) -> None:
+    def store_report(self, report: Report, payload: bytes, now: float) -> None:
         """Store `report` as the latest report. `payload` is its encoded form and may be empty."""
         self.payload = payload
         self._report = None if payload else report
         self.report_at = now
         self.oom.observe(report, now)
         if self.duplicates is not None:
-            self.duplicates.spoke = False
+            self.duplicates.sent_last = False
         self.seq = report.seq
         self._index = None
         self.event_seq = report.event_seq
         if self._events:
-            self._events = {peer: told for peer, told in self._events.items() if told[0] > report.event_seq}
+            self._events = {peer: event for peer, event in self._events.items() if event[0] > report.event_seq}
 
-    def note(self, report: Report) -> None:
+    def set_reference(self, report: Report) -> None:
         """Remember `report` as the reference that later reports are compared with."""
-        self._before = report
-        self.interval_s = min(max(report.interval_s, _LEAST_INTERVAL_S), _MOST_INTERVAL_S)
+        self._reference = report
+        self.interval_s = min(max(report.interval_s, _MIN_INTERVAL_S), _MAX_INTERVAL_S)
 
-    def says_only_figures(self, report: Report) -> bool:
+    def only_metrics_changed(self, report: Report) -> bool:
         """Return whether `report` differs from the reference report only in its measurements."""
-        before = self._before
+        reference = self._reference
         return (
-            before is not None
-            and report.interval_s == before.interval_s
-            and (report.etcd is None) is (before.etcd is None)
-            and report.unprotected == before.unprotected
-            and _says_the_same(before.links, report.links)
+            reference is not None
+            and report.interval_s == reference.interval_s
+            and (report.etcd is None) is (reference.etcd is None)
+            and report.unprotected == reference.unprotected
+            and _same_link_states(reference.links, report.links)
         )
 
     def links_to(self, peer: str) -> list[LinkSeen]:
@@ -225,7 +225,7 @@ class NodeState:
         return [link for link in seen if link is not None]
 
 
-def _says_the_same(before: tuple[Link, ...], after: tuple[Link, ...]) -> bool:
+def _same_link_states(before: tuple[Link, ...], after: tuple[Link, ...]) -> bool:
     """Return whether the two sets of links differ only in their measurements."""
     if len(before) != len(after):
         return False

@@ -1,7 +1,7 @@
 """Follows a node's OOM kills, and finds the programs that stopped at about the same time.
 
 The kernel's counter does not name its victims, and the agent may not read the kernel's log. A program that stops
-within `_TOGETHER_S` of a kill is therefore only a likely victim.
+within `_SIMULTANEOUS_S` of a kill is therefore only a likely victim.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ AGENT: Final = "vagus-agent"
 SERVICE: Final = "service:"
 
 # By default the slowest probe, a service check, notices a stop after 12 s.
-_TOGETHER_S: Final = 30.0
+_SIMULTANEOUS_S: Final = 30.0
 # Kills that are closer together than this belong to one episode, which ends this long after the last kill.
 _EPISODE_S: Final = 300.0
 # After a longer gap between two reports, it is impossible to tell whether an OOM kill was recent.
-_LONGEST_GAP_S: Final = 900.0
+_MAX_GAP_S: Final = 900.0
 
 
 class OomHistory:
@@ -46,9 +46,9 @@ class OomHistory:
 
     def is_recent(self, now: float) -> bool:
         """Return whether the OOM episode is still going on. It does not end while the killed etcd member is down."""
-        return self._killed_at is not None and (now - self._killed_at < _EPISODE_S or self.keeps_down(ETCD))
+        return self._killed_at is not None and (now - self._killed_at < _EPISODE_S or self.is_still_down(ETCD))
 
-    def keeps_down(self, name: str) -> bool:
+    def is_still_down(self, name: str) -> bool:
         """Return whether the program was probably OOM-killed and has not run since."""
         return name in self._still_down
 
@@ -56,21 +56,21 @@ class OomHistory:
         system = report.system
         if system is None or system.oom_kills is None:
             self._counter = None
-            self._forget_programs()
+            self._reset_programs()
             return
-        if self._report_at is None or now - self._report_at > _LONGEST_GAP_S:
+        if self._report_at is None or now - self._report_at > _MAX_GAP_S:
             self._counter = None
             self._running.clear()
         elif report.boot_id != self._boot_id:
             # A reboot resets the OOM counter to 0 and explains every program that stopped.
             self._counter = 0 if system.uptime_s < _EPISODE_S else None
-            self._forget_programs()
+            self._reset_programs()
         elif report.session != self._session:
             self.track(AGENT, now, running=False)
             # A new agent lists no processes in its first report.
             self._processes.clear()
         self._boot_id, self._session, self._report_at = report.boot_id, report.session, now
-        self._count(system.oom_kills, now)
+        self._count_kills(system.oom_kills, now)
         self._track_programs(report, system, now)
         self._find_victims(now)
 
@@ -81,15 +81,15 @@ class OomHistory:
         elif name in self._running:
             self._stops[name] = self._running.pop(name), now
 
-    def agent_left(self) -> None:
+    def on_agent_stopped(self) -> None:
         """Record that the agent stopped on purpose, so that its next start does not count as a crash."""
         self._running.pop(AGENT, None)
 
-    def _forget_programs(self) -> None:
-        for known in (self._running, self._stops, self._still_down, self._processes):
-            known.clear()
+    def _reset_programs(self) -> None:
+        for collection in (self._running, self._stops, self._still_down, self._processes):
+            collection.clear()
 
-    def _count(self, counter: int, now: float) -> None:
+    def _count_kills(self, counter: int, now: float) -> None:
         new = 0 if self._counter is None else counter - self._counter
         if new > 0:
             if not self.is_recent(now):
@@ -103,7 +103,7 @@ class OomHistory:
         listed = {process.name for process in system.processes}
         running = {name: name in listed for name in self._processes | listed} | {AGENT: True}
         self._processes = listed
-        running |= {SERVICE + each.name: each.ok for each in report.services if not each.peer}
+        running |= {SERVICE + service.name: service.ok for service in report.services if not service.peer}
         if report.tailscale is not None:
             running[TAILSCALE] = not report.tailscale.error
         if report.etcd is None:
@@ -118,9 +118,9 @@ class OomHistory:
 
     def _find_victims(self, now: float) -> None:
         for name, (ran_at, stopped_at) in list(self._stops.items()):
-            if now - stopped_at > _TOGETHER_S:
+            if now - stopped_at > _SIMULTANEOUS_S:
                 del self._stops[name]
-            elif self._killed_at is not None and self._killed_at >= ran_at - _TOGETHER_S:
+            elif self._killed_at is not None and self._killed_at >= ran_at - _SIMULTANEOUS_S:
                 del self._stops[name]
                 self.victims[name] = stopped_at
                 if name not in self._running:

@@ -9,7 +9,7 @@ def ordered(a: str, b: str) -> Pair:
     return (a, b) if a < b else (b, a)
 
 
-def pair_named(name: str) -> Pair | None:
+def parse_pair(name: str) -> Pair | None:
     """Parse a pair name "a--b", with the nodes in either order. Return None if the name is not valid."""
     a, separator, b = name.partition("--")
     return (min(a, b), max(a, b)) if separator and a and b and a != b else None

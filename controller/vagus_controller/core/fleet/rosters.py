@@ -9,11 +9,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from vagus_controller.config import Join
+from vagus_controller.config import JoinConfig
 from vagus_controller.core.fleet import cards
 from vagus_controller.core.fleet.facts import (
     CardFault,
-    Taken,
+    ClaimConflict,
 )
 from vagus_controller.core.fleet.text import card_fault
 from vagus_protocol.codec import Rejected
@@ -23,32 +23,34 @@ from vagus_protocol.signing import open_card, seal_roster
 
 class Rosters:
     def __init__(
-        self, fleet: str, nodes: tuple[str, ...], key: Callable[[str], bytes], join: Join | None = None
+        self, fleet: str, nodes: tuple[str, ...], key: Callable[[str], bytes], join: JoinConfig | None = None
     ) -> None:
         """`nodes` lists the configured nodes; if it is empty, all are accepted. `key(node)` returns a node's key."""
         self._fleet = fleet
         self._expected = frozenset(nodes)
         self._key = key
-        self._brokers = tuple(BrokerAddress(host=each, port=join.broker_port) for each in join.brokers) if join else ()
+        self._brokers = tuple(BrokerAddress(host=host, port=join.broker_port) for host in join.brokers) if join else ()
         self._former_brokers = join.former_brokers if join else ()
         # The members, sorted by name.
         self.members: tuple[Member, ...] = ()
-        # node → its latest card, until `settle` processes it
+        # node → its latest card, until `process_cards` processes it
         self._cards: dict[str, Member] = {}
         # The card errors that have not been reported yet, as (node, error).
         self._faults: list[tuple[str, CardFault]] = []
         # The nodes that have sent a card and therefore receive a roster.
-        self._takers: set[str] = set()
+        self._recipients: set[str] = set()
         self._epoch = self._generation = 0
         # node → the encoded roster that was last sent to that node
-        self.told: dict[str, bytes] = {}
+        self.sent: dict[str, bytes] = {}
 
-    def follow(self, members: tuple[Member, ...]) -> None:
+    def adopt(self, members: tuple[Member, ...]) -> None:
         """Adopt the members from another leader or a previous run.
 
         They are validated again, because release 0.2 did not validate them.
         """
-        checked = [(each, cards.check(each)) for each in members if not self._expected or each.name in self._expected]
+        checked = [
+            (each, cards.validate(each)) for each in members if not self._expected or each.name in self._expected
+        ]
         self.members, self._faults = (), []
         # If two cards spell the same address differently, the canonical spelling came from a real agent and wins.
         checked.sort(key=lambda each: _claims(each[0]) != _claims(each[1].member or each[0]))
@@ -58,7 +60,7 @@ class Rosters:
     def on_card(self, node: str, text: str) -> Card | Rejected:
         card = open_card(text, self._key(node), self._fleet, node)
         if isinstance(card, Card):
-            self._takers.add(node)
+            self._recipients.add(node)
             self._cards[node] = card.member
         return card
 
@@ -72,48 +74,50 @@ class Rosters:
 
         Return an empty roster to send to the removed node, or None if that node does not use rosters.
         """
-        taker = name in self._takers
-        self._takers.discard(name)
+        is_recipient = name in self._recipients
+        self._recipients.discard(name)
         self._cards.pop(name, None)
         self.members = tuple(member for member in self.members if member.name != name)
-        self.told.clear()
-        if not taker:
+        self.sent.clear()
+        if not is_recipient:
             return None
         self._generation += 1
-        last = Roster(v=1, fleet=self._fleet, node=name, epoch=self._epoch, generation=self._generation, members=())
-        return seal_roster(last, self._key(name))
+        final_roster = Roster(
+            v=1, fleet=self._fleet, node=name, epoch=self._epoch, generation=self._generation, members=()
+        )
+        return seal_roster(final_roster, self._key(name))
 
-    def begin_epoch(self) -> None:
+    def start_epoch(self) -> None:
         """Start a new epoch, in which every node must be sent its roster again."""
         self._generation = 0
-        self.told.clear()
+        self.sent.clear()
 
-    def settle(self) -> Iterator[tuple[str, str]]:
+    def process_cards(self) -> Iterator[tuple[str, str]]:
         """Process the cards received since the last call, and yield (node, reason) for each error in them."""
-        before, new, self._cards = self.members, self._cards, {}
+        previous, new, self._cards = self.members, self._cards, {}
         for name, member in sorted(new.items()):
-            self._admit(name, cards.check(member))
-        if self.members is not before:
-            self.told.clear()
+            self._admit(name, cards.validate(member))
+        if self.members is not previous:
+            self.sent.clear()
         faults, self._faults = self._faults, []
         yield from ((name, card_fault(fault)) for name, fault in faults)
 
-    def _admit(self, name: str, checked: cards.Checked) -> None:
+    def _admit(self, name: str, checked: cards.CheckedCard) -> None:
         member = checked.member
         self._faults += [(name, fault) for fault in checked.faults]
         if member is None or member in self.members:
             return
         others, claims = [each for each in self.members if each.name != name], _claims(member)
         for other in others:
-            if taken := claims & _claims(other):
-                self._faults.append((name, Taken(other.name, min(taken))))
+            if conflicts := claims & _claims(other):
+                self._faults.append((name, ClaimConflict(other.name, min(conflicts))))
                 return
         self.members = tuple(sorted((*others, member), key=lambda each: each.name))
 
     def due(self, epoch: int) -> Iterator[tuple[str, bytes]]:
         """Yield (node, signed roster) for each node that has not been sent the current roster."""
         self._epoch = epoch
-        for node in sorted(self._takers - self.told.keys()):
+        for node in sorted(self._recipients - self.sent.keys()):
             self._generation += 1
             roster = Roster(
                 v=1,
@@ -125,8 +129,8 @@ class Rosters:
                 brokers=self._brokers,
                 former_brokers=self._former_brokers,
             )
-            self.told[node] = seal_roster(roster, self._key(node))
-            yield node, self.told[node]
+            self.sent[node] = seal_roster(roster, self._key(node))
+            yield node, self.sent[node]
 
 
 def _claims(member: Member) -> set[str]:

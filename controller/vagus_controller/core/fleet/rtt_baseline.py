@@ -10,7 +10,7 @@ import math
 from typing import Final
 
 from vagus_controller import config
-from vagus_controller.core.fleet.connection import UNKNOWN, Connection
+from vagus_controller.core.fleet.connection import UNKNOWN, TunnelConnection
 
 # Time constants of the round-trip baseline. It falls quickly but rises only over hours, so that a lasting problem does
 # not become normal. For the first `_LEARN_S` it follows quickly in both directions and is not yet used.
@@ -18,15 +18,15 @@ _FALL_S: Final = 30.0
 _RISE_S: Final = 6 * 3600.0
 _LEARN_S: Final = 120.0
 # Samples that are further apart than this give no information about the time between them.
-_MOST_STEP_S: Final = 60.0
+_MAX_STEP_S: Final = 60.0
 # Minimum rise in round-trip time that counts. Doubling from 2 ms to 4 ms harms nobody.
-LEAST_EXCESS_S: Final = 0.03
+MIN_EXCESS_S: Final = 0.03
 # After this time a relay counts as the pair's normal connection. A higher value keeps incidents open for pairs that
 # work. A lower one may close them before etcd's leader changes, counted over five minutes, are traced to the relay.
 FALLBACK_S: Final = 300.0
 
 
-class Trip:
+class RttBaseline:
     """The round-trip baseline of one link.
 
     `high` turns on at `rtt_enter` times the baseline and off below `rtt_exit` times the baseline. `connection` is the
@@ -37,7 +37,7 @@ class Trip:
     __slots__ = (
         "_at",
         "_direct_s",
-        "_fell_at",
+        "_fallback_at",
         "_learned_s",
         "_usual_s",
         "connection",
@@ -51,7 +51,7 @@ class Trip:
         self.connection = UNKNOWN
         self.lost_direct = self.slowed = False
         self._at = self.switched_at = -math.inf
-        self._fell_at: float | None = None
+        self._fallback_at: float | None = None
         self._direct_s: float | None = None
         self._relearn()
 
@@ -68,39 +68,39 @@ class Trip:
     @property
     def fell_back(self) -> bool:
         """Whether Tailscale fell back from a direct connection to a relay in the last `FALLBACK_S`."""
-        return self._fell_at is not None
+        return self._fallback_at is not None
 
-    def connect(self, connection: Connection, now: float) -> None:
-        """Record the link's current connection. Call this before `take`."""
-        before = self.connection
-        if connection.transport and connection != before:
+    def set_connection(self, connection: TunnelConnection, now: float) -> None:
+        """Record the link's current connection. Call this before `add_sample`."""
+        previous = self.connection
+        if connection.transport and connection != previous:
             self.connection, self.switched_at = connection, now
-            was_direct = not before.tailscale_relay and (before.transport != "" or self.usual_s is not None)
+            was_direct = not previous.tailscale_relay and (previous.transport != "" or self.usual_s is not None)
             if connection.tailscale_relay and was_direct:
-                self._fell_at, self._direct_s, self.lost_direct = now, self._usual_s, True
+                self._fallback_at, self._direct_s, self.lost_direct = now, self._usual_s, True
                 # Without a direct baseline to compare with, assume that the relay is slower.
                 self.slowed = self._direct_s is None
-            elif before.transport and not self.fell_back:
+            elif previous.transport and not self.fell_back:
                 self._relearn()
             if not connection.tailscale_relay:
-                self._fell_at, self.lost_direct, self.slowed = None, False, False
-        if self._fell_at is not None and now - self._fell_at >= FALLBACK_S:
-            self._fell_at, self.slowed = None, False
+                self._fallback_at, self.lost_direct, self.slowed = None, False, False
+        if self._fallback_at is not None and now - self._fallback_at >= FALLBACK_S:
+            self._fallback_at, self.slowed = None, False
             self._relearn()
 
-    def take(self, rtt_s: float, at: float, settings: config.Quality) -> None:
+    def add_sample(self, rtt_s: float, at: float, settings: config.QualityConfig) -> None:
         """Add a round-trip sample measured at time `at`. A sample that is not newer than the last one is ignored."""
         step, self._at = at - self._at, max(at, self._at)
         if step <= 0:
             return
-        if self.fell_back and rtt_s >= (self._direct_s or 0.0) + LEAST_EXCESS_S:
+        if self.fell_back and rtt_s >= (self._direct_s or 0.0) + MIN_EXCESS_S:
             self.slowed = True
         if self._usual_s is None:
             self._usual_s = rtt_s
             return
-        step = min(step, _MOST_STEP_S)
+        step = min(step, _MAX_STEP_S)
         rises = rtt_s > self._usual_s and self._learned_s >= _LEARN_S
         self._usual_s += (rtt_s - self._usual_s) * (1.0 - math.exp(-step / (_RISE_S if rises else _FALL_S)))
         self._learned_s += step
-        usual, times = self.usual_s, settings.rtt_exit if self.high else settings.rtt_enter
-        self.high = usual is not None and rtt_s >= max(usual * times, usual + LEAST_EXCESS_S)
+        usual, factor = self.usual_s, settings.rtt_exit if self.high else settings.rtt_enter
+        self.high = usual is not None and rtt_s >= max(usual * factor, usual + MIN_EXCESS_S)

@@ -8,16 +8,16 @@ from vagus_controller.core.detect.liveness.text import duplicates
 from vagus_controller.core.fleet.facts import (
     Arrival,
     CardFault,
-    Dropped,
-    Flaw,
-    Gap,
-    Ignored,
-    Invalid,
-    News,
+    CardFlaw,
+    ClaimConflict,
+    DroppedEvents,
+    FleetEvent,
+    IgnoredCardValue,
+    InvalidCardValue,
     Offline,
     Reboot,
-    Session,
-    Taken,
+    ReportGap,
+    SessionChange,
     TwoAgents,
 )
 from vagus_controller.models.phrases import count
@@ -28,48 +28,48 @@ _ARRIVALS: Final = {
     Arrival.RESTARTED: "the agent restarted",
 }
 _FLAWS: Final = {
-    Flaw.TOO_LARGE: "it is larger than {} bytes",
-    Flaw.NO_ADDRESS: "{!r} is not an IP address",
-    Flaw.SCOPED: "{!r} names an interface, which means nothing on another node",
-    Flaw.UNREACHABLE: "other nodes cannot reach {}",
-    Flaw.NO_ENDPOINT: "expected HOST:PORT with a port from 1 to 65535, and an IPv6 address in brackets",
-    Flaw.NO_HOST_NAME: "{!r} is not a host name",
-    Flaw.BAD_KEY: "its WireGuard key on path {} is not 32 bytes in base64",
+    CardFlaw.TOO_LARGE: "it is larger than {} bytes",
+    CardFlaw.NO_ADDRESS: "{!r} is not an IP address",
+    CardFlaw.SCOPED: "{!r} names an interface, which means nothing on another node",
+    CardFlaw.UNREACHABLE: "other nodes cannot reach {}",
+    CardFlaw.NO_ENDPOINT: "expected HOST:PORT with a port from 1 to 65535, and an IPv6 address in brackets",
+    CardFlaw.NO_HOST_NAME: "{!r} is not a host name",
+    CardFlaw.BAD_KEY: "its WireGuard key on path {} is not 32 bytes in base64",
 }
 
 
-def describe(subject: str, news: News) -> str:
-    match news:
-        case Session(connected, reason):
-            what = "connected to the broker" if connected else "the controller lost its broker session"
-            return f"{what}: {reason}"
-        case Gap(before, after):
+def describe(subject: str, event: FleetEvent) -> str:
+    match event:
+        case SessionChange(connected, reason):
+            status = "connected to the broker" if connected else "the controller lost its broker session"
+            return f"{status}: {reason}"
+        case ReportGap(before, after):
             return f"{count(after - before - 1, 'report')} lost in transit (sequence {before} to {after})"
-        case Dropped(events):
+        case DroppedEvents(events):
             return f"the agent dropped {events} events because its backlog was full"
         case Offline(reason):
             return f"offline: {reason or 'clean shutdown'}"
         case Reboot(clean):
             return "the machine rebooted" if clean else "the machine rebooted unexpectedly"
         case TwoAgents(sessions, two_machines):
-            which = f"sessions {' and '.join(sessions)}; {duplicates(two_machines)}"
-            return f"two agents report as {subject} ({which}): rename one of them"
-    return _ARRIVALS[news].format(subject)
+            detail = f"sessions {' and '.join(sessions)}; {duplicates(two_machines)}"
+            return f"two agents report as {subject} ({detail}): rename one of them"
+    return _ARRIVALS[event].format(subject)
 
 
-def woke(slept_s: float) -> str:
+def after_stall(slept_s: float) -> str:
     return f"after stalling for {slept_s:.0f} s"
 
 
-def invalid(error: Invalid) -> str:
+def invalid(error: InvalidCardValue) -> str:
     return _FLAWS[error.flaw].format(error.value[:64])
 
 
 def card_fault(fault: CardFault) -> str:
     match fault:
-        case Taken(owner, claim):
+        case ClaimConflict(owner, claim):
             return f"card refused: {owner} already has {claim}; give each node its own addresses and WireGuard key"
-        case Ignored(path, error, endpoint):
+        case IgnoredCardValue(path, error, endpoint):
             if endpoint is None:
                 return f"LAN address of path {path} ignored: {invalid(error)}"
             return f"endpoint {endpoint[:80]!r} of path {path} ignored: {invalid(error)}; correct its agent.toml"

@@ -23,7 +23,7 @@ class UnprotectedAt(NamedTuple):
         return self.node in pair and self.finding.peer in ("", *pair)
 
 
-def of_pair(fleet: Fleet, pair: Pair) -> list[UnprotectedAt]:
+def findings_for_pair(fleet: Fleet, pair: Pair) -> list[UnprotectedAt]:
     reports = (state.report for name in pair if (state := fleet.nodes.get(name)) is not None)
     found = (UnprotectedAt(report.node, each) for report in reports if report for each in report.unprotected or ())
     return [each for each in found if each.concerns(pair)]
@@ -31,12 +31,12 @@ def of_pair(fleet: Fleet, pair: Pair) -> list[UnprotectedAt]:
 
 def open_sessions(fleet: Fleet, pair: Pair) -> list[UnprotectedAt]:
     """Return the pair's open connections that end inside tailscaled. Any move resets them."""
-    return [each for each in of_pair(fleet, pair) if each.finding.code == UnprotectedCode.TAILSCALE_SESSION]
+    return [each for each in findings_for_pair(fleet, pair) if each.finding.code == UnprotectedCode.TAILSCALE_SESSION]
 
 
 def unproven_ends(fleet: Fleet, pair: Pair) -> tuple[str, ...]:
     """Return the ends of the pair whose traffic is not known to survive a move completely."""
-    at_risk = {each.node for each in of_pair(fleet, pair)}
+    at_risk = {each.node for each in findings_for_pair(fleet, pair)}
     for name in pair:
         report = fleet.nodes[name].report if name in fleet.nodes else None
         if report is None or report.unprotected is None or any(network.risks for network in report.pods):

@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from vagus_controller.core.fleet.unprotected import UnprotectedAt
-from vagus_controller.models.phrases import some_of
+from vagus_controller.models.phrases import join_limited
 from vagus_protocol.messages import UnprotectedCode as Code
 
 _SSH_PORT = 22
 
 
-def describe(found: UnprotectedAt) -> str:
+def describe(located: UnprotectedAt) -> str:
     """Return one sentence that says what a move would do to the traffic."""
-    node, finding = found
-    networks, ports = some_of(finding.networks), some_of([str(port) for port in finding.ports])
+    node, finding = located
+    networks, ports = join_limited(finding.networks), join_limited([str(port) for port in finding.ports])
     match finding.code:
         case Code.MASQUERADED | Code.TRANSLATED:
             return (
@@ -39,20 +39,20 @@ def describe(found: UnprotectedAt) -> str:
         case Code.TAILSCALE_SERVE:
             return f"Connections to port {ports} of {node} end inside tailscaled (tailscale serve), and cannot move."
         case Code.TAILSCALE_SESSION:
-            return f"A move resets {session(found)}."
+            return f"A move resets {session(located)}."
         case _:
             return f"{node} has traffic that would not survive a move ({finding.code})."
 
 
-def describe_all(found: Sequence[UnprotectedAt]) -> str:
+def describe_all(findings: Sequence[UnprotectedAt]) -> str:
     """Describe the first of several findings with the same code, and name the nodes of the others."""
-    others = list(dict.fromkeys(each.node for each in found if each.node != found[0].node))
-    own = " ".join(describe(each) for each in found if each.node == found[0].node)
-    return f"{own} The same applies to {some_of(others, 8)}." if others else own
+    others = list(dict.fromkeys(located.node for located in findings if located.node != findings[0].node))
+    own = " ".join(describe(located) for located in findings if located.node == findings[0].node)
+    return f"{own} The same applies to {join_limited(others, 8)}." if others else own
 
 
-def remedy(found: UnprotectedAt) -> str:
-    node, finding = found
+def remedy(located: UnprotectedAt) -> str:
+    node, finding = located
     match finding.code:
         case Code.MASQUERADED:
             return f"Set `snat_containers = true` under `[cluster]` in agent.toml on {node}, and reload its agent."
@@ -68,20 +68,20 @@ def remedy(found: UnprotectedAt) -> str:
             return f"Run `vagus-agent doctor` on {node}: it shows how to fix this."
 
 
-def session(found: UnprotectedAt) -> str:
-    node, finding = found
+def session(located: UnprotectedAt) -> str:
+    node, finding = located
     if finding.ports == (_SSH_PORT,):
         return f"the open Tailscale SSH session from {node} to {finding.peer}"
-    ports = some_of([str(port) for port in finding.ports])
+    ports = join_limited([str(port) for port in finding.ports])
     return f"the open connection from {node} to port {ports} of {finding.peer}, which ends inside tailscaled"
 
 
-def sessions(found: Sequence[UnprotectedAt]) -> str:
-    return " and ".join(map(session, found))
+def sessions(findings: Sequence[UnprotectedAt]) -> str:
+    return " and ".join(map(session, findings))
 
 
 def not_checked(nodes: Sequence[str]) -> str:
     return (
-        f"Containers, forwarded traffic and Tailscale SSH are not checked on {some_of(nodes, 8)}. This needs an agent"
+        f"Containers, forwarded traffic and Tailscale SSH are not checked on {join_limited(nodes, 8)}. This needs an agent"
         " of release 0.4 or later."
     )

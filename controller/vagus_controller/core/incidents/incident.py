@@ -9,44 +9,44 @@ from typing import Any, Final, Literal, TypeVar
 
 import msgspec
 
-from vagus_controller.core.detect.link.status import badness
+from vagus_controller.core.detect.link.status import condition_rank
 from vagus_controller.core.detect.verdict import RANK, QuorumFacts
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.oom import TAILSCALE
 from vagus_controller.core.incidents import incident_text as text
 from vagus_controller.core.incidents import spikes
 from vagus_controller.core.incidents import timeline_text as timeline
-from vagus_controller.core.incidents.report import Event, Fault, IncidentReport
-from vagus_controller.core.incidents.scopes import Cause, Key, Trouble, grade, link_of, own_cause
+from vagus_controller.core.incidents.report import IncidentEvent, IncidentFault, IncidentReport
+from vagus_controller.core.incidents.scopes import IncidentCause, Key, Trouble, grade, own_cause, parse_link
 from vagus_controller.models.records import IncidentBrief, IncidentStep, IncidentView, NoteView, Severity, TroubleView
 
 # Maximum length of a timeline. A longer one keeps its first `_FIRST_STEPS` entries and its newest entries.
-_MOST_STEPS: Final = 200
+_MAX_STEPS: Final = 200
 _FIRST_STEPS: Final = 20
-_MOST_NOTES: Final = 100
-_MOST_TROUBLES: Final = 50
-_NAMED: Final = 3
-_MOST_SPIKE_CAUSES: Final = 20
+_MAX_NOTES: Final = 100
+_MAX_TROUBLES: Final = 50
+_MAX_UNGROUPED_STEPS: Final = 3
+_MAX_SPIKE_CAUSES: Final = 20
 # An impaired link flaps between states, so an incident keeps its name this long after that state was last seen.
 _RENAME_S: Final = 60.0
 # Links that fail within this many seconds of an OOM kill of Tailscale are blamed on that kill.
 _OOM_EXPLAINS_S: Final = 30.0
 
 StepKind = Literal["verdict", "action", "person", "incident"]
-State = Literal["open", "over", "resolved", "merged"]
-T = TypeVar("T", "Lasting", IncidentView)
+IncidentState = Literal["open", "over", "resolved", "merged"]
+T = TypeVar("T", "IncidentRecord", IncidentView)
 L = TypeVar("L", IncidentStep, NoteView)
 
 
-class Lasting(msgspec.Struct, kw_only=True):
+class IncidentRecord(msgspec.Struct, kw_only=True):
     """The part of an incident that is saved across restarts. It holds no monotonic times.
 
     `id` is 0 until the incident is announced.
     """
 
     id: int = 0
-    cause: Cause
-    state: State = "open"
+    cause: IncidentCause
+    state: IncidentState = "open"
     at: float = 0.0
     ended_at: float | None = None
     worst: Severity = Severity.OK
@@ -82,17 +82,17 @@ class Lasting(msgspec.Struct, kw_only=True):
     notes: list[NoteView] = []
 
 
-def moved(kept: T, by_s: float, since: float = 0.0) -> T:
+def shift_timestamps(record: T, by_s: float, since: float = 0.0) -> T:
     """Return a copy in which all timestamps from `since` onwards are shifted by `by_s` seconds."""
-    times = {name: getattr(kept, name) for name in ("at", "ended_at", "acknowledged_at")}
-    found: dict[str, Any] = {name: at + by_s for name, at in times.items() if at is not None and at >= since}
+    times = {name: getattr(record, name) for name in ("at", "ended_at", "acknowledged_at")}
+    changes: dict[str, Any] = {name: at + by_s for name, at in times.items() if at is not None and at >= since}
     for name in ("timeline", "notes"):
-        lines = getattr(kept, name)
-        found[name] = type(lines)(_later(line, by_s, since) for line in lines)
-    return msgspec.structs.replace(kept, **found)
+        lines = getattr(record, name)
+        changes[name] = type(lines)(_shift_entry(line, by_s, since) for line in lines)
+    return msgspec.structs.replace(record, **changes)
 
 
-def _later(line: L, by_s: float, since: float) -> L:
+def _shift_entry(line: L, by_s: float, since: float) -> L:
     return msgspec.structs.replace(line, at=line.at + by_s) if line.at >= since else line
 
 
@@ -103,8 +103,8 @@ class Incident:
     incident.
     """
 
-    def __init__(self, cause: Cause, now: float, at: float) -> None:
-        self.kept = Lasting(cause=cause, at=at)
+    def __init__(self, cause: IncidentCause, now: float, at: float) -> None:
+        self.record = IncidentRecord(cause=cause, at=at)
         self.opened = now
         # When the incident was opened or last reopened.
         self.since = now
@@ -120,135 +120,146 @@ class Incident:
         # The incident's faulty links that currently carry traffic.
         self.in_use: set[Key] = set()
         # When the state named in the title was last seen.
-        self.called_at = now
+        self.title_state_seen_at = now
         # `acted` is true if vagus moved traffic for this incident. `joined` is true if new problems were added after an
         # operator resolved it.
         self.acted = False
         self.joined = False
         self.changed = False
         # The incident's previous cause, if a wider cause replaced it.
-        self.former: Cause | None = None
+        self.former: IncidentCause | None = None
         # Steps not yet on the timeline, grouped by (kind, topic) so that similar steps can become one entry.
         self._steps: dict[tuple[StepKind, str], list[IncidentStep]] = {}
 
     @property
-    def cause(self) -> Cause:
-        return self.kept.cause
+    def cause(self) -> IncidentCause:
+        return self.record.cause
 
     @property
     def is_open(self) -> bool:
-        return self.kept.state == "open" and self.kept.id != 0
+        return self.record.state == "open" and self.record.id != 0
 
-    def move(self, by_s: float, since: float) -> None:
+    def shift_time(self, by_s: float, since: float) -> None:
         """Shift all timestamps from `since` onwards by `by_s` seconds, after the wall clock was corrected."""
-        self.kept = moved(self.kept, by_s, since)
+        self.record = shift_timestamps(self.record, by_s, since)
         for steps in self._steps.values():
-            steps[:] = [_later(step, by_s, since) for step in steps]
+            steps[:] = [_shift_entry(step, by_s, since) for step in steps]
 
-    def bad(self) -> list[Trouble]:
-        return [trouble for trouble in self.troubles.values() if trouble.over is None]
+    def active_troubles(self) -> list[Trouble]:
+        return [trouble for trouble in self.troubles.values() if trouble.ended_at is None]
 
     def lost_quorum(self) -> Trouble | None:
         """Return the trouble for a quorum that is currently lost, or None."""
-        lost = (each for key, each in self.troubles.items() if key[0] == "quorum" and each.state == "lost")
-        return next((each for each in lost if each.over is None), None)
+        lost = (trouble for key, trouble in self.troubles.items() if key[0] == "quorum" and trouble.state == "lost")
+        return next((trouble for trouble in lost if trouble.ended_at is None), None)
 
     def is_cause(self, trouble: Trouble) -> bool:
         if self.cause.scope == "apart":
-            return self.cause.parts(trouble.key)
+            return self.cause.separates(trouble.key)
         return self.cause in trouble.scopes or own_cause(trouble.key) == self.cause
 
-    def is_no_more_of(self, trouble: Trouble) -> bool:
+    def no_longer_explains(self, trouble: Trouble) -> bool:
         """Return whether the silent node that caused `trouble` is back, so that a recurrence has another cause."""
-        return self.cause.kind == "liveness" and not (self.is_cause(trouble) or any(map(self.is_cause, self.bad())))
+        return self.cause.kind == "liveness" and not (
+            self.is_cause(trouble) or any(map(self.is_cause, self.active_troubles()))
+        )
 
     def orphans(self) -> list[Trouble]:
         """Return the troubles that are still active although their cause has ended."""
-        bad = self.bad()
-        if not any(map(self.is_cause, bad)):
-            return bad
+        active = self.active_troubles()
+        if not any(map(self.is_cause, active)):
+            return active
         if self.cause.kind != "liveness":
             return []
-        silent = {each.key[1] for each in bad if each.key[0] == "liveness"}
-        return [each for each in bad if each.nodes and silent.isdisjoint(each.nodes)]
+        silent = {trouble.key[1] for trouble in active if trouble.key[0] == "liveness"}
+        return [trouble for trouble in active if trouble.nodes and silent.isdisjoint(trouble.nodes)]
 
     def recovered_at(self) -> float:
         """Return the latest time at which a trouble that is part of the cause ended."""
-        ends = (each.over for each in self.troubles.values() if each.over is not None and self.is_cause(each))
+        ends = (
+            trouble.ended_at
+            for trouble in self.troubles.values()
+            if trouble.ended_at is not None and self.is_cause(trouble)
+        )
         return max(ends, default=self.since)
 
     @property
     def is_harmless(self) -> bool:
         return self.cause.kind == "load" and all(kind in ("load", "machine") for kind, _ in self.troubles)
 
-    def take(self, trouble: Trouble) -> None:
+    def add_trouble(self, trouble: Trouble) -> None:
         self.joined = self.joined or self.troubles.get(trouble.key) is not trouble
         self.troubles[trouble.key] = trouble
         if trouble.key[0] in ("link", "stuck"):
-            self.pairs.add(link_of(trouble.key[1])[0])
+            self.pairs.add(parse_link(trouble.key[1])[0])
         self.changed = True
 
-    def give(self, key: Key, *, was: bool) -> None:
+    def remove_trouble(self, key: Key, *, belonged: bool) -> None:
         """Remove a trouble that moves to another incident.
 
-        If `was` is false, the trouble was misassigned, so the peak severity and title are reset.
+        If `belonged` is false, the trouble was misassigned, so the peak severity and title are reset.
         """
         del self.troubles[key]
         # A node outage keeps its peak even if the node's links move to another incident.
-        if not was and not (self.cause.kind == "liveness" and key[0] in ("link", "stuck")):
-            self.kept.peak, self.kept.peak_title = (0, 0, 0), ""
+        if not belonged and not (self.cause.kind == "liveness" and key[0] in ("link", "stuck")):
+            self.record.peak, self.record.peak_title = (0, 0, 0), ""
         self.changed = True
 
-    def _clock(self, moment: float) -> str:
-        return text.time_of_day(self.kept.at + moment - self.opened)
+    def _format_time(self, moment: float) -> str:
+        return text.time_of_day(self.record.at + moment - self.opened)
 
-    def weigh(self, fleet: Fleet, carries: Callable[[tuple[str, str], str], bool]) -> None:
+    def refresh(self, fleet: Fleet, carries: Callable[[tuple[str, str], str], bool]) -> None:
         """Update the incident's severity, title and explanation.
 
         `carries(pair, path)` returns whether the pair's traffic uses that path.
         """
-        bad = self.bad()
+        active = self.active_troubles()
         self.in_use = self._in_use(carries)
-        found = (cause for each in bad if each.key[0] == "load" for cause in spikes.causes(each.facts, every=True))
-        causes_so_far = tuple(dict.fromkeys((*self.kept.spike_causes, *found)))[:_MOST_SPIKE_CAUSES]
-        self.kept.spike_causes = causes_so_far if self.is_harmless else ()
-        if not bad:
-            every = list(self.troubles.values())
-            if self.kept.id and every and not (self.kept.title and self.kept.peak_title):
-                self._call(every)
-                self.kept.title = self.kept.peak_title = self._title(every, whole=True)
-                self.kept.why = text.why(self.cause, every, self.is_cause, self._clock)
-            if self.kept.id:
-                self.kept.worst = max(self.kept.worst, self.severity, key=RANK.index)
+        spike_causes = (
+            cause
+            for trouble in active
+            if trouble.key[0] == "load"
+            for cause in spikes.causes(trouble.facts, include_all=True)
+        )
+        causes_so_far = tuple(dict.fromkeys((*self.record.spike_causes, *spike_causes)))[:_MAX_SPIKE_CAUSES]
+        self.record.spike_causes = causes_so_far if self.is_harmless else ()
+        if not active:
+            troubles = list(self.troubles.values())
+            if self.record.id and troubles and not (self.record.title and self.record.peak_title):
+                self._choose_title_state(troubles)
+                self.record.title = self.record.peak_title = self._title(troubles, whole=True)
+                self.record.why = text.cause_chain(self.cause, troubles, self.is_cause, self._format_time)
+            if self.record.id:
+                self.record.worst = max(self.record.worst, self.severity, key=RANK.index)
             if self.is_open:
-                self.kept.peak_title = self.kept.peak_title or self.kept.title
-                self.kept.title, self.kept.doubts = text.recovered(self.cause, self.kept.called), ()
+                self.record.peak_title = self.record.peak_title or self.record.title
+                self.record.title, self.record.doubts = text.recovered(self.cause, self.record.called), ()
             return
-        self._call(bad)
-        stopped = self.cause.kind == "liveness" and any(each.state == "offline" for each in bad)
-        self.severity = max((_severity(trouble, self.in_use, stopped=stopped) for trouble in bad), key=RANK.index)
-        self.causes = sum(map(self.is_cause, bad))
-        if self.kept.id:
-            kept = self.kept
-            kept.worst = max(kept.worst, self.severity, key=RANK.index)
-            if not kept.title or any(trouble.verdict is not None for trouble in self.troubles.values()):
-                kept.title = self._title(bad)
-            if not kept.why or all(trouble.verdict is not None for trouble in bad):
+        self._choose_title_state(active)
+        stopped = self.cause.kind == "liveness" and any(trouble.state == "offline" for trouble in active)
+        self.severity = max((_severity(trouble, self.in_use, stopped=stopped) for trouble in active), key=RANK.index)
+        self.causes = sum(map(self.is_cause, active))
+        if self.record.id:
+            record = self.record
+            record.worst = max(record.worst, self.severity, key=RANK.index)
+            if not record.title or any(trouble.verdict is not None for trouble in self.troubles.values()):
+                record.title = self._title(active)
+            if not record.why or all(trouble.verdict is not None for trouble in active):
                 # Troubles restored after a restart have no verdict yet, so their saved explanation is kept.
-                kept.why = text.why(self.cause, bad, self.is_cause, self._clock)
-                kept.doubts = text.doubts(fleet, self.cause, bad, self.is_cause)
+                record.why = text.cause_chain(self.cause, active, self.is_cause, self._format_time)
+                record.doubts = text.doubts(fleet, self.cause, active, self.is_cause)
                 if killed := self._tailscale_killed_on(fleet):
-                    kept.why, kept.doubts = text.after_tailscale_oom(killed, kept.why), ()
-            causes = [RANK.index(trouble.severity) for trouble in bad if self.is_cause(trouble)]
+                    record.why, record.doubts = text.after_tailscale_oom(killed, record.why), ()
+            causes = [RANK.index(trouble.severity) for trouble in active if self.is_cause(trouble)]
             lost = self.lost_quorum() is not None
-            height = (RANK.index(self.severity) + lost, max(causes, default=0), len(bad))
+            height = (RANK.index(self.severity) + lost, max(causes, default=0), len(active))
             # Troubles left after the cause has ended may be worse, but must not replace the cause as the peak.
-            replaces = self.cause.kind == "machine" or kept.called == "node down"
-            renamed = replaces and height[:2] == kept.peak[:2] and kept.called != kept.peak_called
-            explained = height == kept.peak and bool(self._tailscale_killed_on(fleet))
-            if renamed or explained or (bool(causes), *height) > (kept.peak[1] > 0, *kept.peak):
-                kept.peak, kept.peak_title = height, self._title(bad if causes else [], whole=True)
-                kept.peak_why, kept.peak_doubts, kept.peak_called = kept.why, kept.doubts, kept.called
+            replaces = self.cause.kind == "machine" or record.called == "node down"
+            renamed = replaces and height[:2] == record.peak[:2] and record.called != record.peak_called
+            explained = height == record.peak and bool(self._tailscale_killed_on(fleet))
+            if renamed or explained or (bool(causes), *height) > (record.peak[1] > 0, *record.peak):
+                record.peak, record.peak_title = height, self._title(active if causes else [], whole=True)
+                record.peak_why, record.peak_doubts, record.peak_called = record.why, record.doubts, record.called
 
     def _tailscale_killed_on(self, fleet: Fleet) -> list[str]:
         """Return the ends of the failed links whose Tailscale was probably killed for lack of memory at the time."""
@@ -263,101 +274,116 @@ class Incident:
         ]
 
     def _in_use(self, carries: Callable[[tuple[str, str], str], bool]) -> set[Key]:
-        return {each.key for each in self.bad() if each.key[0] == "link" and carries(*link_of(each.key[1]))}
+        return {
+            trouble.key
+            for trouble in self.active_troubles()
+            if trouble.key[0] == "link" and carries(*parse_link(trouble.key[1]))
+        }
 
     def review(self, carries: Callable[[tuple[str, str], str], bool], now: float) -> None:
         """Detect changes that no verdict reports: traffic that moved, and a title that is out of date."""
-        states = {each.state for each in self.bad() if self.is_cause(each)}
-        if not states or self.kept.called in states:
-            self.called_at = now
-        elif now - self.called_at >= _RENAME_S:
-            self.kept.called, self.changed = "", True
+        states = {trouble.state for trouble in self.active_troubles() if self.is_cause(trouble)}
+        if not states or self.record.called in states:
+            self.title_state_seen_at = now
+        elif now - self.title_state_seen_at >= _RENAME_S:
+            self.record.called, self.changed = "", True
         self.changed = self.changed or self.in_use != self._in_use(carries)
 
-    def _call(self, bad: list[Trouble]) -> None:
+    def _choose_title_state(self, active: list[Trouble]) -> None:
         """Choose the state that the incident's title names.
 
         An announced incident keeps its name until the cause gets worse or the name stops being true. A one-way outage
         that turns out to affect both directions counts as worse.
         """
-        kept, causes = self.kept, [trouble for trouble in bad if self.is_cause(trouble)]
+        record, causes = self.record, [trouble for trouble in active if self.is_cause(trouble)]
         if causes:
-            worst = max(causes, key=lambda each: (RANK.index(each.severity), badness(each.state)))
-            graver = RANK.index(worst.severity) - RANK.index(kept.called_as)
-            lost = worst.severity is Severity.CRITICAL and badness(worst.state) > badness(kept.called)
-            untrue = all(each.grade != grade(each.key[0], kept.called) for each in causes)
-            if not (kept.id and kept.called) or untrue or graver > 0 or (graver == 0 and lost):
-                kept.called, kept.called_as = worst.state, worst.severity
-            kept.most = max(kept.most, len(causes))
+            worst = max(causes, key=lambda trouble: (RANK.index(trouble.severity), condition_rank(trouble.state)))
+            escalation = RANK.index(worst.severity) - RANK.index(record.called_as)
+            lost = worst.severity is Severity.CRITICAL and condition_rank(worst.state) > condition_rank(record.called)
+            outdated = all(trouble.grade != grade(trouble.key[0], record.called) for trouble in causes)
+            if not (record.id and record.called) or outdated or escalation > 0 or (escalation == 0 and lost):
+                record.called, record.called_as = worst.state, worst.severity
+            record.most = max(record.most, len(causes))
 
     def conclude(self) -> None:
         """Give an ended incident the title and explanation that it had at its worst."""
-        kept = self.kept
-        kept.title, kept.why = kept.peak_title or kept.title, kept.peak_why or kept.why
-        kept.doubts, kept.called = kept.peak_doubts, kept.peak_called or kept.called
+        record = self.record
+        record.title, record.why = record.peak_title or record.title, record.peak_why or record.why
+        record.doubts, record.called = record.peak_doubts, record.peak_called or record.called
         self.changed = True
 
-    def become(self, other: Incident) -> None:
+    def take_over(self, other: Incident) -> None:
         """Take over the ID and history of `other`, which operators already know, but keep this incident's cause."""
-        ours, self.kept = self.kept, msgspec.structs.replace(other.kept, cause=self.kept.cause)
-        self.kept.called, self.kept.called_as, self.kept.most = ours.called, ours.called_as, ours.most
-        if ours.cause != other.cause:
-            self.kept.peak = (0, 0, 0)
-        self.kept.worst = max(ours.worst, self.kept.worst, key=RANK.index)
-        other.kept = msgspec.structs.replace(other.kept, id=0)
+        own, self.record = self.record, msgspec.structs.replace(other.record, cause=self.record.cause)
+        self.record.called, self.record.called_as, self.record.most = own.called, own.called_as, own.most
+        if own.cause != other.cause:
+            self.record.peak = (0, 0, 0)
+        self.record.worst = max(own.worst, self.record.worst, key=RANK.index)
+        other.record = msgspec.structs.replace(other.record, id=0)
         self.opened = min(self.opened, other.opened)
         self.moved |= other.moved
         self.changed = True
 
     def recur(self, past: Incident) -> None:
         """Reuse the ID, notes and latest timeline entries of an earlier load spike with the same cause."""
-        kept, before = self.kept, past.kept
-        kept.id, kept.reopened, kept.spike_causes = before.id, before.reopened + 1, before.spike_causes
-        kept.timeline, kept.notes, kept.recurred = before.timeline[-_FIRST_STEPS:], before.notes, kept.reopened
+        record, previous = self.record, past.record
+        record.id, record.reopened, record.spike_causes = previous.id, previous.reopened + 1, previous.spike_causes
+        record.timeline, record.notes, record.recurred = (
+            previous.timeline[-_FIRST_STEPS:],
+            previous.notes,
+            record.reopened,
+        )
 
-    def narrow(self, cause: Cause) -> None:
+    def narrow(self, cause: IncidentCause) -> None:
         """Replace the cause with a narrower one, and forget the peak that was recorded for the wider cause."""
-        self.kept.cause, self.former = cause, None
-        self.kept.peak, self.kept.peak_title, self.kept.most = (0, 0, 0), "", 0
+        self.record.cause, self.former = cause, None
+        self.record.peak, self.record.peak_title, self.record.most = (0, 0, 0), "", 0
         self.changed = True
 
     def adopt_steps(self, other: Incident) -> None:
         """Take over the pending timeline steps of `other`, an incident that was never announced."""
         for key, steps in other._steps.items():
             self._steps.setdefault(key, []).extend(steps)
-        self.kept.at = min(self.kept.at, other.kept.at)
+        self.record.at = min(self.record.at, other.record.at)
 
     # --- operator actions --------------------------------------------------------------------------------------------
 
     def resolve(self, who: str, note: str, now: float, at: float) -> None:
-        kept = self.kept
-        kept.state, kept.resolved_by, kept.resolution, kept.resolved_as = "resolved", who, note, self._found()
-        kept.ended_at, self.ended, self.joined = at, now, False
-        self.event(Event.RESOLVED, at, who=who, detail=note)
+        record = self.record
+        record.state, record.resolved_by, record.resolution, record.resolved_as = (
+            "resolved",
+            who,
+            note,
+            self._max_severity(),
+        )
+        record.ended_at, self.ended, self.joined = at, now, False
+        self.add_event(IncidentEvent.RESOLVED, at, who=who, detail=note)
 
     def reopen(self) -> None:
-        kept = self.kept
-        kept.state, kept.reopened, kept.ended_at, self.ended = "open", kept.reopened + 1, None, None
-        kept.acknowledged_by, kept.acknowledged_at, kept.resolved_by, kept.resolution = "", None, "", ""
+        record = self.record
+        record.state, record.reopened, record.ended_at, self.ended = "open", record.reopened + 1, None, None
+        record.acknowledged_by, record.acknowledged_at, record.resolved_by, record.resolution = "", None, "", ""
 
-    def worse_than_resolved(self) -> bool:
-        return bool(self.bad()) and (self.joined or RANK.index(self._found()) > RANK.index(self.kept.resolved_as))
+    def is_worse_than_resolved(self) -> bool:
+        return bool(self.active_troubles()) and (
+            self.joined or RANK.index(self._max_severity()) > RANK.index(self.record.resolved_as)
+        )
 
-    def _found(self) -> Severity:
+    def _max_severity(self) -> Severity:
         """Return the highest severity of the active troubles, whether or not they affect traffic."""
-        return max((trouble.severity for trouble in self.bad()), key=RANK.index, default=Severity.OK)
+        return max((trouble.severity for trouble in self.active_troubles()), key=RANK.index, default=Severity.OK)
 
     # --- timeline ----------------------------------------------------------------------------------------------------
 
-    def step(self, kind: StepKind, what: str, subject: str, text: str, severity: Severity, at: float) -> None:
-        """Queue a timeline step. Steps in one tick with the same `kind` and `what` may be combined into one entry."""
+    def add_step(self, kind: StepKind, topic: str, subject: str, text: str, severity: Severity, at: float) -> None:
+        """Queue a timeline step. Steps in one tick with the same `kind` and `topic` may be combined into one entry."""
         step = IncidentStep(at=at, kind=kind, subject=subject, text=text, severity=severity)
-        self._steps.setdefault((kind, what), []).append(step)
+        self._steps.setdefault((kind, topic), []).append(step)
         self.changed = True
 
-    def event(
+    def add_event(
         self,
-        event: Event,
+        event: IncidentEvent,
         at: float,
         severity: Severity = Severity.INFO,
         *,
@@ -365,123 +391,123 @@ class Incident:
         detail: str = "",
         duration_s: float = 0.0,
     ) -> None:
-        kind: StepKind = "person" if event in (Event.ACKNOWLEDGED, Event.RESOLVED) else "incident"
-        self.step(
+        kind: StepKind = "person" if event in (IncidentEvent.ACKNOWLEDGED, IncidentEvent.RESOLVED) else "incident"
+        self.add_step(
             kind, event.name.lower(), self.cause.subject, timeline.event(event, who, detail, duration_s), severity, at
         )
 
-    def told(self, trouble: Trouble, at: float) -> None:
+    def add_verdict_step(self, trouble: Trouble, at: float) -> None:
         """Queue a timeline step for a trouble that is new or has changed state."""
         kind, subject = trouble.key
         reason = trouble.verdict.reason if trouble.verdict is not None else ""
-        self.step("verdict", f"{kind} {trouble.state}", subject, f"{trouble.state}: {reason}", trouble.severity, at)
+        self.add_step("verdict", f"{kind} {trouble.state}", subject, f"{trouble.state}: {reason}", trouble.severity, at)
 
-    def tell(self) -> None:
+    def flush_steps(self) -> None:
         """Append the queued steps to the timeline, combining large groups of similar steps."""
-        for (_, what), steps in self._steps.items():
+        for (_, topic), steps in self._steps.items():
             first = steps[0]
-            if len(steps) > _NAMED:
-                text = timeline.grouped(what, steps)
+            if len(steps) > _MAX_UNGROUPED_STEPS:
+                text = timeline.grouped(topic, steps)
                 worst = max((step.severity for step in steps), key=RANK.index)
                 steps = [msgspec.structs.replace(first, subject=self.cause.subject, text=text, severity=worst)]
-            self.kept.timeline += steps
+            self.record.timeline += steps
         self._steps.clear()
-        if len(self.kept.timeline) > _MOST_STEPS:
-            del self.kept.timeline[_FIRST_STEPS : _FIRST_STEPS + len(self.kept.timeline) - _MOST_STEPS]
+        if len(self.record.timeline) > _MAX_STEPS:
+            del self.record.timeline[_FIRST_STEPS : _FIRST_STEPS + len(self.record.timeline) - _MAX_STEPS]
 
-    def write(self, text: str, who: str, at: float) -> None:
-        self.kept.notes.append(NoteView(at=at, who=who, text=text))
-        del self.kept.notes[:-_MOST_NOTES]
+    def add_note(self, text: str, who: str, at: float) -> None:
+        self.record.notes.append(NoteView(at=at, who=who, text=text))
+        del self.record.notes[:-_MAX_NOTES]
         self.changed = True
 
     # --- views -------------------------------------------------------------------------------------------------------
 
     def view(self, now: float) -> IncidentView:
-        kept = self.kept
-        shown = heapq.nsmallest(_MOST_TROUBLES, self.troubles.values(), key=self._order)
+        record = self.record
+        shown = heapq.nsmallest(_MAX_TROUBLES, self.troubles.values(), key=self._sort_key)
         return IncidentView(
-            id=kept.id,
-            at=kept.at,
-            subject=kept.cause.subject,
-            title=kept.title,
-            severity=self.severity if kept.state == "open" else kept.worst,
-            worst=kept.worst,
-            state=kept.state,
-            cause=kept.cause.view(kept.called),
-            why=kept.why,
-            doubts=kept.doubts,
-            did=kept.did,
+            id=record.id,
+            at=record.at,
+            subject=record.cause.subject,
+            title=record.title,
+            severity=self.severity if record.state == "open" else record.worst,
+            worst=record.worst,
+            state=record.state,
+            cause=record.cause.view(record.called),
+            why=record.why,
+            doubts=record.doubts,
+            did=record.did,
             duration_s=max((now if self.ended is None else self.ended) - self.opened, 0.0),
             lasted_s=max((now if self.ended is None else self.ended) - self.since, 0.0),
-            ended_at=kept.ended_at,
-            reopened=kept.reopened,
-            acknowledged_by=kept.acknowledged_by,
-            acknowledged_at=kept.acknowledged_at,
-            resolved_by=kept.resolved_by,
-            resolution=kept.resolution,
-            merged_into=kept.merged_into,
-            troubles=tuple(self._shown(trouble, now) for trouble in shown),
+            ended_at=record.ended_at,
+            reopened=record.reopened,
+            acknowledged_by=record.acknowledged_by,
+            acknowledged_at=record.acknowledged_at,
+            resolved_by=record.resolved_by,
+            resolution=record.resolution,
+            merged_into=record.merged_into,
+            troubles=tuple(self._trouble_view(trouble, now) for trouble in shown),
             troubles_total=len(self.troubles),
             causes_total=sum(map(self.is_cause, self.troubles.values())),
-            quorum_lost=kept.state == "open" and self.lost_quorum() is not None,
-            timeline=tuple(kept.timeline),
-            notes=tuple(kept.notes),
+            quorum_lost=record.state == "open" and self.lost_quorum() is not None,
+            timeline=tuple(record.timeline),
+            notes=tuple(record.notes),
         )
 
     def report(self, now: float) -> IncidentReport:
-        bad = self.bad()
+        active = self.active_troubles()
         # A node that is only cut off from the controller still answers probes, so it does not count as silent.
-        silent = {each.key[1] for each in bad if each.key[0] == "liveness" and each.state != "cut off"}
+        silent = {trouble.key[1] for trouble in active if trouble.key[0] == "liveness" and trouble.state != "cut off"}
         faults = {
-            ":".join(each.key): Fault(
-                *each.key,
-                state=each.state,
-                grade=_reported_grade(each),
-                lingers=each.lingers,
-                is_cause=self.is_cause(each),
-                in_use=each.key in self.in_use,
-                implied=bool(silent) and not silent.isdisjoint(each.nodes),
-                began=each.began,
-                facts=each.facts,
+            ":".join(trouble.key): IncidentFault(
+                *trouble.key,
+                state=trouble.state,
+                grade=_reported_grade(trouble),
+                lingers=trouble.lingers,
+                is_cause=self.is_cause(trouble),
+                in_use=trouble.key in self.in_use,
+                implied=bool(silent) and not silent.isdisjoint(trouble.nodes),
+                began=trouble.started_at,
+                facts=trouble.facts,
             )
-            for each in bad
+            for trouble in active
         }
         return IncidentReport(**msgspec.structs.asdict(self.view(now)), faults=faults, harmless=self.is_harmless)
 
     def brief(self, now: float) -> IncidentBrief:
-        kept = self.kept
+        record = self.record
         return IncidentBrief(
-            id=kept.id,
-            title=kept.title,
+            id=record.id,
+            title=record.title,
             severity=self.severity,
-            at=kept.at,
+            at=record.at,
             age_s=max(now - self.opened, 0.0),
-            cause=kept.cause.view(kept.called),
-            did=kept.did,
-            troubles=sum(trouble.over is None for trouble in self.troubles.values()),
+            cause=record.cause.view(record.called),
+            did=record.did,
+            troubles=sum(trouble.ended_at is None for trouble in self.troubles.values()),
             causes=self.causes,
-            acknowledged_by=kept.acknowledged_by,
+            acknowledged_by=record.acknowledged_by,
         )
 
-    def _order(self, trouble: Trouble) -> tuple[bool, bool, int]:
-        return (trouble.over is not None, not self.is_cause(trouble), -RANK.index(trouble.severity))
+    def _sort_key(self, trouble: Trouble) -> tuple[bool, bool, int]:
+        return (trouble.ended_at is not None, not self.is_cause(trouble), -RANK.index(trouble.severity))
 
-    def _shown(self, trouble: Trouble, now: float) -> TroubleView:
+    def _trouble_view(self, trouble: Trouble, now: float) -> TroubleView:
         return TroubleView(
             kind=trouble.key[0],
             subject=trouble.key[1],
             state=trouble.state,
             severity=trouble.severity,
             reason=trouble.verdict.reason if trouble.verdict is not None else timeline.NOT_REPORTED,
-            since_s=max(now - trouble.began, 0.0),
-            over=trouble.over is not None,
+            since_s=max(now - trouble.started_at, 0.0),
+            over=trouble.ended_at is not None,
             is_cause=self.is_cause(trouble),
             because="" if self.is_cause(trouble) else trouble.because,
         )
 
-    def _title(self, bad: list[Trouble], *, whole: bool = False) -> str:
+    def _title(self, active: list[Trouble], *, whole: bool = False) -> str:
         causes = list(filter(self.is_cause, self.troubles.values()))
-        return text.title(self.cause, self.kept.called, self.kept.most, bad, causes, whole=whole)
+        return text.title(self.cause, self.record.called, self.record.most, active, causes, whole=whole)
 
 
 def _reported_grade(trouble: Trouble) -> str:

@@ -15,22 +15,31 @@ from typing import Final
 from vagus_controller.core.detect.quorum.text import OOM_KILLED, WRITES_REFUSED
 from vagus_controller.core.detect.verdict import RANK, ControllerFacts, Facts, LinkFacts, LoadFacts, QuorumFacts
 from vagus_controller.core.fleet.fleet import Fleet
-from vagus_controller.core.incidents.scopes import CERTIFICATES, SHARE, Cause, Key, Trouble, grade, link_of, own_cause
-from vagus_controller.models.phrases import count, ms, some_of
+from vagus_controller.core.incidents.scopes import (
+    CERTIFICATES,
+    MIN_SCOPE_SHARE,
+    IncidentCause,
+    Key,
+    Trouble,
+    grade,
+    own_cause,
+    parse_link,
+)
+from vagus_controller.models.phrases import count, format_ms, join_limited
 from vagus_controller.models.records import Severity
 from vagus_protocol.messages import Relay
 
 _ARROW: Final = " → "
 _ORDER: Final = ("controller", "store", "certificate", "liveness", "machine", "link", "quorum", "load", "stuck")
 _RELAYS: Final = {Relay.DERP: "DERP relay", Relay.PEER_RELAY: "peer relay"}
-_NAMED: Final = 3
-_JUMP: Final = 1.5
+_MAX_NAMED: Final = 3
+_RTT_JUMP_FACTOR: Final = 1.5
 # If two troubles begin within this many seconds, the reports are too coarse to show which came first.
 _SAME_MOMENT_S: Final = 5.0
 
 # --- the title -------------------------------------------------------------------------------------------------------
 
-_LINK_WORDS: Final = {
+_LINK_PHRASES: Final = {
     "down": "is dead",
     "one-way": "works one way only",
     "direct-but-dead": "is dead",
@@ -48,7 +57,7 @@ _LINK_WORDS: Final = {
     "up": "has a problem",
     "over-threshold": "is over its threshold",
 }
-_NODE_WORDS: Final = {
+_NODE_PHRASES: Final = {
     "node down": "is down",
     "cut off": "is cut off from the controller",
     "unknown": "is silent",
@@ -57,7 +66,7 @@ _NODE_WORDS: Final = {
     "duplicate": "is reported by two agents",
     "cloned": "is a clone of another machine",
 }
-_QUORUM_WORDS: Final = {
+_QUORUM_PHRASES: Final = {
     "lost": "etcd quorum is lost",
     "at-risk": "etcd quorum is at risk",
     "churning": "etcd keeps changing its leader",
@@ -65,46 +74,48 @@ _QUORUM_WORDS: Final = {
 }
 
 
-def title(cause: Cause, called: str, most: int, bad: list[Trouble], causes: list[Trouble], *, whole: bool) -> str:
+def title(
+    cause: IncidentCause, state: str, peak_count: int, active: list[Trouble], causes: list[Trouble], *, whole: bool
+) -> str:
     """Return an incident's title, with the most serious loss first.
 
-    `called` is the state that the incident is named after, and `most` the number of troubles in that state. `bad` are
-    the active troubles, and `causes` all troubles that make up the root cause. With `whole`, the title describes the
-    cause as if no part of it had recovered.
+    `state` is the state that the incident is named after, and `peak_count` the number of troubles in that state.
+    `active` are the active troubles, and `causes` all troubles that make up the root cause. With `whole`, the title
+    describes the cause as if no part of it had recovered.
     """
-    lasting = list(filter(set(bad).__contains__, causes))
+    active_causes = list(filter(set(active).__contains__, causes))
     if whole:
-        text = name(cause, called, most, next(iter(lasting or causes), None))
-    elif lasting:
-        text = _present(cause, called, most, lasting, causes)
+        text = describe_cause(cause, state, peak_count, next(iter(active_causes or causes), None))
+    elif active_causes:
+        text = _describe_active(cause, state, peak_count, active_causes, causes)
     else:
-        text = recovered(cause, called)
-    quorum = next((trouble for trouble in bad if trouble.key[0] == "quorum"), None)
+        text = recovered(cause, state)
+    quorum = next((trouble for trouble in active if trouble.key[0] == "quorum"), None)
     if quorum is not None and cause.kind != "quorum":
         text = _with_quorum(text, cause, quorum)
     elif quorum is not None:
         text += _refused_writes(quorum.facts)
-    elif not whole and not lasting:
-        worst = max(bad, key=lambda trouble: RANK.index(trouble.severity))
-        more = f" and {len(bad) - 1} more" if len(bad) > 1 else ""
-        text += f"; remaining: {name(own_cause(worst.key), worst.state, 1, worst)}{more}"
-    stuck = sum(trouble.key[0] == "stuck" and trouble.state == "stuck" for trouble in bad)
+    elif not whole and not active_causes:
+        worst = max(active, key=lambda trouble: RANK.index(trouble.severity))
+        more = f" and {len(active) - 1} more" if len(active) > 1 else ""
+        text += f"; remaining: {describe_cause(own_cause(worst.key), worst.state, 1, worst)}{more}"
+    stuck = sum(trouble.key[0] == "stuck" and trouble.state == "stuck" for trouble in active)
     # Do not mention stuck pairs where that is obvious: a node is dead, or every path of the pair is down.
     if stuck and cause.kind not in ("stuck", "liveness") and (cause.scope, cause.path) != ("pair", ""):
         text += f", and {count(stuck, 'pair')} cannot fail over"
-    cut_off = [trouble.key[1] for trouble in bad if trouble.state == "cut off"]
+    cut_off = [trouble.key[1] for trouble in active if trouble.state == "cut off"]
     if cut_off and cause.kind != "liveness":
-        text += f", and {some_of(cut_off)} {'is' if len(cut_off) == 1 else 'are'} cut off from the controller"
+        text += f", and {join_limited(cut_off)} {'is' if len(cut_off) == 1 else 'are'} cut off from the controller"
     return text
 
 
-def _with_quorum(text: str, cause: Cause, quorum: Trouble) -> str:
+def _with_quorum(text: str, cause: IncidentCause, quorum: Trouble) -> str:
     """Combine the title `text` with etcd's problem, putting the more serious of the two first."""
-    words = quorum_name(quorum.state, quorum.facts) + _refused_writes(quorum.facts)
+    etcd_text = quorum_name(quorum.state, quorum.facts) + _refused_writes(quorum.facts)
     critical = quorum.severity is Severity.CRITICAL
     if isinstance(quorum.facts, QuorumFacts) and quorum.facts.finding_leads:
-        return f"{words}, and {text}" if critical else f"{text}, and {words}"
-    return f"{words}: {text}" if critical or cause.kind == "machine" else f"{text}, and {words}"
+        return f"{etcd_text}, and {text}" if critical else f"{text}, and {etcd_text}"
+    return f"{etcd_text}: {text}" if critical or cause.kind == "machine" else f"{text}, and {etcd_text}"
 
 
 def _refused_writes(facts: Facts) -> str:
@@ -116,42 +127,47 @@ def quorum_name(state: str, facts: Facts) -> str:
     """Return etcd's most serious problem in a few words."""
     if state == "healthy" or (isinstance(facts, QuorumFacts) and facts.finding_leads):
         return f"etcd needs attention: {facts.brief}" if facts.brief else "etcd needs attention"
-    return _QUORUM_WORDS.get(state, "etcd had a problem")
+    return _QUORUM_PHRASES.get(state, "etcd had a problem")
 
 
-def _present(cause: Cause, called: str, most: int, lasting: list[Trouble], causes: list[Trouble]) -> str:
+def _describe_active(
+    cause: IncidentCause, state: str, peak_count: int, active_causes: list[Trouble], causes: list[Trouble]
+) -> str:
     """Describe the part of an incident's cause that is still active."""
     total = len(causes)
-    same = [each for each in lasting if each.grade == grade(each.key[0], called)] or lasting
-    others = [each for each in lasting if each.grade != same[0].grade]
+    same = [trouble for trouble in active_causes if trouble.grade == grade(trouble.key[0], state)] or active_causes
+    others = [trouble for trouble in active_causes if trouble.grade != same[0].grade]
     if cause.kind == "link" and not cause.path:
-        paths = {link_of(each.key[1])[1] for each in same}
+        paths = {parse_link(trouble.key[1])[1] for trouble in same}
         if len(paths) == 1 and len(same) < total:
             cause = cause._replace(path=paths.pop())
-            total = sum(link_of(each.key[1])[1] == cause.path for each in causes)
-    text = name(cause, called, most, same[0])
-    if len(same) < SHARE * total:
-        left = [_subject(each.key, cause) for each in same]
-        text += f" (now {f'only {some_of(left)}' if len(left) <= _NAMED else f'{len(same)} of {total}'})"
+            total = sum(parse_link(trouble.key[1])[1] == cause.path for trouble in causes)
+    text = describe_cause(cause, state, peak_count, same[0])
+    if len(same) < MIN_SCOPE_SHARE * total:
+        remaining = [_subject(trouble.key, cause) for trouble in same]
+        text += (
+            f" (now {f'only {join_limited(remaining)}' if len(remaining) <= _MAX_NAMED else f'{len(same)} of {total}'})"
+        )
     if others and cause.scope == "pair":
         text += "".join(
-            f", and {_subject(each.key, cause)} {_LINK_WORDS.get(each.state, 'has a problem')}" for each in others
+            f", and {_subject(trouble.key, cause)} {_LINK_PHRASES.get(trouble.state, 'has a problem')}"
+            for trouble in others
         )
     return text
 
 
-def recovered(cause: Cause, called: str) -> str:
+def recovered(cause: IncidentCause, state: str) -> str:
     """Return the title for an incident whose cause has cleared but which is not closed yet."""
     place = {"node": cause.target, "site": f"site {cause.target}"}.get(cause.scope, "the fleet")
     match cause.kind:
         case "link":
-            return f"{_where(cause)} has recovered" + (f" (was {called.replace('-', ' ')})" if called else "")
+            return f"{_location(cause)} has recovered" + (f" (was {state.replace('-', ' ')})" if state else "")
         case "liveness":
             return f"{place} is back"
         case "load":
             return f"load spike on {place} has ended"
         case "machine" if cause.scope == "node":
-            return f"{place} has recovered (was: {called.replace('-', ' ')})"
+            return f"{place} has recovered (was: {state.replace('-', ' ')})"
         case "machine":
             return "certificates are valid" if cause == CERTIFICATES else "controller saves its history again"
         case "stuck":
@@ -162,7 +178,7 @@ def recovered(cause: Cause, called: str) -> str:
             return "etcd has recovered"
 
 
-def _where(cause: Cause) -> str:
+def _location(cause: IncidentCause) -> str:
     path = cause.path or "every path"
     if cause.scope == "pair":
         return f"{path} between {' and '.join(cause.target.split('--'))}"
@@ -171,36 +187,38 @@ def _where(cause: Cause) -> str:
     return path if cause.scope == "fleet" else f"{path} of {'site ' if cause.scope == 'site' else ''}{cause.target}"
 
 
-def between(cause: Cause) -> str:
+def between(cause: IncidentCause) -> str:
     """Return a phrase such as "between A and B" for a cause whose scope is "sites" or "apart"."""
     parts = cause.target.split("--")
     if cause.scope == "sites":
         return f"between sites {' and '.join(parts)}"
     groups = [part.split(",") for part in parts]
     if len(groups) == 2:
-        return f"between {some_of(groups[0])} and {some_of(groups[1])}"
-    return f"among {some_of([node for group in groups for node in group])}"
+        return f"between {join_limited(groups[0])} and {join_limited(groups[1])}"
+    return f"among {join_limited([node for group in groups for node in group])}"
 
 
-def name(cause: Cause, state: str, many: int, first: Trouble | None) -> str:
+def describe_cause(cause: IncidentCause, state: str, total: int, first: Trouble | None) -> str:
     """Describe an incident's cause in a few words.
 
-    `many` is the number of its troubles, and `first` is one of them, or None if none is known.
+    `total` is the number of its troubles, and `first` is one of them, or None if none is known.
     """
     if cause.kind == "link":
-        return f"{_where(cause)} {_LINK_WORDS.get(state, 'had a problem')}{' everywhere' * (cause.scope == 'fleet')}"
+        return (
+            f"{_location(cause)} {_LINK_PHRASES.get(state, 'had a problem')}{' everywhere' * (cause.scope == 'fleet')}"
+        )
     if cause == CERTIFICATES:
         return (first.facts.brief if first is not None else "") or f"a certificate is {state}"
     if cause.kind == "liveness":
         if cause.scope == "node":
-            return f"{cause.target} {_NODE_WORDS.get(state, 'is away')}"
-        how = "is offline" if state == "offline" else _NODE_WORDS.get(state, "is down")
-        return f"site {cause.target} {how}" + (f": {count(many, 'node')}" if many else "")
+            return f"{cause.target} {_NODE_PHRASES.get(state, 'is away')}"
+        phrase = "is offline" if state == "offline" else _NODE_PHRASES.get(state, "is down")
+        return f"site {cause.target} {phrase}" + (f": {count(total, 'node')}" if total else "")
     if cause.kind == "load":
         if cause.scope == "node":
             return f"load spike on {cause.target}"
-        where = f"at site {cause.target}" if cause.scope == "site" else "across the fleet"
-        return f"load spikes {where}" + (f", on {count(many, 'node')}" if many else "")
+        location = f"at site {cause.target}" if cause.scope == "site" else "across the fleet"
+        return f"load spikes {location}" + (f", on {count(total, 'node')}" if total else "")
     if cause.kind == "machine" and cause.scope == "fleet":
         return f"controller {first.key[1] if first is not None else ''} cannot save its history"
     if cause.kind == "machine":
@@ -215,18 +233,18 @@ def name(cause: Cause, state: str, many: int, first: Trouble | None) -> str:
     return quorum_name(state, first.facts if first is not None else Facts())
 
 
-def _subject(key: Key, within: Cause) -> str:
+def _subject(key: Key, within: IncidentCause) -> str:
     if key[0] not in ("link", "stuck"):
         return key[1]
-    pair, path = link_of(key[1])
+    pair, path = parse_link(key[1])
     return path if within.scope == "pair" else " ↔ ".join(pair) if within.path else _link(key[1])
 
 
 # --- the chain of causes ---------------------------------------------------------------------------------------------
 
 
-def why(
-    cause: Cause, troubles: list[Trouble], is_cause: Callable[[Trouble], bool], clock: Callable[[float], str]
+def cause_chain(
+    cause: IncidentCause, troubles: list[Trouble], is_cause: Callable[[Trouble], bool], clock: Callable[[float], str]
 ) -> str:
     """Return an incident's chain of causes and consequences as one line.
 
@@ -234,13 +252,13 @@ def why(
     day.
     """
     roots = [trouble for trouble in troubles if is_cause(trouble)]
-    steps = [_root(cause, roots, clock)] if roots else []
+    steps = [_describe_root(cause, roots, clock)] if roots else []
     # Omit a dead node's load and stuck pairs: the load came before it died, and the stuck pairs are obvious.
     down = {trouble.key[1] for trouble in troubles if trouble.key[0] == "liveness"}
     rest: dict[tuple[str, str], list[Trouble]] = {}
-    for trouble in sorted(troubles, key=lambda each: (_ORDER.index(each.key[0]), each.began)):
+    for trouble in sorted(troubles, key=lambda trouble: (_ORDER.index(trouble.key[0]), trouble.started_at)):
         kind, subject = trouble.key
-        dead = (kind == "load" and subject in down) or (kind == "stuck" and not down.isdisjoint(link_of(subject)[0]))
+        dead = (kind == "load" and subject in down) or (kind == "stuck" and not down.isdisjoint(parse_link(subject)[0]))
         if not (is_cause(trouble) or dead):
             rest.setdefault((trouble.key[0], trouble.state), []).append(trouble)
     for (kind, state), group in rest.items():
@@ -250,44 +268,53 @@ def why(
 
 def after_tailscale_oom(nodes: list[str], chain: str) -> str:
     """Prefix the chain of causes with the out-of-memory kill of tailscaled on `nodes`."""
-    return f"tailscaled on {some_of(nodes)} was {OOM_KILLED}{_ARROW}{chain}"
+    return f"tailscaled on {join_limited(nodes)} was {OOM_KILLED}{_ARROW}{chain}"
 
 
-def _since(cause: Cause, roots: list[Trouble]) -> float:
+def _cause_start(cause: IncidentCause, roots: list[Trouble]) -> float:
     """Return when the cause began: at its first trouble or, if it covers all paths, when the last path failed."""
     first: dict[str, float] = {}
-    for each in roots:
-        path = link_of(each.key[1])[1] if (cause.kind, cause.path) == ("link", "") else ""
-        first[path] = min(first.get(path, each.began), each.began)
+    for trouble in roots:
+        path = parse_link(trouble.key[1])[1] if (cause.kind, cause.path) == ("link", "") else ""
+        first[path] = min(first.get(path, trouble.started_at), trouble.started_at)
     return max(first.values())
 
 
-def _root(cause: Cause, roots: list[Trouble], clock: Callable[[float], str]) -> str:
-    first = min(roots, key=lambda each: each.began)
+def _describe_root(cause: IncidentCause, roots: list[Trouble], clock: Callable[[float], str]) -> str:
+    first = min(roots, key=lambda item: item.started_at)
     text = first.brief
-    since = f"since {clock(_since(cause, roots))} UTC"
+    since = f"since {clock(_cause_start(cause, roots))} UTC"
     if cause.kind == "link":
-        states = sorted({each.state for each in roots})
+        states = sorted({item.state for item in roots})
         path = cause.path or "every path"
         if cause.scope == "pair":
-            where = f"{path} {' ↔ '.join(cause.target.split('--'))}"
+            location = f"{path} {' ↔ '.join(cause.target.split('--'))}"
         else:
-            of = {"node": f"of {cause.target}", "site": f"of site {cause.target}", "fleet": "of the fleet"}
-            where = f"{path} {of.get(cause.scope) or between(cause)}"
+            owners = {"node": f"of {cause.target}", "site": f"of site {cause.target}", "fleet": "of the fleet"}
+            location = f"{path} {owners.get(cause.scope) or between(cause)}"
         links = f" ({len(roots)} links)" if len(roots) > 1 else ""
         # When many links are affected, the first few represent all of them.
-        links_of = [each.facts for each in roots[:_NAMED] if isinstance(each.facts, LinkFacts)]
-        step = next((f"round trip {ms(jump[0])} → {ms(jump[1])}" for each in links_of if (jump := _jump(each))), "")
-        how = " or ".join(state.replace("-", " ") for state in states)
-        by = next((f" through a {_RELAYS[each.relay]}" for each in links_of[:1] if each.relay in _RELAYS), "")
-        named = next((each.brief for each in roots if each.state in ("blocked", "diverted")), "")
-        detail = named or step or ("" if by else _short(text))
-        return f"{where} {how}{by}{links} {since}" + (f", {detail}" if detail else "")
+        link_facts = [item.facts for item in roots[:_MAX_NAMED] if isinstance(item.facts, LinkFacts)]
+        step = next(
+            (
+                f"round trip {format_ms(jump[0])} → {format_ms(jump[1])}"
+                for item in link_facts
+                if (jump := _rtt_jump(item))
+            ),
+            "",
+        )
+        condition = " or ".join(state.replace("-", " ") for state in states)
+        via = next((f" through a {_RELAYS[item.relay]}" for item in link_facts[:1] if item.relay in _RELAYS), "")
+        named = next((item.brief for item in roots if item.state in ("blocked", "diverted")), "")
+        detail = named or step or ("" if via else _truncate(text))
+        return f"{location} {condition}{via}{links} {since}" + (f", {detail}" if detail else "")
     if cause.kind == "liveness":
-        names = [each.key[1] for each in roots]
-        who = f"site {cause.target}" if cause.scope == "site" else cause.target
-        several = f" ({some_of(names)})" if len(names) > 1 else ""
-        return f"{who} {first.state.removeprefix('node ')} {since}{several}" + f": {text}" * bool(first.facts.remedy)
+        names = [item.key[1] for item in roots]
+        subject = f"site {cause.target}" if cause.scope == "site" else cause.target
+        several = f" ({join_limited(names)})" if len(names) > 1 else ""
+        return f"{subject} {first.state.removeprefix('node ')} {since}{several}" + f": {text}" * bool(
+            first.facts.remedy
+        )
     if cause.kind == "load":
         return f"{_load(roots)} {since}"
     if cause.kind == "machine":
@@ -295,63 +322,63 @@ def _root(cause: Cause, roots: list[Trouble], clock: Callable[[float], str]) -> 
     if cause.kind == "quorum":
         return f"{_quorum(first)} {since}"
     if cause.kind == "stuck" and first.state == "unfit":
-        return f"the standby of {' and '.join(cause.target.split('--'))} failed its drill {since}: {_short(text)}"
+        return f"the standby of {' and '.join(cause.target.split('--'))} failed its drill {since}: {_truncate(text)}"
     if cause.kind == "stuck":
-        return f"traffic between {' and '.join(cause.target.split('--'))} cannot fail over {since}: {_short(text)}"
-    return f"controller {first.key[1]} has no contact with the fleet {since}: {_short(text)}"
+        return f"traffic between {' and '.join(cause.target.split('--'))} cannot fail over {since}: {_truncate(text)}"
+    return f"controller {first.key[1]} has no contact with the fleet {since}: {_truncate(text)}"
 
 
 def _consequence(kind: str, state: str, group: list[Trouble]) -> str:
-    names = [each.key[1] for each in group]
+    names = [item.key[1] for item in group]
     if kind == "quorum":
         return _quorum(group[0])
     if kind == "load":
         return _load(group)
     if kind == "liveness":
-        return f"{some_of(names)} {state.removeprefix('node ')}"
+        return f"{join_limited(names)} {state.removeprefix('node ')}"
     if kind == "machine":
-        return f"{state.replace('-', ' ')} on {some_of(names)}"
+        return f"{state.replace('-', ' ')} on {join_limited(names)}"
     if kind == "stuck":
-        what = "failed its drill" if state == "unfit" else "cannot fail over"
-        return f"{some_of([_pair(each) for each in names])} {what}"
-    if kind == "link" and len(names) > _NAMED:
+        problem = "failed its drill" if state == "unfit" else "cannot fail over"
+        return f"{join_limited([_pair(item) for item in names])} {problem}"
+    if kind == "link" and len(names) > _MAX_NAMED:
         return f"{len(names)} links {state.replace('-', ' ')}"
     if kind == "link":
-        return f"{some_of([_link(each) for each in names])} {state.replace('-', ' ')}"
+        return f"{join_limited([_link(item) for item in names])} {state.replace('-', ' ')}"
     return "controller without contact"
 
 
 def _quorum(trouble: Trouble) -> str:
     facts = trouble.facts if isinstance(trouble.facts, QuorumFacts) else QuorumFacts()
     if trouble.state == "healthy" or facts.finding_leads:
-        return f"etcd: {_short(trouble.brief)}"
+        return f"etcd: {_truncate(trouble.brief)}"
     if facts.leader_changes:
         return f"{facts.leader_changes} leader changes in 5 min"
-    missing = [f"{each} not running" for each in facts.stopped if each not in facts.oom_killed]
-    missing += [f"{each} frozen or starved" for each in facts.stuck]
-    who = f" ({some_of(missing)})" if missing else ""
-    why_not = f"; {facts.unmoved}" if facts.unmoved else ""
-    text = _short(trouble.brief)
-    return f"etcd quorum {trouble.state.replace('-', ' ')}" + (f": {text}{who}{why_not}" if text else "")
+    missing = [f"{member} not running" for member in facts.stopped if member not in facts.oom_killed]
+    missing += [f"{member} frozen or starved" for member in facts.stuck]
+    members = f" ({join_limited(missing)})" if missing else ""
+    pinned = f"; {facts.unmoved}" if facts.unmoved else ""
+    text = _truncate(trouble.brief)
+    return f"etcd quorum {trouble.state.replace('-', ' ')}" + (f": {text}{members}{pinned}" if text else "")
 
 
 def _load(group: list[Trouble]) -> str:
     if len(group) > 1:
-        return f"load on {some_of([each.key[1] for each in group])}"
+        return f"load on {join_limited([trouble.key[1] for trouble in group])}"
     facts, node = group[0].facts, group[0].key[1]
     if not isinstance(facts, LoadFacts):
         return f"load spike on {node}"
-    return f"load {facts.load:.0f} on {node}, from {' and '.join(facts.takers[:_NAMED]) or _short(facts.brief)}"
+    return f"load {facts.load:.0f} on {node}, from {' and '.join(facts.takers[:_MAX_NAMED]) or _truncate(facts.brief)}"
 
 
-def _jump(facts: LinkFacts) -> tuple[float, float] | None:
+def _rtt_jump(facts: LinkFacts) -> tuple[float, float] | None:
     """Return a link's round-trip time before and after a jump, or None if the increase is small or absent."""
     step = facts.step
-    return step if step is not None and step[1] >= _JUMP * step[0] else None
+    return step if step is not None and step[1] >= _RTT_JUMP_FACTOR * step[0] else None
 
 
-def _short(text: str, most: int = 140) -> str:
-    return text if len(text) <= most else text[: most - 1].rstrip() + "…"
+def _truncate(text: str, limit: int = 140) -> str:
+    return text if len(text) <= limit else text[: limit - 1].rstrip() + "…"
 
 
 def _pair(subject: str) -> str:
@@ -371,7 +398,9 @@ def time_of_day(wall: float) -> str:
 # --- open questions --------------------------------------------------------------------------------------------------
 
 
-def doubts(fleet: Fleet, cause: Cause, troubles: list[Trouble], is_cause: Callable[[Trouble], bool]) -> tuple[str, ...]:
+def doubts(
+    fleet: Fleet, cause: IncidentCause, troubles: list[Trouble], is_cause: Callable[[Trouble], bool]
+) -> tuple[str, ...]:
     """Return the questions that an incident's evidence leaves open, each with a way to answer it.
 
     `troubles` are the incident's active troubles.
@@ -379,79 +408,85 @@ def doubts(fleet: Fleet, cause: Cause, troubles: list[Trouble], is_cause: Callab
     roots = [trouble for trouble in troubles if is_cause(trouble)]
     if not roots:
         return ()
-    found = []
-    first = min(roots, key=lambda each: each.began)
+    questions = []
+    first = min(roots, key=lambda item: item.started_at)
     if (
         cause.kind == "link"
         and cause.scope == "pair"
         and (first.grade == "down" or first.state in ("degraded", "slow"))
     ):
-        found.append(_which_end(fleet, cause))
+        questions.append(_link_question(fleet, cause))
     elif cause.kind == "link" and cause.scope in ("sites", "apart"):
-        found.append("what is failing between them: no node lost all of its links. Capture the tunnel traffic there")
+        questions.append(
+            "what is failing between them: no node lost all of its links. Capture the tunnel traffic there"
+        )
     elif cause.kind == "liveness" and first.state == "node down":
-        what = "they have" if cause.scope == "site" else "it has"
-        found.append(
-            f"whether {what} no power, no network, or a frozen system: no path responds. Check the console, or the "
+        subject = "they have" if cause.scope == "site" else "it has"
+        questions.append(
+            f"whether {subject} no power, no network, or a frozen system: no path responds. Check the console, or the "
             "boot ID after recovery"
         )
     elif cause.kind == "controller":
-        found.append("whether the nodes or this controller lost the network. Compare with another controller")
+        questions.append("whether the nodes or this controller lost the network. Compare with another controller")
     elif isinstance(first.facts, LoadFacts) and first.facts.kinds == ("cpu",):
-        found.append(f"which process is responsible. Add the likely ones to `report.processes` on {first.key[1]}")
+        questions.append(f"which process is responsible. Add the likely ones to `report.processes` on {first.key[1]}")
     elif isinstance(first.facts, QuorumFacts) and first.facts.unexplained:
-        found.append("why the leader keeps changing: the members' links, disks and load are fine. Check etcd's log")
+        questions.append("why the leader keeps changing: the members' links, disks and load are fine. Check etcd's log")
     elif isinstance(first.facts, QuorumFacts):
-        found += _why_missing(first.facts)
+        questions += _member_questions(first.facts)
     others = {
-        own_cause(each.key): each for each in troubles if not is_cause(each) and each.key[0] in ("load", "quorum")
+        own_cause(item.key): item for item in troubles if not is_cause(item) and item.key[0] in ("load", "quorum")
     }
-    for each in others.values():
-        if cause.kind in ("load", "link") and abs(each.began - first.began) < _SAME_MOMENT_S:
-            found.append(
-                f"whether {each.key[0]} or {cause.kind} came first: both began within {_SAME_MOMENT_S:.0f} s. Compare "
+    for item in others.values():
+        if cause.kind in ("load", "link") and abs(item.started_at - first.started_at) < _SAME_MOMENT_S:
+            questions.append(
+                f"whether {item.key[0]} or {cause.kind} came first: both began within {_SAME_MOMENT_S:.0f} s. Compare "
                 "the machines' logs"
             )
-    return tuple(each for each in found if each)
+    return tuple(item for item in questions if item)
 
 
-def _which_end(fleet: Fleet, cause: Cause) -> str:
+def _link_question(fleet: Fleet, cause: IncidentCause) -> str:
     """Return the open question of where a link fails, judging by whether each end reaches other nodes on that path.
 
     Return "" if there is no such question to ask.
     """
-    pair, path = link_of(f"{cause.target}/{cause.path}")
-    well = {node: _works(fleet, node, path, pair) for node in pair}
-    known = [node for node in pair if well[node] is not None]
-    if len(known) == 2 and all(well[node] for node in pair):
+    pair, path = parse_link(f"{cause.target}/{cause.path}")
+    reaches_others = {node: _reaches_others(fleet, node, path, pair) for node in pair}
+    with_peers = [node for node in pair if reaches_others[node] is not None]
+    if len(with_peers) == 2 and all(reaches_others[node] for node in pair):
         return (
             f"what is failing between them: both reach other nodes over {path}. Capture the tunnel traffic at both ends"
         )
-    if not known:
+    if not with_peers:
         return f"which end is failing: neither has another peer on {path}. Capture packets at both ends"
     return ""
 
 
-def _why_missing(facts: QuorumFacts) -> list[str]:
+def _member_questions(facts: QuorumFacts) -> list[str]:
     """Return the open questions about etcd members that are missing although their nodes look healthy."""
-    found = [
-        f"why etcd on {each} stopped. Check its log there" for each in facts.stopped if each not in facts.oom_killed
+    questions = [
+        f"why etcd on {member} stopped. Check its log there"
+        for member in facts.stopped
+        if member not in facts.oom_killed
     ]
-    found += [
-        f"whether etcd on {each} is frozen, waiting for its disk or short of CPU. Check that node"
-        for each in facts.stuck
+    questions += [
+        f"whether etcd on {member} is frozen, waiting for its disk or short of CPU. Check that node"
+        for member in facts.stuck
     ]
     if facts.unheard:
-        who = ", ".join(facts.unheard)
-        found.append(f"the state of etcd on {who}, because no agent reports it. Run `etcdctl endpoint status` there")
-    return found
+        members = ", ".join(facts.unheard)
+        questions.append(
+            f"the state of etcd on {members}, because no agent reports it. Run `etcdctl endpoint status` there"
+        )
+    return questions
 
 
-def _works(fleet: Fleet, node: str, path: str, but: tuple[str, str]) -> bool | None:
-    """Return whether `node` reaches any peer outside the pair `but` over `path`, or None if it has no such peer."""
+def _reaches_others(fleet: Fleet, node: str, path: str, exclude: tuple[str, str]) -> bool | None:
+    """Return whether `node` reaches any peer outside the pair `exclude` over `path`, or None if it has no such peer."""
     state = fleet.nodes.get(node)
     if state is None:
         return None
-    third = [peer for pair in fleet.pairs_of(node) for peer in pair if peer not in but]
-    seen = [found for peer in third if (found := state.link(peer, path)) is not None]
-    return any(each.link.state.value in ("up", "degraded") for each in seen) if seen else None
+    other_peers = [peer for pair in fleet.pairs_of(node) for peer in pair if peer not in exclude]
+    seen = [report_seen for peer in other_peers if (report_seen := state.link(peer, path)) is not None]
+    return any(report.link.state.value in ("up", "degraded") for report in seen) if seen else None

@@ -25,13 +25,13 @@ from typing import Final
 import msgspec
 
 from vagus_controller.core.detect.verdict import RANK, Facts, QuorumFacts, Verdict
-from vagus_controller.core.failover.policy import Failover
+from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.incidents import spikes, timeline_text
 from vagus_controller.core.incidents.correlation import Correlation
-from vagus_controller.core.incidents.incident import Incident, Lasting, State
-from vagus_controller.core.incidents.report import Ending, Event, IncidentReport, Response
-from vagus_controller.core.incidents.scopes import Cause, Key, Trouble, judge, link_of
+from vagus_controller.core.incidents.incident import Incident, IncidentRecord, IncidentState
+from vagus_controller.core.incidents.report import Ending, IncidentEvent, IncidentReport, ResponseCounts
+from vagus_controller.core.incidents.scopes import IncidentCause, Key, Trouble, classify_verdict, parse_link
 from vagus_controller.models.records import IncidentBrief, IncidentView, LedgerEntry, Refused, Severity
 from vagus_protocol.json_text import from_json
 from vagus_protocol.metrics import SENSORS
@@ -39,14 +39,14 @@ from vagus_protocol.metrics import SENSORS
 # Seconds before a new incident is announced. A higher value groups more consequences; a lower one alerts sooner.
 SETTLE_S: Final = 5.0
 # Maximum seconds that an announcement waits for a node's report. A metered node may report only every 5 minutes.
-SETTLE_MOST_S: Final = 30.0
+MAX_SETTLE_S: Final = 30.0
 # Seconds to wait before alerting on nodes that have never reported. In a new installation, the controller runs for
 # minutes before the agents do.
 _INSTALL_S: Final = 900.0
 # Seconds that a lost quorum waits for the verdict on late members. A dead node is detected in about 10 s.
-_JUDGED_S: Final = 15.0
+_VERDICT_WAIT_S: Final = 15.0
 HOLD_S: Final = 30.0
-HOLD_MOST_S: Final = 900.0
+MAX_HOLD_S: Final = 900.0
 REOPEN_S: Final = 900.0
 # Seconds after a restart before slow detectors can confirm a recovery. Leader changes are counted over five minutes,
 # and high temperature is reported after four.
@@ -56,23 +56,23 @@ _CHURN_S: Final = 300.0
 _OUTLASTS_S: Final = 30.0
 _LINGERS_S: Final = 120.0
 # A trouble that began after its cause ended may be a briefly flapping path, so it is released only after this long.
-_WAVERS_S: Final = 15.0
+_FLAP_GRACE_S: Final = 15.0
 _REVIEW_S: Final = 2.0
 # A trouble that returns after more than this many seconds counts as a new trouble.
-_SAME_S: Final = 30.0
+_SAME_TROUBLE_S: Final = 30.0
 # Seconds that an ended incident stays in memory, to accept notes and record late actions such as a failback.
-_KEPT_S: Final = 3600.0
-_MOST_KEPT: Final = 200
-_MOST_SHOWN: Final = 1000
+_RETENTION_S: Final = 3600.0
+_MAX_ENDED: Final = 200
+_MAX_SHOWN: Final = 1000
 _ACTION_WAITS_S: Final = 10.0
-_MOST_ACTIONS: Final = 10_000
+_MAX_ACTIONS: Final = 10_000
 # Maximum new troubles handled per tick, at about 50 µs each. Thousands begin at once when a network fails.
-_MOST_NEW: Final = 500
+_MAX_NEW_PER_TICK: Final = 500
 _MOVES: Final = ("failover", "failback", "switchover", "adopt", "revert")
 _ACTIONS: Final = (*_MOVES, "hold", "recommend", "refuse")
-_LOUD: Final = (Severity.WARNING, Severity.CRITICAL)
+_ALERTING: Final = (Severity.WARNING, Severity.CRITICAL)
 # States that a restarted controller detects again only after several minutes of observation.
-_SLOW_TO_SHOW: Final = (
+_SLOW_TO_DETECT: Final = (
     "churning",
     "undervoltage",
     "thermal-throttling",
@@ -94,7 +94,7 @@ class _SavedTrouble(msgspec.Struct, array_like=True):
 
 
 class _SavedIncident(msgspec.Struct):
-    kept: Lasting
+    kept: IncidentRecord
     age_s: float
     quiet_s: float | None
     ended_s: float | None
@@ -116,7 +116,7 @@ class Incidents:
     def __init__(
         self,
         fleet: Fleet,
-        failover: Failover,
+        failover: FailoverPolicy,
         members: Callable[[], frozenset[str]],
         new_id: Callable[[int], int],
         unfit: Callable[[], Mapping[Pair, str]],
@@ -126,35 +126,35 @@ class Incidents:
         self._failover = failover
         self._members = members
         self._new_id = new_id
-        self._newest = 0
+        self._last_id = 0
         self._correlation = Correlation(fleet, failover, members, missing)
         # ID → ended incident, oldest first
         self._ended: dict[int, Incident] = {}
         self._pending: dict[Key, Verdict] = {}
-        # `_churned` holds the restored troubles whose recovery cannot be confirmed soon after a restart. `_early` holds
-        # their good verdicts until `_CHURN_S` after `_restored_at`.
-        self._churned: set[Key] = set()
-        self._early: dict[Key, Verdict] = {}
+        # `_unconfirmed` holds the restored troubles whose recovery cannot be confirmed soon after a restart.
+        # `_deferred` holds their good verdicts until `_CHURN_S` after `_restored_at`.
+        self._unconfirmed: set[Key] = set()
+        self._deferred: dict[Key, Verdict] = {}
         self._restored_at = -math.inf
         self._actions: list[tuple[float, LedgerEntry]] = []
         self._late: set[str] = set()
         self._unfit = unfit
         # pair name → "stuck" (cannot fail over) or "unfit" (failed its last drill)
         self._stuck: dict[str, str] = {}
-        self._in_doubt = True
+        self._no_contact = True
         self._topology = 0
         self._review_at = -math.inf
         self._changed: dict[int, Incident] = {}
 
     # --- inputs ------------------------------------------------------------------------------------------------------
 
-    def verdicts(self, news: Iterable[Verdict]) -> None:
-        for verdict in news:
+    def on_verdicts(self, verdicts: Iterable[Verdict]) -> None:
+        for verdict in verdicts:
             self._pending[(verdict.kind, verdict.subject)] = verdict
 
-    def acted(self, entry: LedgerEntry, now: float) -> None:
+    def on_action(self, entry: LedgerEntry, now: float) -> None:
         """Queue a new or updated ledger entry for the timeline of the incident that it concerns."""
-        if entry.action in _ACTIONS and "--" in entry.subject and len(self._actions) < _MOST_ACTIONS:
+        if entry.action in _ACTIONS and "--" in entry.subject and len(self._actions) < _MAX_ACTIONS:
             self._actions.append((now, entry))
 
     def tick(self, now: float, at: float) -> list[IncidentReport]:
@@ -162,78 +162,82 @@ class Incidents:
 
         `at` is the Unix time, used only for display.
         """
-        began: list[Trouble] = []
-        if self._early and now - self._restored_at >= _CHURN_S:
-            self._pending = self._early | self._pending
-            self._early = {}
+        new_troubles: list[Trouble] = []
+        if self._deferred and now - self._restored_at >= _CHURN_S:
+            self._pending = self._deferred | self._pending
+            self._deferred = {}
         observer = self._pending.pop(("controller", self._fleet.config.name), None)
         if observer is not None:
-            self._in_doubt = observer.state != "connected"
-            self._hear(observer, began, now, at)
+            self._no_contact = observer.state != "connected"
+            self._apply_verdict(observer, new_troubles, now, at)
         quorum = self._pending.get(("quorum", self._fleet.config.fleet))
-        if self._in_doubt and quorum is not None and quorum.state in ("lost", "healthy"):
-            self._hear(self._pending.pop((quorum.kind, quorum.subject)), began, now, at)
-        while self._pending and not self._in_doubt and len(began) < _MOST_NEW:
-            self._hear(self._pending.pop(next(iter(self._pending))), began, now, at)
-        if not self._in_doubt:
-            self._correlation.scopes.age(now)
-            self._hear_stuck(began, now, at)
+        if self._no_contact and quorum is not None and quorum.state in ("lost", "healthy"):
+            self._apply_verdict(self._pending.pop((quorum.kind, quorum.subject)), new_troubles, now, at)
+        while self._pending and not self._no_contact and len(new_troubles) < _MAX_NEW_PER_TICK:
+            self._apply_verdict(self._pending.pop(next(iter(self._pending))), new_troubles, now, at)
+        if not self._no_contact:
+            self._correlation.scopes.expire(now)
+            self._check_stuck_pairs(new_troubles, now, at)
             if self._topology != self._fleet.topology:
                 self._topology = self._fleet.topology
-                self._forget_gone(now, at)
+                self._end_removed_links(now, at)
         # Skip verdicts about links that have since been removed from the configuration.
-        self._correlation.place([trouble for trouble in began if not self._is_gone(trouble.key)], now, at)
-        if not (self._in_doubt or self._pending):
+        self._correlation.assign([trouble for trouble in new_troubles if not self._is_removed(trouble.key)], now, at)
+        if not (self._no_contact or self._pending):
             self._review(now, at)
         self._close_merged(now, at)
-        self._take_actions(now, at)
+        self._apply_actions(now, at)
         for incident in list(self._correlation.live.values()):
-            self._follow(incident, now, at)
-        self._forget_old(now)
+            self._advance(incident, now, at)
+        self._prune_ended(now)
         changed, self._changed = self._changed, {}
         return [incident.report(now) for incident in changed.values()]
 
-    def _hear(self, verdict: Verdict, began: list[Trouble], now: float, at: float) -> None:
-        key, how = (verdict.kind, verdict.subject), judge(verdict)
+    def _apply_verdict(self, verdict: Verdict, new_troubles: list[Trouble], now: float, at: float) -> None:
+        key, health = (verdict.kind, verdict.subject), classify_verdict(verdict)
         if verdict.kind == "liveness":
             if verdict.state == "late":
                 self._late.add(verdict.subject)
             else:
                 self._late.discard(verdict.subject)
-        home = self._correlation.of(key)
-        trouble = home.troubles[key] if home is not None else None
-        self._early.pop(key, None)
+        incident = self._correlation.incident_for(key)
+        trouble = incident.troubles[key] if incident is not None else None
+        self._deferred.pop(key, None)
         if verdict.kind == "machine" and verdict.facts.remedy != (trouble.facts.remedy if trouble else ""):
             self._explain_links_again(verdict.subject)
-        if how == "unsure":
+        if health == "unsure":
             return
-        if how == "good" and key in self._churned and now - self._restored_at < _CHURN_S:
-            self._early[key] = verdict
+        if health == "good" and key in self._unconfirmed and now - self._restored_at < _CHURN_S:
+            self._deferred[key] = verdict
             return
-        if how == "good":
-            self._end(key, verdict, now, at)
-        elif home is None or trouble is None:
-            began.append(Trouble(verdict, now))
-        elif trouble.over is not None and (now - trouble.over > _SAME_S or self._correlation.is_another(trouble)):
-            self._correlation.leave(key)
-            began.append(Trouble(verdict, now))
+        if health == "good":
+            self._end_trouble(key, verdict, now, at)
+        elif incident is None or trouble is None:
+            new_troubles.append(Trouble(verdict, now))
+        elif trouble.ended_at is not None and (
+            now - trouble.ended_at > _SAME_TROUBLE_S or self._correlation.has_new_cause(trouble)
+        ):
+            self._correlation.detach(key)
+            new_troubles.append(Trouble(verdict, now))
         else:
-            if trouble.over is not None and verdict.kind == "controller":
-                trouble.seen = now
-            same = trouble.over is None and (trouble.state, trouble.severity) == (verdict.state, verdict.severity)
-            if trouble.verdict is None or _differ(trouble.facts, verdict.facts):
-                home.changed = True
-                home.joined = home.joined or not {trouble.state, *trouble.problems}.issuperset(verdict.facts.problems)
-            oom_is_news = not set(_oom_killed(trouble.facts)).issuperset(_oom_killed(verdict.facts))
+            if trouble.ended_at is not None and verdict.kind == "controller":
+                trouble.detected_at = now
+            same = trouble.ended_at is None and (trouble.state, trouble.severity) == (verdict.state, verdict.severity)
+            if trouble.verdict is None or _facts_differ(trouble.facts, verdict.facts):
+                incident.changed = True
+                incident.joined = incident.joined or not {trouble.state, *trouble.problems}.issuperset(
+                    verdict.facts.problems
+                )
+            has_new_oom = not set(_oom_killed(trouble.facts)).issuperset(_oom_killed(verdict.facts))
             trouble.verdict, trouble.problems = verdict, verdict.facts.problems
             if not same:
                 trouble.state, trouble.severity = verdict.state, verdict.severity
                 # Every loss of quorum reopens the incident, even if an operator resolved an earlier loss.
-                home.joined = home.joined or (key[0], verdict.state) == ("quorum", "lost")
-                home.told(trouble, at)
-                self._correlation.changed(trouble, now, at)
-            elif oom_is_news:
-                self._correlation.cause_found(trouble, now, at)
+                incident.joined = incident.joined or (key[0], verdict.state) == ("quorum", "lost")
+                incident.add_verdict_step(trouble, at)
+                self._correlation.on_changed(trouble, now, at)
+            elif has_new_oom:
+                self._correlation.on_cause_found(trouble, now, at)
 
     def _explain_links_again(self, node: str) -> None:
         """Refresh the incidents about the node's links, because their explanation may name an OOM kill of Tailscale."""
@@ -241,25 +245,27 @@ class Incidents:
             if incident.cause.kind == "link" and node in incident.cause.target.split("--"):
                 incident.changed = True
 
-    def _end(self, key: Key, how: Verdict | Ending, now: float, at: float) -> None:
-        trouble, home = self._correlation.lasting(key), self._correlation.of(key)
-        if trouble is not None and home is not None:
-            trouble.over = now
-            self._correlation.ended(trouble, at)
-            heading, line = timeline_text.recovery(key[0], how)
-            home.step("verdict", heading, key[1], line, Severity.OK, at)
+    def _end_trouble(self, key: Key, ending: Verdict | Ending, now: float, at: float) -> None:
+        trouble, incident = self._correlation.active_trouble(key), self._correlation.incident_for(key)
+        if trouble is not None and incident is not None:
+            trouble.ended_at = now
+            self._correlation.on_ended(trouble, at)
+            heading, line = timeline_text.recovery(key[0], ending)
+            incident.add_step("verdict", heading, key[1], line, Severity.OK, at)
 
-    def _hear_stuck(self, began: list[Trouble], now: float, at: float) -> None:
+    def _check_stuck_pairs(self, new_troubles: list[Trouble], now: float, at: float) -> None:
         """Create verdicts for the pairs that cannot fail over or failed their last drill. No detector reports these."""
         stuck = {"--".join(pair): pair for pair in self._failover.stuck()}
-        unfit = {"--".join(pair): why for pair, why in self._unfit().items()}
+        unfit = {"--".join(pair): failure for pair, failure in self._unfit().items()}
         for name in sorted(self._stuck.keys() - stuck.keys() - unfit.keys()):
-            self._end(("stuck", name), Ending.DRILL_PASSED if self._stuck[name] == "unfit" else Ending.UNSTUCK, now, at)
+            self._end_trouble(
+                ("stuck", name), Ending.DRILL_PASSED if self._stuck[name] == "unfit" else Ending.UNSTUCK, now, at
+            )
             del self._stuck[name]
         for name in sorted(stuck.keys() | unfit.keys()):
             state = "stuck" if name in stuck else "unfit"
-            known = self._correlation.lasting(("stuck", name))
-            if self._stuck.get(name) == state and known is not None and known.verdict is not None:
+            trouble = self._correlation.active_trouble(("stuck", name))
+            if self._stuck.get(name) == state and trouble is not None and trouble.verdict is not None:
                 continue
             self._stuck[name] = state
             severity, brief = Severity.WARNING, unfit.get(name, "")
@@ -272,18 +278,18 @@ class Incidents:
                 severity, reason, evidence = Severity.CRITICAL, waiting.reason, waiting.evidence
                 brief = waiting.brief
             verdict = Verdict("stuck", name, state, severity, reason, evidence, now, Facts(brief=brief))
-            self._hear(verdict, began, now, at)
+            self._apply_verdict(verdict, new_troubles, now, at)
 
-    def _forget_gone(self, now: float, at: float) -> None:
+    def _end_removed_links(self, now: float, at: float) -> None:
         """End the troubles of links that have been removed from the configuration."""
-        for key in self._correlation.links():
-            if self._is_gone(key):
-                self._end(key, Ending.UNCONFIGURED, now, at)
+        for key in self._correlation.link_keys():
+            if self._is_removed(key):
+                self._end_trouble(key, Ending.UNCONFIGURED, now, at)
 
-    def _is_gone(self, key: Key) -> bool:
+    def _is_removed(self, key: Key) -> bool:
         if key[0] not in ("link", "stuck"):
             return False
-        pair, path = link_of(key[1])
+        pair, path = parse_link(key[1])
         return not self._fleet.has(pair) or (path != "" and path not in self._fleet.paths_of(pair))
 
     # --- announcing and closing incidents ----------------------------------------------------------------------------
@@ -297,316 +303,334 @@ class Incidents:
         if due:
             self._review_at = now + _REVIEW_S
         for incident in list(self._correlation.live.values()):
-            if id(incident) not in self._correlation.live or (incident.kept.id and not due):
+            if id(incident) not in self._correlation.live or (incident.record.id and not due):
                 continue
-            if incident.kept.id:
+            if incident.record.id:
                 incident.review(self._carries, now)
-                self._end_removed(incident, now, at)
+                self._end_removed_nodes(incident, now, at)
             elif now - incident.opened < SETTLE_S:
                 continue
             orphans = [
-                each for each in incident.orphans() if each.verdict is not None or now - self._restored_at >= _LINGERS_S
+                trouble
+                for trouble in incident.orphans()
+                if trouble.verdict is not None or now - self._restored_at >= _LINGERS_S
             ]
-            if orphans and incident.kept.id:
+            if orphans and incident.record.id:
                 since = incident.recovered_at()
-                orphans = [each for each in orphans if now - since >= _grace(each) and now - each.seen >= _WAVERS_S]
+                orphans = [
+                    trouble
+                    for trouble in orphans
+                    if now - since >= _grace_s(trouble) and now - trouble.detected_at >= _FLAP_GRACE_S
+                ]
             if orphans:
                 self._correlation.release(incident, orphans, now, at)
-                if not incident.bad():
+                if not incident.active_troubles():
                     incident.quiet_since = incident.recovered_at()
 
-    def _end_removed(self, incident: Incident, now: float, at: float) -> None:
+    def _end_removed_nodes(self, incident: Incident, now: float, at: float) -> None:
         """End the restored troubles of nodes that have left the fleet, because no verdict will ever end them."""
-        if now - self._restored_at < SETTLE_MOST_S:
+        if now - self._restored_at < MAX_SETTLE_S:
             return
-        for trouble in incident.bad():
+        for trouble in incident.active_troubles():
             kind, node = trouble.key
             if trouble.verdict is None and kind in ("liveness", "load", "machine") and node not in self._fleet.nodes:
-                self._end(trouble.key, Ending.UNCONFIGURED, now, at)
+                self._end_trouble(trouble.key, Ending.UNCONFIGURED, now, at)
 
-    def _follow(self, incident: Incident, now: float, at: float) -> None:
-        if self._in_doubt and incident.cause.kind != "controller" and incident.lost_quorum() is None:
+    def _advance(self, incident: Incident, now: float, at: float) -> None:
+        if self._no_contact and incident.cause.kind != "controller" and incident.lost_quorum() is None:
             return
         if incident.changed:
-            incident.weigh(self._fleet, self._carries)
-            bad = bool(incident.bad())
-            if bad:
+            incident.refresh(self._fleet, self._carries)
+            is_active = bool(incident.active_troubles())
+            if is_active:
                 incident.quiet_since = None
             elif incident.quiet_since is None:
                 incident.quiet_since = now
-            if incident.kept.id:
-                incident.kept.did = self._did(incident)
-        kept = incident.kept
+            if incident.record.id:
+                incident.record.did = self._describe_response(incident)
+        record = incident.record
         quiet_s = None if incident.quiet_since is None else now - incident.quiet_since
-        if kept.id == 0:
-            if self._is_news(incident, now):
+        if record.id == 0:
+            if self._should_announce(incident, now):
                 self._announce(incident, now, at)
-                kept = incident.kept
-            elif quiet_s is not None and (quiet_s >= HOLD_S or _only_awaited(incident)):
+                record = incident.record
+            elif quiet_s is not None and (quiet_s >= HOLD_S or _was_only_unknown(incident)):
                 self._correlation.drop(incident)
                 return
-        elif kept.state == "resolved" and incident.worse_than_resolved():
+        elif record.state == "resolved" and incident.is_worse_than_resolved():
             incident.reopen()
             incident.since = now
-            incident.event(Event.GREW, at, incident.severity)
-        if kept.id and quiet_s is not None and quiet_s >= _hold(incident):
+            incident.add_event(IncidentEvent.GREW, at, incident.severity)
+        if record.id and quiet_s is not None and quiet_s >= _hold_s(incident):
             self._correlation.drop(incident)
-            if kept.state == "open":
-                incident.event(Event.OVER, at, Severity.OK, duration_s=quiet_s)
+            if record.state == "open":
+                incident.add_event(IncidentEvent.OVER, at, Severity.OK, duration_s=quiet_s)
                 self._close(incident, "over", now - quiet_s, at - quiet_s)
             else:
-                self._ended[kept.id] = incident
+                self._ended[record.id] = incident
                 incident.conclude()
-        if incident.changed and kept.id and not self._is_undecided(incident, now):
-            incident.tell()
-            self._changed[kept.id] = incident
+        if incident.changed and record.id and not self._is_undecided(incident, now):
+            incident.flush_steps()
+            self._changed[record.id] = incident
             incident.changed = False
 
     def _carries(self, pair: Pair, path: str) -> bool:
         return self._failover.intent(self._fleet, pair).path == path
 
-    def _is_news(self, incident: Incident, now: float) -> bool:
-        lasted = now - incident.opened
-        if lasted < SETTLE_S:
+    def _should_announce(self, incident: Incident, now: float) -> bool:
+        age_s = now - incident.opened
+        if age_s < SETTLE_S:
             return False
         if incident.quiet_since is not None:
             # Announce an incident that vagus acted on, however short it was.
             return incident.acted
-        if incident.severity not in _LOUD:
-            wait = _INSTALL_S if self._awaits_installation(incident, now) else SETTLE_MOST_S
-            return incident.severity is Severity.UNKNOWN and lasted >= wait
+        if incident.severity not in _ALERTING:
+            wait = _INSTALL_S if self._awaits_installation(incident, now) else MAX_SETTLE_S
+            return incident.severity is Severity.UNKNOWN and age_s >= wait
         if incident.cause.kind == "controller":
             # Brief loss of contact is normal while the controller or broker starts, so time each loss separately.
-            return now - max(trouble.seen for trouble in incident.bad()) >= SETTLE_MOST_S
-        most = SETTLE_MOST_S if incident.lost_quorum() is None else _JUDGED_S
-        return lasted >= most or not self._waits(incident)
+            return now - max(trouble.detected_at for trouble in incident.active_troubles()) >= MAX_SETTLE_S
+        max_wait_s = MAX_SETTLE_S if incident.lost_quorum() is None else _VERDICT_WAIT_S
+        return age_s >= max_wait_s or not self._awaits_reports(incident)
 
     def _awaits_installation(self, incident: Incident, now: float) -> bool:
         """Return whether the incident concerns only nodes that have never reported, or only just began to."""
         nodes = (self._fleet.nodes.get(subject) if kind == "liveness" else None for kind, subject in incident.troubles)
         return all(
-            node is not None and (node.first_seen is None or now - node.first_seen < SETTLE_MOST_S) for node in nodes
+            node is not None and (node.first_seen is None or now - node.first_seen < MAX_SETTLE_S) for node in nodes
         )
 
-    def _waits(self, incident: Incident) -> bool:
+    def _awaits_reports(self, incident: Incident) -> bool:
         """Return whether a node involved has neither reported since the incident began nor received a verdict."""
         nodes: set[str] = set()
         for (kind, subject), trouble in incident.troubles.items():
             if kind in ("link", "stuck"):
-                nodes.update(link_of(subject)[0], trouble.relays)
+                nodes.update(parse_link(subject)[0], trouble.relays)
             elif kind == "liveness":
                 site = self._fleet.nodes[subject].site if subject in self._fleet.nodes else ""
                 nodes.update(name for name in self._late if site and self._fleet.nodes[name].site == site)
             elif kind == "quorum":
                 nodes.update(self._late & self._members())
         for node in nodes:
-            if self._correlation.lasting(("liveness", node)) is None and self._fleet.nodes.get(node) is not None:
-                heard = self._fleet.nodes[node].report_at
-                if node in self._late or heard is None or heard < incident.opened:
+            if self._correlation.active_trouble(("liveness", node)) is None and self._fleet.nodes.get(node) is not None:
+                reported_at = self._fleet.nodes[node].report_at
+                if node in self._late or reported_at is None or reported_at < incident.opened:
                     return True
         return False
 
     def _is_undecided(self, incident: Incident, now: float) -> bool:
         """Return whether quorum is lost and a late member may still turn out to be dead, which would be the cause."""
         quorum = incident.lost_quorum()
-        return quorum is not None and now - quorum.seen < _JUDGED_S and not self._late.isdisjoint(self._members())
+        return (
+            quorum is not None
+            and now - quorum.detected_at < _VERDICT_WAIT_S
+            and not self._late.isdisjoint(self._members())
+        )
 
     def _announce(self, incident: Incident, now: float, at: float) -> None:
-        kept = incident.kept
+        record = incident.record
         for past in reversed(self._ended.values()):
             since = now - (past.ended or now)
-            if past.cause != incident.cause or past.kept.state not in ("over", "resolved"):
+            if past.cause != incident.cause or past.record.state not in ("over", "resolved"):
                 continue
-            if _recurs(incident, past):
-                del self._ended[past.kept.id]
+            if _is_recurrence(incident, past):
+                del self._ended[past.record.id]
                 incident.recur(past)
-            elif since <= REOPEN_S and not past.kept.spike_causes:
-                del self._ended[past.kept.id]
-                incident.become(past)
+            elif since <= REOPEN_S and not past.record.spike_causes:
+                del self._ended[past.record.id]
+                incident.take_over(past)
                 incident.reopen()
             else:
                 continue
-            incident.event(Event.RETURNED, at, incident.severity, duration_s=since)
+            incident.add_event(IncidentEvent.RETURNED, at, incident.severity, duration_s=since)
             break
         else:
-            kept.id = self._newest = self._new_id(self._newest)
+            record.id = self._last_id = self._new_id(self._last_id)
         incident.changed = True
-        incident.weigh(self._fleet, self._carries)
-        incident.kept.did = self._did(incident)
+        incident.refresh(self._fleet, self._carries)
+        incident.record.did = self._describe_response(incident)
 
-    def _close(self, incident: Incident, state: State, now: float, at: float) -> None:
-        kept = incident.kept
-        kept.state, kept.ended_at, incident.ended = state, at, now
+    def _close(self, incident: Incident, state: IncidentState, now: float, at: float) -> None:
+        record = incident.record
+        record.state, record.ended_at, incident.ended = state, at, now
         incident.conclude()
-        incident.tell()
+        incident.flush_steps()
         incident.changed = False
-        self._ended[incident.kept.id] = self._changed[incident.kept.id] = incident
+        self._ended[incident.record.id] = self._changed[incident.record.id] = incident
 
     def _close_merged(self, now: float, at: float) -> None:
         merged, self._correlation.merged = self._correlation.merged, []
-        for source, home in merged:
+        for source, target in merged:
             if source.is_open:
-                source.kept.merged_into = home.kept.id
+                source.record.merged_into = target.record.id
                 self._close(source, "merged", now, at)
             else:
-                self._ended[source.kept.id] = source
+                self._ended[source.record.id] = source
 
-    def _forget_old(self, now: float) -> None:
-        for number, past in list(self._ended.items()):
-            if now - (past.ended or now) > (spikes.RECURS_S if past.kept.spike_causes else _KEPT_S):
-                del self._ended[number]
-        while len(self._ended) > _MOST_KEPT:
+    def _prune_ended(self, now: float) -> None:
+        for incident_id, past in list(self._ended.items()):
+            if now - (past.ended or now) > (spikes.RECURS_S if past.record.spike_causes else _RETENTION_S):
+                del self._ended[incident_id]
+        while len(self._ended) > _MAX_ENDED:
             del self._ended[next(iter(self._ended))]
 
     # --- actions by vagus --------------------------------------------------------------------------------------------
 
-    def _take_actions(self, now: float, at: float) -> None:
+    def _apply_actions(self, now: float, at: float) -> None:
         actions, self._actions = self._actions, []
-        for heard, entry in actions:
-            incident = self._concerned(entry.subject)
+        for queued_at, entry in actions:
+            incident = self._incident_for_pair(entry.subject)
             if incident is None:
-                if now - heard < _ACTION_WAITS_S:
-                    self._actions.append((heard, entry))
+                if now - queued_at < _ACTION_WAITS_S:
+                    self._actions.append((queued_at, entry))
                 continue
             incident.acted = incident.acted or (entry.action in _MOVES and entry.who == "vagus")
             severity = Severity.WARNING if entry.action in ("hold", "refuse") else Severity.INFO
-            incident.step("action", entry.action, entry.subject, timeline_text.action(entry), severity, at)
+            incident.add_step("action", entry.action, entry.subject, timeline_text.action(entry), severity, at)
             if id(incident) not in self._correlation.live:
-                incident.kept.did = self._did(incident)
-                incident.tell()
+                incident.record.did = self._describe_response(incident)
+                incident.flush_steps()
                 incident.changed = False
-                self._changed[incident.kept.id] = incident
+                self._changed[incident.record.id] = incident
 
-    def _concerned(self, subject: str) -> Incident | None:
-        pair, _ = link_of(subject)
+    def _incident_for_pair(self, subject: str) -> Incident | None:
+        pair, _ = parse_link(subject)
         paths = self._fleet.paths_of(pair)
         keys: list[Key] = [("stuck", subject), *(("link", f"{subject}/{path}") for path in paths)]
         for key in (*keys, ("liveness", pair[0]), ("liveness", pair[1])):
-            if self._correlation.lasting(key) is not None:
-                return self._correlation.of(key)
-        every = [*self._correlation.live.values(), *reversed(self._ended.values())]
-        return next((each for each in every if pair in each.moved), None)
+            if self._correlation.active_trouble(key) is not None:
+                return self._correlation.incident_for(key)
+        incidents = [*self._correlation.live.values(), *reversed(self._ended.values())]
+        return next((incident for incident in incidents if pair in incident.moved), None)
 
-    def _did(self, incident: Incident) -> str:
+    def _describe_response(self, incident: Incident) -> str:
         """Return a sentence that describes what vagus did about the incident."""
-        by: dict[str, int] = {}
-        trial = back = asks = 0
-        stuck = {link_of(each.key[1])[0] for each in incident.bad() if each.state == "stuck"}
+        moved_by_path: dict[str, int] = {}
+        trial = back = awaiting_approval = 0
+        stuck = {parse_link(trouble.key[1])[0] for trouble in incident.active_troubles() if trouble.state == "stuck"}
         # A link trouble that was released from another incident began before this incident opened.
-        began = min([incident.opened, *(each.began for key, each in incident.troubles.items() if key[0] == "link")])
+        started_at = min(
+            [incident.opened, *(trouble.started_at for key, trouble in incident.troubles.items() if key[0] == "link")]
+        )
         for pair in incident.pairs:
             paths, intent = self._fleet.paths_of(pair), self._failover.intents.get(pair)
             waiting = self._failover.waiting(pair)
             if waiting is not None:
-                asks += waiting.kind == "recommend"
+                awaiting_approval += waiting.kind == "recommend"
             if intent is not None and paths and intent.path != paths[0] and intent.origin != "operator":
-                if intent.since >= began - SETTLE_S:
+                if intent.since >= started_at - SETTLE_S:
                     incident.moved.add(pair)
                     if intent.trial_from:
                         trial += 1
                     elif pair not in stuck:
-                        by[intent.path] = by.get(intent.path, 0) + 1
+                        moved_by_path[intent.path] = moved_by_path.get(intent.path, 0) + 1
             elif pair in incident.moved:
                 back += 1
         return timeline_text.response(
-            Response(by, trial, back, len(stuck) if incident.cause.kind != "liveness" else 0, asks)
+            ResponseCounts(
+                moved_by_path, trial, back, len(stuck) if incident.cause.kind != "liveness" else 0, awaiting_approval
+            )
         )
 
     # --- operator actions --------------------------------------------------------------------------------------------
 
     def acknowledge(self, incident_id: int, who: str, now: float, at: float) -> IncidentView:
-        incident = self._open_one(incident_id)
-        incident.kept.acknowledged_by, incident.kept.acknowledged_at = who, at
-        incident.event(Event.ACKNOWLEDGED, at, who=who)
-        return self._done(incident, now)
+        incident = self._get_open(incident_id)
+        incident.record.acknowledged_by, incident.record.acknowledged_at = who, at
+        incident.add_event(IncidentEvent.ACKNOWLEDGED, at, who=who)
+        return self._commit(incident, now)
 
     def note(self, incident_id: int, text: str, who: str, now: float, at: float) -> IncidentView:
-        incident = self._known(incident_id)
-        incident.write(text, who, at)
-        return self._done(incident, now)
+        incident = self._get(incident_id)
+        incident.add_note(text, who, at)
+        return self._commit(incident, now)
 
     def resolve(self, incident_id: int, note: str, who: str, now: float, at: float) -> IncidentView:
         """Close an incident by hand, even if its troubles continue. A new or worse trouble reopens it."""
-        incident = self._open_one(incident_id)
+        incident = self._get_open(incident_id)
         incident.resolve(who, note, now, at)
-        return self._done(incident, now)
+        return self._commit(incident, now)
 
     def remark(self, incident_id: int, text: str, at: float) -> None:
         """Add a line to the incident's timeline. Do nothing if the incident is unknown."""
         try:
-            incident = self._known(incident_id)
+            incident = self._get(incident_id)
         except KeyError:
             return
-        incident.step("incident", text, incident.cause.subject, text, Severity.INFO, at)
-        incident.tell()
+        incident.add_step("incident", text, incident.cause.subject, text, Severity.INFO, at)
+        incident.flush_steps()
         self._changed[incident_id] = incident
 
-    def _done(self, incident: Incident, now: float) -> IncidentView:
-        incident.tell()
+    def _commit(self, incident: Incident, now: float) -> IncidentView:
+        incident.flush_steps()
         # The next tick returns the changed incident to the subscribers.
-        self._changed[incident.kept.id] = incident
+        self._changed[incident.record.id] = incident
         return incident.view(now)
 
-    def _open_one(self, incident_id: int) -> Incident:
-        incident = self._known(incident_id)
+    def _get_open(self, incident_id: int) -> Incident:
+        incident = self._get(incident_id)
         if not incident.is_open:
-            raise Refused(timeline_text.not_open(incident_id, incident.kept.state, incident.kept.merged_into))
+            raise Refused(timeline_text.not_open(incident_id, incident.record.state, incident.record.merged_into))
         return incident
 
-    def _known(self, incident_id: int) -> Incident:
-        found = self._ended.get(incident_id)
-        if found is None:
-            found = next((each for each in self._correlation.live.values() if each.kept.id == incident_id), None)
-        if found is None or not incident_id:
+    def _get(self, incident_id: int) -> Incident:
+        incident = self._ended.get(incident_id)
+        if incident is None:
+            incident = next(
+                (candidate for candidate in self._correlation.live.values() if candidate.record.id == incident_id), None
+            )
+        if incident is None or not incident_id:
             raise KeyError(str(incident_id))
-        return found
+        return incident
 
-    def move(self, by_s: float, since: float) -> list[int]:
+    def shift_time(self, by_s: float, since: float) -> list[int]:
         """Shift all timestamps from `since` onwards by `by_s` seconds, after the wall clock was corrected.
 
         Return the IDs of the affected incidents. The next tick reports them as changed.
         """
-        found = [*self._correlation.live.values(), *self._ended.values()]
-        for incident in found:
-            incident.move(by_s, since)
-        news = {incident.kept.id: incident for incident in found if incident.kept.id}
-        self._changed |= news
-        return [*news]
+        incidents = [*self._correlation.live.values(), *self._ended.values()]
+        for incident in incidents:
+            incident.shift_time(by_s, since)
+        announced = {incident.record.id: incident for incident in incidents if incident.record.id}
+        self._changed |= announced
+        return [*announced]
 
     # --- views -------------------------------------------------------------------------------------------------------
 
     def find(self, incident_id: int, now: float) -> IncidentView:
         """Return an incident. Raise `KeyError` if it does not exist or ended long ago."""
-        return self._known(incident_id).view(now)
+        return self._get(incident_id).view(now)
 
-    def every(self, now: float) -> list[IncidentReport]:
+    def reports(self, now: float) -> list[IncidentReport]:
         """Return reports for all open and recently ended incidents."""
-        news = [incident for incident in self._correlation.live.values() if incident.kept.id]
-        return [incident.report(now) for incident in (*news, *self._ended.values())]
+        announced = [incident for incident in self._correlation.live.values() if incident.record.id]
+        return [incident.report(now) for incident in (*announced, *self._ended.values())]
 
     def open(self, now: float) -> tuple[IncidentView, ...]:
         """Return the open incidents, most severe first and then newest first."""
-        return tuple(incident.view(now) for incident in self._shown())
+        return tuple(incident.view(now) for incident in self._sorted_open())
 
     def briefs(self, now: float) -> tuple[IncidentBrief, ...]:
-        return tuple(incident.brief(now) for incident in self._shown()[:_MOST_SHOWN])
+        return tuple(incident.brief(now) for incident in self._sorted_open()[:_MAX_SHOWN])
 
-    def _shown(self) -> list[Incident]:
+    def _sorted_open(self) -> list[Incident]:
         shown = [incident for incident in self._correlation.live.values() if incident.is_open]
-        return sorted(shown, key=lambda each: (-RANK.index(each.severity), -each.kept.id))
+        return sorted(shown, key=lambda each: (-RANK.index(each.severity), -each.record.id))
 
     # --- saving and restoring state ----------------------------------------------------------------------------------
 
-    def unannounced(self) -> frozenset[Cause]:
+    def unannounced(self) -> frozenset[IncidentCause]:
         """Return the causes of unannounced incidents that vagus has acted on.
 
         Such an incident is always notified, however short it was, so it has to be saved.
         """
-        return frozenset(each.cause for each in self._correlation.live.values() if each.acted and not each.kept.id)
+        return frozenset(
+            incident.cause for incident in self._correlation.live.values() if incident.acted and not incident.record.id
+        )
 
-    def saved(self, now: float) -> bytes:
-        every = [*self._correlation.live.values(), *self._ended.values()]
-        return msgspec.json.encode([_save(incident, now) for incident in every])
+    def dump_state(self, now: float) -> bytes:
+        incidents = [*self._correlation.live.values(), *self._ended.values()]
+        return msgspec.json.encode([_to_saved(incident, now) for incident in incidents])
 
     def restore(self, saved: bytes, now: float) -> str:
         """Restore the incidents that `saved` encoded in a previous run.
@@ -614,50 +638,62 @@ class Incidents:
         Return "" on success. If the data is invalid, restore nothing and return the error message.
         """
         try:
-            before = from_json(saved, list[_SavedIncident])
+            entries = from_json(saved, list[_SavedIncident])
         except msgspec.MsgspecError as error:
             return str(error)
         self._restored_at = now
         # The saved state may contain incident IDs that never reached the history store.
-        self._newest = max((each.kept.id for each in before), default=0)
-        for each in before:
-            incident = Incident(each.kept.cause, now - each.age_s, each.kept.at)
-            incident.kept = each.kept
-            incident.moved, incident.acted, incident.severity = set(each.moved), each.acted, each.severity
-            incident.since = now - (each.age_s if each.lasted_s is None else each.lasted_s)
-            incident.quiet_since = None if each.quiet_s is None else now - each.quiet_s
-            incident.ended = None if each.ended_s is None else now - each.ended_s
-            for told in each.troubles:
-                verdict = Verdict(told.kind, told.subject, told.state, told.severity, "", (), now - told.age_s)  # type: ignore[arg-type]
-                trouble = Trouble(verdict, now - told.age_s)
-                trouble.verdict, trouble.problems = None, told.problems
-                trouble.over = None if told.over_s is None else now - told.over_s
-                incident.take(trouble)
-                if trouble.state in _SLOW_TO_SHOW and trouble.over is None:
-                    self._churned.add(trouble.key)
-            if each.kept.id and incident.ended is not None and not (each.kept.state == "resolved" and incident.bad()):
-                self._ended[each.kept.id] = incident
+        self._last_id = max((entry.kept.id for entry in entries), default=0)
+        for entry in entries:
+            incident = Incident(entry.kept.cause, now - entry.age_s, entry.kept.at)
+            incident.record = entry.kept
+            incident.moved, incident.acted, incident.severity = set(entry.moved), entry.acted, entry.severity
+            incident.since = now - (entry.age_s if entry.lasted_s is None else entry.lasted_s)
+            incident.quiet_since = None if entry.quiet_s is None else now - entry.quiet_s
+            incident.ended = None if entry.ended_s is None else now - entry.ended_s
+            for saved_trouble in entry.troubles:
+                verdict = Verdict(
+                    saved_trouble.kind,
+                    saved_trouble.subject,
+                    saved_trouble.state,
+                    saved_trouble.severity,
+                    "",
+                    (),
+                    now - saved_trouble.age_s,
+                )  # type: ignore[arg-type]
+                trouble = Trouble(verdict, now - saved_trouble.age_s)
+                trouble.verdict, trouble.problems = None, saved_trouble.problems
+                trouble.ended_at = None if saved_trouble.over_s is None else now - saved_trouble.over_s
+                incident.add_trouble(trouble)
+                if trouble.state in _SLOW_TO_DETECT and trouble.ended_at is None:
+                    self._unconfirmed.add(trouble.key)
+            if (
+                entry.kept.id
+                and incident.ended is not None
+                and not (entry.kept.state == "resolved" and incident.active_troubles())
+            ):
+                self._ended[entry.kept.id] = incident
             else:
                 self._correlation.restore(incident, now)
-                incident.weigh(self._fleet, self._carries)
+                incident.refresh(self._fleet, self._carries)
             incident.changed = incident.joined = False
-        for key in self._correlation.links():
-            lasting = self._correlation.lasting(key)
-            if key[0] == "stuck" and lasting is not None:
-                self._stuck[key[1]] = lasting.state
+        for key in self._correlation.link_keys():
+            active = self._correlation.active_trouble(key)
+            if key[0] == "stuck" and active is not None:
+                self._stuck[key[1]] = active.state
         return ""
 
 
-def _differ(old: Facts, new: Facts) -> bool:
+def _facts_differ(old: Facts, new: Facts) -> bool:
     """Return whether a verdict's `new` facts would change the incident's text. Changed measurements do not count."""
-    if causes := spikes.causes(new, every=True):
-        return set(causes) != set(spikes.causes(old, every=True))
-    if isinstance(old, QuorumFacts) and isinstance(new, QuorumFacts) and _lead(old) != _lead(new):
+    if causes := spikes.causes(new, include_all=True):
+        return set(causes) != set(spikes.causes(old, include_all=True))
+    if isinstance(old, QuorumFacts) and isinstance(new, QuorumFacts) and _title_facts(old) != _title_facts(new):
         return True
     return (old.brief, old.remedy, old.problems) != (new.brief, new.remedy, new.problems)
 
 
-def _lead(facts: QuorumFacts) -> tuple[object, ...]:
+def _title_facts(facts: QuorumFacts) -> tuple[object, ...]:
     """Return the facts that determine the title of an etcd incident and how soon a change is notified."""
     return facts.finding_leads, facts.write_alarms, facts.oom_killed
 
@@ -666,7 +702,7 @@ def _oom_killed(facts: Facts) -> tuple[str, ...]:
     return facts.oom_killed if isinstance(facts, QuorumFacts) else ()
 
 
-def _grace(trouble: Trouble) -> float:
+def _grace_s(trouble: Trouble) -> float:
     if trouble.state == "churning":
         return _CHURN_S + _OUTLASTS_S
     if isinstance(trouble.facts, QuorumFacts):
@@ -675,21 +711,21 @@ def _grace(trouble: Trouble) -> float:
     return _LINGERS_S if trouble.lingers else _OUTLASTS_S
 
 
-def _hold(incident: Incident) -> float:
+def _hold_s(incident: Incident) -> float:
     """Return how long an incident must be quiet before it closes.
 
     The time doubles with each reopening, to reduce notifications. Recurrences of a harmless spike do not count, because
     they send none.
     """
-    return min(HOLD_S * 2.0 ** min(incident.kept.reopened - incident.kept.recurred, 10), HOLD_MOST_S)
+    return min(HOLD_S * 2.0 ** min(incident.record.reopened - incident.record.recurred, 10), MAX_HOLD_S)
 
 
-def _recurs(incident: Incident, past: Incident) -> bool:
-    causes = {cause for each in incident.bad() for cause in spikes.causes(each.facts)}
-    return incident.is_harmless and bool(causes) and causes.issubset(past.kept.spike_causes)
+def _is_recurrence(incident: Incident, past: Incident) -> bool:
+    causes = {cause for trouble in incident.active_troubles() for cause in spikes.causes(trouble.facts)}
+    return incident.is_harmless and bool(causes) and causes.issubset(past.record.spike_causes)
 
 
-def _only_awaited(incident: Incident) -> bool:
+def _was_only_unknown(incident: Incident) -> bool:
     """Return whether the incident only ever had "unknown" states, as happens while agents start.
 
     Such an incident is dropped at once, so that a later trouble is not blamed on it.
@@ -697,9 +733,9 @@ def _only_awaited(incident: Incident) -> bool:
     return not incident.acted and all(trouble.state == "unknown" for trouble in incident.troubles.values())
 
 
-def _save(incident: Incident, now: float) -> _SavedIncident:
+def _to_saved(incident: Incident, now: float) -> _SavedIncident:
     return _SavedIncident(
-        kept=incident.kept,
+        kept=incident.record,
         age_s=now - incident.opened,
         quiet_s=None if incident.quiet_since is None else now - incident.quiet_since,
         ended_s=None if incident.ended is None else now - incident.ended,
@@ -709,8 +745,8 @@ def _save(incident: Incident, now: float) -> _SavedIncident:
                 subject=trouble.key[1],
                 state=trouble.state,
                 severity=trouble.severity,
-                age_s=now - trouble.began,
-                over_s=None if trouble.over is None else now - trouble.over,
+                age_s=now - trouble.started_at,
+                over_s=None if trouble.ended_at is None else now - trouble.ended_at,
                 problems=trouble.problems,
             )
             for trouble in incident.troubles.values()

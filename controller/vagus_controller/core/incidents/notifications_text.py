@@ -7,16 +7,16 @@ from typing import Final
 
 from vagus_controller.core.detect.link.status import UNUSABLE
 from vagus_controller.core.detect.verdict import LinkFacts, QuorumFacts
-from vagus_controller.core.incidents.incident_text import name, quorum_name
-from vagus_controller.core.incidents.report import Fault, IncidentReport, What
-from vagus_controller.core.incidents.scopes import link_of, own_cause
+from vagus_controller.core.incidents.incident_text import describe_cause, quorum_name
+from vagus_controller.core.incidents.report import IncidentFault, IncidentReport, NotificationKind
+from vagus_controller.core.incidents.scopes import own_cause, parse_link
 from vagus_controller.models.durations import seconds
-from vagus_controller.models.phrases import count, some, some_of
+from vagus_controller.models.phrases import count, join_limited, limit_lines
 from vagus_controller.models.records import Severity, TroubleView
 
 QUIET_HOURS: Final = "quiet hours"
 _LABEL: Final = {"worse": "worse, ", "back": "again, ", "lasts": "still ", "update": "update, "}
-_LISTED: Final = 8
+_MAX_LISTED: Final = 8
 _BROKEN: Final = {
     "blocked": "new connections between {} fail on the blocked ports",
     "black-hole": "large packets between {} are lost, so connections hang",
@@ -32,33 +32,33 @@ _SUBJECTS: Final = {
 
 
 def describe(
-    view: IncidentReport, what: What, new: Sequence[Fault], recovered: Sequence[str], url: str
+    view: IncidentReport, kind: NotificationKind, new: Sequence[IncidentFault], recovered: Sequence[str], url: str
 ) -> tuple[str, str]:
     """Return the title and body of a notification about an incident.
 
     `new` and `recovered` list the faults that appeared or cleared since the previous notification.
     """
-    lasted = seconds(view.duration_s if view.lasted_s is None else view.lasted_s)
-    if what == "over":
-        how = f"resolved by {view.resolved_by}" if view.state == "resolved" else "over"
-        title = f"{how} after {lasted}: {view.title}"
+    duration = seconds(view.duration_s if view.lasted_s is None else view.lasted_s)
+    if kind == "over":
+        ending = f"resolved by {view.resolved_by}" if view.state == "resolved" else "over"
+        title = f"{ending} after {duration}: {view.title}"
         parts = {"Note": view.resolution, "vagus": view.did}
     else:
-        title = f"{_LABEL.get(what, '')}{view.severity.value}: {view.title}"
+        title = f"{_LABEL.get(kind, '')}{view.severity.value}: {view.title}"
         parts = {
             "Impact": impact(view),
-            "New": some_of(map(_fault, new), _LISTED),
-            "Recovered": some_of(map(_subject, recovered), _LISTED),
+            "New": join_limited(map(_fault, new), _MAX_LISTED),
+            "Recovered": join_limited(map(_subject, recovered), _MAX_LISTED),
             "vagus": view.did or "no automatic action",
             "To do": remedy(view),
             "Why": view.why,
-            "Also": "; ".join(some(list(_etcd(view).others), 3)),
+            "Also": "; ".join(limit_lines(list(_etcd(view).others), 3)),
             "Note": "if this spike recurs, you are notified only if it has an impact or lasts much longer"
             * view.harmless,
         }
     lines = [f"{label}: {part}" for label, part in parts.items() if part]
-    if what != "over":
-        lines.append(f"Incident {view.id}, open for {lasted}")
+    if kind != "over":
+        lines.append(f"Incident {view.id}, open for {duration}")
     if url:
         lines.append(f"{url}/incidents/{view.id}")
     return title, "\n".join(lines)
@@ -68,7 +68,7 @@ def summary(incidents: Sequence[IncidentReport], url: str) -> tuple[str, str]:
     """Return the title and body of a notification that lists all open incidents."""
     lines = [
         "A notification may have been lost: the leading controller changed, or this channel's queue was full.",
-        *some([f"Incident {each.id}: {each.title}" for each in incidents]),
+        *limit_lines([f"Incident {incident.id}: {incident.title}" for incident in incidents]),
         f"Everything {'else ' * bool(incidents)}that was reported earlier is resolved.",
         *[url] * bool(url),
     ]
@@ -77,75 +77,79 @@ def summary(incidents: Sequence[IncidentReport], url: str) -> tuple[str, str]:
 
 def _etcd(view: IncidentReport) -> QuorumFacts:
     """Return the incident's facts about etcd, which are empty if etcd is not involved."""
-    return next((each.facts for each in view.faults.values() if isinstance(each.facts, QuorumFacts)), QuorumFacts())
+    return next((fault.facts for fault in view.faults.values() if isinstance(fault.facts, QuorumFacts)), QuorumFacts())
 
 
-def _fault(fault: Fault) -> str:
+def _fault(fault: IncidentFault) -> str:
     if fault.kind == "quorum":
         return quorum_name(fault.state, fault.facts)
     problems = ", ".join(fault.facts.problems)
     if fault.kind == "machine" and problems:
-        return name(own_cause((fault.kind, fault.subject)), problems, 1, None)
-    return name(own_cause((fault.kind, fault.subject)), fault.state, 1, None) + f" ({problems})" * bool(problems)
+        return describe_cause(own_cause((fault.kind, fault.subject)), problems, 1, None)
+    return describe_cause(own_cause((fault.kind, fault.subject)), fault.state, 1, None) + f" ({problems})" * bool(
+        problems
+    )
 
 
 def _subject(fault: str) -> str:
     kind, _, subject = fault.partition(":")
-    pair, path = link_of(subject)
+    pair, path = parse_link(subject)
     return _SUBJECTS.get(kind, "{subject}").format(subject=subject, pair=" and ".join(pair), path=path)
 
 
 def impact(view: IncidentReport) -> str:
     """Describe what the incident currently breaks, the most serious effect first."""
-    bad = list(view.faults.values())
-    if not bad:
+    faults = list(view.faults.values())
+    if not faults:
         return "already resolved"
-    found = []
+    effects = []
     if view.quorum_lost:
-        found.append("etcd accepts no writes")
+        effects.append("etcd accepts no writes")
     elif _etcd(view).impact:
-        found.append(_etcd(view).impact)
-    if away := _subjects(bad, "liveness", "node down"):
-        found.append(f"{some_of(away)} cannot be reached on any path")
-    if twins := _subjects(bad, "liveness", "duplicate"):
-        found.append(f"vagus cannot tell apart the machines that report as {some_of(twins)}")
-    if stopped := _subjects(bad, "liveness", "offline"):
-        found.append(f"traffic of {some_of(stopped)} cannot fail over")
-    links = [each for each in bad if each.kind == "link" and not each.implied]
-    broken = [each for each in links if (each.in_use and each.state in UNUSABLE) or each.state == "diverted"]
+        effects.append(_etcd(view).impact)
+    if down := _subjects(faults, "liveness", "node down"):
+        effects.append(f"{join_limited(down)} cannot be reached on any path")
+    if duplicates := _subjects(faults, "liveness", "duplicate"):
+        effects.append(f"vagus cannot tell apart the machines that report as {join_limited(duplicates)}")
+    if stopped := _subjects(faults, "liveness", "offline"):
+        effects.append(f"traffic of {join_limited(stopped)} cannot fail over")
+    links = [fault for fault in faults if fault.kind == "link" and not fault.implied]
+    broken = [fault for fault in links if (fault.in_use and fault.state in UNUSABLE) or fault.state == "diverted"]
     for state, template in _BROKEN.items():
-        if pairs := _pairs(each for each in broken if each.state == state):
-            found.append(template.format(some_of(pairs)))
-    named = set(_pairs(each for each in broken if each.state in _BROKEN))
+        if pairs := _pairs(fault for fault in broken if fault.state == state):
+            effects.append(template.format(join_limited(pairs)))
+    named = set(_pairs(fault for fault in broken if fault.state in _BROKEN))
     stuck = [
-        pair for pair in _pairs(each for each in bad if each.state == "stuck" and not each.implied) if pair not in named
+        pair
+        for pair in _pairs(fault for fault in faults if fault.state == "stuck" and not fault.implied)
+        if pair not in named
     ]
     if stuck:
-        found.append(f"no traffic between {some_of(stuck)}")
-    elif not found and (broken or (view.cause.kind == "link" and view.severity is Severity.CRITICAL)):
-        found.append("traffic that uses this path is interrupted")
-    if found:
-        return "; ".join(found)
+        effects.append(f"no traffic between {join_limited(stuck)}")
+    elif not effects and (broken or (view.cause.kind == "link" and view.severity is Severity.CRITICAL)):
+        effects.append("traffic that uses this path is interrupted")
+    if effects:
+        return "; ".join(effects)
     if view.cause.kind == "link":
-        useless = any(each.grade != "impaired" for each in links)
-        if useless and not any(each.in_use and each.state != "riding-backup" for each in links):
+        useless = any(fault.grade != "impaired" for fault in links)
+        if useless and not any(fault.in_use and fault.state != "riding-backup" for fault in links):
             return _impact_of_move(links)
-        unproven = any(each.in_use and each.state == "unproven" for each in links)
+        unproven = any(fault.in_use and fault.state == "unproven" for fault in links)
         return "traffic uses a path that is not proven" if unproven else "connections may be slow"
-    if any(each.kind == "certificate" for each in bad):
+    if any(fault.kind == "certificate" for fault in faults):
         return "no new connection can be made with an expired certificate"
-    if silent := _subjects(bad, "liveness", "unknown"):
-        return f"the state of {some_of(silent)} is unknown"
-    if _subjects(bad, "quorum", "unknown"):
+    if silent := _subjects(faults, "liveness", "unknown"):
+        return f"the state of {join_limited(silent)} is unknown"
+    if _subjects(faults, "quorum", "unknown"):
         return "etcd may accept no writes"
     if _etcd(view).oom_killed:
-        return f"etcd works without {some_of(_etcd(view).oom_killed)}, and tolerates fewer failures"
-    if _subjects(bad, "quorum", "healthy") or _etcd(view).finding_leads:
+        return f"etcd works without {join_limited(_etcd(view).oom_killed)}, and tolerates fewer failures"
+    if _subjects(faults, "quorum", "healthy") or _etcd(view).finding_leads:
         return "etcd has a problem that will not clear by itself"
-    if short := _subjects(bad, "machine", "low-memory"):
-        return f"the kernel may soon kill a process on {some_of(short)}"
-    if killed := _subjects(bad, "machine", "out-of-memory"):
-        return f"services on {some_of(killed)} may have been interrupted"
+    if short := _subjects(faults, "machine", "low-memory"):
+        return f"the kernel may soon kill a process on {join_limited(short)}"
+    if killed := _subjects(faults, "machine", "out-of-memory"):
+        return f"services on {join_limited(killed)} may have been interrupted"
     return {
         "load": "services there may be slow",
         "quorum": "etcd works, but may not survive another failure",
@@ -154,31 +158,33 @@ def impact(view: IncidentReport) -> str:
     }.get(view.cause.kind, "no effect on traffic was detected")
 
 
-def _impact_of_move(links: Sequence[Fault]) -> str:
+def _impact_of_move(links: Sequence[IncidentFault]) -> str:
     """Describe the impact of dead paths that carry no traffic, claiming only what the agents have checked."""
-    nodes = sorted({node for each in links if isinstance(each.facts, LinkFacts) for node in each.facts.unproven_ends})
+    nodes = sorted(
+        {node for fault in links if isinstance(fault.facts, LinkFacts) for node in fault.facts.unproven_ends}
+    )
     if not nodes:
         return "no traffic is lost, but there is no path to fail over to"
     return (
-        f"the nodes reach each other, but some connections of {some_of(nodes)} may not have survived the move (see"
+        f"the nodes reach each other, but some connections of {join_limited(nodes)} may not have survived the move (see"
         " `vagusctl survival`), and there is no path to fail over to"
     )
 
 
 def remedy(view: IncidentReport) -> str:
     """Return the first thing that an operator should do about the incident, or "" if there is nothing to do."""
-    bad = [each for each in view.troubles if not each.over]
-    cause = next((each for each in bad if each.is_cause), None)
-    if not bad:
+    active = [item for item in view.troubles if not item.over]
+    cause = next((item for item in active if item.is_cause), None)
+    if not active:
         return ""
-    faults = sorted(view.faults.values(), key=lambda each: (not each.in_use, not each.is_cause))
-    if known := list(dict.fromkeys(each.facts.remedy for each in faults if each.facts.remedy and not each.implied)):
-        return "; ".join(some(known, 3))
-    if named := next((each for each in bad if each.state in ("blocked", "diverted")), None):
+    faults = sorted(view.faults.values(), key=lambda item: (not item.in_use, not item.is_cause))
+    if remedies := list(dict.fromkeys(item.facts.remedy for item in faults if item.facts.remedy and not item.implied)):
+        return "; ".join(limit_lines(remedies, 3))
+    if named := next((item for item in active if item.state in ("blocked", "diverted")), None):
         return f"fix {_subject(f'link:{named.subject}')}: {named.reason}"
     state, target = cause.state if cause is not None else "", view.cause.target
     if view.cause.kind == "liveness":
-        names = some_of(_subjects(bad, "liveness", state)) or target
+        names = join_limited(_subjects(active, "liveness", state)) or target
         return {
             "node down": f"check power, network and console of {names}",
             "cut off": f"check the connection of {names} to the MQTT broker",
@@ -199,14 +205,14 @@ def remedy(view: IncidentReport) -> str:
     if view.cause.kind == "quorum":
         return "follow `vagusctl why quorum`, and leave working members running"
     if view.cause.kind == "load":
-        return f"reduce load on {some_of(_subjects(bad, 'load', 'spike')) or target}"
+        return f"reduce load on {join_limited(_subjects(active, 'load', 'spike')) or target}"
     # For the remaining causes, the trouble's reason already ends with its remedy.
     return f"fix {cause.subject}: {cause.reason}" if cause is not None else ""
 
 
-def _subjects(troubles: Iterable[TroubleView | Fault], kind: str, state: str) -> list[str]:
-    return [each.subject for each in troubles if (each.kind, each.state) == (kind, state)]
+def _subjects(troubles: Iterable[TroubleView | IncidentFault], kind: str, state: str) -> list[str]:
+    return [trouble.subject for trouble in troubles if (trouble.kind, trouble.state) == (kind, state)]
 
 
-def _pairs(troubles: Iterable[TroubleView | Fault]) -> list[str]:
-    return list(dict.fromkeys(" and ".join(link_of(each.subject)[0]) for each in troubles))
+def _pairs(troubles: Iterable[TroubleView | IncidentFault]) -> list[str]:
+    return list(dict.fromkeys(" and ".join(parse_link(trouble.subject)[0]) for trouble in troubles))

@@ -10,10 +10,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from vagus_controller.core.fleet.fleet import Fleet, Pair
-from vagus_controller.core.incidents.scopes import Cause, Key, link_of
+from vagus_controller.core.incidents.scopes import IncidentCause, Key, parse_link
 
 
-def causes(fleet: Fleet, dead: Iterable[Key], carries: Callable[[Pair, str], bool]) -> list[tuple[Cause, list[Key]]]:
+def find_partitions(
+    fleet: Fleet, dead: Iterable[Key], carries: Callable[[Pair, str], bool]
+) -> list[tuple[IncidentCause, list[Key]]]:
     """Return a cause with scope "apart" for each partition, together with the dead links that it explains.
 
     Partitions across all paths come first, then those on a single path. `carries(pair, path)` returns whether the pair
@@ -21,44 +23,46 @@ def causes(fleet: Fleet, dead: Iterable[Key], carries: Callable[[Pair, str], boo
     """
     by_path: dict[str, set[Pair]] = {}
     for key in dead:
-        pair, path = link_of(key[1])
+        pair, path = parse_link(key[1])
         by_path.setdefault(path, set()).add(pair)
-    whole = set[Pair]().union(*by_path.values())
-    wholly = {pair for pair in whole if all(pair in by_path.get(path, ()) for path in fleet.paths_of(pair))}
-    found = []
-    for path, pairs in (("", wholly), *by_path.items()):
-        for groups, between in _parted(fleet, pairs, path, carries):
+    dead_pairs = set[Pair]().union(*by_path.values())
+    dead_on_all_paths = {
+        pair for pair in dead_pairs if all(pair in by_path.get(path, ()) for path in fleet.paths_of(pair))
+    }
+    partitions = []
+    for path, pairs in (("", dead_on_all_paths), *by_path.items()):
+        for groups, between in _split_groups(fleet, pairs, path, carries):
             target = "--".join(",".join(group) for group in groups)
             keys = [
-                ("link", f"{'--'.join(pair)}/{each}")
+                ("link", f"{'--'.join(pair)}/{link_path}")
                 for pair in between
-                for each in ([path] if path else fleet.paths_of(pair))
+                for link_path in ([path] if path else fleet.paths_of(pair))
             ]
-            found.append((Cause("link", "apart", target, path), keys))
-    return found
+            partitions.append((IncidentCause("link", "apart", target, path), keys))
+    return partitions
 
 
-def _parted(
+def _split_groups(
     fleet: Fleet, dead: set[Pair], path: str, carries: Callable[[Pair, str], bool]
 ) -> list[tuple[list[list[str]], list[Pair]]]:
     """Return the node groups (smallest first) and the dead pairs between them, per connected set of dead pairs."""
-    found = []
-    for nodes in _connected({node for pair in dead for node in pair}, dead):
-        near = {pair for node in nodes for pair in fleet.pairs_of(node) if nodes.issuperset(pair)}
-        groups = _connected(nodes, [pair for pair in near - dead if carries(pair, path)])
-        of = {node: number for number, group in enumerate(groups) for node in group}
-        between = sorted(pair for pair in near & dead if of[pair[0]] != of[pair[1]])
+    splits = []
+    for nodes in _connected_components({node for pair in dead for node in pair}, dead):
+        internal = {pair for node in nodes for pair in fleet.pairs_of(node) if nodes.issuperset(pair)}
+        groups = _connected_components(nodes, [pair for pair in internal - dead if carries(pair, path)])
+        group_of = {node: index for index, group in enumerate(groups) for node in group}
+        between = sorted(pair for pair in internal & dead if group_of[pair[0]] != group_of[pair[1]])
         if len(between) > 1:
-            found.append((sorted((sorted(group) for group in groups), key=lambda each: (len(each), each)), between))
-    return found
+            splits.append((sorted((sorted(group) for group in groups), key=lambda each: (len(each), each)), between))
+    return splits
 
 
-def _connected(nodes: Iterable[str], pairs: Iterable[Pair]) -> list[set[str]]:
+def _connected_components(nodes: Iterable[str], pairs: Iterable[Pair]) -> list[set[str]]:
     """Return the connected components of the graph that has `nodes` as vertices and `pairs` as edges."""
-    of = {node: {node} for node in sorted(nodes)}
+    component_of = {node: {node} for node in sorted(nodes)}
     for a, b in pairs:
-        if of[a] is not of[b]:
-            small, large = sorted((of[a], of[b]), key=len)
+        if component_of[a] is not component_of[b]:
+            small, large = sorted((component_of[a], component_of[b]), key=len)
             large |= small
-            of.update(dict.fromkeys(small, large))
-    return list({id(found): found for found in of.values()}.values())
+            component_of.update(dict.fromkeys(small, large))
+    return list({id(component): component for component in component_of.values()}.values())

@@ -10,10 +10,10 @@ from msgspec import Struct
 from vagus_controller.core.detect.verdict import Facts
 from vagus_controller.models.records import IncidentView
 
-What = Literal["began", "worse", "back", "update", "lasts", "over", "summary"]
+NotificationKind = Literal["began", "worse", "back", "update", "lasts", "over", "summary"]
 
 
-class Fault(Struct, frozen=True, gc=False):
+class IncidentFault(Struct, frozen=True, gc=False):
     """An active trouble, as notifications see it.
 
     `grade` is `Trouble.grade` combined with the problem codes, and `lingers` is `Trouble.lingers`. `in_use` is true for
@@ -40,7 +40,7 @@ class IncidentReport(IncidentView, frozen=True, kw_only=True):
     for a load spike that has affected neither etcd nor a link.
     """
 
-    faults: dict[str, Fault]
+    faults: dict[str, IncidentFault]
     harmless: bool
 
     def view(self) -> IncidentView:
@@ -48,7 +48,7 @@ class IncidentReport(IncidentView, frozen=True, kw_only=True):
         return IncidentView(**{name: getattr(self, name) for name in IncidentView.__struct_fields__})
 
 
-class Response(NamedTuple):
+class ResponseCounts(NamedTuple):
     """Counts of pairs by what vagus did about an incident. `moved` counts them by the path that they use now."""
 
     moved: dict[str, int]
@@ -66,7 +66,7 @@ class Ending(Enum):
     UNCONFIGURED = auto()
 
 
-class Event(Enum):
+class IncidentEvent(Enum):
     """Timeline events that concern the incident as a whole."""
 
     GREW = auto()

@@ -1,8 +1,9 @@
 """Uses the fleet's topology to find the bad verdicts that share a cause.
 
-A trouble is an ongoing bad verdict. Troubles that began within `AT_ONCE_S` of each other share a cause if they cover
-nearly all of a scope, such as all links of a node over one path, or all nodes of a site. If several scopes qualify, the
-one with the most troubles is the cause, and the smallest scope wins a tie. Troubles belong to these scopes:
+A trouble is an ongoing bad verdict. Troubles that began within `SIMULTANEOUS_S` of each other share a cause if they
+cover nearly all of a scope, such as all links of a node over one path, or all nodes of a site. If several scopes
+qualify, the one with the most troubles is the cause, and the smallest scope wins a tie. Troubles belong to these
+scopes:
 
     link a--b/overlay   →  every path between a and b; the overlay of a, of b, of either site, of the
                            fleet, and between the two sites; and the same over every path. A relayed
@@ -28,10 +29,10 @@ from vagus_controller.models.records import CauseView, Severity
 
 # Troubles that begin within this many seconds count as simultaneous. A tunnel's peers lose it one by one as their
 # session keys expire (3 minutes for WireGuard).
-AT_ONCE_S: Final = 300.0
+SIMULTANEOUS_S: Final = 300.0
 # The fraction of a scope that must be in trouble. It is below 1 so that a single surviving link does not split one
 # incident into a hundred.
-SHARE: Final = 0.8
+MIN_SCOPE_SHARE: Final = 0.8
 _SCOPES: Final = ("pair", "node", "site", "fleet", "sites")
 
 CauseKind = Literal["controller", "liveness", "link", "load", "quorum", "stuck", "machine"]
@@ -42,7 +43,7 @@ Key = tuple[str, str]
 Because = Literal["", "silent node", "busy node", "bad path", "etcd member", "extra work", "load"]
 
 
-class Cause(NamedTuple):
+class IncidentCause(NamedTuple):
     """The root cause of an incident. `records.CauseView` explains the fields."""
 
     kind: CauseKind
@@ -60,29 +61,41 @@ class Cause(NamedTuple):
             return ""
         return f"{self.target}/{self.path}" if self.scope == "pair" and self.path else self.target
 
-    def parts(self, key: Key) -> bool:
+    def separates(self, key: Key) -> bool:
         """Return whether this cause is a partition and `key` is a link between two of its groups."""
         if self.scope != "apart" or key[0] != "link":
             return False
-        pair, path = link_of(key[1])
-        of = {node: group for group in self.target.split("--") for node in group.split(",")}
-        ends = {of[node] for node in pair if node in of}
+        pair, path = parse_link(key[1])
+        group_of = {node: group for group in self.target.split("--") for node in group.split(",")}
+        ends = {group_of[node] for node in pair if node in group_of}
         return len(ends) == 2 and self.path in ("", path)
 
 
-CERTIFICATES: Final = Cause("machine", "fleet", "certificates")
+CERTIFICATES: Final = IncidentCause("machine", "fleet", "certificates")
 
 
 class Trouble:
     """A bad verdict, tracked from its start to its end.
 
-    All times are monotonic. `began` is when the problem started, `seen` is when it was detected, and `over` is when it
-    ended, or None while it is active. For quorum troubles, `before` is when the previous state was detected. `scopes`
-    lists all scopes that it belongs to, and `counted` those in which it counts.
+    All times are monotonic. `started_at` is when the problem started, `detected_at` is when it was detected, and
+    `ended_at` is when it ended, or None while it is active. For quorum troubles, `previous_detected_at` is when the
+    previous state was detected. `scopes` lists all scopes that it belongs to, and `counted` those in which it counts.
     """
 
     __slots__ = (
-        *("because", "before", "began", "counted", "key", "over", "scopes", "seen", "severity", "state", "verdict"),
+        *(
+            "because",
+            "previous_detected_at",
+            "started_at",
+            "counted",
+            "key",
+            "ended_at",
+            "scopes",
+            "detected_at",
+            "severity",
+            "state",
+            "verdict",
+        ),
         "problems",
     )
 
@@ -92,13 +105,13 @@ class Trouble:
         self.state = verdict.state
         self.severity = verdict.severity
         self.problems = verdict.facts.problems
-        self.seen = now
-        self.began = verdict.since
-        self.over: float | None = None
-        self.before = -math.inf
+        self.detected_at = now
+        self.started_at = verdict.since
+        self.ended_at: float | None = None
+        self.previous_detected_at = -math.inf
         self.because: Because = ""
-        self.scopes: tuple[Cause, ...] = ()
-        self.counted: tuple[Cause, ...] = ()
+        self.scopes: tuple[IncidentCause, ...] = ()
+        self.counted: tuple[IncidentCause, ...] = ()
 
     @property
     def facts(self) -> Facts:
@@ -125,7 +138,7 @@ class Trouble:
         """The nodes whose failure would explain this trouble."""
         kind, subject = self.key
         if kind in ("link", "stuck"):
-            return (*link_of(subject)[0], *self.relays)
+            return (*parse_link(subject)[0], *self.relays)
         return (subject,) if kind in ("load", "machine") else ()
 
     @property
@@ -140,7 +153,7 @@ def grade(kind: str, state: str) -> str:
     return "down" if state in DEAD else state if state in UNUSABLE else "impaired"
 
 
-def judge(verdict: Verdict) -> Literal["bad", "good", "unsure"]:
+def classify_verdict(verdict: Verdict) -> Literal["bad", "good", "unsure"]:
     """Classify a verdict as "bad", "good" or "unsure".
 
     "unsure" means that data is missing or it is too early to tell. It neither begins nor ends a trouble.
@@ -159,32 +172,32 @@ def judge(verdict: Verdict) -> Literal["bad", "good", "unsure"]:
     return "good" if verdict.severity in (Severity.OK, Severity.INFO) else "bad"
 
 
-def link_of(subject: str) -> tuple[Pair, str]:
+def parse_link(subject: str) -> tuple[Pair, str]:
     """Split a link name "a--b/path" into its pair and path."""
     name, _, path = subject.partition("/")
     a, _, b = name.partition("--")
     return (a, b), path
 
 
-def own_cause(key: Key) -> Cause:
+def own_cause(key: Key) -> IncidentCause:
     """Return the cause to use for a trouble that shares its cause with no other trouble."""
     kind, subject = key
     if kind == "link":
         pair, _, path = subject.partition("/")
-        return Cause("link", "pair", pair, path)
+        return IncidentCause("link", "pair", pair, path)
     if kind == "stuck":
-        return Cause("stuck", "pair", subject)
+        return IncidentCause("stuck", "pair", subject)
     if kind == "liveness":
-        return Cause("liveness", "node", subject)
+        return IncidentCause("liveness", "node", subject)
     if kind == "load":
-        return Cause("load", "node", subject)
+        return IncidentCause("load", "node", subject)
     if kind == "machine":
-        return Cause("machine", "node", subject)
+        return IncidentCause("machine", "node", subject)
     if kind == "certificate":
         return CERTIFICATES
     if kind == "store":
-        return Cause("machine", "fleet")
-    return Cause("quorum" if kind == "quorum" else "controller", "fleet")
+        return IncidentCause("machine", "fleet")
+    return IncidentCause("quorum" if kind == "quorum" else "controller", "fleet")
 
 
 class Scopes:
@@ -193,18 +206,18 @@ class Scopes:
     def __init__(self, fleet: Fleet) -> None:
         self._fleet = fleet
         self._topology = -1
-        self._sizes: Counter[Cause] = Counter()
-        self._sites = 0
+        self._sizes: Counter[IncidentCause] = Counter()
+        self._site_count = 0
         # True if any link leaves a site. Only such links then count for sites and the fleet.
-        self._apart = False
-        self._all: Counter[Cause] = Counter()
-        self._fresh: dict[Cause, dict[Key, None]] = {}
+        self._has_cross_site_links = False
+        self._counts: Counter[IncidentCause] = Counter()
+        self._fresh: dict[IncidentCause, dict[Key, None]] = {}
         self._ages: deque[tuple[float, Trouble]] = deque()
 
     def add(self, trouble: Trouble, now: float, *, explained: bool = False) -> None:
-        self._survey()
+        self._refresh_sizes()
         trouble.scopes, trouble.counted = self._scopes(trouble)
-        self._all.update(trouble.counted)
+        self._counts.update(trouble.counted)
         if explained:
             return
         for scope in trouble.scopes:
@@ -212,14 +225,14 @@ class Scopes:
         self._ages.append((now, trouble))
 
     def remove(self, trouble: Trouble) -> None:
-        self.explain(trouble)
+        self.mark_explained(trouble)
         for scope in trouble.counted:
-            self._all[scope] -= 1
-            if not self._all[scope]:
-                del self._all[scope]
+            self._counts[scope] -= 1
+            if not self._counts[scope]:
+                del self._counts[scope]
         trouble.counted = ()
 
-    def explain(self, trouble: Trouble) -> None:
+    def mark_explained(self, trouble: Trouble) -> None:
         """Stop using the trouble as evidence of a shared cause, because it is old or another trouble explains it."""
         for scope in trouble.scopes:
             fresh = self._fresh.get(scope)
@@ -228,79 +241,84 @@ class Scopes:
                 if not fresh:
                     del self._fresh[scope]
 
-    def age(self, now: float) -> None:
-        while self._ages and now - self._ages[0][0] > AT_ONCE_S:
+    def expire(self, now: float) -> None:
+        while self._ages and now - self._ages[0][0] > SIMULTANEOUS_S:
             at, trouble = self._ages.popleft()
             # Skip a trouble that was detected again since this entry was queued.
-            if trouble.seen <= at:
-                self.explain(trouble)
+            if trouble.detected_at <= at:
+                self.mark_explained(trouble)
 
-    def holds(self, scope: Cause) -> bool:
+    def has_failed(self, scope: IncidentCause) -> bool:
         """Return whether the scope has several troubles and they cover nearly all of it."""
-        return self._all[scope] > 1 and self._all[scope] >= SHARE * self._size(scope)
+        return self._counts[scope] > 1 and self._counts[scope] >= MIN_SCOPE_SHARE * self._size(scope)
 
-    def fills(self, scope: Cause, own: int) -> bool:
+    def is_covered_by(self, scope: IncidentCause, own: int) -> bool:
         """Return whether `own` troubles cover nearly all of the scope, ignoring the parts that other causes explain."""
-        return own >= SHARE * (self._size(scope) - (self._all[scope] - own))
+        return own >= MIN_SCOPE_SHARE * (self._size(scope) - (self._counts[scope] - own))
 
-    def fresh(self, scope: Cause) -> list[Key]:
+    def fresh(self, scope: IncidentCause) -> list[Key]:
         """Return the scope's troubles that began recently and have no other explanation."""
         return list(self._fresh.get(scope, ()))
 
-    def cause(self, trouble: Trouble) -> Cause | None:
+    def cause(self, trouble: Trouble) -> IncidentCause | None:
         """Return the scope that explains this trouble together with others, or None."""
-        found = [
+        candidates = [
             (len(fresh), -_SCOPES.index(scope.scope), scope.path != "", scope)
             for scope in trouble.scopes
-            if len(fresh := self._fresh.get(scope, ())) > 1 and trouble.key in fresh and self.holds(scope)
+            if len(fresh := self._fresh.get(scope, ())) > 1 and trouble.key in fresh and self.has_failed(scope)
         ]
-        if not found:
+        if not candidates:
             return None
-        best = max(found)
-        same = [each for each in found if each[:3] == best[:3]]
+        best = max(candidates)
+        same = [candidate for candidate in candidates if candidate[:3] == best[:3]]
         if best[3].scope == "site" and len(same) > 1:
             # If both sites fit equally well, blame the fleet instead of picking one.
-            wider = [each for each in found if each[0] == best[0] and each[3].scope == "fleet"]
+            wider = [candidate for candidate in candidates if candidate[0] == best[0] and candidate[3].scope == "fleet"]
             return max(wider, default=best)[3]
         return best[3]
 
     # --- topology ----------------------------------------------------------------------------------------------------
 
-    def _scopes(self, trouble: Trouble) -> tuple[tuple[Cause, ...], tuple[Cause, ...]]:
+    def _scopes(self, trouble: Trouble) -> tuple[tuple[IncidentCause, ...], tuple[IncidentCause, ...]]:
         """Return all scopes that the trouble belongs to, and the subset in which it counts."""
         kind, subject = trouble.key
         nodes = self._fleet.nodes
         if kind == "link":
-            (a, b), path = link_of(subject)
+            (a, b), path = parse_link(subject)
             sites = {nodes[node].site if node in nodes else "" for node in (a, b)}
-            near = [Cause("link", "pair", subject.partition("/")[0])]
-            near += [Cause("link", "node", node, over) for node in (a, b) for over in (path, "")]
-            far = [Cause("link", "fleet", "", over) for over in (path, "")]
-            if self._sites > 1:
-                far += [Cause("link", "site", site, over) for site in sites if site for over in (path, "")]
+            near = [IncidentCause("link", "pair", subject.partition("/")[0])]
+            near += [IncidentCause("link", "node", node, via) for node in (a, b) for via in (path, "")]
+            far = [IncidentCause("link", "fleet", "", via) for via in (path, "")]
+            if self._site_count > 1:
+                far += [IncidentCause("link", "site", site, via) for site in sites if site for via in (path, "")]
             if len(sites - {""}) == 2:
-                far += [Cause("link", "sites", "--".join(sorted(sites)), over) for over in (path, "")]
-            every = (*near, *far)
-            relays = [Cause("link", "node", relay, over) for relay in trouble.relays for over in (path, "")]
-            return (*every, *relays), every if not self._apart or _leaves(sites) else tuple(near)
+                far += [IncidentCause("link", "sites", "--".join(sorted(sites)), via) for via in (path, "")]
+            all_scopes = (*near, *far)
+            relays = [IncidentCause("link", "node", relay, via) for relay in trouble.relays for via in (path, "")]
+            return (*all_scopes, *relays), all_scopes if not self._has_cross_site_links or _crosses_sites(
+                sites
+            ) else tuple(near)
         site = nodes[subject].site if subject in nodes else ""
-        found: tuple[Cause, ...] = ()
+        scopes: tuple[IncidentCause, ...] = ()
         if kind == "liveness" and trouble.severity is not Severity.INFO and site:
-            found = (Cause("liveness", "site", site),)
+            scopes = (IncidentCause("liveness", "site", site),)
         elif kind == "load":
-            found = (*((Cause("load", "site", site),) if site and self._sites > 1 else ()), Cause("load", "fleet"))
-        return found, found
+            scopes = (
+                *((IncidentCause("load", "site", site),) if site and self._site_count > 1 else ()),
+                IncidentCause("load", "fleet"),
+            )
+        return scopes, scopes
 
-    def _size(self, scope: Cause) -> int:
-        self._survey()
+    def _size(self, scope: IncidentCause) -> int:
+        self._refresh_sizes()
         if scope.kind == "link" and scope.scope in ("pair", "node"):
             a, _, b = scope.target.partition("--")
             pairs = [(a, b)] if scope.scope == "pair" else self._fleet.pairs_of(scope.target)
             paths = [self._fleet.paths_of(pair) for pair in pairs]
-            return sum(scope.path in each if scope.path else len(each) for each in paths)
+            return sum(scope.path in pair_paths if scope.path else len(pair_paths) for pair_paths in paths)
         return self._sizes[scope]
 
-    def _survey(self) -> None:
+    def _refresh_sizes(self) -> None:
         """Compute the size of each site and fleet scope, once per topology change."""
         if self._topology == self._fleet.topology:
             return
@@ -310,24 +328,24 @@ class Scopes:
         for pair in self._fleet.pairs():
             a, b = (site_of.get(node, "") for node in pair)
             between[(min(a, b), max(a, b), tuple(self._fleet.paths_of(pair)))] += 1
-        self._apart = any(_leaves({a, b}) for a, b, _ in between)
-        self._sites = len({site for site in site_of.values() if site})
+        self._has_cross_site_links = any(_crosses_sites({a, b}) for a, b, _ in between)
+        self._site_count = len({site for site in site_of.values() if site})
         sizes = self._sizes = Counter()
         for site in site_of.values():
-            sizes[Cause("load", "fleet")] += 1
-            sizes[Cause("liveness", "site", site)] += 1
-            sizes[Cause("load", "site", site)] += 1
+            sizes[IncidentCause("load", "fleet")] += 1
+            sizes[IncidentCause("liveness", "site", site)] += 1
+            sizes[IncidentCause("load", "site", site)] += 1
         for (a, b, paths), count in between.items():
-            if self._apart and not _leaves({a, b}):
+            if self._has_cross_site_links and not _crosses_sites({a, b}):
                 continue
             for path in (*paths, *[""] * len(paths)):
                 for site in {a, b}:
-                    sizes[Cause("link", "site", site, path)] += count
-                sizes[Cause("link", "fleet", "", path)] += count
+                    sizes[IncidentCause("link", "site", site, path)] += count
+                sizes[IncidentCause("link", "fleet", "", path)] += count
                 if len({a, b} - {""}) == 2:
-                    sizes[Cause("link", "sites", "--".join(sorted({a, b})), path)] += count
+                    sizes[IncidentCause("link", "sites", "--".join(sorted({a, b})), path)] += count
 
 
-def _leaves(sites: set[str]) -> bool:
+def _crosses_sites(sites: set[str]) -> bool:
     """Return whether a link between these sites leaves a site. An unknown site counts as a different one."""
     return len(sites) > 1 or "" in sites

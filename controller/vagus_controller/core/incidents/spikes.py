@@ -6,18 +6,19 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from vagus_controller.core.detect.verdict import Facts, LoadFacts
-from vagus_controller.core.incidents.report import Fault, IncidentReport
+from vagus_controller.core.incidents.report import IncidentFault, IncidentReport
 
 # A spike's cause is forgotten after this long without recurring. It is long enough to cover monthly jobs.
 RECURS_S: Final = 35 * 86_400.0
-# A known spike is still notified if it lasts this many times the longest notified one, and at least `_LONG_S`.
-_LONGER: Final = 3.0
-_LONG_S: Final = 1800.0
-_MOST: Final = 10_000
+# A known spike is still notified if it lasts this many times the longest notified one, and at least
+# `_MIN_LONG_SPIKE_S`.
+_DURATION_FACTOR: Final = 3.0
+_MIN_LONG_SPIKE_S: Final = 1800.0
+_MAX_KNOWN: Final = 10_000
 _UNNAMED: Final = ("cpu",)
 
 
-class Known(NamedTuple):
+class KnownSpike(NamedTuple):
     """The saved form of one spike cause that a channel was notified of."""
 
     channel: str
@@ -27,39 +28,42 @@ class Known(NamedTuple):
     longest_s: float
 
 
-def causes(facts: Facts, *, every: bool = False) -> tuple[str, ...]:
-    """Return the main cause of a load spike, or all contributing causes if `every` is true."""
+def causes(facts: Facts, *, include_all: bool = False) -> tuple[str, ...]:
+    """Return the main cause of a load spike, or all contributing causes if `include_all` is true."""
     if not isinstance(facts, LoadFacts):
         return ()
     kinds = [kind for kind in facts.kinds if kind != "process"]
-    takers = [f"process:{name}" for name in facts.takers]
-    if every:
-        return (*kinds, *takers)
+    processes = [f"process:{name}" for name in facts.takers]
+    if include_all:
+        return (*kinds, *processes)
     if kinds[:1] in (["steal"], ["memory"], ["blocked"], ["undervoltage"]):
         # With these causes, the busiest process is a victim and not the culprit.
         return (kinds[0],)
-    return tuple(takers[:1] or kinds[:1])
+    return tuple(processes[:1] or kinds[:1])
 
 
 class Spikes:
-    def __init__(self, known: Iterable[Known] = (), now: float = 0.0) -> None:
+    def __init__(self, known: Iterable[KnownSpike] = (), now: float = 0.0) -> None:
         # (channel, node, cause) → (time last seen, duration of the longest notified spike), oldest first
-        self._known = {(each.channel, each.node, each.cause): (now - each.age_s, each.longest_s) for each in known}
+        self._known = {
+            (spike.channel, spike.node, spike.cause): (now - spike.age_s, spike.longest_s) for spike in known
+        }
 
     def is_routine(self, channel: str, report: IncidentReport, now: float) -> bool:
         return report.harmless and all(self._is_known(channel, fault, now) for fault in report.faults.values())
 
-    def _is_known(self, channel: str, fault: Fault, now: float) -> bool:
-        found = _causes(fault)
-        keys = [(channel, fault.subject, cause) for cause in found]
+    def _is_known(self, channel: str, fault: IncidentFault, now: float) -> bool:
+        fault_causes = _causes(fault)
+        keys = [(channel, fault.subject, cause) for cause in fault_causes]
         known = [self._known[key] for key in keys if key in self._known]
-        if found == _UNNAMED:
+        if fault_causes == _UNNAMED:
             # Unattributed CPU load may be the backlog from a known cause that was seen during this spike.
-            of_node = (each for key, each in self._known.items() if key[:2] == (channel, fault.subject))
-            known += [each for each in of_node if each[0] >= fault.began]
+            of_node = (entry for key, entry in self._known.items() if key[:2] == (channel, fault.subject))
+            known += [entry for entry in of_node if entry[0] >= fault.began]
         # After a controller restart, a spike has no cause until the node reports again.
-        return not found or any(
-            now - seen <= RECURS_S and now - fault.began <= max(_LONGER * longest, _LONG_S) for seen, longest in known
+        return not fault_causes or any(
+            now - seen <= RECURS_S and now - fault.began <= max(_DURATION_FACTOR * longest, _MIN_LONG_SPIKE_S)
+            for seen, longest in known
         )
 
     def observe(self, channel: str, report: IncidentReport, now: float, *, notified: bool) -> None:
@@ -68,19 +72,19 @@ class Spikes:
         Only a notified spike adds a cause or extends a duration, so that neither can become routine unnoticed.
         """
         for fault in report.faults.values():
-            for cause in _causes(fault, every=notified):
+            for cause in _causes(fault, include_all=notified):
                 key = (channel, fault.subject, cause)
                 if notified or key in self._known:
                     _, longest = self._known.pop(key, (now, 0.0))
                     self._known[key] = (now, max(longest, now - fault.began) if notified else longest)
-        while len(self._known) > _MOST:
+        while len(self._known) > _MAX_KNOWN:
             del self._known[next(iter(self._known))]
 
-    def saved(self, now: float) -> list[Known]:
-        every = (Known(*key, now - seen, longest) for key, (seen, longest) in self._known.items())
-        return [each for each in every if each.age_s <= RECURS_S]
+    def snapshot(self, now: float) -> list[KnownSpike]:
+        spikes = (KnownSpike(*key, now - seen, longest) for key, (seen, longest) in self._known.items())
+        return [spike for spike in spikes if spike.age_s <= RECURS_S]
 
 
-def _causes(fault: Fault, *, every: bool = False) -> tuple[str, ...]:
+def _causes(fault: IncidentFault, *, include_all: bool = False) -> tuple[str, ...]:
     """Return a fault's causes. Heat from a spike counts as a cause, because it recurs with the spike."""
-    return (fault.grade,) if fault.kind == "machine" else causes(fault.facts, every=every)
+    return (fault.grade,) if fault.kind == "machine" else causes(fault.facts, include_all=include_all)

@@ -6,7 +6,7 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 
-class Why(Enum):
+class RoleCause(Enum):
     STARTING = auto()
     OTHER_LEADS = auto()
     OUTRANKED = auto()
@@ -18,13 +18,13 @@ class Why(Enum):
     SHARED_EPOCH = auto()
 
 
-class Grounds(NamedTuple):
+class RoleReason(NamedTuple):
     """The reason for a controller's current role.
 
     `who` is the other controller or the node involved. `theirs` and `ours` are epochs.
     """
 
-    why: Why
+    why: RoleCause
     who: str = ""
     theirs: int = 0
     ours: int = 0

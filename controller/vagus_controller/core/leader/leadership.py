@@ -17,22 +17,22 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from vagus_controller.core.leader import text
-from vagus_controller.core.leader.facts import Grounds, Why
+from vagus_controller.core.leader.facts import RoleCause, RoleReason
 from vagus_protocol.messages import ControllerPresence
 
 # Epochs grow by one per term, so a larger value in an unsigned message is an error or an attack. Outbidding it could
 # exhaust the number range, after which agents would accept no more assignments.
-CREDIBLE_EPOCH = 2**62
+MAX_PLAUSIBLE_EPOCH = 2**62
 # Seconds that a leader must be gone before a standby takes over. It is longer than a broker restart.
 TAKEOVER_S = 5.0
 
 
-class Change(Struct, frozen=True):
+class RoleChange(Struct, frozen=True):
     """A change of this controller's role or epoch, with the reason."""
 
     leads: bool
     epoch: int
-    grounds: Grounds
+    grounds: RoleReason
 
     @property
     def reason(self) -> str:
@@ -45,8 +45,8 @@ class Leadership:
         self.session = session
         self.leads = False
         self.epoch = 0
-        self.grounds = Grounds(Why.STARTING)
-        self._seen = 0
+        self.grounds = RoleReason(RoleCause.STARTING)
+        self._max_epoch = 0
         self._others: dict[str, ControllerPresence] = {}
         # The controllers that sent a live presence in this broker session. The others are known only from retained
         # messages.
@@ -62,20 +62,20 @@ class Leadership:
         """The names of all controllers that are online, starting with this one."""
         return [self.name, *(name for name, other in self._others.items() if other.online and name != self.name)]
 
-    def saw_epoch(self, epoch: int) -> None:
+    def record_epoch(self, epoch: int) -> None:
         """Record an epoch from a trusted source: a signed message or this controller's own disk."""
-        self._seen = max(self._seen, epoch)
+        self._max_epoch = max(self._max_epoch, epoch)
 
-    def heard_epoch(self, epoch: int) -> None:
+    def record_untrusted_epoch(self, epoch: int) -> None:
         """Record an epoch from an unsigned `Observed` or presence message, unless it is implausibly large."""
-        if epoch <= CREDIBLE_EPOCH:
-            self.saw_epoch(epoch)
+        if epoch <= MAX_PLAUSIBLE_EPOCH:
+            self.record_epoch(epoch)
 
     def new_session(self) -> None:
         """Distrust earlier presences after a reconnect, because a restarted broker may retain a dead leader's."""
         self._fresh.clear()
 
-    def saw_presence(self, presence: ControllerPresence, *, fresh: bool = True) -> Change | None:
+    def on_presence(self, presence: ControllerPresence, *, fresh: bool = True) -> RoleChange | None:
         """Handle the presence of another controller or session.
 
         `fresh` is true for a live message and false for a retained one.
@@ -84,18 +84,18 @@ class Leadership:
             return None
         if fresh:
             self._fresh.add(presence.controller)
-        self.heard_epoch(presence.epoch)
+        self.record_untrusted_epoch(presence.epoch)
         self._others[presence.controller] = presence
         if not (self.leads and presence.online and presence.leader):
             return None
         if (presence.epoch, presence.session) > (self.epoch, self.session):
-            return self._stand_by(Grounds(Why.OUTRANKED, presence.controller, presence.epoch, self.epoch))
+            return self._stand_by(RoleReason(RoleCause.OUTRANKED, presence.controller, presence.epoch, self.epoch))
         if presence.epoch == self.epoch:
             # Start a new epoch, so that the other leader's assignments cannot be confused with this one's.
-            return self._lead(Grounds(Why.COLLISION, presence.controller, self.epoch))
+            return self._lead(RoleReason(RoleCause.COLLISION, presence.controller, self.epoch))
         return None
 
-    def doubt_twin(self) -> None:
+    def demote_twin(self) -> None:
         """Assume that a controller with the same name does not lead until it says so again.
 
         The twin has just been notified that this controller is running, and will answer if it leads.
@@ -104,20 +104,20 @@ class Leadership:
         if twin is not None:
             self._others[self.name] = replace(twin, leader=False)
 
-    def was_refused(self, refused_epoch: int, accepted_epoch: int) -> Change | None:
+    def on_refused(self, refused_epoch: int, accepted_epoch: int) -> RoleChange | None:
         """Handle an agent that refused a `Desired` message because it has accepted a newer epoch."""
-        self.heard_epoch(accepted_epoch)
-        if not self.leads or refused_epoch != self.epoch or not self.epoch < accepted_epoch <= self._seen:
+        self.record_untrusted_epoch(accepted_epoch)
+        if not self.leads or refused_epoch != self.epoch or not self.epoch < accepted_epoch <= self._max_epoch:
             return None
         if self._leader() is not None:
-            return self._stand_by(Grounds(Why.FENCED, theirs=accepted_epoch, ours=self.epoch))
-        return self._lead(Grounds(Why.ORPHANED_EPOCH, theirs=accepted_epoch))
+            return self._stand_by(RoleReason(RoleCause.FENCED, theirs=accepted_epoch, ours=self.epoch))
+        return self._lead(RoleReason(RoleCause.ORPHANED_EPOCH, theirs=accepted_epoch))
 
-    def shares_epoch(self, node: str) -> Change | None:
+    def on_shared_epoch(self, node: str) -> RoleChange | None:
         """Start a new epoch, because a node accepted a message under this epoch from another controller or run."""
-        return self._lead(Grounds(Why.SHARED_EPOCH, node, self.epoch)) if self.leads else None
+        return self._lead(RoleReason(RoleCause.SHARED_EPOCH, node, self.epoch)) if self.leads else None
 
-    def tick(self, now: float, connected: bool) -> Change | None:
+    def tick(self, now: float, connected: bool) -> RoleChange | None:
         """Take the lead if no controller has it. Call this only after all retained messages have arrived."""
         if self.leads or not connected:
             self._vacant_since = None
@@ -125,25 +125,25 @@ class Leadership:
         leader = self._leader()
         if leader is not None and leader.controller in self._fresh:
             self._vacant_since = None
-            self.grounds = Grounds(Why.OTHER_LEADS, leader.controller, leader.epoch)
+            self.grounds = RoleReason(RoleCause.OTHER_LEADS, leader.controller, leader.epoch)
             return None
         if self._vacant_since is None:
             self._vacant_since = now
         others = [other for name, other in self._others.items() if name != self.name or self._has_twin()]
         # Stagger the takeover by session ID, or two standbys that wait equally long would both lead.
-        before = sum(other.online and other.session > self.session for other in others)
-        if others and now - self._vacant_since < TAKEOVER_S * (1 + before):
+        ahead = sum(other.online and other.session > self.session for other in others)
+        if others and now - self._vacant_since < TAKEOVER_S * (1 + ahead):
             return None
         if leader is not None:
-            return self._lead(Grounds(Why.LEADER_SILENT, leader.controller, leader.epoch))
-        return self._lead(Grounds(Why.VACANT))
+            return self._lead(RoleReason(RoleCause.LEADER_SILENT, leader.controller, leader.epoch))
+        return self._lead(RoleReason(RoleCause.VACANT))
 
     def _leader(self) -> ControllerPresence | None:
         """Return the presence of another controller that claims to lead, or None."""
         others = [
-            p
-            for p in self._others.values()
-            if p.online and p.leader and (p.controller != self.name or self._has_twin())
+            other
+            for other in self._others.values()
+            if other.online and other.leader and (other.controller != self.name or self._has_twin())
         ]
         return max(others, key=lambda presence: presence.epoch, default=None)
 
@@ -151,11 +151,11 @@ class Leadership:
         """Return whether another running controller uses this controller's name."""
         return self.name in self._fresh and self._others[self.name].online
 
-    def _lead(self, grounds: Grounds) -> Change:
-        self.leads, self.epoch, self.grounds = True, self._seen + 1, grounds
-        self._seen = self.epoch
-        return Change(True, self.epoch, grounds)
+    def _lead(self, grounds: RoleReason) -> RoleChange:
+        self.leads, self.epoch, self.grounds = True, self._max_epoch + 1, grounds
+        self._max_epoch = self.epoch
+        return RoleChange(True, self.epoch, grounds)
 
-    def _stand_by(self, grounds: Grounds) -> Change:
+    def _stand_by(self, grounds: RoleReason) -> RoleChange:
         self.leads, self.grounds, self._vacant_since = False, grounds, None
-        return Change(False, self.epoch, grounds)
+        return RoleChange(False, self.epoch, grounds)

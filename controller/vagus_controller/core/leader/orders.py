@@ -33,7 +33,7 @@ REFRESH_S: Final = 30.0
 _NEVER: Final = float("-inf")
 
 
-class Standing(NamedTuple):
+class OrdersContent(NamedTuple):
     """The content of the standing orders."""
 
     pauses: tuple[Pause, ...] = ()
@@ -42,50 +42,50 @@ class Standing(NamedTuple):
     members: tuple[Member, ...] = ()
     windows: tuple[WindowOrder, ...] = ()
 
-    def lacks(self, before: Standing) -> bool:
-        """Return whether a plan, drill, maintenance window or pause in `before` has ended."""
-        plan, drill = before.plan is not None and self.plan is None, before.drill is not None and self.drill is None
-        if plan or drill or not set(before.windows) <= set(self.windows):
+    def has_removals_since(self, previous: OrdersContent) -> bool:
+        """Return whether a plan, drill, maintenance window or pause in `previous` has ended."""
+        plan, drill = previous.plan is not None and self.plan is None, previous.drill is not None and self.drill is None
+        if plan or drill or not set(previous.windows) <= set(self.windows):
             return True
-        return not {pause.id for pause in before.pauses} <= {pause.id for pause in self.pauses}
+        return not {pause.id for pause in previous.pauses} <= {pause.id for pause in self.pauses}
 
 
-class Book:
+class OrderLog:
     """Tracks the newest standing orders that this controller has published or received.
 
-    `ours` is true if this run published them. `said` and `payload` hold the last orders that it published; `payload` is
-    b"" until the first ones of an epoch.
+    `is_own` is true if this run published them. `published` and `payload` hold the last orders that it published;
+    `payload` is b"" until the first ones of an epoch.
     """
 
     def __init__(self, fleet: str, controller: str, session: str, fleet_key: bytes) -> None:
         self.term: Term = (0, 0)
         self.author = controller
-        self.ours = False
+        self.is_own = False
         self.payload = b""
         self.fleet = fleet
         self.controller = controller
         self._session = session
         self._key = orders_key(fleet_key)
-        self.said = Standing()
-        self._said_at = _NEVER
+        self.published = OrdersContent()
+        self._published_at = _NEVER
 
-    def orders(self, standing: Standing, now: float) -> Orders:
+    def orders(self, content: OrdersContent, now: float) -> Orders:
         """Return the orders in the form that is saved to disk."""
-        return self._orders(standing, self.term, self.author, now)
+        return self._orders(content, self.term, self.author, now)
 
-    def begin_epoch(self, epoch: int) -> None:
+    def start_epoch(self, epoch: int) -> None:
         """Start a new epoch, in which the orders must be published again."""
-        self.term, self.author, self.ours = (epoch, 0), self.controller, True
-        self.payload, self._said_at = b"", _NEVER
+        self.term, self.author, self.is_own = (epoch, 0), self.controller, True
+        self.payload, self._published_at = b"", _NEVER
 
-    def renew(self, standing: Standing, now: float) -> bytes | None:
+    def renew(self, content: OrdersContent, now: float) -> bytes | None:
         """Return the signed orders to publish, or None if the published ones are up to date."""
-        stale = bool(standing.pauses) and now - self._said_at >= REFRESH_S
-        if self.payload and standing == self.said and not stale:
+        stale = bool(content.pauses) and now - self._published_at >= REFRESH_S
+        if self.payload and content == self.published and not stale:
             return None
         self.term = (self.term[0], self.term[1] + 1)
-        self.said, self._said_at = standing, now
-        orders = self._orders(standing, self.term, self.controller, now)
+        self.published, self._published_at = content, now
+        orders = self._orders(content, self.term, self.controller, now)
         self.payload = seal_orders(orders, self._key)
         if len(self.payload) > MAX_ORDERS and orders.plan is not None:
             self.payload = seal_orders(replace(orders, plan=replace(orders.plan, steps=())), self._key)
@@ -101,11 +101,11 @@ class Book:
     def is_newer(self, orders: Orders) -> bool:
         return (orders.epoch, orders.generation) > self.term
 
-    def take(self, orders: Orders) -> None:
+    def adopt(self, orders: Orders) -> None:
         """Record `orders` as the newest known orders."""
-        self.term, self.author, self.ours = (orders.epoch, orders.generation), orders.controller, False
+        self.term, self.author, self.is_own = (orders.epoch, orders.generation), orders.controller, False
 
-    def _orders(self, standing: Standing, term: Term, controller: str, now: float) -> Orders:
+    def _orders(self, content: OrdersContent, term: Term, controller: str, now: float) -> Orders:
         return Orders(
             v=1,
             fleet=self.fleet,
@@ -113,9 +113,9 @@ class Book:
             session=self._session,
             epoch=term[0],
             generation=term[1],
-            pauses=as_orders(standing.pauses, now),
-            plan=standing.plan,
-            drill=standing.drill,
-            members=standing.members,
-            windows=standing.windows,
+            pauses=as_orders(content.pauses, now),
+            plan=content.plan,
+            drill=content.drill,
+            members=content.members,
+            windows=content.windows,
         )

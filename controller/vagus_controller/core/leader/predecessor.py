@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from vagus_controller.core.failover.policy import Failover, Intent, Pair
+from vagus_controller.core.failover.policy import FailoverPolicy, Intent, Pair
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.moves.assignments import Term
 from vagus_protocol.messages import Assignment, Desired, Origin
@@ -17,41 +17,41 @@ from vagus_protocol.messages import Assignment, Desired, Origin
 
 class Predecessor:
     def __init__(self) -> None:
-        self._told: dict[str, Desired] = {}
+        self._desired: dict[str, Desired] = {}
 
-    def heard(self, desired: Desired) -> None:
+    def record(self, desired: Desired) -> None:
         """Store a `Desired` message whose signature has been verified."""
-        known = self._told.get(desired.node)
-        if known is None or _term(desired) > _term(known):
-            self._told[desired.node] = desired
+        previous = self._desired.get(desired.node)
+        if previous is None or _term(desired) > _term(previous):
+            self._desired[desired.node] = desired
 
     @property
     def orders(self) -> Term:
         """The (epoch, generation) of the newest standing orders that any `Desired` message refers to."""
-        return max(((desired.epoch, desired.orders) for desired in self._told.values()), default=(0, 0))
+        return max(((desired.epoch, desired.orders) for desired in self._desired.values()), default=(0, 0))
 
-    def forget(self) -> None:
+    def clear(self) -> None:
         """Discard the predecessor's messages once this controller leads and sends its own."""
-        self._told.clear()
+        self._desired.clear()
 
-    def inherit(self, fleet: Fleet, failover: Failover, now: float) -> set[Pair]:
+    def inherit(self, fleet: Fleet, failover: FailoverPolicy, now: float) -> set[Pair]:
         """Set the intents from the predecessor's assignments, and return the pairs that were inherited."""
         newest: dict[Pair, tuple[Term, Assignment]] = {}
-        for node, desired in self._told.items():
-            if _outdated(fleet, desired):
+        for node, desired in self._desired.items():
+            if _is_outdated(fleet, desired):
                 continue
-            for peer, word in desired.assignments.items():
+            for peer, assignment in desired.assignments.items():
                 pair = (node, peer) if node < peer else (peer, node)
-                known = newest.get(pair)
-                if known is None or _term(desired) > known[0]:
-                    newest[pair] = (_term(desired), word)
+                previous = newest.get(pair)
+                if previous is None or _term(desired) > previous[0]:
+                    newest[pair] = (_term(desired), assignment)
         inherited = set()
-        for pair, (_, word) in newest.items():
+        for pair, (_, assignment) in newest.items():
             paths = fleet.paths_of(pair)
-            if word.path not in paths or _moved_alone(fleet, pair):
+            if assignment.path not in paths or _was_moved_by_agent(fleet, pair):
                 continue
             inherited.add(pair)
-            intent = _intent(word, failover.intents.get(pair), paths, now)
+            intent = _intent_from(assignment, failover.intents.get(pair), paths, now)
             if intent is None:
                 failover.intents.pop(pair, None)
             else:
@@ -59,41 +59,45 @@ class Predecessor:
         return inherited
 
 
-def _intent(word: Assignment, known: Intent | None, paths: list[str], now: float) -> Intent | None:
+def _intent_from(assignment: Assignment, previous: Intent | None, paths: list[str], now: float) -> Intent | None:
     """Return the intent that an assignment implies, or None for the default: the primary path without a decision."""
-    home = word.path == paths[0]
+    is_primary = assignment.path == paths[0]
     # Controllers of older releases do not send the origin.
-    origin: Origin = "auto" if word.origin == "default" and not home else word.origin
-    same = known is not None and known.path == word.path
-    if not word.trial:
-        if known is not None and same:
-            kept = known.origin if word.origin == "default" and not home else word.origin
-            return replace(known, origin=kept, trial_from="", trial_from_origin="default", drill=False)
+    origin: Origin = "auto" if assignment.origin == "default" and not is_primary else assignment.origin
+    same = previous is not None and previous.path == assignment.path
+    if not assignment.trial:
+        if previous is not None and same:
+            merged_origin = previous.origin if assignment.origin == "default" and not is_primary else assignment.origin
+            return replace(previous, origin=merged_origin, trial_from="", trial_from_origin="default", drill=False)
         return (
             None
-            if home and origin == "default"
-            else Intent(path=word.path, origin=origin, reason=word.reason, since=now)
+            if is_primary and origin == "default"
+            else Intent(path=assignment.path, origin=origin, reason=assignment.reason, since=now)
         )
-    if known is not None and same and known.trial_from:
-        return known
+    if previous is not None and same and previous.trial_from:
+        return previous
     # A drill always starts from the primary path, and its way back is a trial of that same path.
-    left = Intent(path=paths[0] if word.drill else next((path for path in paths if path != word.path), word.path))
-    if known is not None and not same and not word.drill:
-        left = known
-    elif left.path != paths[0]:
-        left = replace(left, origin="auto")
+    source = Intent(
+        path=paths[0]
+        if assignment.drill
+        else next((path for path in paths if path != assignment.path), assignment.path)
+    )
+    if previous is not None and not same and not assignment.drill:
+        source = previous
+    elif source.path != paths[0]:
+        source = replace(source, origin="auto")
     return Intent(
-        path=word.path,
+        path=assignment.path,
         origin=origin,
-        reason=word.reason,
+        reason=assignment.reason,
         since=now,
-        trial_from=left.path,
-        trial_from_origin=left.origin,
-        drill=word.drill,
+        trial_from=source.path,
+        trial_from_origin=source.origin,
+        drill=assignment.drill,
     )
 
 
-def _moved_alone(fleet: Fleet, pair: Pair) -> bool:
+def _was_moved_by_agent(fleet: Fleet, pair: Pair) -> bool:
     for node, peer in (pair, pair[::-1]):
         state = fleet.nodes.get(node)
         if state is not None and state.observed is not None and peer in state.observed.reflex:
@@ -101,7 +105,7 @@ def _moved_alone(fleet: Fleet, pair: Pair) -> bool:
     return False
 
 
-def _outdated(fleet: Fleet, desired: Desired) -> bool:
+def _is_outdated(fleet: Fleet, desired: Desired) -> bool:
     state = fleet.nodes.get(desired.node)
     if state is None or state.observed is None:
         return False

@@ -5,26 +5,26 @@ from __future__ import annotations
 from typing import Final
 
 from vagus_controller.core.failover.pauses import Pause
-from vagus_controller.core.failover.pauses_text import covers
-from vagus_controller.core.leader.facts import Grounds, Why
+from vagus_controller.core.failover.pauses_text import scope_name
+from vagus_controller.core.leader.facts import RoleCause, RoleReason
 from vagus_controller.models.durations import seconds
 
 PLAN_TOO_LARGE: Final = "it had too many pairs to hand over"
 
 _GROUNDS: Final = {
-    Why.STARTING: "starting",
-    Why.OTHER_LEADS: "{who} is the leader in epoch {theirs}",
-    Why.OUTRANKED: "{who} is the leader in epoch {theirs}; this controller had epoch {ours}",
-    Why.FENCED: "agents follow epoch {theirs}; this controller had epoch {ours}",
-    Why.VACANT: "there is no other leader",
-    Why.LEADER_SILENT: "{who} was the leader in epoch {theirs}, and is not responding",
-    Why.COLLISION: "{who} also became leader in epoch {theirs}",
-    Why.ORPHANED_EPOCH: "agents had accepted epoch {theirs}, which has no leader",
-    Why.SHARED_EPOCH: "{who} follows a different decision in epoch {theirs}",
+    RoleCause.STARTING: "starting",
+    RoleCause.OTHER_LEADS: "{who} is the leader in epoch {theirs}",
+    RoleCause.OUTRANKED: "{who} is the leader in epoch {theirs}; this controller had epoch {ours}",
+    RoleCause.FENCED: "agents follow epoch {theirs}; this controller had epoch {ours}",
+    RoleCause.VACANT: "there is no other leader",
+    RoleCause.LEADER_SILENT: "{who} was the leader in epoch {theirs}, and is not responding",
+    RoleCause.COLLISION: "{who} also became leader in epoch {theirs}",
+    RoleCause.ORPHANED_EPOCH: "agents had accepted epoch {theirs}, which has no leader",
+    RoleCause.SHARED_EPOCH: "{who} follows a different decision in epoch {theirs}",
 }
 
 
-def describe(grounds: Grounds) -> str:
+def describe(grounds: RoleReason) -> str:
     return _GROUNDS[grounds.why].format_map(grounds._asdict())
 
 
@@ -55,4 +55,4 @@ def pause_outdated(pause: Pause, author: str, epoch: int) -> str:
 
 
 def _pause(pause: Pause) -> str:
-    return f"pause {pause.id} of {covers(pause)} by {pause.who}"
+    return f"pause {pause.id} of {scope_name(pause)} by {pause.who}"

@@ -6,8 +6,8 @@ from typing import NamedTuple
 
 from msgspec.structs import asdict
 
-from vagus_controller.config import Report
-from vagus_controller.core.failover.policy import Failover
+from vagus_controller.config import ReportConfig
+from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.pair import ordered
 from vagus_protocol.messages import Assignment, Desired, Observed, Origin, ReportSettings
@@ -16,14 +16,14 @@ from vagus_protocol.signing import node_key, seal
 Term = tuple[int, int]
 
 
-class Told(NamedTuple):
+class SentDesired(NamedTuple):
     """The latest `Desired` message sent to a node.
 
-    `words` maps each peer to (path, origin, trial, permit). `term` is the message's (epoch, generation).
+    `assignments` maps each peer to (path, origin, trial, permit). `term` is the message's (epoch, generation).
     """
 
     payload: bytes
-    words: dict[str, tuple[str, Origin, bool, bool]]
+    assignments: dict[str, tuple[str, Origin, bool, bool]]
     term: Term
     report: ReportSettings | None = None
 
@@ -36,29 +36,29 @@ class Assignments:
         self._fleet_key = fleet_key
         self._keys: dict[str, bytes] = {}
         self._generation = 0
-        self.told: dict[str, Told] = {}
+        self.sent: dict[str, SentDesired] = {}
         self._report: ReportSettings | None = None
         # The nodes that were sent report settings. They need a message when those are removed, even if they have no
         # peers.
         self.reporting: set[str] = set()
 
-    def set_report(self, report: Report) -> bool:
+    def set_report(self, report: ReportConfig) -> bool:
         """Store the fleet's report settings and return whether they changed."""
-        before, self._report = self._report, None if report == Report() else ReportSettings(**asdict(report))
-        return self._report != before
+        previous, self._report = self._report, None if report == ReportConfig() else ReportSettings(**asdict(report))
+        return self._report != previous
 
-    def begin_epoch(self) -> None:
+    def start_epoch(self) -> None:
         """Start a new epoch, in which every node must be sent its assignments again."""
         self._generation = 0
-        self.told.clear()
+        self.sent.clear()
 
     def renew(
-        self, node: str, fleet: Fleet, failover: Failover, epoch: int, orders: int = 0, *, anew: bool = False
-    ) -> tuple[Told, bool] | None:
+        self, node: str, fleet: Fleet, failover: FailoverPolicy, epoch: int, orders: int = 0, *, force: bool = False
+    ) -> tuple[SentDesired, bool] | None:
         """Build the node's `Desired` message from the intents of its pairs.
 
         Return the message and whether it is new, or None if there is nothing to send. `orders` is the generation of the
-        standing orders. `anew` forces a new message even if nothing changed.
+        standing orders. `force` forces a new message even if nothing changed.
         """
         state = fleet.nodes.get(node)
         if state is None or state.presence is None:
@@ -77,14 +77,17 @@ class Assignments:
             path = intent.path if intent.path in peer.paths else peer.paths[0]
             trial = intent.trial_from != "" and path == intent.path
             drill = trial and intent.drill
-            permit = not trial and failover.permits.cover(pair)
+            permit = not trial and failover.permits.covers(pair)
             assignments[peer.name] = Assignment(
                 path=path, reason=intent.reason, origin=intent.origin, trial=trial, drill=drill, permit=permit
             )
-        words = {peer: (word.path, word.origin, word.trial, word.permit) for peer, word in assignments.items()}
-        known = self.told.get(node)
-        if known is not None and known.words == words and known.report == self._report and not anew:
-            return known, False
+        summary = {
+            peer: (assignment.path, assignment.origin, assignment.trial, assignment.permit)
+            for peer, assignment in assignments.items()
+        }
+        previous = self.sent.get(node)
+        if previous is not None and previous.assignments == summary and previous.report == self._report and not force:
+            return previous, False
         self._generation += 1
         desired = Desired(
             v=1,
@@ -98,25 +101,27 @@ class Assignments:
             orders=orders,
             report=self._report,
         )
-        told = self.told[node] = Told(seal(desired, self.key(node)), words, (epoch, self._generation), self._report)
-        return told, True
+        sent = self.sent[node] = SentDesired(
+            seal(desired, self.key(node)), summary, (epoch, self._generation), self._report
+        )
+        return sent, True
 
-    def answered(self, observed: Observed) -> bool:
+    def has_answered(self, observed: Observed) -> bool:
         """Return whether the node has accepted or refused its latest `Desired` message."""
-        told = self.told.get(observed.node)
-        taken, refused = (observed.epoch, observed.generation), (observed.refused_epoch, observed.refused_generation)
-        return told is None or taken >= told.term or refused == told.term
+        sent = self.sent.get(observed.node)
+        accepted, refused = (observed.epoch, observed.generation), (observed.refused_epoch, observed.refused_generation)
+        return sent is None or accepted >= sent.term or refused == sent.term
 
-    def contested(self, observed: Observed, epoch: int) -> bool:
+    def is_contested(self, observed: Observed, epoch: int) -> bool:
         """Return whether the node follows another controller under the same `epoch`, and so ignores this one.
 
         An epoch can be used twice if both the controller and the broker forgot it, or if the controller was cut off.
         """
-        told = self.told.get(observed.node)
-        if told is None or not observed.epoch == told.term[0] == epoch:
+        sent = self.sent.get(observed.node)
+        if sent is None or not observed.epoch == sent.term[0] == epoch:
             return False
         refused = (observed.refused_epoch, observed.refused_generation)
-        return observed.generation > told.term[1] or refused == told.term
+        return observed.generation > sent.term[1] or refused == sent.term
 
     def key(self, node: str) -> bytes:
         key = self._keys.get(node)

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Final, Literal
 
 from vagus_controller.core.detect.link import text as link
-from vagus_controller.core.detect.link.status import Judgement
+from vagus_controller.core.detect.link.status import LinkStatus
 from vagus_controller.core.failover import guards_text, pauses_text, policy_text
 from vagus_controller.core.failover.decision import PlanSummary
 from vagus_controller.core.failover.guards import Guard
@@ -16,19 +16,19 @@ from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.fleet.unprotected import UnprotectedAt
 from vagus_controller.core.moves import plans_text
 from vagus_controller.core.moves.facts import (
-    Ailing,
     Blind,
-    NoDrill,
+    DrillBlocker,
     OnBackup,
     OnePath,
     OpenSessions,
     OtherDrill,
     Unfit,
+    UnhealthyNodes,
     Unproven,
     WeakQuorum,
 )
 from vagus_controller.core.moves.transaction import HOLD_S, Confirm, RollBack, SendBack
-from vagus_controller.models.phrases import some
+from vagus_controller.models.phrases import limit_lines
 from vagus_controller.models.records import Refused
 
 DUE: Final = "scheduled"
@@ -38,11 +38,11 @@ ORPHANED: Final = "the controller stopped during the drill: back on primary"
 CONTROLLER_ENDED: Final = "aborted: the controller stopped"
 
 
-def describe(facts: NoDrill | Unfit) -> str:
+def describe(facts: DrillBlocker | Unfit) -> str:
     """Describe what prevents a drill, and what the operator can do about it."""
     match facts:
-        case OtherDrill(number, what):
-            return f"drill {number} is running ({what}): try again when it has finished; see `vagusctl drills`"
+        case OtherDrill(drill_id, subject):
+            return f"drill {drill_id} is running ({subject}): try again when it has finished; see `vagusctl drills`"
         case PlanSummary():
             plan = plans_text.describe(facts)
             return f"a plan is running ({plan}): try again when it has finished; see `vagusctl plans`"
@@ -51,13 +51,13 @@ def describe(facts: NoDrill | Unfit) -> str:
         case WeakQuorum(quorum):
             return f"etcd quorum is {quorum.state} ({quorum.reason}): fix that first, see `vagusctl why quorum`"
         case Pause():
-            paused = f"{pauses_text.covers(facts)} is paused by {facts.who} ({facts.reason or 'no reason given'})"
+            paused = f"{pauses_text.scope_name(facts)} is paused by {facts.who} ({facts.reason or 'no reason given'})"
             return f"{paused}: end it with `vagusctl resume {facts.id}`, or wait"
-        case Ailing(nodes):
-            ailing = [f"{node}: {each.state} ({each.reason})" for node, each in nodes.items()]
-            return f"{'; '.join(some(ailing, 3))}: fix that first, see `vagusctl incidents`"
+        case UnhealthyNodes(nodes):
+            unhealthy = [f"{node}: {verdict.state} ({verdict.reason})" for node, verdict in nodes.items()]
+            return f"{'; '.join(limit_lines(unhealthy, 3))}: fix that first, see `vagusctl incidents`"
         case OnBackup(pairs):
-            names = ", ".join(some(["--".join(pair) for pair in pairs], 3))
+            names = ", ".join(limit_lines(["--".join(pair) for pair in pairs], 3))
             return f"already on backup: {names}: fail them back first, see `vagusctl status`"
         case OnePath():
             return "no second path is configured at both ends"
@@ -68,15 +68,15 @@ def describe(facts: NoDrill | Unfit) -> str:
         case Unproven(path, standby):
             advice = "only a proven standby can be drilled" if standby else "fix that first"
             return f"{policy_text.limitation(path)}: {advice}, see `vagusctl why {'--'.join(path.link.pair)}`"
-        case Judgement():
-            return link.first_sign(facts)
+        case LinkStatus():
+            return link.first_symptom(facts)
 
 
-def refused(facts: NoDrill | dict[Pair, Unfit]) -> str:
+def refused(facts: DrillBlocker | dict[Pair, Unfit]) -> str:
     if not isinstance(facts, dict):
         return f"cannot start a drill: {describe(facts)}"
-    lines = [f"{'--'.join(pair)}: {describe(each)}" for pair, each in facts.items()]
-    return f"cannot start a drill: {'; '.join(some(lines, 3)) or 'there is no pair'}"
+    lines = [f"{'--'.join(pair)}: {describe(reason)}" for pair, reason in facts.items()]
+    return f"cannot start a drill: {'; '.join(limit_lines(lines, 3)) or 'there is no pair'}"
 
 
 def skipped(refusal: Refused) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from enum import Enum, auto
 from typing import Literal, NamedTuple
 
-from vagus_controller.core.detect.link.status import Judgement
+from vagus_controller.core.detect.link.status import LinkStatus
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.failover.decision import Candidate, PlanSummary
 from vagus_controller.core.failover.guards import Guard
@@ -18,7 +18,7 @@ from vagus_controller.core.fleet.unprotected import UnprotectedAt
 EndState = Literal["", "under way", "applied", "verified", "failed", "reverted", "refused"]
 
 
-class Answer(NamedTuple):
+class TrialAnswer(NamedTuple):
     """One end's answer to a trial. `reason` is the text that its agent sent."""
 
     node: str
@@ -27,48 +27,48 @@ class Answer(NamedTuple):
     failed_checks: tuple[str, ...]
 
 
-class Verified(NamedTuple):
+class TrialVerified(NamedTuple):
     """The trial succeeded: every end that was expected to answer verified the path."""
 
     nodes: tuple[str, ...]
     after_s: float
 
 
-class Failed(NamedTuple):
+class TrialFailed(NamedTuple):
     """The trial failed. `answers` come from the ends that did not verify the path."""
 
-    answers: tuple[Answer, ...]
+    answers: tuple[TrialAnswer, ...]
     lasted_s: float
 
 
-class Tolerated(NamedTuple):
+class TrialTolerated(NamedTuple):
     """The trial failed, but the move was confirmed anyway because the old path is dead."""
 
-    failure: Failed
+    failure: TrialFailed
     after_s: float
 
 
-class Unreachable(NamedTuple):
+class TrialUnreachable(NamedTuple):
     """The trial could not be sent to either end."""
 
     pair: Pair
 
 
-Outcome = Verified | Tolerated | Failed | Unreachable
+TrialOutcome = TrialVerified | TrialTolerated | TrialFailed | TrialUnreachable
 
 
-class Gone(Enum):
+class SkipReason(Enum):
     PAIR = auto()
     PATH = auto()
     MOVED = auto()
     ON_TRIAL = auto()
 
 
-class LeftOut(NamedTuple):
+class SkippedStep(NamedTuple):
     """A step of an inherited plan that has become impossible."""
 
     pair: Pair
-    why: Gone
+    reason: SkipReason
     path: str = ""
 
 
@@ -85,7 +85,7 @@ class WeakQuorum(NamedTuple):
     quorum: Verdict
 
 
-class Ailing(NamedTuple):
+class UnhealthyNodes(NamedTuple):
     nodes: dict[str, Verdict]
 
 
@@ -108,7 +108,7 @@ class Unproven(NamedTuple):
     standby: bool
 
 
-# `NoDrill` is a reason why no drill may run, and `Unfit` is a reason why one pair is skipped. A `Judgement` here
+# `DrillBlocker` is a reason why no drill may run, and `Unfit` is a reason why one pair is skipped. A `LinkStatus` here
 # describes a failing link.
-NoDrill = OtherDrill | PlanSummary | Blind | WeakQuorum | Pause | Ailing | OnBackup
-Unfit = OnePath | OpenSessions | Guard | Unproven | Judgement
+DrillBlocker = OtherDrill | PlanSummary | Blind | WeakQuorum | Pause | UnhealthyNodes | OnBackup
+Unfit = OnePath | OpenSessions | Guard | Unproven | LinkStatus

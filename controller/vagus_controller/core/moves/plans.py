@@ -17,7 +17,7 @@ from vagus_controller.core.detect.link.text import failure
 from vagus_controller.core.failover.decision import CoolDown, PlanSummary
 from vagus_controller.core.failover.pauses import Pause
 from vagus_controller.core.failover.pauses_text import stops_plan
-from vagus_controller.core.failover.policy import Decision, Failover, Pair
+from vagus_controller.core.failover.policy import Decision, FailoverPolicy, Pair
 from vagus_controller.core.failover.trials import retry_s
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.moves import plans_text as text
@@ -28,14 +28,14 @@ from vagus_controller.core.moves.transaction import (
     Confirm,
     Executor,
     Finished,
-    Plan,
+    MovePlan,
+    PlanRun,
     Refuse,
     RollBack,
-    Run,
     SendBack,
     Try,
 )
-from vagus_controller.core.moves.unfinished import Unfinished, order_of
+from vagus_controller.core.moves.unfinished import Unfinished, plan_order
 from vagus_controller.core.outbox import Outbox
 from vagus_controller.models.records import LedgerEntry, PlanView, Severity, StageView, StepView
 from vagus_protocol.messages import Observed, PlanOrder
@@ -43,29 +43,29 @@ from vagus_protocol.messages import Observed, PlanOrder
 UNDER_WAY: Final = "under way"
 # The ledger outcomes that mean that a move or plan has not finished.
 OPEN: Final = (text.ON_TRIAL, UNDER_WAY)
-_NOT_OURS_KEPT: Final = 10
+_MAX_INHERITED: Final = 10
 
 
 class Plans:
     """Starts plans and applies their actions.
 
-    `tell(node)` publishes the node's `Desired` message if it changed, and returns its (epoch, generation), or None if
-    it cannot be sent. `announce(now)` publishes the standing orders if they changed.
+    `publish_desired(node)` publishes the node's `Desired` message if it changed, and returns its (epoch, generation),
+    or None if it cannot be sent. `publish_orders(now)` publishes the standing orders if they changed.
     """
 
     def __init__(
         self,
-        failover: Failover,
+        failover: FailoverPolicy,
         checks: Checks,
-        tell: Callable[[str], Term | None],
-        announce: Callable[[float], None],
+        publish_desired: Callable[[str], Term | None],
+        publish_orders: Callable[[float], None],
         outbox: Outbox,
     ) -> None:
         self.executor = Executor(checks)
         self._checks = checks
         self._failover = failover
-        self._tell = tell
-        self._announce = announce
+        self._publish_desired = publish_desired
+        self._publish_orders = publish_orders
         self._outbox = outbox
         # Callback for each action of a drill, which writes its own ledger entries. It returns the follow-up actions.
         self.on_drill: Callable[[Action, float], list[Action]] = lambda _action, _now: []
@@ -74,47 +74,47 @@ class Plans:
         # ID of an operator's multi-step plan → its ledger entry
         self._plan_entries: dict[int, LedgerEntry] = {}
         # The pairs whose trial is confirmed but whose ends have not been sent the confirmation yet.
-        self._untold: set[Pair] = set()
+        self._unsent: set[Pair] = set()
         # The number of consecutive failed automatic plans, the end of the resulting cool-down, and its reason.
-        self._stopped = 0
-        self._cool_until = 0.0
-        self._cool_since = ""
+        self._failure_streak = 0
+        self._cooldown_until = 0.0
+        self._cooldown_reason = ""
         # Inherited plans that this controller recorded but did not continue.
-        self._not_ours: deque[PlanView] = deque(maxlen=_NOT_OURS_KEPT)
+        self._inherited: deque[PlanView] = deque(maxlen=_MAX_INHERITED)
 
     def busy(self, now: float) -> PlanSummary | CoolDown | None:
         """Return the running plan or cool-down that blocks new non-urgent automatic plans, or None."""
-        if self.executor.busy or now >= self._cool_until:
+        if self.executor.busy or now >= self._cooldown_until:
             return self.executor.busy
-        return CoolDown(self._cool_since, self._cool_until - now)
+        return CoolDown(self._cooldown_reason, self._cooldown_until - now)
 
-    def moving(self, pair: Pair) -> bool:
+    def is_moving(self, pair: Pair) -> bool:
         """Return whether the pair is on trial, or its confirmation has not been sent yet."""
-        return self.executor.on_trial(pair) is not None or pair in self._untold
+        return self.executor.on_trial(pair) is not None or pair in self._unsent
 
     # --- starting and stopping plans ---------------------------------------------------------------------------------
 
-    def decided(self, decisions: list[Decision], now: float) -> None:
+    def apply_decisions(self, decisions: list[Decision], now: float) -> None:
         """Carry out the failover policy's decisions.
 
         Each urgent move starts at once in its own plan. The other moves share one plan that starts with a canary pair.
         """
         moves = [decision for decision in decisions if decision.moves]
         plans = [self._plan(((move,),), urgent=True) for move in moves if move.urgent]
-        calm = tuple(move for move in moves if not move.urgent)
-        if calm:
-            plans.append(self._plan(in_stages(calm)))
+        non_urgent = tuple(move for move in moves if not move.urgent)
+        if non_urgent:
+            plans.append(self._plan(split_into_stages(non_urgent)))
         if plans:
             self._start(plans, now)
         for decision in decisions:
             if not decision.moves:
-                self._write(decision, "vagus", outcome="")
+                self._record_decision(decision, "vagus", outcome="")
 
-    def ask(self, plan: Plan, now: float) -> LedgerEntry | None:
+    def start_manual(self, plan: MovePlan, now: float) -> LedgerEntry | None:
         """Start an operator's plan, and return the ledger entry of the plan or of its only step."""
         if len(plan.steps) > 1:
             entry = self._outbox.decision(
-                plan.who, "plan", scope_of(plan), f"{text.describe(plan.summary)}: {plan.reason}", outcome=UNDER_WAY
+                plan.who, "plan", plan_subject(plan), f"{text.describe(plan.summary)}: {plan.reason}", outcome=UNDER_WAY
             )
             self._plan_entries[plan.id] = entry
             self._start([plan], now)
@@ -122,12 +122,12 @@ class Plans:
         self._start([plan], now)
         return self._entries.get(plan.steps[0].pair)
 
-    def drill(self, plan: Plan, now: float) -> None:
+    def start_drill(self, plan: MovePlan, now: float) -> None:
         self._start([plan], now)
 
     def cancel(self, pair: Pair, reason: str, now: float) -> None:
         """Cancel a pair's trial and stop its plan."""
-        self._carry_out(self.executor.cancel(pair, reason, now), now)
+        self._apply(self.executor.cancel(pair, reason, now), now)
 
     def watch(self, fleet: Fleet, pairs: Iterable[Pair], now: float) -> None:
         """Fail the trials whose new path has become unusable, unless the old path is even worse."""
@@ -136,9 +136,9 @@ class Plans:
             if plan is None or plan.drill or plan.force:
                 continue
             step = next(step for step in plan.steps if step.pair == pair)
-            tried = self._failover.links.judge(fleet, pair, step.path, now)
+            tried = self._failover.links.status(fleet, pair, step.path, now)
             if tried.unusable and step.was != step.path and not self._checks.dead(plan, step, now):
-                self._carry_out(self.executor.lost(pair, f"{step.path} {failure(tried)[0]}", now), now)
+                self._apply(self.executor.fail(pair, f"{step.path} {failure(tried)[0]}", now), now)
 
     def resume(self, trials: Iterable[Decision], now: float) -> None:
         """Resume the trials from an earlier epoch, each pair in its own plan."""
@@ -148,58 +148,58 @@ class Plans:
 
     def halt(self, covers: Callable[[Pair], bool], reason: str, now: float) -> None:
         """Stop each plan before its next stage if `covers` matches one of its waiting pairs."""
-        self._carry_out(self.executor.halt(covers, reason, now), now)
+        self._apply(self.executor.halt(covers, reason, now), now)
 
     @property
     def order(self) -> PlanOrder | None:
         """The running multi-pair plan in the form that is published for the next leader, or None."""
-        run = self.executor.many
-        return order_of(run) if run is not None else None
+        run = self.executor.multi_pair_run
+        return plan_order(run) if run is not None else None
 
-    def take_up(self, order: PlanOrder, rest: Unfinished, paused: Pause | None, now: float) -> None:
+    def resume_inherited(self, order: PlanOrder, remaining: Unfinished, paused: Pause | None, now: float) -> None:
         """Continue a plan from a previous leader or run. `paused` is a pause that covers a waiting pair, if any."""
-        stages = tuple(stage for stage in (rest.begun, rest.waiting) if stage)
-        if stages == (rest.waiting,) and not rest.moved:
-            stages = in_stages(rest.waiting)
+        stages = tuple(stage for stage in (remaining.on_trial, remaining.waiting) if stage)
+        if stages == (remaining.waiting,) and not remaining.moved:
+            stages = split_into_stages(remaining.waiting)
         if not stages:
-            if rest.gone:
-                self.give_up(order, text.nothing_left(rest.gone), rest.moved)
+            if remaining.skipped:
+                self.give_up(order, text.nothing_left(remaining.skipped), remaining.moved)
             else:
-                self._tell_of(order, text.finished(rest.moved, order.count), "done")
+                self._record_inherited(order, text.finished(remaining.moved, order.count), "done")
             return
-        plan = Plan(
+        plan = MovePlan(
             id=self.executor.new_id(),
             who=order.who,
-            reason=text.plan_resumed(order, rest.moved, rest.gone),
+            reason=text.plan_resumed(order, remaining.moved, remaining.skipped),
             stages=stages,
             force=order.force,
             resumed=True,
-            before=rest.moved,
+            before=remaining.moved,
         )
         self._plan_entries[plan.id] = self._outbox.decision(
-            plan.who, "plan", scope_of(plan), f"{text.describe(plan.summary)}: {plan.reason}", outcome=UNDER_WAY
+            plan.who, "plan", plan_subject(plan), f"{text.describe(plan.summary)}: {plan.reason}", outcome=UNDER_WAY
         )
         self._start([plan], now)
         if paused:
-            waiting = {step.pair for step in rest.waiting}
+            waiting = {step.pair for step in remaining.waiting}
             self.halt(waiting.__contains__, stops_plan(paused, inherited=True), now)
 
-    def give_up(self, order: PlanOrder, why: str, moved: int) -> None:
+    def give_up(self, order: PlanOrder, reason: str, moved: int) -> None:
         """Record that a plan from a previous leader or run will not be continued."""
-        self._tell_of(order, text.given_up(moved, order.count, why), "stopped")
+        self._record_inherited(order, text.given_up(moved, order.count, reason), "stopped")
 
-    def _tell_of(self, order: PlanOrder, words: str, state: Literal["done", "stopped"]) -> None:
-        self._outbox.decision(order.who, "plan", "fleet", f"{order.what}: {order.reason}", outcome=words)
+    def _record_inherited(self, order: PlanOrder, message: str, state: Literal["done", "stopped"]) -> None:
+        self._outbox.decision(order.who, "plan", "fleet", f"{order.what}: {order.reason}", outcome=message)
         severity = Severity.WARNING if state == "stopped" else Severity.INFO
-        self._outbox.event("controller", "failover", "fleet", f"{order.what}: {words}", severity)
-        self._not_ours.appendleft(
+        self._outbox.event("controller", "failover", "fleet", f"{order.what}: {message}", severity)
+        self._inherited.appendleft(
             PlanView(
                 id=self.executor.new_id(),
                 who=order.who,
                 what=order.what,
                 reason=order.reason,
                 state=state,
-                outcome=words if state == "stopped" else "",
+                outcome=message if state == "stopped" else "",
                 stages=(),
             )
         )
@@ -209,44 +209,46 @@ class Plans:
         for entry in self._entries.values():
             self._outbox.outcome(entry, text.trial_left(reason))
         self._entries.clear()
-        self._untold.clear()
-        self._carry_out(self.executor.abandon(text.plan_left(reason)), now)
+        self._unsent.clear()
+        self._apply(self.executor.abandon(text.plan_left(reason)), now)
 
-    def _plan(self, stages: tuple[tuple[Decision, ...], ...], *, urgent: bool = False, resumed: bool = False) -> Plan:
+    def _plan(
+        self, stages: tuple[tuple[Decision, ...], ...], *, urgent: bool = False, resumed: bool = False
+    ) -> MovePlan:
         reason = stages[0][0].reason
-        return Plan(
+        return MovePlan(
             id=self.executor.new_id(), who="vagus", reason=reason, stages=stages, urgent=urgent, resumed=resumed
         )
 
-    def _start(self, plans: list[Plan], now: float) -> None:
-        leaves = [step.pair for plan in plans for step in plan.steps if step.pair in self._untold]
-        for node in sorted({node for pair in leaves for node in pair}):
+    def _start(self, plans: list[MovePlan], now: float) -> None:
+        unconfirmed = [step.pair for plan in plans for step in plan.steps if step.pair in self._unsent]
+        for node in sorted({node for pair in unconfirmed for node in pair}):
             # Send the pending confirmation first, or the agent would roll the new trial back to the wrong path.
-            self._tell(node)
-        self._carry_out([action for plan in plans for action in self.executor.start(plan, now)], now)
+            self._publish_desired(node)
+        self._apply([action for plan in plans for action in self.executor.start(plan, now)], now)
 
     # --- inputs ------------------------------------------------------------------------------------------------------
 
-    def observed(self, observed: Observed, now: float) -> None:
-        self._carry_out(self.executor.observed(observed, now), now)
+    def on_observed(self, observed: Observed, now: float) -> None:
+        self._apply(self.executor.on_observed(observed, now), now)
 
     def tick(self, now: float) -> None:
-        self._carry_out(self.executor.tick(now), now)
+        self._apply(self.executor.tick(now), now)
         self.flush()
 
     def flush(self) -> None:
         """Send the pending confirmations of successful trials to the nodes."""
-        if not self._untold:
+        if not self._unsent:
             return
-        for node in sorted({node for pair in self._untold for node in pair}):
-            self._tell(node)
-        self._untold.clear()
+        for node in sorted({node for pair in self._unsent for node in pair}):
+            self._publish_desired(node)
+        self._unsent.clear()
         self._outbox.save()
         self._outbox.changed()
 
     # --- applying actions --------------------------------------------------------------------------------------------
 
-    def _carry_out(self, actions: list[Action], now: float) -> None:
+    def _apply(self, actions: list[Action], now: float) -> None:
         if not actions:
             return
         for action in [action for action in actions if action.plan.drill]:
@@ -255,84 +257,84 @@ class Plans:
         for action in actions:
             if isinstance(action, Try):
                 for step in action.steps:
-                    if not self._failover.trying(step.pair, step.path):
+                    if not self._failover.is_trying(step.pair, step.path):
                         self._failover.record(step, now)
                     touched.update(step.pair)
             elif isinstance(action, Confirm):
-                self._failover.confirmed(action.step.pair, now)
-                self._untold.add(action.step.pair)
+                self._failover.confirm(action.step.pair, now)
+                self._unsent.add(action.step.pair)
             elif isinstance(action, RollBack):
-                self._failover.rolled_back(action.step.pair, action.reason, now, failed=action.failed)
+                self._failover.roll_back(action.step.pair, action.reason, now, failed=action.failed)
                 touched.update(action.step.pair)
             elif isinstance(action, SendBack):
-                self._failover.rolled_back(action.step.pair, text.WAS_A_DRILL, now, failed=False)
+                self._failover.roll_back(action.step.pair, text.WAS_A_DRILL, now, failed=False)
                 touched.update(action.step.pair)
         if not all(action.plan.urgent for action in actions):
-            self._announce(now)
-        terms = {node: self._tell(node) for node in sorted(touched)}
-        self._untold = {pair for pair in self._untold if not touched.issuperset(pair)}
+            self._publish_orders(now)
+        terms = {node: self._publish_desired(node) for node in sorted(touched)}
+        self._unsent = {pair for pair in self._unsent if not touched.issuperset(pair)}
         for action in actions:
             if isinstance(action, Try):
                 for step in action.steps:
-                    self.executor.told(step.pair, terms)
+                    self.executor.mark_sent(step.pair, terms)
         failed = {action.plan.id for action in actions if isinstance(action, RollBack) and action.failed}
         for action in actions:
             if isinstance(action, Finished):
-                self._note_end(action, action.plan.id in failed, now)
-            self._write_down(action)
+                self._update_cooldown(action, action.plan.id in failed, now)
+            self._record_action(action)
         if touched:
             self._outbox.save()
         self._outbox.changed()
 
-    def _write_down(self, action: Action) -> None:
+    def _record_action(self, action: Action) -> None:
         plan = action.plan
         if plan.drill or isinstance(action, SendBack):
             return
         if isinstance(action, Try):
             for step in action.steps:
-                self._entries[step.pair] = self._write(step, plan.who, outcome=text.ON_TRIAL)
+                self._entries[step.pair] = self._record_decision(step, plan.who, outcome=text.ON_TRIAL)
         elif isinstance(action, Confirm):
-            self._end(action.step, text.now_by(action.step), action.outcome, Severity.INFO)
+            self._record_outcome(action.step, text.now_via(action.step), action.outcome, Severity.INFO)
         elif isinstance(action, RollBack):
-            self._end(action.step, "", text.rolled_back(action.step, action.reason), Severity.WARNING)
+            self._record_outcome(action.step, "", text.rolled_back(action.step, action.reason), Severity.WARNING)
         elif isinstance(action, Refuse):
             step = action.step
             reason = text.not_begun(step, action.reason)
             self._outbox.decision(plan.who, "refuse", "--".join(step.pair), reason, outcome="")
         elif plan.count > 1 or plan.id in self._plan_entries:
-            self._finished(action)
+            self._record_finish(action)
 
-    def _note_end(self, action: Finished, failed: bool, now: float) -> None:
+    def _update_cooldown(self, action: Finished, failed: bool, now: float) -> None:
         """Start a cool-down after a failed automatic plan, or reset the backoff after a successful one."""
         if action.plan.urgent or not action.plan.automatic:
             return
         if not failed:
-            self._stopped = self._stopped if action.stopped else 0
+            self._failure_streak = self._failure_streak if action.stopped else 0
             return
         # Without a cool-down, each remaining pair would in turn become the canary of a new plan.
-        self._stopped += 1
-        self._cool_until = now + retry_s(self._stopped)
-        self._cool_since = action.stopped
+        self._failure_streak += 1
+        self._cooldown_until = now + retry_s(self._failure_streak)
+        self._cooldown_reason = action.stopped
 
-    def _finished(self, action: Finished) -> None:
+    def _record_finish(self, action: Finished) -> None:
         plan = action.plan
-        run = next((run for run in self.executor.last if run.plan is plan), None)
-        words = text.finished(run.done if run is not None else plan.before, plan.count, action.stopped)
+        run = next((run for run in self.executor.recent if run.plan is plan), None)
+        message = text.finished(run.done if run is not None else plan.before, plan.count, action.stopped)
         entry = self._plan_entries.pop(plan.id, None)
         if entry is not None:
-            self._outbox.outcome(entry, words)
+            self._outbox.outcome(entry, message)
         severity = Severity.WARNING if action.stopped else Severity.INFO
         self._outbox.event(
-            "controller", "failover", scope_of(plan), f"{text.describe(plan.summary)}: {words}", severity
+            "controller", "failover", plan_subject(plan), f"{text.describe(plan.summary)}: {message}", severity
         )
 
-    def _write(self, decision: Decision, who: str, *, outcome: str) -> LedgerEntry:
+    def _record_decision(self, decision: Decision, who: str, *, outcome: str) -> LedgerEntry:
         subject = "--".join(decision.pair)
         return self._outbox.decision(
             who, decision.kind, subject, decision.reason, evidence=decision.evidence, outcome=outcome
         )
 
-    def _end(self, step: Decision, prefix: str, outcome: str, severity: Severity) -> None:
+    def _record_outcome(self, step: Decision, prefix: str, outcome: str, severity: Severity) -> None:
         entry = self._entries.pop(step.pair, None)
         if entry is not None:
             self._outbox.outcome(entry, outcome)
@@ -342,23 +344,23 @@ class Plans:
 
     def views(self, now: float) -> tuple[PlanView, ...]:
         """Return the running and recent plans, newest first."""
-        shown = [view_of(run, now) for run in (*self.executor.running, *self.executor.last)]
-        return tuple(sorted((*shown, *self._not_ours), key=lambda view: -view.id))
+        shown = [plan_view(run, now) for run in (*self.executor.running, *self.executor.recent)]
+        return tuple(sorted((*shown, *self._inherited), key=lambda view: -view.id))
 
 
-def in_stages(steps: tuple[Decision, ...], dead: Collection[Pair] = ()) -> tuple[tuple[Decision, ...], ...]:
+def split_into_stages(steps: tuple[Decision, ...], dead: Collection[Pair] = ()) -> tuple[tuple[Decision, ...], ...]:
     """Split moves into stages: first the pairs whose path is dead, then one canary pair, then the rest."""
     lost = tuple(step for step in steps if step.pair in dead)
     others = tuple(step for step in steps if step.pair not in dead)
     return tuple(stage for stage in (lost, others[:1], others[1:]) if stage)
 
 
-def scope_of(plan: Plan) -> str:
+def plan_subject(plan: MovePlan) -> str:
     """Return the subject of the plan's ledger entry: the pair's name, or "fleet" for several pairs."""
     return "--".join(plan.steps[0].pair) if plan.count == 1 else "fleet"
 
 
-def view_of(run: Run, now: float) -> PlanView:
+def plan_view(run: PlanRun, now: float) -> PlanView:
     plan = run.plan
     stages = tuple(
         StageView(
@@ -376,7 +378,7 @@ def view_of(run: Run, now: float) -> PlanView:
         for stage in plan.stages
     )
     state: Literal["under way", "stopped", "done"] = "under way"
-    if run.over:
+    if run.finished:
         state = "stopped" if run.stopped else "done"
     return PlanView(
         id=plan.id,

@@ -7,50 +7,59 @@ from typing import Final, Literal
 
 from vagus_controller.core.failover.decision import CoolDown, Decision, Intent, PlanSummary
 from vagus_controller.core.fleet.fleet import Pair
-from vagus_controller.core.moves.facts import Answer, Failed, Gone, LeftOut, Outcome, Tolerated, Unreachable, Verified
+from vagus_controller.core.moves.facts import (
+    SkippedStep,
+    SkipReason,
+    TrialAnswer,
+    TrialFailed,
+    TrialOutcome,
+    TrialTolerated,
+    TrialUnreachable,
+    TrialVerified,
+)
 from vagus_controller.models.durations import seconds
-from vagus_controller.models.phrases import some
+from vagus_controller.models.phrases import limit_lines
 from vagus_protocol.messages import PlanOrder
 
 ON_TRIAL: Final = "on trial at both ends"
 MOVED_OTHERWISE: Final = "another move superseded it"
 WAS_A_DRILL: Final = "it was a drill"
-_GONE: Final = {
-    Gone.PAIR: "is unknown",
-    Gone.PATH: "no longer has {path}",
-    Gone.MOVED: "was moved by another decision",
-    Gone.ON_TRIAL: "is on trial for {path}",
+_SKIP_REASONS: Final = {
+    SkipReason.PAIR: "is unknown",
+    SkipReason.PATH: "no longer has {path}",
+    SkipReason.MOVED: "was moved by another decision",
+    SkipReason.ON_TRIAL: "is on trial for {path}",
 }
 
 
 def describe(plan: PlanSummary | CoolDown) -> str:
     if isinstance(plan, CoolDown):
         return f"the last one was stopped {plan.stopped}; the next starts in {seconds(plan.left_s)}"
-    whom = "--".join(plan.pair) if plan.pairs == 1 else f"{plan.pairs} pairs"
-    return f"{' and '.join(sorted(plan.kinds))} of {whom} to {' or '.join(sorted(plan.paths))}"
+    subject = "--".join(plan.pair) if plan.pairs == 1 else f"{plan.pairs} pairs"
+    return f"{' and '.join(sorted(plan.kinds))} of {subject} to {' or '.join(sorted(plan.paths))}"
 
 
-def outcome(step: Decision, facts: Outcome | None) -> str:
+def outcome(step: Decision, facts: TrialOutcome | None) -> str:
     """Describe how a step's trial ended. `facts` is None if the step was confirmed before its trial finished."""
     match facts:
-        case Verified(nodes, after_s):
+        case TrialVerified(nodes, after_s):
             after = f"after {after_s * 1000:.0f} ms"
             if silent := [node for node in step.pair if node not in nodes]:
                 return (
                     f"done at {nodes[0]} {after}; {silent[0]} is silent, and will get the decision when it reconnects"
                 )
             return f"done at both ends {after}"
-        case Tolerated(failure, after_s):
+        case TrialTolerated(failure, after_s):
             return f"confirmed after {after_s * 1000:.0f} ms because {step.was} is dead: {outcome(step, failure)}"
-        case Failed(answers, lasted_s):
-            return "; ".join(_answer(each, step.path, lasted_s) for each in answers)
-        case Unreachable():
+        case TrialFailed(answers, lasted_s):
+            return "; ".join(_answer(answer, step.path, lasted_s) for answer in answers)
+        case TrialUnreachable():
             return "neither end can be reached: no agent is online"
         case None:
             return f"confirmed although its stage was rolled back: {step.was} is dead"
 
 
-def _answer(answer: Answer, path: str, lasted_s: float) -> str:
+def _answer(answer: TrialAnswer, path: str, lasted_s: float) -> str:
     node, state, reason, checks = answer
     return {
         "": f"{node} has not answered for {lasted_s:.0f} s",
@@ -61,7 +70,7 @@ def _answer(answer: Answer, path: str, lasted_s: float) -> str:
     }.get(state, f"{node}: {reason or state}")
 
 
-def along_with(step: Decision, failure: Outcome) -> str:
+def along_with(step: Decision, failure: TrialOutcome) -> str:
     return f"with {'--'.join(step.pair)}: {outcome(step, failure)}"
 
 
@@ -69,7 +78,7 @@ def no_way_back(step: Decision, cancelled: str = "") -> str:
     return f"confirmed because {step.was} is dead" + (f" ({cancelled})" if cancelled else "")
 
 
-def now_by(step: Decision) -> str:
+def now_via(step: Decision) -> str:
     return f"now via {step.path}: "
 
 
@@ -101,19 +110,19 @@ def trial_resumed(intent: Intent) -> str:
     return f"resuming the interrupted trial: {intent.reason}"
 
 
-def plan_resumed(order: PlanOrder, moved: int, gone: Sequence[LeftOut]) -> str:
+def plan_resumed(order: PlanOrder, moved: int, skipped: Sequence[SkippedStep]) -> str:
     before = f"{moved} of {order.count} pairs moved before"
-    return f"{order.reason} (resumed after the controller stopped; {before}{_left_out(gone)})"
+    return f"{order.reason} (resumed after the controller stopped; {before}{_skipped_steps(skipped)})"
 
 
-def nothing_left(gone: Sequence[LeftOut]) -> str:
-    return f"nothing left to do{_left_out(gone)}"
+def nothing_left(skipped: Sequence[SkippedStep]) -> str:
+    return f"nothing left to do{_skipped_steps(skipped)}"
 
 
 def given_up(moved: int, pairs: int, reason: str) -> str:
     return f"aborted because the controller stopped: {reason}; {moved} of {pairs} pairs moved"
 
 
-def _left_out(gone: Sequence[LeftOut]) -> str:
-    lines = [f"{'--'.join(pair)} {_GONE[why].format(path=path)}" for pair, why, path in gone]
-    return f"; skipped: {'; '.join(some(lines, 3))}" if lines else ""
+def _skipped_steps(skipped: Sequence[SkippedStep]) -> str:
+    lines = [f"{'--'.join(pair)} {_SKIP_REASONS[reason].format(path=path)}" for pair, reason, path in skipped]
+    return f"; skipped: {'; '.join(limit_lines(lines, 3))}" if lines else ""

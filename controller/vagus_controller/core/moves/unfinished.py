@@ -8,16 +8,16 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from vagus_controller.core.failover.policy import Decision, Failover, Kind, Pair
+from vagus_controller.core.failover.policy import Decision, DecisionKind, FailoverPolicy, Pair
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.moves import plans_text as text
-from vagus_controller.core.moves.facts import Gone, LeftOut
-from vagus_controller.core.moves.transaction import Run
+from vagus_controller.core.moves.facts import SkippedStep, SkipReason
+from vagus_controller.core.moves.transaction import PlanRun
 from vagus_protocol.messages import Origin, PlanOrder, StepOrder
 
 # Maximum length of a text field in the standing orders.
-_LONGEST_TEXT: Final = 1000
-_KIND_OF: Final[dict[Origin, Kind]] = {
+_MAX_TEXT_LENGTH: Final = 1000
+_KIND_BY_ORIGIN: Final[dict[Origin, DecisionKind]] = {
     "default": "failback",
     "auto": "failover",
     "operator": "switchover",
@@ -28,23 +28,23 @@ _KIND_OF: Final[dict[Origin, Kind]] = {
 class Unfinished(NamedTuple):
     """The remaining work of an inherited plan.
 
-    `begun` holds the steps on trial, and `waiting` those not yet started. `moved` counts the pairs already moved.
-    `gone` holds the pairs that are skipped, with the reasons.
+    `on_trial` holds the steps on trial, and `waiting` those not yet started. `moved` counts the pairs already moved.
+    `skipped` holds the pairs that are skipped, with the reasons.
     """
 
-    begun: tuple[Decision, ...]
+    on_trial: tuple[Decision, ...]
     waiting: tuple[Decision, ...]
     moved: int
-    gone: tuple[LeftOut, ...]
+    skipped: tuple[SkippedStep, ...]
 
 
-def order_of(run: Run) -> PlanOrder:
+def plan_order(run: PlanRun) -> PlanOrder:
     """Return a running plan in the form that is published for the next leader."""
     plan = run.plan
     return PlanOrder(
-        who=plan.who[:_LONGEST_TEXT],
-        what=text.describe(plan.summary)[:_LONGEST_TEXT],
-        reason=plan.reason[:_LONGEST_TEXT],
+        who=plan.who[:_MAX_TEXT_LENGTH],
+        what=text.describe(plan.summary)[:_MAX_TEXT_LENGTH],
+        reason=plan.reason[:_MAX_TEXT_LENGTH],
         automatic=plan.automatic,
         force=plan.force,
         count=plan.count,
@@ -57,11 +57,11 @@ def order_of(run: Run) -> PlanOrder:
     )
 
 
-def open_trials(failover: Failover) -> list[Decision]:
+def open_trials(failover: FailoverPolicy) -> list[Decision]:
     """Return a step for each intent that is on trial, so that its trial can be resumed."""
     return [
         Decision(
-            kind=_KIND_OF[intent.origin],
+            kind=_KIND_BY_ORIGIN[intent.origin],
             pair=pair,
             path=intent.path,
             origin=intent.origin,
@@ -75,33 +75,35 @@ def open_trials(failover: Failover) -> list[Decision]:
     ]
 
 
-def unfinished(order: PlanOrder, fleet: Fleet, failover: Failover, taken: Callable[[Pair], bool]) -> Unfinished:
-    """Work out what remains of an inherited plan. `taken(pair)` returns whether another plan has it on trial."""
-    begun, waiting, gone, moved = [], [], [], order.done
-    for each in order.steps:
-        pair = (each.a, each.b)
+def remaining_work(
+    order: PlanOrder, fleet: Fleet, failover: FailoverPolicy, is_claimed: Callable[[Pair], bool]
+) -> Unfinished:
+    """Work out what remains of an inherited plan. `is_claimed(pair)` returns whether another plan has it on trial."""
+    on_trial, waiting, skipped, moved = [], [], [], order.done
+    for step_order in order.steps:
+        pair = (step_order.a, step_order.b)
         intent = failover.intent(fleet, pair)
         step = Decision(
-            kind=_KIND_OF[each.origin],
+            kind=_KIND_BY_ORIGIN[step_order.origin],
             pair=pair,
-            path=each.path,
-            origin=each.origin,
+            path=step_order.path,
+            origin=step_order.origin,
             reason=order.reason,
             was=intent.trial_from or intent.path,
             automatic=order.automatic,
         )
         if not fleet.has(pair):
-            gone.append(LeftOut(pair, Gone.PAIR))
-        elif each.path not in fleet.paths_of(pair):
-            gone.append(LeftOut(pair, Gone.PATH, each.path))
-        elif taken(pair):
-            gone.append(LeftOut(pair, Gone.MOVED))
-        elif failover.trying(pair, each.path):
-            begun.append(step)
+            skipped.append(SkippedStep(pair, SkipReason.PAIR))
+        elif step_order.path not in fleet.paths_of(pair):
+            skipped.append(SkippedStep(pair, SkipReason.PATH, step_order.path))
+        elif is_claimed(pair):
+            skipped.append(SkippedStep(pair, SkipReason.MOVED))
+        elif failover.is_trying(pair, step_order.path):
+            on_trial.append(step)
         elif intent.trial_from:
-            gone.append(LeftOut(pair, Gone.ON_TRIAL, intent.path))
-        elif intent.path == each.path:
+            skipped.append(SkippedStep(pair, SkipReason.ON_TRIAL, intent.path))
+        elif intent.path == step_order.path:
             moved += 1
         else:
             waiting.append(step)
-    return Unfinished(tuple(begun), tuple(waiting), moved, tuple(gone))
+    return Unfinished(tuple(on_trial), tuple(waiting), moved, tuple(skipped))

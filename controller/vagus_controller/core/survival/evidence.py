@@ -5,40 +5,40 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from ipaddress import ip_address
 
-from vagus_controller.core.detect.kubernetes.detector import unprotected
+from vagus_controller.core.detect.kubernetes.detector import unprotected_addresses
 from vagus_controller.core.detect.link.status import Condition
-from vagus_controller.core.detect.liveness.facts import State
-from vagus_controller.core.detect.quorum.members import hosts, is_tailscales
-from vagus_controller.core.engine import Brain
-from vagus_controller.core.failover.guards import holds, most_moves
+from vagus_controller.core.detect.liveness.facts import LivenessState
+from vagus_controller.core.detect.quorum.members import is_tailscale_address, peer_hosts
+from vagus_controller.core.engine import Engine
+from vagus_controller.core.failover.guards import is_held, move_limit
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.node import NodeState
 from vagus_controller.core.survival import prediction
 from vagus_protocol.messages import PodLink
 
 
-def gather(brain: Brain, now: float, broker: str) -> prediction.Evidence:
+def gather(engine: Engine, now: float, broker: str) -> prediction.Evidence:
     """Collect the input for a survival forecast. `broker` is the host:port that the controller is connected to."""
-    fleet = brain.fleet
-    context = brain.failover.context(fleet, brain.situation(now), now)
-    relaying: dict[str, set[str]] = {name: {path for _, path in brain.links.relayed_by(name)} for name in fleet.nodes}
-    held = {name for name in fleet.nodes if context.settings.mode != "auto" or holds(context, name)}
+    fleet = engine.fleet
+    context = engine.failover.context(fleet, engine.situation(now), now)
+    relaying: dict[str, set[str]] = {name: {path for _, path in engine.links.relayed_by(name)} for name in fleet.nodes}
+    held = {name for name in fleet.nodes if context.settings.mode != "auto" or is_held(context, name)}
     pairs = [pair for pair in fleet.pairs() if all(name in fleet.nodes for name in pair)]
     pods = {name: _pod_links(state) for name, state in fleet.nodes.items()}
     broker_node = _broker_node(fleet)
     # Ansible names a controller after its host.
-    named = [name.removesuffix("-controller") for name in brain.leadership.running]
-    controllers = [name if name in fleet.nodes else "" for name in named]
+    controller_hosts = [name.removesuffix("-controller") for name in engine.leadership.running]
+    controllers = [name if name in fleet.nodes else "" for name in controller_hosts]
     if _is_loopback(_host(broker)):
         controllers[0] = broker_node or controllers[0]
         broker_node = controllers[0]
     return prediction.Evidence(
-        nodes={name: _node(brain, state, relaying[name], now) for name, state in fleet.nodes.items()},
-        pairs={pair: _connection(brain, pair, pods, held, now) for pair in pairs},
-        members=tuple(_members(brain, now)),
+        nodes={name: _node(engine, state, relaying[name], now) for name, state in fleet.nodes.items()},
+        pairs={pair: _connection(engine, pair, pods, held, now) for pair in pairs},
+        members=tuple(_members(engine, now)),
         broker=broker_node,
         controllers=tuple(controllers),
-        moves_left=max(most_moves(context) - context.moves, 0),
+        moves_left=max(move_limit(context) - context.moves, 0),
     )
 
 
@@ -46,20 +46,20 @@ def _primary(state: NodeState) -> str:
     return state.presence.paths[0].name if state.presence is not None and state.presence.paths else ""
 
 
-def _node(brain: Brain, state: NodeState, relaying: Collection[str], now: float) -> prediction.Node:
+def _node(engine: Engine, state: NodeState, relaying: Collection[str], now: float) -> prediction.NodeEvidence:
     presence, report = state.presence, state.report
     if presence is None or report is None:
-        return prediction.Node(site=state.site, reports=False)
-    listed = brain.cluster.nodes.get(state.name)
+        return prediction.NodeEvidence(site=state.site, reports=False)
+    listed = engine.cluster.nodes.get(state.name)
     broker = _host(report.broker)
-    return prediction.Node(
+    return prediction.NodeEvidence(
         site=state.site,
-        reports=not state.said_goodbye and now - (state.report_at or 0.0) <= brain.fleet.silent_after(state),
+        reports=not state.stopped_cleanly and now - (state.report_at or 0.0) <= engine.fleet.silent_after(state),
         reflex=presence.reflex,
         # Older agents do not advertise relaying, so also count the paths on which the node is seen relaying.
         relays=frozenset({offer.name for offer in presence.paths if offer.relay}.union(relaying)),
-        broker_path=_primary(state) if is_tailscales(broker) else "",
-        cluster_path=_primary(state) if listed and unprotected(brain.fleet, state.name, listed) else "",
+        broker_path=_primary(state) if is_tailscale_address(broker) else "",
+        cluster_path=_primary(state) if listed and unprotected_addresses(engine.fleet, state.name, listed) else "",
         runs_api_server=listed is not None and listed.control_plane,
         pod_risks=frozenset(risk for network in report.pods for risk in network.risks),
         unprotected=report.unprotected,
@@ -70,11 +70,11 @@ def _pod_links(state: NodeState) -> dict[str, list[PodLink]] | None:
     """Return a node's pod links by peer, or None if it has no pod network of a kind that the agent recognises."""
     if state.report is None or all(network.backend == "unknown" for network in state.report.pods):
         return None
-    found: dict[str, list[PodLink]] = {}
+    by_peer: dict[str, list[PodLink]] = {}
     for network in state.report.pods:
         for link in network.links:
-            found.setdefault(link.peer, []).append(link)
-    return found
+            by_peer.setdefault(link.peer, []).append(link)
+    return by_peer
 
 
 def _pod_state(ends: list[list[PodLink]]) -> prediction.PodState:
@@ -85,55 +85,65 @@ def _pod_state(ends: list[list[PodLink]]) -> prediction.PodState:
 
 
 def _connection(
-    brain: Brain, pair: Pair, pods: dict[str, dict[str, list[PodLink]] | None], held: set[str], now: float
-) -> prediction.Connection:
-    fleet = brain.fleet
-    candidates = brain.failover.candidates(fleet, pair, now).values()
-    relays = {each.link.path: frozenset(each.link.connection.relays) & fleet.nodes.keys() for each in candidates}
+    engine: Engine, pair: Pair, pods: dict[str, dict[str, list[PodLink]] | None], held: set[str], now: float
+) -> prediction.PairEvidence:
+    fleet = engine.fleet
+    candidates = engine.failover.candidates(fleet, pair, now).values()
+    relays = {
+        candidate.link.path: frozenset(candidate.link.connection.relays) & fleet.nodes.keys()
+        for candidate in candidates
+    }
     links = []
-    for each in candidates:
+    for candidate in candidates:
         # If Tailscale's packets travel through the backup, that link also depends on the backup's relay.
-        through = relays.values() if each.link.condition is Condition.RIDING_BACKUP else [relays[each.link.path]]
-        link = prediction.Link(
-            path=each.link.path, proven=each.proven, unusable=each.link.unusable, relays=frozenset().union(*through)
+        relay_sets = (
+            relays.values() if candidate.link.condition is Condition.RIDING_BACKUP else [relays[candidate.link.path]]
+        )
+        link = prediction.LinkEvidence(
+            path=candidate.link.path,
+            proven=candidate.proven,
+            unusable=candidate.link.unusable,
+            relays=frozenset().union(*relay_sets),
         )
         links.append(link)
-    ends = [known.get(peer, []) for name, peer in (pair, pair[::-1]) if (known := pods[name]) is not None]
-    return prediction.Connection(
+    ends = [pod_links.get(peer, []) for name, peer in (pair, pair[::-1]) if (pod_links := pods[name]) is not None]
+    return prediction.PairEvidence(
         links=tuple(links),
-        in_use=brain.failover.intent(fleet, pair).path,
+        in_use=engine.failover.intent(fleet, pair).path,
         held=not held.isdisjoint(pair),
         pods=_pod_state(ends) if len(ends) == 2 else None,
     )
 
 
-def _members(brain: Brain, now: float) -> Iterator[prediction.Member]:
+def _members(engine: Engine, now: float) -> Iterator[prediction.MemberEvidence]:
     """Yield etcd's voting members. If no agent monitors etcd, derive them from the labels of the k3s Nodes."""
-    fleet, voters = brain.fleet, brain.quorum.findings.voters
+    fleet, voters = engine.fleet, engine.quorum.findings.voters
     for voter in voters:
-        works = {"reads": True, "electing": True, "failing": False, "unheard": None}[voter.standing]
-        yield prediction.Member(name=voter.name, works=works, path=_only_path(brain, voter.name) if voter.node else "")
-    for name, node in brain.cluster.nodes.items() if not voters else ():
+        works = {"reads": True, "electing": True, "failing": False, "unheard": None}[voter.condition]
+        yield prediction.MemberEvidence(
+            name=voter.name, works=works, path=_only_path(engine, voter.name) if voter.node else ""
+        )
+    for name, node in engine.cluster.nodes.items() if not voters else ():
         if node.etcd:
-            state, verdict = fleet.nodes.get(name), brain.liveness.verdicts.get(name)
-            down = verdict is not None and verdict.state == State.DOWN
+            state, verdict = fleet.nodes.get(name), engine.liveness.verdicts.get(name)
+            down = verdict is not None and verdict.state == LivenessState.DOWN
             works = False if down else True if node.ready and state and fleet.is_fresh(state, now) else None
-            path = _primary(state) if state is not None and unprotected(fleet, name, node) else ""
-            yield prediction.Member(name=name, works=works, path=path)
+            path = _primary(state) if state is not None and unprotected_addresses(fleet, name, node) else ""
+            yield prediction.MemberEvidence(name=name, works=works, path=path)
 
 
-def _only_path(brain: Brain, name: str) -> str:
+def _only_path(engine: Engine, name: str) -> str:
     """Return the only path that carries the peer address of the node's etcd member, or "" if it is not tied to one."""
-    fleet, voters = brain.fleet, brain.quorum.findings.voters
+    fleet, voters = engine.fleet, engine.quorum.findings.voters
     views = {voter.name: voter.etcd for voter in voters if voter.etcd is not None}
     if name not in views or len(voters) < 2:
         return ""
-    moved = _service_addresses(fleet, name)
-    for member in (each for view in views.values() for each in view.members if each.id == views[name].member_id):
-        used = set(hosts(member)) - moved
+    movable = _service_addresses(fleet, name)
+    for member in (member for view in views.values() for member in view.members if member.id == views[name].member_id):
+        used = set(peer_hosts(member)) - movable
         if used and member.path:
             return member.path
-        if any(map(is_tailscales, used)):
+        if any(map(is_tailscale_address, used)):
             return _primary(fleet.nodes[name])
     return ""
 
@@ -149,11 +159,13 @@ def _broker_node(fleet: Fleet) -> str:
     Prefer the node whose agent connects over loopback, then the one that agents name as the broker's peer, then the one
     whose address they connect to.
     """
-    used = {name: _host(state.report.broker) for name, state in fleet.nodes.items() if state.report is not None}
-    found = [name for name, host in used.items() if _is_loopback(host)]
-    found += [state.presence.broker_peer for state in fleet.nodes.values() if state.presence is not None]
-    found += [name for name in fleet.nodes if not _service_addresses(fleet, name).isdisjoint(used.values())]
-    return next((name for name in found if name in fleet.nodes), "")
+    broker_hosts = {name: _host(state.report.broker) for name, state in fleet.nodes.items() if state.report is not None}
+    candidates = [name for name, host in broker_hosts.items() if _is_loopback(host)]
+    candidates += [state.presence.broker_peer for state in fleet.nodes.values() if state.presence is not None]
+    candidates += [
+        name for name in fleet.nodes if not _service_addresses(fleet, name).isdisjoint(broker_hosts.values())
+    ]
+    return next((name for name in candidates if name in fleet.nodes), "")
 
 
 def _host(broker: str) -> str:

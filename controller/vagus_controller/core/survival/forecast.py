@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from vagus_controller.core.engine import Brain
+from vagus_controller.core.engine import Engine
 from vagus_controller.core.failover import guards_text
 from vagus_controller.core.failover.policy_text import unproven
 from vagus_controller.core.fleet import unprotected_text
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.fleet.unprotected import HARMLESS, UNPROVEN, UnprotectedAt
 from vagus_controller.core.survival import evidence, prediction, text
-from vagus_controller.core.survival.prediction import Answer, Cause, Loss, Outcome
+from vagus_controller.core.survival.prediction import Answer, Loss, LossCause, Prediction
 from vagus_controller.models.records import Severity
 from vagus_controller.models.survival import RemainingView, RiskView, ScenarioView, SurvivalView
 
@@ -32,30 +32,30 @@ class Forecast:
     The constructor copies everything it needs from the controller's core, so that `view` can run in another thread.
     """
 
-    def __init__(self, brain: Brain, now: float, broker: str = "") -> None:
-        fleet, failover = brain.fleet, brain.failover
-        self._evidence = evidence.gather(brain, now, broker)
-        self._blind = not fleet.connected or brain.observer.state != "connected"
+    def __init__(self, engine: Engine, now: float, broker: str = "") -> None:
+        fleet, failover = engine.fleet, engine.failover
+        self._evidence = evidence.gather(engine, now, broker)
+        self._blind = not fleet.connected or engine.observer.state != "connected"
         self._tailscale = any(each.report is not None and each.report.tailscale for each in fleet.nodes.values())
-        self._monitors_etcd = bool(brain.quorum.findings.voters)
-        self._without_agent = [node.name for name, node in brain.cluster.nodes.items() if name not in fleet.nodes]
+        self._monitors_etcd = bool(engine.quorum.findings.voters)
+        self._without_agent = [node.name for name, node in engine.cluster.nodes.items() if name not in fleet.nodes]
         self._details: dict[tuple[Pair, Loss], str] = {}
-        situation = brain.situation(now)
+        situation = engine.situation(now)
         for pair, connection in self._evidence.pairs.items():
             if connection.held:
-                guard = failover.forbidden(fleet, situation, pair, now)
-                self._details[pair, Loss(Cause.HELD)] = guards_text.brief(guard) if guard else text.RECOMMEND
+                guard = failover.blocking_guard(fleet, situation, pair, now)
+                self._details[pair, Loss(LossCause.HELD)] = guards_text.brief(guard) if guard else text.RECOMMEND
             if not all(link.proven for link in connection.links):
                 for path, candidate in failover.candidates(fleet, pair, now).items():
-                    self._details[pair, Loss(Cause.UNPROVEN, path)] = unproven(candidate)
+                    self._details[pair, Loss(LossCause.UNPROVEN, path)] = unproven(candidate)
 
     def view(self) -> SurvivalView:
-        known = self._evidence
-        watched = any(all(known.nodes[name].reports for name in pair) for pair in known.pairs)
+        snapshot = self._evidence
+        watched = any(all(snapshot.nodes[name].reports for name in pair) for pair in snapshot.pairs)
         if self._blind or not watched:
-            summary = text.BLIND if self._blind and known.nodes else text.NO_PAIRS
+            summary = text.BLIND if self._blind and snapshot.nodes else text.NO_PAIRS
             return SurvivalView(answer="unknown", severity=Severity.UNKNOWN, summary=summary)
-        outcomes = [prediction.predict(known, failure) for failure in prediction.failures(known)]
+        outcomes = [prediction.predict(snapshot, failure) for failure in prediction.failures(snapshot)]
         answer = min((each.answer for each in outcomes), key=list(_SEVERITY).index)
         worst = [text.subject(each.failure, tailscale=self._tailscale) for each in outcomes if each.answer == answer]
         return SurvivalView(
@@ -67,27 +67,27 @@ class Forecast:
         )
 
     def _notes(self) -> Iterator[str]:
-        known = self._evidence
-        if silent := [name for name, node in known.nodes.items() if not node.reports]:
+        snapshot = self._evidence
+        if silent := [name for name, node in snapshot.nodes.items() if not node.reports]:
             yield text.silent(silent)
-        if unchecked := [name for name, node in known.nodes.items() if node.reports and node.unprotected is None]:
+        if unchecked := [name for name, node in snapshot.nodes.items() if node.reports and node.unprotected is None]:
             yield unprotected_text.not_checked(unchecked)
         if self._without_agent:
             yield text.without_agent(self._without_agent)
-        if all(each.pods is None for each in known.pairs.values()):
+        if all(each.pods is None for each in snapshot.pairs.values()):
             yield text.NO_PODS
         if not self._monitors_etcd:
-            yield text.LABELLED_ETCD if known.members else text.NO_ETCD
-        if "" in (known.broker, *known.controllers):
+            yield text.LABELLED_ETCD if snapshot.members else text.NO_ETCD
+        if "" in (snapshot.broker, *snapshot.controllers):
             yield text.BROKER_OUTSIDE
 
-    def _scenario(self, outcome: Outcome) -> ScenarioView:
+    def _scenario(self, outcome: Prediction) -> ScenarioView:
         failure, quorum = outcome.failure, outcome.quorum
         with_pods = [pair for pair in outcome.lost if self._evidence.pairs[pair].pods is not None]
         members = None
         if quorum is not None:
-            severity, words = _QUORUM[quorum.kept], text.quorum(quorum)
-            members = RemainingView(left=quorum.left, total=quorum.voters, severity=severity, text=words)
+            severity, label = _QUORUM[quorum.survives], text.quorum(quorum)
+            members = RemainingView(left=quorum.left, total=quorum.voters, severity=severity, text=label)
         return ScenarioView(
             kind=failure.kind,
             name=failure.name,
@@ -99,30 +99,30 @@ class Forecast:
             pairs=_remaining(outcome.pairs - len(outcome.lost), outcome.pairs),
             pods=_remaining(outcome.pod_pairs_left, outcome.pod_pairs) if outcome.pod_pairs else None,
             quorum=members,
-            quorum_kept=quorum.kept if quorum is not None else None,
+            quorum_kept=quorum.survives if quorum is not None else None,
             controlled=outcome.controlled,
             lost_pairs=_names(list(outcome.lost)),
             lost_pod_pairs=_names(sorted((*with_pods, *outcome.pods_lost))),
             risks=tuple(self._risks(outcome)),
         )
 
-    def _risks(self, outcome: Outcome) -> Iterator[RiskView]:
+    def _risks(self, outcome: Prediction) -> Iterator[RiskView]:
         if not outcome.nodes_left:
             yield _risk("all-nodes-lost", Severity.CRITICAL, text.no_nodes())
             return
-        if (quorum := outcome.quorum) is not None and not quorum.kept:
-            code = "quorum-unknown" if quorum.kept is None else "quorum-lost"
-            yield _risk(code, _QUORUM[quorum.kept], text.no_quorum(outcome, quorum))
+        if (quorum := outcome.quorum) is not None and not quorum.survives:
+            code = "quorum-unknown" if quorum.survives is None else "quorum-lost"
+            yield _risk(code, _QUORUM[quorum.survives], text.no_quorum(outcome, quorum))
         if outcome.api_server_lost:
             yield _risk("api-server-lost", Severity.CRITICAL, text.no_api_server())
         by_loss: dict[Loss, list[Pair]] = {}
         for pair, loss in (*outcome.lost.items(), *outcome.pods_lost.items()):
             by_loss.setdefault(loss, []).append(pair)
         for loss, pairs in by_loss.items():
-            detail, node = self._details.get((pairs[0], loss), ""), self._end_with(pairs[0], loss.subject)
+            detail, node = self._details.get((pairs[0], loss), ""), self._node_with_risk(pairs[0], loss.subject)
             yield _risk(loss.cause, Severity.WARNING, text.loss(loss, pairs, detail, node), pairs)
         if reset := outcome.pods_reset:
-            node = self._end_with(reset[0], prediction.RESETS_PODS)
+            node = self._node_with_risk(reset[0], prediction.RESETS_PODS)
             yield _risk("pods-reset", Severity.WARNING, text.pods_reset(reset, node), reset)
         yield from _unprotected_risks(outcome)
         if outcome.exposed:
@@ -131,20 +131,23 @@ class Forecast:
             broker = self._evidence.broker in outcome.failure.nodes
             yield _risk("controller-lost", Severity.INFO, text.uncontrolled(broker=broker))
 
-    def _end_with(self, pair: Pair, pod_risk: str) -> str:
+    def _node_with_risk(self, pair: Pair, pod_risk: str) -> str:
         return max(pair, key=lambda name: pod_risk in self._evidence.nodes[name].pod_risks)
 
 
-def _unprotected_risks(outcome: Outcome) -> Iterator[RiskView]:
+def _unprotected_risks(outcome: Prediction) -> Iterator[RiskView]:
     """Yield one risk for each kind of finding, so that a setting that all nodes share does not fill the page."""
     by_code: dict[str, list[UnprotectedAt]] = {}
-    for each in sorted(outcome.unprotected, key=lambda each: (each.finding.code in HARMLESS, each.node)):
-        by_code.setdefault(each.finding.code, []).append(each)
-    for code, found in by_code.items():
+    for located in sorted(outcome.unprotected, key=lambda located: (located.finding.code in HARMLESS, located.node)):
+        by_code.setdefault(located.finding.code, []).append(located)
+    for code, findings in by_code.items():
         severity = Severity.INFO if code in HARMLESS else Severity.UNKNOWN if code in UNPROVEN else Severity.WARNING
-        pairs = sorted({pair for each in found for pair in outcome.unprotected[each]})
+        pairs = sorted({pair for located in findings for pair in outcome.unprotected[located]})
         yield _risk(
-            code, severity, text.Advice(unprotected_text.describe_all(found), unprotected_text.remedy(found[0])), pairs
+            code,
+            severity,
+            text.Advice(unprotected_text.describe_all(findings), unprotected_text.remedy(findings[0])),
+            pairs,
         )
 
 

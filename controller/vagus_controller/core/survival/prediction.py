@@ -28,7 +28,7 @@ _CUT_PODS: Final = ("pods-not-steered", "pods-not-routed", "vxlan-bound")
 RESETS_PODS: Final = "pods-masqueraded"
 
 
-class Node(Struct, frozen=True, kw_only=True):
+class NodeEvidence(Struct, frozen=True, kw_only=True):
     site: str = ""
     reports: bool = True
     reflex: str = "orphaned"
@@ -45,7 +45,7 @@ class Node(Struct, frozen=True, kw_only=True):
     unprotected: tuple[Unprotected, ...] | None = ()
 
 
-class Link(Struct, frozen=True, kw_only=True):
+class LinkEvidence(Struct, frozen=True, kw_only=True):
     """One path between a pair of nodes. `relays` are the nodes that its traffic passes through."""
 
     path: str
@@ -54,20 +54,20 @@ class Link(Struct, frozen=True, kw_only=True):
     relays: frozenset[str] = frozenset()
 
 
-class Connection(Struct, frozen=True, kw_only=True):
+class PairEvidence(Struct, frozen=True, kw_only=True):
     """The links between a pair of nodes.
 
     `held` is True if the controller would not move the pair. `pods` is None if the agents know of no pod network
     between them.
     """
 
-    links: tuple[Link, ...]
+    links: tuple[LinkEvidence, ...]
     in_use: str
     held: bool = False
     pods: PodState | None = None
 
 
-class Member(Struct, frozen=True, kw_only=True):
+class MemberEvidence(Struct, frozen=True, kw_only=True):
     """A voting etcd member, named after its node if it has an agent.
 
     `works` is None if its health is unknown. `path` is the only path that carries its peer address, or "".
@@ -85,9 +85,9 @@ class Evidence(Struct, frozen=True, kw_only=True):
     fleet. `moves_left` is the number of automatic moves that the limit still allows.
     """
 
-    nodes: Mapping[str, Node]
-    pairs: Mapping[Pair, Connection]
-    members: tuple[Member, ...] = ()
+    nodes: Mapping[str, NodeEvidence]
+    pairs: Mapping[Pair, PairEvidence]
+    members: tuple[MemberEvidence, ...] = ()
     broker: str = ""
     controllers: tuple[str, ...] = ("",)
     moves_left: float = inf
@@ -105,7 +105,7 @@ class Failure(NamedTuple):
         return self.name if self.kind == "path" else ""
 
 
-class Cause(StrEnum):
+class LossCause(StrEnum):
     """The reason why a pair would lose its connection, its pod traffic or its etcd connection."""
 
     NO_BACKUP = "no-backup"
@@ -123,18 +123,18 @@ class Cause(StrEnum):
 class Loss(NamedTuple):
     """A predicted loss of connectivity. `subject` is the responsible path, node or pod risk, if there is one."""
 
-    cause: Cause
+    cause: LossCause
     subject: str = ""
 
 
-class Quorum(NamedTuple):
+class QuorumPrediction(NamedTuple):
     """The predicted state of etcd's quorum after a failure.
 
     `left` is the largest number of members that would certainly work together. `pinned` are members that would keep
     running but lose their peer address. `unknown` are members whose health is not known.
     """
 
-    kept: bool | None
+    survives: bool | None
     left: int
     voters: int
     failed: tuple[str, ...] = ()
@@ -146,7 +146,7 @@ class Quorum(NamedTuple):
         return self.voters // 2 + 1
 
 
-class Outcome(Struct, frozen=True, kw_only=True):
+class Prediction(Struct, frozen=True, kw_only=True):
     """The predicted result of one failure.
 
     `pairs` and `pod_pairs` count the pairs among the surviving nodes. `pods_lost` lists pairs that stay connected but
@@ -164,7 +164,7 @@ class Outcome(Struct, frozen=True, kw_only=True):
     pod_pairs_left: int
     pods_lost: Mapping[Pair, Loss]
     pods_reset: tuple[Pair, ...]
-    quorum: Quorum | None
+    quorum: QuorumPrediction | None
     api_server_lost: bool
     controlled: bool
     # Other traffic that the failover would cut, mapped to the surviving pairs that it belongs to.
@@ -172,9 +172,9 @@ class Outcome(Struct, frozen=True, kw_only=True):
 
     @property
     def answer(self) -> Answer:
-        quorum = True if self.quorum is None else self.quorum.kept
+        quorum = True if self.quorum is None else self.quorum.survives
         # Pods that have never answered may just be ignoring pings, so they do not count as lost.
-        unproven = sum(each.cause is Cause.PODS_UNPROVEN for each in self.pods_lost.values())
+        unproven = sum(each.cause is LossCause.PODS_UNPROVEN for each in self.pods_lost.values())
         dark = 0 < self.pairs == len(self.lost) or (self.pod_pairs and not self.pod_pairs_left + unproven)
         if quorum is False or self.api_server_lost or dark or not self.nodes_left:
             return "no"
@@ -190,32 +190,34 @@ def failures(evidence: Evidence) -> list[Failure]:
     A node without a site is simulated as a host.
     """
     running = {name: node for name, node in evidence.nodes.items() if node.reports}
-    primary = {each.links[0].path for each in evidence.pairs.values() if each.links}
+    primary = {connection.links[0].path for connection in evidence.pairs.values() if connection.links}
     central = {evidence.broker, *evidence.controllers}
     hosts = [name for name, node in running.items() if node.relays or name in central or not node.site]
     sites: dict[str, set[str]] = {}
     for name, node in running.items():
         sites.setdefault(node.site, set()).add(name)
-    found = [Failure("path", path) for path in sorted(primary)]
-    found += [Failure("host", name, frozenset({name})) for name in sorted(hosts)]
+    scenarios = [Failure("path", path) for path in sorted(primary)]
+    scenarios += [Failure("host", name, frozenset({name})) for name in sorted(hosts)]
     for site, names in sorted(sites.items()):
         if site and not (len(names) == 1 and names.issubset(hosts)):
-            found.append(Failure("site", site, frozenset(names)))
-    return found
+            scenarios.append(Failure("site", site, frozenset(names)))
+    return scenarios
 
 
-def predict(evidence: Evidence, failure: Failure) -> Outcome:
-    after = _After(evidence, failure)
-    pairs = {pair: each for pair, each in evidence.pairs.items() if after.down.isdisjoint(pair)}
+def predict(evidence: Evidence, failure: Failure) -> Prediction:
+    after = _FleetAfterFailure(evidence, failure)
+    pairs = {pair: connection for pair, connection in evidence.pairs.items() if after.down.isdisjoint(pair)}
     lost = {pair: loss for pair in pairs if (loss := after.loss(pair))}
     if len(after.moves) > evidence.moves_left:
         # The limit would stop some of these moves, and their order is unpredictable, so count them all as lost.
-        lost |= dict.fromkeys(after.moves, Loss(Cause.LIMIT))
-    with_pods = [pair for pair, each in pairs.items() if each.pods is not None or after.loses_node_address(pair)]
+        lost |= dict.fromkeys(after.moves, Loss(LossCause.LIMIT))
+    with_pods = [
+        pair for pair, connection in pairs.items() if connection.pods is not None or after.loses_node_address(pair)
+    ]
     connected = [pair for pair in with_pods if pair not in lost]
     pods_lost = {pair: loss for pair in connected if (loss := after.pod_loss(pair))}
     servers = {name for name, node in evidence.nodes.items() if node.runs_api_server}
-    return Outcome(
+    return Prediction(
         failure=failure,
         nodes_left=len(evidence.nodes) - len(after.down),
         pairs=len(pairs),
@@ -224,7 +226,7 @@ def predict(evidence: Evidence, failure: Failure) -> Outcome:
         pod_pairs=len(with_pods),
         pod_pairs_left=len(connected) - len(pods_lost),
         pods_lost=pods_lost,
-        pods_reset=tuple(pair for pair in connected if pair not in pods_lost and after.risks(pair, RESETS_PODS)),
+        pods_reset=tuple(pair for pair in connected if pair not in pods_lost and after.has_risk(pair, RESETS_PODS)),
         quorum=after.quorum(lost) if evidence.members else None,
         api_server_lost=bool(servers) and servers <= failure.nodes,
         controlled=after.controlled,
@@ -232,7 +234,7 @@ def predict(evidence: Evidence, failure: Failure) -> Outcome:
     )
 
 
-class _After:
+class _FleetAfterFailure:
     """The state of the fleet after a failure.
 
     As a side effect, `loss` collects in `moves` the pairs that depend on a controller to move them.
@@ -254,7 +256,7 @@ class _After:
         node = self._evidence.nodes.get(name)
         return name not in self._failure.nodes and not (node is not None and self._fails(node.broker_path))
 
-    def _works(self, pair: Pair, link: Link) -> bool:
+    def _works(self, pair: Pair, link: LinkEvidence) -> bool:
         if not link.proven or self._fails(link.path):
             return False
         if link.relays.isdisjoint(self._failure.nodes):
@@ -275,15 +277,15 @@ class _After:
                 return None
             if not current.proven and not current.unusable:
                 # vagus never leaves a path that is not known to be bad, so the pair would stay on this unproven one.
-                return Loss(Cause.UNPROVEN, current.path)
+                return Loss(LossCause.UNPROVEN, current.path)
         if any(self._works(pair, link) for link in links):
-            return self._stuck(pair)
-        left = [link for link in links if not self._fails(link.path)]
-        if relayed := next((link for link in left if link.proven), None):
-            return Loss(Cause.RELAY, min(relayed.relays & self._failure.nodes))
-        return Loss(Cause.UNPROVEN, left[0].path) if left else Loss(Cause.NO_BACKUP)
+            return self._move_blocker(pair)
+        surviving = [link for link in links if not self._fails(link.path)]
+        if relayed := next((link for link in surviving if link.proven), None):
+            return Loss(LossCause.RELAY, min(relayed.relays & self._failure.nodes))
+        return Loss(LossCause.UNPROVEN, surviving[0].path) if surviving else Loss(LossCause.NO_BACKUP)
 
-    def _stuck(self, pair: Pair) -> Loss | None:
+    def _move_blocker(self, pair: Pair) -> Loss | None:
         """Return why the pair would not move to a working path, or None if it would.
 
         An agent obeys a controller that it can reach, and acts on its own otherwise.
@@ -292,9 +294,9 @@ class _After:
         for name in pair:
             reflex = self._evidence.nodes[name].reflex
             if reflex != "always" and name in led and self._evidence.pairs[pair].held:
-                return Loss(Cause.HELD)
+                return Loss(LossCause.HELD)
             if reflex == "off" and len(led) < 2:
-                return Loss(Cause.REFLEX_OFF, name)
+                return Loss(LossCause.REFLEX_OFF, name)
         if any(self._evidence.nodes[name].reflex != "always" for name in led):
             self.moves.append(pair)
         return None
@@ -311,33 +313,33 @@ class _After:
     def pod_loss(self, pair: Pair) -> Loss | None:
         """Return why a pair that stays connected would lose its pod traffic, or None if it would not."""
         if self.loses_node_address(pair):
-            return Loss(Cause.NODE_ADDRESS)
-        if risk := next((each for each in _CUT_PODS if self.risks(pair, each)), None):
-            return Loss(Cause.PODS_UNPROTECTED, risk)
+            return Loss(LossCause.NODE_ADDRESS)
+        if risk := next((each for each in _CUT_PODS if self.has_risk(pair, each)), None):
+            return Loss(LossCause.PODS_UNPROTECTED, risk)
         state = self._evidence.pairs[pair].pods
-        return None if state == "up" else Loss(Cause.PODS_DOWN if state == "down" else Cause.PODS_UNPROVEN)
+        return None if state == "up" else Loss(LossCause.PODS_DOWN if state == "down" else LossCause.PODS_UNPROVEN)
 
-    def risks(self, pair: Pair, risk: str) -> bool:
+    def has_risk(self, pair: Pair, risk: str) -> bool:
         """Return whether the pair's primary path fails and one of its nodes has the pod risk `risk`."""
         primary = self._evidence.pairs[pair].links[0].path
         return self._fails(primary) and any(risk in self._evidence.nodes[name].pod_risks for name in pair)
 
     def unprotected(self, pairs: Iterable[Pair]) -> dict[UnprotectedAt, tuple[Pair, ...]]:
         """Return the unprotected traffic that a failing primary path would cut, with the affected pairs."""
-        found: dict[UnprotectedAt, list[Pair]] = {}
+        affected: dict[UnprotectedAt, list[Pair]] = {}
         for pair in pairs:
             if self._fails(self._evidence.pairs[pair].links[0].path):
                 for name in pair:
                     for finding in self._evidence.nodes[name].unprotected or ():
-                        if (each := UnprotectedAt(name, finding)).concerns(pair):
-                            found.setdefault(each, []).append(pair)
-        return {each: tuple(concerned) for each, concerned in found.items()}
+                        if (located := UnprotectedAt(name, finding)).concerns(pair):
+                            affected.setdefault(located, []).append(pair)
+        return {located: tuple(concerned) for located, concerned in affected.items()}
 
-    def quorum(self, lost: Mapping[Pair, Loss]) -> Quorum:
+    def quorum(self, lost: Mapping[Pair, Loss]) -> QuorumPrediction:
         members = self._evidence.members
-        running = [each for each in members if each.works is not False and each.name not in self._failure.nodes]
+        running = [member for member in members if member.works is not False and member.name not in self._failure.nodes]
 
-        def reached(leader: Member) -> Iterator[bool | None]:
+        def reached(leader: MemberEvidence) -> Iterator[bool | None]:
             for other in running:
                 pair = ordered(leader.name, other.name)
                 if other is not leader and (pair in lost or self._fails(leader.path) or self._fails(other.path)):
@@ -348,13 +350,13 @@ class _After:
 
         views = [list(reached(leader)) for leader in running]
         left = max((view.count(True) for view in views), default=0)
-        most = max((len(view) - view.count(False) for view in views), default=0)
+        at_best = max((len(view) - view.count(False) for view in views), default=0)
         needed = len(members) // 2 + 1
-        return Quorum(
-            kept=True if left >= needed else None if most >= needed else False,
+        return QuorumPrediction(
+            survives=True if left >= needed else None if at_best >= needed else False,
             left=left,
             voters=len(members),
-            failed=tuple(each.name for each in members if each not in running),
-            pinned=tuple(each.name for each in running if self._fails(each.path)),
-            unknown=tuple(each.name for each in running if not each.works),
+            failed=tuple(member.name for member in members if member not in running),
+            pinned=tuple(member.name for member in running if self._fails(member.path)),
+            unknown=tuple(member.name for member in running if not member.works),
         )

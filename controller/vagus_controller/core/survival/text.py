@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from vagus_controller.core.fleet.fleet import Pair
-from vagus_controller.core.survival.prediction import Answer, Cause, Failure, Loss, Outcome, Quorum
-from vagus_controller.models.phrases import count, some_of
+from vagus_controller.core.survival.prediction import Answer, Failure, Loss, LossCause, Prediction, QuorumPrediction
+from vagus_controller.models.phrases import count, join_limited
 
 VERDICT: Final = {"yes": "Survives", "partly": "Partly", "no": "Fails", "unknown": "Unknown"}
 NO_PAIRS: Final = "Unknown: the fleet needs two nodes that report."
@@ -41,14 +41,14 @@ def subject(failure: Failure, *, tailscale: bool) -> str:
 
 
 def title(failure: Failure, *, tailscale: bool) -> str:
-    words = subject(failure, tailscale=tailscale)
-    return f"{words if failure.kind == 'host' else words[:1].upper() + words[1:]} fails"
+    name = subject(failure, tailscale=tailscale)
+    return f"{name if failure.kind == 'host' else name[:1].upper() + name[1:]} fails"
 
 
 def summary(answer: Answer, subjects: Sequence[str]) -> str:
     """Return the forecast's overall answer. `subjects` names what fails in the scenarios with that answer."""
     names = (
-        some_of(subjects, 4)
+        join_limited(subjects, 4)
         if len(subjects) > 4
         else " or ".join(filter(None, (", ".join(subjects[:-1]), subjects[-1])))
     )
@@ -64,55 +64,55 @@ def remaining(left: int, total: int) -> str:
     return f"{left} of {total}" if total else "none"
 
 
-def quorum(found: Quorum) -> str:
-    state = {True: "kept", False: "lost", None: "unknown"}[found.kept]
-    return f"{state}, {found.left} of {found.voters}"
+def quorum(prediction: QuorumPrediction) -> str:
+    state = {True: "kept", False: "lost", None: "unknown"}[prediction.survives]
+    return f"{state}, {prediction.left} of {prediction.voters}"
 
 
 def silent(names: Sequence[str]) -> str:
-    return f"Not reporting, and counted as failed already: {some_of(names, 8)}."
+    return f"Not reporting, and counted as failed already: {join_limited(names, 8)}."
 
 
 def without_agent(names: Sequence[str]) -> str:
-    return f"Not counted, and not protected: Kubernetes Nodes without an agent ({some_of(names, 8)})."
+    return f"Not counted, and not protected: Kubernetes Nodes without an agent ({join_limited(names, 8)})."
 
 
 def _names(pairs: Sequence[Pair]) -> str:
-    return some_of([f"{a} ↔ {b}" for a, b in pairs])
+    return join_limited([f"{a} ↔ {b}" for a, b in pairs])
 
 
-def loss(found: Loss, pairs: Sequence[Pair], detail: str, node: str) -> Advice:
+def loss(predicted: Loss, pairs: Sequence[Pair], detail: str, node: str) -> Advice:
     """Describe pairs that would be cut off, with a remedy.
 
     `detail` explains why the first pair's path is not proven, or what blocks its move. `node` is the first node to
     check.
     """
     lost, pods = f"{_names(pairs)} would be cut off", f"The pods of {_names(pairs)} would be cut off"
-    match found.cause:
-        case Cause.NO_BACKUP:
+    match predicted.cause:
+        case LossCause.NO_BACKUP:
             return Advice(f"{lost}: there is no backup path.", "Set up a backup network for these nodes.")
-        case Cause.UNPROVEN:
-            why = f" ({detail})" if detail else ""
+        case LossCause.UNPROVEN:
+            suffix = f" ({detail})" if detail else ""
             remedy = f"Run `vagusctl why {'--'.join(pairs[0])}` for the cause and its remedy."
-            return Advice(f"{lost}: {found.subject} is not proven{why}.", remedy)
-        case Cause.RELAY:
-            return Advice(f"{lost}: the only working path is relayed by {found.subject}.", _SECOND_RELAY)
-        case Cause.HELD:
+            return Advice(f"{lost}: {predicted.subject} is not proven{suffix}.", remedy)
+        case LossCause.RELAY:
+            return Advice(f"{lost}: the only working path is relayed by {predicted.subject}.", _SECOND_RELAY)
+        case LossCause.HELD:
             remedy = 'End the pause or window, or allow automatic moves (`mode = "auto"`, `automatic = true`).'
             return Advice(f"{lost}: failover is blocked ({detail}).", remedy)
-        case Cause.LIMIT:
+        case LossCause.LIMIT:
             text = f"{count(len(pairs), 'pair')} would have to move, more than the limit of automatic moves allows."
             return Advice(text, "Raise `failover.max_moves` in controller.toml.")
-        case Cause.REFLEX_OFF:
-            text = f"{lost}: {found.subject} does not fail over without the controller."
-            return Advice(text, f'Set `reflex = "orphaned"` in agent.toml on {found.subject}.')
-        case Cause.PODS_DOWN | Cause.PODS_UNPROVEN:
-            state = "is down already" if found.cause is Cause.PODS_DOWN else "has not answered yet"
+        case LossCause.REFLEX_OFF:
+            text = f"{lost}: {predicted.subject} does not fail over without the controller."
+            return Advice(text, f'Set `reflex = "orphaned"` in agent.toml on {predicted.subject}.')
+        case LossCause.PODS_DOWN | LossCause.PODS_UNPROVEN:
+            state = "is down already" if predicted.cause is LossCause.PODS_DOWN else "has not answered yet"
             text = f"The pod network of {_names(pairs)} {state}."
             return Advice(text, f"Run `vagus-agent doctor` on {' and '.join(pairs[0])}.")
-        case Cause.PODS_UNPROTECTED:
-            return Advice(f"{pods}: {_POD_RISKS[found.subject]}.", _DOCTOR.format(node=node))
-        case Cause.NODE_ADDRESS:
+        case LossCause.PODS_UNPROTECTED:
+            return Advice(f"{pods}: {_POD_RISKS[predicted.subject]}.", _DOCTOR.format(node=node))
+        case LossCause.NODE_ADDRESS:
             text = f"{pods}: Kubernetes uses Tailscale addresses that do not fail over."
             return Advice(text, "Add each node's Tailscale addresses to `addresses` in its agent.toml.")
 
@@ -126,19 +126,19 @@ def exposed(pairs: Sequence[Pair]) -> Advice:
     return Advice(f"{_names(pairs)} would keep working, but lose the backup path with its relay.", _SECOND_RELAY)
 
 
-def no_quorum(outcome: Outcome, found: Quorum) -> Advice:
-    need = f"etcd needs {found.needed} of {count(found.voters, 'member')}"
-    if found.kept is None:
-        text = f"{need}, and only {found.left} would be proven to work together."
-        return Advice(text, f"Run an agent with [etcd] on {some_of(found.unknown) or 'every member'}.")
-    if found.pinned:
-        text = f"Quorum would be lost: the etcd addresses of {some_of(found.pinned)} do not fail over."
+def no_quorum(outcome: Prediction, prediction: QuorumPrediction) -> Advice:
+    need = f"etcd needs {prediction.needed} of {count(prediction.voters, 'member')}"
+    if prediction.survives is None:
+        text = f"{need}, and only {prediction.left} would be proven to work together."
+        return Advice(text, f"Run an agent with [etcd] on {join_limited(prediction.unknown) or 'every member'}.")
+    if prediction.pinned:
+        text = f"Quorum would be lost: the etcd addresses of {join_limited(prediction.pinned)} do not fail over."
         return Advice(text, "Add each member's peer address to `addresses` in its agent.toml.")
-    if found.voters - len(found.failed) >= found.needed:
+    if prediction.voters - len(prediction.failed) >= prediction.needed:
         return Advice("Quorum would be lost: its members could not reach each other.", "Fix the members' pairs first.")
-    text = f"Quorum would be lost: {need}, and {some_of(found.failed)} would be down."
-    if already := [name for name in found.failed if name not in outcome.failure.nodes]:
-        return Advice(text, f"Restore the member on {some_of(already)}.")
+    text = f"Quorum would be lost: {need}, and {join_limited(prediction.failed)} would be down."
+    if already := [name for name in prediction.failed if name not in outcome.failure.nodes]:
+        return Advice(text, f"Restore the member on {join_limited(already)}.")
     return Advice(text, "Run three etcd members in three different sites.")
 
 

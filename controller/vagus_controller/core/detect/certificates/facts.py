@@ -6,13 +6,13 @@ from enum import Enum, auto
 from typing import Literal, NamedTuple
 
 
-class Stage(Enum):
+class ExpiryStage(Enum):
     EXPIRING = auto()
     EXPIRED = auto()
     WRONG_CLOCK = auto()
 
 
-class Expiring(NamedTuple):
+class ExpiringCertificate(NamedTuple):
     """A certificate that is about to expire or is not valid now.
 
     `messages.Certificate` explains `role` and `where`. `node` is the node that read the certificate, or None if this
@@ -24,4 +24,4 @@ class Expiring(NamedTuple):
     where: str
     node: str | None
     left_s: float
-    stage: Stage
+    stage: ExpiryStage

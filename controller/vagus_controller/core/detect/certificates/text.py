@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from typing import Final
 
-from vagus_controller.core.detect.certificates.facts import Expiring, Stage
+from vagus_controller.core.detect.certificates.facts import ExpiringCertificate, ExpiryStage
 from vagus_controller.models.durations import seconds
 from vagus_controller.models.phrases import count
 
@@ -41,40 +41,40 @@ _CERTIFICATES: Final = {
 }
 
 
-def describe(found: Expiring) -> str:
-    name, _ = _texts(found)
-    match found.stage:
-        case Stage.EXPIRING:
-            return f"{name} expires in {_days(found.left_s)}"
-        case Stage.EXPIRED:
-            return f"{name} expired {_days(-found.left_s)} ago"
-        case Stage.WRONG_CLOCK:
-            return f"{name} expired {_days(-found.left_s)} ago according to that node's clock, which is probably wrong"
+def describe(certificate: ExpiringCertificate) -> str:
+    name, _ = _texts(certificate)
+    match certificate.stage:
+        case ExpiryStage.EXPIRING:
+            return f"{name} expires in {_days(certificate.left_s)}"
+        case ExpiryStage.EXPIRED:
+            return f"{name} expired {_days(-certificate.left_s)} ago"
+        case ExpiryStage.WRONG_CLOCK:
+            return f"{name} expired {_days(-certificate.left_s)} ago according to that node's clock, which is probably wrong"
 
 
-def brief(found: Expiring) -> str:
+def brief(certificate: ExpiringCertificate) -> str:
     """Return a short description of an expiring certificate, worded so that it stays true as time passes."""
-    name, _ = _texts(found)
-    if found.stage is Stage.EXPIRING:
-        return f"{name} expires within {count(math.ceil(found.left_s / _DAY_S), 'day')}"
+    name, _ = _texts(certificate)
+    if certificate.stage is ExpiryStage.EXPIRING:
+        return f"{name} expires within {count(math.ceil(certificate.left_s / _DAY_S), 'day')}"
     return f"{name} has expired" + (
-        " according to a clock that is probably wrong" if found.stage is Stage.WRONG_CLOCK else ""
+        " according to a clock that is probably wrong" if certificate.stage is ExpiryStage.WRONG_CLOCK else ""
     )
 
 
-def remedy(found: Expiring) -> str:
-    if found.stage is Stage.WRONG_CLOCK:
-        return f"{found.node or 'the controller'}: set its clock (timedatectl set-ntp true)"
-    return _texts(found)[1]
+def remedy(certificate: ExpiringCertificate) -> str:
+    if certificate.stage is ExpiryStage.WRONG_CLOCK:
+        return f"{certificate.node or 'the controller'}: set its clock (timedatectl set-ntp true)"
+    return _texts(certificate)[1]
 
 
-def with_remedy(found: Expiring) -> str:
-    return f"{describe(found)}: {remedy(found)}"
+def with_remedy(certificate: ExpiringCertificate) -> str:
+    return f"{describe(certificate)}: {remedy(certificate)}"
 
 
-def _texts(found: Expiring) -> tuple[str, str]:
-    name, fix = _CERTIFICATES.get((found.service, found.role), _CERTIFICATES[found.service, "server"])
-    values = {"where": found.where, "node": found.node or "the controller"}
+def _texts(certificate: ExpiringCertificate) -> tuple[str, str]:
+    name, fix = _CERTIFICATES.get((certificate.service, certificate.role), _CERTIFICATES[certificate.service, "server"])
+    values = {"where": certificate.where, "node": certificate.node or "the controller"}
     return name.format_map(values), fix.format_map(values)
 
 

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from vagus_controller.models.records import Severity
 
 
-class Kind(StrEnum):
+class DifferenceKind(StrEnum):
     """The kinds of disagreement, most serious first. The comments describe `Difference.subjects` for each kind."""
 
     # The subjects are the peers that cannot reach the node. No subjects means that the node is down.
@@ -26,12 +26,12 @@ class Kind(StrEnum):
 
 
 class Difference(NamedTuple):
-    kind: Kind
+    kind: DifferenceKind
     node: str
     subjects: tuple[str, ...] = ()
 
     @property
     def severity(self) -> Severity:
-        if self.kind in (Kind.UNREACHABLE, Kind.PODS_UNREACHABLE, Kind.MISSING_ROUTE):
+        if self.kind in (DifferenceKind.UNREACHABLE, DifferenceKind.PODS_UNREACHABLE, DifferenceKind.MISSING_ROUTE):
             return Severity.CRITICAL
-        return Severity.INFO if self.kind is Kind.NO_AGENT else Severity.WARNING
+        return Severity.INFO if self.kind is DifferenceKind.NO_AGENT else Severity.WARNING

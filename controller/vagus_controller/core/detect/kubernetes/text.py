@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from vagus_controller.core.detect.kubernetes.facts import Difference, Kind
-from vagus_controller.models.phrases import count, some_of
+from vagus_controller.core.detect.kubernetes.facts import Difference, DifferenceKind
+from vagus_controller.models.phrases import count, join_limited
 from vagus_controller.models.records import Severity
 
 NOT_READ: Final = (
@@ -14,32 +14,32 @@ NOT_READ: Final = (
     "`vagus-agent example kubeadm.conf` prints, and restart the agent."
 )
 # Maps each kind of disagreement with Kubernetes to text templates for its description and its remedy.
-_WORDS: Final = {
-    Kind.UNREACHABLE: (
+_TEMPLATES: Final = {
+    DifferenceKind.UNREACHABLE: (
         "{node} is Ready in Kubernetes, but {subjects} cannot reach it",
         "Run `vagusctl why {node}` to see which paths are down.",
     ),
-    Kind.PODS_UNREACHABLE: (
+    DifferenceKind.PODS_UNREACHABLE: (
         "Pods on {node} cannot reach those on {subjects}",
         "Run `vagus-agent doctor` on {node}.",
     ),
-    Kind.MISSING_ROUTE: (
+    DifferenceKind.MISSING_ROUTE: (
         "{node} has lost its route to the pods on {subjects}",
         "Restart k3s or flannel on {node} to restore its routes.",
     ),
-    Kind.NOT_READY: (
+    DifferenceKind.NOT_READY: (
         "{node} is reachable, but not Ready in Kubernetes",
         "Check the kubelet on {node}: `journalctl -u k3s -u k3s-agent -u kubelet`.",
     ),
-    Kind.STALE_ROUTE: (
+    DifferenceKind.STALE_ROUTE: (
         "{node} still routes {subjects}, which belongs to no Node",
         "Restart k3s or flannel on {node}, or remove the route with `ip route del`.",
     ),
-    Kind.UNPROTECTED: (
+    DifferenceKind.UNPROTECTED: (
         "Kubernetes reaches {node} at {subjects}, which does not fail over",
         "Add that address to `addresses` in its agent.toml.",
     ),
-    Kind.NO_AGENT: (
+    DifferenceKind.NO_AGENT: (
         "Node {node} has no agent, so its traffic does not fail over",
         "Add it with `vagusctl nodes add`, or delete the Node if the machine is gone.",
     ),
@@ -51,27 +51,27 @@ _DOWN: Final = (
 # Node labels for the disagreements that the fleet's headline shows. `UNREACHABLE` is omitted, because the headline
 # already reports unreachable nodes.
 LABEL: Final = {
-    Kind.PODS_UNREACHABLE: "Pods cut off",
-    Kind.MISSING_ROUTE: "Pods cut off",
-    Kind.NOT_READY: "NotReady",
-    Kind.STALE_ROUTE: "Stale route",
-    Kind.UNPROTECTED: "Unprotected",
+    DifferenceKind.PODS_UNREACHABLE: "Pods cut off",
+    DifferenceKind.MISSING_ROUTE: "Pods cut off",
+    DifferenceKind.NOT_READY: "NotReady",
+    DifferenceKind.STALE_ROUTE: "Stale route",
+    DifferenceKind.UNPROTECTED: "Unprotected",
 }
 _SEEN: Final = {"": "no agent", "fresh": "reachable", "late": "reachable", "offline": "agent stopped"}
 
 
-def _words(difference: Difference, which: int) -> str:
-    down = difference.kind is Kind.UNREACHABLE and not difference.subjects
-    words = (_DOWN if down else _WORDS[difference.kind])[which]
-    return words.format(node=difference.node, subjects=some_of(difference.subjects))
+def _render(difference: Difference, index: int) -> str:
+    down = difference.kind is DifferenceKind.UNREACHABLE and not difference.subjects
+    template = (_DOWN if down else _TEMPLATES[difference.kind])[index]
+    return template.format(node=difference.node, subjects=join_limited(difference.subjects))
 
 
 def describe(difference: Difference) -> str:
-    return _words(difference, 0)
+    return _render(difference, 0)
 
 
 def remedy(difference: Difference) -> str:
-    return _words(difference, 1)
+    return _render(difference, 1)
 
 
 def event(difference: Difference, *, began: bool) -> tuple[str, Severity]:

@@ -9,17 +9,17 @@ from __future__ import annotations
 from itertools import islice
 from typing import Final
 
-from vagus_controller.config import Config, Failover
+from vagus_controller.config import Config, FailoverConfig
 from vagus_controller.core.detect.link import ends, text
-from vagus_controller.core.detect.link.evaluation import LinkJudge
-from vagus_controller.core.detect.link.status import ANSWERING, DEAD, Condition, Ends, Judgement
-from vagus_controller.core.detect.quorum.members import timers
+from vagus_controller.core.detect.link.evaluation import LinkEvaluator
+from vagus_controller.core.detect.link.status import ANSWERING, DEAD, Condition, Ends, LinkStatus
+from vagus_controller.core.detect.quorum.members import effective_timers
 from vagus_controller.core.detect.thresholds import NO_THRESHOLDS, Thresholds
-from vagus_controller.core.detect.verdict import LinkFacts, Verdict, follow
-from vagus_controller.core.fleet.connection import UNKNOWN, Connection, claimed, connection
+from vagus_controller.core.detect.verdict import LinkFacts, Verdict, next_verdict
+from vagus_controller.core.fleet.connection import UNKNOWN, TunnelConnection, current_connection, reported_connection
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.node import NodeState
-from vagus_controller.core.fleet.rtt_baseline import Trip
+from vagus_controller.core.fleet.rtt_baseline import RttBaseline
 from vagus_controller.core.fleet.unprotected import unproven_ends
 from vagus_controller.models.records import Severity
 from vagus_protocol.messages import LinkState
@@ -29,83 +29,85 @@ _HINDERED: Final = (Condition.UNPROVEN, Condition.RIDING_BACKUP)
 _STARTUP_S: Final = 60.0
 # Maximum number of changed pairs, and of unhealthy pairs, checked per evaluation; each takes about 20 µs. Thousands of
 # nodes may change at once, and that must not block the event loop.
-_MOST: Final = 1000
+_MAX_PAIRS_PER_TICK: Final = 1000
 # Maximum number and share of unchanged pairs sampled per evaluation. A small fleet is fully covered every 5 s.
-_MOST_SAMPLED: Final = 100
+_MAX_SAMPLED: Final = 100
 _SAMPLED_SHARE: Final = 0.1
 
 Key = tuple[Pair, str]
 
 
-class _Memory:
+class _LinkCache:
     """The cached state of one link.
 
-    `well` is True if both ends last saw the link up, with no obstacle. `measured` holds the arrival times of the last
-    classified reports.
+    `healthy` is True if both ends last saw the link up, with no obstacle. `measured_at` holds the arrival times of the
+    last classified reports.
     """
 
-    __slots__ = ("connection", "hindered", "judge", "measured", "verdict", "well")
+    __slots__ = ("connection", "evaluator", "healthy", "hindered", "measured_at", "verdict")
 
-    def __init__(self, judge: LinkJudge) -> None:
-        self.judge = judge
+    def __init__(self, evaluator: LinkEvaluator) -> None:
+        self.evaluator = evaluator
         self.connection = UNKNOWN
-        self.measured: list[float] = []
+        self.measured_at: list[float] = []
         self.verdict: Verdict | None = None
-        self.well = self.hindered = False
+        self.healthy = self.hindered = False
 
 
-class Links:
+class LinkDetector:
     """Evaluates all links of the fleet.
 
-    `verdicts` has one entry per pair and path. `judged` lists the pairs that the last `evaluate` checked, and `news`
-    the verdicts that changed. The owner must keep etcd's `members` and `timers` up to date.
+    `verdicts` has one entry per pair and path. `checked` lists the pairs that the last `evaluate` checked, and
+    `updates` the verdicts that changed. The owner must keep etcd's `members` and `timers` up to date.
     """
 
     def __init__(self, config: Config, thresholds: Thresholds = NO_THRESHOLDS) -> None:
         self._thresholds = thresholds
         self.verdicts: dict[Key, Verdict] = {}
-        self.judged: list[Pair] = []
-        self.news: list[Verdict] = []
+        self.checked: list[Pair] = []
+        self.updates: list[Verdict] = []
         self.members: frozenset[str] = frozenset()
-        self.timers = timers(config.failover.quality)
+        self.timers = effective_timers(config.failover.quality)
         self._settings = config.failover
         self._quality = config.failover.quality
-        self._memory: dict[Key, _Memory] = {}
+        self._cache: dict[Key, _LinkCache] = {}
         # Ordered queues of pairs to check: those with a reported change, and those that were unhealthy last time.
         self._changed: dict[Pair, None] = {}
-        self._again: dict[Pair, None] = {}
+        self._unhealthy: dict[Pair, None] = {}
         self._dead: set[Pair] = set()
         self._hindered: set[Pair] = set()
         self._silent: set[str] = set()
         self._by_relay: dict[str, set[Key]] = {}
         # The pairs that are still to be sampled in the current round.
-        self._turn: list[Pair] = []
-        self._stirs = 0
+        self._sample_queue: list[Pair] = []
+        self._change_cursor = 0
         self._topology = 0
 
-    def reconfigure(self, settings: Failover) -> None:
+    def reconfigure(self, settings: FailoverConfig) -> None:
         self._settings = settings
 
-    def judge(self, fleet: Fleet, pair: Pair, path: str, now: float) -> Judgement:
+    def status(self, fleet: Fleet, pair: Pair, path: str, now: float) -> LinkStatus:
         """Return the link's judgement from the newest reports, without changing any state."""
-        memory = self._memory.get((pair, path))
-        judge = LinkJudge(pair, path, self._quality, Trip()) if memory is None else memory.judge
-        return judge.judge(fleet, self._settings, now)
+        cache = self._cache.get((pair, path))
+        evaluator = LinkEvaluator(pair, path, self._quality, RttBaseline()) if cache is None else cache.evaluator
+        return evaluator.evaluate(fleet, self._settings, now)
 
     def measure(self, fleet: Fleet, pair: Pair, path: str, now: float) -> Ends:
         """Classify the link's newest measurements now, out of turn, and return both ends' reports."""
-        memory = self._memory.get((pair, path))
-        if memory is None:
-            memory = self._memory[pair, path] = _Memory(LinkJudge(pair, path, self._quality, fleet.trip(pair, path)))
-        both = ends.of(fleet, pair, path, now)
-        memory.judge.trip.connect(connection(both), now)
-        heard = [seen for seen in both if seen is not None]
-        if (times := [seen.at for seen in heard]) != memory.measured:
-            memory.measured = times
-            every_s = max(fleet.every_s(pair, path) or 0.2, 0.01)
-            etcd_limit_s = self.timers.round_trip_s if self.members.issuperset(pair) else None
-            memory.judge.classifier.measure(heard, every_s, self._thresholds.between(*pair), etcd_limit_s)
-        return both
+        cache = self._cache.get((pair, path))
+        if cache is None:
+            cache = self._cache[pair, path] = _LinkCache(
+                LinkEvaluator(pair, path, self._quality, fleet.rtt_baseline(pair, path))
+            )
+        link_ends = ends.current_ends(fleet, pair, path, now)
+        cache.evaluator.baseline.set_connection(current_connection(link_ends), now)
+        reports = [seen for seen in link_ends if seen is not None]
+        if (times := [seen.at for seen in reports]) != cache.measured_at:
+            cache.measured_at = times
+            every_s = max(fleet.probe_interval_s(pair, path) or 0.2, 0.01)
+            etcd_limit_s = self.timers.max_rtt_s if self.members.issuperset(pair) else None
+            cache.evaluator.classifier.measure(reports, every_s, self._thresholds.for_pair(*pair), etcd_limit_s)
+        return link_ends
 
     def dead(self) -> list[Pair]:
         """Return the pairs that have a dead path, sorted."""
@@ -125,118 +127,122 @@ class Links:
     def evaluate(self, fleet: Fleet, now: float, pair: Pair | None = None) -> dict[Key, Verdict]:
         """Update and return the link verdicts. If `pair` is given, update and return only that pair's."""
         if pair is not None:
-            return self._look_at(fleet, pair, now)
+            return self._evaluate_pair(fleet, pair, now)
         if self._topology != fleet.topology:
             self._topology = fleet.topology
-            self._forget_gone(fleet)
-        names, self._stirs = fleet.stirred(self._stirs)
+            self._prune_removed(fleet)
+        names, self._change_cursor = fleet.changed_since(self._change_cursor)
         silent = {state.name for state in fleet.overdue(now) if _is_silent(fleet, state, now)}
         names += sorted(silent ^ self._silent)
         self._silent = silent
         self._changed.update((pair, None) for name in names for pair in fleet.pairs_of(name))
-        self.judged = list(dict.fromkeys((*islice(self._changed, _MOST), *islice(self._again, _MOST))))
-        self.news = []
-        for each in self.judged:
-            self._changed.pop(each, None)
-            self._again.pop(each, None)
-            self._look_at(fleet, each, now)
+        self.checked = list(
+            dict.fromkeys((*islice(self._changed, _MAX_PAIRS_PER_TICK), *islice(self._unhealthy, _MAX_PAIRS_PER_TICK)))
+        )
+        self.updates = []
+        for queued in self.checked:
+            self._changed.pop(queued, None)
+            self._unhealthy.pop(queued, None)
+            self._evaluate_pair(fleet, queued, now)
         self._sample(fleet, now)
         return self.verdicts
 
     def _sample(self, fleet: Fleet, now: float) -> None:
         """Check the measurements of the next few unchanged pairs, in round-robin order."""
-        if not self._turn:
-            self._turn = fleet.pairs()[::-1]
-        share = min(_MOST_SAMPLED, int(_SAMPLED_SHARE * len(fleet.pairs())) + 1)
-        looked = set(self.judged)
-        for _ in range(min(share, len(self._turn))):
-            pair = self._turn.pop()
-            if not (pair in looked or pair in self._changed or pair in self._again) and fleet.has(pair):
-                self._look_at(fleet, pair, now)
+        if not self._sample_queue:
+            self._sample_queue = fleet.pairs()[::-1]
+        batch_size = min(_MAX_SAMPLED, int(_SAMPLED_SHARE * len(fleet.pairs())) + 1)
+        checked = set(self.checked)
+        for _ in range(min(batch_size, len(self._sample_queue))):
+            pair = self._sample_queue.pop()
+            if not (pair in checked or pair in self._changed or pair in self._unhealthy) and fleet.has(pair):
+                self._evaluate_pair(fleet, pair, now)
 
-    def _look_at(self, fleet: Fleet, pair: Pair, now: float) -> dict[Key, Verdict]:
-        found: dict[Key, Verdict] = {}
-        well = True
+    def _evaluate_pair(self, fleet: Fleet, pair: Pair, now: float) -> dict[Key, Verdict]:
+        verdicts: dict[Key, Verdict] = {}
+        healthy = True
         for path in fleet.paths_of(pair):
             key = (pair, path)
-            both = self.measure(fleet, pair, path, now)
-            memory = self._memory[key]
-            memory.judge.classifier.count(both)
-            link = memory.judge.judge(fleet, self._settings, now)
-            memory.judge.remember(fleet, link)
-            if link.connection != memory.connection:
-                self._connect(key, link.connection)
-            verdict = _verdict(fleet, link, memory)
-            if verdict is not memory.verdict:
-                self.verdicts[key] = memory.verdict = verdict
-                self.news.append(verdict)
-            found[key] = verdict
-            well = well and memory.well
-        if any(verdict.state in DEAD for verdict in found.values()):
+            link_ends = self.measure(fleet, pair, path, now)
+            cache = self._cache[key]
+            cache.evaluator.classifier.update_counters(link_ends)
+            link = cache.evaluator.evaluate(fleet, self._settings, now)
+            cache.evaluator.record(fleet, link)
+            if link.connection != cache.connection:
+                self._set_connection(key, link.connection)
+            verdict = _build_verdict(fleet, link, cache)
+            if verdict is not cache.verdict:
+                self.verdicts[key] = cache.verdict = verdict
+                self.updates.append(verdict)
+            verdicts[key] = verdict
+            healthy = healthy and cache.healthy
+        if any(verdict.state in DEAD for verdict in verdicts.values()):
             self._dead.add(pair)
         else:
             self._dead.discard(pair)
-        if any(self._memory[key].hindered for key in found):
+        if any(self._cache[key].hindered for key in verdicts):
             self._hindered.add(pair)
         else:
             self._hindered.discard(pair)
         # Keep checking a pair with a silent end: a late event can keep that end's state valid for a while longer.
-        if not well or not self._silent.isdisjoint(pair):
-            self._again[pair] = None
+        if not healthy or not self._silent.isdisjoint(pair):
+            self._unhealthy[pair] = None
         else:
-            self._again.pop(pair, None)
-        return found
+            self._unhealthy.pop(pair, None)
+        return verdicts
 
-    def _forget_gone(self, fleet: Fleet) -> None:
-        gone = [key for key in self._memory if not fleet.has(key[0]) or key[1] not in fleet.paths_of(key[0])]
+    def _prune_removed(self, fleet: Fleet) -> None:
+        gone = [key for key in self._cache if not fleet.has(key[0]) or key[1] not in fleet.paths_of(key[0])]
         for key in gone:
-            self._connect(key, UNKNOWN)
-            del self._memory[key]
-            fleet.forget_trip(*key)
+            self._set_connection(key, UNKNOWN)
+            del self._cache[key]
+            fleet.drop_rtt_baseline(*key)
             self.verdicts.pop(key, None)
-            self._again.pop(key[0], None)
+            self._unhealthy.pop(key[0], None)
             self._dead.discard(key[0])
             self._hindered.discard(key[0])
             self._changed.pop(key[0], None)
 
-    def _connect(self, key: Key, connected: Connection) -> None:
-        memory = self._memory[key]
-        for relay in memory.connection.relays:
+    def _set_connection(self, key: Key, connected: TunnelConnection) -> None:
+        cache = self._cache[key]
+        for relay in cache.connection.relays:
             self._by_relay[relay].remove(key)
             if not self._by_relay[relay]:
                 del self._by_relay[relay]
         for relay in connected.relays:
             self._by_relay.setdefault(relay, set()).add(key)
-        memory.connection, memory.well = connected, False
+        cache.connection, cache.healthy = connected, False
 
 
-def _verdict(fleet: Fleet, link: Judgement, memory: _Memory) -> Verdict:
-    healthy, obstructed, was_well = link.severity is Severity.OK, link.has_obstacle, memory.well
+def _build_verdict(fleet: Fleet, link: LinkStatus, cache: _LinkCache) -> Verdict:
+    healthy, obstructed, was_healthy = link.severity is Severity.OK, link.has_obstacle, cache.healthy
     # Keep checking a link that loses large probes. It can become a black hole through measurements alone, which do not
     # mark the pair as changed.
-    doubt = obstructed or any(end is not None and end.link.large_lost_s is not None for end in link.ends)
-    memory.well = healthy and link.states == (LinkState.UP, LinkState.UP) and not doubt
-    memory.hindered = link.condition in _HINDERED or link.defect is not None or (healthy and obstructed)
-    if memory.well and was_well and memory.verdict is not None:
-        return memory.verdict
-    last = memory.judge.trip.connection
-    if not last.transport:
+    suspicious = obstructed or any(end is not None and end.link.large_lost_s is not None for end in link.ends)
+    cache.healthy = healthy and link.states == (LinkState.UP, LinkState.UP) and not suspicious
+    cache.hindered = link.condition in _HINDERED or link.defect is not None or (healthy and obstructed)
+    if cache.healthy and was_healthy and cache.verdict is not None:
+        return cache.verdict
+    last_connection = cache.evaluator.baseline.connection
+    if not last_connection.transport:
         # The link has not worked since this controller started, so use the connection that the ends report.
-        last = claimed([seen.link for seen in link.ends if seen is not None])
+        last_connection = reported_connection([seen.link for seen in link.ends if seen is not None])
     reason, brief = text.describe(link)
     facts = LinkFacts(
         brief=brief,
         remedy=text.obstacles(link) if link.defect else "",
         problems=link.defect.seen.link.obstacles if link.defect else (),
         relay=link.connection.tailscale_relay if link.condition not in DEAD else None,
-        relays=() if last.tailscale_relay else last.relays,
+        relays=() if last_connection.tailscale_relay else last_connection.relays,
         step=link.figures.step if link.condition in ANSWERING else None,
         starting=link.condition is Condition.UNPROVEN and _is_starting(link.ends, link.at),
         unproven_ends=() if healthy or link.path != fleet.paths_of(link.pair)[0] else unproven_ends(fleet, link.pair),
     )
     severity = Severity.WARNING if healthy and obstructed else link.severity
     subject, evidence = f"{'--'.join(link.pair)}/{link.path}", () if healthy else text.evidence(link)
-    return follow(memory.verdict, "link", subject, link.condition.value, severity, reason, evidence, link.at, facts)
+    return next_verdict(
+        cache.verdict, "link", subject, link.condition.value, severity, reason, evidence, link.at, facts
+    )
 
 
 def _is_starting(ends: Ends, now: float) -> bool:

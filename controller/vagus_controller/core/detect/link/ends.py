@@ -11,43 +11,51 @@ from __future__ import annotations
 
 from typing import Final
 
-from vagus_controller.core.detect.link.status import Defect, Ends, Lack, MissingProof, Outage, Overload, Witness
+from vagus_controller.core.detect.link.status import (
+    Confirmation,
+    Defect,
+    Ends,
+    MissingProof,
+    Outage,
+    Overload,
+    ProofGap,
+)
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.node import LinkSeen
 from vagus_protocol.messages import LinkState
 from vagus_protocol.usability import ALIVE, Usability, ceiling, is_black_hole
 
 # On a rarely probed link, a reply still counts as proof for this many probe intervals.
-_PROBES: Final = 2.5
+_PROOF_PROBE_INTERVALS: Final = 2.5
 # Extra age allowed for a reply, in report intervals. A reply is at least as old as its report, and large fleets report
 # rarely.
-_REPORTS: Final = 1.5
+_PROOF_REPORT_INTERVALS: Final = 1.5
 # Thresholds at which a node counts as too busy to answer promptly: agent lag in seconds, runnable tasks per core, and
 # CPU pressure.
-_LATE_S: Final = 0.1
-_TASKS_PER_CORE: Final = 3.0
-_STARVED: Final = 0.6
+_OVERLOAD_LAG_S: Final = 0.1
+_OVERLOAD_TASKS_PER_CORE: Final = 3.0
+_OVERLOAD_CPU_PRESSURE: Final = 0.6
 
 
-def of(fleet: Fleet, pair: Pair, path: str, now: float) -> Ends:
+def current_ends(fleet: Fleet, pair: Pair, path: str, now: float) -> Ends:
     a, b = pair
-    return fleet.believed(a, b, path, now), fleet.believed(b, a, path, now)
+    return fleet.current_link(a, b, path, now), fleet.current_link(b, a, path, now)
 
 
 def confirmed_outage(ends: Ends, now: float, confirm_within_s: float) -> Outage | None:
-    for index, here in enumerate(ends):
-        if here is None or here.link.state is not LinkState.DOWN:
+    for index, local in enumerate(ends):
+        if local is None or local.link.state is not LinkState.DOWN:
             continue
-        there = ends[1 - index]
-        if there is not None and there.link.state is LinkState.DOWN:
-            return Outage(index, Witness.AGREES)
-        if here.link.peer_state is LinkState.DOWN:
-            return Outage(index, Witness.AGREES_BY_PROBE)
-        if here.link.since_s + now - here.at >= confirm_within_s and here.link.peer_state not in ALIVE:
-            if there is None:
-                return Outage(index, Witness.SILENT)
-            if there.link.state is LinkState.UNKNOWN:
-                return Outage(index, Witness.NEVER_ANSWERED)
+        remote = ends[1 - index]
+        if remote is not None and remote.link.state is LinkState.DOWN:
+            return Outage(index, Confirmation.AGREES)
+        if local.link.peer_state is LinkState.DOWN:
+            return Outage(index, Confirmation.AGREES_BY_PROBE)
+        if local.link.since_s + now - local.at >= confirm_within_s and local.link.peer_state not in ALIVE:
+            if remote is None:
+                return Outage(index, Confirmation.SILENT)
+            if remote.link.state is LinkState.UNKNOWN:
+                return Outage(index, Confirmation.NEVER_ANSWERED)
     return None
 
 
@@ -57,36 +65,40 @@ def missing_proof(
     missing = []
     for index, seen in enumerate(ends):
         if seen is None:
-            if not _vouches(ends[1 - index], now, within_s):
-                missing.append(_absence(fleet, pair, path, index, now))
+            if not _proves_both_ends(ends[1 - index], now, within_s):
+                missing.append(_explain_absence(fleet, pair, path, index, now))
         elif seen.link.state in (LinkState.DOWN, LinkState.SUSPECT):
-            missing.append(MissingProof(index, Lack.NOT_UP))
+            missing.append(MissingProof(index, ProofGap.NOT_UP))
         elif seen.link.state is LinkState.UNKNOWN or seen.link.proven_s is None:
-            missing.append(MissingProof(index, Lack.NO_REPLY))
+            missing.append(MissingProof(index, ProofGap.NO_REPLY))
         elif (age_s := seen.link.proven_s + now - seen.at) >= within_s:
             state = fleet.nodes[pair[index]]
-            every_s = state.every_s(path, seen.link) or 0.0
-            limit_s = max(within_s, _PROBES * every_s, every_s + _REPORTS * state.interval_s)
+            every_s = state.probe_interval_s(path, seen.link) or 0.0
+            limit_s = max(
+                within_s, _PROOF_PROBE_INTERVALS * every_s, every_s + _PROOF_REPORT_INTERVALS * state.interval_s
+            )
             if age_s >= limit_s:
-                missing.append(MissingProof(index, Lack.OLD_REPLY, age_s, limit_s))
+                missing.append(MissingProof(index, ProofGap.OLD_REPLY, age_s, limit_s))
     return tuple(missing)
 
 
-def _vouches(seen: LinkSeen | None, now: float, within_s: float) -> bool:
+def _proves_both_ends(seen: LinkSeen | None, now: float, within_s: float) -> bool:
     """Return whether this end's report also proves the link for the other end, which cannot reach the broker."""
     if seen is None or seen.link.proven_s is None:
         return False
     return seen.link.state in ALIVE and seen.link.peer_state in ALIVE and seen.link.proven_s + now - seen.at < within_s
 
 
-def _absence(fleet: Fleet, pair: Pair, path: str, index: int, now: float) -> MissingProof:
+def _explain_absence(fleet: Fleet, pair: Pair, path: str, index: int, now: float) -> MissingProof:
     state = fleet.nodes.get(pair[index])
     if state is None or state.first_seen is None:
-        return MissingProof(index, Lack.NEVER_REPORTED)
-    if state.said_goodbye:
-        return MissingProof(index, Lack.OFFLINE)
+        return MissingProof(index, ProofGap.NEVER_REPORTED)
+    if state.stopped_cleanly:
+        return MissingProof(index, ProofGap.OFFLINE)
     last = state.link(pair[1 - index], path)
-    return MissingProof(index, Lack.NO_LINK) if last is None else MissingProof(index, Lack.SILENT, now - last.at)
+    return (
+        MissingProof(index, ProofGap.NO_LINK) if last is None else MissingProof(index, ProofGap.SILENT, now - last.at)
+    )
 
 
 def worst_defect(fleet: Fleet, pair: Pair, ends: Ends) -> Defect | None:
@@ -94,23 +106,23 @@ def worst_defect(fleet: Fleet, pair: Pair, ends: Ends) -> Defect | None:
 
     An end reports diverted traffic only on the path in use, but the diversion affects its other paths too.
     """
-    found = []
+    defects = []
     for index, seen in enumerate(ends):
         if seen is None:
             continue
         link = seen.link
         if not link.diverted_to and not link.current:
             siblings = fleet.nodes[pair[index]].links_to(link.peer)
-            seen = next((each for each in siblings if each.link.diverted_to), seen)
-        most = ceiling(is_black_hole(link.large_lost_s, link.loss_10s), link.blocked_ports)
+            seen = next((sibling for sibling in siblings if sibling.link.diverted_to), seen)
+        max_usability = ceiling(is_black_hole(link.large_lost_s, link.loss_10s), link.blocked_ports)
         if seen.link.diverted_to:
-            found.append(Defect(Usability.DIVERTED, index, seen))
-        elif most is not Usability.PROVEN:
-            found.append(Defect(most, index, seen))
-    return min(found, default=None)
+            defects.append(Defect(Usability.DIVERTED, index, seen))
+        elif max_usability is not Usability.PROVEN:
+            defects.append(Defect(max_usability, index, seen))
+    return min(defects, default=None)
 
 
-def overload(fleet: Fleet, pair: Pair, now: float) -> Overload | None:
+def find_overload(fleet: Fleet, pair: Pair, now: float) -> Overload | None:
     for node in pair:
         state = fleet.nodes.get(node)
         if state is None or state.report_at is None or now - state.report_at > fleet.silent_after(state):
@@ -118,8 +130,8 @@ def overload(fleet: Fleet, pair: Pair, now: float) -> Overload | None:
         report = state.report
         if report is None or (system := report.system) is None:
             continue
-        late = report.lag_s >= _LATE_S
-        starved = system.psi_cpu is not None and system.psi_cpu.some >= _STARVED
-        if late or starved or (system.runnable or 0) >= _TASKS_PER_CORE * system.cores:
+        late = report.lag_s >= _OVERLOAD_LAG_S
+        starved = system.psi_cpu is not None and system.psi_cpu.some >= _OVERLOAD_CPU_PRESSURE
+        if late or starved or (system.runnable or 0) >= _OVERLOAD_TASKS_PER_CORE * system.cores:
             return Overload(node, system.load1, system.cores, report.lag_s if late else None)
     return None

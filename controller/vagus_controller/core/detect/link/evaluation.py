@@ -28,59 +28,59 @@ from vagus_controller.core.detect.link.status import (
     DEAD,
     UNUSABLE,
     Condition,
+    Confirmation,
     Defect,
     Ends,
-    Judgement,
+    LinkStatus,
     Outage,
     Overload,
     States,
-    Witness,
 )
-from vagus_controller.core.fleet.connection import Connection, connection
+from vagus_controller.core.fleet.connection import TunnelConnection, current_connection
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.node import LinkSeen
-from vagus_controller.core.fleet.rtt_baseline import Trip
+from vagus_controller.core.fleet.rtt_baseline import RttBaseline
 from vagus_controller.models.records import Severity
 from vagus_protocol.messages import LinkState, Relay
 from vagus_protocol.usability import ALIVE, Usability
 
 # Seconds after which Tailscale's claim of a direct connection on a dead link must be wrong. Tailscale trusts a path for
 # 6.5 s after its last packet, and an agent polls it every 5 s and reports every 2 s.
-_TRUSTED_S: Final = 15.0
+_DIRECT_CLAIM_S: Final = 15.0
 # Seconds after an outage during which relaying is normal: Tailscale uses its relay until it finds a direct route again.
-_RECOVERS_S: Final = 60.0
+_RELAY_GRACE_S: Final = 60.0
 # An impairment that is older than this many seconds when a node becomes busy is not blamed on that node's load.
 _EXCUSED_S: Final = 30.0
 _EXCUSABLE: Final = (Condition.DEGRADED, Condition.SLOW, Condition.ONE_WAY_LOSS)
 # If an end loses this share of its own probes, the other end may have lost its whole confirmation burst by chance.
-_LOSES_NOW: Final = 0.1
+_LOSSY_SHARE: Final = 0.1
 # Seconds after which one end's report alone makes a link dead, provided that it reaches the peer over another path. An
 # end that lost a burst by chance needs more than a second to report the link as up again.
 _ONE_SIDED_S: Final = 3.0
-_OF_DEFECT: Final = {
+_DEFECT_CONDITIONS: Final = {
     Usability.DIVERTED: Condition.DIVERTED,
     Usability.BLACK_HOLE: Condition.BLACK_HOLE,
     Usability.BLOCKED: Condition.BLOCKED,
 }
 
 
-class LinkJudge:
-    """Judges one link. `judge` has no side effects; `remember` stores a judgement as input for later ones."""
+class LinkEvaluator:
+    """Judges one link. `evaluate` has no side effects; `record` stores a judgement as input for later ones."""
 
-    def __init__(self, pair: Pair, path: str, settings: config.Quality, trip: Trip) -> None:
-        self.trip = trip
-        self.classifier = Classifier(settings, trip)
+    def __init__(self, pair: Pair, path: str, settings: config.QualityConfig, baseline: RttBaseline) -> None:
+        self.baseline = baseline
+        self.classifier = Classifier(settings, baseline)
         self._pair, self._path = pair, path
         self._states: States = (None, None)
         self._condition = Condition.UNKNOWN
         self._since = self._dead_at = -math.inf
         self._disagree_since = self._one_sided_since = math.inf
 
-    def judge(self, fleet: Fleet, settings: config.Failover, now: float) -> Judgement:
+    def evaluate(self, fleet: Fleet, settings: config.FailoverConfig, now: float) -> LinkStatus:
         pair, path = self._pair, self._path
-        ends = reports.of(fleet, pair, path, now)
-        states = (_settled(ends[0], self._states[0]), _settled(ends[1], self._states[1]))
-        connected = connection(ends)
+        ends = reports.current_ends(fleet, pair, path, now)
+        states = (_settled_state(ends[0], self._states[0]), _settled_state(ends[1], self._states[1]))
+        connected = current_connection(ends)
         missing = reports.missing_proof(fleet, pair, path, ends, now, settings.proven_within_s)
         usability = Usability.UNPROVEN if missing else Usability.PROVEN
         outage: Outage | None = None
@@ -88,8 +88,8 @@ class LinkJudge:
         overload: Overload | None = None
         if LinkState.DOWN in states:
             confirmed = reports.confirmed_outage(ends, now, settings.confirm_within_s)
-            outage = confirmed or self._outage(ends, states, now, settings.confirm_within_s)
-            condition = self._of_outage(outage, ends, states, now)
+            outage = confirmed or self._unconfirmed_outage(ends, states, now, settings.confirm_within_s)
+            condition = self._outage_condition(outage, ends, states, now)
             one_sided = now - self._one_sided_since >= _ONE_SIDED_S and condition in DEAD
             if confirmed or (one_sided and self._is_only_path_down(fleet, ends, outage)):
                 usability = Usability.DEAD
@@ -98,15 +98,15 @@ class LinkJudge:
         elif LinkState.UNKNOWN in states:
             condition = Condition.UNPROVEN
         else:
-            condition = self._of_impairment(ends, states, connected)
+            condition = self._impairment_condition(ends, states, connected)
             if defect := reports.worst_defect(fleet, pair, ends):
                 usability = defect.usability
             if defect and defect.seen.link.path == path:
-                condition = _OF_DEFECT[usability]
+                condition = _DEFECT_CONDITIONS[usability]
             elif condition in _EXCUSABLE and (self._condition not in _EXCUSABLE or now - self._since <= _EXCUSED_S):
-                overload = reports.overload(fleet, pair, now)
+                overload = reports.find_overload(fleet, pair, now)
                 condition = Condition.OVERLOADED if overload else condition
-        return Judgement(
+        return LinkStatus(
             pair=pair,
             path=path,
             at=now,
@@ -123,14 +123,14 @@ class LinkJudge:
             figures=self.classifier.figures,
         )
 
-    def remember(self, fleet: Fleet, link: Judgement) -> None:
+    def record(self, fleet: Fleet, link: LinkStatus) -> None:
         now, outage, dead = link.at, link.outage, link.condition in DEAD
         self._states = link.states
         if link.condition is not self._condition:
             self._condition, self._since = link.condition, now
         if dead:
             self._dead_at = now
-        if outage is None or outage.witness in CONFIRMS:
+        if outage is None or outage.confirmation in CONFIRMS:
             self._disagree_since = self._one_sided_since = math.inf
             return
         self._disagree_since = min(self._disagree_since, now)
@@ -139,54 +139,57 @@ class LinkJudge:
 
     def _is_only_path_down(self, fleet: Fleet, ends: Ends, outage: Outage) -> bool:
         """Return whether the end still reports this link as down, while it reaches the peer over another path."""
-        here = ends[outage.end]
-        if here is None or here.link.state is not LinkState.DOWN:
+        local = ends[outage.end]
+        if local is None or local.link.state is not LinkState.DOWN:
             return False
-        return any(seen.link.state in ALIVE for seen in fleet.nodes[self._pair[outage.end]].links_to(here.link.peer))
+        return any(seen.link.state in ALIVE for seen in fleet.nodes[self._pair[outage.end]].links_to(local.link.peer))
 
-    def _outage(self, ends: Ends, states: States, now: float, confirm_within_s: float) -> Outage:
+    def _unconfirmed_outage(self, ends: Ends, states: States, now: float, confirm_within_s: float) -> Outage:
         index = states.index(LinkState.DOWN)
-        here, there = ends[index], ends[1 - index]
-        assert here is not None
+        local, remote = ends[index], ends[1 - index]
+        assert local is not None
         if states[1 - index] is LinkState.DOWN:
-            return Outage(index, Witness.AGREES)
+            return Outage(index, Confirmation.AGREES)
         if max(now - self._disagree_since, 0.0) < confirm_within_s:
-            return Outage(index, Witness.AWAITED)
+            return Outage(index, Confirmation.AWAITED)
         # An idle pair is rarely probed, so replies that the other end got before the outage prove nothing.
-        if there is None or there.at - (there.link.proven_s or 0.0) <= here.at - here.link.since_s + confirm_within_s:
-            return Outage(index, Witness.NO_REPLY_SINCE)
-        if (there.link.loss_10s or 0.0) >= _LOSES_NOW:
-            return Outage(index, Witness.SEES_LOSS)
-        return Outage(index, Witness.GETS_REPLIES if there.link.state in ALIVE else Witness.SUSPECTS)
+        if (
+            remote is None
+            or remote.at - (remote.link.proven_s or 0.0) <= local.at - local.link.since_s + confirm_within_s
+        ):
+            return Outage(index, Confirmation.NO_REPLY_SINCE)
+        if (remote.link.loss_10s or 0.0) >= _LOSSY_SHARE:
+            return Outage(index, Confirmation.SEES_LOSS)
+        return Outage(index, Confirmation.GETS_REPLIES if remote.link.state in ALIVE else Confirmation.SUSPECTS)
 
-    def _of_outage(self, outage: Outage, ends: Ends, states: States, now: float) -> Condition:
+    def _outage_condition(self, outage: Outage, ends: Ends, states: States, now: float) -> Condition:
         if states == (LinkState.DOWN, LinkState.DOWN):
-            if self.classifier.figures.hearing_end is not None:
+            if self.classifier.figures.receiving_end is not None:
                 return Condition.ONE_WAY
             direct = (seen for seen in ends if seen is not None and seen.link.relay is Relay.DIRECT)
-            if any(seen.link.since_s + now - seen.at >= _TRUSTED_S for seen in direct):
+            if any(seen.link.since_s + now - seen.at >= _DIRECT_CLAIM_S for seen in direct):
                 return Condition.DIRECT_BUT_DEAD
-        match outage.witness:
-            case Witness.AWAITED:
+        match outage.confirmation:
+            case Confirmation.AWAITED:
                 return self._condition
-            case Witness.SEES_LOSS:
-                return self._lossy
-            case Witness.GETS_REPLIES:
+            case Confirmation.SEES_LOSS:
+                return self._loss_condition
+            case Confirmation.GETS_REPLIES:
                 return Condition.ONE_WAY
         return Condition.DOWN
 
     @property
-    def _lossy(self) -> Condition:
+    def _loss_condition(self) -> Condition:
         return Condition.ONE_WAY_LOSS if self.classifier.figures.one_way_loss else Condition.DEGRADED
 
-    def _of_impairment(self, ends: Ends, states: States, connected: Connection) -> Condition:
+    def _impairment_condition(self, ends: Ends, states: States, connected: TunnelConnection) -> Condition:
         figures = self.classifier.figures
-        if connected.tailscale_relay and self._relay_hurts(states):
+        if connected.tailscale_relay and self._is_relay_harmful(states):
             return Condition.RELAYED
         if any(seen is not None and seen.link.relay is Relay.RIDING_BACKUP for seen in ends):
             return Condition.RIDING_BACKUP
         if LinkState.DEGRADED in states:
-            return self._lossy
+            return self._loss_condition
         if figures.step:
             return Condition.SLOW
         if figures.reordering:
@@ -195,21 +198,23 @@ class LinkJudge:
             return Condition.OVER_THRESHOLD
         return Condition.RELAYED if connected.tailscale_relay else Condition.UP
 
-    def _relay_hurts(self, states: States) -> bool:
-        return self.trip.fell_back and (self.trip.slowed or LinkState.DEGRADED in states)
+    def _is_relay_harmful(self, states: States) -> bool:
+        return self.baseline.fell_back and (self.baseline.slowed or LinkState.DEGRADED in states)
 
     def _severity(self, condition: Condition, states: States, now: float) -> Severity:
-        if condition is Condition.UP or (condition is Condition.RELAYED and not self.trip.fell_back):
+        if condition is Condition.UP or (condition is Condition.RELAYED and not self.baseline.fell_back):
             return Severity.OK
-        if condition is Condition.RELAYED and (now - self._dead_at < _RECOVERS_S or not self._relay_hurts(states)):
+        if condition is Condition.RELAYED and (
+            now - self._dead_at < _RELAY_GRACE_S or not self._is_relay_harmful(states)
+        ):
             return Severity.INFO
         if condition is Condition.UNKNOWN:
             return Severity.UNKNOWN
         return Severity.CRITICAL if condition in UNUSABLE else Severity.WARNING
 
 
-def _settled(seen: LinkSeen | None, before: LinkState | None) -> LinkState | None:
+def _settled_state(seen: LinkSeen | None, previous: LinkState | None) -> LinkState | None:
     if seen is None:
         return None
     # Only a link that had replies can become suspect, so assume "up" if the previous state is unknown.
-    return (before or LinkState.UP) if seen.link.state is LinkState.SUSPECT else seen.link.state
+    return (previous or LinkState.UP) if seen.link.state is LinkState.SUSPECT else seen.link.state

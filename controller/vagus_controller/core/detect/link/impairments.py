@@ -18,36 +18,36 @@ from enum import Enum, auto
 from typing import Final, NamedTuple
 
 from vagus_controller import config
-from vagus_controller.core.detect.link.reading import Reading, read
+from vagus_controller.core.detect.link.reading import Reading, combine_readings
 from vagus_controller.core.detect.thresholds import Limits
 from vagus_controller.core.detect.verdict import Hysteresis
 from vagus_controller.core.fleet.connection import NOT_CONNECTED
 from vagus_controller.core.fleet.node import LinkSeen
-from vagus_controller.core.fleet.rtt_baseline import Trip
+from vagus_controller.core.fleet.rtt_baseline import RttBaseline
 from vagus_protocol.messages import LinkState
 
 # Time constant in seconds of the averaged probe rates. A rate is trusted only after it has been observed this long.
 _TAU_S: Final = 10.0
-_GAP_S: Final = 60.0
-# Loss is one-way if one direction loses at least `_LOSES`, the other at most `_OTHER` times as much, and the difference
-# is at least `_SURE` standard deviations. The last test is needed because, with 20 % loss in both directions and 80
-# probes, one direction sometimes shows four times the loss of the other.
-_LOSES: Final = 0.04
-_OTHER: Final = 0.25
-_SURE: Final = 3.5
+_MAX_GAP_S: Final = 60.0
+# Loss is one-way if one direction loses at least `_MIN_ONE_WAY_LOSS`, the other at most `_MAX_REVERSE_LOSS_RATIO` times
+# as much, and the difference is at least `_MIN_DEVIATIONS` standard deviations. The last test is needed because, with
+# 20 % loss in both directions and 80 probes, one direction sometimes shows four times the loss of the other.
+_MIN_ONE_WAY_LOSS: Final = 0.04
+_MAX_REVERSE_LOSS_RATIO: Final = 0.25
+_MIN_DEVIATIONS: Final = 3.5
 # Minimum probes per second for evaluating the loss in a direction.
-_LEAST_RATE: Final = 0.3
-_REORDERS: Final = (0.05, 0.02)
+_MIN_PROBE_RATE: Final = 0.3
+_REORDER_THRESHOLDS: Final = (0.05, 0.02)
 # The share of reordered probes is averaged over about this many probes, so one late probe on a rarely probed link does
 # not count.
-_MANY: Final = 40.0
+_REORDER_WINDOW_PROBES: Final = 40.0
 # Seconds for which reordering is ignored after a tunnel switches connections. A faster connection overtakes packets in
 # flight, and both ends need this long to report that.
-_SWITCH_S: Final = 20.0
+_SWITCH_GRACE_S: Final = 20.0
 _EXIT_SHARE: Final = 0.8
 _SLOW_FOR_S: Final = 15.0
 # Number of probes that must arrive in one report interval to show that a down link still works in that direction.
-_HEARS: Final = 2
+_MIN_RECEIVED_PROBES: Final = 2
 
 
 class Impairment(Enum):
@@ -80,7 +80,7 @@ class Excess(NamedTuple):
     rtt_s: tuple[float, float] | None
 
 
-class Figures(NamedTuple):
+class LinkMetrics(NamedTuple):
     # Time of the newest report that these figures are based on.
     at: float = -math.inf
     reading: Reading | None = None
@@ -93,160 +93,184 @@ class Figures(NamedTuple):
     one_way_loss: Direction | None = None
     reordering: Direction | None = None
     # For a link that is down at both ends, the index of the only end that still receives the other's probes.
-    hearing_end: int | None = None
+    receiving_end: int | None = None
 
 
-class _End:
+class _EndCounters:
     """The probe counters and per-second rates of one end of a link.
 
-    `hears` is whether the other end's probes still arrive while this end reports the link as down.
+    `receiving` is whether the other end's probes still arrive while this end reports the link as down.
     """
 
-    __slots__ = ("at", "disorder", "heard", "hears", "hears_rate", "known_s", "reordered", "sends_rate", "sent")
+    __slots__ = (
+        "at",
+        "observed_s",
+        "receive_rate",
+        "received",
+        "receiving",
+        "reorder_share",
+        "reordered",
+        "send_rate",
+        "sent",
+    )
 
     def __init__(self) -> None:
         self.at = -math.inf
-        self.sent = self.heard = self.reordered = 0
-        self.forget()
+        self.sent = self.received = self.reordered = 0
+        self.reset()
 
-    def forget(self) -> None:
-        self.sends_rate = self.hears_rate = self.disorder = self.known_s = 0.0
-        self.hears: bool | None = None
+    def reset(self) -> None:
+        self.send_rate = self.receive_rate = self.reorder_share = self.observed_s = 0.0
+        self.receiving: bool | None = None
 
-    def take(self, seen: LinkSeen) -> None:
-        link, step = seen.link, seen.at - self.at
-        sent, heard = link.sent - self.sent, link.heard - self.heard
+    def update(self, seen: LinkSeen) -> None:
+        link, elapsed_s = seen.link, seen.at - self.at
+        sent, received = link.sent - self.sent, link.heard - self.received
         reordered = link.reordered - self.reordered
-        self.at, self.sent, self.heard, self.reordered = seen.at, link.sent, link.heard, link.reordered
-        if not link.sent or step > _GAP_S or min(sent, heard, reordered) < 0:
+        self.at, self.sent, self.received, self.reordered = seen.at, link.sent, link.heard, link.reordered
+        if not link.sent or elapsed_s > _MAX_GAP_S or min(sent, received, reordered) < 0:
             # Start over: the agent has no counters, was silent for too long, or has restarted.
-            self.forget()
+            self.reset()
             return
-        kept = math.exp(-step / _TAU_S)
-        self.sends_rate += (sent / step - self.sends_rate) * (1.0 - kept)
-        self.hears_rate += (heard / step - self.hears_rate) * (1.0 - kept)
-        if heard:
-            self.disorder += (min(reordered / heard, 1.0) - self.disorder) * (1.0 - math.exp(-heard / _MANY))
-        self.known_s = min(self.known_s + step, _GAP_S)
+        decay = math.exp(-elapsed_s / _TAU_S)
+        self.send_rate += (sent / elapsed_s - self.send_rate) * (1.0 - decay)
+        self.receive_rate += (received / elapsed_s - self.receive_rate) * (1.0 - decay)
+        if received:
+            self.reorder_share += (min(reordered / received, 1.0) - self.reorder_share) * (
+                1.0 - math.exp(-received / _REORDER_WINDOW_PROBES)
+            )
+        self.observed_s = min(self.observed_s + elapsed_s, _MAX_GAP_S)
         if link.state is not LinkState.DOWN:
-            self.hears = None
-        elif link.since_s >= step and heard != 1:
-            self.hears = heard >= _HEARS
+            self.receiving = None
+        elif link.since_s >= elapsed_s and received != 1:
+            self.receiving = received >= _MIN_RECEIVED_PROBES
 
 
 class Classifier:
     """Classifies the impairments of one link. Processing the same reports again has no effect."""
 
-    def __init__(self, settings: config.Quality, trip: Trip) -> None:
-        self.figures = Figures()
+    def __init__(self, settings: config.QualityConfig, baseline: RttBaseline) -> None:
+        self.figures = LinkMetrics()
         self._settings = settings
-        self._ends = (_End(), _End())
-        self._trip = trip
+        self._ends = (_EndCounters(), _EndCounters())
+        self._baseline = baseline
         # When the link last came up. Loss is counted only from then on.
         self._up_since = math.inf
         self._slow = Hysteresis(_SLOW_FOR_S, _SLOW_FOR_S)
         self._excess = Hysteresis(_SLOW_FOR_S, _SLOW_FOR_S)
 
-    def count(self, ends: Sequence[LinkSeen | None]) -> None:
+    def update_counters(self, ends: Sequence[LinkSeen | None]) -> None:
         """Update reordering and one-way loss from both ends' probe counters."""
         for end, seen in zip(self._ends, ends, strict=True):
             if seen is None:
-                end.forget()
+                end.reset()
             elif seen.at > end.at:
-                end.take(seen)
-            if end.at - self._trip.switched_at < _SWITCH_S:
-                end.disorder = 0.0
+                end.update(seen)
+            if end.at - self._baseline.switched_at < _SWITCH_GRACE_S:
+                end.reorder_share = 0.0
         first, second = self._ends
-        disorder = Direction(int(first.disorder >= second.disorder), max(first.disorder, second.disorder))
-        reorders = _sticks(self.figures.reordering is not None, disorder.share, *_REORDERS)
-        hears = first.hears, second.hears
+        reordering = Direction(
+            int(first.reorder_share >= second.reorder_share), max(first.reorder_share, second.reorder_share)
+        )
+        reorders = _exceeds_with_hysteresis(self.figures.reordering is not None, reordering.share, *_REORDER_THRESHOLDS)
+        receiving = first.receiving, second.receiving
         self.figures = self.figures._replace(
-            reordering=disorder if reorders else None,
+            reordering=reordering if reorders else None,
             one_way_loss=self._one_way_loss(),
-            hearing_end=hears.index(True) if True in hears and False in hears else None,
+            receiving_end=receiving.index(True) if True in receiving and False in receiving else None,
         )
 
-    def measure(self, heard: Sequence[LinkSeen], every_s: float, limits: Limits, etcd_limit_s: float | None) -> None:
+    def measure(self, reports: Sequence[LinkSeen], every_s: float, limits: Limits, etcd_limit_s: float | None) -> None:
         """Update the impairments from the round-trip times and loss that the ends measured.
 
         `every_s` is the interval between probes.
         """
-        before, links = self.figures, [seen.link for seen in heard]
-        at = max((seen.at for seen in heard), default=-math.inf)
-        if heard and (self._up_since > at or any(link.state in NOT_CONNECTED for link in links)):
+        previous, links = self.figures, [seen.link for seen in reports]
+        at = max((seen.at for seen in reports), default=-math.inf)
+        if reports and (self._up_since > at or any(link.state in NOT_CONNECTED for link in links)):
             self._up_since = at
-        reading = read(links, int(min(max(at - self._up_since, 0.0), 60.0) / every_s))
+        reading = combine_readings(links, int(min(max(at - self._up_since, 0.0), 60.0) / every_s))
         if reading is None or all(link.state in NOT_CONNECTED for link in links):
             self._slow.active = self._excess.active = False
-            self._slow.forget()
-            self._excess.forget()
-            self.figures = before._replace(at=at, reading=None, impairments=(), step=None, excess=None)
+            self._slow.reset()
+            self._excess.reset()
+            self.figures = previous._replace(at=at, reading=None, impairments=(), step=None, excess=None)
             return
-        if at - before.at > _GAP_S:
-            self._slow.forget()
-            self._excess.forget()
-        trip = self._trip
-        trip.take(reading.rtt_s, at, self._settings)
-        slow = self._slow.update(trip.high, not trip.high, at)
+        if at - previous.at > _MAX_GAP_S:
+            self._slow.reset()
+            self._excess.reset()
+        baseline = self._baseline
+        baseline.add_sample(reading.rtt_s, at, self._settings)
+        slow = self._slow.update(baseline.high, not baseline.high, at)
         loss = max((link.loss_60s or 0.0 for link in links if link.state not in NOT_CONNECTED), default=0.0)
-        excess = Excess(_above(loss, limits.get("link_loss")), _above(reading.rtt_s, limits.get("link_rtt_s")))
+        excess = Excess(
+            _excess_over(loss, limits.get("link_loss")), _excess_over(reading.rtt_s, limits.get("link_rtt_s"))
+        )
         exceeds = self._excess.update(any(excess), not any(excess), at)
-        self.figures = before._replace(
+        self.figures = previous._replace(
             at=at,
-            reading=reading._replace(baseline_s=trip.usual_s),
+            reading=reading._replace(baseline_s=baseline.usual_s),
             impairments=self._classify(reading, etcd_limit_s),
             etcd_limit_s=etcd_limit_s,
-            step=(trip.usual_s, reading.rtt_s) if slow and trip.usual_s is not None else None,
-            excess=(excess if any(excess) else before.excess) if exceeds else None,
+            step=(baseline.usual_s, reading.rtt_s) if slow and baseline.usual_s is not None else None,
+            excess=(excess if any(excess) else previous.excess) if exceeds else None,
         )
 
     def _classify(self, reading: Reading, etcd_limit_s: float | None) -> tuple[Impairment, ...]:
-        settings, before = self._settings, self.figures.impairments
+        settings, previous = self._settings, self.figures.impairments
         # Between etcd members, half the usual loss is enough. Loss that has stopped is ignored, even if the 60 s
         # average still shows it.
         loss = reading.loss_60s * (1 if etcd_limit_s is None else 2) if reading.loss_10s else 0.0
         limit_s = math.inf if etcd_limit_s is None else etcd_limit_s
-        found = []
-        if loss and _sticks(Impairment.LOSS in before, loss, settings.loss_enter, settings.loss_exit):
-            found.append(Impairment.LOSS)
-        if self._trip.high:
-            found.append(Impairment.SLOW)
-        if _sticks(Impairment.JITTER in before, reading.jitter_s, settings.jitter_enter_s, settings.jitter_exit_s):
-            found.append(Impairment.JITTER)
+        impairments = []
+        if loss and _exceeds_with_hysteresis(
+            Impairment.LOSS in previous, loss, settings.loss_enter, settings.loss_exit
+        ):
+            impairments.append(Impairment.LOSS)
+        if self._baseline.high:
+            impairments.append(Impairment.SLOW)
+        if _exceeds_with_hysteresis(
+            Impairment.JITTER in previous, reading.jitter_s, settings.jitter_enter_s, settings.jitter_exit_s
+        ):
+            impairments.append(Impairment.JITTER)
         if reading.relayed:
-            found.append(Impairment.RELAYED)
-        if _sticks(Impairment.ETCD_TIMERS in before, reading.rtt_s, limit_s, limit_s * _EXIT_SHARE):
-            found.append(Impairment.ETCD_TIMERS)
-        return tuple(found)
+            impairments.append(Impairment.RELAYED)
+        if _exceeds_with_hysteresis(Impairment.ETCD_TIMERS in previous, reading.rtt_s, limit_s, limit_s * _EXIT_SHARE):
+            impairments.append(Impairment.ETCD_TIMERS)
+        return tuple(impairments)
 
     def _one_way_loss(self) -> Direction | None:
-        there, back = self._lost(0), self._lost(1)
-        if there is None or back is None:
+        forward, reverse = self._loss_from(0), self._loss_from(1)
+        if forward is None or reverse is None:
             return None
-        most, least = max(there, back), min(there, back)
-        if most < _LOSES or least > _OTHER * most or most - least < _SURE * self._chance((most + least) / 2):
+        higher, lower = max(forward, reverse), min(forward, reverse)
+        if (
+            higher < _MIN_ONE_WAY_LOSS
+            or lower > _MAX_REVERSE_LOSS_RATIO * higher
+            or higher - lower < _MIN_DEVIATIONS * self._loss_deviation((higher + lower) / 2)
+        ):
             return None
-        return Direction(int(there < back), most, least)
+        return Direction(int(forward < reverse), higher, lower)
 
-    def _chance(self, share: float) -> float:
+    def _loss_deviation(self, share: float) -> float:
         """Return the standard deviation of the loss difference between the directions, if both really lose `share`.
 
         An exponential average with time constant τ counts as a sample of the probes sent during 2τ.
         """
-        counted = sum(1.0 / end.sends_rate for end in self._ends) / (2.0 * _TAU_S)
+        counted = sum(1.0 / end.send_rate for end in self._ends) / (2.0 * _TAU_S)
         return math.sqrt(share * (1.0 - share) * counted)
 
-    def _lost(self, index: int) -> float | None:
+    def _loss_from(self, index: int) -> float | None:
         """Return the fraction of the probes sent by end `index` that is lost, or None if there is too little data."""
-        sender, hearer = self._ends[index], self._ends[1 - index]
-        if min(sender.known_s, hearer.known_s) < _TAU_S or sender.sends_rate < _LEAST_RATE:
+        sender, receiver = self._ends[index], self._ends[1 - index]
+        if min(sender.observed_s, receiver.observed_s) < _TAU_S or sender.send_rate < _MIN_PROBE_RATE:
             return None
-        return min(max(1.0 - hearer.hears_rate / sender.sends_rate, 0.0), 1.0)
+        return min(max(1.0 - receiver.receive_rate / sender.send_rate, 0.0), 1.0)
 
 
-def _above(value: float, threshold: float | None) -> tuple[float, float] | None:
+def _excess_over(value: float, threshold: float | None) -> tuple[float, float] | None:
     return (value, threshold) if threshold is not None and value >= threshold else None
 
 
-def _sticks(there: bool, value: float, enter: float, leave: float) -> bool:
-    return value >= enter or (there and value > leave)
+def _exceeds_with_hysteresis(active: bool, value: float, enter: float, leave: float) -> bool:
+    return value >= enter or (active and value > leave)

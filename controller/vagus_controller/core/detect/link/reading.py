@@ -11,16 +11,16 @@ import math
 from typing import Final, NamedTuple
 
 from vagus_controller.core.fleet.connection import RELAYED
-from vagus_controller.core.fleet.rtt_baseline import LEAST_EXCESS_S
+from vagus_controller.core.fleet.rtt_baseline import MIN_EXCESS_S
 from vagus_protocol.messages import Link
 
 # Linux retransmits after the round-trip time plus four deviations (RFC 6298), but no sooner than after 0.2 s.
-_LEAST_RTO_S: Final = 0.2
+_MIN_RTO_S: Final = 0.2
 _DEVIATIONS: Final = 4.0
-_UNANSWERED: Final = 0.01
+_UNANSWERED_SHARE: Final = 0.01
 # A difference in loss within this many standard deviations counts as chance. The bar is high because many paths are
 # compared for years.
-_CHANCE: Final = 3.0
+_CHANCE_DEVIATIONS: Final = 3.0
 
 
 class Reading(NamedTuple):
@@ -44,36 +44,36 @@ class Reading(NamedTuple):
 
     def _reach(self, loss: float) -> float:
         worst = self.rtt_s + _DEVIATIONS * self.jitter_s
-        if loss <= _UNANSWERED:
+        if loss <= _UNANSWERED_SHARE:
             return worst
         if loss >= 1.0:
             return math.inf
         # `sent` is the number of transmissions after which only 1 % of messages is unanswered. Each retransmission
         # doubles the wait.
-        sent = math.log(_UNANSWERED) / math.log(loss)
-        return worst + max(worst, _LEAST_RTO_S) * (math.exp2(min(sent - 1.0, 30.0)) - 1.0)
+        sent = math.log(_UNANSWERED_SHARE) / math.log(loss)
+        return worst + max(worst, _MIN_RTO_S) * (math.exp2(min(sent - 1.0, 30.0)) - 1.0)
 
     def better_than(self, other: Reading, margin: float) -> bool:
         """Return whether this link's `reach_s` is lower than `other`'s by the fraction `margin`.
 
         A difference in loss that chance can explain is ignored.
         """
-        mine, theirs = self.loss_60s, other.loss_60s
-        mean = (mine * self.probes + theirs * other.probes) / (self.probes + other.probes)
+        own_loss, other_loss = self.loss_60s, other.loss_60s
+        mean = (own_loss * self.probes + other_loss * other.probes) / (self.probes + other.probes)
         deviation = math.sqrt(mean * (1 - mean) * (1 / self.probes + 1 / other.probes))
-        if abs(mine - theirs) < _CHANCE * deviation:
-            mine = theirs = mean
-        here, there = other._reach(theirs), self._reach(mine)
-        return there <= here * (1.0 - margin) and here - there >= LEAST_EXCESS_S
+        if abs(own_loss - other_loss) < _CHANCE_DEVIATIONS * deviation:
+            own_loss = other_loss = mean
+        other_reach_s, own_reach_s = other._reach(other_loss), self._reach(own_loss)
+        return own_reach_s <= other_reach_s * (1.0 - margin) and other_reach_s - own_reach_s >= MIN_EXCESS_S
 
 
-def read(links: list[Link], probes: int) -> Reading | None:
+def combine_readings(links: list[Link], probes: int) -> Reading | None:
     """Combine both ends' measurements, taking the worse values. Return None if neither has a round-trip time."""
-    trips = [link.rtt_s for link in links if link.rtt_s is not None]
-    if not trips:
+    rtts = [link.rtt_s for link in links if link.rtt_s is not None]
+    if not rtts:
         return None
     return Reading(
-        rtt_s=max(trips),
+        rtt_s=max(rtts),
         jitter_s=max(link.jitter_s or 0.0 for link in links),
         loss_10s=max(link.loss_10s or 0.0 for link in links),
         loss_60s=max(link.loss_60s or 0.0 for link in links),

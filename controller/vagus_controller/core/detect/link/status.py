@@ -1,7 +1,7 @@
-"""Defines `Judgement`, the single assessment of a link, as enums and facts without any text.
+"""Defines `LinkStatus`, the single assessment of a link, as enums and facts without any text.
 
-`Links.judge` creates it. The policy, trials, drills, incidents and views read it, and `core/detect/link/text.py`
-renders it.
+`LinkDetector.status` creates it. The policy, trials, drills, incidents and views read it, and
+`core/detect/link/text.py` renders it.
 """
 
 from __future__ import annotations
@@ -11,8 +11,8 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct
 
-from vagus_controller.core.detect.link.impairments import Figures
-from vagus_controller.core.fleet.connection import Connection
+from vagus_controller.core.detect.link.impairments import LinkMetrics
+from vagus_controller.core.fleet.connection import TunnelConnection
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.fleet.node import LinkSeen
 from vagus_controller.models.records import Severity
@@ -55,12 +55,12 @@ UNUSABLE: Final = frozenset(each for each in _RANK if _RANK[each] >= _RANK[Condi
 ANSWERING: Final = frozenset(_RANK) - DEAD - {Condition.UNKNOWN, Condition.UNPROVEN}
 
 
-def badness(state: str) -> int:
+def condition_rank(state: str) -> int:
     """Rank how bad a link state is for traffic. Return 0 for a harmless state, or a string that is no link state."""
     return max(_RANK.get(state, 0) - _RANK[Condition.UNPROVEN], 0)
 
 
-class Witness(Enum):
+class Confirmation(Enum):
     """The other end's evidence when one end reports a link as down."""
 
     AGREES = auto()
@@ -74,17 +74,17 @@ class Witness(Enum):
     GETS_REPLIES = auto()
 
 
-CONFIRMS: Final = (Witness.AGREES, Witness.AGREES_BY_PROBE, Witness.SILENT, Witness.NEVER_ANSWERED)
+CONFIRMS: Final = (Confirmation.AGREES, Confirmation.AGREES_BY_PROBE, Confirmation.SILENT, Confirmation.NEVER_ANSWERED)
 
 
 class Outage(NamedTuple):
     """A link outage. `end` is the index of the end that reports the link as down."""
 
     end: int
-    witness: Witness
+    confirmation: Confirmation
 
 
-class Lack(Enum):
+class ProofGap(Enum):
     """The reason why one end's report does not prove that a link works."""
 
     NEVER_REPORTED = auto()
@@ -103,7 +103,7 @@ class MissingProof(NamedTuple):
     """
 
     end: int
-    lack: Lack
+    gap: ProofGap
     age_s: float = 0.0
     limit_s: float = 0.0
 
@@ -125,7 +125,7 @@ class Overload(NamedTuple):
     lag_s: float | None
 
 
-class Judgement(Struct, frozen=True, gc=False, kw_only=True):
+class LinkStatus(Struct, frozen=True, gc=False, kw_only=True):
     pair: Pair
     path: str
     at: float
@@ -142,8 +142,8 @@ class Judgement(Struct, frozen=True, gc=False, kw_only=True):
     outage: Outage | None
     defect: Defect | None
     overload: Overload | None
-    connection: Connection
-    figures: Figures
+    connection: TunnelConnection
+    figures: LinkMetrics
 
     @property
     def dead(self) -> bool:
@@ -172,11 +172,16 @@ class Judgement(Struct, frozen=True, gc=False, kw_only=True):
     @property
     def is_only_suspect(self) -> bool:
         """Return whether the link would be proven if no end were in the `suspect` state."""
-        lacking = [self.ends[each.end] for each in self.missing]
-        suspects = all(end is not None and end.link.state is LinkState.SUSPECT for end in lacking)
-        return bool(lacking) and suspects and self.usability is Usability.UNPROVEN and LinkState.DOWN not in self.states
+        unproven_ends = [self.ends[proof.end] for proof in self.missing]
+        suspects = all(end is not None and end.link.state is LinkState.SUSPECT for end in unproven_ends)
+        return (
+            bool(unproven_ends)
+            and suspects
+            and self.usability is Usability.UNPROVEN
+            and LinkState.DOWN not in self.states
+        )
 
-    def can_replace(self, other: Judgement) -> bool:
+    def can_replace(self, other: LinkStatus) -> bool:
         """Return whether traffic may move from `other` to this link.
 
         This link must be proven, or at least answer probes and be in better shape than an unusable `other`.

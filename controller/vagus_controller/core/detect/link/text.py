@@ -5,47 +5,47 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from vagus_controller.core.detect.link.impairments import Figures, Impairment
+from vagus_controller.core.detect.link.impairments import Impairment, LinkMetrics
 from vagus_controller.core.detect.link.reading import Reading
 from vagus_controller.core.detect.link.status import (
     ANSWERING,
     Condition,
+    Confirmation,
     Defect,
-    Judgement,
-    Lack,
+    LinkStatus,
     MissingProof,
     Outage,
-    Witness,
+    ProofGap,
 )
 from vagus_controller.core.fleet.node import LinkSeen
 from vagus_controller.models.durations import seconds
-from vagus_controller.models.phrases import ms, some_of
+from vagus_controller.models.phrases import format_ms, join_limited
 from vagus_controller.models.records import Severity
 from vagus_protocol.messages import Link, LinkState, Relay
 from vagus_protocol.usability import Usability
 
 _THROUGH: Final = {Relay.DERP: "through a DERP relay", Relay.PEER_RELAY: "through a peer relay"}
 _RIDING: Final = {Relay.RIDING_BACKUP: "over the backup network, so the two paths are not independent"}
-_WITNESS: Final = {
-    Witness.AGREES: "{other} agrees",
-    Witness.AGREES_BY_PROBE: "{node} has the same report from {other}",
-    Witness.SILENT: "{other} is silent",
-    Witness.NEVER_ANSWERED: "{other} never had a reply",
-    Witness.AWAITED: "waiting for {other} to confirm",
-    Witness.NO_REPLY_SINCE: "{other} has had no reply since",
-    Witness.SUSPECTS: "{other} suspects it",
-    Witness.SEES_LOSS: "{other} sees it {state}{because}",
-    Witness.GETS_REPLIES: "{other} sees it {state}: {node}'s probes or their replies are lost, "
+_CONFIRMATIONS: Final = {
+    Confirmation.AGREES: "{other} agrees",
+    Confirmation.AGREES_BY_PROBE: "{node} has the same report from {other}",
+    Confirmation.SILENT: "{other} is silent",
+    Confirmation.NEVER_ANSWERED: "{other} never had a reply",
+    Confirmation.AWAITED: "waiting for {other} to confirm",
+    Confirmation.NO_REPLY_SINCE: "{other} has had no reply since",
+    Confirmation.SUSPECTS: "{other} suspects it",
+    Confirmation.SEES_LOSS: "{other} sees it {state}{because}",
+    Confirmation.GETS_REPLIES: "{other} sees it {state}: {node}'s probes or their replies are lost, "
     "but {other}'s are not; look for a packet filter on one side",
 }
-_LACK: Final = {
-    Lack.NEVER_REPORTED: "{node} never reported",
-    Lack.OFFLINE: "{node} is offline",
-    Lack.NO_LINK: "{node} reports no link to {peer} over {path}",
-    Lack.SILENT: "{node} has been silent for {age}",
-    Lack.NOT_UP: "{node} sees {path} {state}",
-    Lack.NO_REPLY: "{node} never had a reply from {peer} over {path}",
-    Lack.OLD_REPLY: "{node} had its last reply over {path} {age} ago (limit {limit})",
+_PROOF_GAPS: Final = {
+    ProofGap.NEVER_REPORTED: "{node} never reported",
+    ProofGap.OFFLINE: "{node} is offline",
+    ProofGap.NO_LINK: "{node} reports no link to {peer} over {path}",
+    ProofGap.SILENT: "{node} has been silent for {age}",
+    ProofGap.NOT_UP: "{node} sees {path} {state}",
+    ProofGap.NO_REPLY: "{node} never had a reply from {peer} over {path}",
+    ProofGap.OLD_REPLY: "{node} had its last reply over {path} {age} ago (limit {limit})",
 }
 # Phrases that follow a path's name to explain why it is unusable, as in "overlay is dead".
 FAILURE: Final = {
@@ -56,7 +56,7 @@ FAILURE: Final = {
 }
 
 
-def describe(link: Judgement) -> tuple[str, str]:
+def describe(link: LinkStatus) -> tuple[str, str]:
     """Return the reason for a link's condition, in a long and a short form."""
     silent = [node for node, state in zip(link.pair, link.states, strict=True) if state is None]
     if link.outage is not None:
@@ -69,40 +69,40 @@ def describe(link: Judgement) -> tuple[str, str]:
     else:
         reason, brief = _answering(link)
         reason += f"; {silent[0]} is silent" if silent else ""
-    if not (known := obstacles(link)):
+    if not (obstacle_text := obstacles(link)):
         return reason, brief
     if link.condition is Condition.BLOCKED and link.defect and "ports-blocked" in link.defect.seen.link.obstacles:
-        return f"probes pass, but {known}", brief
+        return f"probes pass, but {obstacle_text}", brief
     besides = link.condition in ANSWERING and link.condition is not Condition.RIDING_BACKUP and not link.defect
-    return f"{reason}, {'but' if besides else 'because'} {known}", brief if link.defect else known
+    return f"{reason}, {'but' if besides else 'because'} {obstacle_text}", brief if link.defect else obstacle_text
 
 
-def evidence(link: Judgement) -> tuple[str, ...]:
+def evidence(link: LinkStatus) -> tuple[str, ...]:
     return tuple(_report(node, seen, link.at) for node, seen in zip(link.pair, link.ends, strict=True))
 
 
-def unproven(link: Judgement) -> str:
+def unproven(link: LinkStatus) -> str:
     """Explain why the link is not proven, starting with any obstacle that an agent reported."""
-    found = [_missing(link, each) for each in link.missing]
+    reasons = [_missing(link, proof) for proof in link.missing]
     if link.defect is not None:
-        found.append(_defect(link, link.defect)[0])
-    known, seen = obstacles(link), "; ".join(found)
-    return f"{known} ({seen})" if known and seen else seen
+        reasons.append(_defect(link, link.defect)[0])
+    obstacle_text, detail = obstacles(link), "; ".join(reasons)
+    return f"{obstacle_text} ({detail})" if obstacle_text and detail else detail
 
 
-def failure(link: Judgement) -> tuple[str, ...]:
+def failure(link: LinkStatus) -> tuple[str, ...]:
     """Describe an unusable link: first a phrase to follow the path's name, then lines of evidence."""
     if link.outage is None:
         return FAILURE[link.usability], unproven(link)
-    end, witness = link.outage
-    reports = {node: f"{node}: {seen.link.reason}" for node, _, seen in _heard(link)}
-    if witness is Witness.AGREES:
+    end, confirmation = link.outage
+    reports = {node: f"{node}: {seen.link.reason}" for node, _, seen in _reporting_ends(link)}
+    if confirmation is Confirmation.AGREES:
         return "is down at both ends", *reports.values()
-    where = "at both ends" if witness is Witness.AGREES_BY_PROBE else f"according to {link.pair[end]}"
-    return f"is down {where}", reports[link.pair[end]], _witness(link, link.outage)
+    where = "at both ends" if confirmation is Confirmation.AGREES_BY_PROBE else f"according to {link.pair[end]}"
+    return f"is down {where}", reports[link.pair[end]], _confirmation(link, link.outage)
 
 
-def first_sign(link: Judgement) -> str:
+def first_symptom(link: LinkStatus) -> str:
     """Describe the first sign of failure on a link for which `is_failing` is true."""
     for node, seen in zip(link.pair, link.ends, strict=True):
         if seen is None:
@@ -112,66 +112,66 @@ def first_sign(link: Judgement) -> str:
     return f"{link.path} {FAILURE[link.usability]}: {unproven(link)}"
 
 
-def impairments(figures: Figures, kinds: Iterable[Impairment]) -> str:
+def impairments(figures: LinkMetrics, kinds: Iterable[Impairment]) -> str:
     """Describe a path's impairments as a phrase to follow its name, such as "is relayed"."""
-    if (now := figures.reading) is None:
+    if (current := figures.reading) is None:
         return "has not been measured"
-    trip = f"has a round trip of {ms(now.rtt_s)}"
-    words = {
-        Impairment.LOSS: f"loses {now.loss_60s:.1%} in 60 s",
-        Impairment.SLOW: f"{trip}, usually {ms(now.baseline_s or 0.0)}",
-        Impairment.JITTER: f"has {ms(now.jitter_s)} of jitter",
+    rtt = f"has a round trip of {format_ms(current.rtt_s)}"
+    phrases = {
+        Impairment.LOSS: f"loses {current.loss_60s:.1%} in 60 s",
+        Impairment.SLOW: f"{rtt}, usually {format_ms(current.baseline_s or 0.0)}",
+        Impairment.JITTER: f"has {format_ms(current.jitter_s)} of jitter",
         Impairment.RELAYED: "is relayed",
-        Impairment.ETCD_TIMERS: f"{trip} between etcd members, whose timers tolerate {ms(figures.etcd_limit_s or 0.0)}",
+        Impairment.ETCD_TIMERS: f"{rtt} between etcd members, whose timers tolerate {format_ms(figures.etcd_limit_s or 0.0)}",
     }
-    return " and ".join(words[kind] for kind in kinds)
+    return " and ".join(phrases[kind] for kind in kinds)
 
 
-def reading(now: Reading | None) -> str:
-    if now is None:
+def reading(current: Reading | None) -> str:
+    if current is None:
         return "not measured yet"
-    loss = f"{now.loss_60s:.1%} lost in 60 s" + (", relayed" if now.relayed else "")
-    usual = f" (usual {ms(now.baseline_s)})" if now.baseline_s is not None else ""
+    loss = f"{current.loss_60s:.1%} lost in 60 s" + (", relayed" if current.relayed else "")
+    usual = f" (usual {format_ms(current.baseline_s)})" if current.baseline_s is not None else ""
     return (
-        f"round trip {ms(now.rtt_s)}{usual}, jitter {ms(now.jitter_s)}, {loss}: "
-        f"99 of 100 messages within {ms(now.reach_s)}"
+        f"round trip {format_ms(current.rtt_s)}{usual}, jitter {format_ms(current.jitter_s)}, {loss}: "
+        f"99 of 100 messages within {format_ms(current.reach_s)}"
     )
 
 
-def _outage(link: Judgement, outage: Outage) -> tuple[str, str]:
+def _outage(link: LinkStatus, outage: Outage) -> tuple[str, str]:
     both = link.states == (LinkState.DOWN, LinkState.DOWN)
     if both:
         # Describe the outage from the end that saw it first.
-        began = [seen.at - seen.link.since_s for _, _, seen in _heard(link)]
-        outage = Outage(began.index(min(began)), Witness.AGREES)
+        start_times = [seen.at - seen.link.since_s for _, _, seen in _reporting_ends(link)]
+        outage = Outage(start_times.index(min(start_times)), Confirmation.AGREES)
     node, seen = link.pair[outage.end], link.ends[outage.end]
     assert seen is not None
-    lasted = seconds(seen.link.since_s + link.at - seen.at)
-    reason = f"{node} sees it down for {lasted}{_because(seen.link)}; {_witness(link, outage)}"
-    if outage.witness is Witness.SEES_LOSS and (loss := _one_way_loss(link)):
+    duration = seconds(seen.link.since_s + link.at - seen.at)
+    reason = f"{node} sees it down for {duration}{_because(seen.link)}; {_confirmation(link, outage)}"
+    if outage.confirmation is Confirmation.SEES_LOSS and (loss := _one_way_loss(link)):
         return f"{loss}; {reason}", loss
-    if both and link.figures.hearing_end is not None:
-        hearing, deaf = _names(link, link.figures.hearing_end)
-        more = f"{hearing} receives from {deaf}, but {deaf} receives nothing: packets from {hearing} to {deaf} are lost"
+    if both and link.figures.receiving_end is not None:
+        receiver, sender = _names(link, link.figures.receiving_end)
+        detail = f"{receiver} receives from {sender}, but {sender} receives nothing: packets from {receiver} to {sender} are lost"
     elif both and link.condition is Condition.DIRECT_BUT_DEAD:
-        node, peer = next((node, peer) for node, peer, seen in _heard(link) if seen.link.relay is Relay.DIRECT)
-        more = f"direct but dead: Tailscale on {node} reports {peer} as direct, but no probe gets through"
+        node, peer = next((node, peer) for node, peer, seen in _reporting_ends(link) if seen.link.relay is Relay.DIRECT)
+        detail = f"direct but dead: Tailscale on {node} reports {peer} as direct, but no probe gets through"
     else:
         return reason, f"{node} sees it down{_because(seen.link)}"
-    return f"{reason}; {more}", more
+    return f"{reason}; {detail}", detail
 
 
-def _witness(link: Judgement, outage: Outage) -> str:
-    (node, other), there = _names(link, outage.end), link.ends[1 - outage.end]
-    state, because = (there.link.state.value, _because(there.link)) if there is not None else ("", "")
-    return _WITNESS[outage.witness].format(node=node, other=other, state=state, because=because)
+def _confirmation(link: LinkStatus, outage: Outage) -> str:
+    (node, other), remote = _names(link, outage.end), link.ends[1 - outage.end]
+    state, because = (remote.link.state.value, _because(remote.link)) if remote is not None else ("", "")
+    return _CONFIRMATIONS[outage.confirmation].format(node=node, other=other, state=state, because=because)
 
 
-def _answering(link: Judgement) -> tuple[str, str]:
+def _answering(link: LinkStatus) -> tuple[str, str]:
     if link.defect is not None and link.defect.seen.link.path == link.path:
         return _defect(link, link.defect)
     figures, relay = link.figures, link.connection.tailscale_relay
-    slow = f"round trip {ms(figures.step[0])} → {ms(figures.step[1])}" if figures.step else ""
+    slow = f"round trip {format_ms(figures.step[0])} → {format_ms(figures.step[1])}" if figures.step else ""
     degraded = "; ".join(
         f"{node} sees it degraded{_because(seen.link)}"
         for node, seen, state in zip(link.pair, link.ends, link.states, strict=True)
@@ -180,16 +180,18 @@ def _answering(link: Judgement) -> tuple[str, str]:
     causes: list[str] = []
     match link.condition:
         case Condition.UP:
-            heard = [node for node, _, _ in _heard(link)]
-            return "both ends see it up" if len(heard) == 2 else f"{heard[0]} sees it up", ""
+            reporting = [node for node, _, _ in _reporting_ends(link)]
+            return "both ends see it up" if len(reporting) == 2 else f"{reporting[0]} sees it up", ""
         case Condition.SLOW:
             return f"{slow}, with no loss: the route changed, or a queue is filling up", slow
         case Condition.RELAYED if relay and link.severity is Severity.OK:
             causes = [f"it works {_THROUGH[relay]}"]
         case Condition.RELAYED | Condition.RIDING_BACKUP:
-            how = _THROUGH if link.condition is Condition.RELAYED else _RIDING
+            phrases = _THROUGH if link.condition is Condition.RELAYED else _RIDING
             causes = [
-                f"{a} reaches {b} {how[seen.link.relay]}" for a, b, seen in _heard(link) if seen.link.relay in how
+                f"{a} reaches {b} {phrases[seen.link.relay]}"
+                for a, b, seen in _reporting_ends(link)
+                if seen.link.relay in phrases
             ]
         case Condition.OVERLOADED if busy := link.overload:
             late = "" if busy.lag_s is None else f", and its agent lags by {busy.lag_s:.1f} s"
@@ -197,27 +199,27 @@ def _answering(link: Judgement) -> tuple[str, str]:
             causes = [f"{busy.node} responds slowly because it is overloaded: {load}"]
         case Condition.ONE_WAY_LOSS:
             causes = [_one_way_loss(link)]
-        case Condition.REORDERING if disorder := figures.reordering:
-            source, target = _names(link, disorder.source)
-            causes = [f"{disorder.share:.0%} of packets from {source} to {target} arrive out of order"]
+        case Condition.REORDERING if reordering := figures.reordering:
+            source, target = _names(link, reordering.source)
+            causes = [f"{reordering.share:.0%} of packets from {source} to {target} arrive out of order"]
         case Condition.OVER_THRESHOLD if figures.excess:
             loss, rtt_s = figures.excess
             above = [f"{loss[0]:.1%} lost in 60 s (threshold {loss[1]:.1%})"] if loss else []
-            above += [f"round trip {ms(rtt_s[0])} (threshold {ms(rtt_s[1])})"] if rtt_s else []
+            above += [f"round trip {format_ms(rtt_s[0])} (threshold {format_ms(rtt_s[1])})"] if rtt_s else []
             causes = [", ".join(above)]
     parts = [part for part in (*causes, degraded, slow) if part]
     return "; ".join(parts), parts[0]
 
 
-def _defect(link: Judgement, defect: Defect) -> tuple[str, str]:
+def _defect(link: LinkStatus, defect: Defect) -> tuple[str, str]:
     (node, peer), seen = _names(link, defect.end), defect.seen
     if defect.usability is Usability.DIVERTED:
         brief = f"{node}'s traffic to {peer} is lost (route: {seen.link.diverted_to})"
         return f"probes pass, but {brief}", brief
     if defect.usability is Usability.BLOCKED:
         ports = ", nor ".join(
-            f"from {a} to TCP port {some_of(map(str, end.link.blocked_ports), 6)} on {b}"
-            for a, b, end in _heard(link)
+            f"from {a} to TCP port {join_limited(map(str, end.link.blocked_ports), 6)} on {b}"
+            for a, b, end in _reporting_ends(link)
             if end.link.blocked_ports
         )
         brief = f"a firewall blocks new connections {ports}"
@@ -231,30 +233,30 @@ def _defect(link: Judgement, defect: Defect) -> tuple[str, str]:
     )
 
 
-def _one_way_loss(link: Judgement) -> str:
+def _one_way_loss(link: LinkStatus) -> str:
     if (loss := link.figures.one_way_loss) is None:
         return ""
     source, target = _names(link, loss.source)
     return f"{loss.share:.0%} lost from {source} to {target}, {loss.back:.0%} from {target} to {source}"
 
 
-def _missing(link: Judgement, missing: MissingProof) -> str:
+def _missing(link: LinkStatus, missing: MissingProof) -> str:
     (node, peer), seen = _names(link, missing.end), link.ends[missing.end]
     state = "" if seen is None else seen.link.state.value + (f" ({seen.link.reason})" if seen.link.reason else "")
-    return _LACK[missing.lack].format(
+    return _PROOF_GAPS[missing.gap].format(
         node=node, peer=peer, path=link.path, state=state, age=seconds(missing.age_s), limit=seconds(missing.limit_s)
     )
 
 
-def obstacles(link: Judgement) -> str:
-    return "; ".join(f"{node}: {seen.link.obstacle}" for node, _, seen in _heard(link) if seen.link.obstacle)
+def obstacles(link: LinkStatus) -> str:
+    return "; ".join(f"{node}: {seen.link.obstacle}" for node, _, seen in _reporting_ends(link) if seen.link.obstacle)
 
 
-def _names(link: Judgement, end: int) -> tuple[str, str]:
+def _names(link: LinkStatus, end: int) -> tuple[str, str]:
     return link.pair[end], link.pair[1 - end]
 
 
-def _heard(link: Judgement) -> Iterator[tuple[str, str, LinkSeen]]:
+def _reporting_ends(link: LinkStatus) -> Iterator[tuple[str, str, LinkSeen]]:
     """Yield (node, peer, report) for each end of the link that is reporting."""
     return ((*_names(link, end), seen) for end, seen in enumerate(link.ends) if seen is not None)
 
@@ -268,15 +270,15 @@ def _report(node: str, seen: LinkSeen | None, now: float) -> str:
     if seen is None:
         return f"{node}: silent, or does not report it"
     link = seen.link
-    words = [f"{node}: {link.state.value} for {seconds(link.since_s + now - seen.at)}"]
+    parts = [f"{node}: {link.state.value} for {seconds(link.since_s + now - seen.at)}"]
     if link.reason:
-        words.append(link.reason)
+        parts.append(link.reason)
     if link.relay is not None:
-        words.append(link.relay.value)
+        parts.append(link.relay.value)
     if link.rtt_s is not None:
-        words.append(f"round trip {link.rtt_s * 1000:.0f} ms")
+        parts.append(f"round trip {link.rtt_s * 1000:.0f} ms")
     if link.loss_60s is not None:
-        words.append(f"{link.loss_60s:.0%} lost in 60 s")
+        parts.append(f"{link.loss_60s:.0%} lost in 60 s")
     if link.proven_s is not None:
-        words.append(f"last reply {seconds(link.proven_s + now - seen.at)} ago")
-    return ", ".join(words)
+        parts.append(f"last reply {seconds(link.proven_s + now - seen.at)} ago")
+    return ", ".join(parts)

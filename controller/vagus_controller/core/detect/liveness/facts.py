@@ -5,11 +5,11 @@ from __future__ import annotations
 from enum import Enum, StrEnum, auto
 from typing import Literal, NamedTuple
 
-from vagus_controller.core.detect.certificates.facts import Expiring
+from vagus_controller.core.detect.certificates.facts import ExpiringCertificate
 from vagus_protocol.messages import LinkState
 
 
-class State(StrEnum):
+class LivenessState(StrEnum):
     FRESH = "fresh"
     LATE = "late"
     OFFLINE = "offline"
@@ -29,7 +29,7 @@ class Contact(Enum):
     CONNECTED = auto()
 
 
-class Observer(NamedTuple):
+class ControllerContact(NamedTuple):
     """The controller's own ability to receive reports.
 
     `session` is the last status from the MQTT client. `silent` lists the nodes that stopped reporting at the same time,
@@ -41,10 +41,10 @@ class Observer(NamedTuple):
     session: str = ""
     silent: tuple[str, ...] = ()
     total: int = 0
-    expired: Expiring | None = None
+    expired: ExpiringCertificate | None = None
 
 
-class Sighting(NamedTuple):
+class PathObservation(NamedTuple):
     """A peer's view of one path to a node. `stale` is true if the path was not probed since the node went silent."""
 
     path: str
@@ -53,9 +53,9 @@ class Sighting(NamedTuple):
     answered_s: float | None
 
 
-class Witness(NamedTuple):
+class PeerObservation(NamedTuple):
     name: str
-    paths: tuple[Sighting, ...]
+    paths: tuple[PathObservation, ...]
 
 
 class Duplicate(NamedTuple):
@@ -82,7 +82,7 @@ class Overdue(NamedTuple):
     interval_s: float
     waiting: Literal["agent", "session", "controller"] | None = None
     lost_connection: bool = False
-    witnesses: tuple[Witness, ...] = ()
+    witnesses: tuple[PeerObservation, ...] = ()
 
 
-Detail = Duplicate | Rebooted | Cloned | Overdue | None
+LivenessDetail = Duplicate | Rebooted | Cloned | Overdue | None

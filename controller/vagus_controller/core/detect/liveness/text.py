@@ -6,20 +6,20 @@ from vagus_controller.core.detect.certificates import text as certificates
 from vagus_controller.core.detect.liveness.facts import (
     Cloned,
     Contact,
-    Detail,
+    ControllerContact,
     Duplicate,
-    Observer,
+    LivenessDetail,
+    LivenessState,
     Overdue,
+    PathObservation,
     Rebooted,
-    Sighting,
-    State,
 )
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.models.durations import seconds
-from vagus_controller.models.phrases import some
+from vagus_controller.models.phrases import limit_lines
 
 
-def describe(state: State, detail: Detail, observer: Verdict) -> tuple[str, tuple[str, ...]]:
+def describe(state: LivenessState, detail: LivenessDetail, observer: Verdict) -> tuple[str, tuple[str, ...]]:
     """Return the reason and evidence for a node's liveness verdict."""
     match detail:
         case Duplicate(node, two_machines):
@@ -34,61 +34,61 @@ def describe(state: State, detail: Detail, observer: Verdict) -> tuple[str, tupl
                 "host keys"
             ), ()
         case Overdue():
-            views = [f"{each.name}: {'; '.join(map(_sighting, each.paths))}" for each in detail.witnesses]
-            return _overdue(state, detail, observer), some(views)
-    return "its agent was stopped" if state is State.OFFLINE else "reports on time", ()
+            views = [f"{peer.name}: {'; '.join(map(_sighting, peer.paths))}" for peer in detail.witnesses]
+            return _overdue(state, detail, observer), limit_lines(views)
+    return "its agent was stopped" if state is LivenessState.OFFLINE else "reports on time", ()
 
 
 def duplicates(two_machines: bool) -> str:
     return "two machines: a cloned SD card, or a copied configuration" if two_machines else "two agents on one machine"
 
 
-def _overdue(state: State, found: Overdue, observer: Verdict) -> str:
+def _overdue(state: LivenessState, overdue: Overdue, observer: Verdict) -> str:
     last = "has not reported"
-    if found.silent_s is not None:
-        last = f"last report {seconds(found.silent_s)} ago, expected every {seconds(found.interval_s)}"
-    if found.lost_connection:
+    if overdue.silent_s is not None:
+        last = f"last report {seconds(overdue.silent_s)} ago, expected every {seconds(overdue.interval_s)}"
+    if overdue.lost_connection:
         last += "; the broker lost its connection"
-    match state, found.waiting:
+    match state, overdue.waiting:
         case _, "agent":
             return "its agent has just started"
         case _, "session":
             return f"{last}; none since the controller connected"
         case _, "controller":
             return f"{last}; but the controller is {observer.state}: {observer.reason}"
-        case State.CUT_OFF, _:
+        case LivenessState.CUT_OFF, _:
             return f"silent, but its peers still reach it: {last}"
-        case State.DOWN, _:
+        case LivenessState.DOWN, _:
             return f"silent, and no peer reaches it on any path: {last}"
-        case State.UNKNOWN, _:
-            return f"silent, and {'its peers disagree' if found.witnesses else 'no reporting peer probes it'}: {last}"
+        case LivenessState.UNKNOWN, _:
+            return f"silent, and {'its peers disagree' if overdue.witnesses else 'no reporting peer probes it'}: {last}"
     return last
 
 
-def _sighting(seen: Sighting) -> str:
+def _sighting(seen: PathObservation) -> str:
     answered = "" if seen.answered_s is None else f", answered {seconds(seen.answered_s)} ago"
     return f"{seen.path} {seen.state.value}{', not probed since' if seen.stale else answered}"
 
 
-def describe_observer(found: Observer) -> tuple[str, tuple[str, ...]]:
+def describe_observer(observer: ControllerContact) -> tuple[str, tuple[str, ...]]:
     """Return the reason and evidence for the controller's verdict on its own contact with the fleet."""
-    cause = certificates.with_remedy(found.expired) if found.expired is not None else found.session
-    match found.contact:
+    cause = certificates.with_remedy(observer.expired) if observer.expired is not None else observer.session
+    match observer.contact:
         case Contact.NEVER_CONNECTED:
             reason = "not connected to a broker yet" + (f": {cause}" if cause else "")
         case Contact.DISCONNECTED:
-            reason = f"no broker session for {seconds(found.lasted_s)}: {cause}"
+            reason = f"no broker session for {seconds(observer.lasted_s)}: {cause}"
         case Contact.SETTLING:
-            reason = f"listening for {seconds(found.lasted_s)} ({cause}); waiting for the nodes' reports"
+            reason = f"listening for {seconds(observer.lasted_s)} ({cause}); waiting for the nodes' reports"
         case Contact.MASS_SILENCE:
             cause = cause or "this controller's uplink is the likely cause"
-            reason = f"{len(found.silent)} of {found.total} nodes went silent at once: {cause}"
+            reason = f"{len(observer.silent)} of {observer.total} nodes went silent at once: {cause}"
         case Contact.CONNECTED:
             reason = "connected to the broker and receiving reports"
-    return reason, some([f"silent: {name}" for name in found.silent])
+    return reason, limit_lines([f"silent: {name}" for name in observer.silent])
 
 
-def observer_brief(found: Observer) -> str:
-    if found.expired is not None:
-        return certificates.brief(found.expired)
-    return f"no broker session: {found.session}" if found.contact is Contact.DISCONNECTED else ""
+def observer_brief(observer: ControllerContact) -> str:
+    if observer.expired is not None:
+        return certificates.brief(observer.expired)
+    return f"no broker session: {observer.session}" if observer.contact is Contact.DISCONNECTED else ""

@@ -20,49 +20,49 @@ from typing import Final, Literal
 import msgspec
 from msgspec.structs import replace
 
-from vagus_controller.config import Config, Load
+from vagus_controller.config import Config, LoadConfig
 from vagus_controller.core.detect.load import causes, text
-from vagus_controller.core.detect.load.causes import Context
-from vagus_controller.core.detect.load.facts import Finding
+from vagus_controller.core.detect.load.causes import SpikeContext
+from vagus_controller.core.detect.load.facts import SpikeCause
 from vagus_controller.core.detect.load.load1 import Load1
 from vagus_controller.core.detect.load.steal import Steal
 from vagus_controller.core.detect.load.surge import Surge
 from vagus_controller.core.detect.quorum import members
 from vagus_controller.core.detect.thresholds import NO_THRESHOLDS, Thresholds
-from vagus_controller.core.detect.verdict import LoadFacts, Verdict, follow
+from vagus_controller.core.detect.verdict import LoadFacts, Verdict, next_verdict
 from vagus_controller.core.fleet.node import NodeState
 from vagus_controller.models.records import Severity
 from vagus_protocol.json_text import from_json
 from vagus_protocol.messages import Report, System
 
 # Upper limit for the load signal, which keeps the arithmetic finite for absurd reports.
-_LEVEL_MOST: Final = 1e6
+_MAX_LEVEL: Final = 1e6
 # Minimum core count used to normalise load, because three tasks at once are harmless even on a single core. With the
 # default thresholds, about 4.5 tasks are then tolerated on any machine.
-_LEAST_CORES: Final = 3.2
+_MIN_CORES: Final = 3.2
 # Machines with up to this many cores get no extra allowance for builds, because it would hide the smallest spikes.
 _PI_CORES: Final = 4
-# Everything starts at once after boot, so `_STORM` tasks per core are ignored. The allowance falls to zero over
-# `_BOOT_S` seconds.
-_STORM: Final = 7.0
+# Everything starts at once after boot, so `_BOOT_TASKS_PER_CORE` tasks per core are ignored. The allowance falls to
+# zero over `_BOOT_S` seconds.
+_BOOT_TASKS_PER_CORE: Final = 7.0
 _BOOT_S: Final = 180.0
 # A gap of more than this many report intervals discards the collected evidence, because the load during it is unknown.
 _GAP_INTERVALS: Final = 5.0
 # The text of a "normal" verdict is updated only when the load per core has changed by this much.
-_WORDS_STEP: Final = 0.25
+_TEXT_UPDATE_STEP: Final = 0.25
 # Throttling that began within this many seconds after a spike may have been there before it.
-_TOGETHER_S: Final = 6.0
+_SIMULTANEOUS_S: Final = 6.0
 # Maximum number of seconds for which load1 still shows tasks that have ended.
 _LOAD1_LAG_S: Final = 12.0
-# A process's usual CPU use is the mean of one sample every `_EVERY_S` seconds. It counts as known after `_ENOUGH`
-# samples (five minutes), and later samples change it only slowly.
-_EVERY_S: Final = 10.0
-_ENOUGH: Final = 30
-_SLOWLY: Final = 500
-_PROCESSES: Final = 4
+# A process's usual CPU use is the mean of one sample every `_PROCESS_SAMPLE_S` seconds. It counts as known after
+# `_MIN_SAMPLES` samples (five minutes), and later samples change it only slowly.
+_PROCESS_SAMPLE_S: Final = 10.0
+_MIN_SAMPLES: Final = 30
+_MAX_SAMPLES: Final = 500
+_MAX_PROCESSES: Final = 4
 
 
-class _Usual(msgspec.Struct, array_like=True):
+class _SavedBaseline(msgspec.Struct, array_like=True):
     """A node's saved load baseline.
 
     It holds `Surge.average`, `Surge.minutes`, whether a spike was in progress, and `Steal.episodes`.
@@ -74,26 +74,26 @@ class _Usual(msgspec.Struct, array_like=True):
     steals: float = 0.0
 
 
-class _Saved(msgspec.Struct):
+class _SavedBaselines(msgspec.Struct):
     """The saved baselines of all nodes. `at` is the time of saving on the monotonic clock, to which `minutes` refer."""
 
     at: float
-    nodes: dict[str, _Usual]
+    nodes: dict[str, _SavedBaseline]
 
 
-class _Series:
+class _NodeLoad:
     """The load detector's state for one node."""
 
     __slots__ = (
         "at",
         "cause_at",
+        "culprits",
         "load1",
         "processes",
+        "reported_level",
         "retransmits",
-        "shown",
         "steal",
         "surge",
-        "takers",
         "throttled_at",
         "uptime",
         "verdict",
@@ -103,91 +103,93 @@ class _Series:
         self.surge = Surge(config.load, 0.0)
         self.load1 = Load1()
         self.steal = Steal()
-        self.processes = _Processes()
+        self.processes = _ProcessBaselines()
         self.at: float | None = None
         # The last time at which the reports were consistent with the spike's known cause.
         self.cause_at = -math.inf
         # The node's last reported uptime, or 0.0 if it has not reported any system metrics yet.
         self.uptime = 0.0
-        self.shown = -1.0
+        self.reported_level = -1.0
         # The processes that were identified as the cause of the current spike.
-        self.takers: tuple[str, ...] = ()
+        self.culprits: tuple[str, ...] = ()
         self.verdict: Verdict | None = None
         # When the firmware began to throttle the processor, or None if it is not throttling.
         self.throttled_at: float | None = None
         # TCP's counters from the last report, and the retransmission rate derived from them.
-        self.retransmits = _Rate()
+        self.retransmits = _RetransmitRate()
 
 
-class _Processes:
+class _ProcessBaselines:
     """Learns how many cores each monitored process uses while there is no spike."""
 
-    __slots__ = ("_next", "_seen")
+    __slots__ = ("_next_sample_at", "_stats")
 
     def __init__(self) -> None:
-        self._next = 0.0
+        self._next_sample_at = 0.0
         # Maps each process name to its number of samples and their mean.
-        self._seen: dict[str, tuple[int, float]] = {}
+        self._stats: dict[str, tuple[int, float]] = {}
 
     def learn(self, system: System, now: float) -> None:
-        if self._next - _EVERY_S <= now < self._next:
+        if self._next_sample_at - _PROCESS_SAMPLE_S <= now < self._next_sample_at:
             return
-        self._next = now + _EVERY_S
-        for each in system.processes[:_PROCESSES]:
-            count, mean = self._seen.get(each.name, (0, 0.0))
-            if count or len(self._seen) < _PROCESSES:
-                count = min(count + 1, _SLOWLY)
-                self._seen[each.name] = (count, mean + (each.cpu - mean) / count)
+        self._next_sample_at = now + _PROCESS_SAMPLE_S
+        for process in system.processes[:_MAX_PROCESSES]:
+            count, mean = self._stats.get(process.name, (0, 0.0))
+            if count or len(self._stats) < _MAX_PROCESSES:
+                count = min(count + 1, _MAX_SAMPLES)
+                self._stats[process.name] = (count, mean + (process.cpu - mean) / count)
 
     @property
     def usual(self) -> dict[str, float]:
-        return {name: mean for name, (count, mean) in self._seen.items() if count >= _ENOUGH}
+        return {name: mean for name, (count, mean) in self._stats.items() if count >= _MIN_SAMPLES}
 
 
-class _Rate:
+class _RetransmitRate:
     """Computes the TCP retransmission rate from the cumulative counters of resent and sent segments."""
 
-    __slots__ = ("again", "per_s", "sent", "share")
+    __slots__ = ("per_s", "resent", "sent", "share")
 
     def __init__(self) -> None:
-        self.again: int | None = None
+        self.resent: int | None = None
         self.sent: int | None = None
         self.per_s: float | None = None
         self.share: float | None = None
 
-    def take(self, system: System, step: float) -> None:
+    def update(self, system: System, step: float) -> None:
         self.per_s = self.share = None
-        again, sent = system.tcp_retransmits, system.tcp_segments
-        if again is not None and self.again is not None and step > 0.0 and again >= self.again:
-            self.per_s = (again - self.again) / step
+        resent, sent = system.tcp_retransmits, system.tcp_segments
+        if resent is not None and self.resent is not None and step > 0.0 and resent >= self.resent:
+            self.per_s = (resent - self.resent) / step
             if sent is not None and self.sent is not None and sent > self.sent:
-                self.share = min((again - self.again) / (sent - self.sent), 1.0)
-        self.again, self.sent = again, sent
+                self.share = min((resent - self.resent) / (sent - self.sent), 1.0)
+        self.resent, self.sent = resent, sent
 
 
 class LoadDetector:
     """Detects load spikes on all nodes.
 
-    `verdicts` has an entry for every node that has reported. `found` holds the causes of each current spike.
+    `verdicts` has an entry for every node that has reported. `causes` holds the causes of each current spike.
     """
 
     def __init__(self, config: Config, thresholds: Thresholds = NO_THRESHOLDS) -> None:
         self.verdicts: dict[str, Verdict] = {}
         self._thresholds = thresholds
-        self.found: dict[str, tuple[Finding, ...]] = {}
+        self.causes: dict[str, tuple[SpikeCause, ...]] = {}
         self._config = config
-        self._news: list[Verdict] = []
-        self._series: dict[str, _Series] = {}
+        self._updates: list[Verdict] = []
+        self._series: dict[str, _NodeLoad] = {}
         # Restored baselines of nodes that have not reported system metrics yet in this run.
-        self._usual: dict[str, _Usual] = {}
+        self._restored: dict[str, _SavedBaseline] = {}
 
-    def saved(self, now: float) -> bytes:
+    def dump_state(self, now: float) -> bytes:
         nodes = {
-            name: _Usual(each.surge.average, each.surge.minutes.tobytes(), each.surge.active, each.steal.episodes)
-            for name, each in self._series.items()
-            if each.uptime
+            name: _SavedBaseline(
+                series.surge.average, series.surge.minutes.tobytes(), series.surge.active, series.steal.episodes
+            )
+            for name, series in self._series.items()
+            if series.uptime
         }
-        return msgspec.json.encode(_Saved(now, self._usual | nodes))
+        return msgspec.json.encode(_SavedBaselines(now, self._restored | nodes))
 
     def restore(self, saved: bytes, now: float) -> str:
         """Restore the baselines that `saved` returned in a previous run.
@@ -195,14 +197,14 @@ class LoadDetector:
         Return "" on success. If the data is corrupt, restore nothing and return the error.
         """
         try:
-            before = from_json(saved, _Saved)
+            state = from_json(saved, _SavedBaselines)
         except msgspec.MsgspecError as error:
             return str(error)
-        self._usual = before.nodes
-        if now < before.at:
+        self._restored = state.nodes
+        if now < state.at:
             # The machine has rebooted, which reset the monotonic clock, so the per-minute baselines are misaligned.
-            for each in self._usual.values():
-                each.minutes = b""
+            for baseline in self._restored.values():
+                baseline.minutes = b""
         return ""
 
     def reconfigure(self, config: Config) -> None:
@@ -211,87 +213,91 @@ class LoadDetector:
         for series in self._series.values():
             series.surge.reconfigure(config.load)
 
-    def take_news(self) -> list[Verdict]:
+    def pop_updates(self) -> list[Verdict]:
         """Return the load verdicts that changed since the last call."""
-        news, self._news = self._news, []
-        return news
+        updates, self._updates = self._updates, []
+        return updates
 
     def on_report(self, node: str, report: Report, now: float) -> Verdict:
         """Process a report, and return the node's load verdict: "normal", "spike", or "unknown" without metrics."""
-        return self._tell(node, self._judge(node, report, now))
+        return self._set_verdict(node, self._evaluate(node, report, now))
 
     def on_presence(self, state: NodeState | None, now: float) -> None:
         """End a node's spike when its agent says goodbye; without further reports, the spike would last forever."""
-        series = self._series.get(state.name) if state is not None and state.said_goodbye else None
+        series = self._series.get(state.name) if state is not None and state.stopped_cleanly else None
         if state is not None and series is not None and series.surge.active:
-            self._tell(state.name, self._unknown(series, state.name, "stopped", now))
+            self._set_verdict(state.name, self._mark_unknown(series, state.name, "stopped", now))
 
-    def _tell(self, node: str, verdict: Verdict) -> Verdict:
+    def _set_verdict(self, node: str, verdict: Verdict) -> Verdict:
         if verdict is not self.verdicts.get(node):
             self.verdicts[node] = verdict
-            self._news.append(verdict)
+            self._updates.append(verdict)
         return verdict
 
-    def _judge(self, node: str, report: Report, now: float) -> Verdict:
+    def _evaluate(self, node: str, report: Report, now: float) -> Verdict:
         series = self._series.get(node)
         system = report.system
         if series is None:
-            series = self._series[node] = _Series(self._config)
+            series = self._series[node] = _NodeLoad(self._config)
         if system is None:
-            return self._unknown(series, node, "no-figures", now)
+            return self._mark_unknown(series, node, "no-figures", now)
         if not series.uptime:
-            series.steal.episodes = self._usual[node].steals if node in self._usual else 0.0
-            series.surge = self._met(node, system)
-        before, series.at = series.at, now
-        step = 0.0 if before is None else now - before
+            series.steal.episodes = self._restored[node].steals if node in self._restored else 0.0
+            series.surge = self._create_surge(node, system)
+        previous_at, series.at = series.at, now
+        step = 0.0 if previous_at is None else now - previous_at
         rebooted, series.uptime = system.uptime_s < series.uptime, system.uptime_s
-        if before is None or step < 0.0 or step > _GAP_INTERVALS * max(report.interval_s, 1.0) or rebooted:
+        if previous_at is None or step < 0.0 or step > _GAP_INTERVALS * max(report.interval_s, 1.0) or rebooted:
             step = 0.0
-            series.surge.forget()
-            series.load1.forget()
-        series.retransmits.take(system, step)
+            series.surge.reset()
+            series.load1.reset()
+        series.retransmits.update(system, step)
         active = self._sample(series, node, report, system, step, now)
-        if not causes.throttled(system):
+        if not causes.is_throttled(system):
             series.throttled_at = None
         elif series.throttled_at is None:
             series.throttled_at = now
-        if series.surge.began is None:
+        if series.surge.started_at is None:
             series.processes.learn(system, now)
         if active:
-            series.verdict = self._spike(series, node, report, system, now)
-            series.shown = -1.0
+            series.verdict = self._spike_verdict(series, node, report, system, now)
+            series.reported_level = -1.0
         else:
-            self.found.pop(node, None)
-            series.takers = ()
+            self.causes.pop(node, None)
+            series.culprits = ()
             level, usual = _per_core(series.surge, system)
-            if series.shown < 0.0 or abs(level - series.shown) >= _WORDS_STEP:
-                series.shown = level
+            if series.reported_level < 0.0 or abs(level - series.reported_level) >= _TEXT_UPDATE_STEP:
+                series.reported_level = level
                 reason = text.normal(level, usual)
-                series.verdict = follow(series.verdict, "load", node, "normal", Severity.OK, reason, (), now)
+                series.verdict = next_verdict(series.verdict, "load", node, "normal", Severity.OK, reason, (), now)
         assert series.verdict is not None
         return series.verdict
 
-    def _unknown(self, series: _Series, node: str, cause: Literal["stopped", "no-figures"], now: float) -> Verdict:
+    def _mark_unknown(
+        self, series: _NodeLoad, node: str, cause: Literal["stopped", "no-figures"], now: float
+    ) -> Verdict:
         series.surge.active = False
-        series.surge.forget()
-        series.load1.forget()
+        series.surge.reset()
+        series.load1.reset()
         series.at = None
-        series.shown = -1.0
-        self.found.pop(node, None)
-        series.verdict = follow(series.verdict, "load", node, "unknown", Severity.UNKNOWN, text.UNKNOWN[cause], (), now)
+        series.reported_level = -1.0
+        self.causes.pop(node, None)
+        series.verdict = next_verdict(
+            series.verdict, "load", node, "unknown", Severity.UNKNOWN, text.UNKNOWN[cause], (), now
+        )
         return series.verdict
 
-    def _met(self, node: str, system: System) -> Surge:
+    def _create_surge(self, node: str, system: System) -> Surge:
         """Create a node's `Surge` from its first metrics in this run, using its saved baseline if there is one."""
-        known = self._usual.pop(node, None)
-        if known is None:
-            return Surge(self._config.load, _level(_before(system), system))
-        surge = Surge(self._config.load, known.average)
-        if len(known.minutes) == len(surge.minutes.tobytes()):
-            surge.minutes = array("f", known.minutes)
+        saved = self._restored.pop(node, None)
+        if saved is None:
+            return Surge(self._config.load, _level(_estimate_baseline(system), system))
+        surge = Surge(self._config.load, saved.average)
+        if len(saved.minutes) == len(surge.minutes.tobytes()):
+            surge.minutes = array("f", saved.minutes)
         # Continue a spike that was reported before the restart, if the load is still high.
-        tasks = _level(_counted(system), system)
-        surge.active = known.spike and tasks - surge.average > self._settings(node).exit_per_core
+        tasks = _level(_active_tasks(system), system)
+        surge.active = saved.spike and tasks - surge.average > self._settings(node).exit_per_core
         return surge
 
     def _election_s(self, report: Report) -> float:
@@ -300,75 +306,75 @@ class LoadDetector:
         listed = own[0].members if own else ()
         return members.slowest_timers(self._config.failover.quality, listed, members.reported_timers(own)).election_s
 
-    def _settings(self, node: str) -> Load:
-        settings, enter = self._config.load, self._thresholds.of(node).get("load_per_core")
+    def _settings(self, node: str) -> LoadConfig:
+        settings, enter = self._config.load, self._thresholds.for_node(node).get("load_per_core")
         if enter is None:
             return settings
         leave = settings.exit_per_core * enter / settings.enter_per_core
         return replace(settings, enter_per_core=enter, exit_per_core=leave)
 
-    def _sample(self, series: _Series, node: str, report: Report, system: System, step: float, now: float) -> bool:
+    def _sample(self, series: _NodeLoad, node: str, report: Report, system: System, step: float, now: float) -> bool:
         """Feed a report's load into the node's surge detector, and return whether there is a spike."""
         load1, surge = series.load1, series.surge
-        stands = load1.take(system.load1, now)
+        covered_s = load1.update(system.load1, now)
         if system.runnable is None and system.active_mean is None:
             # Only load1 is available. Each of its updates is counted once, and covers the time since the previous
             # update.
-            tasks, step = load1.tasks, stands
+            tasks, step = load1.tasks, covered_s
             if step == 0.0 and not surge.active:
                 surge.level = _level(tasks, system)
                 return False
         else:
-            tasks = max(_counted(system), min(load1.least))
-        storm = _STORM * max(0.0, 1.0 - system.uptime_s / _BOOT_S)
+            tasks = max(_active_tasks(system), min(load1.recent))
+        boot_allowance = _BOOT_TASKS_PER_CORE * max(0.0, 1.0 - system.uptime_s / _BOOT_S)
         settings, level = self._settings(node), _level(tasks, system)
-        queued = series.steal.excused(system, tasks, surge.average * max(system.cores, _LEAST_CORES), step, now)
+        queued = series.steal.update(system, tasks, surge.average * max(system.cores, _MIN_CORES), step, now)
         benign = (
             (queued > 0.0 or level > settings.enter_per_core)
             and not surge.active
             # Apply a threshold that an operator has set exactly, without allowances for harmless load.
-            and self._thresholds.of(node).get("load_per_core") is None
+            and self._thresholds.for_node(node).get("load_per_core") is None
             and causes.is_benign(report, system, _context(series, system, now), self._election_s(report))
         )
-        excused = storm + (_level(queued, system) if benign else 0.0)
+        excused = boot_allowance + (_level(queued, system) if benign else 0.0)
         return surge.update(settings, level, step, now, excused=excused, builds=benign and system.cores > _PI_CORES)
 
-    def _spike(self, series: _Series, node: str, report: Report, system: System, now: float) -> Verdict:
+    def _spike_verdict(self, series: _NodeLoad, node: str, report: Report, system: System, now: float) -> Verdict:
         surge = series.surge
-        began = surge.began if surge.began is not None else now
+        started_at = surge.started_at if surge.started_at is not None else now
         level, usual = _per_core(surge, system)
-        found = causes.find(report, system, _context(series, system, began))
-        known = {each.kind for each in self.found.get(node, found)}
+        found = causes.find_causes(report, system, _context(series, system, started_at))
+        known_kinds = {cause.kind for cause in self.causes.get(node, found)}
         # The end of any spike looks like plain CPU load or, in load1, like blocked tasks. Accept these as a new cause
         # only if they persist.
-        doubtful = all(each.kind in ("cpu", "blocked", "io") and each.kind not in known for each in found)
+        doubtful = all(cause.kind in ("cpu", "blocked", "io") and cause.kind not in known_kinds for cause in found)
         ending = surge.level <= surge.usual + self._settings(node).exit_per_core
         if ending or not doubtful:
             series.cause_at = now
         if ending or (doubtful and now - series.cause_at < _LOAD1_LAG_S):
-            found = [each._replace(cores=()) for each in self.found.get(node, found)]
-        takers = tuple(name for each in found for name in each.takers)
-        if takers:
-            series.takers = takers
-        elif series.takers and found[-1].kind == "cpu":
+            found = [cause._replace(cores=()) for cause in self.causes.get(node, found)]
+        culprits = tuple(name for cause in found for name in cause.processes)
+        if culprits:
+            series.culprits = culprits
+        elif series.culprits and found[-1].kind == "cpu":
             # Keep blaming the process that caused the spike, even if it now uses less CPU or has left the reports.
-            found[-1] = Finding("process", takers=series.takers)
-        self.found[node] = tuple(found)
-        evidence = text.evidence(system, causes.impaired(report))
-        reason = text.spike(level, usual, system.cores, now - began, found)
+            found[-1] = SpikeCause("process", processes=series.culprits)
+        self.causes[node] = tuple(found)
+        evidence = text.evidence(system, causes.impaired_links(report))
+        reason = text.spike(level, usual, system.cores, now - started_at, found)
         facts = LoadFacts(
             brief=text.describe(found[0]),
             load=level * system.cores,
-            kinds=tuple(each.kind for each in found),
-            takers=takers or series.takers,
+            kinds=tuple(cause.kind for cause in found),
+            takers=culprits or series.culprits,
         )
-        return follow(series.verdict, "load", node, "spike", Severity.WARNING, reason, evidence, now, facts)
+        return next_verdict(series.verdict, "load", node, "spike", Severity.WARNING, reason, evidence, now, facts)
 
 
-def _context(series: _Series, system: System, began: float) -> Context:
-    hung, since = max(0.0, min(series.load1.least) - _counted(system)), series.throttled_at
-    return Context(
-        heated=since is not None and since - began > _TOGETHER_S,
+def _context(series: _NodeLoad, system: System, started_at: float) -> SpikeContext:
+    hung, since = max(0.0, min(series.load1.recent) - _active_tasks(system)), series.throttled_at
+    return SpikeContext(
+        throttled_later=since is not None and since - started_at > _SIMULTANEOUS_S,
         retransmits=series.retransmits.per_s,
         retransmit_share=series.retransmits.share,
         usual=series.processes.usual,
@@ -376,29 +382,29 @@ def _context(series: _Series, system: System, began: float) -> Context:
     )
 
 
-def _counted(system: System) -> float:
+def _active_tasks(system: System) -> float:
     """Return the number of running or blocked tasks: the mean since the last report, or else the current count."""
     mean = system.active_mean
     return mean if mean is not None else float((system.runnable or 0) + (system.blocked or 0))
 
 
 def _level(tasks: float, system: System) -> float:
-    return min(tasks / max(system.cores, _LEAST_CORES), _LEVEL_MOST)
+    return min(tasks / max(system.cores, _MIN_CORES), _MAX_LEVEL)
 
 
 def _per_core(surge: Surge, system: System) -> tuple[float, float]:
-    """Return the current and the usual load per real core, undoing the `_LEAST_CORES` normalisation."""
-    scale = max(system.cores, _LEAST_CORES) / system.cores
+    """Return the current and the usual load per real core, undoing the `_MIN_CORES` normalisation."""
+    scale = max(system.cores, _MIN_CORES) / system.cores
     return surge.level * scale, surge.usual * scale
 
 
-def _before(system: System) -> float:
+def _estimate_baseline(system: System) -> float:
     """Estimate the number of tasks before a rise in load that is still in progress.
 
     After a step of N tasks t seconds ago, load15 still lacks N · exp(-t / 900 s) and load5 lacks N · exp(-t / 300 s).
     Together, these two values give N.
     """
-    tasks = _counted(system) if system.runnable is not None or system.active_mean is not None else system.load1
+    tasks = _active_tasks(system) if system.runnable is not None or system.active_mean is not None else system.load1
     missing_15, missing_5 = tasks - system.load15, tasks - system.load5
     if missing_15 <= 0.0:
         return tasks

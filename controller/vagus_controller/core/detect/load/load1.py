@@ -14,68 +14,68 @@ import math
 from typing import Final
 
 UPDATE_S: Final = 5.004
-_KEPT: Final = 1884 / 2048
+_DECAY: Final = 1884 / 2048
 # If load1 has not changed for this many seconds, a kernel update must have happened and left it the same.
-_STILL_S: Final = 7.1
+_UNCHANGED_S: Final = 7.1
 # Changes less than this many seconds apart indicate a continuous average. Kernel updates never appear that close
 # together with a report every 2 s.
 _SMOOTH_S: Final = 2.9
 _SMOOTH_TAU_S: Final = 60.0
 # A report that arrives within this many seconds of the previous one is ignored, because it adds no information.
-_AGAIN_S: Final = 0.1
+_MIN_GAP_S: Final = 0.1
 # After a gap of more than this many seconds, the previous load1 is too old to derive a task count from.
-_FORGET_S: Final = 60.0
+_MAX_GAP_S: Final = 60.0
 
 
 class Load1:
     """Derives task counts from successive load1 values.
 
-    `tasks` is the count at the newest update, and `least` holds the counts at the three newest updates.
+    `tasks` is the count at the newest update, and `recent` holds the counts at the three newest updates.
     """
 
-    __slots__ = ("_at", "_seen", "_value", "least", "tasks")
+    __slots__ = ("_sampled_at", "_updated_at", "_value", "recent", "tasks")
 
     def __init__(self) -> None:
-        # `_value` is the last load1, `_at` the time of the last counted update, and `_seen` the time of the last
-        # sample.
+        # `_value` is the last load1, `_updated_at` the time of the last counted update, and `_sampled_at` the time of
+        # the last sample.
         self._value: float | None = None
-        self._at = self._seen = 0.0
+        self._updated_at = self._sampled_at = 0.0
         self.tasks = 0.0
-        self.least: tuple[float, float, float] = (0.0, 0.0, 0.0)
+        self.recent: tuple[float, float, float] = (0.0, 0.0, 0.0)
 
-    def forget(self) -> None:
+    def reset(self) -> None:
         self._value = None
-        self.least = (0.0, 0.0, 0.0)
+        self.recent = (0.0, 0.0, 0.0)
 
-    def take(self, load1: float, now: float) -> float:
+    def update(self, load1: float, now: float) -> float:
         """Process a load1 sample.
 
         Return the number of seconds that the new task count covers, or 0.0 if there is no new count.
         """
-        before, gap = self._value, now - self._seen
-        if before is not None and 0.0 <= gap < _AGAIN_S:
+        previous, gap = self._value, now - self._sampled_at
+        if previous is not None and 0.0 <= gap < _MIN_GAP_S:
             return 0.0
-        self._seen = now
-        if before is None or gap < 0.0 or gap > _FORGET_S:
-            self._value, self._at, self.tasks = load1, now, load1
+        self._sampled_at = now
+        if previous is None or gap < 0.0 or gap > _MAX_GAP_S:
+            self._value, self._updated_at, self.tasks = load1, now, load1
             return 0.0
-        since = now - self._at
-        if load1 == before:
-            if since < _STILL_S:
+        since = now - self._updated_at
+        if load1 == previous:
+            if since < _UNCHANGED_S:
                 return 0.0
-            stands = max(1, round(since / UPDATE_S - 0.4)) * UPDATE_S
-            self._at += stands
+            covered_s = max(1, round(since / UPDATE_S - 0.4)) * UPDATE_S
+            self._updated_at += covered_s
             tasks = load1
         else:
             if since < _SMOOTH_S:
-                stands, kept = since, math.exp(-since / _SMOOTH_TAU_S)
+                covered_s, decay = since, math.exp(-since / _SMOOTH_TAU_S)
             else:
                 # Count only the updates since the last sample. An earlier update that left load1 unchanged had a
                 # different task count, so its time is dropped.
                 updates = max(1, round(gap / UPDATE_S))
-                stands, kept = updates * UPDATE_S, _KEPT if updates == 1 else _KEPT**updates
-            tasks = max(0.0, (load1 - before * kept) / (1.0 - kept))
-            self._value, self._at = load1, now
+                covered_s, decay = updates * UPDATE_S, _DECAY if updates == 1 else _DECAY**updates
+            tasks = max(0.0, (load1 - previous * decay) / (1.0 - decay))
+            self._value, self._updated_at = load1, now
         self.tasks = tasks
-        self.least = (self.least[1], self.least[2], tasks)
-        return stands
+        self.recent = (self.recent[1], self.recent[2], tasks)
+        return covered_s

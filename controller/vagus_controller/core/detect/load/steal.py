@@ -15,38 +15,40 @@ from vagus_protocol.messages import System
 
 # An episode is a period with at least this share of CPU steal. It ends after a gap of `_DRAIN_S`, in which the queue
 # drains.
-_SHARE: Final = 0.25
+_MIN_STEAL_SHARE: Final = 0.25
 _DRAIN_S: Final = 60.0
-_LONGEST_S: Final = 900.0
+_MAX_EPISODE_S: Final = 900.0
 # CPU steal counts as routine from the sixth episode within about a day.
-_ROUTINE: Final = 5.0
+_ROUTINE_EPISODES: Final = 5.0
 _FORGET_TAU_S: Final = 86_400.0
 # Multiple of the mean queue length that is ignored during steal. A higher value tolerates more random peaks, but hides
 # larger spikes.
-_PEAKS: Final = 3.0
-_BUSIEST: Final = 0.95
+_PEAK_FACTOR: Final = 3.0
+_MAX_UTILISATION: Final = 0.95
 
 
 class Steal:
     """Tracks CPU steal on one node. `episodes` counts recent steal episodes, with older ones weighted less."""
 
-    __slots__ = ("_began", "_last", "_queue", "episodes")
+    __slots__ = ("_last_seen_at", "_queue", "_started_at", "episodes")
 
     def __init__(self) -> None:
         self.episodes = self._queue = 0.0
-        self._began = self._last = -math.inf
+        self._started_at = self._last_seen_at = -math.inf
 
-    def excused(self, system: System, tasks: float, usual_tasks: float, step: float, now: float) -> float:
+    def update(self, system: System, tasks: float, usual_tasks: float, step: float, now: float) -> float:
         """Process a sample, and return the number of tasks that routine CPU steal explains."""
         self.episodes *= max(0.0, 1.0 - step / _FORGET_TAU_S)
-        steal, calm = system.cpu_steal or 0.0, now - self._last > _DRAIN_S
+        steal, drained = system.cpu_steal or 0.0, now - self._last_seen_at > _DRAIN_S
         # Shrink the allowance as the queue drains, so that it cannot hide new load.
-        self._queue = 0.0 if calm else min(self._queue, tasks)
-        if steal >= _SHARE:
-            if calm:
-                self.episodes, self._began = self.episodes + 1.0, now
-            self._last = now
-            left = system.cores * (1.0 - steal)
-            busy = usual_tasks / left if usual_tasks < _BUSIEST * left else _BUSIEST
-            self._queue = max(self._queue, _PEAKS * busy**2 / (1.0 - busy))
-        return self._queue if self.episodes > _ROUTINE and now - self._began < _LONGEST_S else 0.0
+        self._queue = 0.0 if drained else min(self._queue, tasks)
+        if steal >= _MIN_STEAL_SHARE:
+            if drained:
+                self.episodes, self._started_at = self.episodes + 1.0, now
+            self._last_seen_at = now
+            available_cores = system.cores * (1.0 - steal)
+            utilisation = (
+                usual_tasks / available_cores if usual_tasks < _MAX_UTILISATION * available_cores else _MAX_UTILISATION
+            )
+            self._queue = max(self._queue, _PEAK_FACTOR * utilisation**2 / (1.0 - utilisation))
+        return self._queue if self.episodes > _ROUTINE_EPISODES and now - self._started_at < _MAX_EPISODE_S else 0.0

@@ -17,70 +17,82 @@ from __future__ import annotations
 from array import array
 from typing import Final
 
-from vagus_controller.config import Load
+from vagus_controller.config import LoadConfig
 from vagus_controller.core.detect.verdict import Hysteresis
 
 # Time constant of the baseline average in seconds. With a higher value, new work counts as a surge for longer.
 _USUAL_TAU_S: Final = 900.0
 # Upper limit of the baseline in tasks per core. A machine that is always this busy is overloaded, even if that is
 # usual.
-_USUAL_MOST: Final = 3.0
+_MAX_USUAL: Final = 3.0
 # After this many seconds, a surge may be the node's new normal, so the baseline starts to learn it.
-_LASTS_S: Final = 900.0
+_LEARN_AFTER_S: Final = 900.0
 _MINUTES: Final = 60
 _MINUTE_S: Final = 60.0
 # An hourly job is measured as a minute's load above the load this many minutes earlier, so lasting work is not mistaken
 # for a job.
-_APART: Final = 3
+_JOB_LOOKBACK_MINUTES: Final = 3
 # Hourly decay factor for the remembered load of each minute. Jobs vary in length, so the longest recent run is kept.
-_KEPT: Final = 0.96
+_HOURLY_DECAY: Final = 0.96
 # Load above the plain average for this many seconds is a surge, because no hourly job is expected to last that long.
-_JOB_S: Final = 100.0
+_MAX_JOB_S: Final = 100.0
 # Largest fraction of the threshold that one sample can add, so that a surge needs at least two reports.
 _SAMPLE_SHARE: Final = 0.6
 # Builds deliberately run up to 1.5 jobs per core on top of the usual work. Such load is ignored while the total stays
 # below this multiple of the allowance. Larger spikes are detected just as quickly.
-_BUILD: Final = 1.35
+_BUILD_FACTOR: Final = 1.35
 
 
 class Surge:
     """The surge detector for one node.
 
-    `level` and `usual` are in tasks per core. `began` is when evidence of a surge first appeared, or None if there is
-    none.
+    `level` and `usual` are in tasks per core. `started_at` is when evidence of a surge first appeared, or None if there
+    is none.
     """
 
     __slots__ = (
-        "_due", "_high_s", "_minute", "_minute_s", "_minute_sum", "_newest", "_rest", "_sum",
-        "active", "average", "began", "level", "minutes", "usual",
+        "_high_s",
+        "_hourly_load",
+        "_minute",
+        "_minute_s",
+        "_minute_sum",
+        "_recent_minutes",
+        "_recovery",
+        "_sum",
+        "active",
+        "average",
+        "level",
+        "minutes",
+        "started_at",
+        "usual",
     )  # fmt: skip
 
-    def __init__(self, settings: Load, average: float) -> None:
+    def __init__(self, settings: LoadConfig, average: float) -> None:
         """`average` is the node's known or estimated baseline, in tasks per core."""
         self.active = False
-        self.level = self.usual = self.average = min(average, _USUAL_MOST)
-        self.began: float | None = None
+        self.level = self.usual = self.average = min(average, _MAX_USUAL)
+        self.started_at: float | None = None
         # The extra load that was seen at each minute of the hour.
         self.minutes = array("f", [0.0] * _MINUTES)
-        self._rest = Hysteresis(settings.exit_for_s, settings.exit_for_s)
+        self._recovery = Hysteresis(settings.exit_for_s, settings.exit_for_s)
         self._sum = self._high_s = 0.0
         # The load above the average in each of the last few minutes.
-        self._newest = (0.0,) * _APART
+        self._recent_minutes = (0.0,) * _JOB_LOOKBACK_MINUTES
         self._minute = -1
-        self._minute_sum = self._minute_s = self._due = 0.0
+        self._minute_sum = self._minute_s = self._hourly_load = 0.0
 
-    def reconfigure(self, settings: Load) -> None:
+    def reconfigure(self, settings: LoadConfig) -> None:
         """Apply new thresholds, keeping the learned baseline."""
-        self._rest.enter_s = self._rest.leave_s = settings.exit_for_s
+        self._recovery.enter_s = self._recovery.leave_s = settings.exit_for_s
 
-    def forget(self) -> None:
+    def reset(self) -> None:
         """Discard the evidence of a surge, for example after a gap in the samples. The baseline is kept."""
         self._sum = self._high_s = 0.0
-        self.began = None
-        self._rest.forget()
+        self.started_at = None
+        self._recovery.reset()
 
     def update(
-        self, settings: Load, level: float, step: float, now: float, *, excused: float = 0.0, builds: bool = False
+        self, settings: LoadConfig, level: float, step: float, now: float, *, excused: float = 0.0, builds: bool = False
     ) -> bool:
         """Process a sample that covers the last `step` seconds, and return whether there is a surge.
 
@@ -90,52 +102,54 @@ class Surge:
         self.level = level
         minute = int(now // _MINUTE_S) % _MINUTES
         if minute != self._minute:
-            self._turn(minute)
-        self.usual = min(self.average + self._due, _USUAL_MOST)
-        above = level - excused - self.usual
-        more = level - excused - self.average
-        builds = builds and level < _BUILD * settings.enter_per_core
-        if not excused and (not self.active or (self.began is not None and now - self.began > _LASTS_S)):
-            self.average = min(self.average + more * min(step / _USUAL_TAU_S, 1.0), _USUAL_MOST)
+            self._start_minute(minute)
+        self.usual = min(self.average + self._hourly_load, _MAX_USUAL)
+        above_usual = level - excused - self.usual
+        above_average = level - excused - self.average
+        builds = builds and level < _BUILD_FACTOR * settings.enter_per_core
+        if not excused and (
+            not self.active or (self.started_at is not None and now - self.started_at > _LEARN_AFTER_S)
+        ):
+            self.average = min(self.average + above_average * min(step / _USUAL_TAU_S, 1.0), _MAX_USUAL)
             # Do not learn a build as an hourly job, or it would hide a spike at the same minute of a later hour.
-            self._minute_sum += 0.0 if builds else more * step
+            self._minute_sum += 0.0 if builds else above_average * step
             self._minute_s += step
         if self.active:
-            return self._ends(settings, above, now)
+            return self._check_recovery(settings, above_usual, now)
         allowed = settings.enter_per_core
-        enough = allowed * settings.enter_for_s
+        threshold = allowed * settings.enter_for_s
         if builds:
-            allowed *= _BUILD
-        self._sum = max(0.0, self._sum + min((above - allowed) * step, _SAMPLE_SHARE * enough))
-        self._high_s = max(0.0, self._high_s + (step if more > allowed else -step))
+            allowed *= _BUILD_FACTOR
+        self._sum = max(0.0, self._sum + min((above_usual - allowed) * step, _SAMPLE_SHARE * threshold))
+        self._high_s = max(0.0, self._high_s + (step if above_average > allowed else -step))
         if self._sum == 0.0 and self._high_s == 0.0:
-            self.began = None
-        elif self.began is None:
-            self.began = now - step
-        if self._sum >= enough or self._high_s >= _JOB_S:
+            self.started_at = None
+        elif self.started_at is None:
+            self.started_at = now - step
+        if self._sum >= threshold or self._high_s >= _MAX_JOB_S:
             self.active = True
-            self._rest = Hysteresis(settings.exit_for_s, settings.exit_for_s)
+            self._recovery = Hysteresis(settings.exit_for_s, settings.exit_for_s)
         return self.active
 
-    def _ends(self, settings: Load, above: float, now: float) -> bool:
-        if self.began is None:
+    def _check_recovery(self, settings: LoadConfig, above: float, now: float) -> bool:
+        if self.started_at is None:
             # The surge has continued across a gap in the samples or a restart, so its start time was lost.
-            self.began = now
-        # `_rest` is inverted: it becomes active once the load has stayed low for long enough.
-        if self._rest.update(above <= settings.exit_per_core, above > settings.exit_per_core, now):
+            self.started_at = now
+        # `_recovery` is inverted: it becomes active once the load has stayed low for long enough.
+        if self._recovery.update(above <= settings.exit_per_core, above > settings.exit_per_core, now):
             self.active = False
-            self.forget()
+            self.reset()
         return self.active
 
-    def _turn(self, minute: int) -> None:
+    def _start_minute(self, minute: int) -> None:
         """Start a new minute, and remember the finished minute's extra load for the following hours."""
-        minutes, before = self.minutes, self._minute
+        minutes, previous = self.minutes, self._minute
         # Include the neighbouring minutes, because a job's start and length vary. Do this before storing the finished
         # minute, so that only earlier hours count.
-        self._due = max(minutes[minute - 1], minutes[minute], minutes[(minute + 1) % _MINUTES])
-        if before >= 0 and self._minute_s > 0.0 and not self.active:
-            was = self._minute_sum / self._minute_s
-            job, self._newest = was - max(self._newest[0], 0.0), (*self._newest[1:], was)
-            minutes[before] = max(job, _KEPT * minutes[before])
+        self._hourly_load = max(minutes[minute - 1], minutes[minute], minutes[(minute + 1) % _MINUTES])
+        if previous >= 0 and self._minute_s > 0.0 and not self.active:
+            mean = self._minute_sum / self._minute_s
+            job, self._recent_minutes = mean - max(self._recent_minutes[0], 0.0), (*self._recent_minutes[1:], mean)
+            minutes[previous] = max(job, _HOURLY_DECAY * minutes[previous])
         self._minute = minute
         self._minute_sum = self._minute_s = 0.0

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from vagus_controller.core.detect.load.facts import Finding
+from vagus_controller.core.detect.load.facts import SpikeCause
 from vagus_controller.models.durations import duration, seconds
-from vagus_controller.models.phrases import count, some
+from vagus_controller.models.phrases import count, limit_lines
 from vagus_protocol.messages import Link, Relay, System
 
 UNKNOWN: Final = {"stopped": "its agent was stopped", "no-figures": "its reports contain no system metrics"}
@@ -17,15 +17,15 @@ def normal(level: float, usual: float) -> str:
     return f"{level:.1f} tasks per core, usually {usual:.1f}"
 
 
-def spike(level: float, usual: float, cores: int, lasted_s: float, found: Iterable[Finding]) -> str:
+def spike(level: float, usual: float, cores: int, lasted_s: float, causes: Iterable[SpikeCause]) -> str:
     # Avoid the word "load": the load average is shown next to this text, and lags a minute behind.
     load = f"{level * cores:.0f} tasks running or waiting on {count(cores, 'core')} (usually {usual * cores:.1f})"
-    return f"{load} for {seconds(lasted_s)}: {'; '.join(map(describe, found))}"
+    return f"{load} for {seconds(lasted_s)}: {'; '.join(map(describe, causes))}"
 
 
-def describe(found: Finding) -> str:
-    value = found.value
-    match found.kind:
+def describe(cause: SpikeCause) -> str:
+    value = cause.value
+    match cause.kind:
         case "undervoltage":
             return "under-voltage: the power supply or its cable is too weak"
         case "throttled":
@@ -33,18 +33,18 @@ def describe(found: Finding) -> str:
         case "memory":
             return "memory pressure" + ("" if value is None else f", {value:.0%} available")
         case "io":
-            return f"I/O{_disk(found)}"
+            return f"I/O{_disk(cause)}"
         case "blocked":
-            what = "an unresponsive network file system or driver"
-            return f"I/O that no local disk explains: {value:.0f} tasks are blocked ({what})"
+            suspect = "an unresponsive network file system or driver"
+            return f"I/O that no local disk explains: {value:.0f} tasks are blocked ({suspect})"
         case "steal":
             return f"the host takes {value:.0%} of the CPU (steal)"
         case "retransmits":
-            return f"TCP retransmits {value:.0f} segments per second" + (f", {_link(found.link)}" if found.link else "")
+            return f"TCP retransmits {value:.0f} segments per second" + (f", {_link(cause.link)}" if cause.link else "")
         case "process":
-            if not found.cores:
-                return f"CPU, initially from {' and '.join(found.takers)}"
-            shares = zip(found.takers, found.cores, strict=True)
+            if not cause.cores:
+                return f"CPU, initially from {' and '.join(cause.processes)}"
+            shares = zip(cause.processes, cause.cores, strict=True)
             return "CPU, " + ", ".join(f"{name} uses {cores:.1f} cores" for name, cores in shares)
         case "cpu":
             return "CPU, from unmonitored processes" if value else "CPU"
@@ -59,17 +59,17 @@ def evidence(system: System, impaired: Iterable[Link]) -> tuple[str, ...]:
             lines.append(f"pressure on {name}: {pressure.some:.0%} of the last 10 s")
     if system.blocked:
         lines.append(f"{system.blocked} tasks blocked on I/O")
-    return some([*lines, *map(_link, impaired)])
+    return limit_lines([*lines, *map(_link, impaired)])
 
 
-def _disk(found: Finding) -> str:
-    disk = found.disk
+def _disk(cause: SpikeCause) -> str:
+    disk = cause.disk
     if disk is None or not disk.busy:
         return ""
     latency = "" if disk.await_s is None else f", a request takes {duration(disk.await_s)}"
-    return f", {disk.device} is {disk.busy:.0%} busy{' and completes no requests' if found.stuck else latency}"
+    return f", {disk.device} is {disk.busy:.0%} busy{' and completes no requests' if cause.stuck else latency}"
 
 
 def _link(link: Link) -> str:
-    how = f"relayed ({link.relay})" if link.relay in (Relay.DERP, Relay.PEER_RELAY) else link.state.value
-    return f"the link to {link.peer} over {link.path} is {how}"
+    state = f"relayed ({link.relay})" if link.relay in (Relay.DERP, Relay.PEER_RELAY) else link.state.value
+    return f"the link to {link.peer} over {link.path} is {state}"

@@ -16,12 +16,12 @@ class Throttled(NamedTuple):
     celsius: float | None
 
 
-class Hot(NamedTuple):
+class HighTemperature(NamedTuple):
     celsius: float
     threshold: float
 
 
-class High(NamedTuple):
+class HighSensor(NamedTuple):
     sensor: Sensor
     value: float
     threshold: float
@@ -54,4 +54,15 @@ class Stalled(NamedTuple):
     wifi: str
 
 
-Problem = Unwritten | Unread | Undervoltage | Throttled | Hot | High | FullDisk | LowMemory | OutOfMemory | Stalled
+MachineProblem = (
+    Unwritten
+    | Unread
+    | Undervoltage
+    | Throttled
+    | HighTemperature
+    | HighSensor
+    | FullDisk
+    | LowMemory
+    | OutOfMemory
+    | Stalled
+)

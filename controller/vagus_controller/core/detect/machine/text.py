@@ -7,18 +7,18 @@ from typing import Final
 
 from vagus_controller.core.detect.machine.facts import (
     FullDisk,
-    High,
-    Hot,
+    HighSensor,
+    HighTemperature,
     LowMemory,
+    MachineProblem,
     OutOfMemory,
-    Problem,
     Stalled,
     Throttled,
     Undervoltage,
 )
 from vagus_controller.core.fleet.oom import SERVICE
 from vagus_controller.models.durations import seconds
-from vagus_controller.models.phrases import some, some_of
+from vagus_controller.models.phrases import join_limited, limit_lines
 from vagus_protocol.messages import Unread, Unwritten
 
 SAVED: Final = "history is on disk"
@@ -36,20 +36,20 @@ _DISK: Final = {
 }
 
 
-def describe(problems: Iterable[Problem]) -> str:
+def describe(problems: Iterable[MachineProblem]) -> str:
     return "; ".join(map(_problem, problems)) or "no problem reported"
 
 
-def oom_remedy(node: str, found: OutOfMemory) -> str:
-    restart = f", and make sure that {_victims(found)} came back" if found.victims else ""
+def oom_remedy(node: str, problem: OutOfMemory) -> str:
+    restart = f", and make sure that {_victims(problem)} came back" if problem.victims else ""
     return f"run `journalctl -k -g oom` on {node} to see what was killed, free memory or raise its limit{restart}"
 
 
-def _victims(found: OutOfMemory) -> str:
-    return some_of(name.replace(SERVICE, "service ", 1) for name in found.victims)
+def _victims(problem: OutOfMemory) -> str:
+    return join_limited(name.replace(SERVICE, "service ", 1) for name in problem.victims)
 
 
-def _problem(problem: Problem) -> str:
+def _problem(problem: MachineProblem) -> str:
     match problem:
         case Unwritten():
             cause, remedy = _DISK.get(problem.cause, (problem.cause, "see the agent's log"))
@@ -61,11 +61,11 @@ def _problem(problem: Problem) -> str:
         case Throttled(celsius):
             heat = f" ({celsius:.0f} °C)" if celsius else ""
             return f"the CPU is thermally throttled{heat}: improve its cooling"
-        case Hot(celsius, threshold):
+        case HighTemperature(celsius, threshold):
             return f"{celsius:.0f} °C (threshold {threshold:.0f} °C): improve its cooling"
-        case High(sensor, value, threshold):
-            found = f"{sensor.title} is {sensor.show(value)} (threshold {sensor.show(threshold)})"
-            return f"{found}: {sensor.remedy}" if sensor.remedy else found
+        case HighSensor(sensor, value, threshold):
+            summary = f"{sensor.title} is {sensor.show(value)} (threshold {sensor.show(threshold)})"
+            return f"{summary}: {sensor.remedy}" if sensor.remedy else summary
         case FullDisk(mount, used, threshold):
             return f"{mount} is {used:.0%} full (threshold {threshold:.0%}): free some space there"
         case LowMemory(used, available_bytes, threshold):
@@ -79,8 +79,8 @@ def _problem(problem: Problem) -> str:
                 return f"{killed}, which is probably why {_victims(problem)} stopped: free memory there"
             return f"{killed}: free memory there, or raise the limit of the container that was killed"
         case Stalled(peers, longest_s, wifi):
-            names = ", ".join(some(list(peers), 3))
-            held = f"packets to {names} are delayed by up to {seconds(longest_s)} on all paths, without loss"
+            names = ", ".join(limit_lines(list(peers), 3))
+            delay = f"packets to {names} are delayed by up to {seconds(longest_s)} on all paths, without loss"
             if wifi:
-                return f"{held}: Wi-Fi is the likely cause; use a cable, or try iw dev {wifi} set power_save off"
-            return f"{held}: check both ends for Wi-Fi, or for an upload that saturates the uplink"
+                return f"{delay}: Wi-Fi is the likely cause; use a cable, or try iw dev {wifi} set power_save off"
+            return f"{delay}: check both ends for Wi-Fi, or for an upload that saturates the uplink"

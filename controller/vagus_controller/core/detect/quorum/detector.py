@@ -35,31 +35,31 @@ from typing import Final
 import msgspec
 
 from vagus_controller.config import Config
-from vagus_controller.core.detect.certificates.facts import Expiring, Stage
-from vagus_controller.core.detect.liveness.detector import witnesses
+from vagus_controller.core.detect.certificates.facts import ExpiringCertificate, ExpiryStage
+from vagus_controller.core.detect.liveness.detector import check_peers
 from vagus_controller.core.detect.quorum import members, ranking, text
-from vagus_controller.core.detect.quorum.etcd_errors import Phrase
+from vagus_controller.core.detect.quorum.etcd_errors import EtcdError
 from vagus_controller.core.detect.quorum.facts import (
     NOSPACE,
     Alarm,
-    Attention,
-    Causes,
-    Impaired,
+    EtcdFinding,
+    EtcdNote,
+    EtcdTimers,
+    ImpairedLink,
     Learner,
     NearQuota,
-    Note,
-    Outcome,
+    QuorumCauses,
+    QuorumOutcome,
     Split,
-    Status,
     Stranger,
     Tally,
-    Timers,
     Unmoved,
     Unnamed,
     Voter,
+    VoterStatus,
 )
-from vagus_controller.core.detect.quorum.quota import QuotaWatch
-from vagus_controller.core.detect.verdict import RANK, UNKNOWN_S, QuorumFacts, Verdict, follow
+from vagus_controller.core.detect.quorum.quota import QuotaMonitor
+from vagus_controller.core.detect.verdict import RANK, UNKNOWN_S, QuorumFacts, Verdict, next_verdict
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.node import NodeState
 from vagus_controller.core.fleet.oom import ETCD
@@ -86,21 +86,21 @@ _SEVERITY: Final = {
     "unknown": Severity.UNKNOWN,
 }
 _STATE: Final = {
-    Outcome.NO_ETCD: "none",
-    Outcome.HEALTHY: "healthy",
-    Outcome.SINGLE: "healthy",
-    Outcome.NO_MARGIN: "at-risk",
-    Outcome.LEADERLESS: "at-risk",
-    Outcome.CHURNING: "churning",
-    Outcome.LOST: "lost",
-    Outcome.NONE_HEARD: "unknown",
-    Outcome.FEW_HEARD: "unknown",
-    Outcome.FEW_READ: "unknown",
-    Outcome.MARGIN_UNKNOWN: "unknown",
+    QuorumOutcome.NO_ETCD: "none",
+    QuorumOutcome.HEALTHY: "healthy",
+    QuorumOutcome.SINGLE: "healthy",
+    QuorumOutcome.NO_MARGIN: "at-risk",
+    QuorumOutcome.LEADERLESS: "at-risk",
+    QuorumOutcome.CHURNING: "churning",
+    QuorumOutcome.LOST: "lost",
+    QuorumOutcome.NONE_HEARD: "unknown",
+    QuorumOutcome.FEW_HEARD: "unknown",
+    QuorumOutcome.FEW_READ: "unknown",
+    QuorumOutcome.MARGIN_UNKNOWN: "unknown",
 }
 
 
-class Findings(msgspec.Struct, frozen=True):
+class QuorumFindings(msgspec.Struct, frozen=True):
     """The facts on which the quorum verdict is based. `impaired` lists links between members that are not fully up."""
 
     voters: tuple[Voter, ...] = ()
@@ -109,28 +109,28 @@ class Findings(msgspec.Struct, frozen=True):
     margin: int | None = None
     # The node name of every member, including learners. A member without an agent appears under its own name.
     members: tuple[str, ...] = ()
-    impaired: tuple[Impaired, ...] = ()
+    impaired: tuple[ImpairedLink, ...] = ()
     # The links ("a--b/path") that carry members' traffic but are too slow or lossy for etcd's timers.
     blamed: tuple[str, ...] = ()
 
 
-class Quorum:
+class QuorumDetector:
     def __init__(self, config: Config) -> None:
         self._subject = config.fleet
         self._quality = config.failover.quality
         self._verdict: Verdict | None = None
         # The newest member list that any member of the cluster has reported.
         self._membership: tuple[EtcdMember, ...] = ()
-        self._reported_timers: list[Timers] = []
+        self._reported_timers: list[EtcdTimers] = []
         # When the reads of each member were first seen to fail.
         self._reads_failing_since: dict[str, float] = {}
         # Maps a member ID to the only path that carries its peer address.
         self._path_of: dict[str, str] = {}
         self._cluster = ""
         self._node_of: dict[str, str] = {}
-        self._joined = members.Changes()
+        self._membership_log = members.MembershipLog()
         self._certificates = members.MemberCertificates()
-        self._quota = QuotaWatch()
+        self._quota = QuotaMonitor()
         # Maps each node to the agent session in which its member last answered. Release 0.1 agents do not track this
         # themselves.
         self._answered: dict[str, str] = {}
@@ -145,75 +145,85 @@ class Quorum:
         self._electing_since: float | None = None
         # The time since which members have been following different leaders.
         self._split_since: float | None = None
-        self.findings = Findings()
+        self.findings = QuorumFindings()
 
     def members(self, fleet: Fleet) -> frozenset[str]:
         """Return the nodes that run a voting etcd member, as of the last `evaluate`."""
         return self._member_nodes
 
     @property
-    def timers(self) -> Timers:
-        return members.timers(self._quality, self._membership, min(self._reported_timers, default=None))
+    def timers(self) -> EtcdTimers:
+        return members.effective_timers(self._quality, self._membership, min(self._reported_timers, default=None))
 
     @property
-    def election_timers(self) -> Timers:
+    def election_timers(self) -> EtcdTimers:
         """Return the timers from which every deadline for an election is derived."""
         return members.slowest_timers(self._quality, self._membership, self._reported_timers)
 
     def missing(self) -> frozenset[str]:
         """Return the nodes whose voting etcd member does not appear to be part of a quorum."""
         voters = self.findings.voters
-        return frozenset(each.node for each in voters if each.node and each.standing != "reads" and not each.excused)
+        return frozenset(
+            voter.node for voter in voters if voter.node and voter.condition != "reads" and not voter.excused
+        )
 
     def evaluate(self, fleet: Fleet, now: float) -> Verdict:
         self._quality = fleet.config.failover.quality
         hosts = [state for state in fleet.nodes.values() if state.runs_etcd]
         if not (hosts or self._membership) and self._verdict is not None and self._verdict.state == "none":
             return self._verdict
-        heard = {state.name: etcd for state in hosts if (etcd := _heard(fleet, state, now)) is not None}
-        self._answered |= {name: fleet.nodes[name].session for name, etcd in heard.items() if etcd.answering}
+        reports = {state.name: etcd for state in hosts if (etcd := _fresh_etcd_report(fleet, state, now)) is not None}
+        self._answered |= {name: fleet.nodes[name].session for name, etcd in reports.items() if etcd.answering}
         # Pass all nodes, not only known etcd hosts: a host that died before this controller started cannot report that
         # it runs etcd.
-        self._learn_membership(list(fleet.nodes.values()), heard, now)
-        voters = self._allow_for_election(self._listen(fleet, hosts, now), now)
+        self._update_membership(list(fleet.nodes.values()), reports, now)
+        voters = self._allow_for_election(self._collect_voters(fleet, hosts, now), now)
         self._member_nodes = frozenset(voter.node for voter in voters if voter.node is not None)
-        self._follow_leadership(voters, now)
-        tally = self._judge(voters, now)
+        self._track_leadership(voters, now)
+        tally = self._tally_voters(voters, now)
         state = _STATE[tally.outcome]
         severity = self._severity(fleet, state, voters, now)
-        well = state in ("none", "healthy") and severity in (Severity.OK, Severity.INFO)
-        causes = Causes() if well else members.causes(fleet, voters, self.timers, now)
-        strangers, split = self._strangers(heard), self._split(voters, now)
-        attentions = ranking.ranked(self._attention(fleet, voters, split, strangers, now))
-        facts = _facts(tally, voters, causes, attentions, severity, self.election_timers)
-        severity = max((severity, *map(members.severity, attentions)), key=RANK.index)
+        healthy = state in ("none", "healthy") and severity in (Severity.OK, Severity.INFO)
+        causes = QuorumCauses() if healthy else members.find_causes(fleet, voters, self.timers, now)
+        strangers, split = self._find_strangers(reports), self._find_split(voters, now)
+        findings = ranking.rank_findings(self._collect_findings(fleet, voters, split, strangers, now))
+        facts = _build_facts(tally, voters, causes, findings, severity, self.election_timers)
+        severity = max((severity, *map(members.finding_severity, findings)), key=RANK.index)
         leader, term = self._leadership if self._leadership is not None else ("", None)
-        self.findings = Findings(
+        self.findings = QuorumFindings(
             voters=tuple(voters),
-            leader=self._name(leader) if any(voter.standing == "reads" for voter in voters) else "",
+            leader=self._name(leader) if any(voter.condition == "reads" for voter in voters) else "",
             term=term,
             margin=tally.margin,
             members=self._all_members(voters),
             impaired=causes.impaired,
-            blamed=tuple(each.subject for each in causes.blamed),
+            blamed=tuple(link.subject for link in causes.blamed),
         )
-        notes: list[Note] = [*strangers, *causes.impaired, *self._learners(heard), *self._joined.recent(now), *split]
-        reason = text.reason(tally, voters, causes, attentions, finding_leads=facts.finding_leads)
-        evidence = text.evidence(voters, causes, self.timers, notes, attentions)
-        self._verdict = follow(self._verdict, "quorum", self._subject, state, severity, reason, evidence, now, facts)
+        notes: list[EtcdNote] = [
+            *strangers,
+            *causes.impaired,
+            *self._learners(reports),
+            *self._membership_log.recent(now),
+            *split,
+        ]
+        reason = text.reason(tally, voters, causes, findings, finding_leads=facts.finding_leads)
+        evidence = text.evidence(voters, causes, self.timers, notes, findings)
+        self._verdict = next_verdict(
+            self._verdict, "quorum", self._subject, state, severity, reason, evidence, now, facts
+        )
         return self._verdict
 
     def _severity(self, fleet: Fleet, state: str, voters: list[Voter], now: float) -> Severity:
-        standings = {each.standing for each in voters}
+        conditions = {voter.condition for voter in voters}
         if self._is_election(voters, now) and state in ("healthy", "at-risk"):
             return Severity.INFO
-        if state == "healthy" and standings != {"reads"}:
+        if state == "healthy" and conditions != {"reads"}:
             return Severity.WARNING
         if state == "unknown" and self._unknown_s(fleet, now) >= UNKNOWN_S:
-            broken = "failing" in standings or any(each.absence == "stuck" for each in voters)
-            return Severity.CRITICAL if broken and "reads" not in standings else Severity.WARNING
-        vacant = any(each.status is Status.VACANT for each in voters)
-        if state == "unknown" and vacant and all(each.etcd is None for each in voters):
+            broken = "failing" in conditions or any(voter.absence == "stuck" for voter in voters)
+            return Severity.CRITICAL if broken and "reads" not in conditions else Severity.WARNING
+        vacant = any(voter.status is VoterStatus.VACANT for voter in voters)
+        if state == "unknown" and vacant and all(voter.etcd is None for voter in voters):
             # Either etcd is down or the configured endpoints are wrong. Both need an operator.
             return Severity.WARNING
         return _SEVERITY[state]
@@ -224,10 +234,10 @@ class Quorum:
             return 0.0
         return now - max(self._verdict.since, fleet.session_at or 0.0)
 
-    def take_news(self) -> list[str]:
+    def pop_updates(self) -> list[str]:
         """Return a description of each etcd membership change since the last call."""
-        news, self._joined.news = self._joined.news, []
-        return [text.member_change(each) for each in news]
+        changes, self._membership_log.pending = self._membership_log.pending, []
+        return [text.member_change(change) for change in changes]
 
     @property
     def leader_changed_at(self) -> float | None:
@@ -239,53 +249,56 @@ class Quorum:
 
     # --- Voting members ----------------------------------------------------------------------------------------------
 
-    def _learn_membership(self, nodes: list[NodeState], heard: dict[str, Etcd], now: float) -> None:
-        lists = [etcd for etcd in heard.values() if etcd.answering and etcd.members]
+    def _update_membership(self, nodes: list[NodeState], reports: dict[str, Etcd], now: float) -> None:
+        lists = [etcd for etcd in reports.values() if etcd.answering and etcd.members]
         if lists:
             self._cluster = self._choose_cluster(lists)
-            lists = [etcd for etcd in lists if not self._is_apart(etcd)]
+            lists = [etcd for etcd in lists if not self._is_other_cluster(etcd)]
             self._reported_timers = members.reported_timers(lists)
             newest = max(lists, key=lambda etcd: (etcd.read_s is not None, etcd.applied_index or 0))
             self._membership = newest.members
             if newest.read_s is not None:
                 # Only a member that is part of a quorum has a reliable list. Look up names now, before removed members
                 # are forgotten.
-                self._name_members(nodes)
-                self._joined.observe(self._membership, self._name, now)
+                self._map_members_to_nodes(nodes)
+                self._membership_log.observe(self._membership, self._name, now)
         # A member that is not answering does not report its ID, so keep its known node for as long as it is listed.
         listed = {member.id for member in self._membership}
         self._node_of = {member: node for member, node in self._node_of.items() if member in listed}
         # Merge the paths from all reports, because members on the same LAN report no path for each other.
         self._path_of |= {member.id: member.path for etcd in lists for member in etcd.members if member.path}
         self._path_of = {member: path for member, path in self._path_of.items() if member in listed}
-        self._name_members(nodes)
+        self._map_members_to_nodes(nodes)
 
-    def _choose_cluster(self, lists: list[Etcd]) -> str:
+    def _choose_cluster(self, reports: list[Etcd]) -> str:
         """Return the ID of the etcd cluster to which most of the answering members belong.
 
         On a tie, keep the known cluster: a node that started its own cluster can serve reads, but that proves nothing
         about the one it left.
         """
-        backing = Counter(etcd.cluster_id for etcd in lists)
-        reading = Counter(etcd.cluster_id for etcd in lists if etcd.read_s is not None)
-        return max(backing, key=lambda each: (backing[each], each == self._cluster, reading[each], each))
+        backing = Counter(etcd.cluster_id for etcd in reports)
+        reading = Counter(etcd.cluster_id for etcd in reports if etcd.read_s is not None)
+        return max(
+            backing,
+            key=lambda cluster_id: (backing[cluster_id], cluster_id == self._cluster, reading[cluster_id], cluster_id),
+        )
 
-    def _is_apart(self, etcd: Etcd) -> bool:
+    def _is_other_cluster(self, etcd: Etcd) -> bool:
         """Return whether a member reports a different cluster ID than the fleet's etcd cluster."""
         return bool(etcd.cluster_id and self._cluster and etcd.cluster_id != self._cluster)
 
-    def _name_members(self, nodes: list[NodeState]) -> None:
+    def _map_members_to_nodes(self, nodes: list[NodeState]) -> None:
         for state in nodes:
-            etcd = _told(state)
-            if etcd is not None and etcd.member_id and not self._is_apart(etcd):
+            etcd = _last_etcd_report(state)
+            if etcd is not None and etcd.member_id and not self._is_other_cluster(etcd):
                 self._node_of[etcd.member_id] = state.name
         for member in self._membership:
             if member.id not in self._node_of:
-                node = _match(member, nodes)
+                node = _match_node(member, nodes)
                 if node:
                     self._node_of[member.id] = node
 
-    def _listen(self, fleet: Fleet, hosts: list[NodeState], now: float) -> list[Voter]:
+    def _collect_voters(self, fleet: Fleet, hosts: list[NodeState], now: float) -> list[Voter]:
         """Return every voting member with its status.
 
         Until a member list is known, each node that runs etcd counts as a voter.
@@ -293,46 +306,46 @@ class Quorum:
         voters = []
         if not self._membership:
             for state in hosts:
-                etcd = _told(state)
+                etcd = _last_etcd_report(state)
                 if etcd is None or not etcd.learner:
-                    voters.append(_stand(fleet, state.name, state, self._answered, now))
+                    voters.append(_classify_voter(fleet, state.name, state, self._answered, now))
             return voters
         for member in self._membership:
             if not member.learner:
                 node = self._node_of.get(member.id)
                 state_or_none = fleet.nodes.get(node) if node is not None else None
-                voter = _stand(fleet, node or member.name or member.id, state_or_none, self._answered, now)
+                voter = _classify_voter(fleet, node or member.name or member.id, state_or_none, self._answered, now)
                 etcd = voter.etcd
-                if etcd is not None and (self._is_apart(etcd) or etcd.member_id not in ("", member.id)):
+                if etcd is not None and (self._is_other_cluster(etcd) or etcd.member_id not in ("", member.id)):
                     # This node runs a different etcd member than the listed one, so its reads prove nothing about this
                     # voter.
-                    voter = Voter(voter.name, node, Status.OTHER_MEMBER)
+                    voter = Voter(voter.name, node, VoterStatus.OTHER_MEMBER)
                 voters.append(voter)
         return sorted(voters, key=lambda voter: voter.name)
 
     def _allow_for_election(self, voters: list[Voter], now: float) -> list[Voter]:
         """Return the voters, treating a member as electing while an election can still explain its failed reads."""
-        timers, before = self.election_timers, self._reads_failing_since
+        timers, previous = self.election_timers, self._reads_failing_since
         self._reads_failing_since = {}
-        found = []
+        adjusted = []
         for voter in voters:
             waits = False
-            if voter.etcd is not None and voter.standing == "failing":
-                since = self._reads_failing_since[voter.name] = before.get(voter.name, now)
+            if voter.etcd is not None and voter.condition == "failing":
+                since = self._reads_failing_since[voter.name] = previous.get(voter.name, now)
                 reported_s = voter.etcd.reads_failing_s
                 # An older agent reports no duration, but with short timers one timeout is already too long.
                 too_long = reported_s is None and timers.read_outlasts_election
                 waits = not too_long and max(now - since, reported_s or 0.0) < timers.election_limit_s
-            found.append(voter._replace(status=Status.READS_WAIT) if waits else voter)
-        return found
+            adjusted.append(voter._replace(status=VoterStatus.READS_WAIT) if waits else voter)
+        return adjusted
 
-    def _strangers(self, heard: dict[str, Etcd]) -> list[Stranger]:
+    def _find_strangers(self, reports: dict[str, Etcd]) -> list[Stranger]:
         """Return the nodes whose etcd is not a member of the fleet's cluster."""
         listed = {member.id for member in self._membership}
         return [
-            Stranger(node, etcd.cluster_id if self._is_apart(etcd) else None)
-            for node, etcd in heard.items()
-            if listed and etcd.member_id and (self._is_apart(etcd) or etcd.member_id not in listed)
+            Stranger(node, etcd.cluster_id if self._is_other_cluster(etcd) else None)
+            for node, etcd in reports.items()
+            if listed and etcd.member_id and (self._is_other_cluster(etcd) or etcd.member_id not in listed)
         ]
 
     def _all_members(self, voters: list[Voter]) -> tuple[str, ...]:
@@ -348,61 +361,63 @@ class Quorum:
         names = (member.name for member in self._membership if member.id == member_id)
         return next(names, "") or member_id
 
-    def _learners(self, heard: dict[str, Etcd]) -> list[Learner]:
-        most = max((etcd.applied_index or 0 for etcd in heard.values()), default=0)
-        found = []
+    def _learners(self, reports: dict[str, Etcd]) -> list[Learner]:
+        newest_index = max((etcd.applied_index or 0 for etcd in reports.values()), default=0)
+        learners = []
         for member in self._membership:
             if member.learner:
                 name = self._name(member.id)
-                etcd = heard.get(self._node_of.get(member.id, ""))
-                behind = most - (etcd.applied_index or 0) if etcd is not None and etcd.answering else None
-                found.append(Learner(name, behind))
-        return found
+                etcd = reports.get(self._node_of.get(member.id, ""))
+                behind = newest_index - (etcd.applied_index or 0) if etcd is not None and etcd.answering else None
+                learners.append(Learner(name, behind))
+        return learners
 
     # --- Additional problems -----------------------------------------------------------------------------------------
 
-    def _split(self, voters: list[Voter], now: float) -> list[Split]:
+    def _find_split(self, voters: list[Voter], now: float) -> list[Split]:
         follows: dict[tuple[int, str], list[str]] = {}
         for voter in voters:
             if voter.etcd is not None and voter.etcd.leader_id:
                 follows.setdefault((voter.etcd.term or 0, voter.etcd.leader_id), []).append(voter.name)
-        found = members.splits(follows, self._name)
-        self._split_since = (now if self._split_since is None else self._split_since) if found else None
-        return found
+        splits = members.find_splits(follows, self._name)
+        self._split_since = (now if self._split_since is None else self._split_since) if splits else None
+        return splits
 
-    def _attention(
+    def _collect_findings(
         self, fleet: Fleet, voters: list[Voter], split: list[Split], strangers: list[Stranger], now: float
-    ) -> list[Attention]:
+    ) -> list[EtcdFinding]:
         """Return the etcd problems that matter in every quorum state, such as alarms and expiring certificates."""
         alarms = {alarm for voter in voters if voter.etcd is not None for alarm in voter.etcd.alarms}
-        found: list[Attention] = [Alarm(each) for each in sorted(alarms)]
-        found += [each for each in strangers if each.cluster is not None]
+        findings: list[EtcdFinding] = [Alarm(finding) for finding in sorted(alarms)]
+        findings += [finding for finding in strangers if finding.cluster is not None]
         # Report a split only if it lasts: the members' reports arrive up to two seconds apart, so they may briefly
         # disagree.
         if self._split_since is not None and now - self._split_since >= self.election_timers.split_limit_s:
-            found.append(split[-1])
-        unmoved = members.unmoved(fleet, self._membership, self._path_of)
-        found += unmoved
+            findings.append(split[-1])
+        unmoved = members.find_pinned_addresses(fleet, self._membership, self._path_of)
+        findings += unmoved
         # Check the certificates of learners too, and of members that do not answer, where a certificate may be the
         # cause.
         reports: dict[str, Etcd | None] = {}
         for name in self._all_members(voters):
             state = fleet.nodes.get(name)
-            etcd = reports[name] = _heard(fleet, state, now) if state is not None else None
+            etcd = reports[name] = _fresh_etcd_report(fleet, state, now) if state is not None else None
             if etcd is not None:
-                found += self._certificates.check(name, etcd, now)
+                findings += self._certificates.check(name, etcd, now)
         near_quota = self._quota.check(reports)
-        if not any(isinstance(each, Alarm) and each.kind == NOSPACE for each in found):
-            found += near_quota
+        if not any(isinstance(finding, Alarm) and finding.kind == NOSPACE for finding in findings):
+            findings += near_quota
         return [
-            each
-            for each in found
-            if not isinstance(each, Unnamed) or unmoved or members.needs_service_address(fleet, self._membership, each)
+            finding
+            for finding in findings
+            if not isinstance(finding, Unnamed)
+            or unmoved
+            or members.needs_service_address(fleet, self._membership, finding)
         ]
 
     # --- Leader changes ----------------------------------------------------------------------------------------------
 
-    def _follow_leadership(self, voters: list[Voter], now: float) -> None:
+    def _track_leadership(self, voters: list[Voter], now: float) -> None:
         """Count changes of etcd's leader and term, as seen by the member with the highest term."""
         views = [
             (voter.etcd.term, voter.etcd.leader_id)
@@ -411,23 +426,23 @@ class Quorum:
         ]
         if not views:
             return
-        known = self._leadership
-        if known is not None and (known[1], known[0]) in views:
+        current = self._leadership
+        if current is not None and (current[1], current[0]) in views:
             self._leadership_at = now
         term, leader = max(views)
-        if known is None:
+        if current is None:
             self._leadership, self._leadership_at = (leader, term), now
-        elif term > known[1] or (term == known[1] and (known[1], known[0]) not in views):
+        elif term > current[1] or (term == current[1] and (current[1], current[0]) not in views):
             self._leadership, self._leadership_at = (leader, term), now
             self._changes.append(now)
             if self._verdict is None or self._verdict.state != "lost":
                 self._churn.append(now)
-        elif term < known[1] and now - self._leadership_at > _FORGET_TERM_S:
+        elif term < current[1] and now - self._leadership_at > _FORGET_TERM_S:
             self._leadership, self._leadership_at = (leader, term), now
 
     def _is_election(self, voters: list[Voter], now: float) -> bool:
         """Return whether the only reason that members cannot read is an election within its time limit."""
-        missing = {voter.standing for voter in voters} - {"reads"}
+        missing = {voter.condition for voter in voters} - {"reads"}
         if "electing" not in missing:
             self._electing_since = None
             return False
@@ -437,127 +452,141 @@ class Quorum:
 
     # --- Quorum state ------------------------------------------------------------------------------------------------
 
-    def _judge(self, voters: list[Voter], now: float) -> Tally:
+    def _tally_voters(self, voters: list[Voter], now: float) -> Tally:
         if not voters:
-            return Tally(Outcome.NO_ETCD)
-        count, by = len(voters), Counter(each.standing for each in voters)
+            return Tally(QuorumOutcome.NO_ETCD)
+        count, counts = len(voters), Counter(voter.condition for voter in voters)
         majority = count // 2 + 1
         leaderless_since, self._leaderless_since = self._leaderless_since, None
-        if not by["reads"]:
-            if not any(each.etcd is not None or each.status is Status.GONE for each in voters):
+        if not counts["reads"]:
+            if not any(voter.etcd is not None or voter.status is VoterStatus.GONE for voter in voters):
                 # No member is reporting, so the state is unknown. Reports that hosts are dead may come from a peer that
                 # is cut off itself.
-                return Tally(Outcome.NONE_HEARD)
+                return Tally(QuorumOutcome.NONE_HEARD)
             # A member that accepts connections but never answers has started without a quorum.
-            hanging = sum(each.status is Status.VACANT and each.absence == "stuck" for each in voters)
-            if by["unheard"] - hanging >= majority:
-                return Tally(Outcome.FEW_HEARD)
+            hanging = sum(voter.status is VoterStatus.VACANT and voter.absence == "stuck" for voter in voters)
+            if counts["unheard"] - hanging >= majority:
+                return Tally(QuorumOutcome.FEW_HEARD)
             self._leaderless_since = now if leaderless_since is None else leaderless_since
-            lasted = now - self._leaderless_since
+            leaderless_s = now - self._leaderless_since
             was_lost = self._verdict is not None and self._verdict.state == "lost"
-            lost = count - by["failing"] < majority or lasted >= self.election_timers.election_limit_s or was_lost
-            return Tally(Outcome.LOST if lost else Outcome.LEADERLESS, 0, leaderless_s=lasted)
-        if count - by["unheard"] < majority:
-            return Tally(Outcome.FEW_READ)
-        margin = max(by["reads"] - majority, 0)
+            lost = (
+                count - counts["failing"] < majority
+                or leaderless_s >= self.election_timers.election_limit_s
+                or was_lost
+            )
+            return Tally(QuorumOutcome.LOST if lost else QuorumOutcome.LEADERLESS, 0, leaderless_s=leaderless_s)
+        if count - counts["unheard"] < majority:
+            return Tally(QuorumOutcome.FEW_READ)
+        margin = max(counts["reads"] - majority, 0)
         leader = self._name(self._leadership[0]) if self._leadership is not None else None
         churn = tuple(at for at in self._churn if at > now - _CHURN_WINDOW_S)
         if len(churn) >= _CHURN_CHANGES:
-            return Tally(Outcome.CHURNING, margin, leader, churn)
+            return Tally(QuorumOutcome.CHURNING, margin, leader, churn)
         if margin or count == 1:
-            return Tally(Outcome.HEALTHY if margin else Outcome.SINGLE, margin, leader)
-        return Tally(Outcome.MARGIN_UNKNOWN) if any(each.excused for each in voters) else Tally(Outcome.NO_MARGIN, 0)
+            return Tally(QuorumOutcome.HEALTHY if margin else QuorumOutcome.SINGLE, margin, leader)
+        return (
+            Tally(QuorumOutcome.MARGIN_UNKNOWN)
+            if any(voter.excused for voter in voters)
+            else Tally(QuorumOutcome.NO_MARGIN, 0)
+        )
 
 
-def _facts(
-    tally: Tally, voters: list[Voter], causes: Causes, attentions: list[Attention], severity: Severity, timers: Timers
+def _build_facts(
+    tally: Tally,
+    voters: list[Voter],
+    causes: QuorumCauses,
+    findings: list[EtcdFinding],
+    severity: Severity,
+    timers: EtcdTimers,
 ) -> QuorumFacts:
     """Build the facts for the quorum verdict.
 
-    `attentions` must be ranked. `severity` is that of the quorum state alone.
+    `findings` must be ranked. `severity` is that of the quorum state alone.
     """
-    cause = leading = ranking.leading(severity, attentions)
-    if leading is None and not any(each.status is Status.NODE_DOWN for each in voters):
-        cause = next((each for each in attentions if isinstance(each, Expiring) and each.stage is Stage.EXPIRED), None)
-    others = [text.with_remedy(each) for each in attentions if each is not cause]
+    cause = leading = ranking.leading_finding(severity, findings)
+    if leading is None and not any(each.status is VoterStatus.NODE_DOWN for each in voters):
+        cause = next(
+            (each for each in findings if isinstance(each, ExpiringCertificate) and each.stage is ExpiryStage.EXPIRED),
+            None,
+        )
+    others = [text.with_remedy(each) for each in findings if each is not cause]
     if leading is not None and severity is Severity.WARNING:
         others.insert(0, text.state_summary(tally, voters))
     return QuorumFacts(
         brief=text.brief(tally, voters, cause),
         remedy=text.remedy(cause),
-        problems=tuple(sorted(set(map(ranking.code, attentions)))),
+        problems=tuple(sorted(set(map(ranking.finding_code, findings)))),
         leader_changes=len(tally.churn),
         unexplained=bool(tally.churn) and not causes.found,
         stopped=tuple(each.name for each in voters if each.absence == "stopped"),
         stuck=tuple(each.name for each in voters if each.absence == "stuck"),
         unheard=tuple(each.name for each in voters if each.unreported),
-        unmoved=next((text.attention_brief(each) for each in attentions if isinstance(each, Unmoved)), ""),
-        alone=isinstance(leading, Alarm | NearQuota | Unmoved | Unnamed | Expiring),
+        unmoved=next((text.finding_brief(each) for each in findings if isinstance(each, Unmoved)), ""),
+        alone=isinstance(leading, Alarm | NearQuota | Unmoved | Unnamed | ExpiringCertificate),
         finding_leads=leading is not None,
         others=tuple(others),
         impact=text.impact(leading),
-        write_alarms=tuple(
-            sorted({each.kind for each in attentions if isinstance(each, Alarm) and each.refuses_writes})
-        ),
+        write_alarms=tuple(sorted({each.kind for each in findings if isinstance(each, Alarm) and each.refuses_writes})),
         oom_killed=tuple(each.name for each in voters if each.oom_killed),
         election_limit_s=timers.election_limit_s,
     )
 
 
-def _told(state: NodeState) -> Etcd | None:
+def _last_etcd_report(state: NodeState) -> Etcd | None:
     return state.report.etcd if state.report is not None else None
 
 
-def _heard(fleet: Fleet, state: NodeState, now: float) -> Etcd | None:
+def _fresh_etcd_report(fleet: Fleet, state: NodeState, now: float) -> Etcd | None:
     """Return the node's report on its etcd member, or None if the node's reports are late."""
-    return _told(state) if fleet.is_fresh(state, now) else None
+    return _last_etcd_report(state) if fleet.is_fresh(state, now) else None
 
 
-def _stand(fleet: Fleet, name: str, state: NodeState | None, answered: dict[str, str], now: float) -> Voter:
+def _classify_voter(fleet: Fleet, name: str, state: NodeState | None, answered: dict[str, str], now: float) -> Voter:
     """Determine the status of one voting member.
 
     `answered` maps each node to the agent session in which its member last answered.
     """
     if state is None:
-        return Voter(name, None, Status.NO_AGENT)
-    node, etcd = state.name, _heard(fleet, state, now)
+        return Voter(name, None, VoterStatus.NO_AGENT)
+    node, etcd = state.name, _fresh_etcd_report(fleet, state, now)
     if etcd is None:
-        return Voter(name, node, _unreported(fleet, state, now))
+        return Voter(name, node, _unreported_status(fleet, state, now))
     if etcd.answering:
-        return Voter(name, node, _answering(etcd), etcd)
+        return Voter(name, node, _answering_status(etcd), etcd)
     if etcd.absence == "unasked":
-        return Voter(name, node, Status.UNASKED, etcd)
+        return Voter(name, node, VoterStatus.UNASKED, etcd)
     gone = etcd.absence == "gone" or (not etcd.absence and answered.get(node) == state.session)
-    status = Status.GONE if gone else Status.VACANT
-    return Voter(name, node, status, etcd, members.absence(etcd), state.oom.keeps_down(ETCD))
+    status = VoterStatus.GONE if gone else VoterStatus.VACANT
+    return Voter(name, node, status, etcd, members.absence_reason(etcd), state.oom.is_still_down(ETCD))
 
 
-def _unreported(fleet: Fleet, state: NodeState, now: float) -> Status:
-    if state.said_goodbye:
-        return Status.AGENT_STOPPED
+def _unreported_status(fleet: Fleet, state: NodeState, now: float) -> VoterStatus:
+    if state.stopped_cleanly:
+        return VoterStatus.AGENT_STOPPED
     if fleet.is_fresh(state, now):
-        return Status.AGENT_STARTING
+        return VoterStatus.AGENT_STARTING
     since = fleet.session_at
     if since is not None and (state.report_at or 0.0) < since and now - since <= fleet.silent_after(state):
-        return Status.AWAITED
-    return Status.NODE_DOWN if witnesses(fleet, state.name, now)[0] is False else Status.AGENT_SILENT
+        return VoterStatus.AWAITED
+    return VoterStatus.NODE_DOWN if check_peers(fleet, state.name, now)[0] is False else VoterStatus.AGENT_SILENT
 
 
-def _answering(etcd: Etcd) -> Status:
+def _answering_status(etcd: Etcd) -> VoterStatus:
     if etcd.age_s > etcd.patience_s:
         # The agent would have timed out on a frozen member by now, so it is the agent itself that is stuck.
-        return Status.STALE
-    fails = etcd.read_s is None and etcd.read_error not in ("", Phrase.UNTRIED)
-    if fails and etcd.read_error.endswith(Phrase.ELECTED):
-        return Status.NEW_LEADER
+        return VoterStatus.STALE
+    fails = etcd.read_s is None and etcd.read_error not in ("", EtcdError.UNTRIED)
+    if fails and etcd.read_error.endswith(EtcdError.ELECTED):
+        return VoterStatus.NEW_LEADER
     if not etcd.leader_id and etcd.term is not None:
-        return Status.NO_LEADER_NO_READS if fails else Status.NO_LEADER
+        return VoterStatus.NO_LEADER_NO_READS if fails else VoterStatus.NO_LEADER
     if etcd.read_s is None:
-        return Status.READS_FAIL if fails else Status.UNTRIED
-    return Status.READS
+        return VoterStatus.READS_FAIL if fails else VoterStatus.UNTRIED
+    return VoterStatus.READS
 
 
-def _match(member: EtcdMember, nodes: list[NodeState]) -> str:
+def _match_node(member: EtcdMember, nodes: list[NodeState]) -> str:
     """Find a member's node by name or peer address, for a member whose ID no agent reported. Return "" if none fits."""
     for state in nodes:
         if state.name in (member.name, _K3S_SUFFIX.sub("", member.name)):

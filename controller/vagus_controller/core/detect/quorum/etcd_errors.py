@@ -5,7 +5,7 @@ from __future__ import annotations
 from enum import StrEnum
 
 
-class Phrase(StrEnum):
+class EtcdError(StrEnum):
     # Sent by an agent before its first etcd read, so it means neither success nor failure.
     UNTRIED = "not tried yet"
     # etcd's error for reads that were pending during a leader election. The next read succeeds.

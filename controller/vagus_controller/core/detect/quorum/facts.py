@@ -5,18 +5,18 @@ from __future__ import annotations
 from enum import Enum, auto
 from typing import Final, Literal, NamedTuple
 
-from vagus_controller.core.detect.certificates.facts import Expiring
+from vagus_controller.core.detect.certificates.facts import ExpiringCertificate
 from vagus_protocol.messages import Etcd, Link
 
 _ROUND_TRIPS_IN_ELECTION: Final = 10.0
-_HEARTBEATS: Final = 2.0
+_MAX_RTT_HEARTBEATS: Final = 2.0
 # An etcd member waits one to two election timeouts before it asks for votes, and waits again after a split vote.
 _TIMEOUTS_PER_ROUND: Final = 2.0
-_ROUNDS: Final = 2.0
+_ELECTION_ROUNDS: Final = 2.0
 # The default interval at which an agent polls its etcd member and reports. It is also the timeout for a read.
 _POLL_S: Final = 2.0
 # At this packet loss, three consecutive etcd messages are lost every few minutes.
-LOSS: Final = 0.05
+MAX_LOSS: Final = 0.05
 # The alarms that make etcd refuse writes.
 NOSPACE: Final = "NOSPACE"
 CORRUPT: Final = "CORRUPT"
@@ -24,24 +24,24 @@ CORRUPT: Final = "CORRUPT"
 # The condition of an etcd member. "reads": it is part of a quorum. "electing": it responds, but has no leader or a very
 # new one. "failing": it cannot read, does not respond, or peers see its host as dead. "unheard": there is not enough
 # information.
-Standing = Literal["reads", "electing", "failing", "unheard"]
+VoterCondition = Literal["reads", "electing", "failing", "unheard"]
 Absence = Literal["", "stopped", "stuck"]
 
 
-class Timers(NamedTuple):
+class EtcdTimers(NamedTuple):
     """etcd's --heartbeat-interval and --election-timeout."""
 
     heartbeat_s: float
     election_s: float
 
     @property
-    def round_trip_s(self) -> float:
-        return min(_HEARTBEATS * self.heartbeat_s, self.election_s / _ROUND_TRIPS_IN_ELECTION)
+    def max_rtt_s(self) -> float:
+        return min(_MAX_RTT_HEARTBEATS * self.heartbeat_s, self.election_s / _ROUND_TRIPS_IN_ELECTION)
 
     @property
     def election_limit_s(self) -> float:
         """Return how long an ordinary election can appear in the reports, including one split vote."""
-        return _ROUNDS * _TIMEOUTS_PER_ROUND * self.election_s + _POLL_S
+        return _ELECTION_ROUNDS * _TIMEOUTS_PER_ROUND * self.election_s + _POLL_S
 
     @property
     def split_limit_s(self) -> float:
@@ -49,7 +49,7 @@ class Timers(NamedTuple):
         return self.election_limit_s + _POLL_S
 
     @property
-    def election_shows_s(self) -> float:
+    def election_visible_s(self) -> float:
         """Return how long it takes until the reports show whether a fault has caused an election."""
         return _TIMEOUTS_PER_ROUND * self.election_s + 3 * _POLL_S
 
@@ -59,7 +59,7 @@ class Timers(NamedTuple):
         return _TIMEOUTS_PER_ROUND * self.election_s <= _POLL_S
 
 
-class Status(Enum):
+class VoterStatus(Enum):
     """The status of a voting etcd member."""
 
     READS = auto()
@@ -84,16 +84,16 @@ class Status(Enum):
     AWAITED = auto()
 
 
-_ANSWERING: Final[dict[Status, Standing]] = {
-    Status.READS: "reads",
-    Status.NEW_LEADER: "electing",
-    Status.NO_LEADER: "electing",
-    Status.READS_WAIT: "electing",
-    Status.NO_LEADER_NO_READS: "failing",
-    Status.READS_FAIL: "failing",
-    Status.UNTRIED: "unheard",
+_ANSWERING: Final[dict[VoterStatus, VoterCondition]] = {
+    VoterStatus.READS: "reads",
+    VoterStatus.NEW_LEADER: "electing",
+    VoterStatus.NO_LEADER: "electing",
+    VoterStatus.READS_WAIT: "electing",
+    VoterStatus.NO_LEADER_NO_READS: "failing",
+    VoterStatus.READS_FAIL: "failing",
+    VoterStatus.UNTRIED: "unheard",
 }
-_MISSING: Final = (Status.GONE, Status.OTHER_MEMBER, Status.NODE_DOWN)
+_MISSING: Final = (VoterStatus.GONE, VoterStatus.OTHER_MEMBER, VoterStatus.NODE_DOWN)
 
 
 class Voter(NamedTuple):
@@ -101,14 +101,14 @@ class Voter(NamedTuple):
 
     name: str
     node: str | None
-    status: Status
+    status: VoterStatus
     report: Etcd | None = None
     absence: Absence = ""
     # The member stopped at about the same time as an OOM kill on its node.
     oom_killed: bool = False
 
     @property
-    def standing(self) -> Standing:
+    def condition(self) -> VoterCondition:
         return _ANSWERING.get(self.status) or ("failing" if self.status in _MISSING else "unheard")
 
     @property
@@ -119,14 +119,14 @@ class Voter(NamedTuple):
     @property
     def excused(self) -> bool:
         """Whether the member may be healthy, and only the controller or agent is to blame for the missing data."""
-        return self.status in (Status.UNASKED, Status.AWAITED)
+        return self.status in (VoterStatus.UNASKED, VoterStatus.AWAITED)
 
     @property
     def unreported(self) -> bool:
-        return self.standing == "unheard" and self.status is not Status.VACANT and not self.excused
+        return self.condition == "unheard" and self.status is not VoterStatus.VACANT and not self.excused
 
 
-class Outcome(Enum):
+class QuorumOutcome(Enum):
     NO_ETCD = auto()
     HEALTHY = auto()
     SINGLE = auto()
@@ -147,7 +147,7 @@ class Tally(NamedTuple):
     changes.
     """
 
-    outcome: Outcome
+    outcome: QuorumOutcome
     margin: int | None = None
     leader: str | None = None
     churn: tuple[float, ...] = ()
@@ -157,7 +157,7 @@ class Tally(NamedTuple):
 # --- causes of quorum problems ---------------------------------------------------------------------------------------
 
 
-class Blamed(NamedTuple):
+class BlamedLink(NamedTuple):
     """A link ("a--b/path") that is too slow or lossy for etcd's timers. Only the offending measurements are set."""
 
     subject: str
@@ -166,7 +166,7 @@ class Blamed(NamedTuple):
     relayed: bool
 
 
-class Impaired(NamedTuple):
+class ImpairedLink(NamedTuple):
     """An impaired link, as measured by `node`."""
 
     subject: str
@@ -175,20 +175,20 @@ class Impaired(NamedTuple):
     relayed: bool
 
 
-class Starved(NamedTuple):
+class StarvedMember(NamedTuple):
     """A node whose etcd member is short of a resource.
 
-    Depending on `by`, `value` is the seconds per disk request, the fraction of time under I/O pressure, the tasks per
-    core, or the fraction of memory in use.
+    Depending on `resource`, `value` is the seconds per disk request, the fraction of time under I/O pressure, the tasks
+    per core, or the fraction of memory in use.
     """
 
     node: str
-    by: Literal["disk", "pressure", "cpu", "memory"]
+    resource: Literal["disk", "pressure", "cpu", "memory"]
     value: float
     device: str = ""
 
 
-class Missing(NamedTuple):
+class MissingVoter(NamedTuple):
     """A voter that is outside the quorum.
 
     `reached` and `unreached` are the paths on which peers can and cannot reach its node. `full_mount` is a full file
@@ -201,15 +201,15 @@ class Missing(NamedTuple):
     full_mount: str | None
 
 
-class Causes(NamedTuple):
-    blamed: tuple[Blamed, ...] = ()
-    starved: tuple[Starved, ...] = ()
-    missing: tuple[Missing, ...] = ()
-    impaired: tuple[Impaired, ...] = ()
+class QuorumCauses(NamedTuple):
+    blamed: tuple[BlamedLink, ...] = ()
+    starved: tuple[StarvedMember, ...] = ()
+    missing: tuple[MissingVoter, ...] = ()
+    impaired: tuple[ImpairedLink, ...] = ()
 
     @property
     def found(self) -> bool:
-        return bool(self.blamed or self.starved or any(each.reached or each.unreached for each in self.missing))
+        return bool(self.blamed or self.starved or any(member.reached or member.unreached for member in self.missing))
 
 
 # --- findings that are independent of the quorum's state -------------------------------------------------------------
@@ -294,5 +294,5 @@ class PastChange(NamedTuple):
     age_s: float
 
 
-Attention = Alarm | NearQuota | Stranger | Split | Unmoved | Unnamed | Expiring
-Note = Attention | Impaired | Learner | PastChange
+EtcdFinding = Alarm | NearQuota | Stranger | Split | Unmoved | Unnamed | ExpiringCertificate
+EtcdNote = EtcdFinding | ImpairedLink | Learner | PastChange

@@ -10,26 +10,28 @@ from vagus_protocol.messages import Etcd
 
 _DEFAULT_QUOTA_BYTES: Final = 2 * 2**30
 # Fractions of etcd's quota at which the warning starts and clears.
-_WARN: Final = 0.8
-_CLEAR: Final = 0.75
+_WARN_RATIO: Final = 0.8
+_CLEAR_RATIO: Final = 0.75
 # etcd exceeds its quota only slightly, so a database above this multiple of the default proves that the quota was
 # raised.
-_OVERSHOOT: Final = 1.05
+_MAX_OVERSHOOT_RATIO: Final = 1.05
 
 
-class QuotaWatch:
+class QuotaMonitor:
     def __init__(self) -> None:
-        self._full: dict[str, NearQuota] = {}
+        self._near_quota: dict[str, NearQuota] = {}
 
     def check(self, members: Mapping[str, Etcd | None]) -> list[NearQuota]:
         """Return a finding for the fullest member, if it is close to its quota. A silent member keeps its finding."""
-        before, self._full = self._full, {}
+        previous, self._near_quota = self._near_quota, {}
         for node, etcd in members.items():
             if etcd is None or etcd.db_bytes is None:
-                if node in before:
-                    self._full[node] = before[node]
+                if node in previous:
+                    self._near_quota[node] = previous[node]
                 continue
-            found = NearQuota(node, etcd.db_bytes, etcd.quota_bytes or _DEFAULT_QUOTA_BYTES, not etcd.quota_bytes)
-            if found.used >= (_CLEAR if node in before else _WARN) and not (found.assumed and found.used > _OVERSHOOT):
-                self._full[node] = found
-        return sorted(self._full.values(), key=lambda each: (-each.used, each.node))[:1]
+            finding = NearQuota(node, etcd.db_bytes, etcd.quota_bytes or _DEFAULT_QUOTA_BYTES, not etcd.quota_bytes)
+            if finding.used >= (_CLEAR_RATIO if node in previous else _WARN_RATIO) and not (
+                finding.assumed and finding.used > _MAX_OVERSHOOT_RATIO
+            ):
+                self._near_quota[node] = finding
+        return sorted(self._near_quota.values(), key=lambda each: (-each.used, each.node))[:1]

@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from vagus_controller.core.detect.certificates.facts import Expiring
+from vagus_controller.core.detect.certificates.facts import ExpiringCertificate
 from vagus_controller.core.detect.quorum import members
-from vagus_controller.core.detect.quorum.facts import CORRUPT, NOSPACE, Alarm, Attention
+from vagus_controller.core.detect.quorum.facts import CORRUPT, NOSPACE, Alarm, EtcdFinding
 from vagus_controller.core.detect.verdict import RANK
 from vagus_controller.models.records import Severity
 
@@ -20,23 +20,23 @@ _ORDER: Final = (
 )
 
 
-def code(found: Attention) -> str:
+def finding_code(finding: EtcdFinding) -> str:
     """Return the stable code of a finding, as stored with incidents."""
-    return (found.stage.name if isinstance(found, Expiring) else type(found).__name__).lower()
+    return (finding.stage.name if isinstance(finding, ExpiringCertificate) else type(finding).__name__).lower()
 
 
-def ranked(attentions: Iterable[Attention]) -> list[Attention]:
+def rank_findings(findings: Iterable[EtcdFinding]) -> list[EtcdFinding]:
     """Return the findings, the most serious first."""
 
-    def rank(found: Attention) -> tuple[int, int]:
-        name = found.kind if isinstance(found, Alarm) and found.refuses_writes else code(found)
-        return -RANK.index(members.severity(found)), _ORDER.index(name)
+    def rank(finding: EtcdFinding) -> tuple[int, int]:
+        name = finding.kind if isinstance(finding, Alarm) and finding.refuses_writes else finding_code(finding)
+        return -RANK.index(members.finding_severity(finding)), _ORDER.index(name)
 
-    return sorted(attentions, key=rank)
+    return sorted(findings, key=rank)
 
 
-def leading(state_severity: Severity, attentions: Sequence[Attention]) -> Attention | None:
+def leading_finding(state_severity: Severity, findings: Sequence[EtcdFinding]) -> EtcdFinding | None:
     """Return the first of the ranked findings if it is more serious than the state of the quorum."""
-    if attentions and RANK.index(members.severity(attentions[0])) > RANK.index(state_severity):
-        return attentions[0]
+    if findings and RANK.index(members.finding_severity(findings[0])) > RANK.index(state_severity):
+        return findings[0]
     return None

@@ -6,63 +6,63 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from vagus_controller.core.detect.certificates import text as certificates
-from vagus_controller.core.detect.certificates.facts import Expiring
+from vagus_controller.core.detect.certificates.facts import ExpiringCertificate
 from vagus_controller.core.detect.quorum.facts import (
     CORRUPT,
-    LOSS,
+    MAX_LOSS,
     NOSPACE,
     Absence,
     Alarm,
-    Attention,
-    Blamed,
-    Causes,
-    Impaired,
+    BlamedLink,
+    EtcdFinding,
+    EtcdNote,
+    EtcdTimers,
+    ImpairedLink,
     Learner,
     MemberChange,
-    Missing,
+    MissingVoter,
     NearQuota,
-    Note,
-    Outcome,
     PastChange,
+    QuorumCauses,
+    QuorumOutcome,
     Split,
-    Standing,
-    Starved,
-    Status,
+    StarvedMember,
     Stranger,
     Tally,
-    Timers,
     Unmoved,
     Unnamed,
     Voter,
+    VoterCondition,
+    VoterStatus,
 )
 from vagus_controller.models.durations import seconds
-from vagus_controller.models.phrases import ms, some
+from vagus_controller.models.phrases import format_ms, limit_lines
 
 _STATUS: Final = {
-    Status.NEW_LEADER: "answers, and its leader has just changed",
-    Status.NO_LEADER: "answers, but has no leader",
-    Status.NO_LEADER_NO_READS: "no leader, and reads fail: {error}",
-    Status.READS_FAIL: "reads fail: {error}",
-    Status.READS_WAIT: "reads fail, perhaps because of an election: {error}",
-    Status.UNTRIED: "answers, but no read was tried yet",
-    Status.GONE: "does not answer: {reason}",
-    Status.VACANT: "does not answer: {reason}",
-    Status.UNASKED: "cannot be queried: {reason}",
-    Status.STALE: "its last response is {age} old",
-    Status.OTHER_MEMBER: "its node runs another member",
-    Status.NODE_DOWN: "its agent is silent and no peer reaches the node",
-    Status.NO_AGENT: "no agent of this fleet reports it",
-    Status.AGENT_STOPPED: "its agent was stopped",
-    Status.AGENT_STARTING: "its agent does not report etcd yet",
-    Status.AGENT_SILENT: "its agent is silent",
-    Status.AWAITED: "no report since the controller connected",
+    VoterStatus.NEW_LEADER: "answers, and its leader has just changed",
+    VoterStatus.NO_LEADER: "answers, but has no leader",
+    VoterStatus.NO_LEADER_NO_READS: "no leader, and reads fail: {error}",
+    VoterStatus.READS_FAIL: "reads fail: {error}",
+    VoterStatus.READS_WAIT: "reads fail, perhaps because of an election: {error}",
+    VoterStatus.UNTRIED: "answers, but no read was tried yet",
+    VoterStatus.GONE: "does not answer: {reason}",
+    VoterStatus.VACANT: "does not answer: {reason}",
+    VoterStatus.UNASKED: "cannot be queried: {reason}",
+    VoterStatus.STALE: "its last response is {age} old",
+    VoterStatus.OTHER_MEMBER: "its node runs another member",
+    VoterStatus.NODE_DOWN: "its agent is silent and no peer reaches the node",
+    VoterStatus.NO_AGENT: "no agent of this fleet reports it",
+    VoterStatus.AGENT_STOPPED: "its agent was stopped",
+    VoterStatus.AGENT_STARTING: "its agent does not report etcd yet",
+    VoterStatus.AGENT_SILENT: "its agent is silent",
+    VoterStatus.AWAITED: "no report since the controller connected",
 }
-_WHY_MISSING: Final[dict[Status | Absence, str]] = {
+_WHY_MISSING: Final[dict[VoterStatus | Absence, str]] = {
     "stopped": "not running",
     "stuck": "frozen, short of CPU, or unable to join",
-    Status.STALE: "frozen, or its agent is frozen",
-    Status.OTHER_MEMBER: "runs another member",
-    Status.NODE_DOWN: "missing",
+    VoterStatus.STALE: "frozen, or its agent is frozen",
+    VoterStatus.OTHER_MEMBER: "runs another member",
+    VoterStatus.NODE_DOWN: "missing",
 }
 OOM_KILLED: Final = "probably killed for lack of memory"
 WRITES_REFUSED: Final = "writes are refused"
@@ -82,44 +82,50 @@ _CHANGES: Final = {
     "removed": "{name} was removed from the cluster (member {member_id})",
     "promoted": "{name} was promoted from learner to voter",
 }
-_HEALTHY: Final = (Outcome.HEALTHY, Outcome.SINGLE)
-_FAILING: Final = (Outcome.NO_MARGIN, Outcome.LEADERLESS, Outcome.LOST)
+_HEALTHY: Final = (QuorumOutcome.HEALTHY, QuorumOutcome.SINGLE)
+_FAILING: Final = (QuorumOutcome.NO_MARGIN, QuorumOutcome.LEADERLESS, QuorumOutcome.LOST)
 
 
 def reason(
-    tally: Tally, voters: Sequence[Voter], causes: Causes, attentions: Iterable[Attention], *, finding_leads: bool
+    tally: Tally, voters: Sequence[Voter], causes: QuorumCauses, findings: Iterable[EtcdFinding], *, finding_leads: bool
 ) -> str:
     parts = [_headline(tally, voters)]
-    missing = [f"{each.voter.name}: {why}" for each in causes.missing if (why := _why_missing(each))]
-    churning = tally.outcome is Outcome.CHURNING
+    missing = [
+        f"{member.voter.name}: {explanation}" for member in causes.missing if (explanation := _why_missing(member))
+    ]
+    churning = tally.outcome is QuorumOutcome.CHURNING
     if missing and tally.outcome in (*_HEALTHY, *_FAILING):
-        parts[0] += f" ({'; '.join(some(missing, 4))})"
+        parts[0] += f" ({'; '.join(limit_lines(missing, 4))})"
     elif causes.blamed and (churning or tally.outcome in _FAILING):
         parts.append(f"{'; '.join(map(_blamed, causes.blamed[:2]))}: more than etcd's timers tolerate")
     elif churning:
         nothing = "the members' links, disks and load do not explain it: check etcd's log"
         parts.append(next(iter(_machines(causes)), nothing))
-    findings = list(map(describe, attentions))
+    descriptions = list(map(describe, findings))
     first = 1 if finding_leads else 0
-    return "; ".join((*findings[:first], *parts, *findings[first:]))
+    return "; ".join((*descriptions[:first], *parts, *descriptions[first:]))
 
 
 def evidence(
-    voters: Sequence[Voter], causes: Causes, timers: Timers, notes: Iterable[Note], attentions: Iterable[Attention]
+    voters: Sequence[Voter],
+    causes: QuorumCauses,
+    timers: EtcdTimers,
+    notes: Iterable[EtcdNote],
+    findings: Iterable[EtcdFinding],
 ) -> tuple[str, ...]:
     limits = (
-        f"etcd's heartbeat of {ms(timers.heartbeat_s)} and election timeout of {ms(timers.election_s)} tolerate "
-        f"{ms(timers.round_trip_s)} and {LOSS:.0%}"
+        f"etcd's heartbeat of {format_ms(timers.heartbeat_s)} and election timeout of {format_ms(timers.election_s)} tolerate "
+        f"{format_ms(timers.max_rtt_s)} and {MAX_LOSS:.0%}"
     )
     lines = [f"{voter.name}: {_status(voter)}" for voter in voters]
-    lines += [f"{_blamed(each)}; {limits}" for each in causes.blamed]
+    lines += [f"{_blamed(link)}; {limits}" for link in causes.blamed]
     lines += [*_machines(causes), *map(describe, notes)]
     # The remedies come first, so that a long list does not cut them off.
-    return some([*map(with_remedy, attentions), *lines], 24)
+    return limit_lines([*map(with_remedy, findings), *lines], 24)
 
 
-def with_remedy(found: Attention) -> str:
-    return f"{describe(found)}: {remedy(found)}"
+def with_remedy(finding: EtcdFinding) -> str:
+    return f"{describe(finding)}: {remedy(finding)}"
 
 
 def state_summary(tally: Tally, voters: Sequence[Voter]) -> str:
@@ -127,10 +133,10 @@ def state_summary(tally: Tally, voters: Sequence[Voter]) -> str:
     return _headline(tally, voters)
 
 
-def impact(found: Attention | None) -> str:
+def impact(finding: EtcdFinding | None) -> str:
     """Return what the finding means for etcd's clients, or "" if it does not affect them yet."""
-    match found:
-        case Alarm() if found.refuses_writes:
+    match finding:
+        case Alarm() if finding.refuses_writes:
             return f"{WRITES_REFUSED}, so nothing that etcd stores can change"
         case NearQuota():
             return "etcd works, but will refuse writes when its database reaches the quota"
@@ -139,28 +145,28 @@ def impact(found: Attention | None) -> str:
     return ""
 
 
-def brief(tally: Tally, voters: Sequence[Voter], cause: Attention | None) -> str:
+def brief(tally: Tally, voters: Sequence[Voter], cause: EtcdFinding | None) -> str:
     """Return a short form of the quorum's reason. If `cause` is given, describe that instead of the members."""
     if cause is not None:
-        return attention_brief(cause)
+        return finding_brief(cause)
     return _trouble(voters) if tally.outcome in _HEALTHY else _headline(tally, voters)
 
 
-def attention_brief(found: Attention) -> str:
-    match found:
+def finding_brief(finding: EtcdFinding) -> str:
+    match finding:
         case Alarm(name):
             return f"alarm {name}"
         case NearQuota():
             return "its database is close to its quota"
         case Unmoved(_, paths):
-            whose = f"addresses that only {' or '.join(paths)} carries" if paths else "Tailscale addresses"
-            return f"its members use {whose}, which cannot fail over"
-        case Expiring():
-            return certificates.brief(found)
-    return describe(found)
+            addresses = f"addresses that only {' or '.join(paths)} carries" if paths else "Tailscale addresses"
+            return f"its members use {addresses}, which cannot fail over"
+        case ExpiringCertificate():
+            return certificates.brief(finding)
+    return describe(finding)
 
 
-def describe(note: Note) -> str:
+def describe(note: EtcdNote) -> str:
     match note:
         case Alarm(name):
             return f"alarm {name}{_alarm(name)[0]}"
@@ -176,23 +182,23 @@ def describe(note: Note) -> str:
                 f"split view: {', '.join(names)} {'follows' if len(names) == 1 else 'follow'} {leader} at term {term}"
             )
         case Unmoved(addresses, _):
-            return f"{attention_brief(note)} ({', '.join(some(list(addresses), 3))})"
+            return f"{finding_brief(note)} ({', '.join(limit_lines(list(addresses), 3))})"
         case Unnamed(node, where, address):
             return f"the certificate of {node} at {where} does not include the service address {address}"
-        case Expiring():
+        case ExpiringCertificate():
             return certificates.describe(note)
-        case Impaired(subject, node, link, relayed):
-            how = f"relayed ({link.relay.value})" if relayed and link.relay else link.state.value
-            return f"{subject}: {node} sees it {how}" + (f": {link.reason}" if link.reason else "")
+        case ImpairedLink(subject, node, link, relayed):
+            state = f"relayed ({link.relay.value})" if relayed and link.relay else link.state.value
+            return f"{subject}: {node} sees it {state}" + (f": {link.reason}" if link.reason else "")
         case Learner(name, behind):
-            how = "does not answer" if behind is None else f"{behind} entries behind"
-            return f"{name} is a learner, {how}: it does not vote"
+            state = "does not answer" if behind is None else f"{behind} entries behind"
+            return f"{name} is a learner, {state}: it does not vote"
         case PastChange(change, age_s):
             return f"{member_change(change)}, {seconds(age_s)} ago"
 
 
-def remedy(found: Attention | None) -> str:
-    match found:
+def remedy(finding: EtcdFinding | None) -> str:
+    match finding:
         case Alarm(name):
             return _alarm(name)[1]
         case NearQuota():
@@ -207,8 +213,8 @@ def remedy(found: Attention | None) -> str:
             )
         case Unnamed(node, _, address):
             return f"{node}: reissue it with {address} as a subject alternative name"
-        case Expiring():
-            return certificates.remedy(found)
+        case ExpiringCertificate():
+            return certificates.remedy(finding)
     return ""
 
 
@@ -225,102 +231,107 @@ def _headline(tally: Tally, voters: Sequence[Voter]) -> str:
     read, tail = f"{len(readers)} of {total} members serve reads", f"; {trouble}" if trouble else ""
     leader, churn = tally.leader or "unknown", tally.churn
     match tally.outcome:
-        case Outcome.NO_ETCD:
+        case QuorumOutcome.NO_ETCD:
             return "no node runs etcd"
-        case Outcome.HEALTHY:
+        case QuorumOutcome.HEALTHY:
             return f"{read}, {tally.margin} more may fail, leader {leader}{tail}"
-        case Outcome.SINGLE:
+        case QuorumOutcome.SINGLE:
             return f"the only member serves reads, but a single member tolerates no failure{tail}"
-        case Outcome.NO_MARGIN:
+        case QuorumOutcome.NO_MARGIN:
             return f"{read}: one more failure loses quorum{tail}"
-        case Outcome.LEADERLESS:
+        case QuorumOutcome.LEADERLESS:
             return (
                 f"no leader for {seconds(tally.leaderless_s)}: an election is running, or quorum is being lost: "
                 f"{trouble}"
             )
-        case Outcome.CHURNING:
+        case QuorumOutcome.CHURNING:
             every = seconds((churn[-1] - churn[0]) / (len(churn) - 1))
             return f"{len(churn)} leader changes in 5 min (one every {every}), now {leader}{tail}"
-        case Outcome.LOST:
+        case QuorumOutcome.LOST:
             return f"none of {total} members serves reads, and {total // 2 + 1} must agree: {trouble}"
-        case Outcome.NONE_HEARD:
+        case QuorumOutcome.NONE_HEARD:
             return f"none of {total} members is reporting: {trouble}"
-        case Outcome.FEW_HEARD:
+        case QuorumOutcome.FEW_HEARD:
             return f"only {total - len(_names(voters, 'unheard'))} of {total} members are reporting: {trouble}"
-        case Outcome.FEW_READ:
+        case QuorumOutcome.FEW_READ:
             return f"reads work through {', '.join(readers)}, but most members are not reporting{tail}"
-        case Outcome.MARGIN_UNKNOWN:
+        case QuorumOutcome.MARGIN_UNKNOWN:
             return f"{read}; {'; '.join(_excuses(voters))}"
 
 
-def _names(voters: Sequence[Voter], standing: Standing) -> list[str]:
-    return [each.name for each in voters if each.standing == standing]
+def _names(voters: Sequence[Voter], condition: VoterCondition) -> list[str]:
+    return [voter.name for voter in voters if voter.condition == condition]
 
 
 def _trouble(voters: Sequence[Voter]) -> str:
     """List the etcd members that do not contribute to the quorum, grouped by reason."""
-    reads, vacant = bool(_names(voters, "reads")), [each.name for each in voters if each.status is Status.VACANT]
-    killed = [each.name for each in voters if each.oom_killed]
+    reads, vacant = (
+        bool(_names(voters, "reads")),
+        [voter.name for voter in voters if voter.status is VoterStatus.VACANT],
+    )
+    killed = [voter.name for voter in voters if voter.oom_killed]
     vacant = [name for name in vacant if name not in killed]
-    wrong = (
+    groups = (
         (killed, OOM_KILLED),
         ([name for name in _names(voters, "failing") if name not in killed] + vacant * reads, "failing"),
         (_names(voters, "electing"), "without a leader"),
         (vacant * (not reads), "never answered: etcd is down there, or etcd.endpoint is wrong"),
-        ([each.name for each in voters if each.unreported], "unheard"),
+        ([voter.name for voter in voters if voter.unreported], "unheard"),
     )
-    return "; ".join((*(f"{', '.join(names)} {how}" for names, how in wrong if names), *_excuses(voters)))
+    return "; ".join((*(f"{', '.join(names)} {label}" for names, label in groups if names), *_excuses(voters)))
 
 
 def _excuses(voters: Sequence[Voter]) -> tuple[str, ...]:
-    whose: dict[str, list[str]] = {}
+    by_status: dict[str, list[str]] = {}
     for voter in voters:
         if voter.excused:
-            whose.setdefault(_status(voter), []).append(voter.name)
-    return some([f"{', '.join(names)} {excuse}" for excuse, names in whose.items()], 2)
+            by_status.setdefault(_status(voter), []).append(voter.name)
+    return limit_lines([f"{', '.join(names)} {excuse}" for excuse, names in by_status.items()], 2)
 
 
 def _status(voter: Voter) -> str:
     etcd = voter.report
     if etcd is None:
         return _STATUS[voter.status]
-    if voter.status is Status.READS:
+    if voter.status is VoterStatus.READS:
         detail = f"; {etcd.reason}" if etcd.term is None else f", term {etcd.term}"
         return f"reads in {(etcd.read_s or 0.0) * 1000:.0f} ms{detail}"
     given = etcd.reason or "no reason given"
     return _STATUS[voter.status].format(error=etcd.read_error, reason=given, age=seconds(etcd.age_s))
 
 
-def _blamed(link: Blamed) -> str:
-    figures = [] if link.rtt_s is None else [f"RTT {ms(link.rtt_s)}"]
+def _blamed(link: BlamedLink) -> str:
+    figures = [] if link.rtt_s is None else [f"RTT {format_ms(link.rtt_s)}"]
     figures += [] if link.loss is None else [f"{link.loss:.0%} lost"]
     return f"{link.subject}: {', '.join(figures + ['relayed'] * link.relayed)}"
 
 
-def _machines(causes: Causes) -> list[str]:
-    reached = [f"{each.voter.name}: {paths}" for each in causes.missing if (paths := _reach(each))]
+def _machines(causes: QuorumCauses) -> list[str]:
+    reached = [f"{member.voter.name}: {paths}" for member in causes.missing if (paths := _reachability(member))]
     return [*map(_starved, causes.starved), *reached]
 
 
-def _starved(found: Starved) -> str:
-    match found.by:
+def _starved(finding: StarvedMember) -> str:
+    match finding.resource:
         case "disk":
-            return f"{found.node}: its disk {found.device} takes {ms(found.value)} per request"
+            return f"{finding.node}: its disk {finding.device} takes {format_ms(finding.value)} per request"
         case "pressure":
-            return f"{found.node}: all tasks wait for the disk {found.value:.0%} of the time"
+            return f"{finding.node}: all tasks wait for the disk {finding.value:.0%} of the time"
         case "cpu":
-            return f"{found.node}: {found.value:.0f} tasks are waiting per core"
+            return f"{finding.node}: {finding.value:.0f} tasks are waiting per core"
         case "memory":
-            return f"{found.node}: {found.value:.0%} of its memory is in use"
+            return f"{finding.node}: {finding.value:.0%} of its memory is in use"
 
 
-def _why_missing(found: Missing) -> str:
-    full = f"its file system {found.full_mount} is full" if found.full_mount else ""
-    return ", ".join(filter(None, (_WHY_MISSING.get(found.voter.absence or found.voter.status), full, _reach(found))))
+def _why_missing(finding: MissingVoter) -> str:
+    full = f"its file system {finding.full_mount} is full" if finding.full_mount else ""
+    return ", ".join(
+        filter(None, (_WHY_MISSING.get(finding.voter.absence or finding.voter.status), full, _reachability(finding)))
+    )
 
 
-def _reach(found: Missing) -> str:
-    if found.reached:
-        lost = f", but not via {' or '.join(found.unreached)}" if found.unreached else ""
-        return f"peers reach its node via {' and '.join(found.reached)}{lost}"
-    return f"no peer reaches its node via {' or '.join(found.unreached)}" if found.unreached else ""
+def _reachability(finding: MissingVoter) -> str:
+    if finding.reached:
+        lost = f", but not via {' or '.join(finding.unreached)}" if finding.unreached else ""
+        return f"peers reach its node via {' and '.join(finding.reached)}{lost}"
+    return f"no peer reaches its node via {' or '.join(finding.unreached)}" if finding.unreached else ""
