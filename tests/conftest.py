@@ -12,7 +12,7 @@ from types import FrameType
 
 import pytest
 
-import share
+import seed_share
 
 
 def _ignore_signal(_number: int, _frame: FrameType | None) -> None:
@@ -70,9 +70,9 @@ def pytest_collection_finish() -> None:
 
 
 def pytest_report_header(config: pytest.Config) -> str:
-    part = "everything" if share.PART is None else f"part {share.PART} of {share.PARTS}"
+    part = "everything" if seed_share.PART is None else f"part {seed_share.PART} of {seed_share.PARTS}"
     rerun_command = (
-        f"VAGUS_PART={share.PART or 'all'} scripts/test -- --hypothesis-seed={config.option.hypothesis_seed}"
+        f"VAGUS_PART={seed_share.PART or 'all'} scripts/test -- --hypothesis-seed={config.option.hypothesis_seed}"
     )
     return f"random searches: {part} (again: {rerun_command})"
 
@@ -80,7 +80,7 @@ def pytest_report_header(config: pytest.Config) -> str:
 @pytest.hookimpl(tryfirst=True)
 def pytest_configure(config: pytest.Config) -> None:
     if config.option.hypothesis_seed is None:
-        config.option.hypothesis_seed = share.SEED
+        config.option.hypothesis_seed = seed_share.SEED
     file = os.environ.get("VAGUS_TIER_TIMES")
     if file and not hasattr(config, "workerinput"):
         config.pluginmanager.register(_TierTimer(Path(file)))

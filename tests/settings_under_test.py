@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from door import no_audit
+from accounts_under_test import no_audit
 from vagus_controller.config import Config, MqttConfig
 from vagus_controller.settings.store import SettingsStore
 

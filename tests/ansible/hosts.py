@@ -40,8 +40,8 @@ from types import FrameType
 
 import yaml
 
+import fake_tailscale
 import tailscale_real
-import tailscale_standin
 from base_root import base_root
 from snapshot import COLLECT_SCRIPT, HostSnapshot, parse_snapshot
 from vagus_lab.harness import hosts as lab_hosts
@@ -271,10 +271,10 @@ class BootedHost(LabHost):
                 raise LabError("the stand-in for Tailscale supports one host in a home: use real_tailscale=True")
             self.router.forward(PORT["overlay"], self, PORT["overlay"])
         peers = [host for host in self._fleet.values() if host is not self]
-        for name, text in tailscale_standin.files(self, peers, {peer.name: peer.address for peer in peers}).items():
+        for name, text in fake_tailscale.files(self, peers, {peer.name: peer.address for peer in peers}).items():
             self._write_to_disk(name, text)
-        (self.directory / "up" / tailscale_standin.COMMAND).chmod(0o755)
-        for name, target in tailscale_standin.LINKS.items():
+        (self.directory / "up" / fake_tailscale.COMMAND).chmod(0o755)
+        for name, target in fake_tailscale.LINKS.items():
             link = self.directory / "up" / name
             link.parent.mkdir(parents=True, exist_ok=True)
             link.symlink_to(target)

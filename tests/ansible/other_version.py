@@ -6,7 +6,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from site_fleet import REPOSITORY
+from playbook_fleet import REPOSITORY
 from vagus_protocol import __version__
 
 

@@ -8,7 +8,7 @@ import pytest
 import yaml
 
 from hosts import booted
-from site_fleet import PlaybookFleet, all_proven, build_release, changed_tasks, extract_source
+from playbook_fleet import PlaybookFleet, all_proven, build_release, changed_tasks, extract_source
 from snapshot import left_behind
 from vagus_lab.polling import DEFAULT_TIMEOUT_S
 from vagus_protocol import __version__

@@ -13,10 +13,10 @@ from typing import Any
 
 import pytest
 
+import doc_commands
 import etcd_cluster
-import manual
 from hosts import HostPlacement, booted
-from site_fleet import PlaybookFleet, all_proven, build_release, transports
+from playbook_fleet import PlaybookFleet, all_proven, build_release, transports
 from vagus_lab.harness.routers import CARRIER_GRADE, RouterSpec
 from vagus_lab.polling import DEFAULT_TIMEOUT_S
 
@@ -51,9 +51,11 @@ def install_by_join_line(fleet: PlaybookFleet, option: str = "") -> None:
     archive = fleet.dir / "release.tar"
     subprocess.run(["tar", "-C", fleet.release.parent, "-cf", archive, fleet.release.name], check=True)
     fleet.vps.copy(archive, "/root/release.tar")
-    [step] = manual.steps("install.md", "Set up the controller", ("austin",))
-    commands = manual.replace_all(step.commands, {"apt-get update\n": "", "austin.example.org": fleet.vps.address})
-    commands = manual.replace_all(commands, {" --keep-addresses": option})
+    [step] = doc_commands.steps("install.md", "Set up the controller", ("austin",))
+    commands = doc_commands.replace_all(
+        step.commands, {"apt-get update\n": "", "austin.example.org": fleet.vps.address}
+    )
+    commands = doc_commands.replace_all(commands, {" --keep-addresses": option})
     fleet.vps.ssh(f"set -e\nexport DEBIAN_FRONTEND=noninteractive\ntar -xf release.tar\n{commands}", timeout_s=600)
     for host in fleet.nodes:
         host.ssh("DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends curl")

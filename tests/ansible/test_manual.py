@@ -17,9 +17,9 @@ from typing import Any
 
 import pytest
 
-import manual
+import doc_commands
 from hosts import BootedHost, HostPlacement, Hosts
-from site_fleet import REPOSITORY
+from playbook_fleet import REPOSITORY
 from snapshot import differences
 from vagus_lab.harness.routers import CARRIER_GRADE, RouterSpec
 from vagus_lab.polling import DEFAULT_TIMEOUT_S
@@ -45,7 +45,7 @@ SECTIONS_NOT_RUN = {
     ("install.md", "Install with pip"): "it has placeholders for the repository and the version",
     ("maintenance.md", "Remove a node that joined by a line"): "tests/rollout/test_joining.py runs it",
     **{
-        ("maintenance.md", title): "test_second_day.py runs it"
+        ("maintenance.md", title): "test_maintenance.py runs it"
         for title in (
             "Restore on a new machine",
             "Add a standby controller",
@@ -73,7 +73,7 @@ def adapt_for_node(name: str, text: str) -> str:
     pairs = [("tokyo", name), ("Tokyo", name.capitalize())]
     pairs += [(f"{network}1", f"{network}{other}") for network in ("10.99.0.", "10.88.0.", "fd99::", "fd88::")]
     pairs.append(("52001", f"5200{other}"))
-    return manual.replace_all(manual.replace_all(text, dict(pairs)), ON_AUSTIN if name == "austin" else {})
+    return doc_commands.replace_all(doc_commands.replace_all(text, dict(pairs)), ON_AUSTIN if name == "austin" else {})
 
 
 class ManualUser:
@@ -89,15 +89,15 @@ class ManualUser:
 
     def follow(self, page: str, title: str) -> list[str]:
         """Run every step of a documentation section, and return each step's output."""
-        return [self.run_step(step) for step in manual.steps(page, title, tuple(LOCATIONS))]
+        return [self.run_step(step) for step in doc_commands.steps(page, title, tuple(LOCATIONS))]
 
-    def run_step(self, step: manual.DocStep) -> str:
+    def run_step(self, step: doc_commands.DocStep) -> str:
         if not LOCATIONS[step.where]:
             return self.run_on_builder(step.commands)
         with ThreadPoolExecutor() as pool:
             return "".join(pool.map(lambda name: self.run_on(name, step), LOCATIONS[step.where]))
 
-    def run_on(self, name: str, step: manual.DocStep) -> str:
+    def run_on(self, name: str, step: doc_commands.DocStep) -> str:
         """Run a step in a root shell on the named host, applying `EDITS` wherever it opens an editor."""
         commands = adapt_for_node(name, step.commands) if step.where == "on every node" else step.commands
         host, output = self.hosts[name], ""
@@ -109,7 +109,7 @@ class ManualUser:
         return output
 
     def shell(self, host: BootedHost, commands: str) -> str:
-        text = manual.replace_all(commands, ADDRESS_REPLACEMENTS)
+        text = doc_commands.replace_all(commands, ADDRESS_REPLACEMENTS)
         host.write("/run/step", f"set -e\n{text}\n")
         result = host.ssh("bash -l /run/step </dev/null", check=False, timeout_s=300)
         assert result.returncode == 0, f"on {host.name}:\n{text}\n--- said\n{result.stdout}{result.stderr}"
@@ -121,7 +121,7 @@ class ManualUser:
         for old, new in EDITS[file]:
             assert text.count(old) == 1, f"{file}: {old}"
             text = text.replace(old, new)
-        host.ssh(["tee", file], input=manual.replace_all(text, ADDRESS_REPLACEMENTS))
+        host.ssh(["tee", file], input=doc_commands.replace_all(text, ADDRESS_REPLACEMENTS))
 
     def run_on_builder(self, commands: str) -> str:
         """Run commands on the machine that builds releases, which reaches the hosts by address with its own ssh key."""
@@ -132,7 +132,7 @@ class ManualUser:
                     "dist/": f"{self.out}/",
                     **ADDRESS_REPLACEMENTS,
                 }
-                text = manual.replace_all(adapt_for_node(name, commands), target)
+                text = doc_commands.replace_all(adapt_for_node(name, commands), target)
                 self.hosts.run(["bash", "-ec", text.replace("scp ", f"scp -q {' '.join(self.hosts.ssh_options)} ")])
             return ""
         # Build only for the test hosts' platform, and write the release outside this clone.
@@ -168,7 +168,7 @@ class ManualUser:
 def test_every_doc_section_with_commands_is_run_or_listed_as_skipped() -> None:
     source = Path(__file__).read_text()
     for page in ("install.md", "maintenance.md"):
-        for title in manual.sections(page):
+        for title in doc_commands.sections(page):
             assert (page, title) in SECTIONS_NOT_RUN or f'"{page}", "{title}"' in source, (page, title)
 
 
@@ -230,7 +230,7 @@ def test_documented_manual_install_brings_up_a_healthy_fleet(user: ManualUser) -
 def test_documented_failover_rehearsal_moves_traffic_and_fails_back(user: ManualUser) -> None:
     """After each documented step, check which interface the traffic actually uses."""
     devices = []
-    for step in manual.steps("install.md", "5. Rehearse a failover", tuple(LOCATIONS)):
+    for step in doc_commands.steps("install.md", "5. Rehearse a failover", tuple(LOCATIONS)):
         user.run_step(step)
         device = "tailscale0" if "failback" in step.commands else "wg-vagus"
         user.until(

@@ -6,9 +6,9 @@ import json
 
 import pytest
 
-import manual
+import doc_commands
 import other_version
-from line_fleet import joined_fleet
+from joined_fleet import joined_fleet
 from vagus_protocol import __version__ as NOW
 from wheelhouse import LOCKS, default_cache, read_lock_file
 
@@ -44,7 +44,7 @@ def test_one_command_sets_up_controller_from_a_clone(fleet, tmp_path):
     fleet.run_on(
         "austin", "apt-get install -y -qq --no-install-recommends mosquitto openssl curl </dev/null >/dev/null"
     )
-    [step] = manual.steps("install.md", "Set up the controller from a clone", ("austin",))
+    [step] = doc_commands.steps("install.md", "Set up the controller from a clone", ("austin",))
     command = f"cd clone && {step.commands.strip().removesuffix(' --keep-addresses')} --platform x86_64"
     assert "operator with the password" in fleet.run_on("austin", command)
     assert '"changed": false' in fleet.run_on("austin", command)

@@ -8,10 +8,10 @@ import tarfile
 from collections.abc import Callable
 from pathlib import Path
 
-import by_hand
+import manual_install
 from hosts import BootedHost, Hosts
 from other_version import copy_source
-from site_fleet import build_release
+from playbook_fleet import build_release
 from vagus_protocol import __version__
 
 OLD, NEW = __version__, "9.3.0"
@@ -46,7 +46,7 @@ def test_rollback_restores_earlier_release_and_its_settings(booted: Callable[...
     unit = "/etc/systemd/system/vagus-agent.service"
     activate(host, releases[OLD])
     host.ssh(f"cp /root/vagus-{OLD}/systemd/vagus-agent.service {unit}")
-    by_hand.configure_agent(hosts, "tokyo", "tokyo", secrets.token_bytes(32))
+    manual_install.configure_agent(hosts, "tokyo", "tokyo", secrets.token_bytes(32))
     before = host.ssh(f"cat {SETTINGS}").stdout
     assert restart_agent(host) == f"releases/{OLD}"
 

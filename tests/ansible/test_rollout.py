@@ -17,7 +17,7 @@ import pytest
 import wording
 from hosts import Hosts
 from other_version import copy_source
-from site_fleet import PlaybookFleet, all_proven, build_release, changed_tasks, flat_output
+from playbook_fleet import PlaybookFleet, all_proven, build_release, changed_tasks, flat_output
 from vagus_protocol import __version__
 
 OLD, NEW = __version__, "9.3.0"

@@ -17,7 +17,7 @@ import yaml
 
 import wording
 from hosts import HostPlacement, Hosts
-from site_fleet import TOLERANT_PROBES, PlaybookFleet, all_proven, build_release, changed_tasks, flat_output
+from playbook_fleet import TOLERANT_PROBES, PlaybookFleet, all_proven, build_release, changed_tasks, flat_output
 from snapshot import HostSnapshot, differences, left_behind
 from vagus_lab.harness.routers import CARRIER_GRADE, RouterSpec
 

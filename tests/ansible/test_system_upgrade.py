@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import pytest
 
-from line_fleet import joined_fleet
-from site_fleet import REPOSITORY, extract_source
+from joined_fleet import joined_fleet
+from playbook_fleet import REPOSITORY, extract_source
 from vagus_protocol import __version__ as NOW
 
 RELEASE_0_2 = "2f273b39f651"

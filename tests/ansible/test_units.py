@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-import by_hand
+import manual_install
 import wording
 from hosts import BootedHost, Hosts
 from vagus_lab import polling
@@ -44,11 +44,11 @@ def wait_until_healthy(host: BootedHost) -> None:
 def fleet(booted: Callable[..., Hosts]) -> Hosts:
     """Boot two hosts with agents. The first also runs the broker and the controller."""
     hosts = booted(*NAMES)
-    by_hand.set_up_network(hosts)
-    by_hand.start_broker(hosts["vps"])
-    by_hand.install(hosts["vps"], "agent", "controller")
-    by_hand.install(hosts["tokyo"], "agent")
-    by_hand.configure_controller(hosts["vps"], KEY, list(NAMES))
+    manual_install.set_up_network(hosts)
+    manual_install.start_broker(hosts["vps"])
+    manual_install.install(hosts["vps"], "agent", "controller")
+    manual_install.install(hosts["tokyo"], "agent")
+    manual_install.configure_controller(hosts["vps"], KEY, list(NAMES))
     for name, host in hosts.items():
         configure(hosts, name)
         host.ssh("systemctl enable -q --now vagus-agent")
@@ -62,7 +62,7 @@ def configure(hosts: Hosts, name: str, **overrides: Any) -> None:
     [other] = [host for host in hosts.values() if host.name != name]
     vias = {"backup": [other.backup, other.backup6]}
     peers = [{"name": other.name, "addresses": [other.service6, other.service], "via": vias}]
-    by_hand.configure_agent(hosts, name, "vps", KEY, **{**AGENT, "peers": peers, **overrides})
+    manual_install.configure_agent(hosts, name, "vps", KEY, **{**AGENT, "peers": peers, **overrides})
 
 
 def unit_property(host: BootedHost, key: str, unit: str = "vagus-agent") -> str:
@@ -212,13 +212,13 @@ def test_controller_reload_applies_valid_file_and_rejects_broken_one(fleet: Host
     assert {node["name"] for node in view()["nodes"]} == set(NAMES)
     pid = unit_property(vps, "MainPID", "vagus-controller")
     for mode in ("recommend", "auto"):
-        by_hand.configure_controller(vps, KEY, list(NAMES), failover={"mode": mode})
+        manual_install.configure_controller(vps, KEY, list(NAMES), failover={"mode": mode})
         vps.ssh("systemctl reload vagus-controller")
         until(vps, lambda mode=mode: view()["mode"] == mode)
-    by_hand.configure_controller(vps, KEY, list(NAMES), failover={"mode": "perhaps"})
+    manual_install.configure_controller(vps, KEY, list(NAMES), failover={"mode": "perhaps"})
     assert vps.ssh("systemctl reload vagus-controller", check=False).returncode != 0
     assert 'failover.mode: must be one of "auto", "recommend"' in journal(vps, "vagus-controller")
-    by_hand.configure_controller(vps, KEY, list(NAMES))
+    manual_install.configure_controller(vps, KEY, list(NAMES))
     assert unit_property(vps, "MainPID", "vagus-controller") == pid
     assert unit_property(vps, "ActiveState", "vagus-controller") == "active"
 

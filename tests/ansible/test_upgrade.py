@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from hosts import HostPlacement, booted
-from site_fleet import PlaybookFleet, all_proven, build_release, changed_tasks, extract_source, flat_output
+from playbook_fleet import PlaybookFleet, all_proven, build_release, changed_tasks, extract_source, flat_output
 from snapshot import HostSnapshot, left_behind
 from vagus_lab.harness.routers import RouterSpec
 from vagus_lab.polling import DEFAULT_TIMEOUT_S, until

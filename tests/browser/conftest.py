@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Browser, BrowserContext, Page, expect
 
-from browser.board import FakeOperator, SiteHarness
+from browser.site_harness import FakeOperator, SiteHarness
 from vagus_controller.accounts import passwords
 from vagus_lab.chromium import chromium
 from vagus_lab.polling import DEFAULT_TIMEOUT_S

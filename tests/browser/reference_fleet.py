@@ -18,14 +18,14 @@ from typing import Any
 from msgspec.structs import replace
 
 from sim import settings
+from sim.agent import SimAgent
 from sim.broker import SimBroker
-from sim.chief import SimController
-from sim.engine import Scheduler
+from sim.controller import SimController
 from sim.etcd import SimEtcd
 from sim.faults import Faults
 from sim.links import CoarseLinks
-from sim.member import SimAgent
 from sim.network import SimNetwork
+from sim.scheduler import Scheduler
 from vagus_agent import config as agent
 from vagus_agent.overlay.checks import TailscaleConnection
 from vagus_controller import config as controller

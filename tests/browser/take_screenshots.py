@@ -20,8 +20,8 @@ from typing import Literal, NamedTuple
 
 from playwright.sync_api import Page, ViewportSize
 
-from browser.board import FakeOperator, SiteHarness
 from browser.scenes import SCENES, run_scene
+from browser.site_harness import FakeOperator, SiteHarness
 from vagus_lab.chromium import chromium
 
 IMAGES = Path(__file__).resolve().parents[2] / "docs" / "images"

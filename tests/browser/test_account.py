@@ -8,10 +8,10 @@ from pathlib import Path
 import httpx
 from playwright.sync_api import BrowserContext, Page, expect
 
+from accounts_under_test import VIEWER, VIEWER_PASSWORD
 from browser.axe import serious_violations
-from browser.board import FakeOperator, SiteHarness
-from contract.oidc_standin import FakeOidcProvider, oidc_settings
-from door import VIEWER, VIEWER_PASSWORD
+from browser.site_harness import FakeOperator, SiteHarness
+from contract.fake_oidc import FakeOidcProvider, oidc_settings
 
 
 def test_api_token_is_shown_once_and_works_until_revoked(page: Page, site: SiteHarness) -> None:

@@ -7,7 +7,7 @@ from playwright.sync_api import Page, expect
 
 from browser import samples
 from browser.axe import serious_violations
-from browser.board import SiteHarness
+from browser.site_harness import SiteHarness
 from vagus_controller.models.records import Refused
 from vagus_controller.models.views import AddedView, JoiningView, LineView
 

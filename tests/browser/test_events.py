@@ -5,8 +5,8 @@ from __future__ import annotations
 from playwright.sync_api import Page, expect
 
 from browser import samples
-from browser.board import FakeOperator, SiteHarness
 from browser.samples import BERLIN, HOSTILE, LISBON, OSAKA, VPS
+from browser.site_harness import FakeOperator, SiteHarness
 
 
 def test_new_events_and_decisions_appear_without_reload(page: Page, site: SiteHarness) -> None:

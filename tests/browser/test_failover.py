@@ -5,10 +5,10 @@ from __future__ import annotations
 from msgspec.structs import replace
 from playwright.sync_api import Page, expect
 
+from accounts_under_test import VIEWER, VIEWER_PASSWORD
 from browser import samples
-from browser.board import FakeOperator, SiteHarness
 from browser.samples import BERLIN, LISBON, OSAKA, VPS
-from door import VIEWER, VIEWER_PASSWORD
+from browser.site_harness import FakeOperator, SiteHarness
 from vagus_controller.models.records import PlanRequest
 
 

@@ -9,8 +9,8 @@ from playwright.sync_api import Page, expect
 
 from browser import scenes
 from browser.axe import serious_violations
-from browser.board import SiteHarness
 from browser.scenes import run_scene
+from browser.site_harness import SiteHarness
 
 
 def show_scene(page: Page, site: SiteHarness, scene) -> None:

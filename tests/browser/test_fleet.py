@@ -10,9 +10,9 @@ from msgspec.structs import replace
 from playwright.sync_api import Locator, Page, expect
 
 from browser import samples
-from browser.board import SET_TAB_HIDDEN, FakeOperator, SiteHarness
 from browser.incident_samples import brief, osaka_overlay_incident
 from browser.samples import BERLIN, HOSTILE, LISBON, OSAKA, VPS
+from browser.site_harness import SET_TAB_HIDDEN, FakeOperator, SiteHarness
 from vagus_controller.models.records import Severity
 from vagus_controller.models.views import FleetView, WindowView
 

@@ -6,9 +6,9 @@ from msgspec.structs import replace
 from playwright.sync_api import Page, expect
 
 from browser import incident_samples, samples
-from browser.board import SiteHarness
 from browser.incident_samples import brief, osaka_overlay_incident, past_spike_incident
 from browser.samples import BERLIN, HOSTILE, OSAKA, VPS
+from browser.site_harness import SiteHarness
 from vagus_controller.models.records import NoteView
 from vagus_lab.chromium import bounding_box
 

@@ -7,8 +7,8 @@ import pytest
 from playwright.sync_api import Page, expect
 
 from browser import samples
-from browser.board import SiteHarness
 from browser.samples import BERLIN, OSAKA
+from browser.site_harness import SiteHarness
 from vagus_controller.models.views import FleetView
 
 ADDRESS, NAME = "192.168.0.185", "pi_2.local"

@@ -12,8 +12,8 @@ from msgspec.structs import replace
 from playwright.sync_api import Locator, Page, Route, expect
 
 from browser import node_samples, samples
-from browser.board import FakeOperator, SiteHarness
 from browser.samples import BERLIN, LISBON, OSAKA, VPS, Severity
+from browser.site_harness import FakeOperator, SiteHarness
 from vagus_controller.models.records import PauseView
 from vagus_lab.chromium import bounding_box
 

@@ -9,8 +9,8 @@ from msgspec.structs import replace
 from playwright.sync_api import Page, expect
 
 from browser import samples
-from browser.board import FakeOperator, SiteHarness
 from browser.samples import BERLIN, LISBON, OSAKA, VPS
+from browser.site_harness import FakeOperator, SiteHarness
 from vagus_controller.models.views import MoveWarning
 
 BERLIN_OSAKA = f"{BERLIN}--{OSAKA}"

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from playwright.sync_api import Page, expect
 
-from browser.board import SiteHarness
 from browser.samples import BERLIN, OSAKA, with_sensors
+from browser.site_harness import SiteHarness
 from vagus_controller.config import Threshold
 
 

@@ -11,10 +11,10 @@ from msgspec.structs import replace
 from playwright.sync_api import Browser, Page, expect
 
 import wording
+from accounts_under_test import VIEWER, VIEWER_PASSWORD
 from browser.axe import serious_violations
-from browser.board import SiteHarness
-from contract.hook import SECRET, WebhookReceiver
-from door import VIEWER, VIEWER_PASSWORD
+from browser.site_harness import SiteHarness
+from contract.webhook_receiver import SECRET, WebhookReceiver
 from settings_under_test import FILE_CONFIG
 from vagus_controller.config import FailoverConfig, Threshold, Window
 from vagus_lab.chromium import bounding_box

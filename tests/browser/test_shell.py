@@ -8,12 +8,12 @@ import pytest
 from msgspec.structs import replace
 from playwright.sync_api import BrowserContext, Page, expect
 
+from accounts_under_test import PASSWORD
 from browser import samples
 from browser.axe import serious_violations
-from browser.board import SET_TAB_HIDDEN, FakeOperator, SiteHarness
 from browser.incident_samples import osaka_overlay_incident
 from browser.samples import LISBON, OSAKA
-from door import PASSWORD
+from browser.site_harness import SET_TAB_HIDDEN, FakeOperator, SiteHarness
 from vagus_controller.api import stream
 from vagus_lab.chromium import bounding_box
 

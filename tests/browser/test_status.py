@@ -11,8 +11,8 @@ from playwright.sync_api import Browser, BrowserContext, Page, expect
 
 from browser import samples
 from browser.axe import serious_violations
-from browser.board import FakeOperator, SiteHarness
 from browser.samples import OSAKA, VPS
+from browser.site_harness import FakeOperator, SiteHarness
 from vagus_controller.config import PublicStatusConfig, StatusGroup
 
 PUBLIC_STATUS = PublicStatusConfig(

@@ -5,9 +5,9 @@ from __future__ import annotations
 from playwright.sync_api import Page, expect
 
 from browser.axe import serious_violations
-from browser.board import SET_TAB_HIDDEN, FakeOperator, SiteHarness
 from browser.samples import HOSTILE
-from unit.survival_world import SurvivalHarness
+from browser.site_harness import SET_TAB_HIDDEN, FakeOperator, SiteHarness
+from unit.controller.core.survival.survival_harness import SurvivalHarness
 from vagus_protocol.messages import KubernetesNode
 
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 from playwright.sync_api import Page, expect
 
-from browser.board import SiteHarness
 from browser.samples import AT
-from unit.relay_world import EIGHTEEN_NODES, RelayHarness
+from browser.site_harness import SiteHarness
+from unit.controller.core.incidents.relay_harness import EIGHTEEN_NODES, RelayHarness
 
 
 @pytest.mark.parametrize("operator", [lambda: RelayHarness().view(AT)], indirect=True)

@@ -5,7 +5,7 @@ import time
 from playwright.sync_api import expect
 
 from browser.axe import serious_violations
-from browser.board import TOKEN
+from browser.site_harness import TOKEN
 from vagus_controller.upgrade.orders import Upgrades
 from vagus_protocol import upgrades
 from vagus_protocol.signing import node_key

@@ -10,8 +10,8 @@ from typing import Any
 
 import httpx
 
-from contract.fleet_samples import TOKEN
-from door import PASSWORD
+from accounts_under_test import PASSWORD
+from contract.api_harness import TOKEN
 
 
 def assert_problem(response: httpx.Response, status: int) -> str:

@@ -13,11 +13,11 @@ from pathlib import Path
 import httpx
 import pytest
 
+from contract.api_harness import TOKEN, ApiServer
 from contract.clients import CtlRunner, ctl_environment
-from contract.fleet_samples import TOKEN, ApiServer
-from contract.hook import WebhookReceiver
 from contract.postgresql import PostgresDatabase, PostgreSQL
 from contract.vagusctl import vagusctl
+from contract.webhook_receiver import WebhookReceiver
 from vagus_lab.mosquitto import Mosquitto
 from vagus_lab.polling import DEFAULT_TIMEOUT_S
 

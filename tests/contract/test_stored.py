@@ -24,11 +24,11 @@ import msgspec
 import pytest
 
 import wording
+from accounts_under_test import no_audit
 from contract.netns import Netns
 from contract.postgresql import PostgresDatabase, PostgreSQL
 from contract.recordings import differences
 from contract.stored import joined, record
-from door import no_audit
 from install_release import RECORD, Release, Tree, read_lock, this_node
 from vagus_agent.cluster.service import ClusterService
 from vagus_agent.failover.state_file import StateFile

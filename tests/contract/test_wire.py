@@ -17,8 +17,8 @@ from contract.recordings import differences
 from contract.wire import datagrams
 from contract.wire.reader import SchemaDecoder
 from contract.wire.record import PROTOCOL, WIRE, decode_requests, encode_samples, member, record, run_codec
-from unit.agent_world import SelectorHarness as AgentWorld
-from unit.brain_world import KEY, ControllerHarness, MemoryOutbox
+from unit.agent.failover.selector_harness import SelectorHarness as AgentWorld
+from unit.controller.core.engine_harness import KEY, ControllerHarness, MemoryOutbox
 from vagus_controller.views.snapshot import EngineSnapshot
 from vagus_protocol import topics
 from vagus_protocol.messages import Desired, Roster

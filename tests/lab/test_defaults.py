@@ -1,6 +1,6 @@
 """Tests a fleet of ten nodes with the default settings, including failover and failback of one node.
 
-tests/unit/test_pace.py and test_failover.py cover larger fleets in virtual time.
+tests/unit/agent/links/test_pace.py and test_failover.py cover larger fleets in virtual time.
 """
 
 from __future__ import annotations

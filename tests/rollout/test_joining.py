@@ -18,11 +18,11 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Page, expect
 
+import doc_commands
 import etcd_cluster
-import manual
 from contract.tls_server import issue_certificate
 from hosts import BootedHost, HostPlacement, Hosts, booted
-from site_fleet import transports
+from playbook_fleet import transports
 from vagus_lab.chromium import chromium
 from vagus_lab.harness.hosts import INTERNET
 from vagus_lab.harness.routers import CARRIER_GRADE, RouterSpec
@@ -74,11 +74,13 @@ class JoiningUser:
         The example join line is skipped, because the controller generates the real one.
         """
         steps = [
-            step for step in manual.steps(page, title, ("austin", "machine")) if "pinnedpubkey" not in step.commands
+            step
+            for step in doc_commands.steps(page, title, ("austin", "machine"))
+            if "pinnedpubkey" not in step.commands
         ]
         output = ""
         for step in steps:
-            text = manual.replace_all(step.commands.replace("apt-get update\n", ""), replaced)
+            text = doc_commands.replace_all(step.commands.replace("apt-get update\n", ""), replaced)
             output += (
                 self.hosts["austin"].ssh(f"export DEBIAN_FRONTEND=noninteractive\nset -e\n{text}", timeout_s=300).stdout
             )

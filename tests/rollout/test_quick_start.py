@@ -15,8 +15,8 @@ import pytest
 
 import etcd_cluster
 from hosts import Hosts, booted
+from playbook_fleet import all_proven, changed_tasks, transports
 from quick_start import Workstation, placements
-from site_fleet import all_proven, changed_tasks, transports
 from snapshot import HostSnapshot, left_behind
 from vagus_lab import polling
 from vagus_lab.harness.routers import CARRIER_GRADE, RouterSpec

@@ -11,7 +11,7 @@ import random
 from collections.abc import Callable
 from typing import Protocol
 
-from sim.engine import Scheduler, SimProcess
+from sim.scheduler import Scheduler, SimProcess
 from vagus_protocol.brokers import BACKOFF_CAP_S, BACKOFF_FIRST_S, KEEPALIVE_S, PING_AFTER_S, PING_WAIT_S
 
 # Seconds until the broker disconnects a silent client.

@@ -12,7 +12,7 @@ from vagus_controller.views.snapshot import EngineSnapshot
 from vagus_protocol.usability import ALIVE
 
 if TYPE_CHECKING:
-    from sim.chief import SimController
+    from sim.controller import SimController
     from sim.world import World
     from vagus_protocol.messages import Desired
 

@@ -11,8 +11,8 @@ import random
 from collections.abc import Callable
 from typing import Final
 
-from sim.engine import Scheduler
 from sim.network import SimNetwork
+from sim.scheduler import Scheduler
 from vagus_protocol.messages import Etcd, EtcdMember
 
 _ELECTION_S: Final = 1.0

@@ -14,12 +14,12 @@ from vagus_protocol.signing import seal
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from sim.agent import SimAgent
     from sim.broker import SimBroker
-    from sim.chief import SimController
-    from sim.engine import Scheduler
+    from sim.controller import SimController
     from sim.etcd import SimEtcd
-    from sim.member import SimAgent
     from sim.network import SimNetwork
+    from sim.scheduler import Scheduler
 
 
 class Faults:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from vagus_controller.core.incidents.scopes import IncidentCause, Key, parse_link
 
 if TYPE_CHECKING:
-    from sim.chief import SimController
+    from sim.controller import SimController
     from sim.world import World
     from vagus_controller.core.incidents.notifications import Notification
 

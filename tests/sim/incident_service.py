@@ -8,7 +8,7 @@ from typing import Protocol
 
 import msgspec
 
-from sim.engine import SimProcess
+from sim.scheduler import SimProcess
 from vagus_controller.config import Config
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.incidents.lifecycle import Incidents

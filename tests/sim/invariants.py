@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from sim import settings
-from sim.cases import IncidentChecks
 from sim.defects import UsabilityChecks
+from sim.incident_checks import IncidentChecks
 from sim.kernel import run
-from sim.ways import PathChecks
-from sim.words import MoveChecks
+from sim.move_checks import MoveChecks
+from sim.path_checks import PathChecks
 from vagus_agent.failover.selector import SelectorState
 from vagus_agent.routing import steering
 from vagus_protocol import topics
@@ -28,8 +28,8 @@ from vagus_protocol.messages import Desired
 from vagus_protocol.signing import open_sealed
 
 if TYPE_CHECKING:
-    from sim.chief import SimController
-    from sim.member import SimAgent
+    from sim.agent import SimAgent
+    from sim.controller import SimController
     from sim.world import World
 
 DESCRIPTIONS: Final = {

@@ -13,8 +13,8 @@ from collections.abc import Mapping, Sequence
 from typing import Protocol
 
 from sim import settings
-from sim.engine import Scheduler, SimProcess
 from sim.network import SimNetwork
+from sim.scheduler import Scheduler, SimProcess
 from vagus_agent.config import Config
 from vagus_agent.links.link import DEGRADED, DOWN, SUSPECT, UNKNOWN, UP, LinkChange, LinkMonitor
 from vagus_agent.links.prober import ProbeDatagram, Prober, TrafficGap, VerificationResult

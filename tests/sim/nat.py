@@ -12,7 +12,7 @@ from ipaddress import ip_address, ip_interface
 from math import inf
 from typing import NamedTuple
 
-from sim.engine import Scheduler, SimProcess
+from sim.scheduler import Scheduler, SimProcess
 from vagus_agent.wireguard import endpoints
 from vagus_agent.wireguard.mesh import Mesh, MeshHost, MeshMember
 from vagus_agent.wireguard.peers import PeerState

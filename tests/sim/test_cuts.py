@@ -12,10 +12,10 @@ from typing import Final
 
 import pytest
 
-from share import sixth
+from seed_share import sixth
 from sim import links, settings
-from sim.chief import SimController
-from sim.member import SimAgent
+from sim.agent import SimAgent
+from sim.controller import SimController
 from sim.schedule import FaultSchedule
 from sim.world import World
 

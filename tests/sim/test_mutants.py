@@ -14,7 +14,8 @@ from typing import Any
 import pytest
 from msgspec import structs
 
-from sim import chief, member, run, schedule, settings
+from sim import agent, run, schedule, settings
+from sim import controller as chief
 from sim.invariants import DESCRIPTIONS
 from vagus_agent.failover import fencing, reflex, selector
 from vagus_agent.routing import layout, steering
@@ -67,7 +68,7 @@ def _skips_signature_check(patch: pytest.MonkeyPatch) -> None:
     def mutant(payload: bytes, key: bytes, fleet_name: str, node: str) -> Any:
         return decode(bytes(signing._envelope.decode(payload).body), Desired)
 
-    patch.setattr(member, "open_sealed", mutant)
+    patch.setattr(agent, "open_sealed", mutant)
 
 
 def _reuses_epoch(patch: pytest.MonkeyPatch) -> None:

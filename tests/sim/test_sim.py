@@ -13,7 +13,7 @@ from typing import Final
 
 import pytest
 
-from share import sixth
+from seed_share import sixth
 from sim import run, schedule
 from sim.faults import Faults
 from sim.regressions import REGRESSIONS

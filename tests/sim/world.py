@@ -7,16 +7,16 @@ import traceback
 from collections.abc import Callable
 
 from sim import defects, settings
+from sim.agent import SimAgent
 from sim.broker import SimBroker
-from sim.chief import SimController
-from sim.engine import Scheduler
+from sim.controller import SimController
 from sim.etcd import SimEtcd
 from sim.faults import Faults
 from sim.invariants import Invariants, Violation
 from sim.links import CoarseLinks, LinkModel, ProbedLinks
-from sim.member import SimAgent
 from sim.network import SimNetwork
 from sim.schedule import FaultSchedule, ScheduledFault
+from sim.scheduler import Scheduler
 
 # Seconds after the last fault by which the fleet must have recovered. docs/architecture.md derives the value.
 BOUND_S = 30.0

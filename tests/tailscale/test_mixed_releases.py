@@ -6,7 +6,7 @@ import contextlib
 import os
 import time
 
-from site_fleet import extract_source
+from playbook_fleet import extract_source
 from vagus_lab.fleet import fleet, until, until_healthy, until_settled
 from vagus_lab.harness import TcpStream
 from vagus_lab.tailscale.reference import ReferenceLab

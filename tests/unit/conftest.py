@@ -2,7 +2,7 @@
 
 from hypothesis import settings
 
-from share import examples
+from seed_share import examples
 
 # By default, Hypothesis draws the same examples in every CI run. Here tests/conftest.py seeds it from the commit
 # instead.

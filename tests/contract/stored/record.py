@@ -155,17 +155,17 @@ def newest_id(folder: Path, table: str) -> int:
 
 def _generate_charts(folder: Path) -> int:
     """Generate eight hours of chart data in virtual time, and return their start time."""
-    from unit import archive_world
+    from unit.controller.history import archive_harness
     from vagus_controller.history import archive
 
     archive._YIELD_S = 0.0  # type: ignore[misc]
-    site = archive_world.ArchiveHarness(archive_world.ChartDatabaseFile(folder / "vagus.db"), "a")
+    site = archive_harness.ArchiveHarness(archive_harness.ChartDatabaseFile(folder / "vagus.db"), "a")
     for hour in range(8):
         site.load = 1.0 + hour / 2
         site.run(3600, every=10)
     site.archive.write_pending(flush_all=True)
     site.archive.stop()
-    return archive_world.START
+    return archive_harness.START
 
 
 def sign_in(url: str, user: str, password: str) -> str:
@@ -184,7 +184,7 @@ def sign_in(url: str, user: str, password: str) -> str:
 @contextlib.contextmanager
 def run_controller(folder: Path, fleet_key: str, store: str = "", extra_settings: str = "") -> Iterator[Any]:
     """Run a controller with a broker but no nodes on a copy of `folder`. `extra_settings` holds extra settings."""
-    from contract.controller import ControllerProcess
+    from contract.controller_process import ControllerProcess
     from vagus_lab.mosquitto import Mosquitto
 
     with Mosquitto() as broker, tempfile.TemporaryDirectory() as name:
@@ -211,7 +211,7 @@ def run_controller(folder: Path, fleet_key: str, store: str = "", extra_settings
 
 def fetch_responses(process: Any, api_paths: list[str]) -> dict[str, Any]:
     """Request each API path and return the responses, without the fields that an open incident regenerates."""
-    from contract.controller import TOKEN
+    from contract.controller_process import TOKEN
 
     url, deadline = f"http://127.0.0.1:{process.port}", time.monotonic() + 30
     while True:

@@ -278,7 +278,7 @@ def describe_api() -> tuple[dict[str, Any], dict[str, list[str]]]:
     from prometheus_client.core import GaugeMetricFamily
 
     from browser import samples
-    from contract.fleet_samples import TOKEN, ApiServer, MemoryOperator
+    from contract.api_harness import TOKEN, ApiServer, MemoryOperator
     from vagus_controller.config import PublicStatusConfig
 
     metrics: dict[str, list[str]] = {}

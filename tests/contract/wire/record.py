@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Any
 
 from contract.wire import datagrams
-from unit.brain_world import KEY, NODES, ControllerHarness
+from unit.controller.core.engine_harness import KEY, NODES, ControllerHarness
 from vagus_lab.offline import messages as build
 from vagus_protocol import __version__, topics
 from vagus_protocol.codec import encode

@@ -1,0 +1,111 @@
+"""A fleet of two booted hosts that join with join lines: austin, a VPS with the controller, and tokyo, in a home."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import subprocess
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from base_root import base_root, run_checked
+from hosts import HostPlacement, Hosts, booted
+from playbook_fleet import REPOSITORY
+from vagus_lab.harness.routers import RouterSpec
+from vagus_lab.polling import DEFAULT_TIMEOUT_S
+
+# The stand-in for Tailscale carries only these service addresses.
+PLACEMENTS = {
+    "austin": HostPlacement("10.99.0.1", "fd99::1"),
+    "tokyo": HostPlacement("10.99.0.2", "fd99::2", home="tokyo"),
+}
+
+
+class JoinedFleet:
+    def __init__(self, hosts: Hosts) -> None:
+        self.hosts, self.dir, self.logs = hosts, hosts.dir, hosts.logs
+        self.controller = "austin"
+
+    def run_on(self, name: str, command: str, *, fails: bool = False) -> str:
+        """Run a shell command on the named host, assert its expected success or failure, and return all its output."""
+        result = self.hosts[name].ssh(f"exec 2>&1; set -e; {command}", check=False, timeout_s=400)
+        print(f"{name}# {command}\n{result.stdout}")  # noqa: T201
+        assert (result.returncode != 0) == fails, result.stdout
+        assert "Traceback" not in result.stdout
+        return result.stdout
+
+    def send(self, folder: Path, *names: str, to: str = "austin") -> None:
+        """Copy the named entries of `folder` to /root on the host `to`."""
+        subprocess.run(["tar", "-C", folder, "-cf", self.dir / "sent.tar", *names], check=True)
+        self.hosts[to].copy(self.dir / "sent.tar", "/root/sent.tar")
+        self.run_on(to, "tar -xf sent.tar && rm sent.tar")
+
+    def send_release(self, source: Path, out: Path, *pythons: str) -> None:
+        options = [item for python in pythons for item in ("--python", python)]
+        argv = [
+            REPOSITORY / "scripts/build-release",
+            "--platform",
+            "x86_64",
+            "--out",
+            out,
+            "--source",
+            source,
+            *options,
+        ]
+        run_checked(argv, "scripts/build-release")
+        self.send(out, *(item.name for item in out.glob("vagus-*")))
+
+    def join(self, name: str, *options: str) -> str:
+        return self.run_on(name, self.run_on(self.controller, f"vagusctl nodes add {name} {' '.join(options)}").strip())
+
+    def upgrade_debian(self, name: str) -> None:
+        """Swap the host's base system from Debian 12 to 13, as if after a dist-upgrade, an autoremove and a reboot."""
+        host = self.hosts[name]
+        host.ssh("sync")
+        host.power_cut()
+        (host.directory / "base").unlink()
+        (host.directory / "base").symlink_to(base_root("trixie"))
+        # Delete what apt installed under Debian 12; it is reinstalled from Debian 13 below.
+        for folder in ("var/lib/dpkg", "var/lib/apt", "var/cache", "usr/lib/x86_64-linux-gnu", "etc/mosquitto"):
+            shutil.rmtree(host.directory / "up" / folder, ignore_errors=True)
+        (host.directory / "up/etc/ld.so.cache").unlink()
+        host.boot()
+        packages = "curl mosquitto openssl" if name == "austin" else "curl"
+        options = "-y -qq --no-install-recommends -o Dpkg::Options::=--force-confnew"
+        host.ssh(f"DEBIAN_FRONTEND=noninteractive apt-get install {options} {packages}", timeout_s=300)
+        host.reboot()
+        assert "3.13" in self.run_on(name, "python3 -V; test ! -e /usr/bin/python3.11")
+
+    def parts(self, name: str) -> list[str]:
+        return json.loads(self.hosts[name].ssh("cat /opt/vagus/current/vagus-release.json").stdout)["parts"]
+
+    def ctl_json(self, command: str):
+        result = self.hosts[self.controller].ssh(f"vagusctl {command} --json", check=False)
+        return json.loads(result.stdout) if result.returncode == 0 else []
+
+    def until(self, ready: Callable[[], bool]) -> None:
+        deadline = time.monotonic() + DEFAULT_TIMEOUT_S
+        while not ready():
+            assert time.monotonic() < deadline, self.run_on(self.controller, "vagusctl nodes; vagusctl links")
+            time.sleep(2)
+
+    def wait_for_versions(self, **versions: str) -> None:
+        """Wait until the controller sees the nodes online with these versions, and a backup path is proven."""
+
+        def ready() -> bool:
+            online = {node["name"]: node["version"] for node in self.ctl_json("nodes") if node["online"]}
+            paths = (path for pair in self.ctl_json("links") for path in pair["paths"])
+            return online == versions and any(path["path"] == "backup" and path["proven"] for path in paths)
+
+        self.until(ready)
+
+
+@contextmanager
+def joined_fleet(suite: str = "") -> Iterator[JoinedFleet]:
+    with booted(*PLACEMENTS, suite=suite, placements=PLACEMENTS, homes={"tokyo": RouterSpec()}) as hosts:
+        for host in hosts.values():
+            host.ssh("cat >> /etc/hosts", input=f"{hosts['austin'].address} austin.example.org\n")
+        hosts["tokyo"].ssh("DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends curl")
+        yield JoinedFleet(hosts)

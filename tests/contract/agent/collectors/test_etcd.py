@@ -1,0 +1,620 @@
+"""Tests the etcd probe against real etcd clusters, including failures, TLS, authentication and alarms."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import subprocess
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field
+from pathlib import Path
+from unittest import mock
+
+import grpc
+import msgspec
+import psutil
+import pytest
+
+from contract.tls_server import issue_certificate
+from unit.agent.failover.selector_harness import AGENT_CONFIG
+from unit.controller.core.incidents.paging_harness import PagingHarness
+from vagus_agent import config
+from vagus_agent.collectors import etcd as etcd_probe
+from vagus_agent.collectors.etcd import EtcdProbe
+from vagus_agent.diagnostics import doctor
+from vagus_lab.polling import DEFAULT_TIMEOUT_S, until
+from vagus_lab.ports import free_port
+from vagus_protocol.messages import Etcd, EtcdMember
+
+TIMEOUT_S = 0.5
+
+
+def free_ports(count: int) -> list[int]:
+    return [free_port() for _ in range(count)]
+
+
+@dataclass
+class EtcdCluster:
+    """An etcd cluster with one process per member, named pi-1, pi-2 and so on. Every member gets `flags`."""
+
+    root: Path
+    size: int
+    flags: tuple[str, ...] = ()
+    scheme: str = "http"
+    peer_scheme: str = "http"
+    etcdctl_flags: tuple[str, ...] = ()
+    # Prefix of the member names. The agent finds a member's process by name, so tests that rely on that need a unique
+    # prefix.
+    prefix: str = "pi"
+    processes: list[subprocess.Popen[bytes]] = field(default_factory=list)
+
+    def __post_init__(self) -> None:
+        ports = free_ports(2 * self.size)
+        self.clients = [f"127.0.0.1:{port}" for port in ports[: self.size]]
+        self.peers = [f"{self.peer_scheme}://127.0.0.1:{port}" for port in ports[self.size :]]
+
+    def start(self) -> None:
+        for index in range(self.size):
+            self.processes.append(self.launch(index))
+        until(lambda: self.ctl("endpoint", "health", check=False).returncode == 0, "a healthy cluster")
+
+    def launch(self, index: int) -> subprocess.Popen[bytes]:
+        name = f"{self.prefix}-{index + 1}"
+        url = f"{self.scheme}://{self.clients[index]}"
+        with (self.root / f"{name}.log").open("ab") as log:
+            return subprocess.Popen(
+                [
+                    *("etcd", "--name", name, "--data-dir", str(self.root / name), "--unsafe-no-fsync"),
+                    *("--listen-client-urls", url, "--advertise-client-urls", url),
+                    *("--listen-peer-urls", self.peers[index], "--initial-advertise-peer-urls", self.peers[index]),
+                    *(
+                        "--initial-cluster",
+                        ",".join(f"{self.prefix}-{n}={peer_url}" for n, peer_url in enumerate(self.peers, 1)),
+                    ),
+                    *self.flags,
+                ],
+                stdout=log,
+                stderr=log,
+                env={**os.environ, "ETCD_UNSUPPORTED_ARCH": os.uname().machine},
+            )
+
+    def stop(self) -> None:
+        for process in self.processes:
+            process.kill()
+            process.send_signal(signal.SIGCONT)
+        for process in self.processes:
+            process.wait(timeout=10)
+
+    def ctl(self, *arguments: str, member: int = 0, check: bool = True) -> subprocess.CompletedProcess[str]:
+        endpoint = f"{self.scheme}://{self.clients[member]}"
+        command = ["etcdctl", "--endpoints", endpoint, "--command-timeout", "5s", *self.etcdctl_flags, *arguments]
+        result = subprocess.run(
+            command, env={**os.environ, "ETCDCTL_API": "3"}, capture_output=True, text=True, timeout=20, check=False
+        )
+        assert not check or result.returncode == 0, f"{command}: {result.stderr}"
+        return result
+
+    def settings(self, member: int = 0, /, **changes: str) -> config.EtcdConfig:
+        quick = config.EtcdConfig(endpoint=self.clients[member], interval_s=0.1, timeout_s=TIMEOUT_S)
+        return msgspec.structs.replace(quick, **changes)
+
+
+class ProbeRecorder:
+    """Runs an `EtcdProbe` and records every change that it reports."""
+
+    def __init__(self, settings: config.EtcdConfig) -> None:
+        self.changes: list[Etcd] = []
+        self.probe = EtcdProbe(settings, self.changes.append)
+        self.probe.start()
+
+    def latest(self) -> Etcd:
+        return self.probe.latest(time.monotonic()) or Etcd(answering=False, reason="nothing yet")
+
+    def until(self, condition: Callable[[Etcd], bool], description: str) -> Etcd:
+        deadline = time.monotonic() + DEFAULT_TIMEOUT_S
+        while not condition(etcd := self.latest()):
+            assert time.monotonic() < deadline, f"not in time: {description}; the last was {etcd}"
+            time.sleep(0.02)
+        return etcd
+
+
+@pytest.fixture
+def start_probe() -> Iterator[Callable[[config.EtcdConfig], ProbeRecorder]]:
+    recorders: list[ProbeRecorder] = []
+
+    def start(settings: config.EtcdConfig) -> ProbeRecorder:
+        recorders.append(ProbeRecorder(settings))
+        return recorders[-1]
+
+    yield start
+    for recorder in recorders:
+        recorder.probe.stop()
+
+
+@contextlib.contextmanager
+def running_cluster(cluster: EtcdCluster) -> Iterator[EtcdCluster]:
+    try:
+        cluster.start()
+        yield cluster
+    finally:
+        cluster.stop()
+
+
+@pytest.fixture
+def single_member(tmp_path: Path) -> Iterator[EtcdCluster]:
+    with running_cluster(EtcdCluster(tmp_path, 1)) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def three_members(tmp_path: Path) -> Iterator[EtcdCluster]:
+    with running_cluster(EtcdCluster(tmp_path, 3)) as cluster:
+        yield cluster
+
+
+ProbeFactory = Callable[[config.EtcdConfig], ProbeRecorder]
+
+
+def read_works(etcd: Etcd) -> bool:
+    return etcd.read_s is not None
+
+
+def test_probe_reports_full_status_of_a_single_member(single_member: EtcdCluster, start_probe: ProbeFactory) -> None:
+    etcd = start_probe(single_member.settings()).until(read_works, "a read")
+    assert (etcd.answering, etcd.reason, etcd.read_error) == (True, "", "")
+    assert etcd.version.startswith("3.")
+    assert etcd.member_id == etcd.leader_id
+    assert etcd.cluster_id not in ("", "0", etcd.member_id)
+    assert etcd.patience_s == pytest.approx(0.1 + 3 * TIMEOUT_S)
+    assert etcd.term is not None
+    assert etcd.term >= 2
+    assert etcd.raft_index is not None
+    assert etcd.applied_index is not None
+    assert 0 < etcd.applied_index <= etcd.raft_index
+    assert etcd.db_bytes is not None
+    assert etcd.db_bytes > 0
+    assert etcd.read_s is not None
+    assert 0 < etcd.read_s < TIMEOUT_S
+    assert (etcd.learner, etcd.alarms, etcd.age_s < 1.0) == (False, (), True)
+    (member,) = etcd.members
+    assert (member.id, member.name, member.peer_urls, member.learner) == (
+        etcd.member_id,
+        "pi-1",
+        (single_member.peers[0],),
+        False,
+    )
+
+
+def test_probe_follows_etcd_starting_crashing_and_restarting(tmp_path: Path, start_probe: ProbeFactory) -> None:
+    cluster = EtcdCluster(tmp_path, 1)
+    recorder = start_probe(cluster.settings())
+    endpoint = cluster.clients[0]
+    initial = recorder.until(lambda e: e.reason != "nothing yet", "an observation")
+    assert (initial.answering, initial.reason) == (False, f"{endpoint} refused the connection")
+    assert initial.absence == "never", "it may as well be elsewhere"
+    with running_cluster(cluster):
+        recorder.until(read_works, "a read")
+        cluster.processes[0].kill()
+        cluster.processes[0].wait(timeout=10)
+        dead = recorder.until(lambda e: not e.answering, "the death")
+        assert endpoint in dead.reason
+        recorder.until(lambda e: e.absence == "gone", "its silence is its own")
+        cluster.processes.append(cluster.launch(0))
+        recorder.until(read_works, "a read after the restart")
+    assert [change.answering for change in recorder.changes][:4] == [False, True, False, True]
+
+
+def test_frozen_member_is_reported_as_timeout_without_blocking(
+    single_member: EtcdCluster, start_probe: ProbeFactory
+) -> None:
+    recorder = start_probe(single_member.settings())
+    recorder.until(read_works, "a read")
+    single_member.processes[0].send_signal(signal.SIGSTOP)
+    max_age = 0.0
+    while (etcd := recorder.latest()).answering:
+        max_age = max(max_age, etcd.age_s)
+        time.sleep(0.01)
+    assert etcd.reason == f"no answer from {single_member.clients[0]} in {TIMEOUT_S:g} s"
+    assert max_age > TIMEOUT_S / 2, "the last answer gets old before it is given up"
+    single_member.processes[0].send_signal(signal.SIGCONT)
+    recorder.until(read_works, "a read after the thaw")
+
+
+def test_probe_stops_promptly_while_etcd_is_frozen(single_member: EtcdCluster) -> None:
+    settings = config.EtcdConfig(endpoint=single_member.clients[0], interval_s=0.05, timeout_s=30.0)
+    recorder = ProbeRecorder(settings)
+    recorder.until(read_works, "a read")
+    single_member.processes[0].send_signal(signal.SIGSTOP)
+    until(lambda: recorder.latest().age_s > 0.5, "an RPC in flight")
+    started = time.monotonic()
+    recorder.probe.stop()
+    assert time.monotonic() - started < settings.timeout_s
+    assert recorder.latest().answering, "a stop is no observation"
+
+
+def test_probe_follows_leader_change_quorum_loss_and_recovery(
+    three_members: EtcdCluster, start_probe: ProbeFactory
+) -> None:
+    first = start_probe(three_members.settings()).until(read_works, "a read")
+    assert [member.name for member in sorted(first.members, key=lambda m: m.name)] == ["pi-1", "pi-2", "pi-3"]
+    names = {member.id: int(member.name[-1]) - 1 for member in first.members}
+    leader = names[first.leader_id]
+    survivor, third = (index for index in range(3) if index != leader)
+
+    recorder = start_probe(three_members.settings(survivor))
+    before = recorder.until(read_works, "a read")
+    assert before.leader_id == first.leader_id
+    three_members.processes[leader].send_signal(signal.SIGSTOP)
+    after = recorder.until(
+        lambda e: (e.term or 0) > (before.term or 0) and bool(e.leader_id), "a new term with a leader"
+    )
+    assert after.term is not None
+    assert before.term is not None
+    assert after.term > before.term
+    assert after.leader_id != first.leader_id
+    assert after.leader_id in [change.leader_id for change in recorder.changes]
+
+    three_members.processes[third].send_signal(signal.SIGSTOP)
+    lost = recorder.until(lambda e: e.read_s is None, "no quorum")
+    assert lost.answering, "a member without quorum still tells its status"
+    assert lost.read_error
+    recorder.until(lambda e: e.leader_id == "", "no leader")
+
+    three_members.processes[third].send_signal(signal.SIGCONT)
+    recorder.until(lambda e: read_works(e) and bool(e.leader_id), "quorum again")
+
+
+def test_probe_reads_less_often_on_a_healthy_follower(three_members: EtcdCluster) -> None:
+    def reads(probe: EtcdProbe, probes: int) -> int:
+        with mock.patch.object(probe, "_read", wraps=probe._read) as read:
+            assert all(read_works(probe.probe_once()) for _ in range(probes))
+        return read.call_count
+
+    probes = [EtcdProbe(three_members.settings(index, timeout_s=DEFAULT_TIMEOUT_S)) for index in range(3)]
+    leader, follower, _ = sorted(probes, key=lambda probe: (etcd := probe.probe_once()).member_id != etcd.leader_id)
+    leader.reached = follower.reached = 2
+    assert reads(follower, 15) == 15
+    assert reads(follower, 10) == 2
+    assert reads(leader, 25) == 25
+    follower.reached = 1
+    assert reads(follower, 1) == 1
+    follower.reached = 2
+    assert reads(follower, 15) == 15
+
+
+def test_probe_recognizes_a_learner_member(
+    single_member: EtcdCluster, start_probe: ProbeFactory, tmp_path: Path
+) -> None:
+    extra = EtcdCluster(tmp_path / "learner", 1)
+    extra.root.mkdir()
+    single_member.ctl("member", "add", "pi-9", "--learner", "--peer-urls", extra.peers[0])
+    recorder = start_probe(single_member.settings())
+    recorder.until(lambda e: sorted(m.learner for m in e.members) == [False, True], "one member and one learner")
+    extra.flags = (
+        *("--name", "pi-9", "--initial-cluster-state", "existing"),
+        *("--initial-cluster", f"pi-1={single_member.peers[0]},pi-9={extra.peers[0]}"),
+    )
+    try:
+        extra.processes.append(extra.launch(0))
+        learner = start_probe(extra.settings()).until(
+            lambda e: e.answering and "tried" not in e.read_error, "a learner"
+        )
+    finally:
+        extra.stop()
+    assert learner.learner
+    assert learner.read_s is None
+    assert "learner" in learner.read_error
+
+
+def test_the_space_alarm_names_its_member(
+    tmp_path: Path, start_probe: ProbeFactory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # The status response includes the alarms. Listing them instead would add an entry to every member's Raft log.
+    monkeypatch.setattr(etcd_probe, "_MEMBER_LIST_EVERY", 10**9)
+    with running_cluster(EtcdCluster(tmp_path, 1, flags=("--quota-backend-bytes", "20000"))) as cluster:
+        recorder = start_probe(cluster.settings())
+        recorder.until(read_works, "a read")
+        cluster.ctl("put", "big", "x" * 15000, check=False)
+        cluster.ctl("put", "big2", "x" * 15000, check=False)
+        etcd = recorder.until(lambda e: bool(e.alarms), "the alarm")
+    assert etcd.alarms == ("NOSPACE on pi-1",)
+
+
+def test_probing_adds_no_entries_to_the_raft_log(
+    single_member: EtcdCluster, start_probe: ProbeFactory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(etcd_probe, "_MEMBER_LIST_EVERY", 1)
+    recorder = start_probe(single_member.settings())
+    before = recorder.until(read_works, "a read")
+    for _ in range(5):
+        last = recorder.probe._latest
+        recorder.until(lambda e, last=last: read_works(e) and recorder.probe._latest is not last, "another round")  # type: ignore[misc]
+    assert recorder.latest().raft_index == before.raft_index
+
+
+def test_read_check_works_when_status_request_is_denied(start_probe: ProbeFactory) -> None:
+    """With authentication on, etcd 3.4.42, 3.5.28 and 3.6.0 respond like this to users other than root."""
+
+    def refuse(code: grpc.StatusCode, message: str) -> grpc.RpcMethodHandler:
+        return grpc.unary_unary_rpc_method_handler(lambda _, context: context.abort(code, f"etcdserver: {message}"))
+
+    services = {
+        "etcdserverpb.Maintenance": {"Status": refuse(grpc.StatusCode.PERMISSION_DENIED, "permission denied")},
+        "etcdserverpb.KV": {"Range": refuse(grpc.StatusCode.INVALID_ARGUMENT, "user name is empty")},
+        "etcdserverpb.Cluster": {"MemberList": refuse(grpc.StatusCode.PERMISSION_DENIED, "permission denied")},
+    }
+    server = grpc.server(ThreadPoolExecutor(2))
+    server.add_generic_rpc_handlers(
+        tuple(grpc.method_handlers_generic_handler(name, methods) for name, methods in services.items())
+    )
+    port = server.add_insecure_port("127.0.0.1:0")
+    server.start()
+    try:
+        etcd = start_probe(config.EtcdConfig(endpoint=f"127.0.0.1:{port}", interval_s=0.1, timeout_s=TIMEOUT_S)).until(
+            read_works, "a read"
+        )
+    finally:
+        server.stop(None)
+    assert (etcd.answering, etcd.term, etcd.read_error) == (True, None, "")
+    assert "the status request was refused" in etcd.reason
+    assert "etcd.username" in etcd.reason
+
+
+def test_each_grpc_channel_opens_its_own_connection(single_member: EtcdCluster, start_probe: ProbeFactory) -> None:
+    """A shared connection may be dead, which makes a stopped member look like one that requires TLS."""
+    for _ in range(2):
+        start_probe(single_member.settings()).until(read_works, "a read")
+    port = int(single_member.clients[0].rpartition(":")[2])
+    assert sum(connection.raddr[1:] == (port,) for connection in psutil.Process().net_connections()) >= 2
+
+
+def test_doctor_reports_whether_the_etcd_member_answers(single_member: EtcdCluster) -> None:
+    [finding] = doctor.check_etcd(AGENT_CONFIG, single_member.settings())
+    assert (finding.state, finding.text) == ("ok", f"its member at {single_member.clients[0]} answers and serves reads")
+    single_member.stop()
+    [finding] = doctor.check_etcd(AGENT_CONFIG, single_member.settings())
+    assert finding.state == "note"
+    assert finding.text.endswith(f"reported as unknown: {single_member.clients[0]} refused the connection")
+
+
+@pytest.fixture
+def secured_cluster(three_members: EtcdCluster, tmp_path: Path) -> EtcdCluster:
+    """Enable authentication on three members, with the users root and vagus. vagus has no permissions."""
+    (tmp_path / "password").write_text("right\n")
+    (tmp_path / "wrong").write_text("wrong\n")
+    three_members.ctl("user", "add", "root:secret")
+    three_members.ctl("user", "add", "vagus:right")
+    three_members.ctl("auth", "enable")
+    three_members.etcdctl_flags = ("--user", "root:secret")
+    return three_members
+
+
+def test_user_without_permissions_can_still_detect_quorum(
+    secured_cluster: EtcdCluster, start_probe: ProbeFactory, tmp_path: Path
+) -> None:
+    settings = secured_cluster.settings(username="vagus", password_file=str(tmp_path / "password"))
+    recorder = start_probe(settings)
+    # Each request has its own deadline, which a busy machine may occasionally miss.
+    recorder.until(lambda e: read_works(e) and (e.reason, len(e.members)) == ("", 3), "a refused read, and members")
+    for process in secured_cluster.processes[1:]:
+        process.send_signal(signal.SIGSTOP)
+    lost = recorder.until(lambda e: e.read_s is None, "no quorum: the refusal needs one")
+    assert lost.answering
+    for process in secured_cluster.processes[1:]:
+        process.send_signal(signal.SIGCONT)
+    recorder.until(read_works, "quorum again")
+
+
+def test_quorum_is_detected_with_wrong_password_or_no_user(
+    secured_cluster: EtcdCluster, start_probe: ProbeFactory, tmp_path: Path
+) -> None:
+    wrong = start_probe(secured_cluster.settings(username="vagus", password_file=str(tmp_path / "wrong")))
+    etcd = wrong.until(read_works, "a read")
+    assert "etcd.username 'vagus'" in etcd.reason
+    assert "invalid user ID or password" in etcd.reason
+    etcd = start_probe(secured_cluster.settings()).until(read_works, "a read without a user")
+    assert etcd.answering
+    for process in secured_cluster.processes[1:]:
+        process.send_signal(signal.SIGSTOP)
+    wrong.until(lambda e: e.read_s is None and e.answering, "no quorum")
+
+
+def test_configured_user_is_harmless_when_etcd_auth_is_off(
+    single_member: EtcdCluster, start_probe: ProbeFactory, tmp_path: Path
+) -> None:
+    (tmp_path / "password").write_text("right\n")
+    recorder = start_probe(single_member.settings(username="vagus", password_file=str(tmp_path / "password")))
+    assert recorder.until(read_works, "a read").reason == ""
+
+
+def issue_certificates(root: Path, member_days: int = 2) -> None:
+    """Create certificates for 127.0.0.1: member and client signed by the CA "ca", stranger by the CA "other"."""
+    for authority in ("ca", "other"):
+        issue_certificate(root, authority, 900, ca=True)
+    for name, authority in (("member", "ca"), ("client", "ca"), ("stranger", "other")):
+        issue_certificate(root, name, member_days if name == "member" else 90, authority)
+
+
+def test_probe_uses_client_certificates_and_explains_tls_failures(tmp_path: Path, start_probe: ProbeFactory) -> None:
+    issue_certificates(tmp_path)
+
+    def tls(ca: str, name: str) -> dict[str, str]:
+        return {
+            "ca_file": str(tmp_path / f"{ca}.crt"),
+            "cert_file": str(tmp_path / f"{name}.crt"),
+            "key_file": str(tmp_path / f"{name}.key"),
+        }
+
+    files = tls("ca", "client")
+    cluster = EtcdCluster(
+        tmp_path,
+        1,
+        scheme="https",
+        flags=(
+            *("--cert-file", str(tmp_path / "member.crt"), "--key-file", str(tmp_path / "member.key")),
+            *("--client-cert-auth", "--trusted-ca-file", files["ca_file"]),
+        ),
+        etcdctl_flags=("--cacert", files["ca_file"], "--cert", files["cert_file"], "--key", files["key_file"]),
+    )
+    with running_cluster(cluster):
+        recorder = start_probe(cluster.settings(**files))
+        assert recorder.until(read_works, "a read over TLS").answering
+        [certificate] = recorder.until(lambda e: bool(e.certificates), "its certificate").certificates
+        assert certificate.where == cluster.clients[0]
+        assert certificate.expires_s is not None
+        assert 86_400 < certificate.expires_s <= 2 * 86_400
+
+        def refusal(**settings: str) -> str:
+            etcd = start_probe(cluster.settings(**settings)).until(
+                lambda e: e.reason != "nothing yet", "an observation"
+            )
+            assert (etcd.answering, etcd.absence) == (False, "unasked")
+            return etcd.reason
+
+        endpoint = cluster.clients[0]
+        assert refusal(**tls("other", "client")).startswith(f"{endpoint}: its certificate is not signed by")
+        assert "etcd.cert_file" in refusal(**tls("ca", "stranger"))
+        assert "etcd.cert_file" in refusal(ca_file=files["ca_file"])
+        assert refusal() == f"{endpoint} closed the connection: does it require TLS (etcd.ca_file)?"
+
+
+def test_expired_member_certificate_is_reported_despite_failed_handshake(
+    tmp_path: Path, start_probe: ProbeFactory
+) -> None:
+    issue_certificates(tmp_path, member_days=-1)
+    cluster = EtcdCluster(
+        tmp_path,
+        1,
+        scheme="https",
+        flags=("--cert-file", str(tmp_path / "member.crt"), "--key-file", str(tmp_path / "member.key")),
+        etcdctl_flags=("--insecure-skip-tls-verify", "--insecure-transport=false"),
+    )
+    with running_cluster(cluster):
+        etcd = start_probe(cluster.settings(ca_file=str(tmp_path / "ca.crt"))).until(
+            lambda e: bool(e.certificates), "its certificate"
+        )
+        assert (etcd.answering, etcd.absence) == (False, "unasked")
+        assert "has expired" in etcd.reason
+        [certificate] = etcd.certificates
+        assert certificate.where == cluster.clients[0]
+        assert certificate.expires_s is not None
+        assert certificate.expires_s < 0
+
+
+def test_missing_or_inconsistent_tls_files_are_named_in_errors(
+    single_member: EtcdCluster, start_probe: ProbeFactory, tmp_path: Path
+) -> None:
+    def reason(**settings: str) -> str:
+        return (
+            start_probe(single_member.settings(**settings))
+            .until(lambda e: e.reason != "nothing yet", "an observation")
+            .reason
+        )
+
+    missing = str(tmp_path / "missing.pem")
+    assert reason(ca_file=missing) == f"etcd.ca_file: {missing} does not exist"
+    assert reason(username="vagus", password_file=missing) == f"etcd.password_file: {missing}: does not exist"
+    issue_certificates(tmp_path)
+    existing = str(tmp_path / "ca.crt")
+    assert "need etcd.ca_file" in reason(cert_file=existing, key_file=existing)
+    assert "set both or neither" in reason(ca_file=existing, cert_file=existing)
+    assert "does it use TLS" in reason(ca_file=existing)
+
+
+def test_quorum_loss_is_attributed_to_expired_peer_certificate(tmp_path: Path, start_probe: ProbeFactory) -> None:
+    """As in k3s, the peers use a separate CA and reject the agent's certificate."""
+    issue_certificates(tmp_path, member_days=90)
+    ca, peer = str(tmp_path / "ca.crt"), issue_certificate(tmp_path, "peer", 5, "other")
+    flags = (
+        *("--cert-file", str(tmp_path / "member.crt"), "--key-file", str(tmp_path / "member.key")),
+        *("--peer-cert-file", peer, "--peer-key-file", str(tmp_path / "peer.key")),
+        *("--peer-client-cert-auth", "--peer-trusted-ca-file", str(tmp_path / "other.crt")),
+    )
+    pager = PagingHarness()
+    with running_cluster(EtcdCluster(tmp_path, 3, flags, "https", "https", ("--cacert", ca))) as cluster:
+        probes = {node: start_probe(cluster.settings(index, ca_file=ca)) for index, node in enumerate("abc")}
+
+        def next_notification(days: int, condition: Callable[[Etcd], bool]) -> str:
+            def has_certificate(etcd: Etcd) -> bool:
+                return condition(etcd) and days in [
+                    round((certificate.expires_s or 0) / 86_400) for certificate in etcd.certificates
+                ]
+
+            pager.extra = {
+                node: {"etcd": probe.until(has_certificate, "the peer certificate")} for node, probe in probes.items()
+            }
+            return pager.collect_notifications(60)[-1]
+
+        def restart_with(days: int) -> None:
+            cluster.stop()
+            for probe in probes.values():
+                probe.until(lambda etcd: etcd.fault == "refused", "its end")
+            issue_certificate(tmp_path, "peer", days, "other")
+            cluster.processes = [cluster.launch(index) for index in range(3)]
+
+        assert "expires within 5 days" in next_notification(5, read_works)
+        restart_with(-1)
+        lost = next_notification(-1, lambda etcd: (etcd.absence, etcd.fault) == ("gone", "late"))
+        assert pager.engine.quorum_verdict.state == "lost"
+        assert "has expired" in lost
+        assert "renew the certificate" in lost
+        restart_with(60)
+        next_notification(60, read_works)
+        assert pager.notifications[-1].what == "over"
+
+
+@pytest.mark.parametrize("role", ["client", "ca"])
+def test_an_expired_client_or_ca_certificate_is_named(tmp_path: Path, start_probe: ProbeFactory, role: str) -> None:
+    issue_certificates(tmp_path, member_days=90)
+    ca, cert, key = (str(tmp_path / name) for name in ("ca.crt", "client.crt", "client.key"))
+    flags = ("--cert-file", str(tmp_path / "member.crt"), "--key-file", str(tmp_path / "member.key"))
+    flags += ("--client-cert-auth", "--trusted-ca-file", ca)
+    with running_cluster(
+        EtcdCluster(tmp_path, 1, flags, "https", etcdctl_flags=("--cacert", ca, "--cert", cert, "--key", key))
+    ) as cluster:
+        file = (
+            issue_certificate(tmp_path, "ca", -1, ca=True)
+            if role == "ca"
+            else issue_certificate(tmp_path, "client", -1, "ca")
+        )
+        probe = start_probe(cluster.settings(ca_file=ca, cert_file=cert, key_file=key))
+        etcd = probe.until(lambda e: any(certificate.role == role for certificate in e.certificates), "the certificate")
+    assert not etcd.answering
+    pager = PagingHarness()
+    pager.extra["a"] = {"etcd": etcd}
+    assert f"({file}) has expired" in pager.collect_notifications(60)[0]
+
+
+def test_timers_quota_and_duration_of_failing_reads_are_reported(tmp_path: Path, start_probe: ProbeFactory) -> None:
+    flags = ("--heartbeat-interval=150", "--election-timeout=1500", "--quota-backend-bytes=16777216")
+    with running_cluster(EtcdCluster(tmp_path, 2, flags, prefix=f"member-{os.getpid()}")) as cluster:
+        recorder = start_probe(cluster.settings())
+        etcd = recorder.until(read_works, "a read")
+        assert (etcd.heartbeat_s, etcd.election_s, etcd.quota_bytes) == (0.15, 1.5, 16 * 2**20)
+        assert etcd.reads_failing_s is None
+        cluster.processes[1].send_signal(signal.SIGSTOP)
+        recorder.until(lambda e: (e.reads_failing_s or 0.0) > 3 * TIMEOUT_S, "several failed reads in a row")
+        cluster.processes[1].send_signal(signal.SIGCONT)
+        assert recorder.until(read_works, "a read").reads_failing_s is None
+
+
+@pytest.mark.parametrize(("path", "missing"), [("", ""), ("overlay", "10.118.0.1")], ids=["LAN", "Tailscale"])
+def test_peer_certificate_needs_no_service_address_on_a_lan(tmp_path: Path, path: str, missing: str) -> None:
+    issue_certificates(tmp_path, member_days=90)
+    flags = (
+        *("--peer-cert-file", str(tmp_path / "member.crt"), "--peer-key-file", str(tmp_path / "member.key")),
+        *("--peer-trusted-ca-file", str(tmp_path / "ca.crt")),
+    )
+    with running_cluster(EtcdCluster(tmp_path, 2, flags, peer_scheme="https")) as cluster:
+        settings = msgspec.structs.replace(cluster.settings(), timeout_s=DEFAULT_TIMEOUT_S)
+        etcd = EtcdProbe(settings, addresses=["10.118.0.1"], only_path=lambda _: path).probe_once()
+    assert [certificate.missing for certificate in etcd.certificates] == [missing]
+
+
+@pytest.mark.parametrize(("service_address", "needed"), [("127.0.0.1", True), ("10.118.0.1", False)])
+def test_member_that_dials_from_its_service_address_needs_it(service_address: str, needed: bool) -> None:
+    members = [EtcdMember(id=f"{n}", name=f"pi-{n}", peer_urls=(f"https://127.0.0.{n}:2380",)) for n in (2, 3)]
+    assert etcd_probe.needs_service_address(members, "2", [service_address]) is needed

@@ -1,0 +1,64 @@
+"""Tests how the web server handles idle and slow clients."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+
+import httpx
+import pytest
+
+from contract.api_harness import TOKEN, ApiServer
+from contract.idle_clients import idle_clients, is_closed
+from vagus_controller.api import connections
+from vagus_lab.polling import until
+
+UNFINISHED = {
+    "nothing": b"",
+    "headers": b"GET /healthz HTTP/1.1\r\nHost: x\r\n",
+    "body": b"POST /login HTTP/1.1\r\nHost: x\r\nContent-Type: application/x-www-form-urlencoded\r\n"
+    b"Content-Length: 99\r\n\r\nu",
+    "second request": b"GET /healthz HTTP/1.1\r\nHost: x\r\n\r\nGET /",
+}
+
+
+@pytest.mark.parametrize("sent", UNFINISHED)
+def test_idle_connections_do_not_lock_out_other_clients(
+    api_server: ApiServer, client: httpx.Client, sent: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    with (
+        client.stream("GET", "/api/v1/stream") as stream,
+        idle_clients(api_server.port, 1, source="127.0.0.2") as (slow,),
+        idle_clients(api_server.port, 350, UNFINISHED[sent]) as idle,
+    ):
+        assert client.get("/api/v1/fleet").status_code == 200
+        until(lambda: sum(map(is_closed, idle)) >= 50, "the server holds no more than its limit")
+        slow.sendall(b"GET /healthz HTTP/1.1\r\nHost: x\r\n\r\n")
+        assert slow.recv(12) == b"HTTP/1.1 200"
+        api_server.publish("event", api_server.record_event("pi-osaka", "still streaming"))
+        assert any("still streaming" in line for line in stream.iter_lines())
+    assert not [record.message for record in caplog.records if record.levelname == "ERROR"]
+
+
+def test_idle_authenticated_connections_do_not_block_new_requests(api_server: ApiServer, client: httpx.Client) -> None:
+    request = f"GET /api/v1/me HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {TOKEN}\r\n\r\n".encode()
+    with idle_clients(api_server.port, 350, request):
+        assert client.get("/api/v1/fleet").status_code == 200
+
+
+def test_number_of_oversized_pending_requests_is_limited(api_server: ApiServer) -> None:
+    with idle_clients(
+        api_server.port, connections.MAX_LARGE_REQUESTS + 5, UNFINISHED["headers"] + b"Cookie: " + b"x" * 70_000
+    ) as idle:
+        until(lambda: sum(map(is_closed, idle)) >= 5, "the oldest are dropped")
+        assert not all(map(is_closed, idle))
+
+
+def test_unfinished_requests_expire_and_streams_do_not(
+    api_server: ApiServer, client: httpx.Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with client.stream("GET", "/api/v1/stream") as stream, ExitStack() as stack:
+        idle = [stack.enter_context(idle_clients(api_server.port, 1, sent))[0] for sent in UNFINISHED.values()]
+        monkeypatch.setattr(connections, "REQUEST_TIMEOUT_S", 0.5)
+        until(lambda: all(map(is_closed, idle)), "all have expired")
+        api_server.publish("event", api_server.record_event("pi-osaka", "still streaming"))
+        assert any("still streaming" in line for line in stream.iter_lines())

@@ -1,0 +1,315 @@
+"""Tests OpenID Connect sign-in against a fake provider on loopback."""
+
+from __future__ import annotations
+
+import base64
+import json
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import httpx
+import pytest
+from joserfc import jwt
+from joserfc.jwk import OctKey
+
+from contract.api_harness import ApiServer
+from contract.clients import PAGE_HEADERS, assert_problem, signed_in
+from contract.fake_oidc import CLIENT_ID, CLIENT_SECRET, PUBLIC_URL, FakeOidcProvider, new_key, oidc_settings
+from vagus_controller.api.auth import SESSION_COOKIE
+from vagus_controller.api.oidc import COOKIE as LEAVING
+from vagus_controller.api.oidc import name_from_claims, role_from_claims
+from vagus_controller.config import OidcConfig
+from vagus_lab.polling import DEFAULT_TIMEOUT_S
+from vagus_runtime.settings import ConfigError
+
+
+@pytest.fixture
+def provider() -> Iterator[FakeOidcProvider]:
+    with FakeOidcProvider() as provider:
+        yield provider
+
+
+@pytest.fixture
+def api_server(provider: FakeOidcProvider, tmp_path: Path) -> Iterator[ApiServer]:
+    with ApiServer(tmp_path / "vagus.db", **oidc_settings(provider, tmp_path)) as api_server:
+        yield api_server
+
+
+def follow_sign_in(api_server: ApiServer, client: httpx.Client, next_url: str = "") -> httpx.Response:
+    """Follow the sign-in redirects to the provider and back like a browser, and return the last response."""
+    redirect = client.get("/login/oidc", params={"next": next_url} if next_url else None)
+    if redirect.status_code != 303:
+        return redirect
+    authorized = httpx.get(redirect.headers["location"])
+    callback = authorized.headers["location"]
+    assert callback.startswith(f"{PUBLIC_URL}/login/oidc/callback?")
+    return client.get(callback.removeprefix(PUBLIC_URL))
+
+
+@pytest.fixture
+def client(api_server: ApiServer) -> Iterator[httpx.Client]:
+    with httpx.Client(base_url=api_server.url, timeout=DEFAULT_TIMEOUT_S) as client:
+        yield client
+
+
+def test_oidc_operator_can_sign_in_and_send_commands(
+    api_server: ApiServer, client: httpx.Client, provider: FakeOidcProvider
+) -> None:
+    assert "Sign in with 127.0.0.1" in client.get("/login").text
+    response = follow_sign_in(api_server, client, "/events?subject=a")
+    assert (response.status_code, response.headers["location"]) == (303, "/events?subject=a")
+    assert LEAVING not in client.cookies
+    me = client.get("/api/v1/me").json()
+    assert (me["name"], me["role"], me["origin"], me["has_password"]) == (
+        "ines@example.org",
+        "operator",
+        "oidc",
+        False,
+    )
+    body = {"pair": api_server.operator.view.pairs[0].name}
+    assert client.post("/api/v1/failback", json=body, headers=PAGE_HEADERS).status_code == 202
+    assert api_server.operator.calls[0][2] == "ines@example.org"
+    assert api_server.audit_log[0][:4] == (
+        "ines@example.org",
+        "sign-in",
+        "user ines@example.org",
+        "with OpenID Connect, from 127.0.0.1",
+    )
+
+
+def test_oidc_viewer_cannot_send_commands(
+    api_server: ApiServer, client: httpx.Client, provider: FakeOidcProvider
+) -> None:
+    provider.claims["email"] = "vera@example.org"
+    assert follow_sign_in(api_server, client).headers["location"] == "/"
+    body = {"pair": api_server.operator.view.pairs[0].name}
+    assert_problem(client.post("/api/v1/failback", json=body, headers=PAGE_HEADERS), 403)
+    assert api_server.operator.calls == []
+
+
+@pytest.mark.parametrize(
+    "claims", [{"email": "mallory@example.org"}, {"email_verified": False}, {"email": {"ines@example.org": 1}}]
+)
+def test_oidc_user_without_a_role_is_rejected(
+    api_server: ApiServer, client: httpx.Client, provider: FakeOidcProvider, claims: dict[str, Any]
+) -> None:
+    provider.claims |= claims
+    response = follow_sign_in(api_server, client)
+    assert response.status_code == 403
+    assert "have no viewer or operator" in response.text
+    assert SESSION_COOKIE not in client.cookies
+
+
+def test_providers_refusal_reason_is_shown_escaped(
+    api_server: ApiServer, client: httpx.Client, provider: FakeOidcProvider
+) -> None:
+    provider.refusal = "not at <b>night</b>"
+    response = follow_sign_in(api_server, client)
+    assert response.status_code == 403
+    assert "not at &lt;b&gt;night&lt;/b&gt;" in response.text
+
+
+def test_deeply_nested_cookie_is_refused(client: httpx.Client) -> None:
+    cookie = (b'{"x":' + b"[" * 20_000).hex()
+    response = client.get("/login/oidc/callback", headers={"Cookie": f"{LEAVING}={cookie}"})
+    assert response.status_code == 403
+    assert "did not start in this browser" in response.text
+
+
+def signed_with_other_key(provider: FakeOidcProvider, claims: dict[str, Any]) -> str:
+    return provider.sign(claims, new_key())
+
+
+def unsigned(_provider: FakeOidcProvider, claims: dict[str, Any]) -> str:
+    parts = [
+        base64.urlsafe_b64encode(json.dumps(part).encode()).decode().rstrip("=") for part in ({"alg": "none"}, claims)
+    ]
+    return ".".join([*parts, ""])
+
+
+def signed_with_client_secret(_provider: FakeOidcProvider, claims: dict[str, Any]) -> str:
+    return jwt.encode({"alg": "HS256"}, claims, OctKey.import_key(CLIENT_SECRET))
+
+
+def signed_with_public_key(provider: FakeOidcProvider, claims: dict[str, Any]) -> str:
+    """Forge a token by algorithm confusion: use the provider's public key as an HMAC secret."""
+    return jwt.encode(
+        {"alg": "HS256", "kid": provider.key.kid}, claims, OctKey.import_key(provider.key.as_bytes(private=False))
+    )
+
+
+def with_claims(**overrides: Any) -> Callable[[FakeOidcProvider, dict[str, Any]], str]:
+    def change(provider: FakeOidcProvider, claims: dict[str, Any]) -> str:
+        return provider.sign({key: value for key, value in (claims | overrides).items() if value is not None})
+
+    return change
+
+
+@pytest.mark.parametrize(
+    "forge",
+    [
+        signed_with_other_key,
+        unsigned,
+        signed_with_client_secret,
+        signed_with_public_key,
+        with_claims(nonce="another"),
+        with_claims(nonce=None),
+        with_claims(aud="another client"),
+        with_claims(aud=[CLIENT_ID, "another client"], azp="another client"),
+        with_claims(iss="http://another.example"),
+        with_claims(exp=int(time.time()) - 3600),
+        with_claims(exp=None),
+        with_claims(sub=None),
+        with_claims(iat=int(time.time()) + 3600),
+        lambda _standin, _claims: "garbage",
+    ],
+    ids=[
+        *(
+            "another's key",
+            "unsigned",
+            "our secret",
+            "its public key",
+            "another nonce",
+            "no nonce",
+            "for another client",
+        ),
+        *("for several", "another issuer", "expired", "without an end", "nobody", "from the future", "garbage"),
+    ],
+)
+@pytest.mark.filterwarnings("ignore::joserfc.errors.SecurityWarning")
+def test_forged_or_invalid_id_tokens_are_rejected(
+    api_server: ApiServer,
+    client: httpx.Client,
+    provider: FakeOidcProvider,
+    forge: Callable[[FakeOidcProvider, dict[str, Any]], str],
+) -> None:
+    provider.forge = lambda claims: forge(provider, claims)
+    response = follow_sign_in(api_server, client)
+    assert response.status_code == 502
+    assert "did not respond as expected" in response.text
+    assert SESSION_COOKIE not in client.cookies
+    assert_problem(client.get("/api/v1/me"), 401)
+
+
+def test_callback_without_matching_sign_in_attempt_is_rejected(
+    api_server: ApiServer, client: httpx.Client, provider: FakeOidcProvider
+) -> None:
+    """Covers a callback from another browser, a replayed callback and an expired one."""
+    redirect = client.get("/login/oidc")
+    callback = httpx.get(redirect.headers["location"]).headers["location"].removeprefix(PUBLIC_URL)
+    with httpx.Client(base_url=api_server.url) as victim:
+        assert "did not start in this browser" in victim.get(callback).text
+        victim.get("/login/oidc")
+        assert "another sign-in attempt" in victim.get(callback).text
+        assert SESSION_COOKIE not in victim.cookies
+    state_cookie = client.cookies[LEAVING]
+    assert client.get(callback).status_code == 303
+    client.cookies.clear()
+    replayed = client.get(callback, headers={"Cookie": f"{LEAVING}={state_cookie}"})
+    assert replayed.status_code == 502
+    expired = json.loads(bytes.fromhex(state_cookie))
+    expired["at"] -= 601
+    cookie = {"Cookie": f"{LEAVING}={json.dumps(expired).encode().hex()}"}
+    assert "timed out" in client.get(callback, headers=cookie).text
+    assert "did not start in this browser" in client.get(callback, headers={"Cookie": f"{LEAVING}=zz"}).text
+
+
+def test_provider_keys_are_refetched_after_rotation(
+    api_server: ApiServer, client: httpx.Client, provider: FakeOidcProvider
+) -> None:
+    assert follow_sign_in(api_server, client).status_code == 303
+    provider.key = new_key()
+    provider.public_keys = [provider.key]
+    assert follow_sign_in(api_server, client).status_code == 303
+    assert provider.requested_paths.count("/keys") == 2
+    assert provider.requested_paths.count("/.well-known/openid-configuration") == 1
+
+
+def test_role_can_come_from_groups_in_userinfo(provider: FakeOidcProvider, tmp_path: Path) -> None:
+    http = oidc_settings(provider, tmp_path, claim="groups", operators=("admins",), viewers=("*",))
+    provider.userinfo = {"groups": ["users", "admins"]}
+    with ApiServer(tmp_path / "vagus.db", **http) as api_server, httpx.Client(base_url=api_server.url) as client:
+        assert follow_sign_in(api_server, client).status_code == 303
+        assert client.get("/api/v1/me").json()["role"] == "operator"
+        provider.userinfo = {"groups": "users"}
+        assert follow_sign_in(api_server, client).status_code == 303
+        assert client.get("/api/v1/me").json()["role"] == "viewer"
+
+
+def test_changing_oidc_settings_revokes_its_sessions_and_tokens(provider: FakeOidcProvider, tmp_path: Path) -> None:
+    http = oidc_settings(provider, tmp_path)
+    with ApiServer(tmp_path / "vagus.db", **http) as api_server, httpx.Client(base_url=api_server.url) as client:
+        follow_sign_in(api_server, client)
+        session = {"Cookie": f"{SESSION_COOKIE}={client.cookies[SESSION_COOKIE]}"}
+        secret = client.post("/api/v1/tokens", json={"name": "ci"}, headers=PAGE_HEADERS).json()["secret"]
+        token = {"Authorization": f"Bearer {secret}"}
+    for http, status in (
+        (oidc_settings(provider, tmp_path), 200),
+        (oidc_settings(provider, tmp_path, operators=("bob@example.org",)), 401),
+        ({}, 401),
+    ):
+        with ApiServer(tmp_path / "vagus.db", **http) as api_server, httpx.Client(base_url=api_server.url) as client:
+            assert client.get("/api/v1/me", headers=session).status_code == status
+            assert client.get("/api/v1/me", headers=token).status_code == status
+
+
+def test_unreachable_provider_or_issuer_mismatch_returns_502(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    with FakeOidcProvider() as provider:
+        http = oidc_settings(provider, tmp_path)
+    with ApiServer(tmp_path / "vagus.db", **http) as api_server, httpx.Client(base_url=api_server.url) as client:
+        response = client.get("/login/oidc")
+        assert response.status_code == 502
+        assert "You can still sign in with a password" in response.text
+        signed_in(client)
+    with FakeOidcProvider() as provider:
+        http = oidc_settings(provider, tmp_path, issuer=provider.issuer + "/")
+        with ApiServer(tmp_path / "vagus.db", **http) as api_server, httpx.Client(base_url=api_server.url) as client:
+            assert client.get("/login/oidc").status_code == 502
+    assert "set http.oidc.issuer to that" in caplog.text
+
+
+def test_world_readable_client_secret_file_is_rejected(
+    provider: FakeOidcProvider, api_server: ApiServer, tmp_path: Path
+) -> None:
+    (tmp_path / "oidc-secret").chmod(0o644)
+    with pytest.raises(ConfigError, match="chmod 0640"):
+        ApiServer(tmp_path / "another.db", **oidc_settings(provider, tmp_path))
+
+
+OIDC = OidcConfig(issuer="https://id.example.org", client_id="vagus", operators=("a@b", "admins"), viewers=("v",))
+
+
+@pytest.mark.parametrize(
+    ("claims", "name"),
+    [
+        ({"sub": "7", "email": "a@b", "email_verified": True}, "a@b"),
+        # An unverified email or a self-chosen username must not let one user pose as another.
+        ({"sub": "7", "email": "a@b"}, "7@id.example.org"),
+        ({"sub": "7", "preferred_username": "operator"}, "operator@id.example.org"),
+        ({"sub": "7\x1b[31m", "preferred_username": " "}, "7[31m@id.example.org"),
+        ({"sub": "x" * 500}, "x" * 64 + "@id.example.org"),
+    ],
+)
+def test_audit_name_is_verified_email_or_qualified_by_issuer(claims: dict[str, Any], name: str) -> None:
+    assert name_from_claims(OIDC, claims) == name
+
+
+@pytest.mark.parametrize(
+    ("claim", "claims", "role"),
+    [
+        ("email", {"email": "a@b", "email_verified": True}, "operator"),
+        ("email", {"email": "a@b", "email_verified": "true"}, None),
+        ("email", {"email": "a@b"}, None),
+        ("groups", {"groups": ["v", "admins"]}, "operator"),
+        ("groups", {"groups": ["v", 7, None, {}]}, "viewer"),
+        ("groups", {"groups": "admins"}, "operator"),
+        ("groups", {"groups": {"admins": True}}, None),
+        ("groups", {"groups": []}, None),
+        ("groups", {}, None),
+    ],
+)
+def test_role_is_derived_from_the_configured_claim(claim: str, claims: dict[str, Any], role: str | None) -> None:
+    oidc = OidcConfig(**{field: getattr(OIDC, field) for field in OIDC.__struct_fields__} | {"claim": claim})
+    assert role_from_claims(oidc, claims) == role

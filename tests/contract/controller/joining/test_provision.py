@@ -1,0 +1,233 @@
+"""Tests `vagus-controller provision` on the example settings, and checks its output with a real Mosquitto."""
+
+from __future__ import annotations
+
+import os
+import re
+import socket
+import ssl
+import subprocess
+import tarfile
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from sources import REPOSITORY
+from vagus_agent.settings.loader import load as load_agent
+from vagus_agent.settings.loader import load_keys
+from vagus_controller.__main__ import main
+from vagus_controller.joining import provision, registry_file
+from vagus_controller.joining.registry import Registry, RegistryEntry
+from vagus_install import mosquitto
+from vagus_lab.polling import DEFAULT_TIMEOUT_S
+from vagus_lab.ports import free_port
+from vagus_protocol.signing import node_key
+
+EXAMPLES = REPOSITORY
+ProvisionRunner = Callable[..., int]
+
+
+@pytest.fixture
+def run_provision(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ProvisionRunner:
+    """Return a function that runs `provision` in `tmp_path` instead of /etc/vagus, as the test's own user."""
+    monkeypatch.setattr(provision, "_owners", lambda *names: dict.fromkeys(names, (os.geteuid(), os.getegid())))
+
+    def run(*arguments: str, change: tuple[str, str] = ("", "")) -> int:
+        text = (EXAMPLES / "controller/vagus_controller/examples/controller.toml").read_text()
+        text = text.replace("/etc/vagus/", f"{tmp_path}/").replace(*change)
+        (tmp_path / "controller.toml").write_text(text)
+        return main(["provision", *arguments, "--config", str(tmp_path / "controller.toml"), "--out", str(tmp_path)])
+
+    return run
+
+
+def unpack_node(directory: Path, node: str) -> dict[str, tarfile.TarInfo]:
+    """Extract a node's archive into DIRECTORY/on-NODE, and return its members by name."""
+    file, root = directory / f"nodes/{node}.tar", directory / f"on-{node}"
+    root.mkdir()
+    subprocess.run(["tar", "-x", "-C", str(root), "-f", str(file)], check=True)
+    with tarfile.open(file) as archive:
+        return {member.name: member for member in archive.getmembers()}
+
+
+def is_listening(port: int) -> bool:
+    with socket.socket() as sock:
+        return sock.connect_ex(("127.0.0.1", port)) == 0
+
+
+@pytest.fixture
+def broker(run_provision: ProvisionRunner, tmp_path: Path) -> Iterator[int]:
+    """Run Mosquitto with the provisioned files and yield its port. Only the port, paths and user are changed."""
+    assert run_provision("broker.example.org", "10.88.0.2") == 0
+    port = free_port()
+    conf = tmp_path / "broker/mosquitto.conf"
+    text = conf.read_text().replace("listener 8883", f"listener {port} 127.0.0.1")
+    text = text.replace("/etc/vagus/", f"{tmp_path}/").replace("/var/lib/vagus-broker/", f"{tmp_path}/state/")
+    (tmp_path / "state").mkdir()
+    conf.write_text(f"user root\n{text}")
+    with (tmp_path / "log").open("w") as log, subprocess.Popen(["mosquitto", "-c", str(conf)], stdout=log) as run:
+        deadline = time.monotonic() + DEFAULT_TIMEOUT_S
+        while not is_listening(port):
+            assert run.poll() is None, (tmp_path / "log").read_text()
+            assert time.monotonic() < deadline, (tmp_path / "log").read_text()
+            time.sleep(0.02)
+        yield port
+        run.terminate()
+    # Routine saves must not be logged, because every log line wears the SD card.
+    assert "Saving in-memory database" not in (tmp_path / "log").read_text()
+
+
+def can_publish(port: int, etc: Path, service: str, user: str, topic: str) -> bool:
+    """Return whether `user` may publish to `topic`, with the password of `service` and the CA found in `etc`."""
+    password = (etc / service / "mqtt-password").read_text().strip()
+    login = ["-h", "127.0.0.1", "-p", str(port), "--cafile", str(etc / "ca.pem"), "-u", user, "-P", password]
+    command = ["mosquitto_pub", *login, "-V", "5", "-q", "1", "-t", topic, "-m", "x"]
+    result = subprocess.run(command, capture_output=True, text=True, timeout=30, check=False)
+    return result.returncode == 0 and "Not authorized" not in result.stderr
+
+
+def test_acl_limits_each_node_to_its_own_topics(broker: int, tmp_path: Path) -> None:
+    unpack_node(tmp_path, "tokyo")
+    tokyo = tmp_path / "on-tokyo/etc/vagus"
+    assert can_publish(broker, tokyo, "agent", "tokyo", "vagus/1/home/nodes/tokyo/report")
+    assert not can_publish(broker, tokyo, "agent", "tokyo", "vagus/1/home/nodes/austin/report")
+    assert not can_publish(broker, tokyo, "agent", "austin", "vagus/1/home/nodes/austin/report")
+    assert can_publish(broker, tmp_path, "controller", "controller", "vagus/1/home/nodes/austin/desired")
+
+
+def test_broker_certificate_names_all_addresses_and_is_valid_from_2000(
+    run_provision: ProvisionRunner, tmp_path: Path
+) -> None:
+    assert run_provision("broker.example.org", "10.88.0.2", "fd88::2") == 0
+    context = ssl.create_default_context(cafile=str(tmp_path / "broker/ca.pem"))
+    [authority] = context.get_ca_certs()
+    assert authority["notBefore"] == "Jan  1 00:00:00 2000 GMT"
+    pem = tmp_path / "broker/certificate.pem"
+    show = ["openssl", "x509", "-in", str(pem), "-noout", "-startdate", "-enddate", "-ext", "subjectAltName"]
+    output = subprocess.run(show, check=True, capture_output=True, text=True).stdout
+    assert "notBefore=Jan  1 00:00:00 2000 GMT" in output
+    assert "notAfter=Dec 31 23:59:59 2099 GMT" in output
+    names = {"127.0.0.1", "0:0:0:0:0:0:0:1", "localhost", "broker.example.org", "10.88.0.2", "FD88:0:0:0:0:0:0:2"}
+    assert set(re.findall(r"(?:DNS|IP Address):(\S+?)(?:,|\s)", output)) == names
+
+
+def test_node_archive_contains_the_files_that_example_settings_reference(
+    run_provision: ProvisionRunner, tmp_path: Path
+) -> None:
+    assert run_provision("10.88.0.2") == 0
+    members = unpack_node(tmp_path, "austin")
+    assert {name: (m.uname, m.gname, oct(m.mode)) for name, m in members.items()} == {
+        "etc/vagus": ("root", "root", "0o755"),
+        "etc/vagus/ca.pem": ("root", "root", "0o644"),
+        "etc/vagus/agent": ("root", "vagus-agent", "0o750"),
+        "etc/vagus/agent/keys.toml": ("root", "vagus-agent", "0o640"),
+        "etc/vagus/agent/mqtt-password": ("root", "vagus-agent", "0o640"),
+    }
+    text = (EXAMPLES / "agent/vagus_agent/examples/agent.toml").read_text()
+    text = text.replace("/etc/vagus/", f"{tmp_path}/on-austin/etc/vagus/")
+    (tmp_path / "agent.toml").write_text(text)
+    key = bytes.fromhex((tmp_path / "controller/fleet.key").read_text())
+    assert load_keys(load_agent(tmp_path / "agent.toml", files=True)).node == node_key(key, "austin")
+
+
+def read_tree(directory: Path) -> dict[str, bytes]:
+    return {str(file.relative_to(directory)): file.read_bytes() for file in directory.rglob("*") if file.is_file()}
+
+
+def test_provision_is_idempotent_and_new_node_leaves_others_unchanged(
+    run_provision: ProvisionRunner, tmp_path: Path
+) -> None:
+    assert run_provision("10.88.0.2") == 0
+    before = read_tree(tmp_path)
+    assert run_provision() == 0
+    assert read_tree(tmp_path) == before
+    assert run_provision(change=('"berlin"', '"lisbon"')) == 0
+    changed = {name for name, data in read_tree(tmp_path).items() if before.get(name) != data}
+    assert changed == {"controller.toml", "broker/passwords", "nodes/lisbon.tar"}
+    assert not (tmp_path / "nodes/berlin.tar").exists()
+
+
+def test_a_new_fleet_key_changes_every_password_and_key(run_provision: ProvisionRunner, tmp_path: Path) -> None:
+    assert run_provision("10.88.0.2") == 0
+    before = read_tree(tmp_path)
+    (tmp_path / "controller/fleet.key").unlink()
+    assert run_provision() == 0
+    changed = {name for name, data in read_tree(tmp_path).items() if before[name] != data}
+    nodes = {f"nodes/{node}.tar" for node in ("tokyo", "austin", "berlin")}
+    assert changed == {"controller/fleet.key", "controller/mqtt-password", "broker/passwords", *nodes}
+
+
+@pytest.mark.parametrize(
+    ("arguments", "change", "expected"),
+    [
+        ((), ("", ""), "list every address at which nodes reach the broker"),
+        (("a,IP:1.2.3.4",), ("", ""), "'a,IP:1.2.3.4' is neither an address nor a host name"),
+        (("10.88.0.2",), ("nodes = [", "# nodes = ["), "nodes: missing from the settings"),
+        (("10.88.0.2",), ("ca_file = ", "# ca_file = "), "mqtt.ca_file: missing from the settings"),
+    ],
+)
+def test_invalid_input_is_reported_before_any_file_is_written(
+    run_provision: ProvisionRunner,
+    tmp_path: Path,
+    capsys: pytest.CaptureFixture[str],
+    arguments: tuple[str, ...],
+    change: tuple[str, str],
+    expected: str,
+) -> None:
+    assert run_provision(*arguments, change=change) == 1
+    assert expected in capsys.readouterr().err
+    assert set(read_tree(tmp_path)) == {"controller.toml"}
+
+
+def test_provision_without_openssl_fails_and_writes_nothing(
+    run_provision: ProvisionRunner, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))
+    assert run_provision("10.88.0.2") == 1
+    assert "openssl is not installed: apt-get install openssl" in capsys.readouterr().err
+    assert set(read_tree(tmp_path)) == {"controller.toml"}
+
+
+def test_provision_refuses_a_broker_managed_by_ansible(
+    run_provision: ProvisionRunner, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (tmp_path / "broker").mkdir()
+    (tmp_path / "broker/acl").write_text("# Written by Ansible (role vagus_broker).\n")
+    assert run_provision("10.88.0.2") == 1
+    assert "is managed by Ansible: change the inventory and run site.yml" in capsys.readouterr().err
+    assert set(read_tree(tmp_path)) == {"controller.toml", "broker/acl"}
+
+
+def test_joined_node_is_added_to_ansible_managed_broker_users(run_provision: ProvisionRunner, tmp_path: Path) -> None:
+    assert run_provision("10.88.0.2") == 0
+    passwords, acl = tmp_path / "broker/passwords", tmp_path / "broker/acl"
+    provisioned = dict(line.split(":", 1) for line in passwords.read_text().splitlines())
+    # Rewrite the files as the playbook leaves them, with passwords from its secrets file.
+    from_playbook = {name: mosquitto.password_line(name, "the playbook's").partition(":")[2] for name in provisioned}
+    passwords.chmod(0o600)
+    passwords.write_text("".join(f"{name}:{line}\n" for name, line in from_playbook.items()))
+    acl.chmod(0o600)
+    acl.write_text(f"# Written by Ansible (role vagus_broker).\n{acl.read_text()}")
+    networks = 'service_networks = ["10.99.0.0/24"]\nbackup_networks = ["10.88.0.0/24"]\n'
+    tables = f'[join]\naddress = "10.9.9.9"\n{networks}[http]\naccounts_dir = "{tmp_path}"\n'
+    before = read_tree(tmp_path)
+
+    def users(*added: str) -> dict[str, str]:
+        registry_file.save(tmp_path, Registry(nodes=tuple(RegistryEntry(name=name) for name in added)))
+        assert run_provision(change=("[http]\n", tables)) == 0
+        return dict(line.split(":", 1) for line in passwords.read_text().splitlines())
+
+    joined = users("osaka", "tokyo")
+    assert joined.keys() - from_playbook.keys() == {"osaka"}
+    assert joined.items() >= from_playbook.items()
+    assert users() == from_playbook
+    assert read_tree(tmp_path).keys() - before.keys() == {"nodes.json"}
+
+
+def test_home_assistant_gets_a_broker_user_when_enabled(run_provision: ProvisionRunner, tmp_path: Path) -> None:
+    assert run_provision("10.88.0.2", change=("enabled = false", "enabled = true")) == 0
+    assert "\nuser homeassistant\ntopic readwrite homeassistant/#\n" in (tmp_path / "broker/acl").read_text()
+    assert "\nhomeassistant:$7$" in (tmp_path / "broker/passwords").read_text()
+    assert (tmp_path / "broker/homeassistant-password").stat().st_mode & 0o777 == 0o600

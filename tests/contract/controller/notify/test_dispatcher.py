@@ -1,0 +1,243 @@
+"""Tests notification delivery through Apprise to a local HTTP server that accepts, fails or hangs."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import wording
+from contract.webhook_receiver import SECRET, WebhookReceiver
+from vagus_controller.config import Channel
+from vagus_controller.core.incidents.notifications import Notification
+from vagus_controller.models.records import Severity
+from vagus_controller.models.views import ChannelView
+from vagus_controller.notify import dispatcher
+from vagus_controller.notify.dispatcher import Dispatcher
+from vagus_controller.notify.sender import create_service, redact
+from vagus_lab.polling import until
+from vagus_runtime.settings import ConfigError
+
+
+class DispatcherHarness:
+    def __init__(self, *channels: Channel) -> None:
+        self.persisted = 0
+        self.sent: list[Notification] = []
+        self.dispatcher = Dispatcher(channels, self.persist, self.sent.append, timeout_s=1.0)
+        self.dispatcher.start()
+
+    def persist(self) -> None:
+        self.persisted += 1
+
+    @property
+    def view(self) -> ChannelView:
+        return self.dispatcher.views(lambda _: "")[0]
+
+
+@pytest.fixture
+def make_harness(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[..., DispatcherHarness]]:
+    monkeypatch.setattr(dispatcher, "_RETRY_S", 0.05)
+    monkeypatch.setattr(dispatcher, "_MAX_RETRY_S", 0.2)
+    harnesses: list[DispatcherHarness] = []
+
+    def make(*channels: Channel) -> DispatcherHarness:
+        harnesses.append(DispatcherHarness(*channels))
+        return harnesses[-1]
+
+    yield make
+    for harness in harnesses:
+        harness.dispatcher.stop()
+
+
+def make_notification(incident: int = 1, stage: str = "began", **changes: Any) -> Notification:
+    fields: dict[str, Any] = {"title": f"incident {incident} {stage}", "text": "Cause: a cable", "channel": "ops"}
+    fields |= {"severity": Severity.CRITICAL, "what": stage, "incident": incident}
+    return Notification(**(fields | changes))
+
+
+def test_notification_arrives_once_with_title_text_and_type(
+    webhook: WebhookReceiver, make_harness: Callable[..., DispatcherHarness]
+) -> None:
+    harness = make_harness(Channel(name="ops", url=webhook.url))
+    harness.dispatcher.send([make_notification()])
+    until(lambda: bool(harness.sent), "it is sent")
+    [payload] = webhook.received
+    assert (payload["title"], payload["message"], payload["type"]) == ("incident 1 began", "Cause: a cable", "failure")
+    assert (harness.view.state, harness.view.sent, harness.view.waiting, harness.view.service) == (
+        "works",
+        1,
+        0,
+        "JSON",
+    )
+    assert harness.persisted >= 1, "on disk before it is sent"
+
+
+def test_notification_with_empty_text_does_not_block_the_queue(
+    webhook: WebhookReceiver, make_harness: Callable[..., DispatcherHarness]
+) -> None:
+    """The text is empty when an incident ends without any move and `http.url` is not set."""
+    harness = make_harness(Channel(name="ops", url=webhook.url))
+    harness.dispatcher.send([make_notification(1, "over", text=""), make_notification(2)])
+    until(lambda: len(harness.sent) == 2 or harness.view.failed)
+    assert [payload["message"] for payload in webhook.received] == ["Incident 1", "Cause: a cable"]
+
+
+def test_failing_channel_is_retried_and_shown_as_failing(
+    webhook: WebhookReceiver, make_harness: Callable[..., DispatcherHarness], caplog: pytest.LogCaptureFixture
+) -> None:
+    webhook.mode = "fails"
+    harness = make_harness(Channel(name="ops", url=webhook.url))
+    harness.dispatcher.send([make_notification(1), make_notification(2)])
+    until(lambda: webhook.request_count >= 3, "it is tried again")
+    view = harness.view
+    assert view.state == "fails"
+    assert view.failure
+    assert view.waiting == 2
+    assert SECRET not in view.failure + "".join(harness.dispatcher.problems())
+    assert len(harness.dispatcher.problems()) == 1
+    webhook.mode = "takes"
+    until(lambda: len(harness.sent) == 2, "both arrive")
+    assert [payload["title"] for payload in webhook.received] == ["incident 1 began", "incident 2 began"]
+    assert harness.view.state == "works"
+    assert harness.dispatcher.problems() == []
+    assert SECRET not in caplog.text
+    warnings = [record for record in caplog.records if record.name == "vagus.notify" and record.levelno > logging.INFO]
+    assert len(warnings) == 1, "told once, not at each attempt"
+
+
+def test_hanging_channel_does_not_delay_other_channels(
+    webhook: WebhookReceiver, make_harness: Callable[..., DispatcherHarness]
+) -> None:
+    other = WebhookReceiver()
+    try:
+        webhook.mode = "hangs"
+        harness = make_harness(Channel(name="ops", url=webhook.url), Channel(name="team", url=other.url))
+        harness.dispatcher.send([make_notification(), make_notification(channel="team")])
+        until(lambda: bool(other.received), "the other one has it")
+        until(lambda: harness.view.state == "fails", "the hanging one is given up for now")
+        webhook.mode = "takes"
+        webhook.unblock.set()
+        until(lambda: len(harness.sent) == 2, "and has it too in the end")
+        assert len(webhook.received) == 1
+    finally:
+        other.stop()
+
+
+def test_incident_that_ends_before_delivery_sends_only_its_resolution(
+    webhook: WebhookReceiver, make_harness: Callable[..., DispatcherHarness]
+) -> None:
+    webhook.mode = "fails"
+    harness = make_harness(Channel(name="ops", url=webhook.url))
+    harness.dispatcher.send([make_notification(1)])
+    until(lambda: webhook.request_count >= 1, "it was tried")
+    harness.dispatcher.send([make_notification(1, "over")])
+    until(lambda: webhook.request_count >= 3, "and again")
+    webhook.mode = "takes"
+    until(lambda: bool(harness.sent), "it is sent")
+    assert [payload["title"] for payload in webhook.received] == ["incident 1 over"]
+    assert harness.view.waiting == 0
+
+
+def test_full_notification_queue_drops_the_oldest(
+    webhook: WebhookReceiver, make_harness: Callable[..., DispatcherHarness]
+) -> None:
+    webhook.mode = "hangs"
+    harness = make_harness(Channel(name="ops", url=webhook.url))
+    harness.dispatcher.send([make_notification(0)])
+    until(lambda: webhook.request_count == 1, "the first is being sent")
+    harness.dispatcher.send(make_notification(number) for number in range(1, 151))
+    assert harness.view.waiting == 100
+    assert harness.view.dropped == 51
+    unsent = [notification.incident for notification in harness.dispatcher.unsent()]
+    assert unsent == list(range(51, 151))
+
+
+def test_notification_in_flight_still_counts_as_unsent(
+    webhook: WebhookReceiver, make_harness: Callable[..., DispatcherHarness]
+) -> None:
+    webhook.mode = "hangs"
+    harness = make_harness(Channel(name="ops", url=webhook.url))
+    harness.dispatcher.send([make_notification(1), make_notification(2)])
+    until(lambda: webhook.request_count == 1, "the first is being sent")
+    assert [notification.incident for notification in harness.dispatcher.unsent()] == [1, 2]
+
+
+def test_channel_test_reports_success_or_failure(
+    webhook: WebhookReceiver, make_harness: Callable[..., DispatcherHarness]
+) -> None:
+    harness = make_harness(Channel(name="ops", url=webhook.url))
+    assert harness.dispatcher.test("ops").result(30).delivered
+    assert f"{wording.TEST_NOTIFICATION}, ops works." in webhook.received[0]["message"]
+    webhook.mode = "fails"
+    failed = harness.dispatcher.test("ops").result(30)
+    assert not failed.delivered
+    assert failed.detail
+    assert SECRET not in failed.detail
+    with pytest.raises(KeyError):
+        harness.dispatcher.test("nobody")
+
+
+def test_unreachable_channel_fails_without_revealing_its_url(make_harness: Callable[..., DispatcherHarness]) -> None:
+    harness = make_harness(Channel(name="ops", url=f"json://127.0.0.1:1/{SECRET}"))
+    result = harness.dispatcher.test("ops").result(30)
+    assert not result.delivered
+    assert SECRET not in result.detail
+
+
+def test_channel_url_file_must_not_be_world_readable(
+    webhook: WebhookReceiver, make_harness: Callable[..., DispatcherHarness], tmp_path: Path
+) -> None:
+    file = tmp_path / "hook"
+    file.write_text(webhook.url + "\n")
+    file.chmod(0o644)
+    harness = make_harness(Channel(name="ops", url_file=str(file)))
+    result = harness.dispatcher.test("ops").result(30)
+    assert "chmod 0640" in result.detail
+    file.chmod(0o600)
+    assert harness.dispatcher.test("ops").result(30).delivered
+
+
+def test_changed_or_deleted_url_file_leaks_no_url_and_sender_survives(
+    webhook: WebhookReceiver, make_harness: Callable[..., DispatcherHarness], tmp_path: Path
+) -> None:
+    file = tmp_path / "hook"
+    file.write_text(webhook.url)
+    file.chmod(0o600)
+    harness = make_harness(Channel(name="ops", url_file=str(file)))
+    assert harness.dispatcher.test("ops").result(30).delivered
+    webhook.stop()
+    file.write_text("json://192.0.2.1/another")
+    assert "127.0.0.1" not in harness.dispatcher.test("ops").result(30).detail
+    file.unlink()
+    result = harness.dispatcher.test("ops").result(30)
+    assert not result.delivered
+    assert "127.0.0.1" not in result.detail
+    assert not harness.dispatcher.test("ops").result(30).delivered, "its thread goes on"
+
+
+@pytest.mark.parametrize(
+    ("url", "expected"),
+    [
+        ("hunter2-hunter2", "is not a URL"),
+        ("tgrm://hunter2-hunter2/1", "'tgrm' is not a service"),
+        ("tgram://hunter2-hunter2", "tgram://{bot_token}"),
+        ("json://", "json://{host}"),
+    ],
+)
+def test_invalid_channel_url_error_omits_its_secrets(url: str, expected: str) -> None:
+    with pytest.raises(ConfigError) as caught:
+        create_service(url)
+    assert expected in str(caught.value)
+    assert "hunter2" not in str(caught.value)
+
+
+def test_error_text_is_scrubbed_of_url_host_and_password() -> None:
+    url = "mailto://ines:p%40ssword@mail.example.org?to=ops@example.org"
+    error = f"could not reach mail.example.org as ines: {url}: p@ssword refused\nTraceback"
+    redacted = redact(error, url)
+    for part in ("p@ssword", "p%40ssword", "mail.example.org"):
+        assert part not in redacted
+    assert "\n" not in redacted

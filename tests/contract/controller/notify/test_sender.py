@@ -1,0 +1,161 @@
+"""Tests the content that Apprise sends to local mail and chat servers, and its access to local files."""
+
+from __future__ import annotations
+
+import asyncio
+import email.policy
+import html
+import re
+import socket
+from concurrent.futures import ThreadPoolExecutor
+from itertools import takewhile
+from pathlib import Path
+from typing import Any
+
+import apprise
+import httpx
+import pytest
+from markdown_it import MarkdownIt
+
+from contract.webhook_receiver import WebhookReceiver
+from settings_under_test import make_settings_store
+from vagus_controller.config import Channel
+from vagus_controller.core.incidents.notifications import Notification
+from vagus_controller.models.records import Severity
+from vagus_controller.notify.sender import LOCAL_FILE_ERROR, AppriseSender, reads_files
+from vagus_lab.polling import DEFAULT_TIMEOUT_S
+
+TITLE = "[home] warning: load at <i>R&D</i> *lab*"
+LINK = "https://my-vagus.example/incidents/1"
+TEXT = f"Cause: <u>x</u> &amp; __init__ [a](b) `c` ~~d~~ \\* <!channel> @everyone\n- one\n1. two\n# three\n===\n{LINK}"
+NOTIFICATION = Notification(channel="ops", incident=1, what="began", severity=Severity.WARNING, title=TITLE, text=TEXT)
+TELEGRAM = "tgram://123456789:abcdefg_hijklmnop/100"
+DISCORD = "discord://123456/abcdef"
+SLACK = "slack://T1JJ3T3L2/A1BRTD4JD/TIiajkdnlazkcOXrIdevi7FQ"
+
+
+def send(url: str) -> None:
+    assert AppriseSender(DEFAULT_TIMEOUT_S).send(Channel(name="ops", url=url), NOTIFICATION) == ""
+
+
+@pytest.fixture
+def chat(webhook: WebhookReceiver, monkeypatch: pytest.MonkeyPatch) -> WebhookReceiver:
+    """Redirect the chat services that have fixed addresses to the local webhook."""
+    for scheme, setting in (("tgram", "notify_url"), ("discord", "notify_url"), ("slack", "webhook_url")):
+        monkeypatch.setattr(apprise.NotificationManager()[scheme], setting, webhook.http_url)
+    webhook.reply = b"ok"
+    return webhook
+
+
+def rendered_text(markup: str) -> str:
+    """Return the text that a reader sees when this HTML is rendered."""
+    lines = re.sub(r"<br ?/?>|</h1>", "\n", re.sub(r"[\r\n\u200b]", "", markup))
+    return html.unescape(re.sub(r"<.*?>", "", lines))
+
+
+def receive_mail(server: socket.socket) -> Any:
+    client, _ = server.accept()
+    with client, client.makefile("rb") as lines:
+        client.sendall(b"220 ready\r\n")
+        for line in lines:
+            if line.upper().startswith(b"DATA"):
+                client.sendall(b"354 go on\r\n")
+                data = b"".join(takewhile(b".\r\n".__ne__, lines))
+            client.sendall(b"250 ok\r\n")
+    return email.message_from_bytes(data, policy=email.policy.default)
+
+
+@pytest.mark.parametrize(("option", "subtype"), [("", "plain"), ("&format=html", "html")])
+def test_mail_keeps_lines_and_text(option: str, subtype: str) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server, ThreadPoolExecutor() as pool:
+        server.settimeout(DEFAULT_TIMEOUT_S)
+        received = pool.submit(receive_mail, server)
+        send(f"mailto://127.0.0.1:{server.getsockname()[1]}?from=a@vagus.example&to=b@vagus.example{option}")
+    body = received.result().get_body()
+    assert (received.result()["subject"], body.get_content_subtype()) == (TITLE, subtype)
+    assert (rendered_text(body.get_content()) if option else body.get_content()).splitlines() == TEXT.splitlines()
+
+
+def test_telegram_message_is_escaped_in_html_and_markdown(chat: WebhookReceiver) -> None:
+    send(TELEGRAM)
+    send(f"{TELEGRAM}?format=markdown&mdv=2")
+    as_html, as_markdown = (payload["text"] for payload in chat.received)
+    assert re.findall("<.*?>", as_html) == ["<b>", "</b>"]
+    assert rendered_text(as_html.replace("\n", "<br>")) == f"{TITLE}\n{TEXT}"
+    # Telegram rejects messages that contain unescaped reserved characters outside of markup.
+    assert re.findall(r"[][_*()~`>#+=|{}.!-]", re.sub(r"\\.", "", as_markdown)) == ["*", "*"]
+    assert re.sub(r"\\(.)|\u200b| +$", r"\1", as_markdown, flags=re.MULTILINE).endswith(TEXT)
+
+
+@pytest.mark.parametrize(
+    ("url", "field"),
+    [
+        (DISCORD, "content"),
+        ("mmost://HOST/token", "text"),
+        ("rocket://web/token@HOST/#ops?avatar=no", "text"),
+        ("gotify://HOST/token?format=markdown", "message"),
+    ],
+)
+def test_markdown_services_display_the_text_literally(chat: WebhookReceiver, url: str, field: str) -> None:
+    send(url.replace("HOST", f"127.0.0.1:{chat.server.server_port}"))
+    sent = chat.received[0][field]
+    rendered = rendered_text(MarkdownIt().enable("strikethrough").render(sent))
+    assert rendered.endswith(TEXT)
+    assert TITLE in chat.received[0].get("title", rendered)
+    assert LINK in sent
+    assert "@everyone" not in sent
+
+
+def test_slack_message_is_escaped_with_markup_disabled(chat: WebhookReceiver) -> None:
+    send(SLACK)
+    assert chat.received[0]["mrkdwn"] is False
+    assert chat.received[0]["attachments"][0]["text"] == html.escape(TEXT, quote=False)
+
+
+MAIL = "mailto://127.0.0.1?from=a@vagus.example&pgp=encrypt"
+# URL prefixes that make Apprise read a local file, keyed by plugin module.
+FILE_READING_URLS = {
+    "discord": [f"{DISCORD}?template=", f"{DISCORD}?TEMPL%41TE=file://", "guilded://123456/abcdef?template="],
+    "telegram": [f"{TELEGRAM}?template="],
+    "slack": [f"{SLACK}?template="],
+    "workflows": ["workflow://127.0.0.1/flow/signature?template="],
+    "fcm": ["fcm://project/device?keyfile="],
+    "vapid": ["vapid://a@vagus.example?keyfile=", "vapid://a@vagus.example?subfile="],
+    "email": [f"{MAIL}&pgppub=", f"{MAIL}&pgpprv=", f"{MAIL.replace('mailto', 'deltachat')}&pgppub="],
+}
+
+
+def test_all_apprise_plugins_that_read_files_are_covered() -> None:
+    """A new Apprise version may add more plugins that read files."""
+    plugins = Path(apprise.__file__).with_name("plugins")
+    file_readers = (
+        file for file in plugins.rglob("*.py") if re.search(r"Apprise(Attachment|P..Controller)\(", file.read_text())
+    )
+    assert {file.relative_to(plugins).parts[0].removesuffix(".py") for file in file_readers} == {
+        "base",
+        *FILE_READING_URLS,
+    }
+
+
+def test_api_rejects_channel_urls_that_reference_local_files(
+    client: httpx.Client, webhook: WebhookReceiver, tmp_path: Path
+) -> None:
+    client.post("/api/v1/notifications", json={"name": "old", "url": webhook.url}).raise_for_status()
+    file = tmp_path / "named"
+    for url in (f"{prefix}{file}" for prefixes in FILE_READING_URLS.values() for prefix in prefixes):
+        assert LOCAL_FILE_ERROR in client.post("/api/v1/notifications", json={"name": "new", "url": url}).text, url
+        assert LOCAL_FILE_ERROR in client.put("/api/v1/notifications/old", json={"url": url}).text, url
+    assert not file.exists()
+    assert not reads_files("sendgrid://key:a@vagus.example?template=d-1234")
+    assert client.post("/api/v1/notifications", json={"name": "new", "url_file": str(file)}).status_code == 400
+
+
+def test_only_urls_from_the_settings_file_may_read_local_files(chat: WebhookReceiver, tmp_path: Path) -> None:
+    """Release 0.2 accepted some such URLs through the API, and restoring a backup can reintroduce them."""
+    (tmp_path / "template").write_text('{"content": "from the template"}')
+    url, settings = f"{DISCORD}?template={tmp_path}/template", make_settings_store(tmp_path)
+    asyncio.run(settings.add_channel(Channel(name="ops", url=url), who="ann"))
+    assert LOCAL_FILE_ERROR in AppriseSender(DEFAULT_TIMEOUT_S).send(settings.channel("ops"), NOTIFICATION)
+    assert not chat.request_count
+    send(url)
+    assert chat.received[0]["content"] == "from the template"

@@ -1,0 +1,142 @@
+"""Tests the controller on a real disk that is full or read-only."""
+
+from __future__ import annotations
+
+import logging
+import subprocess
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+import wording
+from contract.controller_process import JOIN_SETTINGS, ControllerProcess
+from unit.controller.history.archive_harness import START, ArchiveHarness, ChartDatabaseFile, _no_write_pauses
+from unit.controller.history.store_harness import DatabaseFile, StoreOpener, event, fill_disk, opened, save_state
+from vagus_controller.api.auth import load_token
+from vagus_controller.history import journals
+from vagus_controller.joining import registry_file
+from vagus_controller.joining.registry import JoinLine, Registry, RegistryEntry
+from vagus_controller.models.views import HistoryQuery
+from vagus_lab.mosquitto import Mosquitto
+from vagus_lab.polling import until
+from vagus_lab.ports import free_port
+
+__all__ = ["_no_write_pauses", "opened"]
+
+
+@pytest.fixture
+def small_disk(tmp_path: Path) -> Iterator[Path]:
+    """Mount a 1 MiB tmpfs for the test."""
+    disk = tmp_path / "disk"
+    disk.mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=1m", "vagus-test", disk], check=True, timeout=10)
+    yield disk
+    subprocess.run(["umount", "--lazy", disk], check=True, timeout=10)
+
+
+def test_store_reports_full_disk_keeps_working_and_recovers(
+    opened: StoreOpener, small_disk: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    store = opened(DatabaseFile(small_disk / "vagus.db"))
+    assert save_state(store, b"before")
+    ballast = small_disk / "ballast"
+    fill_disk(ballast)
+    with caplog.at_level(logging.WARNING, "vagus.store"):
+        ids = [event(store, text="x" * 500).id for _ in range(3000)]
+        until(lambda: store.problem != "", "the problem is told")
+        assert "full" in store.problem
+        assert wording.MAKE_ROOM in store.problem
+        started = time.monotonic()
+        assert not save_state(store, b"while full")
+        assert time.monotonic() - started < 0.5
+        assert store.load_state("controller") == b"while full"
+        assert [entry.id for entry in store.events(HistoryQuery(5))] == ids[:-6:-1]
+        attempts = [save_state(store, b"still full") for _ in range(50)]
+        assert not any(attempts)
+        assert len([line for line in caplog.messages if "memory only" in line]) <= 2
+        ballast.unlink()
+        subprocess.run(["mount", "-o", "remount,size=16m", small_disk], check=True, timeout=10)
+        until(lambda: store.problem == "", "the store recovers")
+        assert "works again" in caplog.text
+    store.stop()
+    reopened = opened(DatabaseFile(small_disk / "vagus.db"))
+    assert reopened.load_state("controller") == b"still full"
+    assert [entry.id for entry in reopened.events(HistoryQuery(1000))] == ids[:-1001:-1]
+
+
+def test_write_queue_is_bounded_while_disk_is_read_only(
+    opened: StoreOpener, small_disk: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(journals, "MAX_WAITING", 100)
+    subprocess.run(["mount", "-o", "remount,ro", small_disk], check=True, timeout=10)
+    store = opened(DatabaseFile(small_disk / "vagus.db"))
+    assert store.problem
+    entries = [event(store) for _ in range(250)]
+    assert store.events(HistoryQuery(1000)) == entries[:-101:-1]
+    subprocess.run(["mount", "-o", "remount,rw", small_disk], check=True, timeout=10)
+    until(lambda: store.problem == "" and not store._events.waiting, "the store recovers")
+    assert store.events(HistoryQuery(1000)) == entries[:-101:-1]
+    assert event(store).id > entries[-1].id
+
+
+def test_store_reports_read_only_disk_and_recovers(opened: StoreOpener, small_disk: Path) -> None:
+    store = opened(DatabaseFile(small_disk / "vagus.db"))
+    first = event(store)
+    assert save_state(store, b"1")
+    store.stop()
+    subprocess.run(["mount", "-o", "remount,ro", small_disk], check=True, timeout=10)
+    reopened = opened(DatabaseFile(small_disk / "vagus.db"))
+    second = event(reopened)
+    until(lambda: reopened.problem != "", "the problem is told")
+    assert "give this user write access" in reopened.problem
+    assert second in reopened.events(HistoryQuery(10))
+    assert not save_state(reopened, b"2")
+    subprocess.run(["mount", "-o", "remount,rw", small_disk], check=True, timeout=10)
+    until(lambda: reopened.problem == "", "the store recovers")
+    assert reopened.events(HistoryQuery(10)) == [second, first]
+    assert reopened.load_state("controller") == b"2"
+
+
+def test_charts_survive_a_full_disk(small_disk: Path, caplog: pytest.LogCaptureFixture) -> None:
+    site = ArchiveHarness(ChartDatabaseFile(small_disk / "vagus.db"))
+    site.run(130)
+    assert site.archive.problem == ""
+    fill_disk(small_disk / "ballast")
+    with caplog.at_level(logging.ERROR, "vagus.history"):
+        site.run(300)
+    assert wording.MAKE_ROOM in site.archive.problem
+    assert len(caplog.records) == 1, "told once"
+    assert site.loads(START + 60, START + 420, 60) == [1.0] * 6
+    (small_disk / "ballast").unlink()
+    site.run(61)
+    assert site.archive.problem == ""
+    site.restart(crash=True)
+    assert site.loads(START + 60, START + 420, 60) == [1.0] * 6
+    site.archive.stop()
+
+
+def test_a_join_line_expires_on_a_full_disk(small_disk: Path, tmp_path: Path) -> None:
+    registry_file.save(
+        small_disk, Registry(nodes=(RegistryEntry(name="tokyo", line=JoinLine(secret="0" * 64, ends_at=1.0)),))
+    )
+    load_token(str(small_disk / "token"))
+    fill_disk(small_disk / "ballast")
+    with Mosquitto() as broker:
+        controller = ControllerProcess(broker, tmp_path, small_disk)
+        controller.write_settings(JOIN_SETTINGS.format(folder=tmp_path, port=free_port()))
+        controller.start()
+        try:
+            until(lambda: registry_file.FILE_NAME in controller.health(), lambda: controller.log, every_s=0.1)
+            (small_disk / "ballast").unlink()
+            until(lambda: registry_file.FILE_NAME not in controller.health(), lambda: controller.log, every_s=0.1)
+        finally:
+            controller.stop()
+    assert registry_file.read(small_disk).nodes == ()
+
+
+def test_a_first_start_on_a_full_disk_leaves_no_empty_token(small_disk: Path) -> None:
+    fill_disk(small_disk / "ballast")
+    assert load_token(str(small_disk / "token"))
+    assert [file.name for file in small_disk.iterdir()] == ["ballast"]

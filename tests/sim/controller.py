@@ -1,0 +1,371 @@
+"""A simulated controller: the real controller core with an MQTT session, a disk and an operator."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Iterable, Sequence
+from typing import Protocol
+
+from msgspec import structs
+
+from sim import settings
+from sim.broker import SimBroker, SimClient
+from sim.incident_service import SimIncidentService
+from sim.scheduler import Fuse, Scheduler, SimProcess
+from vagus_controller.clock.drill_schedule import DrillSchedule
+from vagus_controller.config import Config
+from vagus_controller.core.commands import Commands
+from vagus_controller.core.detect.verdict import Verdict
+from vagus_controller.core.engine import TICK_S, Engine
+from vagus_controller.core.fleet.fleet import Notice
+from vagus_controller.core.incidents import notifications as notices
+from vagus_controller.models.records import DrillRequest, IncidentView, LedgerEntry, PlanRequest, Refused, Severity
+from vagus_protocol import topics
+
+Trace = Callable[[str, str], None]
+
+_PREFIXES = (f"{topics.ROOT}/{settings.FLEET}/nodes/", f"{topics.ROOT}/{settings.FLEET}/controllers/")
+
+# Seconds within which all stages of an operator's plan finish, even if another controller has to resume it.
+_PLAN_S = 30.0
+
+
+class ControllerObserver(Protocol):
+    """The callbacks through which a simulated controller reports to the invariant checker."""
+
+    def controller_published(self, controller: SimController, topic: str, payload: bytes) -> None: ...
+
+    def adopted(self, controller: SimController, subject: str) -> None:
+        """Record that the controller wrote an adoption of the pair `subject` to its ledger."""
+
+    def command_requested(self, lasts_s: float) -> None:
+        """Record an operator command, which may cause moves for the next `lasts_s` seconds."""
+
+    def drill_requested(self) -> None: ...
+
+    def incidents_restored(self, controller: SimController, incidents: Sequence[int]) -> None:
+        """Record the incidents that the controller found on its disk at startup."""
+
+    def incident(self, controller: SimController, view: IncidentView) -> None: ...
+
+    def notification(self, controller: SimController, notification: notices.Notification) -> None: ...
+
+
+class SimController:
+    """A simulated controller.
+
+    `name` identifies it in the simulation and may differ from its configured name. `disk` holds the saved state of its
+    core and of its incident service. `image` is an older copy of `disk`.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        scheduler: Scheduler,
+        broker: SimBroker,
+        config: Config,
+        rng: random.Random,
+        observer: ControllerObserver,
+        trace: Trace,
+    ) -> None:
+        self.process = SimProcess(scheduler, name)
+        self.name = name
+        self._config = config
+        self.disk = self.image = (b"", b"")
+        self.engine: Engine | None = None
+        self.incident_service: SimIncidentService | None = None
+        self.runs = 0
+        # How many times the disk was lost or restored from a backup.
+        self.disk_generation = 0
+        # Notifications use a separate random generator, so that sending them does not change the rest of the run.
+        self._notify_rng = random.Random(name)
+        # Crashes the controller just before a chosen publish or disk write.
+        self.output_fuse = Fuse(self)
+        # The operator's pauses on this controller: the target ("fleet" or a node) and the end in engine time.
+        self._pauses: list[tuple[str, float]] = []
+        # The requester of the latest drill: the operator or the drill schedule.
+        self.drilled_by = ""
+        # The wall clock's offset from engine time: its current value, and its value at the last tick.
+        self._wall_ahead = self._wall_read = settings.MOMENTS["right"]
+        self._observer = observer
+        self._scheduler, self._broker, self._rng, self._trace = scheduler, broker, rng, trace
+        self._client: SimClient | None = None
+
+    # --- lifecycle ---------------------------------------------------------------------------------------------------
+
+    def start(self, disk: str = "kept") -> None:
+        if self.process.running:
+            return
+        if disk == "lost":
+            self.disk = (b"", b"")
+        elif disk == "older":
+            self.disk = self.image
+        if disk != "kept":
+            self._pauses.clear()
+            self.disk_generation += 1
+        self.runs += 1
+        self.process.clock_offset = self._rng.uniform(0.0, 1e5)
+        self.process.start()
+        session = f"{self._rng.getrandbits(32):08x}"
+        now = self.process.now
+        self._schedule = DrillSchedule(self._config.drill.schedule)
+        self.engine = Engine(self._config, settings.FLEET_KEY, session, _SimOutbox(self), now, version="sim")
+        core_state, incident_state = self.disk
+        self.incident_service = SimIncidentService(
+            self.process, self._config, self.engine, incident_state, self._save_incidents, self, self._notify_rng
+        )
+        self._observer.incidents_restored(self, [view.id for view in self.incident_service.incidents.reports(now)])
+        if core_state:
+            trouble = self.engine.restore(core_state, now)
+            assert not trouble, trouble
+        self._topic, will = self.engine.presence(online=False)
+        self._client = SimClient(
+            self._broker,
+            self.process,
+            self,
+            f"{self.name}-{session}",
+            lambda topic: topic.startswith(_PREFIXES),
+            (self._topic, will),
+            self._rng,
+        )
+        self._client.start()
+        self._trace(self.name, f"starts, session {session}")
+        self.process.after(self._rng.uniform(0.0, TICK_S), self._tick)
+
+    def crash(self, silent: bool = False) -> None:
+        self.output_fuse.left = None
+        if not self.process.running:
+            return
+        self._trace(self.name, "crashes")
+        self.process.stop()
+        self.engine = self.incident_service = None
+        if self._client is not None:
+            self._broker.crashed(self._client, silent)
+            self._client = None
+
+    @property
+    def leads(self) -> bool:
+        return self.engine is not None and self.process.awake and self.engine.leadership.leads
+
+    @property
+    def is_active_leader(self) -> bool:
+        """Whether this controller leads and believes that its messages reach the broker."""
+        return self.leads and self._client is not None and self._client.connected and not self._settling
+
+    @property
+    def is_synced(self) -> bool:
+        """Whether this controller is running, is connected, and has received the retained messages."""
+        return self.process.awake and self._client is not None and self._client.connected and not self._settling
+
+    @property
+    def clocks(self) -> tuple[float, float]:
+        """The controller's current monotonic time and wall-clock time."""
+        return self.process.now, self._scheduler.now + self._wall_ahead
+
+    def paused(self, node: str) -> bool:
+        """Return whether an operator's pause on this controller covers the node for at least another 0.1 s."""
+        return any(target in ("fleet", node) and self._scheduler.now < until - 0.1 for target, until in self._pauses)
+
+    def lost_pauses(self) -> None:
+        """Forget the pauses, because the controller has reported that they have ended."""
+        self._pauses.clear()
+
+    @property
+    def has_pause(self) -> bool:
+        """Whether any operator's pause on this controller lasts at least another 0.1 s."""
+        return any(self._scheduler.now < until - 0.1 for _, until in self._pauses)
+
+    def in_window(self, node: str) -> bool:
+        """Return whether a maintenance window covers the node, by the wall clock as of the last tick."""
+        return settings.in_window(node, self._scheduler.now + self._wall_read)
+
+    def set_clock(self, moment: str | float) -> None:
+        """Set the wall clock to a name from `settings.MOMENTS`, or shift it by a number of seconds."""
+        if isinstance(moment, str):
+            self._wall_ahead = settings.MOMENTS[moment] - self._scheduler.now
+        else:
+            self._wall_ahead += moment
+
+    def freeze(self) -> None:
+        if self.process.awake and self._client is not None:
+            self.process.freeze()
+            self._broker.frozen(self._client)
+
+    # --- MQTT callbacks (`ClientCallbacks`)
+    # -------------------------------------------------------------------------------------
+
+    def session_started(self) -> None:
+        assert self._client is not None
+        assert self.engine is not None
+        self._settling = True
+        self.engine.on_session(True, "broker", self.process.now)
+        self._client.subscribe()
+
+    def session_lost(self, reason: str) -> None:
+        assert self.engine is not None
+        self._settling = True
+        self.engine.on_session(False, reason, self.process.now)
+
+    def subscribed(self) -> None:
+        # Publish the controller's presence. Its echo arrives after all retained messages and so marks their end.
+        assert self.engine is not None
+        self.engine.announce()
+
+    def received(self, topic: str, payload: bytes, retained: bool) -> None:
+        assert self.engine is not None
+        self.engine.on_message(topic, payload, self.process.now)
+        if topic == self._topic and not retained and self._settling:
+            self._settling = False
+            self.process.after(self._rng.uniform(0.0, 0.1), self._settled)
+
+    def acknowledged(self, number: int, has_subscriber: bool) -> None: ...
+
+    # --- ticks, commands and output ----------------------------------------------------------------------------------
+
+    def _settled(self) -> None:
+        if self.engine is not None and not self._settling:
+            self.engine.on_settled(self.process.now)
+
+    def _tick(self) -> None:
+        assert self.engine is not None
+        self._wall_read, now = self._wall_ahead, self.process.now
+        wall = self._scheduler.now + self._wall_ahead
+        self.engine.tick(now, wall)
+        assert self.incident_service is not None
+        self.incident_service.tick(now, wall)
+        if self._schedule.due(wall):
+            self._observer.drill_requested()
+            Commands(self.engine).scheduled_drill(now)
+        self.process.after(TICK_S, self._tick)
+
+    def command(self, action: str, *args: str) -> None:
+        """Run an operator's command. A refusal is only logged in the trace."""
+        if self.engine is None or not self.process.awake:
+            return
+        commands, now, force = Commands(self.engine), self.process.now, args[-1:] == ("force",)
+        if action != "drill":
+            self._observer.command_requested(_PLAN_S if action == "plan" else 0.0)
+        try:
+            if action == "switchover":
+                commands.switchover(args[0], args[1], now, who="person", reason="asked", force=force)
+            elif action == "failback":
+                commands.failback(args[0], now, who="person", reason="asked")
+            elif action == "plan":
+                commands.plan(PlanRequest(path=args[0], scope="fleet", reason="asked", force=force), now, who="person")
+            elif action == "approve":
+                fleet, failover = self.engine.fleet, self.engine.failover
+                waiting = [
+                    pair
+                    for pair in fleet.pairs()
+                    if (proposal := failover.waiting(pair)) and proposal.kind == "recommend"
+                ]
+                for pair in waiting:
+                    commands.approve("--".join(pair), now, who="person", reason="")
+            elif action == "drill":
+                scope, target = ("fleet", "") if args[0] == "fleet" else ("pair", args[0])
+                self._observer.drill_requested()
+                commands.drill(DrillRequest(scope=scope, target=target), now, who="person")  # type: ignore[arg-type]
+            elif action == "pause":
+                scope, target = ("fleet", "") if args[0] == "fleet" else ("node", args[0])
+                commands.pause(scope, target, now, who="person", reason="work", for_s=settings.PAUSE_S)
+                self._pauses.append((args[0], self._scheduler.now + settings.PAUSE_S))
+            elif action == "resume":
+                # Clear the pauses first, because the controller may crash right after it publishes the resume.
+                pauses, self._pauses = self._pauses, []
+                try:
+                    for pause in list(self.engine.pauses.active):
+                        commands.resume(pause.id, now, who="person")
+                except Refused:
+                    self._pauses = pauses
+                    raise
+            self._trace(self.name, f"a person: {action} {' '.join(args)}")
+        except (Refused, KeyError) as refused:
+            self._trace(self.name, f"a person: {action} {' '.join(args)}: refused: {refused}")
+
+    def publish(self, topic: str, payload: bytes) -> None:
+        self.output_fuse.step()
+        self._observer.controller_published(self, topic, payload)
+        if self._client is not None:
+            self._client.publish(topic, payload, True)
+
+    def adopted(self, subject: str) -> None:
+        self._observer.adopted(self, subject)
+
+    def log(self, text: str) -> None:
+        self._trace(self.name, text)
+
+    def save(self) -> None:
+        self.output_fuse.step()
+        if self.engine is not None:
+            self.disk = (self.engine.dump_state(self.process.now), self.disk[1])
+
+    def _save_incidents(self, saved: bytes) -> None:
+        self.disk = (self.disk[0], saved)
+
+    # --- incident_service.Reader ----------------------------------------------------------------------------------
+
+    def incident(self, view: IncidentView) -> None:
+        self._observer.incident(self, view)
+
+    def notification(self, notification: notices.Notification) -> None:
+        self._trace(self.name, f"people are told: {notification.what}: {notification.title}")
+        self._observer.notification(self, notification)
+
+
+class _SimOutbox:
+    def __init__(self, controller: SimController) -> None:
+        self._controller = controller
+        self._entries = 0
+
+    def publish(self, topic: str, payload: bytes) -> None:
+        self._controller.publish(topic, payload)
+
+    def event(self, source: str, kind: str, subject: str, text: str, severity: Severity = Severity.INFO) -> None:
+        if source == "controller":
+            self._controller.log(f"{kind} {subject}: {text}")
+        if kind == "pause" and "no longer applies" in text:
+            self._controller.lost_pauses()
+
+    def notices(self, notices: Iterable[Notice]) -> None: ...
+
+    def warn(self, who: str, text: str) -> None:
+        self._controller.log(f"complains of {who}: {text}")
+
+    def decision(
+        self, who: str, action: str, subject: str, reason: str, *, evidence: Sequence[str] = (), outcome: str = ""
+    ) -> LedgerEntry:
+        self._entries += 1
+        if action == "drill" and who != "vagus":
+            self._controller.drilled_by = who
+        self._controller.log(f"{action} {subject} ({who}): {reason}")
+        if action == "adopt":
+            self._controller.adopted(subject)
+        entry = LedgerEntry(
+            id=self._entries,
+            at=0.0,
+            who=who,
+            action=action,
+            subject=subject,
+            reason=reason,
+            evidence=tuple(evidence),
+            outcome=outcome,
+        )
+        self._acted(entry)
+        return entry
+
+    def outcome(self, entry: LedgerEntry, outcome: str) -> None:
+        self._controller.log(f"{entry.action} {entry.subject}: {outcome}")
+        self._acted(structs.replace(entry, outcome=outcome))
+
+    def _acted(self, entry: LedgerEntry) -> None:
+        if self._controller.incident_service is not None:
+            self._controller.incident_service.incidents.on_action(entry, self._controller.process.now)
+
+    def verdicts(self, verdicts: Iterable[Verdict]) -> None:
+        if self._controller.incident_service is not None:
+            self._controller.incident_service.incidents.on_verdicts(verdicts)
+
+    def save(self) -> None:
+        self._controller.save()
+
+    def changed(self) -> None: ...

@@ -1,0 +1,179 @@
+"""Checks that every move and drill that a controller publishes is allowed."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Final
+
+from sim import settings
+from vagus_protocol.messages import Assignment, Desired
+
+if TYPE_CHECKING:
+    from sim.controller import SimController
+    from sim.world import World
+
+Pair = tuple[str, str]
+
+# Seconds after a fault during which it still justifies a move.
+_CAUSE_S: Final = 12.0
+# Seconds within which a controller that hears the etcd members must know that quorum is lost.
+_QUORUM_KNOWN_S: Final = 8.0
+# Seconds that a controller has to withdraw a permit or stop a drill: two ticks, plus slack.
+_INTERRUPTED_S: Final = 1.2
+# Faults whose arguments name agents, and which those agents' peers notice on their links.
+_AGENT_FAULTS: Final = ("agent_freezes", "agent_thaws", "rest")
+
+
+class MoveChecks:
+    """Checks the assignments that controllers publish. It calls `fail(invariant, text)` on a violation.
+
+    `confirmed(node)` maps each peer to the path that the node's agent has accepted as confirmed.
+    """
+
+    def __init__(
+        self, world: World, fail: Callable[[str, str], None], confirmed: Callable[[str], Mapping[str, str]]
+    ) -> None:
+        self._world, self._fail, self._confirmed = world, fail, confirmed
+        # Until this time, a published move may come from an operator's command.
+        self.manual_until = -1.0
+        # Maps (controller, run number, node) to the assignments that the controller last published for that node.
+        self._published: dict[tuple[str, int, str], Mapping[str, Assignment]] = {}
+        # The time of the last change of each (pair, path)'s wires, and of each node's agent.
+        self._wires_at: dict[tuple[Pair, str], float] = {}
+        self._agents_at: dict[str, float] = {}
+        # Maps each controller to the time since which it has run a drill despite a pause or another pair off its
+        # primary path.
+        self._disturbed_since: dict[str, float] = {}
+        # Maps each controller to the time since which it should have withdrawn a permit.
+        self._overdue_since: dict[str, float] = {}
+        world.network.watchers.append(self._wire_changed)
+
+    def fault(self, kind: str, args: tuple[object, ...]) -> None:
+        if kind in _AGENT_FAULTS:
+            for node in args:
+                self.agent_changed(str(node))
+
+    def agent_changed(self, node: str) -> None:
+        self._agents_at[node] = self._now
+
+    def _wire_changed(self, a: str, b: str, path: str) -> None:
+        self._wires_at[_pair(a, b), path] = self._now
+
+    def desired_published(self, controller: SimController, desired: Desired) -> None:
+        key = (controller.name, controller.runs, desired.node)
+        before, self._published[key] = self._published.get(key), desired.assignments
+        for peer, assignment in desired.assignments.items():
+            old = before.get(peer) if before is not None else None
+            if old is not None and (assignment.path != old.path or (assignment.drill and not old.drill)):
+                self._check_move(controller, desired.node, peer, old, assignment)
+
+    def _check_move(
+        self, controller: SimController, node: str, peer: str, old: Assignment, assignment: Assignment
+    ) -> None:
+        """Check that the controller may move the node's traffic to `peer` onto the new path."""
+        world, path = self._world, assignment.path
+        confirmed = self._confirmed(node).get(peer, settings.PATHS[0])
+        if old.trial and (not assignment.trial or path == confirmed):
+            return  # This is the rollback of a trial, not a new move.
+        description = f"{controller.name} sends {node} → {peer} from {old.path} to {path} ({assignment.reason})"
+        pair = _pair(node, peer)
+        if assignment.drill:
+            self._check_drill_start(controller, pair, description)
+        elif self._now <= self.manual_until:
+            return
+        ends = (world.agents[node].paths()[peer], world.agents[peer].paths()[node])
+        if path == ends[0] or (assignment.drill and controller.drilled_by == "person"):
+            return
+        hold = self._hold_reason(controller, pair, old, assignment)
+        if hold:
+            self._fail("held-is-still", f"{description}, under {hold}")
+        if (
+            not assignment.drill
+            and old.path == settings.PATHS[0]
+            and path not in ends
+            and not self.has_cause(node, peer, old.path)
+        ):
+            self._fail("only-with-cause", description)
+
+    def _hold_reason(self, controller: SimController, pair: Pair, old: Assignment, assignment: Assignment) -> str:
+        """Return why the controller must not move the pair automatically, or "" if it may."""
+        schedule = self._world.schedule
+        if any(map(controller.paused, pair)):
+            return "a pause"
+        if any(map(controller.in_window, pair)):
+            return "maintenance"
+        # Even for an opted-out node, the controller may adopt an agent's reflex move and fail it back.
+        if (
+            schedule.opted_out in pair
+            and "reflex" not in (old.origin, assignment.origin)
+            and not self._is_on_reflex_path(pair)
+        ):
+            return f"{schedule.opted_out}'s own configuration"
+        if schedule.mode == "recommend" and not assignment.drill and assignment.origin != "reflex":
+            return "a person who was not asked"
+        return ""
+
+    def _is_on_reflex_path(self, pair: Pair) -> bool:
+        """Return whether either end of the pair is on a path that its agent chose by reflex."""
+        agents = self._world.agents
+        selectors = ((agents[node].selector, peer) for node, peer in (pair, pair[::-1]))
+        return any(selector is not None and peer in selector.observed.reflex for selector, peer in selectors)
+
+    def has_cause(self, node: str, peer: str, path: str) -> bool:
+        """Return whether the path or one of the two agents has, or recently had, a fault."""
+        pair = _pair(node, peer)
+        since = self._now - _CAUSE_S
+        return (
+            self._world.network.impaired(*pair, path)
+            or self._wires_at.get((pair, path), 0.0) > since
+            or any(self._agents_at.get(node, 0.0) > since for node in pair)
+        )
+
+    def _check_drill_start(self, controller: SimController, pair: Pair, description: str) -> None:
+        """Check that a drill of `pair` is allowed to begin now."""
+        if controller.has_pause:
+            self._fail("drill-in-peace", f"{description}, under a pause")
+        for node in self._world.schedule.nodes:
+            for peer, assignment in self._published.get((controller.name, controller.runs, node), {}).items():
+                if assignment.path != settings.PATHS[0] and _pair(node, peer) != pair:
+                    self._fail("drill-in-peace", f"{description}, and {node} → {peer} goes by {assignment.path}")
+        lost_since = self._world.etcd.lost_since
+        if lost_since is not None and self._now - lost_since > _QUORUM_KNOWN_S:
+            self._fail("drill-in-peace", f"{description}, without quorum for {self._now - lost_since:.1f} s")
+
+    def check_permits(self, controller: SimController) -> None:
+        """Fail if the controller is late in withdrawing a permit that it may not grant."""
+        schedule = self._world.schedule
+        held = {node for node in schedule.nodes if controller.paused(node) or controller.in_window(node)}
+        overdue = [
+            f"{node} → {peer}"
+            for node in (schedule.nodes if controller.is_active_leader and (held or schedule.mode != "auto") else ())
+            for peer, assignment in self._published.get((controller.name, controller.runs, node), {}).items()
+            if assignment.permit and (schedule.mode != "auto" or held & {node, peer})
+        ]
+        if not overdue:
+            self._overdue_since.pop(controller.name, None)
+        elif self._now - self._overdue_since.setdefault(controller.name, self._now) > _INTERRUPTED_S:
+            self._fail("permit-needed", f"{controller.name} has not withdrawn the permit for {overdue[0]}")
+
+    def check_running_drill(self, controller: SimController) -> None:
+        """Fail if the controller continues a drill during a pause or while another pair is off its primary path."""
+        drilled, off_primary = [], []
+        for node in self._world.schedule.nodes:
+            for peer, assignment in self._published.get((controller.name, controller.runs, node), {}).items():
+                if assignment.path != settings.PATHS[0]:
+                    (drilled if assignment.drill else off_primary).append(f"{node} → {peer}")
+        paused = controller.has_pause and controller.leads
+        if not (drilled and ((off_primary and controller.is_active_leader) or paused)):
+            self._disturbed_since.pop(controller.name, None)
+        elif self._now - self._disturbed_since.setdefault(controller.name, self._now) > _INTERRUPTED_S:
+            reason = "under a pause" if paused else f"and {off_primary[0]} is off its first path"
+            self._fail("drill-in-peace", f"{controller.name} goes on drilling {drilled[0]}, {reason}")
+
+    @property
+    def _now(self) -> float:
+        return self._world.scheduler.now
+
+
+def _pair(a: str, b: str) -> Pair:
+    return (a, b) if a < b else (b, a)

@@ -1,0 +1,192 @@
+"""Tests that large ("wide") probes detect a path that drops large packets in one direction, without side effects."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from unit.agent.links.network_harness import KEY, ProbeNetwork, config
+from vagus_agent.links.prober import ProbeDatagram, Prober
+from vagus_protocol.messages import LinkState
+from vagus_protocol.probe import MAX_PACKET, unpack
+
+
+class BlackHoleNetwork(ProbeNetwork):
+    """A network that can drop large packets.
+
+    `black_holes` holds the `(sender, path)` pairs whose wide probes are dropped. `wide_sizes` records the size of each
+    wide probe sent.
+    """
+
+    def __init__(self, **fields: Any) -> None:
+        self.black_holes: set[tuple[str, str]] = set()
+        self.wide_sizes: list[int] = []
+        self.send_times: list[float] = []
+        super().__init__(("a", "b"), **fields)
+        for prober in self.probers.values():
+            prober.wide_bytes = {"overlay": 1232, "backup": 1372}
+
+    def transmit(self, sender: str, sends: list[ProbeDatagram]) -> None:
+        if sends:
+            self.send_times.append(self.now)
+        passing = []
+        for send in sends:
+            if len(send.data) > MAX_PACKET:
+                self.wide_sizes.append(len(send.data))
+                if (sender, send.path) in self.black_holes:
+                    continue
+            passing.append(send)
+        super().transmit(sender, passing)
+
+    def lost_s(self, node: str, path: str) -> float | None:
+        return next(link for link in self.probers[node].links if link.path == path).large_lost_s(self.now)
+
+
+def test_mtu_black_hole_is_detected_by_the_sender_and_clears() -> None:
+    net = BlackHoleNetwork()
+    net.run(30.0)
+    net.black_holes = {("a", "overlay")}
+    net.run(25.0)
+    lost_s = net.lost_s("a", "overlay")
+    assert lost_s is not None
+    assert lost_s > 3.0
+    assert net.lost_s("b", "overlay") is None
+    assert net.lost_s("a", "backup") is None
+    assert all(link.state is LinkState.UP for prober in net.probers.values() for link in prober.links)
+    assert all(link.loss(net.now, 60) == 0.0 for prober in net.probers.values() for link in prober.links)
+    net.black_holes.clear()
+    net.run(21.0)
+    assert net.lost_s("a", "overlay") is None
+
+
+def test_black_hole_on_idle_backup_is_detected_soon_after_start() -> None:
+    net = BlackHoleNetwork()
+    net.black_holes = {("a", "backup")}
+    for name, prober in net.probers.items():
+        prober.set_pace((), {"b" if name == "a" else "a": "overlay"}, net.now)
+    net.run(15.0)
+    assert net.lost_s("a", "backup") is not None
+    assert net.lost_s("b", "backup") is None
+    net.black_holes.clear()
+    net.run(60.0)
+    assert net.lost_s("a", "backup") is None
+
+
+def test_black_hole_on_primary_triggers_a_check_of_the_standby() -> None:
+    net = BlackHoleNetwork()
+    net.run(30.0)
+    net.probers["a"].set_pace(("b",), {"b": "overlay"}, net.now)
+    net.run(30.0)
+    net.black_holes = {("a", "overlay"), ("a", "backup")}
+    net.run(25.0)
+    assert [link.black_hole for link in net.probers["a"].links] == [True, True]
+
+
+def test_wide_probes_are_rare_full_size_and_need_no_extra_wakeups() -> None:
+    net, plain = BlackHoleNetwork(), ProbeNetwork(("a", "b"))
+    plain_send_times: list[float] = []
+    transmit = plain.transmit
+
+    def count(sender: str, sends: list[ProbeDatagram]) -> None:
+        if sends:
+            plain_send_times.append(plain.now)
+        transmit(sender, sends)
+
+    plain.transmit = count  # type: ignore[method-assign]
+    net.run(60.0)
+    plain.run(60.0)
+    assert set(net.wide_sizes) == {1232, 1372}
+    # Two nodes each send one wide probe per path every ten seconds.
+    assert 16 <= len(net.wide_sizes) <= 24
+    # Each wide probe adds one reply, but is itself sent together with a regular probe.
+    assert len(net.send_times) <= len(plain_send_times) + len(net.wide_sizes)
+
+
+def test_size_independent_loss_is_not_a_black_hole() -> None:
+    net = BlackHoleNetwork(seed=3)
+    net.lost = lambda sender, to, path: net.random.random() < 0.1
+    samples = []
+    for _ in range(300):
+        net.run(1.0)
+        samples.append(net.lost_s("a", "overlay"))
+    assert sum(lost_s is not None for lost_s in samples) == 0
+
+
+def test_wide_probes_are_not_sent_to_peers_without_support() -> None:
+    net = BlackHoleNetwork()
+
+    def transmit_as_old_agent(sender: str, sends: list[ProbeDatagram]) -> None:
+        """Act like an older agent, which does not announce support for wide probes."""
+        for send in sends:
+            packet = unpack(send.data, KEY)
+            assert not isinstance(packet, str)
+        net.probers["a"]._peers["b"].answers_wide = False
+        net.probers["b"]._peers["a"].answers_wide = False
+        ProbeNetwork.transmit(net, sender, [send for send in sends if len(send.data) <= MAX_PACKET])
+        net.wide_sizes += [len(send.data) for send in sends if len(send.data) > MAX_PACKET]
+
+    net.transmit = transmit_as_old_agent  # type: ignore[method-assign]
+    net.run(1.0)
+    net.wide_sizes.clear()
+    net.run(60.0)
+    assert net.wide_sizes == []
+
+
+@pytest.mark.parametrize("end", ["a", "b"])
+def test_sent_and_received_probe_counters_match_across_both_ends(end: str) -> None:
+    net = ProbeNetwork(("a", "b"))
+    net.run(20.0)
+    other = "b" if end == "a" else "a"
+    sent = {link.path: link.sent for link in net.probers[end].links}
+    received = {link.path: link.heard for link in net.probers[other].links}
+    assert sent.keys() == received.keys()
+    assert all(abs(sent[path] - received[path]) <= 1 for path in sent)
+    assert all(link.reordered == 0 for link in net.probers[end].links)
+
+
+def test_repeated_peer_restarts_do_not_count_as_reordering() -> None:
+    net = ProbeNetwork(("a", "b"))
+    net.run(60.0)
+    for run in range(2, 12):
+        net.probers["b"] = Prober(config("b", ("a",)), KEY, 100 + run, net.now, 0.5)
+        net.due["b"] = net.now
+        # Restart at short intervals, so that some runs end before their probes are answered.
+        net.run(0.2 * run)
+    net.run(5.0)
+    for prober in net.probers.values():
+        assert all(link.heard > 0 and link.reordered == 0 for link in prober.links)
+
+
+def test_endpoint_change_triggers_wide_probes_and_resets_their_loss_count() -> None:
+    net = BlackHoleNetwork()
+    for name, prober in net.probers.items():
+        prober.set_pace((), {"b" if name == "a" else "a": "overlay"}, net.now)
+    net.run(30.0)
+    link = net.probers["a"].links[1]
+    net.black_holes = {("a", "backup")}
+    assert link.set_endpoint("IPv6", net.now)
+    net.due["a"] = net.now
+    net.run(8.0)
+    assert link.black_hole
+    assert link.lost_by_size(net.now) == 5
+    assert not link.set_endpoint("IPv6", net.now)
+
+    assert link.set_endpoint("IPv4", net.now)
+    net.due["a"] = net.now
+    net.run(1.0)
+    assert link.lost_by_size(net.now) == 0
+    assert link.black_hole, "only an answer proves the new endpoint"
+
+
+def test_ordinary_loss_is_not_attributed_to_size() -> None:
+    net = BlackHoleNetwork(seed=3)
+    net.lost = lambda sender, to, path: net.random.random() < 0.15
+    net.run(10.0)
+    lost = by_size = 0
+    for _ in range(300):
+        net.run(1.0)
+        lost += sum(link.wide_lost_at_endpoint for link in net.probers["a"].links)
+        by_size += sum(link.lost_by_size(net.now) for link in net.probers["a"].links)
+    assert lost > 0
+    assert by_size == 0

@@ -1,0 +1,179 @@
+"""Tests how the agent detects pairs with traffic from connections, tunnel byte counters and service checks."""
+
+from __future__ import annotations
+
+import asyncio
+from ipaddress import ip_address, ip_network
+
+import pytest
+from msgspec.structs import replace
+
+from unit.agent.failover.selector_harness import AGENT_CONFIG
+from vagus_agent.config import CheckConfig, Config, Peer, ProbeConfig
+from vagus_agent.links import traffic_watch
+from vagus_agent.links.link import LinkMonitor
+from vagus_agent.links.traffic_watch import TrafficWatch
+from vagus_agent.wireguard.device import WireGuardDevice
+from vagus_agent.wireguard.peers import PeerState
+from vagus_protocol.messages import Etcd, EtcdMember, LinkState
+
+B, C = ip_address("10.118.0.2"), ip_address("10.118.0.3")
+FLEET = replace(AGENT_CONFIG, peers=(Peer(name="b", addresses=(B,)), Peer(name="c", addresses=(C,))), checks=())
+
+
+class TrafficHarness:
+    """A fake host for `TrafficWatch`.
+
+    `connections` maps the remote address of each connection to whether TCP is retransmitting; None makes the kernel
+    query fail. `sent_bytes` holds the bytes sent to each peer.
+    """
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch, config: Config = FLEET) -> None:
+        self.connections: dict[bytes, bool] | None = {}
+        self.sent_bytes = {B: 0, C: 0}
+        self.reports = 0
+        self.links = {
+            peer.name: [LinkMonitor(peer.name, path, 0.25, ProbeConfig(), 0.0, []) for path in ("overlay", "lte")]
+            for peer in config.peers
+        }
+        self.watch = TrafficWatch(config, self.links)
+        self.flows = {"w": 0, "l": 0}
+        monkeypatch.setattr(traffic_watch, "remote_addresses", self._connected)
+        monkeypatch.setattr(traffic_watch, "interface_totals", lambda: self.flows)
+        monkeypatch.setattr(traffic_watch.device, "read", self._read)
+
+    def _connected(self) -> dict[bytes, bool]:
+        if self.connections is None:
+            raise OSError("no such family")
+        return self.connections
+
+    def _read(self, interface: str, _timeout_s: float) -> WireGuardDevice:
+        if interface == "l":
+            raise OSError("not ours to ask")
+        sent = dict.fromkeys(self.sent_bytes, 10**9 * self.reports) if interface == "w" else self.sent_bytes
+        return WireGuardDevice(
+            "",
+            0,
+            0,
+            {str(address): PeerState(frozenset({ip_network(address)}), sent=sent[address]) for address in sent},
+        )
+
+    def poll(self, now: float) -> set[str]:
+        return set(asyncio.run(self.watch.poll({"b": "overlay", "c": "overlay"}, now)))
+
+
+def test_connection_counts_as_traffic_only_when_new_or_retransmitting(monkeypatch) -> None:
+    harness = TrafficHarness(monkeypatch)
+    assert harness.poll(0.0) == set()
+    harness.connections = {C.packed: False, ip_address("192.0.2.1").packed: True}
+    assert harness.poll(1.0) == {"c"}
+    assert harness.poll(2.0) == set()
+    assert harness.watch.connected == {"c"}
+    harness.connections = {C.packed: True}
+    assert harness.poll(3.0) == {"c"}
+
+
+def test_any_connection_counts_as_traffic_without_a_byte_counter(monkeypatch) -> None:
+    harness = TrafficHarness(monkeypatch)
+    del harness.sent_bytes[C]
+    harness.connections = {C.packed: False}
+    assert harness.poll(0.0) == harness.poll(1.0) == harness.poll(100.0) == {"c"}
+
+
+@pytest.mark.parametrize(
+    ("name", "url", "expected"),
+    [
+        ("k3s-1a2b3c4d", "https://10.118.0.3:2380", {"c"}),
+        ("k3s-1a2b3c4d", "https://c.example.org:2380", {"c"}),
+        ("c", "https://etcd-2.example.org:2380", {"c"}),
+        ("c", "https://[broken", {"c"}),
+        ("stranger", "https://192.0.2.1:2380", set()),
+    ],
+)
+def test_etcd_members_are_matched_to_peers_and_kept_when_etcd_stops(monkeypatch, name, url, expected) -> None:
+    watch = TrafficHarness(monkeypatch).watch
+    watch.update_etcd_members(Etcd(answering=True, members=(EtcdMember(id="1", name=name, peer_urls=(url,)),)))
+    watch.update_etcd_members(Etcd(answering=False))
+    assert watch.members == expected
+
+
+def test_tunnel_bytes_count_as_traffic_except_for_own_probes(monkeypatch: pytest.MonkeyPatch) -> None:
+    harness = TrafficHarness(monkeypatch)
+    harness.poll(0.0)
+    for second in range(1, 200):
+        link, _ = harness.links["b"]
+        link.sent, link.heard = link.sent + 4, link.heard + 4
+        # Add probes and echoes in both directions, occasional wide probes, and reports on the other path.
+        wide = 2 * 1500 if second % 12 == 0 else 0
+        link.wide_bytes += wide
+        harness.sent_bytes[B] += 16 * 144 + wide
+        harness.reports += 1
+        harness.sent_bytes[C] += 8000 if second > 100 else 0
+        assert harness.poll(float(second)) == ({"c"} if second > 100 else set())
+
+
+@pytest.mark.parametrize(("bytes_per_s", "detected_s"), [(2_000, 3), (800, 8), (300, None)])
+def test_slower_streams_take_longer_to_count_as_traffic(monkeypatch, bytes_per_s, detected_s) -> None:
+    harness = TrafficHarness(monkeypatch)
+    harness.poll(0.0)
+    active_seconds = []
+    for second in range(1, 60):
+        harness.sent_bytes[C] += bytes_per_s
+        active_seconds += [second] if harness.poll(float(second)) else []
+    assert min(active_seconds, default=None) == detected_s
+
+
+def test_member_counts_as_reached_with_healthy_connection_and_path(monkeypatch) -> None:
+    harness = TrafficHarness(monkeypatch)
+    harness.watch.members = frozenset("bc")
+    for links in harness.links.values():
+        links[0].state = LinkState.UP
+
+    def reached(connections, carrier="overlay"):
+        harness.connections = connections
+        harness.poll(0.0)
+        return harness.watch.members_reached({"b": "overlay", "c": carrier})
+
+    assert reached({B.packed: False, C.packed: False}) == 2
+    assert reached({B.packed: False, C.packed: False}, "lte") == 1
+    assert reached({B.packed: False, C.packed: True}) == 1
+    assert reached({B.packed: False}) == 1
+    assert reached(None) == 0
+
+
+def test_peer_with_a_service_check_counts_as_having_traffic(monkeypatch: pytest.MonkeyPatch) -> None:
+    checks = (CheckConfig(name="db", tcp="10.118.0.3:5432", peer="c"),)
+    assert TrafficHarness(monkeypatch, replace(FLEET, checks=checks)).poll(0.0) == {"c"}
+
+
+def test_all_peers_count_as_active_when_connections_cannot_be_listed(monkeypatch: pytest.MonkeyPatch) -> None:
+    harness = TrafficHarness(monkeypatch)
+    harness.connections = None
+    assert harness.poll(0.0) == {"b", "c"}
+
+
+def test_tailscale_byte_counters_detect_traffic_between_polls(monkeypatch: pytest.MonkeyPatch) -> None:
+    harness = TrafficHarness(monkeypatch)
+    _, link = harness.links["b"]
+    for second in range(200):
+        link.sent, link.heard = link.sent + 4, link.heard + 4
+        if second % 5 == 0:
+            harness.watch.record_counters(
+                "lte", {"b": second * 16 * 144, "c": max(second - 100, 0) * 4000}, float(second)
+            )
+        active = asyncio.run(harness.watch.poll({"b": "lte", "c": "lte"}, float(second)))
+        assert set(active) == ({"c"} if second >= 105 else set())
+
+
+def test_tailscale_is_polled_immediately_when_its_traffic_jumps(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A small increase in already heavy traffic does not trigger a poll."""
+    harness = TrafficHarness(monkeypatch)
+    poll_times = []
+    for second in range(60):
+        rate = 300 if second < 10 else 8_000 if second < 30 else 11_000 if second < 50 else 40_000
+        harness.flows["l"] += rate
+        harness.poll(float(second))
+        if harness.watch.has_surged("lte", float(second)):
+            poll_times.append(second)
+    assert poll_times == [10, 11, 12, 13, 50, 51, 52, 53]
+    assert not harness.watch.has_surged("overlay", 10.0)

@@ -1,0 +1,550 @@
+"""Tests the Ansible preflight, which reports each inventory error with its host and variable before anything is
+changed.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import os
+import re
+import subprocess
+import sys
+import tomllib
+from typing import Any
+
+import msgspec
+import pytest
+import yaml
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+import wording
+from seed_share import examples
+from unit.ansible.inventory_samples import DECLARED_VARIABLES, REPOSITORY, load_example, read_fleet, valid_fleet
+from vagus_agent.settings.loader import load
+from vagus_controller.ctl.nodes import as_inventory
+from vagus_controller.joining.registry import Registry, RegistryEntry
+from vagus_controller.models.views import AddedView
+from vagus_install import mosquitto
+from vagus_inventory import hosts, joined, plan, secrets, table
+from vagus_inventory import settings as made
+from vagus_protocol.signing import broker_password
+from vagus_protocol.topics import is_name
+from wheelhouse import PLATFORMS, PYTHONS
+
+
+def test_example_inventory_is_valid() -> None:
+    fleet = valid_fleet()
+    assert [node.name for node in fleet.nodes] == ["vps", "tokyo", "austin", "berlin"]
+    assert made.validate(fleet) == []
+
+
+# --- Invalid input: errors name the host, the variable and the problem -----------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("changes", "expected"),
+    [
+        pytest.param(
+            {"austin": {"vagus_service_addresses": ["10.99.0.1"]}},
+            "austin: vagus_service_addresses: 10.99.0.1/32 is in vagus_service_addresses of tokyo too",
+            id="duplicate service addresses",
+        ),
+        pytest.param(
+            {"tokyo": {"vagus_prefixes": ["192.168.30.128/25"]}},
+            "tokyo: vagus_prefixes: 192.168.30.128/25 overlaps 192.168.30.0/24, which is in vagus_prefixes of berlin",
+            id="overlapping prefixes",
+        ),
+        pytest.param(
+            {"tokyo": {"vagus_prefixes": ["10.99.0.0/24"]}},
+            "austin: vagus_service_addresses: 10.99.0.2/32 overlaps 10.99.0.0/24, which is in vagus_prefixes of tokyo",
+            id="a service address in another node's prefix",
+        ),
+        pytest.param(
+            {"tokyo": {"vagus_prefixes": ["10.88.0.0/25"]}},
+            "tokyo: vagus_prefixes: 10.88.0.0/25 overlaps 10.88.0.0/24 of vagus_backup_networks",
+            id="a prefix in the backup's own network",
+        ),
+        pytest.param(
+            {"tokyo": {"vagus_backup_addresses": None}},
+            "tokyo: vagus_backup_addresses: is missing",
+            id="a node without backup address",
+        ),
+        pytest.param(
+            {"tokyo": {"vagus_backup_addresses": []}},
+            "tokyo: vagus_backup_addresses: is empty: a node needs an address in the backup network",
+            id="an empty backup address",
+        ),
+        pytest.param(
+            {"tokyo": {"vagus_backup_addresses": ["10.77.0.1"]}},
+            "tokyo: vagus_backup_addresses: 10.77.0.1 is outside vagus_backup_networks (10.88.0.0/24, fd88::/64)",
+            id="a backup address elsewhere",
+        ),
+        pytest.param(
+            {"tokyo": {"vagus_backup_addresses": ["10.88.0.2"]}},
+            "austin: vagus_backup_addresses: 10.88.0.2 is already used by tokyo",
+            id="duplicate backup addresses",
+        ),
+        pytest.param(
+            {"tokyo": {"vagus_node_name": "Tokyo/1"}},
+            "tokyo: vagus_node_name: 'Tokyo/1' is not a valid node name: use 1 to 63 characters from a-z",
+            id="a name that MQTT cannot carry",
+        ),
+        pytest.param(
+            {"tokyo": {"vagus_node_name": "to#kyo+"}}, "tokyo: vagus_node_name: 'to#kyo+' is not", id="wildcards"
+        ),
+        pytest.param(
+            {"tokyo": {"vagus_node_name": "controller"}},
+            "tokyo: vagus_node_name: 'controller' is a reserved broker username",
+            id="a name with the controller's rights",
+        ),
+        pytest.param(
+            {"tokyo": {"vagus_node_name": "austin"}},
+            "austin: its name in the inventory: 'austin' is already used by tokyo",
+            id="two nodes of one name",
+        ),
+        pytest.param(
+            {"vps": {"vagus_controller_name": "tokyo"}},
+            "vps: vagus_controller_name: 'tokyo' is already used by tokyo",
+            id="a controller called as a node",
+        ),
+        pytest.param(
+            {"tokyo": {"vagus_backup_interface": "wireguard-backup-0"}},
+            "tokyo: vagus_backup_interface: 'wireguard-backup-0' is not a valid interface name",
+            id="a name that Linux cannot carry",
+        ),
+        pytest.param(
+            {"tokyo": {"vagus_service_adresses": ["10.99.0.1"]}},
+            "tokyo: vagus_service_adresses: unknown variable; did you mean vagus_service_addresses?",
+            id="unknown variables",
+        ),
+        pytest.param(
+            {"tokyo": {"vagus_service_addresses": {"a": "10.99.0.1"}}},
+            "tokyo: vagus_service_addresses: must be a list [ … ], not {'a': '10.99.0.1'}",
+            id="a table in the place of a list",
+        ),
+        pytest.param(
+            {"tokyo": {"vagus_service_addresses": ["10.99.0.1/32"]}},
+            "tokyo: vagus_service_addresses: '10.99.0.1/32' is not an IP address",
+            id="a network in the place of an address",
+        ),
+        pytest.param(
+            {"tokyo": {"vagus_tailscale": "perhaps"}},
+            "tokyo: vagus_tailscale: must be true or false, not 'perhaps'",
+            id="neither true nor false",
+        ),
+        pytest.param(
+            {"vps": {"vagus_backup_endpoint": None}},
+            "inventory: vagus_backup_endpoint: no node has one, so the nodes cannot find each other. Set it on",
+            id="no reachable node",
+        ),
+        pytest.param(
+            {"vps": {"vagus_backup_relay": False}},
+            "vps: vagus_backup_relay: is false on every node with an endpoint, but tokyo and austin have none",
+            id="no relay",
+        ),
+        pytest.param(
+            {"tokyo": {"vagus_backup_addresses": ["fd88::1"]}},
+            "tokyo: vagus_backup_addresses: has no IPv4 address, which relaying",
+            id="behind NAT without an IPv4 backup address",
+        ),
+        pytest.param(
+            {"tokyo": {"vagus_backup_lan_addresses": ["192.168.1.0/24"]}},
+            "tokyo: vagus_backup_lan_addresses: '192.168.1.0/24' is not an IP address",
+            id="a network for a LAN address",
+        ),
+        pytest.param(
+            {"austin": {"vagus_backup_endpoint": "austin.example.org:51820"}},
+            "austin: vagus_backup_endpoint: 'austin.example.org:51820' must be an address or a name, without a port",
+            id="an endpoint with its port",
+        ),
+        pytest.param(
+            {"austin": {"vagus_backup_endpoint": "100.64.0.2"}},
+            "austin: vagus_backup_endpoint: 100.64.0.2 is in 100.64.0.0/10 of vagus_overlay_networks, so the backup",
+            id="a backup inside the overlay",
+        ),
+        pytest.param(
+            {"austin": {"vagus_backup_endpoint": "fd88::2"}},
+            "austin: vagus_backup_endpoint: fd88::2 is in fd88::/64 of vagus_backup_networks, so",
+            id="a backup inside itself",
+        ),
+        pytest.param(
+            {"tokyo": {"vagus_rollout_batches": ["1", "0"]}},
+            "tokyo: vagus_rollout_batches: '0' is neither a number of nodes, such as 3, nor a percentage, such as 50%",
+            id="a batch that Ansible takes for all at once",
+        ),
+        pytest.param(
+            {"tokyo": {"vagus_rollout_batches": ["1", "few"]}},
+            "tokyo: vagus_rollout_batches: 'few' is neither a number of nodes",
+            id="a batch of no number",
+        ),
+        pytest.param(
+            {"tokyo": {"vagus_rollout_batches": ["101%"]}},
+            "tokyo: vagus_rollout_batches: '101%' is neither a number of nodes",
+            id="more than all",
+        ),
+        pytest.param(
+            {"tokyo": {"vagus_rollout_batches": []}},
+            "tokyo: vagus_rollout_batches: is empty: all nodes would be upgraded at once, without a canary",
+            id="no batches",
+        ),
+        pytest.param(
+            {"tokyo": {"vagus_rollout_steady_s": -1}},
+            "tokyo: vagus_rollout_steady_s: -1 is not a valid duration: expected seconds, 0 or more",
+            id="no time",
+        ),
+        pytest.param(
+            {"austin": {"vagus_backup_manage": False}},
+            "vps: vagus_backup_manage: is true here but false on austin",
+            id="half a mesh",
+        ),
+        pytest.param(
+            {"vps": {"vagus_broker_certificate_file": "cert.pem"}},
+            "vps: vagus_broker_key_file, vagus_broker_ca_file: missing; set certificate, key and ca together",
+            id="a certificate without its key",
+        ),
+        pytest.param(
+            {"tokyo": {"vagus_fleet": "away"}},
+            "tokyo: vagus_fleet: differs between hosts; set it in group_vars/all",
+            id="two fleets",
+        ),
+        pytest.param(
+            {"vps": {"vagus_broker_port": "mqtt"}},
+            "vps: vagus_broker_port: must be a whole number, not 'mqtt'",
+            id="port",
+        ),
+    ],
+)  # fmt: skip
+def test_inventory_error_names_host_and_variable(changes: dict[str, dict[str, Any]], expected: str) -> None:
+    _, problems = read_fleet(changes)
+    assert any(problem.startswith(expected) for problem in problems), problems
+
+
+def test_all_inventory_errors_are_reported_at_once() -> None:
+    tokyo = {"vagus_backup_addresses": None, "vagus_prefixes": "x"}
+    _, problems = read_fleet({"tokyo": tokyo, "berlin": {"vagus_sites": "B"}})
+    assert sorted(problem.split(": ")[:2] for problem in problems) == [
+        ["berlin", "vagus_sites"],
+        ["tokyo", "vagus_backup_addresses"],
+        ["tokyo", "vagus_prefixes"],
+    ]
+
+
+@pytest.mark.parametrize("group", ["vagus_brokers", "vagus_controllers", "vagus_nodes"])
+def test_empty_inventory_group_is_reported(group: str) -> None:
+    assert f"inventory: the group {group} is empty: it needs at least one host" in read_fleet(**{group: []})[1]
+
+
+def test_inventory_with_two_brokers_is_reported() -> None:
+    _, problems = read_fleet(vagus_brokers=["vps", "austin"])
+    assert any("the group vagus_brokers has vps, austin" in problem for problem in problems)
+
+
+def test_broker_without_addresses_is_reported() -> None:
+    _, problems = read_fleet({"broker": {"vagus_broker_addresses": []}}, vagus_brokers=["broker"])
+    assert any(problem.startswith("broker: vagus_broker_addresses: is empty") for problem in problems)
+
+
+@pytest.mark.parametrize(
+    ("settings", "expected"),
+    [
+        ({"probe": {"burts": 5}}, "tokyo: agent.toml: probe.burts: unknown key: did you mean burst?"),
+        ({"steering": {"priority": 5250}}, "tokyo: agent.toml: steering.priority: must not be in 5200-5299"),
+        ({"automatic": "perhaps"}, 'tokyo: agent.toml: automatic: must be true or false, not "perhaps"'),
+    ],
+)
+def test_preflight_validates_agent_settings_with_the_agent_parser(settings: dict[str, Any], expected: str) -> None:
+    problems = made.validate(valid_fleet({"tokyo": {"vagus_agent_settings": settings}}))
+    assert len(problems) == 1
+    assert problems[0].startswith(expected)
+
+
+def test_preflight_validates_controller_settings_with_the_controller_parser() -> None:
+    problems = made.validate(valid_fleet({"vps": {"vagus_controller_settings": {"failover": {"mode": "manual"}}}}))
+    assert problems == ['vps: controller.toml: failover.mode: must be one of "auto", "recommend", not "manual"']
+
+
+@given(name=st.text(alphabet="abz09._-/+# Ä", min_size=1, max_size=70))
+@settings(max_examples=examples(100))
+def test_inventory_accepts_exactly_the_node_names_the_protocol_allows(name: str) -> None:
+    _, problems = read_fleet({"tokyo": {"vagus_node_name": name}})
+    refused = any("is not a valid node name" in problem for problem in problems)
+    assert refused != is_name(name)
+
+
+# --- Host checks -----------------------------------------------------------------------------------------------------
+
+SUPPORTED_HOST_FACTS = """\
+user=0
+machine=aarch64
+bits=64
+python=3.11
+venv=yes
+systemd=yes
+apt=/usr/bin/apt-get
+active=
+wireguard=yes
+joined=
+"""
+
+
+def _problems(stdout: str, version: str = "0.1.0", **more: Any) -> list[str]:
+    seen = {"tokyo": hosts.parse_facts({"stdout": stdout, **more})}
+    return list(hosts.check_hosts(seen, valid_fleet(), version, ["aarch64-cp311", "armv7l-cp311"]))
+
+
+def test_supported_host_passes_preflight() -> None:
+    assert _problems(SUPPORTED_HOST_FACTS) == []
+    assert _problems(SUPPORTED_HOST_FACTS.replace("active=", "active=0.1.0")) == []
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "expected"),
+    [
+        ("python=3.11", "python=3.9", "tokyo: Python 3.9 is too old: vagus needs 3.11 or newer "),
+        ("python=3.11", "python=", "tokyo: /usr/bin/python3 is missing"),
+        ("venv=yes", "venv=", "tokyo: Python has no venv module: apt-get install python3-venv"),
+        ("python=3.11", "python=3.15", "tokyo: Python 3.15 is not supported (releases are built for 3.11, 3.12, "),
+        ("machine=aarch64", "machine=riscv64", "tokyo: its processor is riscv64; releases are for x86_64, aarch64,"),
+        ("machine=aarch64", "machine=armv6l", "tokyo: its processor is armv6l; releases are for"),
+        ("python=3.11", "python=3.13", "tokyo: is aarch64-cp313, but the release is for aarch64-cp311, armv7l-cp311"),
+        ("bits=64", "bits=32", ""),
+        ("user=0", "user=1000", "tokyo: Ansible is not root there"),
+        ("systemd=yes", "systemd=", "tokyo: does not run systemd"),
+        ("apt=/usr/bin/apt-get", "apt=", "tokyo: is not Debian, Raspberry Pi OS or Ubuntu"),
+        ("active=", "active=0.0.9", "tokyo: release 0.0.9 is active, but vagus_release_dir is 0.1.0: use rollout.yml"),
+    ],
+)
+def test_unsupported_host_is_reported_with_the_reason(old: str, new: str, expected: str) -> None:
+    problems = _problems(SUPPORTED_HOST_FACTS.replace(old, new, 1))
+    assert [problem[: len(expected)] for problem in problems] == ([expected] if expected else [])
+
+
+def test_preflight_and_release_builder_support_the_same_targets() -> None:
+    assert (hosts.PLATFORMS, hosts.PYTHONS) == (PLATFORMS, PYTHONS)
+
+
+def test_unreachable_host_is_reported_with_advice() -> None:
+    problems = _problems("", unreachable=True, msg="Connection timed out")
+    assert problems == [
+        f"tokyo: cannot be reached: Connection timed out. {wording.BRING_BACK}, or run with --limit '!tokyo'"
+    ]
+
+
+def test_host_without_a_shell_is_reported_as_unreachable() -> None:
+    assert _problems("", rc=127, stderr="sh: not found")[0].startswith("tokyo: cannot be reached: sh: not found")
+
+
+def test_host_facts_script_runs_in_a_real_shell() -> None:
+    result = subprocess.run(
+        ["sh", "-c", hosts.facts_command(sys.executable)], check=True, capture_output=True, text=True
+    )
+    facts = hosts.parse_facts({"stdout": result.stdout})
+    assert facts["python"] == f"{sys.version_info[0]}.{sys.version_info[1]}"
+    assert facts["user"] == str(os.geteuid())
+    assert facts["machine"]
+    assert set(facts) == {line.partition("=")[0] for line in SUPPORTED_HOST_FACTS.splitlines()}
+
+
+def test_host_facts_script_uses_the_configured_python() -> None:
+    assert "'/usr/bin/python3' -c" in hosts.facts_command("")
+    assert "'/opt/python' -c" in hosts.facts_command("/opt/python")
+
+
+def test_missing_or_damaged_release_directory_is_reported(tmp_path: Any) -> None:
+    folder = tmp_path / "vagus-0.1.0"
+    assert wording.NO_RELEASE in hosts.inspect_release(folder)[1][0]
+    folder.mkdir()
+    (folder / "release.json").write_text("{")
+    assert "is damaged" in hosts.inspect_release(folder)[1][0]
+    (folder / "release.json").write_text(json.dumps({"version": "0.2.0", "targets": {}}))
+    assert "is damaged" in hosts.inspect_release(folder)[1][0]
+    (folder / "release.json").write_text(json.dumps({"version": "0.1.0", "targets": {"aarch64-cp311": {}}}))
+    assert hosts.inspect_release(folder) == (["aarch64-cp311"], [])
+
+
+@pytest.mark.parametrize(
+    ("record", "has"), [({"parts": ["agent", "etcd"]}, True), ({"parts": ["controller"]}, False), ({}, False)]
+)
+def test_has_parts_checks_the_installed_release_record(record: dict[str, Any], has: bool) -> None:
+    slurped = {"content": base64.b64encode(json.dumps(record).encode()).decode()}
+    assert hosts.has_parts(slurped, ["agent"]) is has
+    assert not hosts.has_parts({"msg": "file not found"}, ["agent"])
+
+
+# --- Settings generated from the inventory ---------------------------------------------------------------------------
+
+
+def _secrets(fleet: Any) -> secrets.Secrets:
+    completed, _ = secrets.generate_missing(
+        {},
+        users=made.broker_users(fleet),
+        tunnels=plan.managed_tunnel_nodes(fleet),
+        hosts=plan.certificate_hosts(fleet),
+        random=os.urandom,
+    )
+    return completed
+
+
+def test_agents_try_the_broker_over_the_backup_first_then_in_public_then_over_the_overlay(tmp_path: Any) -> None:
+    fleet = valid_fleet()
+    host_plan = plan.host_plan(fleet, fleet.hosts["tokyo"], _secrets(fleet), "")
+    (tmp_path / "agent.toml").write_text(host_plan["node"]["toml"])
+    config = load(tmp_path / "agent.toml")
+    assert [(broker.host, broker.peer, broker.path) for broker in config.mqtt.brokers] == [
+        ("10.88.0.4", "vps", "backup"),
+        ("fd88::4", "vps", "backup"),
+        ("203.0.113.7", "", ""),
+        ("100.64.0.4", "vps", "overlay"),
+    ]
+    assert {peer.name for peer in config.peers} == {"austin", "berlin", "vps"}
+    assert all(broker.tls for broker in config.mqtt.brokers)
+
+
+def test_node_plan_contains_only_its_own_secrets() -> None:
+    fleet = valid_fleet()
+    stored = _secrets(fleet)
+    plan_json = json.dumps(plan.host_plan(fleet, fleet.hosts["tokyo"], stored, ""))
+    assert stored["fleet_key"] not in plan_json
+    assert stored["ca"]["key"] not in plan_json
+    for other in ("austin", "controller"):
+        assert stored["passwords"][other] not in plan_json
+    assert stored["passwords"]["tokyo"] in plan_json
+    assert stored["wireguard"]["austin"] not in plan_json
+
+
+def test_certificate_covers_every_broker_address() -> None:
+    assert set(plan.certificate_hosts(valid_fleet()) or ()) == {
+        *("127.0.0.1", "::1", "localhost", "203.0.113.7", "10.88.0.4", "fd88::4", "100.64.0.4", "10.99.0.4", "fd99::4")
+    }
+
+
+def test_user_certificate_must_cover_every_broker_address_clients_use() -> None:
+    assert made.broker_addresses_in_use(valid_fleet()) == {
+        "127.0.0.1",
+        "10.88.0.4",
+        "fd88::4",
+        "203.0.113.7",
+        "100.64.0.4",
+    }
+    elsewhere = {"mqtt": {"brokers": [{"host": "broker.example.org", "port": 8883, "tls": True}]}}
+    given = {name: {"vagus_agent_settings": elsewhere} for name in ("vps", "tokyo", "austin", "berlin")}
+    assert made.broker_addresses_in_use(valid_fleet(given)) == {"127.0.0.1", "broker.example.org"}
+
+
+def test_agent_settings_variable_is_passed_to_the_agent_config(tmp_path: Any) -> None:
+    overrides = {"report": {"interval_s": 5.0}, "etcd": {"endpoint": "127.0.0.1:2379"}}
+    fleet = valid_fleet({"tokyo": {"vagus_agent_settings": overrides}})
+    host_plan = plan.host_plan(fleet, fleet.hosts["tokyo"], _secrets(fleet), "")
+    settings = tomllib.loads(host_plan["node"]["toml"])
+    assert settings["report"] == {"interval_s": 5.0}
+    assert host_plan["parts"] == ["agent", "etcd"]
+    assert plan.host_plan(fleet, fleet.hosts["vps"], _secrets(fleet), "")["parts"] == ["agent", "controller"]
+
+
+# --- Nodes added by a join line instead of a playbook ----------------------------------------------------------------
+
+JOIN = {"join": {"address": "203.0.113.7", "service_networks": ["10.99.0.0/24", "fd99::/64"]}}
+OSAKA = RegistryEntry(
+    name="osaka",
+    site="Osaka",
+    joined_at=1.0,
+    addresses=("10.99.0.5", "fd99::5"),
+    inner=("10.88.0.5", "fd88::5"),
+    endpoint="[2001:db8::5]:51820",
+)
+
+
+def _joined(*entries: RegistryEntry) -> list[RegistryEntry]:
+    """Return `entries` as the playbook reads them from the facts of the controller's host."""
+    registry_json = msgspec.json.encode(Registry(nodes=entries)).decode()
+    return joined.joined_nodes({"vps": hosts.parse_facts({"stdout": f"machine=x86_64\njoined={registry_json}"})})
+
+
+def test_playbook_keeps_joined_nodes_in_broker_passwords_and_roster(tmp_path: Any) -> None:
+    fleet = valid_fleet({"vps": {"vagus_controller_settings": JOIN}})
+    assert made.validate(fleet) == []
+    stored = _secrets(fleet)
+    host_plan = plan.host_plan(fleet, fleet.hosts["vps"], stored, "", _joined(OSAKA))
+    assert mosquitto.password_line("osaka", broker_password(bytes.fromhex(stored["fleet_key"]), "osaka")) in host_plan[
+        "broker"
+    ]["passwords"].split("\n")
+    assert host_plan["controller"]["strangers"] == ["osaka"]
+    (tmp_path / "agent.toml").write_text(host_plan["node"]["toml"])
+    config = load(tmp_path / "agent.toml")
+    assert config.roster is not None
+    assert config.paths[1].endpoint == "203.0.113.7:51820"
+    # A second controller may have to lead nodes that are not in the inventory, so its node list stays empty.
+    other = valid_fleet(
+        {name: {"vagus_controller_settings": JOIN} for name in ("vps", "tokyo")}, vagus_controllers=["vps", "tokyo"]
+    )
+    assert tomllib.loads(plan.host_plan(other, other.hosts["tokyo"], stored, "")["controller"]["toml"])["nodes"] == []
+
+
+def test_address_clash_or_key_rotation_affecting_joined_node_is_reported() -> None:
+    fleet = valid_fleet({"austin": {"vagus_service_addresses": ["10.99.0.5"]}})
+    assert list(joined.find_conflicts(_joined(OSAKA), fleet, rotating=True)) == [
+        f"austin: 10.99.0.5 is already used by osaka, which was {wording.JOINED}",
+        f"osaka was {wording.JOINED}, and new keys would lock it out: `vagusctl nodes export osaka` prints its "
+        "inventory entry",
+    ]
+
+
+def test_exported_node_is_valid_inventory_and_keeps_its_password() -> None:
+    added = AddedView(
+        name=OSAKA.name,
+        site=OSAKA.site,
+        addresses=OSAKA.addresses,
+        joined_at=1.0,
+        line_ends_in_s=None,
+        who="ines",
+        backup_addresses=OSAKA.inner,
+        endpoint=OSAKA.endpoint,
+    )
+    exported = yaml.safe_load(as_inventory(added))["vagus_nodes"]["hosts"]
+    assert exported["osaka"].pop("ansible_host") == "2001:db8::5"
+    names = ["tokyo", "austin", "berlin", "vps", "osaka"]
+    fleet = valid_fleet(exported | {"vps": {"vagus_controller_settings": JOIN}}, vagus_nodes=names)
+    stored = _secrets(valid_fleet())
+    options = {"tunnels": plan.managed_tunnel_nodes(fleet), "hosts": plan.certificate_hosts(fleet), "joined": ["osaka"]}
+    completed, _ = secrets.generate_missing(stored, users=made.broker_users(fleet), random=os.urandom, **options)
+    assert completed["passwords"]["osaka"] == broker_password(bytes.fromhex(stored["fleet_key"]), "osaka")
+    assert list(joined.find_conflicts(_joined(OSAKA), fleet, rotating=True)) == []
+
+
+# --- Documentation ---------------------------------------------------------------------------------------------------
+
+
+def test_documented_variables_match_the_role_declarations() -> None:
+    text = (REPOSITORY / "docs/ansible.md").read_text()
+    documented = text[text.index(table.BEGIN) : text.index(table.END) + len(table.END)]
+    assert documented == table.render_table(list(DECLARED_VARIABLES.values())), (
+        "python3 -m vagus_inventory.table, in ansible/plugins, makes it"
+    )
+
+
+def test_example_inventory_uses_only_declared_variables() -> None:
+    _, given = load_example()
+    assert {name for values in given.values() for name in values} <= set(DECLARED_VARIABLES)
+
+
+def test_roles_use_declared_variables_only() -> None:
+    used = set()
+    for file in (REPOSITORY / "ansible/roles").rglob("*"):
+        if file.suffix in (".yml", ".j2") and "meta" not in file.parts:
+            used |= set(re.findall(r"\.vars\.(vagus_\w+)", file.read_text()))
+    assert used <= set(DECLARED_VARIABLES)
+    assert used
+
+
+def test_human_readable_settings_are_accepted_and_unknown_site_warns() -> None:
+    typed = {
+        "failover": {"windows": [{"at": "Sunday 10pm–2am", "reason": "updates", "scope": "node", "target": "VPS"}]},
+        "thresholds": [{"scope": "site", "target": site, "disk_used": 0.9} for site in ("new york", "new yrok")],
+        "heartbeat": {"url": "https://monitor.example/ping"},
+    }
+    fleet = valid_fleet({"vps": {"vagus_site": "New York", "vagus_controller_settings": typed}})
+    assert made.validate(fleet) == []
+    (warning,) = made.warnings(fleet)
+    assert "new yrok" in warning

@@ -1,0 +1,62 @@
+"""Tests that a new stream's first snapshot matches the updates already sent, and states how old each part is."""
+
+from __future__ import annotations
+
+import msgspec
+from hypothesis import given
+from hypothesis import strategies as st
+from msgspec.structs import replace
+
+from browser import samples
+from static_snapshot import StaticSnapshot
+from unit.controller.views.fleet_strategies import fleets
+from vagus_controller.api.snapshot_cache import SnapshotCache
+from vagus_controller.models.views import FleetChange, FleetView
+from vagus_controller.views.delta import Deltas, without_links
+
+
+def round_trip(view: FleetView) -> FleetView:
+    return msgspec.json.decode(msgspec.json.encode(view), type=FleetView)
+
+
+def cached_snapshot(snapshot_cache: SnapshotCache, fleet: FleetView, now: float) -> FleetView:
+    snapshot = StaticSnapshot(fleet)
+    return round_trip(snapshot_cache.full_snapshot(snapshot.head, snapshot.names, snapshot.pairs, now))
+
+
+@given(st.lists(fleets(), min_size=1, max_size=5))
+def test_cached_snapshot_matches_the_streamed_fleet_state(views: list[FleetView]) -> None:
+    deltas, snapshot_cache = Deltas(), SnapshotCache()
+    now = 0.0
+    for fleet in views:
+        # Advance past all rate limits. `rest` then returns the changes that `look` left out.
+        now += 10.0
+        for change in (deltas.poll(StaticSnapshot(fleet), now), deltas.backfill(StaticSnapshot(fleet), now, 10_000)):
+            if change is not None:
+                snapshot_cache.apply(change, now)
+    snapshot = cached_snapshot(snapshot_cache, views[-1], now)
+    without_ages = replace(
+        snapshot,
+        nodes=tuple(replace(node, drawn_s=0.0) for node in snapshot.nodes),
+        pairs=tuple(replace(pair, drawn_s=0.0) for pair in snapshot.pairs),
+    )
+    assert without_ages == round_trip(replace(views[-1], nodes=tuple(map(without_links, views[-1].nodes))))
+
+
+def test_each_cached_node_and_pair_reports_its_age() -> None:
+    healthy, snapshot_cache = samples.healthy(), SnapshotCache()
+    head = replace(healthy, nodes=(), pairs=())
+    snapshot_cache.apply(FleetChange(head=head, nodes=healthy.nodes, pairs=healthy.pairs), 100.0)
+    snapshot_cache.apply(FleetChange(head=head, pairs=healthy.pairs[:1]), 107.25)
+    snapshot = cached_snapshot(snapshot_cache, healthy, 110.5)
+    assert {node.drawn_s for node in snapshot.nodes} == {10.5}
+    assert [pair.drawn_s for pair in snapshot.pairs] == [3.25, *[10.5] * (len(healthy.pairs) - 1)]
+
+
+def test_pre_encoded_fleet_change_decodes_to_the_same_value() -> None:
+    bad = samples.troubled()
+    change = FleetChange(head=replace(bad, nodes=(), pairs=()), nodes=bad.nodes, pairs=bad.pairs, gone_nodes=("x",))
+    encoded = SnapshotCache().apply(change, 1.0)
+    assert msgspec.json.decode(msgspec.json.encode(encoded), type=FleetChange) == msgspec.json.decode(
+        msgspec.json.encode(change), type=FleetChange
+    )

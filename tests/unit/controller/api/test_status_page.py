@@ -1,0 +1,198 @@
+"""Tests the content of the public status page, and that it reveals only what the operator chose to publish."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+
+import pytest
+from msgspec.structs import replace
+
+from browser import incident_samples, node_samples, samples
+from browser.fake_charts import FakeCharts
+from browser.samples import BERLIN, HOSTILE, LISBON, OSAKA, VPS, Severity
+from vagus_controller.api import status_page
+from vagus_controller.api.status_page import GroupStatus, StatusPage, group_members, group_status, render, uptime
+from vagus_controller.config import PublicStatusConfig, StatusGroup
+from vagus_controller.models.views import FleetView, VerdictView
+
+HOME_GROUP = StatusGroup(name="Home", nodes=(OSAKA,), sites=("berlin",))
+RENTED_GROUP = StatusGroup(name="Rented", nodes=(VPS,))
+SETTINGS = PublicStatusConfig(title="Harbour lights", group=(HOME_GROUP, RENTED_GROUP), uptime_days=90)
+
+
+def with_states(**states: str) -> FleetView:
+    """Return the healthy sample fleet with the given liveness states. Write "_" for "-" in node names."""
+    fleet = samples.healthy()
+
+    def liveness_verdict(name: str) -> VerdictView:
+        return samples.verdict("liveness", name, states[name.replace("-", "_")], Severity.WARNING, "so")
+
+    nodes = tuple(
+        replace(node, liveness=liveness_verdict(node.name)) if node.name.replace("-", "_") in states else node
+        for node in fleet.nodes
+    )
+    return replace(fleet, nodes=nodes)
+
+
+@pytest.mark.parametrize(
+    ("states", "expected"),
+    [
+        ({}, GroupStatus.OK),
+        ({"pi_osaka": "late"}, GroupStatus.OK),
+        ({"pi_osaka": "cut off"}, GroupStatus.OK),
+        ({"pi_osaka": "offline"}, GroupStatus.UNKNOWN),
+        ({"pi_osaka": "unknown"}, GroupStatus.UNKNOWN),
+        ({"pi_osaka": "node down"}, GroupStatus.PARTIAL_OUTAGE),
+        ({"pi_osaka": "node down", "pi_berlin": "unknown"}, GroupStatus.PARTIAL_OUTAGE),
+        ({"pi_osaka": "node down", "pi_berlin": "node down"}, GroupStatus.DOWN),
+        ({"vps_fra": "node down"}, GroupStatus.OK),
+    ],
+)
+def test_group_status_follows_the_liveness_of_its_nodes(states: dict[str, str], expected: GroupStatus) -> None:
+    fleet = with_states(**states)
+    assert {node.name for node in group_members(fleet, HOME_GROUP)} == {BERLIN, OSAKA}
+    assert group_status(fleet, group_members(fleet, HOME_GROUP)) is expected
+
+
+def test_group_is_disrupted_only_while_traffic_uses_a_dead_path() -> None:
+    moved = samples.troubled()
+    assert group_status(moved, group_members(moved, HOME_GROUP)) is GroupStatus.OK
+    stuck = tuple(
+        replace(pair, observed=("overlay", "backup")) if pair.name == f"{LISBON}--{OSAKA}" else pair
+        for pair in moved.pairs
+    )
+    disrupted = replace(moved, pairs=stuck)
+    assert group_status(disrupted, group_members(disrupted, HOME_GROUP)) is GroupStatus.DISRUPTED
+    assert group_status(disrupted, group_members(disrupted, RENTED_GROUP)) is GroupStatus.OK
+
+
+def test_status_is_unknown_when_the_controller_is_blind() -> None:
+    blind = samples.broker_lost()
+    assert group_status(blind, group_members(blind, HOME_GROUP)) is GroupStatus.UNKNOWN
+    assert "All systems operational" not in render(SETTINGS, blind, {}, 0.0)
+    assert group_status(samples.healthy(), ()) is GroupStatus.UNKNOWN
+
+
+def test_uptime_ignores_hours_before_first_report_and_without_data() -> None:
+    assert uptime([], set()) is None
+    assert uptime([set()], {1, 2}) is None
+    assert uptime([{1, 2, 3, 4}], {1, 2, 3, 4}) == 1.0
+    assert uptime([{1, 2, 4}], {1, 2, 3, 4}) == 0.75
+    assert uptime([{1, 2, 4}], {1, 2, 4}) == 1.0  # No node reported in hour 3, so that hour is not counted.
+    assert uptime([{3, 4}], {1, 2, 3, 4}) == 1.0  # The node joined in hour 3.
+    assert uptime([{1, 2, 3, 4}, {1, 2}, set()], {1, 2, 3, 4}) == 0.75
+
+
+def test_status_page_shows_configured_title_groups_and_uptime() -> None:
+    text = render(SETTINGS, with_states(pi_osaka="node down"), {"Home": 0.99999, "Rented": None}, 1_700_000_000.0)
+    plain_text = re.sub(r"\s+", " ", re.sub(r"<[^>]*>", " ", text))
+    assert "Harbour lights" in plain_text
+    assert "Some systems are down" in plain_text
+    assert "Home 99.99 % up, 90 days Partial outage" in plain_text
+    assert "Rented No uptime data yet Working" in plain_text
+    assert "As of 14 November 2023, 22:13 UTC" in plain_text
+
+
+def secrets(fleet: FleetView) -> set[str]:
+    """Return the names, addresses, versions and reasons in `fleet` that the page must not reveal."""
+    values = {fleet.fleet, fleet.controller, fleet.broker, fleet.version, fleet.summary}
+    for node in fleet.nodes:
+        values |= {node.name, node.site, node.broker, *node.addresses}
+        if node.report is not None:
+            values |= {service.reason for service in node.report.services}
+            values |= {process.name for process in node.report.system.processes} if node.report.system else set()
+    for pair in fleet.pairs:
+        values |= {pair.name, pair.reason, *(path.path for path in pair.paths)}
+        values |= {path.verdict.reason for path in pair.paths}
+    for brief in fleet.incidents:
+        values |= {brief.title, brief.did}
+    for pause in fleet.pauses:
+        values |= {pause.reason, pause.who}
+    return {value for value in values if value}
+
+
+@pytest.mark.parametrize(
+    "address",
+    ["10.70.0.1:2379", "10.70.0.1", "[fd70::1]:2379", "fd70::1", "fd70::1:2379", "192.168.40.0/24", "(10.0.0.1),"],
+)
+def test_addresses_are_removed_from_public_incident_titles(address: str) -> None:
+    title = f"etcd needs attention: the certificate of pi-osaka at {address} expires in 3 days: renew"
+    brief = replace(incident_samples.brief(incident_samples.osaka_overlay_incident()), title=title)
+    text = render(
+        replace(SETTINGS, incidents=True), replace(samples.healthy(), incidents=(brief,)), {}, 1_700_000_000.0
+    )
+    assert "Etcd needs attention: the certificate of pi-osaka at … expires in 3 days: renew" in text
+
+
+@pytest.mark.parametrize(
+    "groups", [(), (HOME_GROUP, RENTED_GROUP), (StatusGroup(name="All", sites=("osaka", "lisbon")),)]
+)
+def test_status_page_leaks_no_unpublished_fleet_details(groups: tuple[StatusGroup, ...]) -> None:
+    brief = incident_samples.brief(incident_samples.osaka_overlay_incident())
+    fleet = replace(node_samples.detailed_report(), incidents=(brief,))
+    status = PublicStatusConfig(title="Lights", group=groups, uptime_days=30)
+    text = render(status, fleet, {group.name: 0.5 for group in groups}, 1_700_000_000.0)
+    # Render a page without fleet data, to ignore words that belong to the template.
+    plain = render(replace(status, group=()), samples.broker_lost(), {}, 1_700_000_000.0)
+    leaked = {value for value in secrets(fleet) if value in text and value not in plain}
+    assert leaked == set()
+    assert not re.search(r"\d+\.\d+\.\d+\.\d+|[0-9a-f]*::[0-9a-f]+", text)
+
+
+def test_incident_titles_are_published_only_when_enabled() -> None:
+    brief = incident_samples.brief(incident_samples.osaka_overlay_incident())
+    fleet = replace(samples.troubled(), incidents=(brief,))
+    assert brief.title[1:] not in render(SETTINGS, fleet, {}, 0.0)
+    assert brief.title[1:] in render(replace(SETTINGS, incidents=True), fleet, {}, 0.0)
+    assert brief.did not in render(replace(SETTINGS, incidents=True), fleet, {}, 0.0)
+    assert "None." in render(replace(SETTINGS, incidents=True), samples.healthy(), {}, 0.0)
+
+
+def test_status_page_escapes_html_in_titles_and_names() -> None:
+    brief = replace(incident_samples.brief(incident_samples.osaka_overlay_incident()), title=HOSTILE)
+    status = PublicStatusConfig(title=HOSTILE, group=(StatusGroup(name=HOSTILE, nodes=(OSAKA,)),), incidents=True)
+    text = render(status, replace(samples.troubled(), incidents=(brief,)), {}, 0.0)
+    assert "<img" not in text
+    assert text.count("&lt;img") == 4
+
+
+class CountingOperator:
+    """A fake `Operator` that counts the requests for the fleet view."""
+
+    def __init__(self) -> None:
+        self.view = samples.healthy()
+        self.calls = 0
+
+    def fleet(self) -> FleetView:
+        self.calls += 1
+        return self.view
+
+
+def test_status_page_is_cached_for_a_few_seconds() -> None:
+    operator = CountingOperator()
+    page = StatusPage(PublicStatusConfig(title="x"), operator, FakeCharts(operator.fleet))  # type: ignore[arg-type]
+    texts = {page.text(100.0 + offset_ms / 1000, 0.0) for offset_ms in range(1000)}
+    assert (len(texts), operator.calls) == (1, 1)
+    operator.view = samples.broker_lost()
+    assert page.text(100.0 + status_page.PAGE_TTL_S - 0.1, 0.0) in texts
+    assert page.text(100.0 + status_page.PAGE_TTL_S, 0.0) not in texts
+    assert operator.calls == 2
+
+
+def test_uptime_is_computed_in_the_background_and_then_shown() -> None:
+    async def scenario() -> None:
+        operator = CountingOperator()
+        page = StatusPage(SETTINGS, operator, FakeCharts(lambda: operator.view))  # type: ignore[arg-type]
+        assert "No uptime data yet" in page.text(100.0, 1_700_000_000.0)
+        counting = page._uptime_task
+        assert counting is not None
+        await counting
+        # The sample history has no data from any node for a sixth of the time; those hours are not counted.
+        assert "100 % up" in page.text(200.0, 1_700_000_100.0)
+        assert page._uptime_task is None  # The uptime is still fresh, so it is not recomputed.
+        page.text(100.0 + status_page.UPTIME_TTL_S, 1_700_000_700.0)
+        assert page._uptime_task is not None
+        await page._uptime_task
+
+    asyncio.run(scenario())

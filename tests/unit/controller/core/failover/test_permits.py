@@ -1,0 +1,171 @@
+"""Tests when the controller grants and withdraws failover permits, and how an agent uses them."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from unit.agent.failover.selector_harness import AGENT_CONFIG, REPORT_S, AssignmentSpec, SelectorHarness
+from unit.controller.core.engine_harness import NODES, ControllerHarness
+from vagus_controller.config import Window
+from vagus_controller.core.engine import TICK_S
+from vagus_lab.offline import messages as build
+from vagus_protocol.messages import LinkState, Observed, ObservedState
+
+ALL = {"ab", "ba", "ac", "ca", "bc", "cb"}
+WITHOUT_A = {"bc", "cb"}
+PERMIT = AssignmentSpec("overlay", permit=True)
+SUNDAY_3_AM = 1768100400.0
+
+
+def permits(harness: ControllerHarness) -> set[str]:
+    return {
+        node + peer
+        for node in NODES
+        for peer, assignment in harness.desired(node).assignments.items()
+        if assignment.permit
+    }
+
+
+def test_pause_withdraws_permits_immediately_until_it_ends() -> None:
+    harness = ControllerHarness()
+    assert permits(harness) == ALL
+    harness.commands.pause("node", "a", harness.now, who="operator", reason="new disk", for_s=60)
+    assert permits(harness) == WITHOUT_A
+    harness.start(harness.engine.dump_state(harness.now), session="s2")
+    assert permits(harness) == WITHOUT_A
+    harness.run(61)
+    assert permits(harness) == ALL
+
+
+def test_maintenance_window_withdraws_permits_until_it_ends() -> None:
+    harness = ControllerHarness(windows=(Window(at="sun 02:00-04:00", scope="node", target="a", reason="new disk"),))
+    harness.engine.tick(harness.now, SUNDAY_3_AM)
+    assert permits(harness) == WITHOUT_A
+    harness.engine.tick(harness.now, SUNDAY_3_AM + 3600)
+    assert permits(harness) == ALL
+
+
+def test_node_with_automatic_off_removes_permits_at_both_ends() -> None:
+    harness = ControllerHarness()
+    harness.receive("a", "presence", build.presence("a", "b", "c", automatic=False))
+    assert permits(harness) == WITHOUT_A
+
+
+@pytest.mark.parametrize("settings", [{"mode": "recommend"}, {"max_moves": 2}])
+def test_no_permits_in_recommend_mode_or_above_the_move_limit(settings) -> None:
+    harness = ControllerHarness()
+    harness.engine.reconfigure(replace(harness.config, failover=replace(harness.config.failover, **settings)))
+    assert not permits(harness)
+
+
+def test_pair_has_no_permit_during_trial_or_after_failed_trial() -> None:
+    harness = ControllerHarness()
+    harness.trial_response["a"] = "failed"
+    harness.plan("operator", pairs=("a--b",), path="backup")
+    assert permits(harness) == ALL - {"ab", "ba"}
+    harness.run(2)
+    assert not harness.assignment("a", "b").trial
+    assert permits(harness) == ALL - {"ab", "ba"}
+    harness.run(10)
+    assert permits(harness) == ALL
+
+
+def test_agents_early_move_is_recorded_as_a_failover() -> None:
+    harness = ControllerHarness()
+    desired = harness.desired("a")
+    harness.cut("overlay", "a--b")
+    harness.event("a", "b")
+    moved = {"paths": {"b": "backup", "c": "overlay"}, "reflex": {"b": "backup"}}
+    term = {"epoch": desired.epoch, "generation": desired.generation}
+    harness.receive(
+        "a", "observed", Observed(v=1, node="a", session="a-s1", state=ObservedState.APPLIED, **term, **moved)
+    )
+    harness.event("b", "a")
+    harness.run(2 * TICK_S)
+    assert (len(harness.entries("failover")), harness.entries("adopt")) == (1, [])
+    assert (harness.assignment("b", "a").path, harness.assignment("b", "a").origin) == ("backup", "auto")
+
+
+@pytest.mark.parametrize(
+    ("settings", "assignment", "path"),
+    [
+        ({}, PERMIT, "backup"),
+        ({}, AssignmentSpec("overlay"), "overlay"),
+        ({"reflex": "off"}, PERMIT, "overlay"),
+        ({"automatic": False}, PERMIT, "overlay"),
+    ],
+)
+def test_agent_with_a_controller_needs_permit_to_leave_dead_path(settings, assignment, path) -> None:
+    harness = SelectorHarness(replace(AGENT_CONFIG, **settings))
+    harness.set_leader(True)
+    harness.assign((1, 1), b=assignment)
+    harness.break_link("b", "overlay")
+    harness.break_link("c", "overlay")
+    harness.run(REPORT_S)
+    assert harness.paths == {"b": path, "c": "overlay"}
+
+
+def test_idle_pair_uses_its_permit_only_once_it_has_traffic() -> None:
+    harness = SelectorHarness()
+    harness.assign((1, 1), b=PERMIT)
+    harness.link("b", "overlay").in_use = False
+    harness.break_link("b", "overlay")
+    harness.run(REPORT_S)
+    assert harness.paths["b"] == "overlay"
+    harness.link("b", "overlay").in_use = True
+    harness.run(REPORT_S)
+    assert harness.paths["b"] == "backup"
+
+
+def test_traffic_seen_only_by_the_peer_activates_the_permit() -> None:
+    harness = SelectorHarness()
+    harness.assign((1, 1), b=PERMIT)
+    link = harness.link("b", "overlay")
+    link.in_use, link.peer_every_s = False, 0.25
+    harness.break_link("b", "overlay")
+    harness.run(REPORT_S)
+    assert harness.paths["b"] == "backup"
+
+
+def test_a_withdrawn_permit_cannot_be_replayed() -> None:
+    harness = SelectorHarness()
+    harness.set_leader(True)
+    harness.assign((1, 2), b="overlay")
+    harness.assign((1, 1), b=PERMIT)
+    harness.break_link("b", "overlay")
+    harness.run(REPORT_S)
+    assert harness.paths["b"] == "overlay"
+
+
+def test_permit_works_after_agent_restart_and_broker_disconnect() -> None:
+    harness = SelectorHarness()
+    harness.assign((1, 1), b=PERMIT)
+    harness.restart()
+    harness.assign((1, 1), b=PERMIT)
+    harness.selector.on_session(False, harness.now)
+    harness.break_link("b", "overlay")
+    harness.run(REPORT_S)
+    assert not harness.selector.is_orphaned(harness.now)
+    assert harness.paths["b"] == "backup"
+
+
+@pytest.mark.parametrize(
+    ("peer", "flawless", "blocked", "path"),
+    [
+        (LinkState.SUSPECT, True, (), "backup"),
+        (LinkState.SUSPECT, False, (), "overlay"),
+        (LinkState.UP, True, (), "overlay"),
+        (LinkState.DOWN, True, (2380,), "overlay"),
+    ],
+)
+def test_permitted_move_needs_peer_confirmation_and_proven_standby(peer, flawless, blocked, path) -> None:
+    harness = SelectorHarness()
+    harness.set_leader(True)
+    harness.assign((1, 1), b=PERMIT)
+    for standby in harness.links["b"][1:]:
+        standby.blocked_ports = blocked
+    link = harness.link("b", "overlay")
+    link.state, link.peer_state, link.was_flawless = LinkState.DOWN, peer, flawless
+    harness.run(3)
+    assert harness.paths["b"] == path

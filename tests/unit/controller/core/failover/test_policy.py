@@ -1,0 +1,517 @@
+"""Tests the failover policy and leader election in virtual time, with scripted node reports."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+import wording
+from seed_share import examples
+from unit.controller.core.failover.policy_harness import BLIND, DEGRADED, DOWN, PAIR, SUSPECT, UP, PolicyHarness
+from vagus_controller import config
+from vagus_controller.core.failover import guards
+from vagus_controller.core.failover.guards_text import describe
+from vagus_controller.core.failover.policy import Decision, Intent
+from vagus_controller.core.failover.policy_text import limitation
+from vagus_controller.core.leader.leadership import TAKEOVER_S, Leadership
+from vagus_controller.models.durations import seconds
+from vagus_lab.offline import messages as fleet_builders
+from vagus_protocol.messages import ControllerPresence, LinkState, Observed, ObservedState, Relay
+
+
+def test_pair_fails_over_when_both_ends_see_overlay_down() -> None:
+    harness = PolicyHarness()
+    harness.report_both(DOWN)
+    (decision,) = harness.decide()
+    assert (decision.kind, decision.path, decision.origin) == ("failover", "backup", "auto")
+    assert wording.DOWN_AT_BOTH_ENDS in decision.reason
+    assert any("said so" in line for line in decision.evidence)
+    assert harness.path == "backup"
+    assert harness.decide() == []
+
+
+def test_no_failover_when_only_one_end_sees_overlay_down() -> None:
+    harness = PolicyHarness()
+    harness.report("a", DOWN, peer_overlay=UP)
+    harness.report("b", UP)
+    assert harness.decide() == []
+    assert harness.path == "overlay"
+
+
+def test_failover_when_one_end_reports_that_its_peer_agrees() -> None:
+    harness = PolicyHarness()
+    harness.report("b", UP)
+    harness.report("a", DOWN, peer_overlay=DOWN)
+    assert harness.decision_kinds() == ["failover"]
+
+
+def test_peer_reports_on_behalf_of_an_end_that_is_silent() -> None:
+    harness = PolicyHarness()
+    harness.report_both()
+    harness.now += 60
+    harness.report("a", DOWN, peer_overlay=DOWN)
+    assert harness.decision_kinds() == ["failover"]
+
+
+@pytest.mark.parametrize("backup", [DOWN, SUSPECT, LinkState.UNKNOWN])
+def test_unproven_backup_blocks_failover_with_a_reason(backup: LinkState) -> None:
+    harness = PolicyHarness()
+    harness.report_both(DOWN, backup)
+    (decision,) = harness.decide()
+    assert decision.kind == "hold"
+    assert f"backup {wording.NOT_PROVEN}" in decision.reason
+    assert harness.path == "overlay"
+    harness.now += 0.5
+    assert harness.decide() == []  # A blocked failover is reported only once.
+    assert harness.failover.waiting(PAIR) is not None
+    harness.report_both(DOWN, UP)
+    assert harness.decision_kinds() == ["failover"]
+
+
+def test_stale_proof_of_the_backup_blocks_failover() -> None:
+    harness = PolicyHarness()
+    harness.report("a", DOWN, proven_s=30)
+    harness.report("b", DOWN)
+    assert harness.decision_kinds() == ["hold"]
+
+
+@pytest.mark.parametrize(
+    ("field", "value", "guard"), [("controller", BLIND, "controller"), ("paused", "works", "pause")]
+)
+def test_blind_controller_or_pause_blocks_failover(field: str, value: object, guard: str) -> None:
+    harness = PolicyHarness()
+    setattr(harness, field, value)
+    harness.report_both(DOWN)
+    (decision,) = harness.decide()
+    assert (decision.kind, decision.guard) == ("hold", guard)
+    assert harness.path == "overlay"
+
+
+def test_recommend_mode_recommends_a_failover_without_moving() -> None:
+    harness = PolicyHarness(mode="recommend")
+    harness.report_both(DOWN)
+    assert harness.decision_kinds() == ["recommend"]
+    assert harness.path == "overlay"
+
+
+def test_move_limit_blocks_further_moves() -> None:
+    harness = PolicyHarness(max_moves=1, failback_hold_s=10.0)
+    harness.report_both(DOWN)
+    assert harness.decision_kinds() == ["failover"]
+    harness.report_both(UP, DOWN)
+    (decision,) = harness.decide()
+    assert decision.kind == "hold"
+    assert "limit" in decision.reason
+
+
+@pytest.mark.parametrize(("nodes", "configured", "expected"), [(5, 200, 200), (18, 200, 612), (18, 150, 150)])
+def test_default_move_limit_grows_with_the_fleet_size(nodes: int, configured: int, expected: int) -> None:
+    fleet = fleet_builders.FleetHarness(*(f"n{number:02}" for number in range(nodes))).fleet
+
+    def limit(moves: int) -> guards.Guard:
+        context = SimpleNamespace(settings=config.FailoverConfig(max_moves=configured), fleet=fleet, moves=moves)
+        return guards._check_move_limit(context)
+
+    assert not limit(expected - 1).blocks
+    assert limit(expected).blocks
+    assert "investigate first" in describe(limit(expected))
+
+
+def test_failback_waits_for_an_uninterrupted_hold_time() -> None:
+    harness = PolicyHarness(failback_hold_s=10.0)
+    harness.report_both(DOWN)
+    harness.decide()
+    harness.report_both(UP)
+    assert harness.decide() == []
+    harness.now += 8
+    harness.report_both(DOWN)
+    assert harness.decide() == []
+    for _ in range(5):
+        harness.now += 2
+        harness.report_both(UP)
+        assert harness.decide() == []
+    harness.now += 2
+    harness.report_both(UP)
+    harness.now += 0.1
+    (decision,) = harness.decide()
+    assert (decision.kind, decision.path, decision.origin) == ("failback", "overlay", "default")
+
+
+def test_false_suspicion_delays_failback_without_restarting_the_hold() -> None:
+    harness = PolicyHarness(failback_hold_s=10.0)
+    harness.report_both(DOWN)
+    harness.decide()
+    for state in (UP, UP, SUSPECT, UP, UP, SUSPECT, SUSPECT):
+        harness.report("a", state)
+        harness.report("b", UP)
+        assert harness.decide() == []
+        harness.now += 2
+    harness.report_both(UP)
+    assert harness.decision_kinds() == ["failback"]
+
+
+def test_one_outage_adds_one_flap_penalty_despite_repeated_trials() -> None:
+    harness = PolicyHarness()
+    for _ in range(4):
+        harness.report_both(DOWN)
+        move = Decision(
+            kind="failover", pair=PAIR, path="backup", was="overlay", origin="auto", reason="", automatic=True
+        )
+        harness.failover.record(move, harness.now)
+        assert harness.failover.damping.penalty(PAIR, harness.now) == pytest.approx(1000)
+        harness.failover.roll_back(PAIR, "no answer", harness.now)
+        harness.now += 10
+
+
+def test_operator_switchover_stays_until_its_path_dies() -> None:
+    harness = PolicyHarness(failback_hold_s=5.0)
+    harness.report_both()
+    harness.failover.record(
+        Decision(kind="switchover", pair=PAIR, path="backup", origin="operator", reason="works"), harness.now
+    )
+    for _ in range(20):
+        harness.now += 2
+        harness.report_both()
+        assert harness.decide() == []
+    harness.report_both(UP, DOWN)
+    assert [(decision.kind, decision.path) for decision in harness.decide()] == [("failback", "overlay")]
+
+
+def test_reflex_move_is_adopted_or_reverted_as_configured() -> None:
+    for adopt, kind, path in ((True, "adopt", "backup"), (False, "revert", "overlay")):
+        harness = PolicyHarness(adopt_reflex=adopt)
+        harness.report_both()
+        harness.fleet.on_observed(
+            Observed(
+                v=1,
+                node="a",
+                session="s",
+                epoch=1,
+                generation=1,
+                state=ObservedState.APPLIED,
+                paths={"b": "backup"},
+                reflex={"b": "backup"},
+            ),
+            harness.now,
+        )
+        (decision,) = harness.decide()
+        assert (decision.kind, decision.path) == (kind, path)
+
+
+def test_lost_quorum_moves_members_off_degraded_path_after_a_delay() -> None:
+    harness = PolicyHarness(quorum_lost_for_s=3.0)
+    harness.report_both(DEGRADED)
+    assert harness.decide() == []
+    harness.quorum_lost_since = harness.now - 1
+    assert harness.decide() == []
+    harness.now += 3
+    harness.report_both(DEGRADED)
+    (decision,) = harness.decide()
+    assert decision.kind == "failover"
+    assert "no quorum" in decision.reason
+
+
+@pytest.mark.parametrize("backup", [DEGRADED, DOWN])
+def test_lost_quorum_moves_members_only_to_a_better_path(backup: LinkState) -> None:
+    harness = PolicyHarness(quorum_lost_for_s=0.0)
+    harness.quorum_lost_since = harness.now - 10
+    harness.report_both(DEGRADED, backup)
+    (hold,) = harness.proposals()
+    assert hold.kind == "hold"
+    assert "no other path is better" in hold.reason
+    harness.link_fields["backup"] = {"relay": Relay.DERP}
+    (decision,) = harness.run(1, DEGRADED)
+    assert (decision.kind, decision.urgent) == ("failover", False)
+    harness.run(1, DEGRADED)
+    assert harness.path == "backup"
+
+
+STATES = st.sampled_from([UP, DOWN, DEGRADED, SUSPECT, LinkState.UNKNOWN])
+
+
+@settings(max_examples=examples(200))
+@given(
+    st.lists(
+        st.tuples(st.sampled_from("ab"), STATES, STATES, st.sampled_from([None, UP, DOWN]), st.floats(0, 20)),
+        max_size=30,
+    ),
+    st.sampled_from(["", "paused by a test"]),
+)
+def test_policy_never_moves_to_an_unproven_path_or_while_paused(
+    reports: list[tuple[str, LinkState, LinkState, LinkState | None, float]], paused: str
+) -> None:
+    harness = PolicyHarness(failback_hold_s=10.0)
+    harness.paused = paused
+    last: dict[str, tuple[LinkState, LinkState]] = {}
+    for node, overlay, backup, peer_state, wait in reports:
+        harness.now += wait
+        harness.report(node, overlay, backup, peer_overlay=peer_state)
+        last[node] = (overlay, backup)
+        for decision in harness.decide():
+            if decision.moves:
+                assert not paused
+                index = 0 if decision.path == "overlay" else 1
+                assert last[node][index] in (UP, DEGRADED)
+
+
+# --- leadership --------------------------------------------------------------------------------------------------
+
+
+def presence(controller: str, session: str, epoch: int, *, online: bool = True) -> ControllerPresence:
+    return ControllerPresence(v=1, controller=controller, session=session, online=online, leader=online, epoch=epoch)
+
+
+def test_the_first_controller_leads_at_once_under_a_new_epoch() -> None:
+    leadership = Leadership("c", "s1")
+    leadership.record_epoch(7)
+    change = leadership.tick(0.0, True)
+    assert change is not None
+    assert (change.leads, change.epoch) == (True, 8)
+    assert leadership.tick(1.0, True) is None
+
+
+def test_a_second_controller_stands_by_and_takes_over_when_the_first_is_gone() -> None:
+    leadership = Leadership("d", "s2")
+    assert leadership.on_presence(presence("c", "s1", 8)) is None
+    for second in range(100):
+        assert leadership.tick(float(second), True) is None
+    leadership.on_presence(presence("c", "s1", 8, online=False))
+    assert leadership.tick(100.0, True) is None
+    change = leadership.tick(100.0 + TAKEOVER_S, True)
+    assert change is not None
+    assert change.epoch == 9
+
+
+def test_old_leader_steps_down_when_it_sees_a_newer_epoch() -> None:
+    leadership = Leadership("c", "s1")
+    leadership.tick(0.0, True)
+    change = leadership.on_presence(presence("d", "s2", 2))
+    assert change is not None
+    assert not change.leads
+    assert leadership.tick(50.0, True) is None
+
+
+def test_two_leaders_with_same_name_and_epoch_resolve_to_one() -> None:
+    first, second = Leadership("c", "s1"), Leadership("c", "s2")
+    first.tick(0.0, True)
+    second.tick(0.0, True)
+    assert first.on_presence(presence("c", "s2", second.epoch)) is not None
+    change = second.on_presence(presence("c", "s1", first.epoch))
+    assert change is not None
+    assert change.epoch > first.epoch, "what the other told under the same epoch must not stand"
+    assert (first.leads, second.leads) == (False, True)
+
+
+def test_standby_takes_over_if_retained_leader_does_not_respond() -> None:
+    leadership = Leadership("d", "s2")
+    leadership.on_presence(presence("c", "s1", 8), fresh=False)
+    assert leadership.tick(0.0, True) is None
+    leadership.on_presence(presence("c", "s1", 8))
+    assert leadership.tick(100.0, True) is None, "it answered"
+    leadership.new_session()
+    assert leadership.tick(200.0, True) is None
+    change = leadership.tick(200.0 + 2 * TAKEOVER_S, True)
+    assert change is not None
+    assert change.epoch > 8
+    assert "is not responding" in change.reason
+
+
+def test_two_standby_controllers_take_over_at_staggered_times() -> None:
+    first, other = Leadership("c", "s1"), Leadership("d", "s2")
+    first.on_presence(ControllerPresence(v=1, controller="d", session="s2", online=True))
+    other.on_presence(ControllerPresence(v=1, controller="c", session="s1", online=True))
+    for second in range(int(TAKEOVER_S)):
+        assert first.tick(float(second), True) is other.tick(float(second), True) is None
+    assert other.tick(TAKEOVER_S, True) is not None
+    assert first.tick(TAKEOVER_S, True) is None
+    assert first.tick(2 * TAKEOVER_S, True) is not None, "the other may be hanging"
+
+
+def test_leader_without_saved_state_raises_its_epoch_above_the_agents() -> None:
+    leadership = Leadership("c", "s1")
+    leadership.tick(0.0, True)
+    change = leadership.on_refused(1, 41)
+    assert change is not None
+    assert (change.leads, change.epoch) == (True, 42)
+    assert leadership.on_refused(1, 41) is None  # A refusal of an earlier epoch is ignored.
+
+
+def test_pair_is_assigned_its_primary_path_by_default() -> None:
+    harness = PolicyHarness()
+    harness.report_both()
+    assert harness.failover.intent(harness.fleet, PAIR) == Intent(path="overlay")
+
+
+def _observe_path(harness: PolicyHarness, node: str, path: str, *, by_reflex: bool = False) -> None:
+    peer = "b" if node == "a" else "a"
+    observed = Observed(
+        v=1,
+        node=node,
+        session="s",
+        epoch=1,
+        generation=1,
+        state=ObservedState.APPLIED,
+        paths={peer: path},
+        reflex={peer: path} if by_reflex else {},
+    )
+    harness.fleet.on_observed(observed, harness.now)
+
+
+def test_new_leader_adopts_the_path_in_use_and_records_it_once() -> None:
+    harness = PolicyHarness()
+    _observe_path(harness, "a", "backup", by_reflex=True)
+    _observe_path(harness, "b", "backup")
+    for _ in range(3):
+        harness.failover.follow(harness.fleet, harness.now)
+    (adoption,) = harness.failover.pop_adopted()
+    assert (adoption.kind, adoption.pair, adoption.path, adoption.origin) == ("adopt", PAIR, "backup", "reflex")
+    assert wording.ADOPTED in adoption.reason
+    assert harness.failover.pop_adopted() == []
+    assert harness.path == "backup"
+
+
+def test_new_leader_records_nothing_for_a_pair_back_on_primary() -> None:
+    harness = PolicyHarness()
+    for path in ("backup", "overlay"):
+        _observe_path(harness, "a", path)
+        _observe_path(harness, "b", path)
+        harness.failover.follow(harness.fleet, harness.now)
+    assert harness.failover.pop_adopted() == []
+    assert harness.path == "overlay"
+
+
+def test_new_leader_ignores_reflex_move_when_adoption_is_off() -> None:
+    harness = PolicyHarness(adopt_reflex=False)
+    _observe_path(harness, "a", "backup", by_reflex=True)
+    harness.failover.follow(harness.fleet, harness.now)
+    assert harness.failover.pop_adopted() == []
+    assert harness.path == "overlay"
+
+
+def test_leader_ignores_absurd_epoch_claims_but_outbids_plausible_ones() -> None:
+    leadership = Leadership("c", "s")
+    leadership.record_untrusted_epoch(2**63 - 1)
+    change = leadership.tick(0.0, True)
+    assert change is not None
+    assert change.epoch == 1
+    assert leadership.on_refused(1, 2**63 - 1) is None
+    leadership.record_untrusted_epoch(7)
+    change = leadership.on_refused(1, 7)
+    assert change is not None
+    assert change.epoch == 8
+
+
+# --- trials ------------------------------------------------------------------------------------------------------
+
+
+def test_a_move_on_trial_is_left_alone_until_it_is_confirmed_or_rolled_back() -> None:
+    harness = PolicyHarness()
+    harness.report_both(DOWN)
+    (decision,) = harness.proposals()
+    assert (decision.was, decision.urgent, decision.automatic) == ("overlay", True, True)
+    assert harness.path == "overlay"  # The decision has not been recorded yet.
+    harness.failover.record(decision, harness.now)
+    intent = harness.failover.intents[PAIR]
+    assert (intent.path, intent.trial_from) == ("backup", "overlay")
+    harness.report_both(DOWN, DOWN)
+    assert harness.proposals() == []
+    harness.failover.confirm(PAIR, harness.now)
+    assert harness.failover.intents[PAIR].trial_from == ""
+    harness.report_both(UP, DOWN)
+    assert harness.decision_kinds() == ["failback"]
+
+
+def test_failed_trial_restores_the_path_and_doubles_the_retry_delay() -> None:
+    harness = PolicyHarness()
+    harness.report_both(DOWN)
+    # While the current path is dead, the retry delay is capped at a minute.
+    for expected in (10, 20, 40, 60, 60, 60, 60, 60):
+        (decision,) = harness.proposals()
+        harness.failover.record(decision, harness.now)
+        harness.failover.roll_back(PAIR, "b never had an echo", harness.now)
+        intent = harness.failover.intents[PAIR]
+        assert (intent.path, intent.origin, intent.trial_from) == ("overlay", "default", "")
+        assert "b never had an echo" in intent.reason
+        harness.now += expected - 1
+        harness.report_both(DOWN)
+        (hold,) = harness.proposals()
+        assert hold.kind == "hold"
+        assert (
+            f"{wording.TRIAL_FAILED} {seconds(expected - 1)} ago: b never had an echo; {wording.RETRY_IN} 1.0 s"
+            in hold.reason
+        )
+        assert wording.TRIAL_FAILED in limitation(
+            harness.failover.limitation(harness.fleet, PAIR, "backup", harness.now)
+        )
+        harness.now += 1
+        harness.report_both(DOWN)
+    # While the current path works, the retry delay may reach ten minutes.
+    harness.now += 530
+    harness.report_both()
+    assert f"{wording.RETRY_IN} 10 s" in limitation(
+        harness.failover.limitation(harness.fleet, PAIR, "backup", harness.now)
+    )
+    harness.now += 10
+    harness.report_both()
+    assert not harness.failover.limitation(harness.fleet, PAIR, "backup", harness.now)
+
+
+def test_successful_trial_resets_the_retry_delay() -> None:
+    harness = PolicyHarness(failback_hold_s=0.0)
+    harness.report_both(DOWN)
+    for _ in range(3):
+        harness.failover.record(harness.proposals()[0], harness.now)
+        harness.failover.roll_back(PAIR, "no echo", harness.now)
+        harness.now += 40
+        harness.report_both(DOWN)
+    assert harness.decision_kinds() == ["failover"]
+    harness.report_both(UP, DOWN)
+    assert harness.decision_kinds() == ["failback"]
+    harness.report_both(DOWN)
+    harness.failover.record(harness.proposals()[0], harness.now)
+    harness.failover.roll_back(PAIR, "no echo", harness.now)
+    harness.now += 11
+    harness.report_both(DOWN)
+    assert harness.decision_kinds() == ["failover"]
+
+
+def test_rollback_to_an_operators_path_keeps_the_operator_origin() -> None:
+    harness = PolicyHarness()
+    harness.report_both()
+    switch = Decision(kind="switchover", pair=PAIR, path="backup", origin="operator", reason="works", was="overlay")
+    harness.failover.record(switch, harness.now)
+    harness.failover.confirm(PAIR, harness.now)
+    harness.report_both(UP, DOWN)
+    harness.failover.record(harness.proposals()[0], harness.now)
+    harness.failover.roll_back(PAIR, "no echo", harness.now)
+    assert (harness.path, harness.failover.intents[PAIR].origin) == ("backup", "operator")
+
+
+def test_only_urgent_moves_happen_while_a_plan_is_running() -> None:
+    harness = PolicyHarness(failback_hold_s=0.0)
+    harness.report_both(DOWN)
+    harness.decide()
+    harness.report_both()
+    harness.busy = True
+    (hold,) = harness.proposals()
+    assert hold.kind == "hold"
+    assert hold.guard == "plan under way"
+    assert "12 pairs" in hold.reason
+    harness.report_both(UP, DOWN)
+    (decision,) = harness.proposals()
+    assert (decision.kind, decision.urgent) == ("failback", True)
+
+
+def test_pair_queued_in_the_running_plan_is_not_reported_as_blocked() -> None:
+    harness = PolicyHarness(failback_hold_s=0.0)
+    harness.report_both(DOWN)
+    harness.decide()
+    harness.report_both()
+    harness.busy, harness.planned = True, frozenset({PAIR})
+    assert harness.proposals() == []
+    assert harness.failover.waiting(PAIR) is None
+    harness.report_both(UP, DOWN)
+    assert [decision.urgent for decision in harness.proposals()] == [True]

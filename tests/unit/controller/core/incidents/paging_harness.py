@@ -1,0 +1,83 @@
+"""Test helper that covers the way from node reports to notifications, with default settings and in virtual time."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+
+from unit.controller.core.engine_harness import NODES, ControllerHarness
+from vagus_controller.config import NotifyConfig
+from vagus_controller.core.engine import TICK_S
+from vagus_controller.core.incidents.lifecycle import Incidents
+from vagus_controller.core.incidents.notifications import Notification, NotificationPolicy
+from vagus_controller.models.records import Severity
+from vagus_controller.views.snapshot import summary
+from vagus_lab.offline import messages as build
+from vagus_lab.offline.notifications import NOON, channel
+
+
+class PagingHarness(ControllerHarness):
+    """A controller core with incidents and one notification channel.
+
+    `extra` holds additional fields for each node's reports. Nodes in `mute` do not report, and nodes in `stopped` have
+    shut down cleanly.
+    """
+
+    def __init__(self, **failover: Any) -> None:
+        self.extra: dict[str, dict[str, Any]] = {}
+        self.mute: set[str] = set()
+        self.stopped: set[str] = set()
+        self.notifications: list[Notification] = []
+        super().__init__(**failover)
+
+    def connect(self) -> None:
+        engine = self.engine
+        self.incidents = Incidents(
+            engine.fleet, engine.failover, engine.members, lambda above: above + 1, dict, engine.quorum.missing
+        )
+        self.outbox.verdicts = self.incidents.on_verdicts  # type: ignore[method-assign, assignment]
+        self._notifier = NotificationPolicy(
+            NotifyConfig(channel=(channel(),)), engine.failover.windows, engine.fleet.site_of, "test", ""
+        )
+        super().connect()
+
+    def receive(self, node: str, leaf: Any, message: Any) -> None:
+        if leaf == "presence":
+            super().receive(node, leaf, build.goodbye(node) if node in self.stopped else message)
+        elif node not in self.mute | self.stopped:
+            extra = self.extra.get(node, {}) if leaf == "report" else {}
+            super().receive(node, leaf, msgspec.structs.replace(message, **extra))
+
+    def stop(self, *nodes: str) -> None:
+        self.stopped.update(nodes)
+        for node in nodes:
+            self.receive(node, "presence", None)
+
+    def revive(self, node: str) -> None:
+        self.stopped.discard(node)
+        self.receive(node, "presence", build.presence(node, *(peer for peer in NODES if peer != node)))
+
+    def restart(self) -> None:
+        incidents, channels = self.incidents.dump_state(self.now), self._notifier.snapshot(self.now)
+        self.start(self.engine.dump_state(self.now), f"s{self.seq}")
+        assert not self.incidents.restore(incidents, self.now)
+        self._notifier.restore(channels, self.incidents.reports(self.now), self.now)
+
+    def run(self, seconds: float, *, answering: bool = True) -> None:
+        for _ in range(round(seconds / TICK_S)):
+            self.now += TICK_S
+            wall = NOON + self.now
+            self.report()
+            self.engine.tick(self.now, wall)
+            self.notifications += self._notifier.tick(self.incidents.tick(self.now, wall), self.now, wall, leads=True)
+
+    def collect_notifications(self, seconds: float) -> list[str]:
+        """Run for `seconds` and return the title and text of each notification sent in that time."""
+        before = len(self.notifications)
+        self.run(seconds)
+        return [f"{notification.title}\n{notification.text}" for notification in self.notifications[before:]]
+
+    @property
+    def summary(self) -> tuple[str, Severity]:
+        return summary(self.engine, self.now)

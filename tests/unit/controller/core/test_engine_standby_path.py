@@ -1,0 +1,78 @@
+"""Tests a standby path with a known obstacle: it raises an early warning, and is never used while unproven."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec.structs import replace
+
+import wording
+from unit.controller.core.engine_harness import ControllerHarness
+from vagus_controller.models.records import Severity
+from vagus_controller.views.snapshot import EngineSnapshot
+from vagus_protocol.messages import LinkState
+
+PAIR_NAME = "a--b"
+DROP_OBSTACLE = "Tailscale's firewall drops 100.64.0.2; set node attribute disable-linux-cgnat-drop-rule"
+
+
+class StandbyHarness(ControllerHarness):
+    """A fleet in which the backup between a and b has `state` at both ends, and node a reports `obstacle`."""
+
+    state = LinkState.UP
+    obstacle = ""
+
+    def links(self, node: str) -> tuple[Any, ...]:
+        return tuple(
+            replace(
+                link,
+                state=self.state,
+                proven_s=0.1 if self.state is LinkState.UP else None,
+                obstacle=self.obstacle if node == "a" else "",
+            )
+            if {node, link.peer} == {"a", "b"} and link.path == "backup"
+            else link
+            for link in super().links(node)
+        )
+
+
+def summary(harness: ControllerHarness) -> tuple[str, Severity]:
+    view = EngineSnapshot(harness.engine, harness.now).full_view()
+    return view.summary, view.severity
+
+
+def test_unproven_standby_is_a_warning_while_primary_still_works() -> None:
+    harness = StandbyHarness()
+    assert summary(harness)[1] is Severity.OK
+    harness.state, harness.obstacle = LinkState.UNKNOWN, DROP_OBSTACLE
+    harness.run(5)
+    text, severity = summary(harness)
+    assert severity is Severity.WARNING
+    assert "a ↔ b" in text
+    [backup] = [path for path in harness.pair(PAIR_NAME).paths if path.path == "backup"]
+    assert (backup.proven, backup.verdict.state, backup.verdict.severity) == (False, "unproven", Severity.WARNING)
+    assert backup.unproven.startswith(f"a: {DROP_OBSTACLE}")
+    harness.state, harness.obstacle = LinkState.UP, ""
+    harness.run(5)
+    assert summary(harness)[1] is Severity.OK
+
+
+def test_failover_to_unproven_standby_is_held_with_cause_and_fix() -> None:
+    harness = StandbyHarness()
+    harness.state, harness.obstacle = LinkState.DOWN, DROP_OBSTACLE
+    harness.run(5)
+    harness.cut("overlay", PAIR_NAME)
+    harness.run(5)
+    assert harness.pair(PAIR_NAME).assigned == "overlay"
+    assert not harness.entries("failover")
+    assert f"backup {wording.NOT_PROVEN}, because a: {DROP_OBSTACLE} (" in harness.entries("hold", PAIR_NAME)[-1].reason
+
+
+def test_proven_standby_is_used_despite_a_reported_obstacle() -> None:
+    harness = StandbyHarness()
+    harness.obstacle = DROP_OBSTACLE
+    harness.run(5)
+    assert summary(harness)[1] is Severity.WARNING
+    harness.cut("overlay", PAIR_NAME)
+    harness.run(5)
+    assert harness.pair(PAIR_NAME).assigned == "backup"

@@ -1,0 +1,302 @@
+"""Tests what `vagus_install` writes, discovers, preserves, asks and removes on a fake machine."""
+
+from __future__ import annotations
+
+import ast
+import json
+import os
+import subprocess
+import sys
+import tomllib
+from ipaddress import ip_network
+
+import pytest
+from msgspec.structs import replace
+
+from sources import REPOSITORY
+from unit.ansible.inventory_samples import valid_fleet
+from unit.install.system_harness import SITE_PACKAGES, FakeSystem
+from vagus_agent.settings.loader import load
+from vagus_controller.config import JoinConfig
+from vagus_controller.joining.registry import RegistryEntry
+from vagus_controller.joining.settings import agent_toml
+from vagus_controller.maintenance import setup as controller
+from vagus_install import bundle, cluster, line, node, outside, playbook, remove, settings, survey
+from vagus_install.apply import InstallRun
+from vagus_install.machine import AGENT_TOML, ETCD_TOML, TUNNEL_KEY, UNITS, InstallError, NodeSpec
+from vagus_inventory import descriptions, plan, secrets
+
+JOIN = JoinConfig(
+    address="austin.example.org",
+    service_networks=(ip_network("10.99.0.0/24"), ip_network("fd99::/64")),
+    backup_networks=(ip_network("10.88.0.0/24"), ip_network("fd88::/64")),
+)
+TOKYO = RegistryEntry(name="tokyo", site="Tokio", addresses=("10.99.0.2", "fd99::2"), inner=("10.88.0.2", "fd88::2"))
+AGENT_UNIT = f"{UNITS}/vagus-agent.service"
+K3S = "/var/lib/rancher/k3s/server"
+
+
+def offered_node(**changes):
+    return NodeSpec(agent_toml("home", JOIN, replace(TOKYO, **changes), None, tailscale=True), "ca", "keys", "password")
+
+
+def pem(text):
+    return f"-----BEGIN X-----\n{text}\n-----END X-----\n"
+
+
+@pytest.fixture
+def machine(tmp_path, monkeypatch):
+    monkeypatch.setattr(cluster, "has_plain_etcd", lambda: False)
+    return FakeSystem(tmp_path / "machine")
+
+
+def join(machine, described=None, *requested, yes=True):
+    """Run the join line's steps that follow its claim, and return the notes on what the user still has to do."""
+    line.PARAMETERS["asked"] = requested
+    run = InstallRun(machine)
+    line.create_key(run)
+    described, notes = line.merge_edits(run, described or offered_node())
+    return notes + node.set_up(run, described, lambda _: yes)
+
+
+def discover(machine):
+    machine.commands.clear()
+    node.discover(InstallRun(machine))
+    return machine.commands
+
+
+def test_join_line_manual_setup_and_ansible_write_identical_files(machine, tmp_path):
+    fleet = valid_fleet({"tokyo": {"vagus_discover": True}})
+    names = [item.name for item in fleet.nodes]
+    stored_secrets, _ = secrets.generate_missing(
+        {}, users=["controller", *names], tunnels=names, hosts=["a"], random=os.urandom
+    )
+    planned = plan.host_plan(fleet, fleet.hosts["tokyo"], stored_secrets, "") | {"release_dir": str(tmp_path)}
+    (tmp_path / "systemd").mkdir()
+    task = descriptions.build_task(planned, "node", "present", restart=False, reloads=False, check=False)
+    described = NodeSpec(**task["description"])
+    by_ansible, by_hand = FakeSystem(tmp_path / "ansible"), FakeSystem(tmp_path / "hand")
+    for item in (machine, by_ansible, by_hand):
+        item.put(TUNNEL_KEY, described.tunnel_key)
+        for name in ("server-ca.crt", "client.crt", "client.key", "../../db/etcd/member/wal"):
+            item.put(os.path.normpath(f"{K3S}/tls/etcd/{name}"), pem(name))
+
+    join(machine, described._replace(tunnel_key=""))
+    playbook.run_task(InstallRun(by_ansible, force=True), json.loads(json.dumps(task)))
+    # In a manual setup, the user writes these files or unpacks them from the controller.
+    for name in (AGENT_TOML, "/etc/vagus/ca.pem", "/etc/vagus/agent/keys.toml", "/etc/vagus/agent/mqtt-password"):
+        text, mode = machine.files()[name]
+        by_hand.put(name, text)
+        by_hand.path(name).chmod(mode)
+    node.set_up(InstallRun(by_hand), node.current_spec(by_hand), lambda _: True)
+
+    assert {AGENT_UNIT, ETCD_TOML, f"{UNITS}/vagus-agent.service.d/backoff.conf"} < machine.files().keys()
+    assert by_hand.files() == machine.files()
+    by_ansible.path(f"{UNITS}/vagus-addresses.service").unlink()
+    assert by_ansible.files() == machine.files()
+
+
+def test_check_mode_lists_the_same_changes_as_apply_without_secrets(machine):
+    checked, applied, repeated = InstallRun(machine, check=True), InstallRun(machine), InstallRun(machine)
+    node.apply(checked, offered_node(), machine.shipped())
+    assert (machine.files(), machine.commands) == ({}, [])
+    node.apply(applied, offered_node(), machine.shipped())
+    assert checked.changes == applied.changes
+    assert not [change for change in checked.changes if change.after in ("keys", "password")]
+    node.apply(repeated, offered_node(), machine.shipped())
+    assert repeated.changes == []
+
+
+def test_failed_agent_restart_is_retried_on_the_next_run(machine):
+    join(machine)
+    new = offered_node()._replace(keys="new")
+    machine.failing_command = "systemctl restart vagus-agent"
+    with pytest.raises(InstallError):
+        node.apply(InstallRun(machine), new, machine.shipped())
+    machine.commands.clear()
+    node.apply(InstallRun(machine), new, machine.shipped())
+    assert machine.commands == ["systemctl restart vagus-agent"]
+
+
+def test_rejoining_keeps_user_edits_and_sets_only_requested_options(machine):
+    join(machine)
+    edited = machine.read(AGENT_TOML).replace("Tokio", "Mine") + '\n# my disk\n[report]\nmounts = ["/home"]\n'
+    machine.put(AGENT_TOML, edited)
+    machine.put(AGENT_UNIT, "mine")
+    join(machine)
+    assert (machine.read(AGENT_TOML), machine.read(AGENT_UNIT)) == (edited, "mine")
+    for _ in range(2):
+        join(machine, offered_node(site="Tokyo", endpoint="192.0.2.9:51820"), "site", "endpoint")
+    config = load(machine.path(AGENT_TOML))
+    assert (config.site, config.paths[1].endpoint, config.paths[1].tunnel.port) == ("Tokyo", "192.0.2.9:51820", 51820)
+    assert "# my disk\n[report]" in machine.read(AGENT_TOML)
+
+
+def test_rejoining_replaces_unedited_settings_and_withdraws_old_addresses(machine):
+    join(machine)
+    new = offered_node(site="Osaka", addresses=("10.99.0.7",))
+    join(machine, new)
+    assert machine.read(AGENT_TOML) == new.settings
+    assert [unit for unit in machine.active if "@" in unit] == ["vagus-address@10.99.0.7.service"]
+    assert machine.prefs["AdvertiseRoutes"] == ["192.0.2.0/24", "10.99.0.7/32"]
+
+
+def test_setting_that_cannot_be_edited_safely_raises_an_error():
+    edited = offered_node().settings.replace("site =", '"site" =')
+    with pytest.raises(ValueError, match='site = "Tokyo"'):
+        settings.amend(edited, offered_node(site="Tokyo").settings, ["site"])
+
+
+def test_a_node_of_release_0_2_gets_new_units_and_keeps_keys_and_settings(machine):
+    stored = json.loads((REPOSITORY / "tests/contract/stored/0.2/joined.json").read_text())
+    for name, text in (stored["node"] | {f"{UNITS}/{unit}": text for unit, text in stored["units"].items()}).items():
+        machine.put(name, text)
+    node.set_up(InstallRun(machine), node.current_spec(machine), lambda _: False)
+    assert (
+        machine.read(AGENT_UNIT) == machine.shipped()["vagus-agent.service"] != stored["units"]["vagus-agent.service"]
+    )
+    assert {name: machine.read(name) for name in stored["node"]} == stored["node"]
+
+
+def test_k3s_credentials_are_discovered_renewed_and_removed(machine):
+    join(machine)
+    assert discover(machine) == []
+    for name in ("tls/etcd/server-ca.crt", "tls/etcd/client.crt", "tls/etcd/client.key", "db/etcd/member/wal"):
+        machine.put(f"{K3S}/{name}", pem(name))
+    assert discover(machine) == ["systemctl restart vagus-agent"]
+    etcd = load(machine.path(AGENT_TOML)).etcd
+    assert machine.files()[etcd.key_file] == (pem("tls/etcd/client.key"), 0o640)
+    machine.put(f"{K3S}/tls/etcd/client.crt", pem("renewed"))
+    assert discover(machine) == []
+    assert machine.read(etcd.cert_file) == pem("renewed")
+    machine.put("/var/lib/rancher/k3s/agent/client-kube-proxy.crt", "renewed")
+    assert discover(machine) == ["systemctl restart vagus-agent"]
+    machine.path(K3S).rename(machine.path("/gone"))
+    discover(machine)
+    assert (load(machine.path(AGENT_TOML)).etcd, machine.read(etcd.key_file)) == (None, None)
+
+
+@pytest.mark.parametrize(("file", "text"), [(ETCD_TOML, ""), (AGENT_TOML, offered_node().settings + "[etcd]\n")])
+def test_user_etcd_settings_override_discovery(machine, file, text):
+    join(machine)
+    for name in ("ca.crt", "healthcheck-client.crt", "healthcheck-client.key"):
+        machine.put(f"/etc/kubernetes/pki/etcd/{name}", pem(name))
+    discover(machine)
+    assert machine.read("/etc/vagus/agent/found-etcd-key.pem") == pem("healthcheck-client.key")
+    machine.put(file, text)
+    discover(machine)
+    assert machine.read(file) == text
+    assert not machine.glob("/etc/vagus/agent/found-etcd-*")
+
+
+@pytest.mark.parametrize(
+    ("options", "expected"),
+    [
+        ('# ETCD_LISTEN_CLIENT_URLS="http://x:1"', ("localhost:2379", "", "")),
+        ('ETCD_LISTEN_CLIENT_URLS="http://10.0.0.1:12379,http://127.0.0.1:12379"', ("127.0.0.1:12379", "", "")),
+        ("ETCD_LISTEN_CLIENT_URLS=http://[::]:2379", ("[::1]:2379", "", "")),
+        (
+            "ETCD_LISTEN_CLIENT_URLS=https://0.0.0.0:2379\nETCD_ADVERTISE_CLIENT_URLS='https://pi:2379'\n"
+            "ETCD_TRUSTED_CA_FILE=/ca\nETCD_CERT_FILE=/cert\nETCD_KEY_FILE=/key",
+            ("pi:2379", pem("ca"), pem("key")),
+        ),
+        ("ETCD_LISTEN_CLIENT_URLS=https://pi:2379\nETCD_CERT_FILE=/etc/default/etcd", None),
+        ("ETCD_LISTEN_CLIENT_URLS=http://pi:port", None),
+    ],
+)
+def test_debian_etcd_is_discovered_from_its_options_file(machine, options, expected):
+    machine.put("/etc/default/etcd", options)
+    assert cluster.find_etcd(machine) is None
+    for name in (f"{UNITS}/multi-user.target.wants/etcd.service", "/ca", "/cert", "/key"):
+        machine.put(name, pem(name[1:]))
+    etcd = cluster.find_etcd(machine)
+    assert (etcd and (etcd.endpoint, etcd.ca, etcd.key)) == expected
+
+
+def test_setup_notes_missing_etcd_client_library(machine):
+    machine.path(f"{SITE_PACKAGES}/etcd3").rename(machine.path("/gone"))
+    machine.put("/etc/default/etcd", "")
+    machine.put(f"{UNITS}/multi-user.target.wants/etcd.service", "")
+    assert "--parts agent,etcd" in join(machine)[-1]
+    assert machine.read(ETCD_TOML) is None
+
+
+def test_firewall_and_tailscale_changes_need_consent_and_uninstall_reverts_them(machine):
+    machine.programs.add("ufw")
+    machine.ufw = ["ufw allow 51820/udp"]
+    reachable = offered_node(endpoint="192.0.2.9:51820")
+    notes = " ".join(join(machine, reachable, yes=False))
+    assert "`ufw allow in on wg-vagus`" in notes
+    assert "`tailscale set --accept-routes=true`" in notes
+    assert (machine.prefs["RouteAll"], len(machine.ufw)) == (False, 1)
+    assert join(machine, reachable) == []
+    assert (machine.prefs["RouteAll"], len(machine.ufw)) == (True, 2)
+    assert remove.remove(InstallRun(machine), ["node"], remove_shared=True) == []
+    assert machine.prefs == {"RouteAll": False, "AdvertiseRoutes": ["192.0.2.0/24"]}
+    assert machine.ufw == ["ufw allow 51820/udp"]
+    assert (machine.files(), machine.active, machine.enabled, machine.users) == ({}, set(), set(), {"root"})
+    assert not machine.path("/opt/vagus").exists()
+
+
+def test_tailscale_routes_are_not_accepted_if_they_shadow_the_lan(machine):
+    machine.routes = [{"dst": "default", "dev": "eth0"}, {"dst": "192.168.1.0/24", "dev": "eth0"}]
+    machine.peers = {"nas": {"PrimaryRoutes": ["192.168.1.0/24"]}}
+    assert "Another machine advertises 192.168.1.0/24" in join(machine)[0]
+    assert machine.prefs["RouteAll"] is False
+
+
+def test_firewalld_change_is_both_permanent_and_immediate():
+    step = outside.open_interface("firewalld", "wg-vagus")
+    assert step.command_line == (
+        "firewall-cmd --permanent --zone=trusted --add-interface=wg-vagus && "
+        "firewall-cmd --zone=trusted --add-interface=wg-vagus"
+    )
+    assert [command[-1] for command in step.undo] == ["--remove-interface=wg-vagus"] * 2
+
+
+def test_removing_node_role_keeps_controller_and_optionally_addresses(machine):
+    join(machine)
+    machine.put("/etc/vagus/controller.toml", "")
+    remove.remove(InstallRun(machine), ["node"], remove_shared=False, keep_addresses=True)
+    assert remove.installed_roles(machine) == ["controller"]
+    assert machine.active == {"vagus-address@10.99.0.2.service", "vagus-address@fd99::2.service"}
+    assert machine.path("/opt/vagus").exists()
+
+
+def test_join_line_asks_before_using_an_overlapping_network(machine):
+    machine.programs.add("podman")
+    line.PARAMETERS.update(keep=False, networks=["10.88.0.0/24", "fd88::/64"])
+    with pytest.raises(InstallError, match=r"10\.88\.0\.0/24 overlaps 10\.88\.0\.0/16, which Podman uses"):
+        line.preflight(machine, lambda _: False)
+    line.preflight(machine, lambda _: True)
+
+
+def test_new_fleet_picks_unused_networks_and_ports(machine):
+    machine.programs.add("podman")
+    machine.put("/proc/net/tcp6", "head\n 0: 00:22B3 00:0000 0A\n 1: 00:1FB7 00:0001 01\n")
+    fleet = controller.FleetOptions("home", "austin.example.org")
+    parsed = tomllib.loads(controller.new_settings(fleet, survey.networks(machine), survey.ports(machine, "tcp")))
+    assert parsed["join"] == {
+        "address": "austin.example.org",
+        "service_networks": ["10.99.0.0/24", "fd99::/64"],
+        "backup_networks": ["10.87.0.0/24", "fd88::/64"],
+        "broker_port": 8884,
+    }
+    assert parsed["mqtt"]["brokers"][0]["port"] == 8884
+    for invalid in (
+        fleet._replace(name='a"b'),
+        fleet._replace(address="https://austin"),
+        fleet._replace(address="1.2"),
+    ):
+        with pytest.raises(InstallError):
+            controller.new_settings(invalid, [], set())
+
+
+def test_installer_bundle_needs_only_the_standard_library():
+    program = bundle.build_script("playbook", {"name": "Zürich '\"\n"})
+    sources = dict(ast.literal_eval(program.partition("\n")[0].removeprefix("SOURCES = ")))
+    assert tuple(sources) == bundle.MODULES
+    result = subprocess.run(
+        [sys.executable, "-I", "-S", "-"], input=program, capture_output=True, text=True, check=False
+    )
+    assert result.stderr.endswith("KeyError: 'check'\n")
