@@ -105,7 +105,8 @@ class ApiClient:
                 self._raise_for_status(response, b"" if response.is_success else response.read())
                 if _content_type(response) != "text/event-stream":
                     raise CtlError(
-                        f"{self._url} returned {_content_type(response)} instead of an event stream: {_WRONG_SERVER_HINT}"
+                        f"{self._url} returned {_content_type(response)} instead of an event stream: "
+                        f"{_WRONG_SERVER_HINT}"
                     )
                 yield from _parse_events(response.iter_lines())
         except httpx.HTTPError as error:

@@ -120,7 +120,8 @@ def _incident_lines(fleet: FleetView, age: float, limit: int, symbols: Symbols) 
     for incident in fleet.incidents[:limit]:
         acknowledged = f"; {incident.acknowledged_by} is on it" if incident.acknowledged_by else ""
         action = incident.did or "no automatic action"
-        label = f"{symbols.severity[incident.severity]} #{incident.id} {incident.title}, {duration(incident.age_s + age)}; {action}{acknowledged}"
+        symbol, open_for = symbols.severity[incident.severity], duration(incident.age_s + age)
+        label = f"{symbol} #{incident.id} {incident.title}, {open_for}; {action}{acknowledged}"
         lines.append(text(label, incident.severity))
     if hidden := len(fleet.incidents) - len(lines):
         lines.append(text(f"and {plural(hidden, 'more incident')}: vagusctl incidents"))
@@ -134,10 +135,11 @@ def _quorum_lines(fleet: FleetView, width: int, height: int, symbols: Symbols) -
         return [text(f"QUORUM  {quorum.verdict.reason}")]
     if severity is Severity.OK and quorum.margin == 0 and quorum.voters > 1:
         severity = Severity.WARNING
+    leader = f"{quorum.leader} leads" if quorum.leader else "no leader"
     parts = [
         f"QUORUM {symbols.severity[severity]} {quorum.verdict.state.replace('-', ' ')}",
         f"{quorum.answering}/{quorum.voters} answer, {_describe_margin(quorum)}",
-        f"{f'{quorum.leader} leads' if quorum.leader else 'no leader'}, term {'-' if quorum.term is None else quorum.term}",
+        f"{leader}, term {'-' if quorum.term is None else quorum.term}",
         f"{plural(quorum.leader_changes_1h, 'change')}/h",
     ]
     lines = _wrap_lines("; ".join(parts), width, 2)
@@ -226,7 +228,10 @@ def _ages(since: Mapping[str, float], now: float) -> dict[str, float]:
 
 
 def _entry_lines(entries: Sequence[HistoryEntry], room: int, width: int, at: float, symbols: Symbols) -> list[Text]:
-    legend = f"{symbols.traffic} traffic  {symbols.one_way} from one end  {symbols.proven} standby proven  {symbols.unproven} not"
+    legend = (
+        f"{symbols.traffic} traffic  {symbols.one_way} from one end  "
+        f"{symbols.proven} standby proven  {symbols.unproven} not"
+    )
     title = header_row(("EVENTS AND DECISIONS", legend), (max(width - len(legend) - GAP, min(width, 20)), len(legend)))
     if not entries:
         return [title, text("no events yet")][:room]

@@ -201,7 +201,8 @@ class RolloutRunner:
                 self._echo(f"  {state.step}")
             last_seen_at, step = self._clock(), state.step
         raise CtlError(
-            f"{name} has not finished: see `journalctl -u vagus-upgrade` there. If it is on trial, it {_AUTO_ROLLBACK_NOTE}"
+            f"{name} has not finished: see `journalctl -u vagus-upgrade` there. "
+            f"If it is on trial, it {_AUTO_ROLLBACK_NOTE}"
         )
 
     def _wait_until_healthy(self, name: str, version: str, baseline: dict[str, Any], order: Order) -> list[str]:

@@ -295,7 +295,8 @@ def etcd_advice(etcd: EtcdSummary) -> str:
         if needed < 1 or not etcd.missing:
             return "Restore the links between etcd members. Leave the members running."
         members = join_names(etcd.missing, "or") if needed == 1 else f"{needed} of {join_names(etcd.missing)}"
-        return f"etcd accepts no writes until {members} {_inflect(needed, 'is', 'are')} back. Leave working members running."
+        verb = _inflect(needed, "is", "are")
+        return f"etcd accepts no writes until {members} {verb} back. Leave working members running."
     if etcd.state == "at-risk" and etcd.missing:
         return f"Do not restart {join_names(etcd.working, 'or')}: one more failure loses quorum."
     return ""
@@ -315,7 +316,8 @@ def quorum(verdict: Verdict, etcd: EtcdSummary) -> FaultText:
         silent += f", {OOM_KILLED}" if whole else f" ({join_names(facts.oom_killed)} {OOM_KILLED})"
     check = f"Check etcd: {verdict.reason}."
     if facts.oom_killed:
-        check = f"Free memory on {join_names(facts.oom_killed)}, and start etcd on {join_names(facts.stopped or facts.oom_killed)}."
+        stopped = join_names(facts.stopped or facts.oom_killed)
+        check = f"Free memory on {join_names(facts.oom_killed)}, and start etcd on {stopped}."
     elif facts.remedy:
         check = f"{_capitalize(facts.brief)}: {facts.remedy}."
     elif facts.stopped:
