@@ -18,7 +18,6 @@ import msgspec
 from vagus_agent.config import Config, Peer
 from vagus_agent.diagnostics import facts
 from vagus_agent.diagnostics.obstacles import AgentStatus, Obstacle
-from vagus_agent.failover.state_file import JsonFile
 from vagus_agent.links.link import LinkMonitor
 from vagus_agent.links.udp import ProbeSockets
 from vagus_agent.ports import findings, firewall, syn, usage
@@ -27,6 +26,7 @@ from vagus_agent.ports.proof import PathHealth, PeerPathHealth, PortTarget, Port
 from vagus_protocol.messages import Etcd, LinkState
 from vagus_protocol.ports import Answer, Firewall, Query, TrafficAnswer, TrafficQuery
 from vagus_runtime import threads
+from vagus_runtime.json_file import JsonFile
 
 log = logging.getLogger("vagus")
 

@@ -20,7 +20,6 @@ from typing import Final
 
 from vagus_agent.config import KEEPALIVE_S, Address, Config, Network, PathConfig, Peer
 from vagus_agent.diagnostics import facts
-from vagus_agent.failover.state_file import JsonFile
 from vagus_agent.links.link import LinkMonitor
 from vagus_agent.wireguard import device, endpoints, peers, relay
 from vagus_agent.wireguard.device import WireGuardDevice
@@ -30,6 +29,7 @@ from vagus_agent.wireguard.sockets import PingSockets, source_for
 from vagus_protocol.discovery import Endpoint
 from vagus_protocol.messages import Relayed, Transport
 from vagus_runtime import checks, names, threads
+from vagus_runtime.json_file import JsonFile
 
 log = logging.getLogger("vagus")
 

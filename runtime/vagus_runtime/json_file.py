@@ -1,0 +1,57 @@
+"""Stores a mapping as a JSON file in a daemon's state directory."""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from pathlib import Path
+from typing import Generic, TypeVar
+
+import msgspec
+
+from vagus_protocol.json_text import from_json
+from vagus_runtime import text
+
+T = TypeVar("T")
+
+
+class JsonFile(Generic[T]):
+    """A JSON file that caches a mapping. Use it only for data that the program can work without."""
+
+    def __init__(self, directory: str, name: str, kind: type[dict[str, T]]) -> None:
+        self._path = Path(directory) / name
+        self._kind = kind
+        self._stored: dict[str, T] = {}
+
+    def load(self) -> dict[str, T]:
+        """Return the saved mapping, or an empty one if the file cannot be read."""
+        with suppress(text.UnusableFile, msgspec.MsgspecError):
+            self._stored = from_json(text.read(self._path)[0], self._kind)
+        return dict(self._stored)
+
+    def save(self, content: dict[str, T]) -> None:
+        """Write `content` and sync it to disk, unless it is unchanged. Raises OSError."""
+        if content != self._stored:
+            write_atomically(self._path, msgspec.json.encode(content))
+            self._stored = content
+
+
+def write_atomically(path: Path, data: bytes) -> None:
+    """Replace `path` atomically, syncing first the file and then its directory."""
+    temporary = path.with_suffix(".new")
+    path.parent.mkdir(parents=True, exist_ok=True)
+    with temporary.open("wb") as file:
+        file.write(data)
+        file.flush()
+        os.fsync(file.fileno())
+    temporary.replace(path)
+    sync(path.parent)
+
+
+def sync(path: Path) -> None:
+    """Flush a file or directory to disk. Raises OSError."""
+    descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
