@@ -51,7 +51,7 @@ _WARM_UP_S = 20.0
 
 
 def install(directory: Path, requirement: str) -> Path:
-    """Install `requirement` (a path, with extras) into a new virtual environment, and return the path of its vagus-agent."""
+    """Install `requirement` (a path, with extras) into a new virtual environment, and return its vagus-agent."""
     _echo(f"installing {requirement}")
     subprocess.run([sys.executable, "-m", "venv", str(directory)], check=True)
     pip = [str(directory / "bin" / "pip"), "install", "--quiet", "--disable-pip-version-check"]
@@ -296,7 +296,8 @@ def show(figures: Mapping[str, Any]) -> None:
         )
     load = figures["load"]
     table.show(
-        f"footprint in a steady state, medians (range); {figures['seconds']:.0f} s, load average {_format_spread(load, 1)}",
+        f"footprint in a steady state, medians (range); {figures['seconds']:.0f} s, "
+        f"load average {_format_spread(load, 1)}",
         ["", "RSS MB", "allowed", "PSS MB", "anonymous MB", "CPU %", "allowed", "threads", "switches/s"],
         rows,
     )

@@ -175,7 +175,10 @@ class SyntheticNode:
         )
 
     def _build_template(self, degraded_peer: str = "") -> tuple[bytes, bytes, bytes]:
-        """Return a report packet split at its two sequence numbers, with the overlay to the peer `degraded_peer` degraded."""
+        """Return a report packet split at its two sequence numbers.
+
+        The report shows the overlay path to `degraded_peer` as degraded.
+        """
         roll = self._rng.random
         report = Report(
             v=1,

@@ -103,7 +103,7 @@ def time_first_snapshot(port: int, token: str) -> tuple[float, int]:
 def time_snapshots(
     controller: ingest.ControllerProcess, token: str, rounds: int, gap_s: float
 ) -> tuple[list[tuple[float, int]], list[float]]:
-    """Call `time_first_snapshot` `rounds` times, and return its results and the controller's CPU seconds for each call."""
+    """Call `time_first_snapshot` `rounds` times. Return its results and the controller's CPU seconds per call."""
     process = psutil.Process(controller.process.pid)
     results, costs = [], []
     for _ in range(rounds):

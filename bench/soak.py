@@ -48,8 +48,11 @@ Span = tuple[float, float]
 
 @dataclasses.dataclass
 class SoakFault:
-    """`broken_paths`: (pair, path) that it breaks; `leaderless`: it takes controller or broker; `headless`: the nodes whose
-    agents it takes."""
+    """A fault that the soak test injects.
+
+    `broken_paths` lists each (pair, path) that it breaks. `leaderless` is true if it stops the controller or the
+    broker. `headless` lists the nodes whose agents it stops.
+    """
 
     description: str
     do: Callable[[], object]

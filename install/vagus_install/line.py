@@ -117,8 +117,8 @@ def preflight(system: LocalSystem, confirm: consent.Confirm) -> None:
         conflict = f"the fleet's network {network} overlaps {used.network}, which {used.by} uses here"
         if not confirm(f"Addresses in {network} would no longer reach {used.by}: {conflict}.\nJoin anyway?"):
             raise InstallError(
-                f"nothing was changed: {conflict}. Give {used.by} another network. If it needs no address in {network}, "
-                "end the line with `sudo sh -s -- --yes`"
+                f"nothing was changed: {conflict}. Give {used.by} another network. If it needs no address in "
+                f"{network}, end the line with `sudo sh -s -- --yes`"
             )
 
 

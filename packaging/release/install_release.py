@@ -260,8 +260,8 @@ class NodePlatform(NamedTuple):
 def this_node() -> NodePlatform:
     if sys.version_info < MIN_PYTHON:
         raise Refused(
-            f"{sys.executable} is Python {platform.python_version()}; vagus needs {_dotted(MIN_PYTHON)} or newer, as in "
-            "Debian 12 and Raspberry Pi OS 12"
+            f"{sys.executable} is Python {platform.python_version()}; vagus needs {_dotted(MIN_PYTHON)} or newer, "
+            "as in Debian 12 and Raspberry Pi OS 12"
         )
     if sys.implementation.name != "cpython":
         raise Refused(f"{sys.executable} is {sys.implementation.name}; vagus needs CPython")
@@ -776,8 +776,8 @@ class Installer:
             )
         if starts and version == self.active and differing:
             raise Refused(
-                f"{version} is active and was installed from different files ({', '.join(differing)}): give the changed "
-                "release a new version"
+                f"{version} is active and was installed from different files ({', '.join(differing)}): give the "
+                "changed release a new version"
             )
         reusable = starts and before["python"] == node.python and not differing
         complete = wanted.items() <= before["wheels"].items() and prepared.items() <= was_prepared.items()

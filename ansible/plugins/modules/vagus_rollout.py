@@ -100,8 +100,8 @@ def begin(module: AnsibleModule, api: Api) -> dict[str, Any]:
     blockers = rollout.blockers(snapshot, params["nodes"])
     if blockers and not reason:
         module.fail_json(
-            msg=f"cannot start a rollout: {'; '.join(blockers)}. Fix that first, or force the rollout with a reason: -e "
-            "'vagus_rollout_force=\"REASON\"'",
+            msg=f"cannot start a rollout: {'; '.join(blockers)}. Fix that first, or force the rollout with a reason: "
+            "-e 'vagus_rollout_force=\"REASON\"'",
             hindrances=blockers,
         )
     if blockers and params["note"] and not module.check_mode:

@@ -315,7 +315,8 @@ def _check_names(fleet: InventoryFleet) -> Iterator[InventoryProblem]:
         problem = partial(InventoryProblem, node.host.name, where)
         if not is_name(node.name):
             yield problem(
-                f"{node.name!r} is not a valid node name: use {NAME_RULE}; {_suggest_name('vagus_node_name', node.name)}"
+                f"{node.name!r} is not a valid node name: use {NAME_RULE}; "
+                f"{_suggest_name('vagus_node_name', node.name)}"
             )
         elif is_reserved(node.name):
             yield problem(f"{node.name!r} is a reserved broker username; set vagus_node_name")
@@ -326,7 +327,8 @@ def _check_names(fleet: InventoryFleet) -> Iterator[InventoryProblem]:
         problem = partial(InventoryProblem, host, "vagus_controller_name")
         if not is_name(name) and (fleet.hosts[host]["controller_name"] or fleet.node_on(host) is None):
             yield problem(
-                f"{name!r} is not a valid controller name: use {NAME_RULE}; {_suggest_name('vagus_controller_name', name)}"
+                f"{name!r} is not a valid controller name: use {NAME_RULE}; "
+                f"{_suggest_name('vagus_controller_name', name)}"
             )
         elif name in used_by:
             yield problem(f"{name!r} is already used by {used_by[name]}")

@@ -63,7 +63,10 @@ def check_hosts(
     for name, host_facts in facts_by_host.items():
         host = fleet.hosts[name]
         if "unreachable" in host_facts:
-            yield f"{name}: cannot be reached: {host_facts['unreachable']}. Restore the host, or run with --limit '!{name}'"
+            yield (
+                f"{name}: cannot be reached: {host_facts['unreachable']}. "
+                f"Restore the host, or run with --limit '!{name}'"
+            )
             continue
         if host_facts.get("user") != "0":
             yield f"{name}: Ansible is not root there: set ansible_user, or ansible_become with its password"

@@ -11,8 +11,9 @@ from vagus_inventory.fleet import InventoryFleet
 
 
 def joined_nodes(facts_by_host: Mapping[str, Mapping[str, str]]) -> list[RegistryEntry]:
-    """Return the nodes in the controllers' registries. `facts_by_host` maps each host to its facts (`hosts.parse_facts`).
+    """Return the nodes in the controllers' registries.
 
+    `facts_by_host` maps each host to its facts (`hosts.parse_facts`).
     Nodes whose join line has not been run yet are included, because they already have a broker account.
     """
     entries: dict[str, RegistryEntry] = {}

@@ -65,9 +65,10 @@ def required_changes(
         # headscale replaces the whole route list, so include the approved routes or it would withdraw them.
         all_routes = [network for network in advertised if network in approved or network in waiting]
         manual_steps.append(
-            f"approve {_format_networks(waiting)}: in the admin console under Machines, this machine, Edit route settings; with "
-            f"headscale, `headscale nodes approve-routes --identifier ID --routes {','.join(map(str, all_routes))}`; or "
-            "once for all by autoApprovers in the policy"
+            f"approve {_format_networks(waiting)}: in the admin console under Machines, this machine, "
+            "Edit route settings; with headscale, "
+            f"`headscale nodes approve-routes --identifier ID --routes {','.join(map(str, all_routes))}`; "
+            "or once for all by autoApprovers in the policy"
         )
     elif lacking:
         manual_steps.append(
@@ -78,7 +79,8 @@ def required_changes(
     if foreign := unassigned(own, map(ip_network, addresses)):
         assigned = ", ".join(str(network[0]) for network in approved if in_tailscale_range(network))
         result["wrong"] = [
-            f"vagus_service_addresses: {_format_networks(foreign)} is not this node's Tailscale address, which is {assigned}"
+            f"vagus_service_addresses: {_format_networks(foreign)} is not this node's Tailscale address, "
+            f"which is {assigned}"
         ]
     return result
 

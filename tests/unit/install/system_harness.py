@@ -16,7 +16,10 @@ SITE_PACKAGES = "/opt/vagus/current/lib/python3.11/site-packages"
 
 
 class FakeSystem(LocalSystem):
-    """A fake machine. `commands` records the commands that changed something; the command in `failing_command` fails once."""
+    """A fake machine.
+
+    `commands` records the commands that changed something. The command in `failing_command` fails once.
+    """
 
     def __init__(self, root):
         super().__init__(root)
