@@ -33,7 +33,7 @@ class ClientCallbacks(Protocol):
     def received(self, topic: str, payload: bytes, retained: bool) -> None: ...
 
     def acknowledged(self, number: int, has_subscriber: bool) -> None:
-        """Handle the acknowledgement of QoS 1 message `number`. `has_subscriber` is true if its topic has a subscriber."""
+        """Handle the acknowledgement of QoS 1 message `number`. `has_subscriber` is false if nobody got it."""
 
 
 class _SimSession:

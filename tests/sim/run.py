@@ -102,7 +102,8 @@ def trace(seed: int, only: tuple[int, ...] | None, probed: bool | None = None) -
     ]
     lines = [
         f"seed {seed}: nodes {', '.join(plan.nodes)}; controllers {', '.join(plan.controllers)}; reflex {plan.reflex}; "
-        f"{''.join(f'{setting}; ' for setting in unusual)}in the end {plan.end_state}{'; real probers' if plan.probed else ''}"
+        f"{''.join(f'{setting}; ' for setting in unusual)}in the end {plan.end_state}"
+        f"{'; real probers' if plan.probed else ''}"
     ]
     lines += [
         f"  fault {number:2}  {fault.at:7.3f}  {fault}"

@@ -62,8 +62,8 @@ def load_token(file: str) -> str:
     if len(token) < MIN_TOKEN_LENGTH or not token.isascii() or not token.isprintable() or " " in token:
         raise ConfigError(
             [
-                f"{path}: the token must be at least {MIN_TOKEN_LENGTH} ASCII characters without spaces; remove the file to "
-                "generate a new token at the next start"
+                f"{path}: the token must be at least {MIN_TOKEN_LENGTH} ASCII characters without spaces; remove the "
+                "file to generate a new token at the next start"
             ]
         )
     return token

@@ -102,8 +102,8 @@ def settings_routes(operator: Operator, settings: SettingsStore) -> tuple[HTTPRo
         except KeyError:
             removable_ids = ", ".join(str(entry.id) for entry in settings.windows() if entry.id is not None) or "none"
             raise NotFoundException(
-                detail=f"no removable window {window_id}; removable windows: {removable_ids}. To remove one that is in the "
-                "settings file, edit that file"
+                detail=f"no removable window {window_id}; removable windows: {removable_ids}. To remove one that is "
+                "in the settings file, edit that file"
             ) from None
 
     @get("/thresholds", sync_to_thread=False, summary="Warning thresholds for nodes and links")

@@ -30,8 +30,8 @@ def unproven(command: Literal["switchover", "failback", "approve"], target: Cand
 def unfit(targets: Mapping[Pair, Candidate], pairs: int) -> str:
     lines = [f"{'--'.join(pair)}: {limitation(target)}" for pair, target in targets.items()]
     return (
-        f"{len(lines)} of {pairs} pairs should not move: {'; '.join(limit_lines(lines, 3))}. Select only the others, or "
-        "force it and give a reason"
+        f"{len(lines)} of {pairs} pairs should not move: {'; '.join(limit_lines(lines, 3))}. Select only the others, "
+        "or force it and give a reason"
     )
 
 
@@ -93,8 +93,8 @@ def checks(pairs: int, not_proven: int, nodes: int, silent: Sequence[str]) -> tu
         f"the new path is proven from both ends: {pairs - not_proven} of {pairs} pairs",
         f"silent: {', '.join(silent)}" if silent else f"both ends report: all {nodes} nodes",
         (
-            f"each end verifies within {TRIAL_TIMEOUT_S:.0f} s that packets take the new path, and that passing service "
-            "checks still pass"
+            f"each end verifies within {TRIAL_TIMEOUT_S:.0f} s that packets take the new path, and that passing "
+            "service checks still pass"
         ),
     )
 

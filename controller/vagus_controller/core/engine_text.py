@@ -35,8 +35,8 @@ def refused(observed: Observed) -> str:
 def state_regressed(old_term: Term, new_term: Term) -> str:
     lost = "lost" if new_term == (0, 0) else "older than its last accepted state, as after restoring an old disk image"
     return (
-        f"its saved state is {lost}: it went back from epoch {old_term[0]} generation {old_term[1]} to epoch {new_term[0]} "
-        f"generation {new_term[1]}; resending the latest assignments"
+        f"its saved state is {lost}: it went back from epoch {old_term[0]} generation {old_term[1]} to "
+        f"epoch {new_term[0]} generation {new_term[1]}; resending the latest assignments"
     )
 
 

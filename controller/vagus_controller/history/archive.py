@@ -116,7 +116,7 @@ class _SampleShift(NamedTuple):
 
 
 class Archive:
-    """Writes the chart data and implements `ChartSource` for reading it. Call `start` before use and `stop` to flush."""
+    """Writes chart data, and reads it as a `ChartSource`. Call `start` before use and `stop` to flush."""
 
     def __init__(self, store_url: str, settings: HistoryConfig) -> None:
         self._database = Database(archive_url(store_url), _metadata, _schema, SCHEMA_VERSION)

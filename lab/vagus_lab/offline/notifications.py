@@ -57,8 +57,9 @@ class NotificationHarness:
             now = self.incident_harness.now
             notifications = self.notifier.tick(changed, now, now + self.wall_offset, leads=self.leads)
             self.sent += notifications
+            incidents = self.incident_harness.incidents
             self.sent_codes += [
-                f"{notification.what}: {incident_code(self.incident_harness.incidents.find(notification.incident, now))}"
+                f"{notification.what}: {incident_code(incidents.find(notification.incident, now))}"
                 for notification in notifications
             ]
         return self.sent[before:]
