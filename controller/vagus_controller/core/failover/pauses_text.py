@@ -51,8 +51,8 @@ def bad_scope(scope: str, target: str) -> str:
 
 def covered_already(existing: Pause, now: float) -> str:
     return (
-        f"pause {existing.id} by {existing.who} already covers {scope_name(existing)} for {seconds(existing.until - now)}: to shorten "
-        "it, end that pause first"
+        f"pause {existing.id} by {existing.who} already covers {scope_name(existing)} "
+        f"for {seconds(existing.until - now)}: to shorten it, end that pause first"
     )
 
 

@@ -49,7 +49,8 @@ def describe(certificate: ExpiringCertificate) -> str:
         case ExpiryStage.EXPIRED:
             return f"{name} expired {_days(-certificate.left_s)} ago"
         case ExpiryStage.WRONG_CLOCK:
-            return f"{name} expired {_days(-certificate.left_s)} ago according to that node's clock, which is probably wrong"
+            age = _days(-certificate.left_s)
+            return f"{name} expired {age} ago according to that node's clock, which is probably wrong"
 
 
 def brief(certificate: ExpiringCertificate) -> str:

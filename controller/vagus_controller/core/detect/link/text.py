@@ -122,7 +122,9 @@ def impairments(figures: LinkMetrics, kinds: Iterable[Impairment]) -> str:
         Impairment.SLOW: f"{rtt}, usually {format_ms(current.baseline_s or 0.0)}",
         Impairment.JITTER: f"has {format_ms(current.jitter_s)} of jitter",
         Impairment.RELAYED: "is relayed",
-        Impairment.ETCD_TIMERS: f"{rtt} between etcd members, whose timers tolerate {format_ms(figures.etcd_limit_s or 0.0)}",
+        Impairment.ETCD_TIMERS: (
+            f"{rtt} between etcd members, whose timers tolerate {format_ms(figures.etcd_limit_s or 0.0)}"
+        ),
     }
     return " and ".join(phrases[kind] for kind in kinds)
 
@@ -152,7 +154,10 @@ def _outage(link: LinkStatus, outage: Outage) -> tuple[str, str]:
         return f"{loss}; {reason}", loss
     if both and link.figures.receiving_end is not None:
         receiver, sender = _names(link, link.figures.receiving_end)
-        detail = f"{receiver} receives from {sender}, but {sender} receives nothing: packets from {receiver} to {sender} are lost"
+        detail = (
+            f"{receiver} receives from {sender}, but {sender} receives nothing: "
+            f"packets from {receiver} to {sender} are lost"
+        )
     elif both and link.condition is Condition.DIRECT_BUT_DEAD:
         node, peer = next((node, peer) for node, peer, seen in _reporting_ends(link) if seen.link.relay is Relay.DIRECT)
         detail = f"direct but dead: Tailscale on {node} reports {peer} as direct, but no probe gets through"

@@ -114,8 +114,8 @@ def evidence(
     findings: Iterable[EtcdFinding],
 ) -> tuple[str, ...]:
     limits = (
-        f"etcd's heartbeat of {format_ms(timers.heartbeat_s)} and election timeout of {format_ms(timers.election_s)} tolerate "
-        f"{format_ms(timers.max_rtt_s)} and {MAX_LOSS:.0%}"
+        f"etcd's heartbeat of {format_ms(timers.heartbeat_s)} and election timeout of {format_ms(timers.election_s)} "
+        f"tolerate {format_ms(timers.max_rtt_s)} and {MAX_LOSS:.0%}"
     )
     lines = [f"{voter.name}: {_status(voter)}" for voter in voters]
     lines += [f"{_blamed(link)}; {limits}" for link in causes.blamed]
