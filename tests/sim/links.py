@@ -71,7 +71,7 @@ class LinkModel(Protocol):
         """Update `last_reply` of the node's links. Call this before the agent reads them."""
 
     def verify(self, node: str, peer: str, path: str) -> None:
-        """Verify that the node's packets to `peer` use `path` and are answered, then report one `VerificationResult`."""
+        """Verify that the node's packets to `peer` use `path` and are answered. Report one `VerificationResult`."""
 
     def measure(self, node: str, peer: str, path: str) -> None:
         """Measure the traffic gap of a move that starts now, then report one `TrafficGap`.

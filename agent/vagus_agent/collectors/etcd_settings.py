@@ -17,7 +17,8 @@ QUOTA_BYTES: Final = "quota-backend-bytes"
 _NUMERIC_SETTINGS: Final = (HEARTBEAT_MS, ELECTION_MS, QUOTA_BYTES)
 # Matches a flag, a YAML key, or an item of k3s' `etcd-arg`.
 _SETTING: Final = re.compile(
-    rf"""(?<![\w-])-{{0,2}}({"|".join(_NUMERIC_SETTINGS)}|name|config-file)["']?(?:[=\0]|:[ \t]*)["']?([^\s\0"',\]}}]+)"""
+    rf"""(?<![\w-])-{{0,2}}({"|".join(_NUMERIC_SETTINGS)}|name|config-file)"""
+    r"""["']?(?:[=\0]|:[ \t]*)["']?([^\s\0"',\]}]+)"""
 )
 _VARIABLE: Final = re.compile(r"\bETCD_([A-Z_]+)=")
 _COMMENT: Final = re.compile(r"(?:^|[ \t])#.*", re.MULTILINE)

@@ -1,24 +1,24 @@
 """An agent's path selection: accepts the controller's decisions, runs trials, and fails over by reflex.
 
-A driver (the daemon, or a simulation in virtual time) feeds in events:
+A driver (`FailoverDriver`, or a simulation in virtual time) feeds in events:
 
-    conduct = Conduct(config, {peer: its links in path order}, session, now)
-    conduct.restore(saved state, overrides in the kernel or None, now)    once, at the start
-    conduct.on_session, on_controller, on_desired, on_rejected            input from the broker
-    conduct.on_links                        a link's state or the peer's view of it has changed
-    conduct.on_kernel                       after every route write or check: the request and the result
-    conduct.on_proof, on_checks, on_gap     the results of a verification, in any order
-    conduct.tick                            at `deadline`, and with every report
+    selector = PathSelector(config, {peer: its links in path order}, session, now)
+    selector.restore(saved state, overrides in the kernel or None, now)    once, at the start
+    selector.on_session, on_controller, on_desired, on_rejected            input from the broker
+    selector.on_links                        a link's state or the peer's view of it has changed
+    selector.on_kernel                       after every route write or check: the request and the result
+    selector.on_proof, on_checks, on_gap     the results of a verification, in any order
+    selector.tick                            at `deadline`, and with every report
 
 After each event, the driver handles these outputs in order:
 
-    overrides        each peer's path; install any that differ from the last request, then call `on_kernel`
-    take_measure()   call `Prober.measure` for each, and pass the `TrafficGap` to `on_gap`
-    take_verify()    call `Prober.verify` for each, and pass the `VerificationResult` to `on_proof`; also run the peer's
-                     service checks, if it has any, and pass the result to `on_checks`
-    take_notes()     events to publish
-    take_observed()  the message to publish; None if unchanged, or while routes still have to be written
-    take_state()     the state to save; None if unchanged
+    overrides               each peer's path; install any that differ from the last request, then call `on_kernel`
+    pop_measure_requests()  call `Prober.measure` for each, and pass the `TrafficGap` to `on_gap`
+    pop_verify_requests()   call `Prober.verify` for each, and pass the `VerificationResult` to `on_proof`; also run the
+                            peer's service checks, if it has any, and pass the result to `on_checks`
+    pop_events()            events to publish
+    pop_observed()          the message to publish; None if unchanged, or while routes still have to be written
+    pop_state()             the state to save; None if unchanged
 
 Invariant: a peer uses the path that this agent's reflex holds it on, otherwise the path of its running trial, otherwise
 its last confirmed path, otherwise its primary path. A restart moves no traffic.

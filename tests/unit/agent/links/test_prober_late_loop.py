@@ -9,7 +9,7 @@ from unit.agent.links.network_harness import DOWN, SUSPECT, ProbeNetwork
 
 
 class LateLoopNetwork(ProbeNetwork):
-    """A network whose `late_nodes` nodes stall for `lag_s` after each loop iteration, and only then read queued packets."""
+    """A network whose `late_nodes` stall for `lag_s` after each loop iteration before they read queued packets."""
 
     late_nodes: tuple[str, ...] = ()
     lag_s: float = 0.0

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from unit.agent.failover.selector_harness import AGENT_CONFIG
 from vagus_agent.config import ProbeConfig
-from vagus_agent.links.link import LinkMonitor as Probed
+from vagus_agent.links.link import LinkMonitor
 from vagus_agent.uplink import report
 from vagus_protocol.codec import MAX_LINKS, MAX_PAYLOAD, decode, encode
 from vagus_protocol.messages import Etcd, Link, LinkState, Presence, Relay, Relayed, Report, Service, System
@@ -84,8 +84,8 @@ def test_the_largest_report_of_a_relay_is_accepted(length: int) -> None:
     assert [(link.peer, link.rtt_s) for link in decoded.links] == [(link.peer, link.rtt_s) for link in links]
 
 
-def probed_link(peer: str, path: str, state: LinkState) -> Probed:
-    link = Probed(peer, path, 0.25, ProbeConfig(), 0.0, [])
+def probed_link(peer: str, path: str, state: LinkState) -> LinkMonitor:
+    link = LinkMonitor(peer, path, 0.25, ProbeConfig(), 0.0, [])
     link.state = state
     return link
 

@@ -13,8 +13,16 @@ import pytest
 from msgspec.structs import replace
 
 from unit.controller.core.engine_harness import KEY, ControllerHarness, MemoryOutbox
-from vagus_agent.config import Config, MqttConfig, PathConfig, Peer, PeerTunnel, RosterConfig, TailscaleConfig
-from vagus_agent.config import TunnelConfig as OwnTunnel
+from vagus_agent.config import (
+    Config,
+    MqttConfig,
+    PathConfig,
+    Peer,
+    PeerTunnel,
+    RosterConfig,
+    TailscaleConfig,
+    TunnelConfig,
+)
 from vagus_agent.uplink import roster
 from vagus_agent.wireguard import peers
 from vagus_agent.wireguard.peers import PeerChange, PeerState, WantedPeer
@@ -193,7 +201,7 @@ def test_wireguard_peer_is_adopted_when_settings_file_names_its_key() -> None:
 
 
 def test_own_wireguard_peers_are_recognised_without_saved_state() -> None:
-    path = replace(TOKYO.paths[1], tunnel=OwnTunnel(addresses=(), key_file="/k"))
+    path = replace(TOKYO.paths[1], tunnel=TunnelConfig(addresses=(), key_file="/k"))
     known_peers = roster.merge(TOKYO, make_roster(WITH_KEY)).config.peers
     for extra_network, owned in (("248.3.0.0/16", {KEY_1}), ("192.168.7.0/24", set())):
         assert (
