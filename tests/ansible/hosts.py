@@ -75,7 +75,7 @@ _BOOT = 'for cgroup in $1; do echo 0 > "$cgroup/cgroup.procs"; done; shift; exec
 
 @dataclass(frozen=True)
 class HostPlacement:
-    """A host's addresses and location, to match an inventory. Hosts without a `HostPlacement` get the lab's defaults."""
+    """A host's addresses and location, to match an inventory. A host without one gets the lab's defaults."""
 
     service: str
     service6: str
@@ -349,7 +349,7 @@ class Hosts(dict[str, BootedHost]):
         return self.internet.run(argv, check=check, env=ansible_env | dict(env or {}), timeout_s=timeout_s)
 
     def cut(self, path: PathName, a: str, b: str) -> None:
-        """Silently drop the packets of the tunnel `path` between two hosts, until `restore_links` is called or they reboot."""
+        """Silently drop the packets of the tunnel `path` between two hosts, until `restore_links` or a reboot."""
         for here, there in ((self[a], self[b]), (self[b], self[a])):
             here.run(["nft", _CUT.format(packets=f"ip saddr {there.address} udp dport {PORT[path]}")])
 

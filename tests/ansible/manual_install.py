@@ -100,8 +100,8 @@ def _package_files(extras: set[str]) -> Iterator[tuple[Path, str]]:
                 yield source, str(entry)
 
 
-def _dependency_closure(name: str, extras: set[str], message: set[str] | None = None) -> set[str]:
-    message = set() if message is None else message
+def _dependency_closure(name: str, extras: set[str], seen: set[str] | None = None) -> set[str]:
+    seen = set() if seen is None else seen
     for line in distribution(name).requires or ():
         requirement = Requirement(line)
         marker = requirement.marker
@@ -111,10 +111,10 @@ def _dependency_closure(name: str, extras: set[str], message: set[str] | None = 
             distribution(requirement.name)
         except PackageNotFoundError:
             continue
-        if requirement.name not in message:
-            message.add(requirement.name)
-            _dependency_closure(requirement.name, set(requirement.extras), message)
-    return message | {name}
+        if requirement.name not in seen:
+            seen.add(requirement.name)
+            _dependency_closure(requirement.name, set(requirement.extras), seen)
+    return seen | {name}
 
 
 def set_up_network(hosts: Hosts) -> None:

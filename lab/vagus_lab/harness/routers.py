@@ -101,7 +101,7 @@ class Router(Namespace):
         _shell(host, _client_script(_LAN, self._prefix6 if self.spec.ipv6 else "", self._leases[host.name]))
 
     def forward(self, port: int, host: LabHost, host_port: int, protocol: Literal["udp", "tcp"] = "udp") -> str:
-        """Forward a public port through all NATs to the host's port `host_port`, and return the public "address:port"."""
+        """Forward a public port through all NATs to `host_port` on `host`, and return the public "address:port"."""
         for nat in self._nats:
             target = f"{host.underlay}:{host_port}" if nat is self._nats[-1] else f"{_CARRIER}.2:{port}"
             nat.run(["nft", f"add rule inet home ports iifname wan0 {protocol} dport {port} dnat ip to {target}"])
