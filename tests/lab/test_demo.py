@@ -143,5 +143,5 @@ def test_demo_rejects_invalid_arguments_before_starting(arguments: list[str]) ->
 def test_demo_help_lists_fault_commands_within_80_columns() -> None:
     result = subprocess.run([ROOT / "scripts/demo", "--help"], capture_output=True, text=True, timeout=60, check=True)
     assert "overlay-cut" in result.stdout
-    assert "overlay-mend" in result.stdout
+    assert "overlay-restore" in result.stdout
     assert max(map(len, result.stdout.splitlines())) <= 80

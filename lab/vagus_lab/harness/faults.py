@@ -35,70 +35,84 @@ def _degrade(lab: Lab, *args: str) -> None:
 
 FAULTS: Mapping[str, LabFault] = {
     "overlay-cut": LabFault(
-        "[HOST [HOST]]", "the overlay's packets vanish silently", lambda lab, *h: lab.cut("overlay", *h)
+        "[HOST [HOST]]", "silently drop the overlay's packets", lambda lab, *h: lab.cut("overlay", *h)
     ),
-    "overlay-mend": LabFault(
-        "[HOST [HOST]]", "ends cuts, losses and the relay", lambda lab, *h: lab.restore("overlay", *h)
+    "overlay-restore": LabFault(
+        "[HOST [HOST]]",
+        "end the overlay's cuts, loss, MTU limits and relaying",
+        lambda lab, *h: lab.restore("overlay", *h),
     ),
     "overlay-loss": LabFault(
         "PERCENT [HOST [HOST]]",
-        "the overlay loses a share, both ways",
+        "drop some overlay packets in both directions",
         lambda lab, p, *h: lab.loss("overlay", float(p) / 100, *h),
     ),
     "overlay-one-way": LabFault(
-        "HOST HOST", "nothing passes from the first to the second", lambda lab, *h: lab.cut("overlay", *h, one_way=True)
+        "HOST HOST",
+        "drop overlay packets from the first host to the second",
+        lambda lab, *h: lab.cut("overlay", *h, one_way=True),
     ),
-    "overlay-narrow": LabFault(
+    "overlay-mtu": LabFault(
         "BYTES [HOST [HOST]]",
-        "the overlay swallows packets of more bytes, silently",
+        "silently drop larger overlay packets",
         lambda lab, size, *h: lab.narrow("overlay", int(size), *h),
     ),
-    "overlay-gone": LabFault(
-        "HOST", "the overlay's daemon and interface vanish", lambda lab, host: lab.kill_overlay(host)
+    "overlay-kill": LabFault(
+        "HOST", "kill the overlay's daemon and interface", lambda lab, host: lab.kill_overlay(host)
     ),
-    "overlay-back": LabFault("HOST", "and come back", lambda lab, host: lab.restart_overlay(host)),
-    "degrade": LabFault("[HOST [HOST]] [DELAY_MS [JITTER_MS [LOSS_PERCENT]]]", "overlay by a relay (DERP)", _degrade),
+    "overlay-start": LabFault("HOST", "start the overlay's daemon again", lambda lab, host: lab.restart_overlay(host)),
+    "degrade": LabFault(
+        "[HOST [HOST]] [DELAY_MS [JITTER_MS [LOSS_PERCENT]]]", "send the overlay through a slow relay (DERP)", _degrade
+    ),
     "backup-cut": LabFault(
-        "[HOST [HOST]]", "the backup's packets vanish silently", lambda lab, *h: lab.cut("backup", *h)
+        "[HOST [HOST]]", "silently drop the backup's packets", lambda lab, *h: lab.cut("backup", *h)
     ),
-    "backup-mend": LabFault("[HOST [HOST]]", "and pass again", lambda lab, *h: lab.restore("backup", *h)),
+    "backup-restore": LabFault(
+        "[HOST [HOST]]", "end the backup's cuts and loss", lambda lab, *h: lab.restore("backup", *h)
+    ),
     "backup-loss": LabFault(
         "PERCENT [HOST [HOST]]",
-        "the backup loses a share, both ways",
+        "drop some backup packets in both directions",
         lambda lab, p, *h: lab.loss("backup", float(p) / 100, *h),
     ),
-    "host-freeze": LabFault("HOST", "every process of the host stops (SIGSTOP)", lambda lab, host: lab[host].freeze()),
-    "host-thaw": LabFault("HOST", "and goes on", lambda lab, host: lab[host].thaw()),
-    "host-kill": LabFault("HOST", "power cut", lambda lab, host: lab.kill_host(host)),
-    "host-boot": LabFault("HOST", "power back: tunnels and agent", lambda lab, host: lab.boot_host(host)),
-    "agent-kill": LabFault("HOST", "SIGKILL to the agent", lambda lab, host: lab.process(host, "agent").kill()),
-    "agent-start": LabFault("HOST", "the agent again", lambda lab, host: lab.start_agents(host)),
-    "broker-kill": LabFault("", "SIGKILL to mosquitto", lambda lab: lab.kill_broker()),
-    "broker-start": LabFault("", "mosquitto again, with what it saved", lambda lab: lab.start_broker()),
-    "controller-kill": LabFault("", "SIGKILL to the controller", lambda lab: lab.kill_controller()),
-    "controller-start": LabFault("", "the controller again", lambda lab: lab.start_controller()),
-    "controller-cut": LabFault("", "the controller's broker traffic vanishes", lambda lab: lab.cut_controller()),
-    "controller-mend": LabFault("", "and passes again", lambda lab: lab.cut_controller(False)),
-    "etcd-kill": LabFault("HOST", "SIGKILL to the member", lambda lab, host: lab.process(host, "etcd").kill()),
-    "etcd-start": LabFault("HOST", "the member again, with its data", lambda lab, host: lab.restart_etcd(host)),
-    "etcd-freeze": LabFault("HOST", "SIGSTOP to the member", lambda lab, host: lab.process(host, "etcd").freeze()),
-    "etcd-thaw": LabFault("HOST", "and goes on", lambda lab, host: lab.process(host, "etcd").thaw()),
+    "host-freeze": LabFault("HOST", "suspend all its processes (SIGSTOP)", lambda lab, host: lab[host].freeze()),
+    "host-thaw": LabFault("HOST", "resume all its processes", lambda lab, host: lab[host].thaw()),
+    "host-kill": LabFault("HOST", "cut the host's power", lambda lab, host: lab.kill_host(host)),
+    "host-boot": LabFault("HOST", "boot the host with its tunnels and agent", lambda lab, host: lab.boot_host(host)),
+    "agent-kill": LabFault("HOST", "kill the agent (SIGKILL)", lambda lab, host: lab.process(host, "agent").kill()),
+    "agent-start": LabFault("HOST", "start the agent", lambda lab, host: lab.start_agents(host)),
+    "broker-kill": LabFault("", "kill mosquitto (SIGKILL)", lambda lab: lab.kill_broker()),
+    "broker-start": LabFault("", "start mosquitto with its saved data", lambda lab: lab.start_broker()),
+    "controller-kill": LabFault("", "kill the controller (SIGKILL)", lambda lab: lab.kill_controller()),
+    "controller-start": LabFault("", "start the controller", lambda lab: lab.start_controller()),
+    "controller-cut": LabFault("", "cut the controller off from its broker", lambda lab: lab.cut_controller()),
+    "controller-restore": LabFault("", "reconnect the controller to its broker", lambda lab: lab.cut_controller(False)),
+    "etcd-kill": LabFault("HOST", "kill the etcd member (SIGKILL)", lambda lab, host: lab.process(host, "etcd").kill()),
+    "etcd-start": LabFault("HOST", "start the etcd member with its data", lambda lab, host: lab.restart_etcd(host)),
+    "etcd-freeze": LabFault(
+        "HOST", "suspend the etcd member (SIGSTOP)", lambda lab, host: lab.process(host, "etcd").freeze()
+    ),
+    "etcd-thaw": LabFault("HOST", "resume the etcd member", lambda lab, host: lab.process(host, "etcd").thaw()),
     "hog": LabFault(
         "HOST [TASKS [SECONDS]]",
-        "busy processes, 25 for 60 s unless said otherwise",
+        "run busy processes (default: 25 for 60 s)",
         lambda lab, host, tasks="25", seconds="60": lab[host].hog(int(tasks), float(seconds)),
     ),
 }
 # These faults need a `HomesLab`, because only its sites have routers.
 ROUTER_FAULTS: Mapping[str, LabFault] = {
     "router-reboot": LabFault(
-        "HOME", "its router forgets every connection", lambda lab, home: lab.router(home).reboot()
+        "HOME", "reboot the router, which loses its NAT entries", lambda lab, home: lab.router(home).reboot()
     ),
-    "router-address": LabFault("HOME", "and gets a new public address", lambda lab, home: lab.renumber(home)),
+    "router-address": LabFault(
+        "HOME", "reboot the router with a new public address", lambda lab, home: lab.renumber(home)
+    ),
     "direct-cut": LabFault(
-        "HOME HOME", "no packet passes directly between them", lambda lab, a, b: lab.router(a).block(lab.router(b))
+        "HOME HOME", "drop direct traffic between two homes", lambda lab, a, b: lab.router(a).block(lab.router(b))
     ),
-    "direct-mend": LabFault("HOME HOME", "and they pass again", lambda lab, a, b: lab.router(a).unblock(lab.router(b))),
+    "direct-restore": LabFault(
+        "HOME HOME", "allow direct traffic between two homes", lambda lab, a, b: lab.router(a).unblock(lab.router(b))
+    ),
 }
 
 
