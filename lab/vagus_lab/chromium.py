@@ -7,7 +7,6 @@ half of a test's CPU time.
 from __future__ import annotations
 
 import shutil
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -15,7 +14,7 @@ from tempfile import TemporaryDirectory
 
 from playwright.sync_api import Browser, FloatRect, Locator, sync_playwright
 
-from vagus_lab.polling import DEFAULT_TIMEOUT_S
+from vagus_lab.polling import until
 
 _FLAGS = (
     "--no-sandbox",
@@ -51,7 +50,6 @@ def chromium(*, windows: bool = False, network_of: int = 0) -> Iterator[Browser]
 
 def bounding_box(locator: Locator) -> FloatRect:
     """Return an element's bounding box, retrying because the element has none while the page is redrawing it."""
-    deadline = time.monotonic() + DEFAULT_TIMEOUT_S
-    while (box := locator.bounding_box()) is None:
-        assert time.monotonic() < deadline, locator
+    box = until(locator.bounding_box, f"{locator} has a bounding box")
+    assert box is not None
     return box

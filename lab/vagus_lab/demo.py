@@ -31,7 +31,7 @@ from vagus_lab.harness.faults import FAULTS, ROUTER_FAULTS
 from vagus_lab.harness.homes import HomesLab
 from vagus_lab.harness.measure import EtcdWatch, TcpStream, UdpStream
 from vagus_lab.harness.routers import CARRIER_GRADE, RouterSpec
-from vagus_lab.polling import DEFAULT_TIMEOUT_S
+from vagus_lab.polling import DEFAULT_TIMEOUT_S, PollTimeout, until
 
 T = TypeVar("T")
 
@@ -358,12 +358,8 @@ def _until(
     ready: Callable[[], T], description: str, details: Callable[[], str] = str, timeout_s: float = DEFAULT_TIMEOUT_S
 ) -> T:
     """Poll until `ready` returns a true value, and return it. A controller that does not answer counts as not ready."""
-    deadline = time.monotonic() + timeout_s
-    while time.monotonic() < deadline:
-        with contextlib.suppress(OSError, http.client.HTTPException):
-            if result := ready():
-                return result
-        time.sleep(0.2)
+    with contextlib.suppress(PollTimeout):
+        return until(ready, description, timeout_s, every_s=0.2, ignoring=(OSError, http.client.HTTPException))
     try:
         detail = details()
     except (OSError, http.client.HTTPException) as error:

@@ -16,15 +16,20 @@ Description = str | Callable[[], object]
 DEFAULT_TIMEOUT_S: Final = 120.0
 
 
+class PollTimeout(AssertionError):
+    """The condition did not become true in time."""
+
+
 def _pauses(description: Description, timeout_s: float, every_s: float) -> Iterator[float]:
     """Yield growing pauses between polls, because polling takes CPU from the process being waited for.
 
-    Raises AssertionError after `timeout_s`.
+    Raises `PollTimeout` after `timeout_s`.
     """
     started_at = time.monotonic()
     while (waited := time.monotonic() - started_at) <= timeout_s:
         yield max(every_s, min(waited / 10, 0.25))
-    raise AssertionError(f"not in {timeout_s:.0f} s: {description() if callable(description) else description}")
+    awaited = description() if callable(description) else description
+    raise PollTimeout(f"timed out after {timeout_s:.0f} s waiting for: {awaited}")
 
 
 def until(

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import shutil
 import subprocess
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -14,7 +13,7 @@ from base_root import base_root, run_checked
 from hosts import HostPlacement, Hosts, booted
 from playbook_fleet import REPOSITORY
 from vagus_lab.harness.routers import RouterSpec
-from vagus_lab.polling import DEFAULT_TIMEOUT_S
+from vagus_lab.polling import until
 
 # The stand-in for Tailscale carries only these service addresses.
 PLACEMENTS = {
@@ -85,11 +84,8 @@ class JoinedFleet:
         result = self.hosts[self.controller].ssh(f"vagusctl {command} --json", check=False)
         return json.loads(result.stdout) if result.returncode == 0 else []
 
-    def until(self, ready: Callable[[], bool]) -> None:
-        deadline = time.monotonic() + DEFAULT_TIMEOUT_S
-        while not ready():
-            assert time.monotonic() < deadline, self.run_on(self.controller, "vagusctl nodes; vagusctl links")
-            time.sleep(2)
+    def until(self, ready: Callable[[], object]) -> None:
+        until(ready, lambda: self.run_on(self.controller, "vagusctl nodes; vagusctl links"), every_s=2)
 
     def wait_for_versions(self, **versions: str) -> None:
         """Wait until the controller sees the nodes online with these versions, and a backup path is proven."""

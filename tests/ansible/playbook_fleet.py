@@ -6,7 +6,6 @@ import json
 import re
 import subprocess
 import sys
-import time
 from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
@@ -15,6 +14,7 @@ import yaml
 
 from base_root import run_checked
 from hosts import BootedHost, Hosts, LabError, inventory
+from vagus_lab.polling import until
 
 REPOSITORY: Final = Path(__file__).parents[2]
 FLEET: Final = "proving"
@@ -174,17 +174,19 @@ class PlaybookFleet:
 
     def until(self, path: str, predicate: Any, timeout_s: float = 60.0) -> Any:
         """Poll the API at `path` until `predicate` accepts the response, and return that response."""
-        deadline = time.monotonic() + timeout_s
-        while True:
+        response = None
+
+        def accepted() -> bool:
+            nonlocal response
             response = self.api_get(path)
-            if response is not None and predicate(response):
-                return response
-            if time.monotonic() > deadline:
-                output = (
-                    self.vps.ssh("vagusctl status; vagusctl links", check=False).stdout + json.dumps(response)[:3000]
-                )
-                raise LabError(f"{path} did not become what is wanted in {timeout_s:g} s:\n{output}")
-            time.sleep(0.5)
+            return response is not None and predicate(response)
+
+        def describe() -> str:
+            status = self.vps.ssh("vagusctl status; vagusctl links", check=False).stdout
+            return f"the expected response from {path}:\n{status}{json.dumps(response)[:3000]}"
+
+        until(accepted, describe, timeout_s, every_s=0.5)
+        return response
 
 
 def flat_output(result: subprocess.CompletedProcess[str]) -> str:

@@ -6,7 +6,6 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -16,6 +15,7 @@ import yaml
 
 from hosts import Hosts, cgroup_roots, inventory, sweep
 from snapshot import differences
+from vagus_lab.polling import until
 
 
 @pytest.fixture(scope="module")
@@ -130,15 +130,6 @@ def run_processes(directory: Path) -> list[str]:
     return pids
 
 
-def wait_until_gone(check: Callable[[], object], timeout_s: float = 30.0) -> bool:
-    deadline = time.monotonic() + timeout_s
-    while check():
-        if time.monotonic() > deadline:
-            return False
-        time.sleep(0.05)
-    return True
-
-
 @pytest.mark.parametrize("signum", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
 def test_hosts_are_cleaned_up_when_test_process_is_killed(signum: signal.Signals) -> None:
     mounts = Path("/proc/mounts").read_text()
@@ -152,10 +143,10 @@ def test_hosts_are_cleaned_up_when_test_process_is_killed(signum: signal.Signals
         assert directory.name not in sweep()
         process.send_signal(signum)
         process.wait(60)
-    assert wait_until_gone(lambda: run_processes(directory))
-    assert wait_until_gone(lambda: os.path.exists(f"/proc/{pid}"))
+    until(lambda: not run_processes(directory), "the hosts' processes exit", 30)
+    until(lambda: not os.path.exists(f"/proc/{pid}"), "the host's PID 1 exits", 30)
     if signum == signal.SIGKILL:
         sweep()
-    assert wait_until_gone(directory.exists)
+    until(lambda: not directory.exists(), "the hosts' directory is deleted", 30)
     assert not [root for root in cgroup_roots() if (root / directory.name).exists()]
     assert Path("/proc/mounts").read_text() == mounts

@@ -9,7 +9,6 @@ from __future__ import annotations
 import json
 import re
 import subprocess
-import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -22,7 +21,7 @@ from hosts import BootedHost, HostPlacement, Hosts
 from playbook_fleet import REPOSITORY
 from snapshot import differences
 from vagus_lab.harness.routers import CARRIER_GRADE, RouterSpec
-from vagus_lab.polling import DEFAULT_TIMEOUT_S
+from vagus_lab.polling import until
 from vagus_protocol import __version__
 
 NODES = ("tokyo", "austin", "berlin")
@@ -146,11 +145,7 @@ class ManualUser:
         return result.stdout
 
     def until(self, ready: Callable[[], Any]) -> Any:
-        deadline = time.monotonic() + DEFAULT_TIMEOUT_S
-        while not (result := ready()):
-            assert time.monotonic() < deadline, self.hosts["austin"].ssh("vagusctl status; vagusctl links").stdout
-            time.sleep(0.5)
-        return result
+        return until(ready, lambda: self.hosts["austin"].ssh("vagusctl status; vagusctl links").stdout, every_s=0.5)
 
     def all_proven(self) -> bool:
         """Return whether `vagusctl links` shows every path as proven, which is required before moving traffic."""

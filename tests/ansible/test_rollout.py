@@ -6,7 +6,6 @@ The tests share one fleet and run in order, but each can also run alone.
 from __future__ import annotations
 
 import subprocess
-import time
 from collections.abc import Callable
 from functools import cache
 from pathlib import Path
@@ -18,6 +17,7 @@ import wording
 from hosts import Hosts
 from other_version import copy_source
 from playbook_fleet import PlaybookFleet, all_proven, build_release, changed_tasks, flat_output
+from vagus_lab.polling import until
 from vagus_protocol import __version__
 
 OLD, NEW = __version__, "9.3.0"
@@ -171,10 +171,7 @@ def test_rollback_playbook_restores_previous_release_on_all_hosts(
     result = fleet.play("rollback.yml", check=False)
     assert result.returncode == 0, result.stdout[-4000:]
     assert f"/etc/vagus/agent.toml.of-{NEW}" in flat_output(result)
-    deadline = time.monotonic() + 60
-    while versions(fleet) != previous_versions:
-        assert time.monotonic() < deadline, versions(fleet)
-        time.sleep(1)
+    until(lambda: versions(fleet) == previous_versions, lambda: versions(fleet), 60, every_s=1)
     wait_until_healthy(fleet)
     assert moves(fleet) == []
     assert set(changed_tasks(fleet.play("rollback.yml")).values()) == {0}, "a second time changes nothing"

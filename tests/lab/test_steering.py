@@ -34,6 +34,7 @@ from vagus_agent.kernel.routes import Netlink
 from vagus_agent.links.prober import Prober, VerificationResult
 from vagus_agent.links.udp import ProbeSockets
 from vagus_agent.routing.steering import Steering, SteeringOutcome
+from vagus_lab.polling import eventually
 from vagus_protocol.messages import LinkState
 
 LOG = logging.getLogger("lab")
@@ -392,10 +393,11 @@ class ProberRunner:
             return await self._proofs.get()
 
     async def wait_until_up(self) -> None:
-        deadline = time.monotonic() + TIMEOUT_S
-        while not all(link.state is LinkState.UP for link in self.prober.links):
-            await asyncio.sleep(0.02)
-            assert time.monotonic() < deadline, [(link.path, link.reason) for link in self.prober.links]
+        await eventually(
+            lambda: all(link.state is LinkState.UP for link in self.prober.links),
+            lambda: [(link.path, link.reason) for link in self.prober.links],
+            TIMEOUT_S,
+        )
 
 
 @FAMILIES

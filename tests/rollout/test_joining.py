@@ -10,7 +10,6 @@ import json
 import re
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -26,7 +25,7 @@ from playbook_fleet import transports
 from vagus_lab.chromium import chromium
 from vagus_lab.harness.hosts import INTERNET
 from vagus_lab.harness.routers import CARRIER_GRADE, RouterSpec
-from vagus_lab.polling import DEFAULT_TIMEOUT_S
+from vagus_lab.polling import DEFAULT_TIMEOUT_S, until
 
 REPOSITORY = Path(__file__).parents[2]
 NODES = ("austin", "tokyo", "berlin")
@@ -120,14 +119,12 @@ class JoiningUser:
         return route.split(" dev ")[1].split()[0]
 
     def until(self, ready: Callable[[], bool]) -> None:
-        deadline = time.monotonic() + DEFAULT_TIMEOUT_S
-        while not ready():
-            assert time.monotonic() < deadline, (
-                self.hosts["austin"].ssh("vagusctl status; vagusctl links; vagusctl incidents").stdout
-                + self.notifications
-            )
-            # Poll slowly, because ssh and vagusctl cost the hosts more CPU than everything else that they run.
-            time.sleep(1)
+        def describe() -> str:
+            status = self.hosts["austin"].ssh("vagusctl status; vagusctl links; vagusctl incidents").stdout
+            return status + self.notifications
+
+        # Poll slowly, because ssh and vagusctl cost the hosts more CPU than everything else that they run.
+        until(ready, describe, every_s=1)
 
 
 @pytest.fixture(scope="module")

@@ -37,7 +37,7 @@ from vagus_lab.harness.hosts import HERE, INTERFACE, INTERNET, NETWORKS, PORT, H
 from vagus_lab.harness.internet import MAX_HOSTS, Internet, PathFlow, relay_port
 from vagus_lab.harness.namespaces import LabError, LabProcess, cpu_cgroups, remove_cgroup, set_cpu_weight, start_time
 from vagus_lab.harness.services import Settings, merge
-from vagus_lab.polling import DEFAULT_TIMEOUT_S
+from vagus_lab.polling import DEFAULT_TIMEOUT_S, PollTimeout, until
 
 _PREFIX = "vagus-lab-"
 _PROGRAMS = {"unshare": "util-linux", "ip": "iproute2", "nft": "nftables", "wireguard-go": "wireguard-go"} | {
@@ -732,11 +732,16 @@ def _exit_on_sigterm(number: int, frame: FrameType | None) -> None:
 
 
 def _wait(ready: Callable[[], bool], timeout_s: float, problem: str, process: LabProcess) -> None:
-    started_at = time.monotonic()
-    while not ready():
+    """Poll until `ready` is true. Raise `LabError` if `process` exits or the time runs out."""
+
+    def poll() -> bool:
+        if ready():
+            return True
         if not process.alive:
             raise LabError(f"{process.name} ended with {process.returncode}:\n{process.tail()}")
-        waited = time.monotonic() - started_at
-        if waited > timeout_s:
-            raise LabError(f"{problem} after {timeout_s} s:\n{process.tail()}")
-        time.sleep(min(max(0.05, waited / 4), 0.25))
+        return False
+
+    try:
+        until(poll, problem, timeout_s, every_s=0.05)
+    except PollTimeout:
+        raise LabError(f"{problem} after {timeout_s} s:\n{process.tail()}") from None

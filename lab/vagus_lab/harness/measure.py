@@ -11,6 +11,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, NamedTuple
 
+from vagus_lab import polling
 from vagus_lab.harness.hosts import HERE, LabHost
 from vagus_lab.harness.lab import Lab
 from vagus_lab.harness.namespaces import LabError, LabProcess
@@ -74,14 +75,18 @@ class _Measurement:
         return process
 
     def _wait(self, ready: Callable[[], object], timeout_s: float, description: str) -> None:
-        deadline = time.monotonic() + timeout_s
-        while not ready():
+        def poll() -> bool:
+            if ready():
+                return True
             for process in self._processes:
                 if not process.alive:
                     raise LabError(f"{description}: {process.name} ended with {process.returncode}:\n{process.tail()}")
-            if time.monotonic() > deadline:
-                raise LabError(f"{description}: nothing after {timeout_s} s")
-            time.sleep(0.05)
+            return False
+
+        try:
+            polling.until(poll, description, timeout_s, every_s=0.05)
+        except polling.PollTimeout:
+            raise LabError(f"{description}: no data after {timeout_s} s") from None
 
 
 class UdpStream(_Measurement):
