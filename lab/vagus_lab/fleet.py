@@ -289,7 +289,7 @@ def until_healthy(lab: Lab) -> None:
             and settled_on(lab, "overlay")
         )
 
-    until(is_healthy, lambda: f"all well: {describe_state(lab)}")
+    until(is_healthy, lambda: f"a healthy fleet: {describe_state(lab)}")
 
 
 def failback(lab: Lab, a: str, b: str) -> None:
@@ -320,7 +320,7 @@ def healthy_fleet(lab: Lab) -> Iterator[Lab]:
     leaks = lab.leaks()
     yield lab
     heal(lab)
-    assert lab.leaks() == leaks, "packets to service addresses left a host in the clear"
+    assert lab.leaks() == leaks, "packets to service addresses left a host unencrypted"
 
 
 def describe_state(lab: Lab) -> str:

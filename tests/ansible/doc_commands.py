@@ -32,7 +32,7 @@ def steps(page: str, title: str, locations: Sequence[str]) -> list[DocStep]:
     for block in _BLOCK.finditer(text):
         before = " ".join(text[start : block.start()].lower().split())
         named = [location for location in locations if location in before]
-        assert named, f"{page}, {title}: nothing says where this runs:\n{block[1]}"
+        assert named, f"{page}, {title}: the text does not name the machine for these commands:\n{block[1]}"
         result.append(DocStep(max(named, key=before.rindex), block[1]))
         start = block.end()
     return result

@@ -388,7 +388,7 @@ def booted(
 ) -> Iterator[Hosts]:
     """Boot the named hosts and yield them. Everything is removed on exit, including after SIGTERM."""
     if os.geteuid() != 0:
-        raise LabError("hosts are booted in namespaces: run it as root")
+        raise LabError("booting hosts in namespaces needs root")
     require_program("systemd-nspawn", "systemd-container")
     sweep()
     hosts = Hosts(names, suite, placements or {}, homes or {}, real_tailscale=real_tailscale)

@@ -29,6 +29,6 @@ def copy_source(directory: Path, version: str, *changes: tuple[str, str, str]) -
     )
     for name, old, new in (version_change, *changes):
         text = (directory / name).read_text()
-        assert old in text, f"{name} has no {old!r} any more: change this test"
+        assert old in text, f"{name} does not contain {old!r}: update this test"
         (directory / name).write_text(text.replace(old, new))
     return directory

@@ -139,7 +139,7 @@ class Workstation:
         alarming = [line for line in text.splitlines() if _ALARMING_OUTPUT.search(line)]
         if code != 0 or alarming:
             reason = f"exit {code}" if code else "\n".join(alarming[:20])
-            raise LabError(f"not as the quick start says: {reason}\n$ {commands}\n{text[-20000:]}")
+            raise LabError(f"the result differs from the quick start: {reason}\n$ {commands}\n{text[-20000:]}")
         return text
 
     def _with_addresses(self, text: str) -> str:

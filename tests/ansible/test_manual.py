@@ -111,7 +111,7 @@ class ManualUser:
         text = doc_commands.replace_all(commands, ADDRESS_REPLACEMENTS)
         host.write("/run/step", f"set -e\n{text}\n")
         result = host.ssh("bash -l /run/step </dev/null", check=False, timeout_s=300)
-        assert result.returncode == 0, f"on {host.name}:\n{text}\n--- said\n{result.stdout}{result.stderr}"
+        assert result.returncode == 0, f"on {host.name}:\n{text}\n--- output\n{result.stdout}{result.stderr}"
         return result.stdout
 
     def edit(self, name: str, file: str) -> None:

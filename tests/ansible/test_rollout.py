@@ -97,7 +97,7 @@ def test_rollout_of_crashing_agent_stops_at_canary_and_rolls_back(
     assert "Rolled back, and the fleet is as it was before." in flat_output(result)
     # The controller was upgraded first and passed its check. It stays upgraded, since it supports older agents.
     assert versions(fleet) == {"tokyo": OLD, "austin": OLD, "controller": "9.2.1"}
-    assert agent_pids(fleet)["tokyo"] == pids["tokyo"], "no other node was touched"
+    assert agent_pids(fleet)["tokyo"] == pids["tokyo"], "other nodes must stay unchanged"
     assert fleet.hosts["austin"].ssh("readlink /opt/vagus/current").stdout.strip() == f"releases/{OLD}"
     wait_until_healthy(fleet)
     assert moves(fleet) == []
@@ -174,7 +174,7 @@ def test_rollback_playbook_restores_previous_release_on_all_hosts(
     until(lambda: versions(fleet) == previous_versions, lambda: versions(fleet), 60, every_s=1)
     wait_until_healthy(fleet)
     assert moves(fleet) == []
-    assert set(changed_tasks(fleet.play("rollback.yml")).values()) == {0}, "a second time changes nothing"
+    assert set(changed_tasks(fleet.play("rollback.yml")).values()) == {0}, "a second run must change nothing"
 
 
 def test_rollout_refuses_to_start_while_a_node_is_offline(fleet: PlaybookFleet, releases: Callable[..., Path]) -> None:

@@ -246,7 +246,7 @@ def test_watchdog_restarts_frozen_agent_without_losing_packets(fleet: Hosts) -> 
                     unit_property(tokyo, "MainPID") not in (before, "0") and status(tokyo).startswith("1 of 2 links up")
                 ),
             )
-            assert route_changes() == "", "it found all as it wants it"
+            assert route_changes() == "", "the agent must not change routes that are already correct"
         assert pings.answered == 400, pings.errors
         assert int(unit_property(tokyo, "NRestarts")) == restarts + 1
         assert "Watchdog timeout" in tokyo.ssh("journalctl -u vagus-agent --no-pager").stdout

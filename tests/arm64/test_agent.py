@@ -114,7 +114,7 @@ def test_arm_agent_reports_metrics_and_fails_over_and_back(lab: Lab, root: Path)
 
     since = HistorySince(lab)
     lab.cut("overlay", PI.name, "pi2")
-    until(lambda: kernel_uses(lab, PI.name, "pi2", "backup"), "the emulated Pi's own kernel routes by the backup")
+    until(lambda: kernel_uses(lab, PI.name, "pi2", "backup"), "the emulated Pi's kernel routes over the backup")
     until_settled(lab, "backup", [(PI.name, "pi2")])
     assert ("failover", "pi--pi2") in since.moves((PI.name, "pi2"))
     assert any("metric 10 " in line and "wg0" in line for line in routing_table(lab, PI.name, "pi2"))

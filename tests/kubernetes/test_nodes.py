@@ -103,7 +103,7 @@ def test_differences_between_kubernetes_nodes_and_fleet_are_reported(lab: Lab, s
         ("Ready", name) for name in sorted(lab.hosts)
     ]
     answers = {entry["name"]: entry["answer"] for entry in lab.api("/api/v1/survival")["scenarios"]}
-    assert answers["vps"] == "no", "it has the only API server"
+    assert answers["vps"] == "no", "the VPS runs the only API server"
 
     since = HistorySince(lab)
     server.process.freeze()

@@ -148,7 +148,10 @@ def test_tailscales_packets_stay_out_of_the_tunnel(nodes: tuple[WgQuickNode, WgQ
     assert one.send_marked("198.51.100.2", 0x80000) == ""
     # The tunnel must start again even if its interface vanished and left its rules behind.
     one.run(["ip", "link", "del", "wg-vagus"])
-    until(lambda: one.run(["test", "-e", "/run/wireguard/wg-vagus.sock"], check=False).returncode, lambda: "it ends")
+    until(
+        lambda: one.run(["test", "-e", "/run/wireguard/wg-vagus.sock"], check=False).returncode,
+        lambda: "wireguard-go exits",
+    )
     one.run(["wg-quick", "up", "wg-vagus"])
     one.run(["wg-quick", "down", "wg-vagus"])
     for family in ("-4", "-6"):

@@ -108,7 +108,7 @@ def samples(lab: Lab) -> dict[topics.NodeLeaf, bytes]:
 
         until(
             lambda: {"presence", "report", "observed", "desired"} <= latest_payloads().keys(),
-            "a true payload of each topic",
+            "a real payload on each topic",
         )
         payloads = latest_payloads()
     payloads["event"] = encode(Event(v=1, node="pi1", session="x", seq=1, kind="agent", text="hello"))  # type: ignore[arg-type]
@@ -164,7 +164,7 @@ def test_garbage_from_a_node_is_rejected_with_few_warnings(lab: Lab) -> None:
                 # Do not retain it, or the next controller would receive the garbage instead of the agent's real
                 # message.
                 client.publish(topics.node(FLEET, "pi1", leaf), item)
-    until(lambda: since.events("refused", subject="pi1"), "it is told")
+    until(lambda: since.events("refused", subject="pi1"), "the payload is reported as refused")
     stability.check()
     warnings = since.events("refused", subject="pi1")
     assert len(warnings) <= MAX_WARNINGS, [item["text"] for item in warnings]
@@ -184,7 +184,7 @@ def test_garbage_sent_to_agents_is_rejected_with_few_warnings(lab: Lab) -> None:
             client.publish(topics.controller(FLEET, "stranger"), mutate(rng, presence) or b"x")
         for big in (b"x" * (MAX_PAYLOAD + 1), b"[" * 60_000, b'{"v":1,"sig":"","body":' + b"[" * 60_000):
             client.publish(desired_topic("pi2"), big)
-    until(lambda: since.events("refused", "desired refused", "pi2"), "the agent tells")
+    until(lambda: since.events("refused", "desired refused", "pi2"), "the agent reports the refusal")
     time.sleep(1)
     stability.check()
     warnings = [entry["text"] for entry in since.events("refused") if entry["source"] == "pi2"]
@@ -237,11 +237,11 @@ def test_garbage_on_the_probe_port_is_reported_once(lab: Lab) -> None:
     stability, since = StabilityCheck(lab), HistorySince(lab)
     for target, source in ((lab["pi1"].service, lab["pi2"].service), (lab["pi1"].service6, lab["pi2"].service6)):
         lab["pi2"].run([sys.executable, "-c", _STORM, target, source])
-    until(lambda: since.events("refused", "on the probe port", "pi1"), "it is told")
+    until(lambda: since.events("refused", "on the probe port", "pi1"), "the agent reports the forged probes")
     stability.check()
     assert len(since.events("refused", "on the probe port")) == 1
     # On a busy machine a link may briefly become suspect, but it must never be reported as down.
-    assert not since.downs(), "a link was called down"
+    assert not since.downs(), "a link was reported as down"
 
 
 # --- Authenticity of commands ----------------------------------------------------------------------------------------
@@ -255,9 +255,9 @@ def assert_refused(lab: Lab, payload: bytes, text: str) -> None:
         client.publish(desired_topic("pi1"), payload, retain=True)
     until(
         lambda: [entry for entry in since.events("refused", text) if entry["source"] == "pi1"],
-        lambda: f"{text!r} is told: {since.events('refused')}",
+        lambda: f"{text!r} is reported: {since.events('refused')}",
     )
-    assert_holds(lambda: kernel_uses(lab, "pi1", "pi2", "overlay"), 1.0, "it was obeyed")
+    assert_holds(lambda: kernel_uses(lab, "pi1", "pi2", "overlay"), 1.0, "the agent applied the refused message")
     stability.check()
     after = node(lab, "pi1")
     # The leader raises its epoch when it sees another controller use the same one.
@@ -280,8 +280,8 @@ def test_replayed_assignment_is_refused_and_current_one_republished(lab: Lab) ->
     current = retained(lab, "desired")["pi1"]
     assert len({old, on_backup, current}) == 3
     assert_refused(lab, on_backup, "a replay")
-    until(lambda: retained(lab, "desired")["pi1"] == current, "the newest desired is retained again")
-    until(lambda: observed(lab)["state"] == "applied", "the refusal is over")
+    until(lambda: retained(lab, "desired")["pi1"] == current, "the newest Desired message is retained again")
+    until(lambda: observed(lab)["state"] == "applied", "the refusal is cleared")
 
 
 def _try_failback(lab: Lab) -> bool:
@@ -320,7 +320,7 @@ def test_forged_or_impossible_assignments_are_refused(lab: Lab) -> None:
     assert_refused(lab, desired_from_leader(lab, 1000, unknown_path), "path 'carrier-pigeon' to pi2 is not configured")
     with LabMqttClient(lab) as client:
         client.publish(desired_topic("pi1"), b"", retain=True)
-    until(lambda: "pi1" in retained(lab, "desired"), "what somebody deleted is retained again")
+    until(lambda: "pi1" in retained(lab, "desired"), "the deleted message is retained again")
     current = open_desired(lab, "pi1", retained(lab, "desired")["pi1"])
     assert {peer: assignment.path for peer, assignment in current.assignments.items()} == {
         "pi2": "overlay",
@@ -359,9 +359,9 @@ def test_unlisted_node_is_refused_and_reported_once(lab: Lab) -> None:
     lab.kill_controller()
     lab.start_controller(settings={"nodes": ["vps", "pi1"]})
     try:
-        until(lambda: all(entry["liveness"]["state"] == "fresh" for entry in fleet(lab)["nodes"]), "both are heard")
+        until(lambda: all(entry["liveness"]["state"] == "fresh" for entry in fleet(lab)["nodes"]), "both nodes report")
         warnings = until(
-            lambda: [entry for entry in _events(lab) if "`nodes`" in entry["text"]], "the stranger is told"
+            lambda: [entry for entry in _events(lab) if "`nodes`" in entry["text"]], "the unknown node is reported"
         )
         assert {entry["subject"] for entry in warnings} == {"pi2"}
         assert len(warnings) == 1
@@ -398,19 +398,19 @@ def test_full_controller_disk_is_reported_and_failover_still_works(lab: Lab) -> 
         size = log.stat().st_size
         lab.cut("overlay")
         until_settled(lab, "backup")
-        problems = until(lambda: _problems(lab), "healthz tells")
+        problems = until(lambda: _problems(lab), "/healthz lists the problem")
         assert any("full" in problem or "space" in problem for problem in problems), problems
         new_text = log.read_text()[size:]
         assert "Traceback" not in new_text
         disk_lines = [line for line in new_text.splitlines() if "disk is full" in line or "No space" in line]
         assert 0 < len(disk_lines) < 10, disk_lines
-        until(lambda: _memory_only_events(lab), "it is an event")
+        until(lambda: _memory_only_events(lab), "the full disk is reported as an event")
         (lab["vps"]).run(["rm", f"{directory}/ballast"])
         lab.restore("overlay")
         until_settled(lab, "overlay")
-        until(lambda: not _problems(lab), lambda: f"the trouble is over: {_problems(lab)}")
-        assert len(_memory_only_events(lab)) < 5, "told too often"
-        until(lambda: lab.api("/api/v1/ledger?limit=10")[0]["action"] == "failback", "the ledger goes on")
+        until(lambda: not _problems(lab), lambda: f"the problem is cleared: {_problems(lab)}")
+        assert len(_memory_only_events(lab)) < 5, "the problem was reported too often"
+        until(lambda: lab.api("/api/v1/ledger?limit=10")[0]["action"] == "failback", "the ledger records new entries")
     finally:
         lab.kill_controller()
         lab.start_controller()
@@ -442,7 +442,7 @@ def test_full_agent_disk_is_reported_and_failover_still_works(lab: Lab) -> None:
         until_healthy(lab)
         lab.cut("overlay", *PAIR)
         until_settled(lab, "backup", [PAIR])
-        [event] = until(lambda: since.events("agent", "cannot be written"), "it is told")
+        [event] = until(lambda: since.events("agent", "cannot be written"), "the agent reports the failed write")
         assert "No space left on device" in event["text"]
         assert event["severity"] == "warning"
     finally:
@@ -476,7 +476,7 @@ def test_hanging_network_disk_is_reported_and_failover_still_works(lab: Lab) -> 
         for name in PAIR:
             until(
                 lambda name=name: read(name) == (["/"], [(NAS, "hangs")]),  # type: ignore[misc]
-                lambda name=name: f"the disk that hangs is left out, and named: {read(name)}",  # type: ignore[misc]
+                lambda name=name: f"the hung disk is omitted and named: {read(name)}",  # type: ignore[misc]
             )
         until_healthy(lab)
         lab.cut("overlay", *PAIR)
@@ -528,4 +528,4 @@ def test_rejected_broker_password_is_reported_and_retried(lab: Lab) -> None:
     for process in (agent, controller_process):
         assert process.alive
         assert "Traceback" not in new_log_text(process)
-        assert new_log_text(process).count("rejected user") <= 6, "the refusal is told too often"
+        assert new_log_text(process).count("rejected user") <= 6, "the refusal was reported too often"

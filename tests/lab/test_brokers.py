@@ -111,7 +111,7 @@ def sites(lab: Lab) -> tuple[ControllerSite, ControllerSite]:
     lab.start_agents("pi2", settings={"mqtt": mqtt, "report": {"mounts": ["/"]}})
     # Add routes, because on a real tailnet every machine can reach the nodes' addresses.
     lab.static_routes("overlay", "vps", "new")
-    until(lambda: vps.all_nodes_online_at(vps) and vps.api("links"), "the nodes are a pair")
+    until(lambda: vps.all_nodes_online_at(vps) and vps.api("links"), "the nodes form a pair")
     return vps, new
 
 
@@ -133,10 +133,10 @@ def test_controller_report_settings_apply_unless_node_overrides_them(
     vps.write(overrides={"report": {"mounts": ["/run"], "processes": ["vagus-agent"], "interval_s": 1.0}})
     vps.host.processes["controller"].signal(signal.SIGHUP)
     expected = [(["/run"], ["vagus-agent"]), (["/"], ["vagus-agent"])]
-    until(lambda: reported() == expected, lambda: f"the fleet's settings count: {reported()}")
+    until(lambda: reported() == expected, lambda: f"the fleet's settings apply: {reported()}")
     vps.write()
     vps.host.processes["controller"].signal(signal.SIGHUP)
-    until(lambda: [mounts for mounts, _ in reported()] == [["/"], ["/"]], lambda: f"defaults count: {reported()}")
+    until(lambda: [mounts for mounts, _ in reported()] == [["/"], ["/"]], lambda: f"the defaults apply: {reported()}")
 
 
 def test_nodes_find_a_controller_that_was_restored_at_another_address(
@@ -176,13 +176,14 @@ def test_standby_takes_over_and_its_node_list_changes_sync_back(
     until(lambda: first.api("fleet")["leads"], "the first controller leads")
     standby.start()
     until_rosters_name(lab, first, standby)
-    until(lambda: standby.all_nodes_online_at(first), "the standby hears the nodes")
+    until(lambda: standby.all_nodes_online_at(first), "the standby receives the nodes' reports")
     first.api("joining", "POST", {"name": "oslo"})
     until(lambda: standby.invited() == {"oslo"}, "the standby knows the new node")
 
     first.crash()
     until(
-        lambda: standby.api("fleet")["leads"] and standby.all_nodes_online_at(standby), "all meet at the second broker"
+        lambda: standby.api("fleet")["leads"] and standby.all_nodes_online_at(standby),
+        "all clients connect to the second broker",
     )
     assert standby.address in standby.api("joining", "POST", {"name": "lima"})["line"]
     standby.api("joining/oslo", "DELETE")
@@ -191,7 +192,7 @@ def test_standby_takes_over_and_its_node_list_changes_sync_back(
     until(lambda: first.invited() == {"lima"}, "the first controller has the standby's changes")
     until(
         lambda: first.all_nodes_online_at(first) and standby.all_nodes_online_at(first),
-        "all are back at the first broker",
+        "all clients return to the first broker",
     )
-    until(lambda: [site.api("fleet")["leads"] for site in sites].count(True) == 1, "one leads")
+    until(lambda: [site.api("fleet")["leads"] for site in sites].count(True) == 1, "exactly one controller leads")
     assert standby.invited() == {"lima"}

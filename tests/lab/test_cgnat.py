@@ -71,12 +71,16 @@ def test_tcp_survives_failover_and_failback_without_cgnat_drop_rule(lab: Lab) ->
         until_settled(lab, "backup")
         moved = max(tcp.receipts()[-1].sent for tcp in (tcp4, tcp6))
         until(
-            lambda: all(tcp.receipts()[-1].sent > moved for tcp in (tcp4, tcp6)), "both streams go on over the backup"
+            lambda: all(tcp.receipts()[-1].sent > moved for tcp in (tcp4, tcp6)),
+            "both streams continue over the backup",
         )
         lab.restore("overlay")
         until_settled(lab, "overlay")
         failed_back = max(tcp.receipts()[-1].sent for tcp in (tcp4, tcp6))
-        until(lambda: all(tcp.receipts()[-1].sent > failed_back for tcp in (tcp4, tcp6)), "both streams go on at home")
+        until(
+            lambda: all(tcp.receipts()[-1].sent > failed_back for tcp in (tcp4, tcp6)),
+            "both streams continue on the primary",
+        )
         for stream in (tcp4, tcp6):
             assert stream.alive, stream.ended()
             assert stream.connections() == 1
@@ -89,16 +93,18 @@ def test_cgnat_drop_rule_keeps_backup_unproven_and_prevents_failover(lab: Lab) -
     try:
         since = HistorySince(lab)
         until_not_proven(lab, "cgnat-dropped", LIFT_REMEDY)
-        until(lambda: LIFT_REMEDY in verdict(lab, *PAIR, "backup")["reason"], "the verdict says so too")
+        until(lambda: LIFT_REMEDY in verdict(lab, *PAIR, "backup")["reason"], "the verdict includes the remedy")
         assert verdict(lab, *PAIR, "backup")["severity"] in ("warning", "critical")
-        assert since.events("link", "", f"{pair_name(*PAIR)}/backup"), "nobody was told before the day"
+        assert since.events("link", "", f"{pair_name(*PAIR)}/backup"), (
+            "the dead backup was not reported before it was needed"
+        )
 
         lab.cut("overlay", *PAIR)
         until(
             lambda: any(LIFT_REMEDY in entry["reason"] for entry in since.ledger("hold", pair_name(*PAIR))),
             since.ledger,
         )
-        assert_holds(lambda: kernel_uses(lab, *PAIR, "overlay"), 3.0, "it moved onto a path that carries nothing")
+        assert_holds(lambda: kernel_uses(lab, *PAIR, "overlay"), 3.0, "the pair moved to a dead path")
         assert not since.moves(PAIR)
     finally:
         lab.set_cgnat_drop(False, "pi1")
@@ -119,13 +125,16 @@ def test_connections_survive_tailscale_stop_kill_or_logout(
             assert tailscale_rules.remaining_state(lab["pi1"]) == (interface, rules, chain)
             until_settled(lab, "backup", PI1_PAIRS)
             moved = max(tcp.receipts()[-1].sent for tcp in (tcp4, tcp6))
-            until(lambda: all(tcp.receipts()[-1].sent > moved for tcp in (tcp4, tcp6)), "both streams go on")
+            until(lambda: all(tcp.receipts()[-1].sent > moved for tcp in (tcp4, tcp6)), "both streams continue")
         finally:
             lab.restart_overlay("pi1")
         assert tailscale_rules.remaining_state(lab["pi1"]) == (True, True, True)
         until_settled(lab, "overlay", PI1_PAIRS)
         failed_back = max(tcp.receipts()[-1].sent for tcp in (tcp4, tcp6))
-        until(lambda: all(tcp.receipts()[-1].sent > failed_back for tcp in (tcp4, tcp6)), "both streams go on at home")
+        until(
+            lambda: all(tcp.receipts()[-1].sent > failed_back for tcp in (tcp4, tcp6)),
+            "both streams continue on the primary",
+        )
         for stream in (tcp4, tcp6):
             assert stream.alive, stream.ended()
             assert stream.connections() == 1
@@ -173,10 +182,10 @@ def test_obstacle_that_probes_miss_is_a_warning_on_proven_path(lab: Lab) -> None
     lab["pi1"].run(["wg", "set", "wg0", "peer", key, "allowed-ips", f"{inner},{lab['pi2'].service}/32"])
     restart_agents(lab, "pi1")
     until(lambda: obstacles(lab) == {"pi1": ["allowed-ips"]}, lambda: obstacles(lab))
-    until(lambda: not unproven(lab, *PAIR), "packets decide")
+    until(lambda: not unproven(lab, *PAIR), "successful probes prove the path")
     remedy = until(lambda: re.search(ALLOW_REMEDY, verdict(lab, *PAIR, "backup")["reason"]), "the verdict has a remedy")
     assert verdict(lab, *PAIR, "backup")["severity"] == "warning"
-    assert unproven(lab, *PAIR) == "", "packets decide"
+    assert unproven(lab, *PAIR) == "", "successful probes must prove the path despite the obstacle"
     lab["pi1"].run(remedy.group().split())
     restart_agents(lab, "pi1")
     until_healthy(lab)

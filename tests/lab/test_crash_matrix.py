@@ -110,20 +110,20 @@ def test_failover_completes_when_any_component_is_killed_midway(lab: Lab, step: 
     before = (routing_table(lab, A), routing_table(lab, B))
     with TcpStream(lab, *PAIR) as stream:
         fired = _act_on_step(lab, STEPS[step], lambda: _kill(lab, victim), lambda: lab.cut("overlay", *PAIR))
-        assert fired, f"the step never came: {describe_state(lab)}"
+        assert fired, f"the step was not reached: {describe_state(lab)}"
         time.sleep(DOWNTIME_S)
         _restart(lab, victim)
         until_settled(lab, "backup", [PAIR])
         moved = time.monotonic()
-        until(lambda: stream.receipts()[-1].sent > moved, "the TCP stream goes on over the backup")
+        until(lambda: stream.receipts()[-1].sent > moved, "the TCP stream continues over the backup")
         lab.restore("overlay", *PAIR)
         until_settled(lab, "overlay", [PAIR])
         moved = time.monotonic()
-        until(lambda: stream.receipts()[-1].sent > moved, "the TCP stream goes on at home")
+        until(lambda: stream.receipts()[-1].sent > moved, "the TCP stream continues on the primary")
         assert stream.alive, stream.ended()
         assert stream.connections() == 1
     assert both_ends_use(lab, "overlay", [PAIR])
-    assert (routing_table(lab, A), routing_table(lab, B)) == before, "something was left over"
+    assert (routing_table(lab, A), routing_table(lab, B)) == before, "stale state remains"
     assert pair(lab, *PAIR)["name"] == pair_name(*PAIR)
 
 

@@ -53,7 +53,7 @@ def test_demo_cleans_up_processes_and_files_on_any_exit_signal(tmp_path: Path) -
                 [*background, "--local"],
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE,
-                stderr=stack.enter_context((directory / "told").open("wb")),
+                stderr=stack.enter_context((directory / "stderr").open("wb")),
                 text=True,
                 env={**os.environ, "TMPDIR": str(directory)},
                 start_new_session=True,
@@ -65,10 +65,10 @@ def test_demo_cleans_up_processes_and_files_on_any_exit_signal(tmp_path: Path) -
             assert any("Press Ctrl-C to stop." in line for line in demo.stdout)
             os.killpg(demo.pid, signum)
             assert demo.wait(30) == 128 + signum
-            assert "Traceback" not in (tmp_path / signum.name / "told").read_text()
+            assert "Traceback" not in (tmp_path / signum.name / "stderr").read_text()
             with pytest.raises(ProcessLookupError):
                 os.killpg(demo.pid, 0)
-            assert [entry.name for entry in (tmp_path / signum.name).iterdir()] == ["told"]
+            assert [entry.name for entry in (tmp_path / signum.name).iterdir()] == ["stderr"]
 
 
 def test_demo_prompt_cuts_and_restores_the_overlay() -> None:

@@ -44,13 +44,13 @@ def observed(lab: Lab, name: str) -> Any:
         ("route add 10.99.99.99/32 dev lo table 5180 proto 118 metric 10",),
         ("-6 route add fd99::9999/128 dev lo table 5180 proto 118 metric 77",),
     ],
-    ids=["table flushed", "rules deleted", "a route in our name", "a stale metric"],
+    ids=["table flushed", "rules deleted", "foreign route with vagus's protocol number", "a stale metric"],
 )
 def test_changes_to_our_routes_and_rules_are_repaired_and_reported(lab: Lab, damage: tuple[str, ...]) -> None:
     before, since = routing_table(lab, "pi1"), HistorySince(lab)
     ip(lab, "pi1", *damage)
-    until(lambda: since.events("drift", subject="pi1"), "it is told", DETECT_S)
-    until(lambda: routing_table(lab, "pi1") == before, "it is repaired", DETECT_S)
+    until(lambda: since.events("drift", subject="pi1"), "the drift is reported", DETECT_S)
+    until(lambda: routing_table(lab, "pi1") == before, "the routes are repaired", DETECT_S)
     assert not since.moves()
 
 
@@ -59,13 +59,13 @@ def test_route_with_our_protocol_in_another_table_is_removed_and_reported(lab: L
     ip(lab, "pi1", "route add 10.99.99.99/32 dev lo table 300 proto 118", "route add 10.99.99.98/32 dev lo table 300")
     try:
         text = "unexpected route with our protocol number: 10.99.99.99/32 dev lo metric 0 table 300"
-        until(lambda: since.events("drift", text, "pi1"), "it is told", DETECT_S)
+        until(lambda: since.events("drift", text, "pi1"), "the unexpected route is reported", DETECT_S)
 
         def remaining_routes() -> str:
             return lab["pi1"].run(["ip", "route", "show", "table", "300"]).stdout
 
-        until(lambda: "10.99.99.99" not in remaining_routes(), "it is removed", DETECT_S)
-        assert "10.99.99.98" in remaining_routes(), "that is not ours to remove"
+        until(lambda: "10.99.99.99" not in remaining_routes(), "the unexpected route is removed", DETECT_S)
+        assert "10.99.99.98" in remaining_routes(), "the agent removed another program's route"
     finally:
         ip(lab, "pi1", "route flush table 300")
     assert not since.moves()
@@ -77,15 +77,17 @@ def test_foreign_rule_is_reported_with_its_owner_and_kept(lab: Lab) -> None:
     ip(lab, "pi1", f"route add {address} dev {BACKUP} table 77", "rule add pref 4000 lookup 77 protocol static")
     text = "perhaps because of IPv4 rule 4000: from all lookup 77 (protocol 4, static)"
     try:
-        [event] = until(lambda: since.events("steering", text), "it is told", DETECT_S)
+        [event] = until(lambda: since.events("steering", text), "the foreign rule is reported", DETECT_S)
         assert event["severity"] == "warning"
         report = until(lambda: observed(lab, "pi1") if observed(lab, "pi1")["state"] == "failed" else None, "observed")
         assert text in report["reason"]
-        assert any(line.startswith("4000:") for line in routing_table(lab, "pi1")), "it is not ours to remove"
+        assert any(line.startswith("4000:") for line in routing_table(lab, "pi1")), (
+            "the agent removed another program's rule"
+        )
     finally:
         ip(lab, "pi1", "rule del pref 4000", "route flush table 77")
-    until(lambda: since.events("steering", "correct again"), "its end is told", DETECT_S)
-    until(lambda: observed(lab, "pi1")["state"] == "applied", "nothing is left of the report", DETECT_S)
+    until(lambda: since.events("steering", "correct again"), "the recovery is reported", DETECT_S)
+    until(lambda: observed(lab, "pi1")["state"] == "applied", "the reported problem is cleared", DETECT_S)
     until_healthy(lab)
     assert not since.moves(PAIR)
 
@@ -112,14 +114,14 @@ def test_leftovers_of_an_earlier_configuration_are_removed_at_startup(lab: Lab) 
     )
     since = HistorySince(lab)
     lab.start_agents("pi1")
-    until(lambda: routing_table(lab, "pi1") == before, "the kernel is as before")
+    until(lambda: routing_table(lab, "pi1") == before, "the original routes and rules are restored")
     until_settled(lab, "backup", [PAIR])
     for text in (f"10.99.99.99/32 dev {BACKUP} metric 100", "dev lo metric 10", "rule 4900", "table 6000"):
 
         def is_reported(text: str = text) -> bool:
             return any(wording.LEFT_BEHIND in event["text"] for event in since.events("drift", text, "pi1"))
 
-        until(is_reported, f"{text} is told")
+        until(is_reported, f"{text} is reported")
     assert not lab["pi1"].run(["sh", "-c", "ip route show table 6000; ip -6 route show table 6000"], check=False).stdout
     assert both_ends_use(lab, "backup", [PAIR])
     assert not since.moves(PAIR)

@@ -50,10 +50,10 @@ def test_drill_restores_all_routes_and_keeps_tcp_connections(lab: Lab) -> None:
             # On an overloaded machine a tunnel may stall, which correctly aborts the drill, so try again.
             until_settled(lab, "overlay", [PAIR])
         assert result["state"] == "ok", result
-        assert result["gap_s"] is not None, "both ends measured the way out"
-        assert result["gap_back_s"] is not None, "both ends measured the way back"
+        assert result["gap_s"] is not None, "both ends measured the failover"
+        assert result["gap_back_s"] is not None, "both ends measured the failback"
         until_settled(lab, "overlay", [PAIR])
-        until(lambda: tcp.receipts()[-1].sent > time.monotonic() - 1, "the TCP stream goes on")
+        until(lambda: tcp.receipts()[-1].sent > time.monotonic() - 1, "the TCP stream continues")
         assert tcp.connections() == 1
     assert {name: routing_table(lab, name) for name in PAIR} == before
     assert pair(lab, *PAIR)["origin"] == "default"
@@ -81,6 +81,6 @@ def test_drill_aborts_and_reverts_when_backup_is_cut(lab: Lab) -> None:
         assert result["pairs"][0]["state"] == "aborted", result
         assert "backup" in result["pairs"][0]["reason"]
         until_settled(lab, "overlay", [PAIR])
-        until(lambda: tcp.receipts()[-1].sent > time.monotonic() - 1, "the TCP stream goes on")
+        until(lambda: tcp.receipts()[-1].sent > time.monotonic() - 1, "the TCP stream continues")
         assert tcp.connections() == 1
     assert pair(lab, *PAIR)["drill"]["ok"] is False

@@ -44,8 +44,8 @@ def test_total_overlay_outage_moves_every_pair_and_keeps_connections(lab: Lab) -
         lab.cut("overlay")
         until_settled(lab, "backup")
         moved = time.monotonic()
-        until(lambda: all(item.receipts()[-1].sent > moved for item in streams), "both TCP streams go on")
-        until(lambda: udp.arrivals()[-1].sent > moved, "the UDP stream goes on")
+        until(lambda: all(item.receipts()[-1].sent > moved for item in streams), "both TCP streams continue")
+        until(lambda: udp.arrivals()[-1].sent > moved, "the UDP stream continues")
         assert since.moves() == {("failover", name) for name in names}
         for entry in since.ledger("failover"):
             assert entry["outcome"].startswith(wording.MOVE_DONE), entry
@@ -54,9 +54,11 @@ def test_total_overlay_outage_moves_every_pair_and_keeps_connections(lab: Lab) -
             assert "backup is proven from both ends" in entry["reason"]
             assert entry["evidence"]
         for name in names:
-            assert since.downs(f"{name}/overlay"), f"no agent's event of {name}"
-            assert since.events("link", "down:", f"{name}/overlay"), f"no verdict of {name}"
-            assert since.events("failover", "now via backup", name), f"the end of the move of {name} is not told"
+            assert since.downs(f"{name}/overlay"), f"no agent event for {name}"
+            assert since.events("link", "down:", f"{name}/overlay"), f"no verdict for {name}"
+            assert since.events("failover", "now via backup", name), (
+                f"no event reports that the move of {name} finished"
+            )
 
         _assert_repeated_desired_changes_nothing(lab)
 
@@ -64,7 +66,10 @@ def test_total_overlay_outage_moves_every_pair_and_keeps_connections(lab: Lab) -
         lab.restore("overlay")
         until_settled(lab, "overlay")
         moved = time.monotonic()
-        until(lambda: all(item.receipts()[-1].sent > moved for item in streams), "both TCP streams go on at home")
+        until(
+            lambda: all(item.receipts()[-1].sent > moved for item in streams),
+            "both TCP streams continue on the primary",
+        )
         assert since_restore.moves() == {("failback", name) for name in names}
         for entry in since_restore.ledger("failback"):
             held = float(entry["reason"].rpartition(" for ")[2].removesuffix(" s"))
@@ -80,7 +85,7 @@ def _assert_repeated_desired_changes_nothing(lab: Lab) -> None:
     with LabMqttClient(lab) as client:
         for _ in range(2):
             client.publish(desired_topic("pi1"), payload, retain=True)
-    assert_holds(lambda: routing_table(lab, "pi1") == before, 1.5, "the same desired again changed routes")
+    assert_holds(lambda: routing_table(lab, "pi1") == before, 1.5, "a repeated Desired message changed routes")
     after = node(lab, "pi1")
     assert (after["epoch"], after["generation"], after["observed"]) == (
         node_before["epoch"],
@@ -128,14 +133,14 @@ def test_one_way_loss_moves_both_ends(lab: Lab) -> None:
 def test_pair_does_not_fail_over_while_backup_is_down_too(lab: Lab) -> None:
     since = HistorySince(lab)
     lab.cut("backup", *PAIR)
-    until(lambda: verdict(lab, *PAIR, "backup")["state"] == "down", "the backup is seen down")
+    until(lambda: verdict(lab, *PAIR, "backup")["state"] == "down", "the backup is reported as down")
     assert not since.moves(PAIR)
     lab.cut("overlay", *PAIR)
     until(lambda: pair(lab, *PAIR)["status"] == "waiting", lambda: f"the pair waits: {describe_state(lab)}")
-    assert_holds(lambda: both_ends_use(lab, "overlay", [PAIR]), 2.0, "it moved to a dead backup")
+    assert_holds(lambda: both_ends_use(lab, "overlay", [PAIR]), 2.0, "the pair moved to a dead backup")
     assert not since.moves(PAIR)
     assert [path["proven"] for path in pair(lab, *PAIR)["paths"]] == [False, False]
-    assert since.ledger("hold", pair_name(*PAIR)), "the ledger does not tell why nothing was done"
+    assert since.ledger("hold", pair_name(*PAIR)), "the ledger does not record why no action was taken"
     lab.restore("backup", *PAIR)
     until_settled(lab, "backup", [PAIR])
 
@@ -151,7 +156,10 @@ def test_tailscale_routed_through_the_backup_is_flagged(lab: Lab) -> None:
     staging.write_text(json.dumps(status))
     staging.rename(file)
     expected = "pi1 reaches pi2 over the backup network"
-    until(lambda: expected in verdict(lab, *PAIR, "overlay")["reason"], lambda: f"it is told: {describe_state(lab)}")
+    until(
+        lambda: expected in verdict(lab, *PAIR, "overlay")["reason"],
+        lambda: f"the verdict names the backup network: {describe_state(lab)}",
+    )
     assert verdict(lab, *PAIR, "overlay")["state"] == "riding-backup"
     assert not since.moves(PAIR)
 
@@ -165,13 +173,15 @@ def test_manual_switchover_stays_until_manual_failback(lab: Lab) -> None:
         assert (entry["action"], entry["subject"]) == ("switchover", name)
         until_settled(lab, "backup", [PAIR])
         # An operator's switchover stays in effect although the overlay is healthy.
-        assert_holds(lambda: both_ends_use(lab, "backup", [PAIR]), FAILBACK_HOLD_S + 1.5, "it went home by itself")
+        assert_holds(
+            lambda: both_ends_use(lab, "backup", [PAIR]), FAILBACK_HOLD_S + 1.5, "the pair failed back automatically"
+        )
         assert pair(lab, *PAIR)["origin"] == "operator"
         assert post_expecting_error(lab, "/api/v1/switchover", body)[0] == 409
         lab.api("/api/v1/failback", method="POST", body={"pair": name, "reason": "done"})
         until_settled(lab, "overlay")
         moved = time.monotonic()
-        until(lambda: stream.receipts()[-1].sent > moved, "the TCP stream goes on")
+        until(lambda: stream.receipts()[-1].sent > moved, "the TCP stream continues")
         assert stream.connections() == 1
     assert since.moves(PAIR) == {("switchover", name), ("failback", name)}
     outcomes = [item["outcome"] for item in since.ledger() if item["subject"] == name]
@@ -183,7 +193,7 @@ def test_switchover_to_an_unproven_backup_is_refused_and_force_needs_a_reason(la
     since = HistorySince(lab)
     name = pair_name(*PAIR)
     lab.cut("backup", *PAIR)
-    until(lambda: verdict(lab, *PAIR, "backup")["state"] == "down", "the backup is seen down")
+    until(lambda: verdict(lab, *PAIR, "backup")["state"] == "down", "the backup is reported as down")
     body = {"pair": name, "path": "backup"}
     status, detail = post_expecting_error(lab, "/api/v1/switchover", body)
     assert status == 409

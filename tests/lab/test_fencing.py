@@ -105,22 +105,22 @@ def test_two_controllers_with_same_name_elect_one_leader_and_warn(lab: Lab) -> N
     warning = f"another controller is also named {CONTROLLER}:"
     with PathWatcher(lab) as watch, run_second_controller(lab, CONTROLLER) as twin:
         for url in (first, twin):
-            until(lambda url=url: has_event(lab, url, warning), f"{url} complains")  # type: ignore[misc]
-        until(lambda: is_leader(lab, first) != is_leader(lab, twin), "one of them leads")
+            until(lambda url=url: has_event(lab, url, warning), f"{url} reports the conflict")  # type: ignore[misc]
+        until(lambda: is_leader(lab, first) != is_leader(lab, twin), "exactly one controller leads")
         leader = first if is_leader(lab, first) else twin
-        until(lambda: len(epochs(lab)) == 1, "everybody is told under one epoch")
+        until(lambda: len(epochs(lab)) == 1, "all agents have assignments from one epoch")
         epoch = epochs(lab)
-        assert_holds(lambda: is_leader(lab, leader), 6.0, "the lead went to and fro")
+        assert_holds(lambda: is_leader(lab, leader), 6.0, "leadership flapped")
         assert epochs(lab) == epoch
         with using_controller(lab, leader):
             lab.cut("overlay", *PAIR)
             until_settled(lab, "backup", [PAIR])
         assert epochs(lab) == epoch
-    until(lambda: is_leader(lab, first), "the one that is left leads")
+    until(lambda: is_leader(lab, first), "the remaining controller leads")
     assert both_ends_use(lab, "backup", [PAIR])
     until_settled(lab, "backup", [PAIR])
     assert watch.disagreed_s < MAX_DISAGREEMENT_S
-    assert not since.events("reflex", wording.ORPHANED), "an agent believed that nobody leads"
+    assert not since.events("reflex", wording.ORPHANED), "an agent acted as if there were no leader"
 
 
 def test_frozen_leader_that_resumes_after_takeover_changes_nothing(lab: Lab) -> None:
@@ -128,23 +128,23 @@ def test_frozen_leader_that_resumes_after_takeover_changes_nothing(lab: Lab) -> 
     before = max(epochs(lab))
     old_leader = lab.process("vps", "controller")
     with PathWatcher(lab) as watch, run_second_controller(lab, "second-brain") as other:
-        until(lambda: has_event(lab, other, "session"), "the second one is connected")
+        until(lambda: has_event(lab, other, "session"), "the second controller is connected")
         old_leader.freeze()
         try:
-            until(lambda: is_leader(lab, other), "the second one takes over")
+            until(lambda: is_leader(lab, other), "the second controller takes over")
             with using_controller(lab, other):
                 until_healthy(lab)
                 move(lab, "backup")
         finally:
             old_leader.thaw()
-        until(lambda: not is_leader(lab, first), "the old one stands by")
+        until(lambda: not is_leader(lab, first), "the former leader stands by")
         assert has_event(lab, first, f"is on standby: second-brain {wording.LEADER}")
         with using_controller(lab, other):
             assert_holds(lambda: both_ends_use(lab, "backup", [PAIR]), 6.0, "an old decision was applied")
             until_settled(lab, "backup", [PAIR])
             assert is_leader(lab, other)
         assert min(epochs(lab)) > before
-    until(lambda: is_leader(lab, first), "the first one takes over in its turn")
+    until(lambda: is_leader(lab, first), "the first controller takes over again")
     until_settled(lab, "backup", [PAIR])
     assert watch.disagreed_s < MAX_DISAGREEMENT_S
 
@@ -177,8 +177,11 @@ def test_replaying_old_assignments_to_both_ends_changes_nothing(lab: Lab, while_
             events = lab.api("/api/v1/events?limit=1000")
             return {entry["subject"] for entry in events if entry["at"] >= started_at and "a replay" in entry["text"]}
 
-        until(lambda: refused() == set(PAIR), "both are told")
-        until(lambda: not set(retained(lab, "desired").values()) & {old[name] for name in PAIR}, "it is overwritten")
+        until(lambda: refused() == set(PAIR), "both replays are reported")
+        until(
+            lambda: not set(retained(lab, "desired").values()) & {old[name] for name in PAIR},
+            "the replayed messages are overwritten",
+        )
         until_settled(lab, "overlay", [PAIR])
         assert_holds(lambda: both_ends_use(lab, "overlay", [PAIR]), 2.0, "an old decision was applied")
     assert watch.seen == {("overlay", "overlay")}
@@ -187,7 +190,7 @@ def test_replaying_old_assignments_to_both_ends_changes_nothing(lab: Lab, while_
 
 def _power_off(lab: Lab, name: str) -> None:
     lab.kill_host(name)
-    until(lambda: node(lab, name)["liveness"]["state"] == "node down", "it is missed")
+    until(lambda: node(lab, name)["liveness"]["state"] == "node down", "the node is reported as down")
 
 
 # --- Agents ----------------------------------------------------------------------------------------------------------
@@ -207,7 +210,10 @@ def test_agent_restored_from_old_image_gets_current_assignment_and_is_reported(l
         _power_off(lab, "pi1")
         file.write_text(json.dumps(image))
         lab.boot_host("pi1")
-        until(lambda: since.events("fencing", "older than its last accepted", "pi1"), "it is told by name")
+        until(
+            lambda: since.events("fencing", "older than its last accepted", "pi1"),
+            "the outdated state of pi1 is reported",
+        )
         until_settled(lab, "overlay", [PAIR])
         until_healthy(lab)
     assert ("overlay", "backup") not in watch.seen, "the other end followed an old decision"
@@ -223,9 +229,9 @@ def test_agent_with_lost_state_gets_current_assignment_and_is_reported(lab: Lab)
         _power_off(lab, "pi1")
         shutil.rmtree(lab["pi1"].directory / "agent-state")
         lab.boot_host("pi1")
-        until(lambda: since.events("fencing", "its saved state is lost", "pi1"), "it is told by name")
+        until(lambda: since.events("fencing", "its saved state is lost", "pi1"), "the lost state of pi1 is reported")
         until_settled(lab, "backup", [PAIR])
-        until(lambda: node(lab, "pi1")["liveness"]["state"] == "fresh", "it reports again")
+        until(lambda: node(lab, "pi1")["liveness"]["state"] == "fresh", "the node reports again")
     assert watch.disagreed_s < MAX_DISAGREEMENT_S
     assert ("overlay", "overlay") not in watch.seen
     assert not since.moves(PAIR)

@@ -55,8 +55,10 @@ def test_recommend_mode_waits_for_an_operator_to_move_the_pair(lab: Lab) -> None
     since = HistorySince(lab)
     try:
         lab.cut("overlay", *PAIR)
-        until(lambda: pair(lab, *PAIR)["status"] == "recommended", lambda: f"it is recommended: {describe_state(lab)}")
-        assert_holds(lambda: both_ends_use(lab, "overlay", [PAIR]), 2.0, "it moved")
+        until(
+            lambda: pair(lab, *PAIR)["status"] == "recommended", lambda: f"a move is recommended: {describe_state(lab)}"
+        )
+        assert_holds(lambda: both_ends_use(lab, "overlay", [PAIR]), 2.0, "the pair moved")
         assert not since.moves(PAIR)
         [entry] = since.ledger("recommend")
         assert entry["subject"] == pair_name(*PAIR)
@@ -93,7 +95,9 @@ def test_flap_damping_survives_controller_restart_until_manual_failback(lab: Lab
         lab.kill_controller()
         lab.start_controller(settings=damped)
         until(lambda: "waiting" in [entry["status"] for entry in fleet(lab)["pairs"]], lambda: describe_state(lab))
-        assert_holds(lambda: both_ends_use(lab, "backup", [PAIR]), FAILBACK_HOLD_S + 1.5, "it went home by itself")
+        assert_holds(
+            lambda: both_ends_use(lab, "backup", [PAIR]), FAILBACK_HOLD_S + 1.5, "the pair failed back automatically"
+        )
         until(is_damped, lambda: describe_state(lab))
         assert len(since.ledger("failback", name)) == 1
         lab.api("/api/v1/failback", method="POST", body={"pair": name, "reason": "the router was replaced"})
@@ -108,5 +112,5 @@ def test_relayed_overlay_is_reported_but_does_not_fail_over(lab: Lab) -> None:
     lab.degrade(*PAIR, delay_s=0.02, jitter_s=0.005)
     with TcpStream(lab, *PAIR):
         until(lambda: verdict(lab, *PAIR, "overlay")["state"] == "relayed", lambda: describe_state(lab))
-        assert_holds(lambda: both_ends_use(lab, "overlay", [PAIR]), 5.0, "it moved")
+        assert_holds(lambda: both_ends_use(lab, "overlay", [PAIR]), 5.0, "the pair moved")
     assert not since.moves(PAIR)

@@ -81,7 +81,7 @@ def test_every_udp_stream_measures_a_fleet_wide_cut(lab: Lab) -> None:
         until(lambda: all(packets_sent(lab, name) > sent + 60 for name, sent in before.items()), "both hosts send")
         restored_at = lab.restore("overlay")
         for stream in (udp4, udp6):
-            until(lambda stream=stream: stream.arrivals()[-1].sent > restored_at, "it goes on")
+            until(lambda stream=stream: stream.arrivals()[-1].sent > restored_at, "the stream continues")
         for stream in (udp4, udp6):
             assert stream.gap(cut_at).seconds > 0.25
             assert stream.gap(cut_at).lost > 40
@@ -142,12 +142,16 @@ def test_etcd_watch_detects_a_frozen_member(lab: Lab) -> None:
 
         # With etcd's default timers, a busy machine may cause an election at any time.
         until(
-            lambda: len(leaders := latest_leaders()) == 1 and leaders.isdisjoint({"", "0"}), "all name the same leader"
+            lambda: len(leaders := latest_leaders()) == 1 and leaders.isdisjoint({"", "0"}),
+            "all members name the same leader",
         )
         frozen = time.monotonic()
         lab.fault("etcd-freeze", "pi1")
         # If pi1 was the leader, reads on the other members also fail during the election.
-        until(lambda: "pi1" in {reading.member for reading in watch.failed_reads(frozen)}, "the silence of pi1 is seen")
+        until(
+            lambda: "pi1" in {reading.member for reading in watch.failed_reads(frozen)},
+            "the watch notices that pi1 is silent",
+        )
 
 
 INVALID_FAULTS = (
@@ -183,8 +187,8 @@ def test_lab_is_cleaned_up_after_its_parent_process_is_killed() -> None:
         assert Path(directory).is_dir()
         victim.send_signal(signal.SIGKILL)
         victim.wait(20)
-    until(lambda: processes_of(Path(directory)) == [], "its processes are gone")
-    until(lambda: not any(Path("/proc", pid).exists() for pid in pids), "its hosts are gone")
+    until(lambda: processes_of(Path(directory)) == [], "the lab's processes are gone")
+    until(lambda: not any(Path("/proc", pid).exists() for pid in pids), "the lab's hosts are gone")
     sweep()
-    until(lambda: not Path(directory).exists(), "its directory is gone")  # another test run may be removing it
+    until(lambda: not Path(directory).exists(), "the lab's directory is gone")  # another test run may be removing it
     assert not list(Path("/sys/fs/cgroup").glob(f"**/{Path(directory).name}"))

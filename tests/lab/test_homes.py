@@ -59,7 +59,7 @@ def test_backup_survives_successive_failures_as_forecast() -> None:
         lab.kill_host("vps")
         assert_traffic_flows(streams[:2], etcd, ("a1", "b1"))
         # After this wait, the agents have given up on the relay.
-        assert_holds(lambda: lab.transports()[DIRECT] == "direct", 3.0, "a direct pair stays direct without the VPS")
+        assert_holds(lambda: lab.transports()[DIRECT] == "direct", 3.0, "a direct pair lost its path without the VPS")
         assert_traffic_flows(streams[:2], etcd, ("a1", "b1"))
         assert_forecast_holds(lab, without_vps, etcd)
 
@@ -100,7 +100,9 @@ def assert_traffic_flows(
     """Wait until each stream delivers new data on its original connection and the etcd members serve reads."""
     now = time.monotonic()
     for stream in streams:
-        until(lambda item=stream: item.receipts()[-1].sent > now or not item.alive, f"TCP {stream.four_tuple} goes on")
+        until(
+            lambda item=stream: item.receipts()[-1].sent > now or not item.alive, f"TCP {stream.four_tuple} continues"
+        )
         assert stream.alive, stream.ended()
     until(
         lambda: {item.member for item in etcd.readings(now) if item.read_s is not None} >= set(members),

@@ -26,8 +26,8 @@ CHANNEL = {"name": "ops", "url": f"json://127.0.0.1:{PORT}/hook", "severities": 
 def shared() -> Iterator[Lab]:
     with running_fleet(FOUR_HOSTS, controller={"http": {"url": URL}, "notify": {"channel": [CHANNEL]}}) as lab:
         host = lab.host_with_role("controller")
-        host.python(HERE / "webhook.py", PORT, host.directory / "told", name="hook")
-        until(lambda: host.is_listening(PORT), "the web hook listens")
+        host.python(HERE / "webhook.py", PORT, host.directory / "notifications", name="hook")
+        until(lambda: host.is_listening(PORT), "the webhook listens")
         yield lab
 
 
@@ -43,7 +43,7 @@ def critical(lab: Lab) -> list[Any]:
 
 
 def notification_titles(lab: Lab) -> list[str]:
-    file = lab.host_with_role("controller").directory / "told"
+    file = lab.host_with_role("controller").directory / "notifications"
     lines = file.read_text().splitlines() if file.exists() else []
     return [json.loads(line)["title"] for line in lines]
 
@@ -74,12 +74,12 @@ def test_killed_node_stays_one_incident_across_controller_crash(lab: Lab) -> Non
             {"pi3", "pi1--pi3/overlay", "pi2--pi3/backup"}
             <= {entry["subject"] for entry in first_critical(lab)["troubles"]}
         ),
-        "its links are in it",
+        "the incident includes the node's links",
     )
-    until(lambda: notification_titles(lab)[before:], "it is told")
+    until(lambda: notification_titles(lab)[before:], "a notification is sent")
     lab.kill_controller()
     lab.start_controller()
-    until(lambda: critical(lab), "the controller knows it still")
+    until(lambda: critical(lab), "the controller still has the incident")
     assert_only_critical(lab, incident["id"], 15)
     # If the controller was killed before it recorded the delivery on disk, it sends the notification again.
     assert notification_titles(lab)[before:] in (["[lab] critical: pi3 is down"] * times for times in (1, 2))
@@ -87,7 +87,7 @@ def test_killed_node_stays_one_incident_across_controller_crash(lab: Lab) -> Non
     lab.boot_host("pi3")
     until(
         lambda: notification_titles(lab)[before:],
-        lambda: f"its return is told: {notification_titles(lab)} {critical(lab)}",
+        lambda: f"a recovery notification is sent: {notification_titles(lab)} {critical(lab)}",
     )
     assert notification_titles(lab)[-1].startswith("[lab] over after ")
     assert notification_titles(lab)[-1].endswith(": pi3 is down")
@@ -104,7 +104,7 @@ def test_fleet_wide_overlay_cut_is_one_warning_without_notification(lab: Lab) ->
 
     [incident] = until(overlay_incidents, "an incident")
     assert incident["severity"] == "warning"
-    assert_holds(lambda: not critical(lab), 10, "nothing is critical")
+    assert_holds(lambda: not critical(lab), 10, "a critical incident opened")
     latest = lab.api(f"/api/v1/incidents/{incident['id']}")
     assert latest["did"] == "moved 6 pairs to backup", latest
     assert notification_titles(lab)[before:] == []

@@ -179,7 +179,7 @@ def test_disconnected_page_warns_and_catches_up_without_reload(lab: Lab, page: P
     def shown_keys(list_id: str) -> list[str]:
         keys = f"[...document.querySelectorAll('#{list_id} > ol > li')].map(line => line.dataset.key)"
         result: list[str] = page.evaluate(keys)
-        assert len(result) == len(set(result)), f"a line twice: {result}"
+        assert len(result) == len(set(result)), f"duplicate line: {result}"
         return result
 
     # Check only the newest 40 entries, because older ones do not fit on the first page.
@@ -189,7 +189,7 @@ def test_disconnected_page_warns_and_catches_up_without_reload(lab: Lab, page: P
 
     assert ("failover", NAME) in since.moves()
     until(lambda: not missing(), lambda: f"not shown: {missing()}")
-    assert all(tab.evaluate("window.stays") for tab in tabs), "it was loaded anew"
+    assert all(tab.evaluate("window.stays") for tab in tabs), "a tab reloaded the page"
 
 
 def test_page_shows_how_long_ago_controller_lost_its_broker(lab: Lab, page: Page) -> None:
@@ -205,7 +205,7 @@ def test_page_shows_how_long_ago_controller_lost_its_broker(lab: Lab, page: Page
         expect(banner).to_contain_text(lost)
         expect(page.locator("#vitals")).to_contain_text("Lost its MQTT broker")
         first = age()
-        until(lambda: age() > first, "its age grows")
+        until(lambda: age() > first, "the displayed age increases")
     finally:
         lab.cut_controller(False)
     expect(banner).to_have_count(0)
@@ -223,9 +223,9 @@ def packets(lab: Lab, path: PathName) -> int:
 def until_traffic_flows(lab: Lab, path: PathName, tcp: TcpStream, udp: UdpStream) -> None:
     """Wait until both streams deliver new data and the interface of `path` carries it."""
     moved, before = time.monotonic(), packets(lab, path)
-    until(lambda: tcp.receipts()[-1].sent > moved, "TCP goes on")
-    until(lambda: udp.arrivals()[-1].sent > moved, "UDP goes on")
-    until(lambda: packets(lab, path) > before + 200, f"{path} carries them")
+    until(lambda: tcp.receipts()[-1].sent > moved, "the TCP stream continues")
+    until(lambda: udp.arrivals()[-1].sent > moved, "the UDP stream continues")
+    until(lambda: packets(lab, path) > before + 200, f"{path} carries the streams")
 
 
 def test_switchover_and_failback_buttons_move_traffic_and_keep_connections(lab: Lab, page: Page, url: str) -> None:
@@ -241,7 +241,7 @@ def test_switchover_and_failback_buttons_move_traffic_and_keep_connections(lab: 
             dialog = page.get_by_role("dialog", name=f"{action} pi1 ↔ pi2 to {new_path}")
             expect(dialog).to_contain_text(f"Traffic between pi1 and pi2 leaves {old_path} and takes {new_path}")
             expect(dialog).to_contain_text(explanation)
-            assert both_ends_use(lab, old_path, [PAIR]), "it moved before anybody said yes"
+            assert both_ends_use(lab, old_path, [PAIR]), "the pair moved before the dialog was confirmed"
             dialog.get_by_label("Reason").fill(f"trying {new_path}")
             confirm(dialog, action)
             until_settled(lab, new_path, [PAIR])
@@ -272,7 +272,7 @@ def test_pause_button_blocks_failover_until_resume_is_clicked(lab: Lab, page: Pa
     lab.cut("overlay", "pi1")
     until(
         lambda: all(pair(lab, *entry)["status"] == "waiting" for entry in pi1_pairs),
-        lambda: f"they wait: {describe_state(lab)}",
+        lambda: f"the pairs wait: {describe_state(lab)}",
     )
     assert_holds(lambda: both_ends_use(lab, "overlay", pi1_pairs), 2.0, "a paused pair moved")
     expect(page.locator("#standing")).to_contain_text("Critical")
@@ -344,7 +344,9 @@ def test_cross_origin_page_cannot_act_with_the_session_cookie(
         forger.goto(other_origin)
         with forger.expect_response(url + path) as forged:
             forger.evaluate(FORGE, [url + path, body])
-        assert "vagus_session=" in forged.value.request.all_headers()["cookie"], "no cookie went along: no test"
+        assert "vagus_session=" in forged.value.request.all_headers()["cookie"], (
+            "the request has no session cookie, so this test proves nothing"
+        )
         assert forged.value.status == 403
     forger = page.context.new_page()
     forger.goto(other_origin)

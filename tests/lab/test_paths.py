@@ -157,7 +157,7 @@ def three(fleet_with_lan: FleetWithLan) -> Iterator[FleetWithLan]:
     fleet_with_lan.lab.restore("overlay")
     fleet_with_lan.lab.restore("backup")
     until_healthy(fleet_with_lan.lab)
-    assert fleet_with_lan.lab.leaks() == leaks, "packets to service addresses left a host in the clear"
+    assert fleet_with_lan.lab.leaks() == leaks, "packets to service addresses left a host unencrypted"
 
 
 def restart(lab: Lab, *names: str, **settings: Any) -> None:
@@ -207,7 +207,9 @@ def test_lan_traffic_fails_over_three_paths_in_order_and_back_keeping_tcp(three:
         def until_on(path: str) -> None:
             until(lambda: uses_path(lab, path), lambda: f"on {path}: {describe_state(lab)}")
             moved = time.monotonic()
-            until(lambda: all(tcp.receipts()[-1].sent > moved for tcp in streams), f"every stream goes on by {path}")
+            until(
+                lambda: all(tcp.receipts()[-1].sent > moved for tcp in streams), f"every stream continues over {path}"
+            )
 
         until_on("overlay")
         lab.cut("overlay", *PAIR)
@@ -282,6 +284,6 @@ def test_nat_entry_is_flushed_after_move_so_udp_stream_continues(three: FleetWit
                 expected = f"pi1 goes via {path}: a NAT entry was flushed"
                 until(lambda expected=expected: since.events("steering", expected), expected)
                 moved = time.monotonic()
-                until(lambda moved=moved: stream.arrivals()[-1].sent > moved, f"it goes on by {path}")
+                until(lambda moved=moved: stream.arrivals()[-1].sent > moved, f"the stream continues over {path}")
     finally:
         pi2.run(["nft", "delete", "table", "ip", "nat-by-path"])

@@ -40,7 +40,7 @@ def test_orphaned_agents_fail_over_then_controller_adopts_and_fails_back(lab: La
         lab.kill_controller()
         lab.cut("overlay")
         until_kernels_use(lab, "backup")
-        until(lambda: udp.arrivals()[-1].arrived > time.monotonic() - 0.2, "the UDP stream goes on")
+        until(lambda: udp.arrivals()[-1].arrived > time.monotonic() - 0.2, "the UDP stream continues")
         orphaned_at = time.monotonic()
 
         lab.start_controller()
@@ -57,7 +57,8 @@ def test_orphaned_agents_fail_over_then_controller_adopts_and_fails_back(lab: La
         assert since.moves() == {(action, name) for action in ("adopt", "failback") for name in names}
         failed_back = time.monotonic()
         until(
-            lambda: tcp.receipts()[-1].sent > failed_back and udp.arrivals()[-1].sent > failed_back, "the streams go on"
+            lambda: tcp.receipts()[-1].sent > failed_back and udp.arrivals()[-1].sent > failed_back,
+            "the streams continue",
         )
         assert tcp.connections() == 1
         assert udp.lost_s(orphaned_at) < MAX_LOSS_S
@@ -104,7 +105,7 @@ def test_agents_fail_over_while_the_broker_is_down(lab: Lab) -> None:
 
     until(
         lambda: reporters() == {"vps", "pi1", "pi2"},
-        lambda: f"what the agents did alone is told, not only by {reporters()}",
+        lambda: f"the agents' own moves are reported, so far only by {reporters()}",
     )
     lab.restore("overlay")
     until_settled(lab, "overlay")
@@ -133,7 +134,7 @@ def test_orphaned_pair_returns_to_assigned_path_when_reflex_path_dies(lab: Lab) 
     until(lambda: both_ends_use(lab, "backup", [PAIR]), "the reflex moves the pair")
     lab.restore("overlay", *PAIR)
     lab.cut("backup", *PAIR)
-    until(lambda: both_ends_use(lab, "overlay", [PAIR]), "it goes back to the path that lives")
+    until(lambda: both_ends_use(lab, "overlay", [PAIR]), "the pair returns to the working path")
     lab.restore("backup", *PAIR)
     lab.start_controller()
 
@@ -148,7 +149,7 @@ def test_reflex_always_moves_during_pause_and_is_adopted_afterwards(lab: Lab) ->
         lab.cut("overlay", *PAIR)
         until(lambda: both_ends_use(lab, "backup", [PAIR]), lambda: f"the reflex moves the pair: {describe_state(lab)}")
         assert not since.moves()
-        until(lambda: since.events("reflex", "set to always"), "the agents tell")
+        until(lambda: since.events("reflex", "set to always"), "the agents report the reflex move")
         lab.api(f"/api/v1/pauses/{pause['id']}", method="DELETE")
         until_settled(lab, "backup", [PAIR])
         assert {subject for _, subject in since.moves()} == {pair_name(*PAIR)}

@@ -145,30 +145,30 @@ def test_standby_controller_takes_over_and_stays_leader_when_first_returns(lab: 
     try:
         until(lambda: host.is_listening(8119), "the second controller listens")
         lab.urls["controller"] = lab.publish(host, 8119)
-        until(lambda: all(entry["report"] for entry in fleet(lab)["nodes"]), "the second one hears the fleet")
+        until(lambda: all(entry["report"] for entry in fleet(lab)["nodes"]), "the second controller receives reports")
         assert leaders(lab) == ["vps-brain"]
         # Poll, because the standby's API is up before the standby knows the leader. From then on, it rejects commands
         # with the leader's name.
         order = {"pair": pair_name(*PAIR), "path": "backup"}
         until(
             lambda: "vps-brain is the leader" in post_expecting_error(lab, "/api/v1/switchover", order)[1],
-            "the second one names the leader",
+            "the second controller names the leader",
         )
         assert post_expecting_error(lab, "/api/v1/switchover", order)[0] == 409
         before = max(epochs(lab))
         lab.kill_controller()
-        until(lambda: leaders(lab) == ["second-brain"], "the second one takes over")
+        until(lambda: leaders(lab) == ["second-brain"], "the second controller takes over")
         assert fleet(lab)["epoch"] > before
-        until(lambda: min(epochs(lab)) > before, "everybody is told under the new epoch")
+        until(lambda: min(epochs(lab)) > before, "all agents have assignments from the new epoch")
         lab.cut("overlay", *PAIR)
         until_settled(lab, "backup", [PAIR])
         lab.urls["controller"] = first
         lab.start_controller()
-        assert_holds(lambda: leaders(lab) == ["second-brain"], 2.0, "the first one took the lead from a living leader")
+        assert_holds(lambda: leaders(lab) == ["second-brain"], 2.0, "the first controller displaced a live leader")
     finally:
         lab.urls["controller"] = first
         second.kill()
-    until(lambda: leaders(lab) == ["vps-brain"], "the first one takes over in its turn")
+    until(lambda: leaders(lab) == ["vps-brain"], "the first controller takes over again")
     until_settled(lab, "backup", [PAIR])
 
 
@@ -185,9 +185,9 @@ def test_wiped_broker_is_repopulated_and_no_node_is_declared_down(lab: Lab) -> N
         file.unlink()
     lab.start_broker()
     until(lambda: retained(lab, "presence").keys() == {"vps", "pi1", "pi2", "pi3"}, "all agents announce themselves")
-    until(lambda: retained(lab, "desired") == desired, "the same desired is retained again")
-    until(lambda: set(retained(lab, "observed")) == set(desired), "the agents' observed is retained again")
-    until(lambda: all(entry["liveness"]["state"] == "fresh" for entry in fleet(lab)["nodes"]), "all are heard")
+    until(lambda: retained(lab, "desired") == desired, "the same Desired message is retained again")
+    until(lambda: set(retained(lab, "observed")) == set(desired), "the agents' Observed messages are retained again")
+    until(lambda: all(entry["liveness"]["state"] == "fresh" for entry in fleet(lab)["nodes"]), "all nodes report")
     assert settled(lab, "backup", PAIR)
     # Allow informational events: whether a report is late depends on how long the broker takes to start.
     assert not [entry for entry in since.events("liveness") if entry["severity"] in ("warning", "critical")]
@@ -222,7 +222,7 @@ def test_agent_killed_on_backup_adopts_installed_routes_after_restart(lab: Lab, 
         lab.start_agents("pi1")
         until(lambda: since.events("restart", subject="pi1"), "the restart is noticed")
         until_settled(lab, "backup", [PAIR])
-        until(lambda: node(lab, "pi1")["epoch"] == node_before["epoch"], "the desired is accepted again")
+        until(lambda: node(lab, "pi1")["epoch"] == node_before["epoch"], "the Desired message is accepted again")
         assert routing_table(lab, "pi1", "pi2") == before
         assert forward.lost_s(started_at) < MAX_LOSS_S
         assert reverse.lost_s(started_at) < MAX_LOSS_S
@@ -240,11 +240,11 @@ def test_stopping_agent_keeps_override_unless_on_stop_is_clear(lab: Lab) -> None
     assert lab.process("pi1", "agent").stop() == 0
     assert kernel_uses(lab, "pi1", "pi2", "backup")
     assert "keeping overrides" in lab["pi1"].processes["agent"].tail()
-    until(lambda: node(lab, "pi1")["liveness"]["state"] == "offline", "its goodbye is heard")
+    until(lambda: node(lab, "pi1")["liveness"]["state"] == "offline", "the agent's shutdown is reported")
 
     lab.start_agents("pi1", settings={"on_stop": "clear"})
     until_settled(lab, "backup", [PAIR])
-    until(lambda: node(lab, "pi1")["liveness"]["state"] == "fresh", "it reports again")
+    until(lambda: node(lab, "pi1")["liveness"]["state"] == "fresh", "the node reports again")
     assert lab.process("pi1", "agent").stop() == 0
     assert kernel_uses(lab, "pi1", "pi2", "overlay")
     assert not [line for line in routing_table(lab, "pi1") if "metric 10 " in f"{line} "]
@@ -262,7 +262,8 @@ def test_frozen_host_is_declared_down_without_failing_over_its_pairs(lab: Lab) -
     lab["pi3"].freeze()
     try:
         until(
-            lambda: node(lab, "pi3")["liveness"]["state"] == "node down", lambda: f"it is down: {describe_state(lab)}"
+            lambda: node(lab, "pi3")["liveness"]["state"] == "node down",
+            lambda: f"the node is reported as down: {describe_state(lab)}",
         )
         assert "no peer reaches it" in node(lab, "pi3")["liveness"]["reason"]
         assert_holds(
@@ -272,7 +273,7 @@ def test_frozen_host_is_declared_down_without_failing_over_its_pairs(lab: Lab) -
         assert fleet(lab)["observer"]["state"] == "connected"
     finally:
         lab["pi3"].thaw()
-    until(lambda: node(lab, "pi3")["liveness"]["state"] == "fresh", "it is back")
+    until(lambda: node(lab, "pi3")["liveness"]["state"] == "fresh", "pi3 reports again")
     until_settled(lab, "overlay")
 
 
@@ -282,12 +283,15 @@ def test_rebooted_host_is_detected_and_resumes_its_assigned_path(lab: Lab) -> No
     until_settled(lab, "backup", [("pi1", "pi3")])
     since = HistorySince(lab)
     lab.kill_host("pi3")
-    until(lambda: node(lab, "pi3")["liveness"]["state"] == "node down", lambda: f"it is down: {describe_state(lab)}")
+    until(
+        lambda: node(lab, "pi3")["liveness"]["state"] == "node down",
+        lambda: f"the node is reported as down: {describe_state(lab)}",
+    )
     assert not since.moves(("pi1", "pi3"))
     lab.boot_host("pi3")
     until(lambda: since.events("reboot", subject="pi3"), "the reboot is noticed")
     until_settled(lab, "backup", [("pi1", "pi3")])
-    until(lambda: node(lab, "pi3")["liveness"]["state"] == "fresh", "it reports again")
+    until(lambda: node(lab, "pi3")["liveness"]["state"] == "fresh", "the node reports again")
     assert not since.moves(("pi1", "pi3"))
 
 
@@ -300,5 +304,5 @@ def test_tcp_connection_survives_restart_of_both_agents(lab: Lab) -> None:
         lab.start_agents(*PAIR)
         until_settled(lab, "backup", [PAIR])
         moved = time.monotonic()
-        until(lambda: stream.receipts()[-1].sent > moved, "the stream goes on")
+        until(lambda: stream.receipts()[-1].sent > moved, "the stream continues")
         assert stream.connections() == 1

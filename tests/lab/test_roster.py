@@ -41,14 +41,14 @@ def pairs(lab: Lab) -> set[str]:
 
 
 def test_nodes_discover_each_other_through_the_roster(lab: Lab) -> None:
-    until(lambda: pairs(lab) == {"pi1--pi2", "pi1--vps", "pi2--vps"}, "three nodes are pairs")
+    until(lambda: pairs(lab) == {"pi1--pi2", "pi1--vps", "pi2--vps"}, "three nodes are paired")
 
 
 def test_new_node_pairs_with_all_others_without_changing_their_config(lab: Lab) -> None:
     files = {name: (host.directory / "agent.toml").read_text() for name, host in lab.hosts.items() if name != "pi3"}
     since = HistorySince(lab)
     start(lab, "pi3")
-    until(lambda: len(pairs(lab)) == 6, lambda: f"four nodes are pairs: {fleet(lab)['pairs']}")
+    until(lambda: len(pairs(lab)) == 6, lambda: f"four nodes are paired: {fleet(lab)['pairs']}")
     assert {name: (lab[name].directory / "agent.toml").read_text() for name in files} == files
     assert not since.unexplained_failovers()
 
@@ -64,7 +64,7 @@ def test_agent_restores_removed_wireguard_peer_and_keeps_foreign_peers(lab: Lab)
         return set(lab["pi1"].run(["wg", "show", "wg0", "peers"]).stdout.split())
 
     assert removed not in peers()
-    until(lambda: removed in peers(), "the peer is there again")
+    until(lambda: removed in peers(), "the peer is back")
     assert foreign in peers()
 
 
@@ -74,7 +74,7 @@ def test_agent_restarted_without_broker_remembers_peers_and_keeps_routes(lab: La
     lab.kill_broker()
     lab.process("pi1", "agent").kill()
     lab.start_agents("pi1", settings={"paths": lab.agent_settings(lab["pi1"])["paths"]})
-    assert_holds(lambda: both_ends_use(lab, "backup", [("pi1", "pi3")]), 5, "it stays there")
+    assert_holds(lambda: both_ends_use(lab, "backup", [("pi1", "pi3")]), 5, "the pair left the backup")
     result = lab["pi1"].run(
         [*command("vagus-agent"), "routes", "show", "--config", f"{lab['pi1'].directory}/agent.toml"]
     )

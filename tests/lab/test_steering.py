@@ -27,8 +27,7 @@ import pytest
 
 import wording
 from contract.netns import Netns
-from vagus_agent import config as settings
-from vagus_agent.config import Config, MqttConfig, Peer
+from vagus_agent.config import Config, MqttConfig, PathConfig, Peer
 from vagus_agent.diagnostics import doctor, routes_command
 from vagus_agent.kernel.routes import Netlink
 from vagus_agent.links.prober import Prober, VerificationResult
@@ -80,8 +79,8 @@ def make_config(number: int, keys: Path) -> Config:
         node=f"n{number}",
         addresses=(ip_address(f"10.99.0.{number}"), ip_address(f"fd99::{number}")),
         paths=(
-            settings.PathConfig(name="overlay", interface="overlay0"),
-            settings.PathConfig(name="backup", interface="backup0"),
+            PathConfig(name="overlay", interface="overlay0"),
+            PathConfig(name="backup", interface="backup0"),
         ),
         mqtt=MqttConfig(brokers=()),
         keys_file=str(keys),
@@ -200,7 +199,7 @@ class TcpConnection:
 def assert_uses_device(host: SteeringHost, device: str, connection: TcpConnection) -> None:
     before = host.sent(device)
     connection.exchange(20)
-    assert host.sent(device) >= before + 20, f"not by {device}"
+    assert host.sent(device) >= before + 20, f"not routed over {device}"
 
 
 @FAMILIES
@@ -253,14 +252,14 @@ def test_with_every_path_gone_nothing_leaks_to_the_default_route(
     with host1.socket(family, socket.SOCK_DGRAM) as sock:
         before = host1.sent("isp0")
         sock.sendto(b"leak", destination)
-        assert host1.sent("isp0") > before, "without the ladder it leaks: else this test proves nothing"
+        assert host1.sent("isp0") > before, "packets must leak without the fallback routes, or this test proves nothing"
         install_routes((host1,))
         host1.netns.ip("link del overlay0", "link del backup0")
         before = host1.sent("isp0")
         for _ in range(_MANY):
             with pytest.raises(OSError, match=r"No route to host|unreachable"):
                 sock.sendto(b"leak", destination)
-        assert host1.sent("isp0") < before + _MANY, "the kernel's own word to its neighbours may be among them"
+        assert host1.sent("isp0") < before + _MANY, "the count may include the kernel's neighbour discovery"
 
 
 def test_watcher_restores_flushed_routes_and_deleted_rules(hosts: tuple[SteeringHost, SteeringHost]) -> None:
@@ -429,8 +428,8 @@ def test_verification_passes_only_on_the_path_that_the_kernel_routes_to(
             assert "overlay" in elsewhere.reason
             await first.override("n2", "backup")
             proof = await host1.verify("backup")
-            assert proof.ok, "our own end has moved: this is what it proves"
-            assert not (await host2.verify("backup")).ok, "the other end has not"
+            assert proof.ok, "verification must pass at the end that has moved"
+            assert not (await host2.verify("backup")).ok, "verification must fail at the end that has not moved"
             await second.override("n1", "backup")
             assert (await host2.verify("backup")).ok
             hosts[0].netns.ip(f"{'-6 ' if family == 6 else ''}route add blackhole {other_end(family)} table 1")
@@ -438,7 +437,9 @@ def test_verification_passes_only_on_the_path_that_the_kernel_routes_to(
             lost = await host1.verify("backup")
             assert not lost.ok
             assert "the kernel cannot send to n2" in lost.reason
-            assert all(link.state is LinkState.UP for link in host1.prober.links), "that is not the links' doing"
+            assert all(link.state is LinkState.UP for link in host1.prober.links), (
+                "a routing fault must not mark the links as down"
+            )
         finally:
             for prover in provers:
                 prover.close()

@@ -107,7 +107,7 @@ def next_leader(lab: Lab, mode: str, epoch: int) -> Iterator[None]:
         for file in (lab["vps"].directory / "controller").glob("vagus.db*"):
             file.unlink()
     lab.start_controller()
-    until(lambda: fleet(lab)["epoch"] > epoch, "it leads")
+    until(lambda: fleet(lab)["epoch"] > epoch, "the restarted controller leads")
     yield
 
 
@@ -118,12 +118,12 @@ def standby_if_needed(lab: Lab, mode: str) -> Iterator[None]:
         yield
         return
     with run_second_controller(lab, "second-brain") as url:
-        until(lambda: has_event(lab, url, "connected"), "the second one is connected")
+        until(lambda: has_event(lab, url, "connected"), "the second controller is connected")
         yield
         with using_controller(lab, url):
             epoch = fleet(lab)["epoch"]
     lab.start_controller()
-    until(lambda: fleet(lab)["epoch"] > epoch, "the first one leads again")
+    until(lambda: fleet(lab)["epoch"] > epoch, "the first controller leads again")
 
 
 @pytest.mark.parametrize(("stage", "mode"), list(product(("canary", "rest"), TAKEOVER_MODES)))
@@ -133,14 +133,17 @@ def test_next_leader_finishes_interrupted_fleet_switchover(fleet_of_four: Lab, s
     all_pairs, epoch = pairs(lab), fleet(lab)["epoch"]
     with standby_if_needed(lab, mode):
         assert kill_on_trial(lab, stage == "rest", lambda: start_operation(lab, "plans", PLAN)), (
-            f"nothing was put on trial: {describe_state(lab)}"
+            f"no trial started: {describe_state(lab)}"
         )
         with next_leader(lab, mode, epoch):
             until_settled(lab, "backup", all_pairs)
-            assert {entry["status"] for entry in fleet(lab)["pairs"]} == {"held"}, "what a person asked for is held"
+            assert {entry["status"] for entry in fleet(lab)["pairs"]} == {"held"}, (
+                "an operator's switchover must stay in effect"
+            )
             if stage == "canary":
                 done = until(
-                    lambda: [entry for entry in lab.api("/api/v1/plans") if entry["state"] == "done"], "it is told"
+                    lambda: [entry for entry in lab.api("/api/v1/plans") if entry["state"] == "done"],
+                    "the plan is reported as done",
                 )
                 assert REASON in done[0]["reason"]
                 line = next(entry for entry in lab.api("/api/v1/ledger?limit=200") if entry["action"] == "plan")
@@ -166,9 +169,9 @@ def test_pause_still_blocks_failover_after_controller_takeover(fleet_of_four: La
             assert 3500 < pause["expires_s"] <= 3600
             since = HistorySince(lab)
             lab.cut("overlay", *PAIR)
-            until(lambda: pair(lab, *PAIR)["status"] == "waiting", lambda: f"it waits: {describe_state(lab)}")
+            until(lambda: pair(lab, *PAIR)["status"] == "waiting", lambda: f"the pair waits: {describe_state(lab)}")
             assert "somebody is in the rack" in pair(lab, *PAIR)["reason"]
-            assert_holds(lambda: both_ends_use(lab, "overlay", [PAIR]), 3.0, "nothing moves while paused")
+            assert_holds(lambda: both_ends_use(lab, "overlay", [PAIR]), 3.0, "a pair moved while paused")
             assert since.moves(PAIR) == set()
             lab.api(f"/api/v1/pauses/{pause['id']}", method="DELETE")
             until_settled(lab, "backup", [PAIR])
@@ -188,7 +191,7 @@ def test_drill_interrupted_by_controller_crash_is_undone_and_reported_aborted(fl
         lambda: start_operation(lab, "drills", {"scope": "pair", "target": pair_name(*PAIR), "reason": "a test"}),
     ), describe_state(lab)
     with next_leader(lab, mode, epoch):
-        until(lambda: settled_on(lab, "overlay"), lambda: f"all at home: {describe_state(lab)}")
+        until(lambda: settled_on(lab, "overlay"), lambda: f"all pairs are on the primary: {describe_state(lab)}")
         last = pair(lab, *PAIR)["drill"]
         assert last is not None
         assert not last["ok"]

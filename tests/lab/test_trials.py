@@ -76,7 +76,7 @@ class FakeLeader:
 
     def observed(self, name: str) -> Observed:
         """Wait for the node's retained `Observed` message and return it."""
-        payload = until(lambda: retained(self._lab, "observed").get(name), f"a word of {name}")
+        payload = until(lambda: retained(self._lab, "observed").get(name), f"an Observed message from {name}")
         message = decode(payload, Observed)
         assert isinstance(message, Observed)
         return message
@@ -111,7 +111,7 @@ def leader(shared: Lab) -> Iterator[FakeLeader]:
     shared.restore("overlay")
     shared.restore("backup")
     leader.assign("overlay", trial=False)
-    until(lambda: both_ends_use(shared, "overlay", [PAIR]), "the pair at home")
+    until(lambda: both_ends_use(shared, "overlay", [PAIR]), "the pair is on the primary")
     until(lambda: all(leader.observed(name).generation == leader.term[1] for name in PAIR), "both ends listen")
     # Run a trial on each path to make sure that both work before the test starts.
     leader.assign("backup", trial=True)
@@ -124,7 +124,7 @@ def leader(shared: Lab) -> Iterator[FakeLeader]:
     yield leader
     shared.restore("overlay")
     shared.restore("backup")
-    assert shared.leaks() == leaks, "packets to service addresses left a host in the clear"
+    assert shared.leaks() == leaks, "packets to service addresses left a host unencrypted"
 
 
 def test_trial_is_verified_by_both_ends_and_stays_once_confirmed(shared: Lab, leader: FakeLeader) -> None:
@@ -135,7 +135,7 @@ def test_trial_is_verified_by_both_ends_and_stays_once_confirmed(shared: Lab, le
             assert verification.path == "backup"
         leader.assign("backup", trial=False)
         assert_holds(lambda: both_ends_use(shared, "backup", [PAIR]), WITHIN_S + 1, "a confirmed path was left")
-        until(lambda: tcp.receipts()[-1].sent > time.monotonic() - 1, "the TCP stream goes on")
+        until(lambda: tcp.receipts()[-1].sent > time.monotonic() - 1, "the TCP stream continues")
         assert tcp.connections() == 1
         assert udp.lost_s(started_at) < MAX_LOSS_S
 
@@ -156,7 +156,7 @@ def test_unconfirmed_trial_rolls_back_even_after_agent_crash(shared: Lab, leader
     shared.process("pi2", "agent").stop()
     shared.start_agents("pi2")
     leader.until("reverted")
-    assert_holds(lambda: both_ends_use(shared, "overlay", [PAIR]), 2.0, "a trial that is over began again")
+    assert_holds(lambda: both_ends_use(shared, "overlay", [PAIR]), 2.0, "a finished trial started again")
 
 
 def test_trial_of_a_dead_path_fails(shared: Lab, leader: FakeLeader) -> None:
@@ -165,7 +165,7 @@ def test_trial_of_a_dead_path_fails(shared: Lab, leader: FakeLeader) -> None:
     for verification in leader.until("failed"):
         assert verification.path == "backup"
     leader.assign("overlay", trial=False)
-    until(lambda: both_ends_use(shared, "overlay", [PAIR]), "rolled back")
+    until(lambda: both_ends_use(shared, "overlay", [PAIR]), "the trial is rolled back")
 
 
 def test_expired_trial_does_not_roll_back_to_a_dead_path(shared: Lab, leader: FakeLeader) -> None:
@@ -174,12 +174,12 @@ def test_expired_trial_does_not_roll_back_to_a_dead_path(shared: Lab, leader: Fa
     leader.until("verified")
     until(
         lambda: all("staying on it" in verification.reason for verification in leader.verifications() if verification),
-        "its time is over",
+        "the trial times out",
     )
     assert both_ends_use(shared, "backup", [PAIR])
     assert [leader.observed(name).reflex for name in PAIR] == [{"pi2": "backup"}, {"pi1": "backup"}]
     leader.assign("backup", trial=False)
-    until(lambda: all(leader.observed(name).reflex == {} for name in PAIR), "taken over")
+    until(lambda: all(leader.observed(name).reflex == {} for name in PAIR), "the controller adopts the agents' moves")
     assert both_ends_use(shared, "backup", [PAIR])
 
 
@@ -196,12 +196,12 @@ def test_trial_reports_service_check_that_fails_over_new_path(shared: Lab, leade
         leader.assign("backup", trial=True)
         assert [verification.failed_checks for verification in leader.until("verified")] == [(), ()]
         leader.assign("overlay", trial=False)
-        until(lambda: both_ends_use(shared, "overlay", [PAIR]), "rolled back")
+        until(lambda: both_ends_use(shared, "overlay", [PAIR]), "the trial is rolled back")
         web.run(["nft", "-f", "-"], input=BACKUP_DROPS)
         leader.assign("backup", trial=True)
         assert [verification.failed_checks for verification in leader.until("verified")] == [("web",), ()]
         leader.assign("overlay", trial=False)
-        until(lambda: both_ends_use(shared, "overlay", [PAIR]), "rolled back")
+        until(lambda: both_ends_use(shared, "overlay", [PAIR]), "the trial is rolled back")
     finally:
         web.run(["nft", "delete", "table", "ip", "web"], check=False)
         server.kill()
@@ -218,5 +218,5 @@ def test_agent_publishes_event_when_trial_rolls_back(shared: Lab, leader: FakeLe
                 for message in client.received
                 if b"rolls back from backup to overlay: not confirmed" in message.payload
             ],
-            lambda: f"the way back is told: {client.received}",
+            lambda: f"the rollback is reported: {client.received}",
         )

@@ -54,7 +54,10 @@ def test_tailscale_tunnels_through_the_backup_unless_a_rule_prohibits_it(lab: Ta
     for host in lab.hosts.values():
         host.run(["sh", "-ec", "ip rule del priority 5190; ip -6 rule del priority 5190"])
     until(lambda: rides_backup(lab), lambda: str(lab.direct_addresses()), TAILSCALE_TIMEOUT_S)
-    until(lambda: any(verdict(lab, *pair, "overlay")["state"] == "riding-backup" for pair in pairs(lab)), "it is shown")
+    until(
+        lambda: any(verdict(lab, *pair, "overlay")["state"] == "riding-backup" for pair in pairs(lab)),
+        "a verdict shows that the overlay runs over the backup",
+    )
     for host in lab.hosts.values():
         output = doctor(lab, host.name)
         remedies = re.findall(r"ip (?:-6 )?rule add [^()]+? prohibit", output)
@@ -105,7 +108,9 @@ def test_exit_node_that_captures_backup_traffic_is_reported(lab: TailscaleLab) -
     vps, pi1 = lab["vps"], lab["pi1"]
     vps.run(["sysctl", "-qw", "net.ipv4.ip_forward=1", "net.ipv6.conf.all.forwarding=1"])
     lab.tailscale(vps, "set", "--advertise-exit-node")
-    until(lambda: not lab.tailscale(pi1, "set", "--exit-node=vps", check=False).returncode, "it is offered")
+    until(
+        lambda: not lab.tailscale(pi1, "set", "--exit-node=vps", check=False).returncode, "the exit node is available"
+    )
     text = "vps's address on wg0, goes through tailscale0"
 
     def all_reasons() -> str:
@@ -128,7 +133,10 @@ def test_doctor_reports_peers_dropped_by_tailscale_firewall(lab: TailscaleLab) -
     (pi1.directory / "old.toml").write_text(to_toml(settings))
     assert f"{wording.CGNAT_DROPPED} 100.64.0." in doctor(lab, "pi1", "old.toml")
     lab.tailscale(pi1, "set", "--netfilter-mode=nodivert")
-    until(lambda: f"{wording.CGNAT_PASSES} 100.64.0.0/10" in doctor(lab, "pi1", "old.toml"), "nothing drops them")
+    until(
+        lambda: f"{wording.CGNAT_PASSES} 100.64.0.0/10" in doctor(lab, "pi1", "old.toml"),
+        "the doctor reports that the packets pass",
+    )
     lab.tailscale(pi1, "set", "--netfilter-mode=on")
 
 

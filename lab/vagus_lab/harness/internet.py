@@ -111,7 +111,9 @@ class Internet(Namespace):
         script = f"ip link set h{n} master br{n}"
         if f"distance{n}" not in self.processes:
             self.python(HERE / "distance.py", seconds, f"a{n}", f"b{n}", name=f"distance{n}")
-            until(lambda: not self.run(["ip", "link", "show", f"b{n}"], check=False).returncode, "two taps")
+            until(
+                lambda: not self.run(["ip", "link", "show", f"b{n}"], check=False).returncode, "both tap devices exist"
+            )
             # Without arp_ignore this bridge would answer ARP requests for the gateway, and packets would skip the
             # delay.
             script = f"""ip link add br{n} up type bridge forward_delay 0 mcast_snooping 0
@@ -189,7 +191,7 @@ ip link set b{n} master inet0 up
         self._relay.stdin.write(json.dumps(command) + "\n")
         self._relay.stdin.flush()
         if not self._relay.stdout.readline():
-            raise LabError("the relay ended: are its ports free in the internet namespace?")
+            raise LabError("the relay exited: are its ports free in the internet namespace?")
 
 
 def relay_port(src: LabHost, dst: LabHost) -> int:

@@ -70,7 +70,7 @@ class Lab:
     ) -> None:
         names = [spec.name for spec in specs]
         if len(set(names)) != len(names) or not 0 < len(names) <= MAX_HOSTS:
-            raise LabError(f"1 to {MAX_HOSTS} hosts with different names, please; got {names}")
+            raise LabError(f"expected 1 to {MAX_HOSTS} hosts with unique names, got {names}")
         self.ipv6 = ipv6
         self.tls = tls
         self.hosts: dict[str, LabHost] = {}
@@ -105,7 +105,7 @@ class Lab:
 
     def __enter__(self) -> Lab:
         if os.geteuid() != 0:
-            raise LabError("the lab makes network namespaces: run it as root")
+            raise LabError("the lab needs root to create network namespaces")
         for program, package in _PROGRAMS.items():
             services.require_program(program, package)
         sweep()
@@ -258,7 +258,7 @@ class Lab:
         if b is None:
             return [_pair(a, other.name) for other in self.others(self[a])]
         if self[a] is self[b]:
-            raise LabError(f"a pair is two different hosts, not {a} twice")
+            raise LabError(f"a pair needs two different hosts, not {a} twice")
         return [_pair(a, b)]
 
     # --- network faults ----------------------------------------------------------------------------------------------
@@ -362,7 +362,7 @@ class Lab:
         pairs = self._pairs(a, b)
         if one_way:
             if a is None:
-                raise LabError("one way needs a host to start from")
+                raise LabError("a one-way fault needs a source host")
             return [PathFlow(path, self[a], self[y if x == a else x]) for x, y in pairs]
         return [PathFlow(path, self[x], self[y]) for pair in pairs for x, y in (pair, pair[::-1])]
 
@@ -511,7 +511,7 @@ class Lab:
             addresses = [host.underlay, host.backup, host.overlay, host.service, "127.0.0.1"]
             services.write_broker(directory, self.passwords, addresses, self.tls)
         process = host.spawn(["mosquitto", "-c", str(directory / "mosquitto.conf")], name="mosquitto")
-        _wait(lambda: host.is_listening(services.MQTT_PORT), DEFAULT_TIMEOUT_S, "mosquitto does not listen", process)
+        _wait(lambda: host.is_listening(services.MQTT_PORT), DEFAULT_TIMEOUT_S, "mosquitto is not listening", process)
         return process
 
     def kill_broker(self) -> float:
@@ -632,7 +632,7 @@ class Lab:
         process = host.spawn([*services.command("vagus-controller"), "run", "--config", str(config)], name="controller")
         if "controller" not in self.urls:
             self.urls["controller"] = self.publish(host, services.HTTP_PORT, port=port)
-        _wait(lambda: host.is_listening(services.HTTP_PORT), wait_s, "the controller does not listen", process)
+        _wait(lambda: host.is_listening(services.HTTP_PORT), wait_s, "the controller is not listening", process)
         return self.urls["controller"]
 
     def kill_controller(self) -> float:

@@ -227,7 +227,7 @@ class ClusterLab(ReferenceLab):
                     report.node: report for report in (decode(message.payload, Report) for message in client.received)
                 }
 
-            until(lambda: latest_reports().keys() == self.hosts.keys(), "a report of every node")
+            until(lambda: latest_reports().keys() == self.hosts.keys(), "a report from every node")
             return latest_reports()
 
     def until_pods_are_proven(self) -> None:
