@@ -11,8 +11,8 @@ from dataclasses import dataclass, replace
 from ipaddress import ip_address, ip_network
 
 from vagus_agent.config import SteeringConfig
+from vagus_agent.kernel.entries import Route, Rule, StrayRoute
 from vagus_agent.kernel.routes import InterfaceState, Lookup, RouteTable, SteeringError
-from vagus_agent.routing.layout import Route, Rule, StrayRoute
 
 _LOCAL, _MAIN = 255, 254
 

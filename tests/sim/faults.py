@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from sim import settings
+from vagus_agent.kernel.entries import Route, Rule
 from vagus_agent.overlay.checks import TailscaleConnection
-from vagus_agent.routing.layout import Route, Rule
 from vagus_protocol import topics
 from vagus_protocol.messages import Assignment, Desired, Relay
 from vagus_protocol.signing import seal

@@ -14,12 +14,12 @@ from vagus_agent.cluster import containers, firewall, flannel, plan, snat
 from vagus_agent.cluster.plan import HostChanges
 from vagus_agent.cluster.pods import FlannelNetwork
 from vagus_agent.config import ClusterConfig, Config
-from vagus_agent.diagnostics import facts
-from vagus_agent.diagnostics.obstacles import CGNAT
 from vagus_agent.kernel import interfaces as host
 from vagus_agent.kernel import nftables
+from vagus_agent.kernel.entries import KEEP_OUT_PRIORITY
+from vagus_agent.kernel.host import address_devices
 from vagus_agent.netfilter import host as netfilter_host
-from vagus_agent.routing.layout import KEEP_OUT_PRIORITY
+from vagus_agent.overlay.ranges import CGNAT
 from vagus_agent.wireguard import endpoints, relay
 
 
@@ -151,7 +151,7 @@ def _describe_installation(config: Config) -> Iterator[HostChange]:
     def line(change: str, setting: str, present: object) -> HostChange:
         return HostChange(change, setting, "ok" if present else "missing")
 
-    for address, devices in facts.address_devices(config).items():
+    for address, devices in address_devices(config).items():
         yield line(f"{address} on lo", "addresses", "lo" in devices)
     for path in config.paths:
         tunnel_line = partial(line, setting="paths.tunnel")

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from vagus_agent.config import Config
-from vagus_agent.diagnostics.obstacles import Obstacle
+from vagus_agent.links.obstacle import Obstacle
 from vagus_protocol.messages import PodNetwork
 
 # Maps each risk code to its consequence and to the setting that prevents it.

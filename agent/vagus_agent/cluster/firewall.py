@@ -15,9 +15,9 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from vagus_agent.cluster.plan import FORWARD, INPUT, Admission
-from vagus_agent.diagnostics.obstacles import CGNAT
 from vagus_agent.kernel import nftables as nft
 from vagus_agent.kernel.netlink import attribute, attributes
+from vagus_agent.overlay.ranges import CGNAT
 
 _TABLE: Final = "filter"
 _COMMENT: Final = "vagus: backup"

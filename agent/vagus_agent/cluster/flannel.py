@@ -17,8 +17,8 @@ from typing import Final, NamedTuple
 from vagus_agent.cluster import masquerading, pods
 from vagus_agent.cluster.pods import FlannelDevice, FlannelNetwork
 from vagus_agent.config import Address, Network
-from vagus_agent.diagnostics import facts
 from vagus_agent.kernel import interfaces, netlink
+from vagus_agent.kernel.host import interface_addresses
 from vagus_agent.kernel.netlink import ACK, DUMP, attribute, attributes, nested
 from vagus_agent.wireguard import device as wireguard
 
@@ -55,7 +55,7 @@ def read_networks(directory: str) -> tuple[FlannelNetwork, ...]:
     for network, pod_network in networks.items():
         if network.version == 6 and pod_network.masquerades:
             networks[network] = replace(pod_network, masquerades=masquerading.masquerades_ipv6(network, networks))
-    device_by_address = {own.ip: name for name, own in facts.interfaces(())} if networks else {}
+    device_by_address = {own.ip: name for name, own in interface_addresses(())} if networks else {}
     return tuple(_with_device(pod_network, device_by_address) for pod_network in networks.values())
 
 

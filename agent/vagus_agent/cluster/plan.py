@@ -21,7 +21,7 @@ from typing import Final, Literal, NamedTuple
 from vagus_agent.cluster import pods
 from vagus_agent.cluster.pods import FlannelNetwork, SubnetOwners
 from vagus_agent.config import Address, ClusterConfig, Config, Network
-from vagus_agent.overlay.checks import in_tailscale_range
+from vagus_agent.overlay.ranges import in_tailscale_range
 from vagus_agent.routing import layout
 
 INPUT, FORWARD = "ts-input", "ts-forward"

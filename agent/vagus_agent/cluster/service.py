@@ -19,7 +19,7 @@ from vagus_agent.cluster.pods import FlannelNetwork, SubnetOwner, SubnetOwners
 from vagus_agent.cluster.proof import PingState
 from vagus_agent.config import Address, ClusterConfig, Config, Network
 from vagus_agent.kernel import netlink
-from vagus_agent.overlay.checks import in_tailscale_range
+from vagus_agent.overlay.ranges import in_tailscale_range
 from vagus_agent.wireguard.sockets import source_for
 from vagus_protocol import messages
 from vagus_runtime import threads

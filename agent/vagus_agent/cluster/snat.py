@@ -21,8 +21,8 @@ from vagus_agent.cluster.plan import SnatRule
 from vagus_agent.config import Address
 from vagus_agent.kernel import netlink
 from vagus_agent.kernel import nftables as nft
+from vagus_agent.kernel.entries import NatEntry
 from vagus_agent.kernel.netlink import ACK, CREATE, DUMP, EXCLUSIVE, attribute, attributes, nested
-from vagus_agent.routing.nat_entries import NatEntry
 
 TABLE: Final = "vagus-pods"
 

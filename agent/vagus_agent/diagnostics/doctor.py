@@ -18,10 +18,13 @@ from vagus_agent.collectors.etcd import EtcdProbe
 from vagus_agent.config import Config, EtcdConfig, Peer
 from vagus_agent.diagnostics import broker_check, discovery_problem, obstacles, status, volume
 from vagus_agent.diagnostics import facts as read_facts
-from vagus_agent.diagnostics.obstacles import AgentStatus, HostFacts, Obstacle
+from vagus_agent.diagnostics.obstacles import AgentStatus, HostFacts
 from vagus_agent.diagnostics.routes_command import current_wanted_routes
+from vagus_agent.kernel import host
 from vagus_agent.kernel.routes import Kernel, Netlink, SteeringError
 from vagus_agent.links import pace
+from vagus_agent.links.obstacle import Obstacle
+from vagus_agent.overlay.ranges import CGNAT
 from vagus_agent.routing import layout
 from vagus_agent.routing.steering import rules_ahead
 from vagus_agent.settings import loader
@@ -70,7 +73,7 @@ def run(config: Config, *, json: bool = False) -> int:
 async def run_checks(config: Config) -> list[Finding]:
     """Run all checks and return the findings without printing them."""
     agent = await _query_agent(config)
-    address_devices = await threads.run("facts", partial(read_facts.address_devices, config))
+    address_devices = await threads.run("facts", partial(host.address_devices, config))
     findings = [
         *_check_keys(config),
         *_check_addresses(config, address_devices),
@@ -281,7 +284,7 @@ def _check_keys(config: Config) -> Iterator[Finding]:
 
 
 def _check_addresses(config: Config, address_devices: Mapping[str, frozenset[str]]) -> Iterator[Finding]:
-    units = read_facts.address_units(config)
+    units = host.address_units(config)
     for address in config.addresses:
         obstacle = obstacles.check_address_placement(
             address, address_devices[str(address)], units.get(str(address), "")
@@ -353,7 +356,8 @@ def check_etcd(config: Config, settings: EtcdConfig) -> list[Finding]:
         (member for member in observation.members if member.id == observation.member_id), EtcdMember(id="", name="")
     )
     if own_member.path and len(observation.members) > 1:
-        text = f"its member's peer address {own_member.peer_urls[0]} is on path {own_member.path} only, and cannot fail over"
+        address = own_member.peer_urls[0]
+        text = f"its member's peer address {address} is on path {own_member.path} only, and cannot fail over"
         return [
             Finding(
                 "problem",
@@ -534,7 +538,7 @@ def _check_cgnat(config: Config, facts: HostFacts) -> Iterator[Finding]:
     if not obstacles.any_in_cgnat(config.peers):
         return
     if facts.firewall is None:
-        text = f"cannot read the firewall: does Tailscale drop {obstacles.CGNAT} on other interfaces?"
+        text = f"cannot read the firewall: does Tailscale drop {CGNAT} on other interfaces?"
         yield Finding("problem", "cgnat", text, "install nftables, run as root")
         return
     found = [
@@ -545,4 +549,4 @@ def _check_cgnat(config: Config, facts: HostFacts) -> Iterator[Finding]:
     ]
     yield from _as_problems(found[:1])
     if not found:
-        yield Finding("ok", "cgnat", f"no firewall rule drops {obstacles.CGNAT} on other interfaces that vagus uses")
+        yield Finding("ok", "cgnat", f"no firewall rule drops {CGNAT} on other interfaces that vagus uses")

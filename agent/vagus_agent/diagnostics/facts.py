@@ -7,39 +7,39 @@ triggers an action.
 
 from __future__ import annotations
 
-import fcntl
-import os
 import socket
-import struct
-import subprocess
-import threading
 import time
-from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
-from ipaddress import IPv4Interface, IPv6Interface, ip_address, ip_interface, ip_network
+from ipaddress import ip_address, ip_network
 from typing import Final
 
 import psutil
 
-from vagus_agent.config import Address, Config, Network, PathConfig, Peer
+from vagus_agent.config import Config, Network, PathConfig, Peer
 from vagus_agent.diagnostics import obstacles
 from vagus_agent.diagnostics.obstacles import DeviceState, HostFacts, RouteLookup, TunnelPeer, TunnelState
 from vagus_agent.kernel import conntrack
+from vagus_agent.kernel.entries import Rule
+from vagus_agent.kernel.host import (
+    address_devices,
+    address_units,
+    command_output,
+    interface_addresses,
+    is_tunnel,
+    is_unit_in_use,
+    read_mtu,
+)
 from vagus_agent.kernel.routes import Kernel
 from vagus_agent.overlay import localapi
-from vagus_agent.overlay.checks import in_tailscale_range
+from vagus_agent.overlay.ranges import in_tailscale_range
 from vagus_agent.routing import layout
 from vagus_agent.routing.steering import rules_ahead, shadowing_rules
 from vagus_agent.wireguard import device as wireguard
 from vagus_runtime import threads
 
-_SIOCGIFFLAGS, _SIOCGIFMTU = 0x8913, 0x8921
 # WireGuard renews an active session every 2 minutes and drops it after 3.
 _SESSION_S: Final = 180.0
-_IFF_POINTOPOINT: Final = 0x10
-# Seconds to wait for an external program. These programs either finish quickly or hang.
-_TIMEOUT_S: Final = 5.0
-_RUNNING_UNIT_PREFIX: Final = "/run/systemd/units/invocation:"
 
 PeerPaths = Sequence[tuple[Peer, PathConfig]]
 
@@ -50,7 +50,7 @@ async def read(config: Config, kernel: Kernel, links: PeerPaths) -> HostFacts:
     devices: dict[str, DeviceState | None] = {}
     for path in config.paths:
         interface = await kernel.interface(path.interface)
-        devices[path.name] = None if interface is None else DeviceState(interface.up, _read_mtu(path.interface))
+        devices[path.name] = None if interface is None else DeviceState(interface.up, read_mtu(path.interface))
     present = {path.interface for path in config.paths if devices[path.name] is not None}
     cgnat = obstacles.any_in_cgnat(peers.values())
     devices_by_address, tunnels, firewall = await threads.run(
@@ -120,8 +120,8 @@ async def _routed_paths(config: Config, kernel: Kernel, peers: Iterable[Peer]) -
 
 
 async def _marked_exits(
-    kernel: Kernel, earlier_rules: Mapping[int, Sequence[layout.Rule]], peers: Iterable[Peer]
-) -> dict[tuple[str, layout.Rule], str]:
+    kernel: Kernel, earlier_rules: Mapping[int, Sequence[Rule]], peers: Iterable[Peer]
+) -> dict[tuple[str, Rule], str]:
     marked = {}
     for address in (address for peer in peers for address in peer.addresses):
         for rule in earlier_rules.get(address.version, ()):
@@ -196,7 +196,9 @@ def _read_blocking_facts(
 
 
 def _lans(config: Config) -> dict[Network, str]:
-    return {own.network: device for device, own in interfaces({"lo", *(path.interface for path in config.paths)})}
+    return {
+        own.network: device for device, own in interface_addresses({"lo", *(path.interface for path in config.paths)})
+    }
 
 
 def conntrack_error() -> str:
@@ -207,41 +209,8 @@ def conntrack_error() -> str:
     return ""
 
 
-def address_devices(config: Config) -> dict[str, frozenset[str]]:
-    """Map each of this node's service addresses to the interfaces that have it."""
-    devices_by_address: dict[str, set[str]] = {str(own): set() for own in config.addresses}
-    for device, addresses in psutil.net_if_addrs().items():
-        for address in addresses:
-            plain = address.address.partition("%")[0]
-            if plain in devices_by_address:
-                devices_by_address[plain].add(device)
-    return {address: frozenset(devices) for address, devices in devices_by_address.items()}
-
-
-def address_units(config: Config) -> dict[str, str]:
-    """Map each of this node's service addresses to the systemd unit that adds it to `lo`.
-
-    The join line and manual installs use `vagus-address@`. Ansible uses `vagus-addresses`.
-    """
-    return {str(own): unit for own in config.addresses for unit in _address_units(own) if _is_unit_in_use(unit)}
-
-
-def is_address_unit_running(own: Address) -> bool:
-    return any(os.path.lexists(f"{_RUNNING_UNIT_PREFIX}{unit}.service") for unit in _address_units(own))
-
-
-def _address_units(own: Address) -> tuple[str, ...]:
-    return f"vagus-address@{own}", "vagus-addresses"
-
-
 def _wg_quick_interfaces(config: Config) -> frozenset[str]:
-    return frozenset(path.interface for path in config.paths if _is_unit_in_use(f"wg-quick@{path.interface}"))
-
-
-def _is_unit_in_use(unit: str) -> bool:
-    """Return whether a systemd service is enabled or running. Checks symlinks, so it needs no privileges."""
-    links = ("/etc/systemd/system/multi-user.target.wants/", _RUNNING_UNIT_PREFIX)
-    return any(os.path.lexists(f"{link}{unit}.service") for link in links)
+    return frozenset(path.interface for path in config.paths if is_unit_in_use(f"wg-quick@{path.interface}"))
 
 
 def only_path(config: Config, host: str) -> str:
@@ -267,37 +236,6 @@ def only_path(config: Config, host: str) -> str:
         device for device, entries in psutil.net_if_addrs().items() if own in (entry.address for entry in entries)
     }
     return next((path.name for path in config.paths if devices == {path.interface}), "")
-
-
-def interfaces(excluded: Container[str]) -> list[tuple[str, IPv4Interface | IPv6Interface]]:
-    """Return (device, address with prefix length) for each local address, skipping the devices in `excluded`."""
-    found = []
-    for device, addresses in psutil.net_if_addrs().items():
-        for entry in addresses:
-            if entry.family in (socket.AF_INET, socket.AF_INET6) and device not in excluded:
-                length = int(ip_address(entry.netmask)).bit_count() if entry.netmask else ""
-                found.append((device, ip_interface(f"{entry.address.partition('%')[0]}/{length}".rstrip("/"))))
-    return found
-
-
-def _read_mtu(interface: str) -> int | None:
-    answer = _ioctl(interface, _SIOCGIFMTU)
-    return None if answer is None else int(struct.unpack_from("i", answer, 16)[0])
-
-
-def is_tunnel(interface: str) -> bool:
-    """Return whether the interface is a point-to-point tunnel, such as WireGuard or Nebula."""
-    answer = _ioctl(interface, _SIOCGIFFLAGS)
-    return answer is not None and bool(struct.unpack_from("H", answer, 16)[0] & _IFF_POINTOPOINT)
-
-
-def _ioctl(interface: str, command: int) -> bytes | None:
-    request = struct.pack("16s16x8x", interface.encode())
-    try:
-        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as control:
-            return fcntl.ioctl(control, command, request)
-    except OSError:
-        return None
 
 
 def _read_tunnel(interface: str) -> TunnelState | None:
@@ -336,31 +274,3 @@ def _read_cgnat_rules() -> tuple[str, ...] | None:
         if (lines := command_output(*command, keep=obstacles.is_cgnat_relevant)) is not None
     ]
     return tuple(line for lines in found for line in obstacles.active_drop_rules(lines)) if found else None
-
-
-def command_output(*command: str, keep: Callable[[str], bool] = bool) -> list[str] | None:
-    """Run a program and return the output lines that `keep` accepts.
-
-    Return None if the program is missing, fails or times out. The output is read line by line, because the firewall
-    rules of a k3s node take megabytes.
-    """
-    try:
-        with subprocess.Popen(
-            command,
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.DEVNULL,
-            text=True,
-            errors="replace",
-        ) as child:
-            timer = threading.Timer(_TIMEOUT_S, child.kill)
-            timer.start()
-            try:
-                assert child.stdout is not None
-                lines = [line.rstrip("\n") for line in child.stdout if keep(line)]
-                child.wait()
-            finally:
-                timer.cancel()
-    except OSError:
-        return None
-    return lines if child.returncode == 0 else None

@@ -12,9 +12,10 @@ from typing import Final
 
 from vagus_agent.config import Config, PathConfig, Peer
 from vagus_agent.diagnostics import facts, obstacles
-from vagus_agent.diagnostics.obstacles import AgentStatus, Obstacle
+from vagus_agent.diagnostics.obstacles import AgentStatus
 from vagus_agent.kernel.routes import Netlink, SteeringError
 from vagus_agent.links.link import LinkMonitor
+from vagus_agent.links.obstacle import Obstacle, format_obstacles
 from vagus_agent.links.route_check import RouteChecks
 from vagus_protocol import messages
 from vagus_protocol.messages import LinkState
@@ -174,9 +175,7 @@ class ObstacleWatch:
             if current != (before.obstacles if before else []):
                 changed.append(link)
                 if current:
-                    log.warning(
-                        "%s to %s has an obstacle: %s", link.path, link.peer, obstacles.format_obstacles(current)
-                    )
+                    log.warning("%s to %s has an obstacle: %s", link.path, link.peer, format_obstacles(current))
         # Probe the changed links now. An idle link's state may be a minute old and contradict the new findings.
         for link in changed:
             self._probe(link.peer, link.path)

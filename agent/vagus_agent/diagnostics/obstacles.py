@@ -9,21 +9,21 @@ obstacle.
 from __future__ import annotations
 
 import re
-from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
-from ipaddress import IPv4Network, ip_network
+from ipaddress import ip_network
 from typing import Final
 
 from vagus_agent.config import Address, Config, Network, PathConfig, Peer
+from vagus_agent.kernel.entries import KEEP_OUT_PRIORITY, Rule
 from vagus_agent.links.link import LinkMonitor
-from vagus_agent.overlay.checks import TailscaleSelf, in_tailscale_range, unadvertised, unapproved, unassigned
+from vagus_agent.links.obstacle import Obstacle
+from vagus_agent.overlay.checks import TailscaleSelf, unadvertised, unapproved, unassigned
+from vagus_agent.overlay.ranges import CGNAT, in_tailscale_range
 from vagus_agent.routing import layout
-from vagus_agent.routing.layout import Rule
 from vagus_protocol import messages
 from vagus_protocol.messages import LinkState, Transport
 
-# Tailscale's ts-input chain drops packets from this range on every interface but its own, including replies.
-CGNAT: Final = IPv4Network("100.64.0.0/10")
 # The smallest MTU that IPv6 allows. It is also Tailscale's MTU, so connections that began over the overlay rely on it.
 MIN_MTU: Final = 1280
 # Warn this many seconds before Tailscale's key expires and removes the node from the overlay. As with certificates,
@@ -33,28 +33,7 @@ _DAY_S: Final = 86_400.0
 # Seconds without received bytes before a WireGuard peer counts as silent. A dead link is probed every 4 s, and
 # WireGuard retries its handshake every 5 s.
 _SILENT_AFTER_S: Final = 15.0
-# The maximum length of the obstacle text. The report's field holds 1024 characters, and the controller adds text around
-# it.
-_MAX_TEXT_LENGTH: Final = 900
 ANSWERING_STATES: Final = (LinkState.UP, LinkState.DEGRADED)
-
-
-@dataclass(frozen=True, slots=True)
-class Obstacle:
-    """A problem that keeps a path from carrying traffic, and its remedy.
-
-    `code` identifies the problem for programs, and keeps its meaning in all later releases.
-    """
-
-    code: str
-    subject: str
-    text: str
-    remedy: str
-    # The interface that the traffic is diverted to; see `messages.Link.diverted_to`.
-    diverted_to: str = ""
-
-    def __str__(self) -> str:
-        return f"{self.text}; {self.remedy}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -236,12 +215,6 @@ def still_applicable(
     ]
 
 
-def format_obstacles(obstacles: Sequence[Obstacle]) -> str:
-    """Join the obstacles into one text for the report. Return "" if there are none."""
-    text = ". Also: ".join(str(obstacle) for obstacle in obstacles)
-    return text if len(text) <= _MAX_TEXT_LENGTH else text[: _MAX_TEXT_LENGTH - 1] + "…"
-
-
 # --- remedies, depending on whether vagus-tunnel, wg-quick or the user creates the interface -------------------------
 
 
@@ -337,7 +310,8 @@ def check_tailscale(config: Config, path: PathConfig, facts: HostFacts) -> Itera
             "approve it in the admin console (Edit route settings) or in headscale",
         )
     if foreign := unassigned(status, networks):
-        text = f"{' and '.join(map(layout.format_destination, foreign))} is not this node's address in Tailscale: see tailscale ip"
+        addresses = " and ".join(map(layout.format_destination, foreign))
+        text = f"{addresses} is not this node's address in Tailscale: see tailscale ip"
         remedy = "correct `addresses` here and at its peers, or add the node again (vagusctl nodes add --again)"
         yield Obstacle("tailscale-address-differs", "tailscale", text, remedy)
     # Addresses that Tailscale assigns work without accepting routes.
@@ -756,7 +730,7 @@ def check_shared_path(config: Config, peer: Peer, path: PathConfig, facts: HostF
         if inside:
             mark = f"{config.steering.mark:#x}/{config.steering.mask:#x}"
             commands = [
-                f"ip {'-6 ' if network.version == 6 else ''}rule add priority {layout.KEEP_OUT_PRIORITY} fwmark {mark}"
+                f"ip {'-6 ' if network.version == 6 else ''}rule add priority {KEEP_OUT_PRIORITY} fwmark {mark}"
                 f" to {network} prohibit"
                 for network in inside
             ]
@@ -893,7 +867,8 @@ def check_misrouted(config: Config, peer: Peer, facts: HostFacts) -> Iterator[Ob
         )
         if lookup and not lookup.path and lookup.table in (0, table) and routed and facts.address_devices.get(str(own)):
             ip = f"ip -{destination.version}"
-            text = f"another program's rule or route sends {label} {f'into {lookup.device}' if lookup.device else 'nowhere'}"
+            target = f"into {lookup.device}" if lookup.device else "nowhere"
+            text = f"another program's rule or route sends {label} {target}"
             if refusing := [
                 r for r in facts.shadowing.get(destination.version, ()) if lookup.error and r.action != "lookup"
             ]:

@@ -12,9 +12,10 @@ import msgspec
 
 from vagus_agent.cluster import changes
 from vagus_agent.config import Config
+from vagus_agent.kernel.entries import Route
 from vagus_agent.kernel.routes import Kernel, Netlink, SteeringError
 from vagus_agent.routing import layout
-from vagus_agent.routing.layout import OVERRIDE_METRIC, Route
+from vagus_agent.routing.layout import OVERRIDE_METRIC
 from vagus_agent.routing.steering import clear as clear_kernel
 from vagus_agent.routing.steering import installed_overrides, rules_ahead
 

@@ -11,7 +11,7 @@ from ipaddress import ip_address
 from typing import Any, Final
 
 from vagus_agent.config import Address
-from vagus_agent.routing.nat_entries import NatEntry
+from vagus_agent.kernel.entries import NatEntry
 
 
 class ConntrackError(Exception):

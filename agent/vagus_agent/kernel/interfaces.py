@@ -16,8 +16,8 @@ from typing import Final, NamedTuple
 
 from vagus_agent.config import Network
 from vagus_agent.kernel import netlink
+from vagus_agent.kernel.entries import KEEP_OUT_PRIORITY
 from vagus_agent.kernel.netlink import ACK, CREATE, DUMP, EXCLUSIVE, REPLACE, attribute, attributes, nested
-from vagus_agent.routing.layout import KEEP_OUT_PRIORITY
 
 InterfaceAddress = IPv4Interface | IPv6Interface
 LOOPBACK: Final = 1

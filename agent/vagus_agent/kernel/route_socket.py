@@ -15,7 +15,7 @@ from contextlib import suppress
 from ipaddress import ip_address
 from typing import Final, NamedTuple
 
-from vagus_agent.routing.layout import Route, RouteKind
+from vagus_agent.kernel.entries import Route, RouteKind
 
 # Constants from linux/netlink.h and linux/rtnetlink.h.
 _HEADER: Final = struct.Struct("=IHHII")

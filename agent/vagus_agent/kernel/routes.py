@@ -19,14 +19,14 @@ from typing import Any, Final, Protocol, cast
 
 from vagus_agent.config import SteeringConfig as Settings
 from vagus_agent.kernel import route_socket
-from vagus_agent.routing.layout import Route, Rule, StrayRoute
+from vagus_agent.kernel.entries import Route, Rule, StrayRoute
 
 
 class SteeringError(Exception):
     """The kernel rejected or does not support a routing request. The message names the request and the reason."""
 
 
-# After these two events from `Kernel.events`, any table may hold a stray route of ours, so all tables are searched.
+# After these two events from `Kernel.events`, any table may hold a stray vagus route, so all tables are searched.
 ROUTE_CHANGED: Final = "a route was changed"
 EVENTS_LOST: Final = "events were lost"
 
@@ -348,7 +348,7 @@ class Netlink:
     async def _write(
         self, action: str, write: Callable[..., None], route: Route, table: int, ignored_errnos: tuple[int, ...] = ()
     ) -> None:
-        """Add or delete a route with `write`. An errno in `ignored_errnos` means that there was nothing to do, and is ignored."""
+        """Add or delete a route with `write`. An errno in `ignored_errnos` means there was nothing to do."""
         kernel = await self._route_socket()
         try:
             write(
@@ -376,7 +376,7 @@ class Netlink:
     ) -> list[Any]:
         """Send a pyroute2 request and convert failures to SteeringError.
 
-        An errno in `ignored_errnos` means that there was nothing to do, and is ignored.
+        An errno in `ignored_errnos` means there was nothing to do.
         """
         if self._requests is None:
             await self.open()

@@ -26,7 +26,7 @@ from vagus_agent.kernel import route_socket
 from vagus_agent.kernel.routes import has_ipv6
 from vagus_agent.links.link import LinkChange, LinkMonitor
 from vagus_agent.links.prober import ProbeDatagram, Prober, TrafficGap, VerificationResult
-from vagus_agent.routing import layout
+from vagus_agent.overlay.mtu import route_mtus
 from vagus_protocol.probe import MAX_WIDE, enclosed
 
 log = logging.getLogger("vagus")
@@ -172,7 +172,7 @@ class ProbeSockets:
 
     def read_mtus(self) -> None:
         """Size each path's full-size probes like the largest packet that its interface and its routes allow."""
-        limits = layout.route_mtus(self._config)
+        limits = route_mtus(self._config)
         self._prober.wide_bytes = {
             path: self._wide_bytes(self._interface_of[path], limits.get(path, 0)) for path in self._index_of
         }

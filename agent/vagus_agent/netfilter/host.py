@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from vagus_agent.config import Config, Network
-from vagus_agent.diagnostics import facts
+from vagus_agent.kernel.host import interface_addresses
 from vagus_agent.netfilter.trace import FirewallInterface
 
 
@@ -30,7 +30,7 @@ def read(config: Config) -> HostNetworks:
     forwarded = frozenset(version for version in (4, 6) if _forwards(version))
     numbers = {name: number for number, name in socket.if_nameindex()}
     paths = {path.name: FirewallInterface(path.interface, numbers.get(path.interface, 0)) for path in config.paths}
-    addresses = facts.interfaces(excluded={"lo", *(path.interface for path in config.paths)}) if forwarded else []
+    addresses = interface_addresses(excluded={"lo", *(path.interface for path in config.paths)}) if forwarded else []
     local = {
         address.network: FirewallInterface(name, numbers.get(name, 0))
         for name, address in addresses

@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from dataclasses import dataclass, field
-from ipaddress import ip_network
-from typing import Final
 
 from vagus_agent.config import Network
+from vagus_agent.overlay.ranges import TAILSCALE_RANGES, in_tailscale_range, is_covered
 from vagus_protocol.messages import Relay
-
-# Tailscale assigns each node one address from each of these networks.
-_TAILSCALE_RANGES: Final = (ip_network("100.64.0.0/10"), ip_network("fd7a:115c:a1e0::/48"))
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,35 +48,22 @@ class TailscaleConnection:
     subnets: tuple[Network, ...] = field(default=(), compare=False)
 
 
-def in_tailscale_range(network: Network) -> bool:
-    """Return whether `network` lies in the ranges that Tailscale assigns, which need no advertised route."""
-    return _is_covered(network, _TAILSCALE_RANGES)
-
-
 def unassigned(status: TailscaleSelf, networks: Iterable[Network]) -> list[Network]:
     """Return the `networks` that lie in Tailscale's ranges but were not assigned to this node."""
     has_addresses = any(map(in_tailscale_range, status.allowed))
     return [
         network
         for network in networks
-        if has_addresses and in_tailscale_range(network) and not _is_covered(network, status.allowed)
+        if has_addresses and in_tailscale_range(network) and not is_covered(network, status.allowed)
     ]
 
 
 def unadvertised(status: TailscaleSelf, networks: Iterable[Network]) -> list[Network]:
     """Return the `networks` that this node needs to advertise but does not."""
-    return [network for network in networks if not _is_covered(network, (*_TAILSCALE_RANGES, *status.advertised))]
+    return [network for network in networks if not is_covered(network, (*TAILSCALE_RANGES, *status.advertised))]
 
 
 def unapproved(status: TailscaleSelf, networks: Iterable[Network]) -> list[Network]:
     """Return the advertised routes that cover some of `networks` but have not been approved."""
-    waiting = [network for network in networks if not _is_covered(network, (*_TAILSCALE_RANGES, *status.allowed))]
-    return [route for route in status.advertised if any(_is_covered(network, (route,)) for network in waiting)]
-
-
-def _is_covered(network: Network, routes: Sequence[Network]) -> bool:
-    """Return whether a route in `routes` covers `network`. A /0 route belongs to an exit node and does not count."""
-    return any(
-        route.prefixlen and route.version == network.version and network.subnet_of(route)  # type: ignore[arg-type]
-        for route in routes
-    )
+    waiting = [network for network in networks if not is_covered(network, (*TAILSCALE_RANGES, *status.allowed))]
+    return [route for route in status.advertised if any(is_covered(network, (route,)) for network in waiting)]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from vagus_agent.diagnostics.obstacles import Obstacle
+from vagus_agent.links.obstacle import Obstacle
 from vagus_protocol.ports import Firewall
 
 _KNOWN_FIREWALLS: Final = ("ufw", "firewalld", "nftables", "iptables")
@@ -35,8 +35,8 @@ def blocked(block: PortBlock) -> Obstacle:
     else:
         text = f"a firewall blocks {traffic}"
         remedy = (
-            f"allow them on {block.firewall.interface} on both nodes (with ufw on {node}: {open_command(block)}), and in"
-            " that network's own access rules"
+            f"allow them on {block.firewall.interface} on both nodes (with ufw on {node}: {open_command(block)}), and"
+            " in that network's own access rules"
         )
     return Obstacle("ports-blocked", "firewall", text, remedy)
 

@@ -11,14 +11,14 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from math import inf
 from time import monotonic
-from typing import Final
+from typing import Final, TypeVar
 
 import msgspec
 
 from vagus_agent.config import Config, Peer
-from vagus_agent.diagnostics import facts
-from vagus_agent.diagnostics.obstacles import AgentStatus, Obstacle
+from vagus_agent.kernel.host import command_output, is_tunnel
 from vagus_agent.links.link import LinkMonitor
+from vagus_agent.links.obstacle import Obstacle
 from vagus_agent.links.udp import ProbeSockets
 from vagus_agent.ports import findings, firewall, syn, usage
 from vagus_agent.ports.findings import PortBlock
@@ -30,6 +30,7 @@ from vagus_runtime.json_file import JsonFile
 
 log = logging.getLogger("vagus")
 
+_Status = TypeVar("_Status")  # TEMPORARY
 _TICK_S: Final = 1.0
 _SCAN_S: Final = 5.0
 _SAVE_S: Final = 10.0
@@ -111,16 +112,23 @@ class PortService:
             found.append(findings.unreachable(link.peer, _port_numbers(filtered)))
         return found
 
-    def add_to(self, status: AgentStatus) -> AgentStatus:
-        """Return `status` with the blocked ports in both directions added, for `vagus-agent doctor`."""
+    def blocked(self) -> tuple[tuple[str, str, Obstacle], ...]:
+        """Return a (peer, path, obstacle) entry for each link with ports blocked in either direction."""
         blocked: list[tuple[str, str, Obstacle]] = []
-        notes = [] if self._permitted else [findings.unprivileged()]
         for name, peer in self._peers.items():
             for link in filter(_is_alive, self._links[name]):
                 blocked += [(name, link.path, obstacle) for obstacle in self.obstacles(link)]
                 if (inbound := peer.inbound.get(link.path)) and monotonic() < inbound[1]:
                     blocked.append((name, link.path, findings.blocked(inbound[0])))
-        return replace(status, blocked=tuple(blocked), port_notes=tuple(notes))
+        return tuple(blocked)
+
+    def notes(self) -> tuple[Obstacle, ...]:
+        """Return the reasons why ports cannot be tested, for `vagus-agent doctor`."""
+        return () if self._permitted else (findings.unprivileged(),)
+
+    # TEMPORARY: until daemon.py calls `blocked` and `notes`.
+    def add_to(self, status: _Status) -> _Status:
+        return replace(status, blocked=self.blocked(), port_notes=self.notes())  # type: ignore[type-var]
 
     # --- background loops --------------------------------------------------------------------------------------------
 
@@ -237,7 +245,7 @@ class PortService:
                 break
         block, blocks = partial(PortBlock, self._config.node, name, path), []
         if blocked_remotely:
-            unknown = Firewall(interface=interface, tunnel=facts.is_tunnel(interface))
+            unknown = Firewall(interface=interface, tunnel=is_tunnel(interface))
             peer_firewall = (
                 answer.firewall if answer else next((item.firewall for item in before if not item.outgoing), None)
             )
@@ -338,12 +346,10 @@ class _FirewallCache:
 
 def read_firewall(interface: str, ipv6: bool, ports: Collection[int], hook: str) -> Firewall:
     """Read this node's firewall rules and identify the firewall that blocks `ports`. This call blocks."""
-    nft = facts.command_output("nft", "-st", "list", "ruleset", keep=firewall.is_relevant)
-    iptables = facts.command_output(
-        "ip6tables-save" if ipv6 else "iptables-save", "-t", "filter", keep=firewall.is_relevant
-    )
+    nft = command_output("nft", "-st", "list", "ruleset", keep=firewall.is_relevant)
+    iptables = command_output("ip6tables-save" if ipv6 else "iptables-save", "-t", "filter", keep=firewall.is_relevant)
     found = firewall.identify(nft or (), iptables or (), interface, ports, hook, ipv6=ipv6)
-    return msgspec.structs.replace(found, tunnel=facts.is_tunnel(interface))
+    return msgspec.structs.replace(found, tunnel=is_tunnel(interface))
 
 
 def _is_alive(link: LinkMonitor) -> bool:

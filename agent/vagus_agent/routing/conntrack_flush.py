@@ -7,9 +7,9 @@ from collections.abc import Callable, Container, Mapping
 from functools import partial
 
 from vagus_agent.config import Address, Config
-from vagus_agent.diagnostics import facts
 from vagus_agent.kernel import conntrack
 from vagus_agent.kernel.conntrack import ConntrackError
+from vagus_agent.kernel.host import interface_addresses
 from vagus_agent.routing import layout, nat_entries
 from vagus_agent.routing.nat_entries import MovedPeer, MoveTracker
 from vagus_runtime import threads
@@ -60,4 +60,4 @@ class ConntrackFlush:
 
     def _valid_sources(self, path: str) -> frozenset[Address]:
         others = {other.interface for other in self._config.paths if other.name != path}
-        return frozenset(own.ip for _, own in facts.interfaces(excluded=others))
+        return frozenset(own.ip for _, own in interface_addresses(excluded=others))

@@ -14,118 +14,22 @@ A peer's prefixes get the same routes. `diff` never removes a route before its r
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from ipaddress import ip_address, ip_network
-from typing import Final, Literal
+from typing import Final
 
 from vagus_agent.config import Address, Config, Network, PathConfig, Peer, SteeringConfig
+from vagus_agent.kernel.entries import KEEP_OUT_PRIORITY, Route, Rule
+from vagus_agent.overlay.mtu import route_mtus
 
 OVERRIDE_METRIC: Final = 10
 PRIMARY_METRIC: Final = 100
 FALLBACK_METRIC: Final = 500
 FALLBACK_STEP: Final = 100
 UNREACHABLE_METRIC: Final = 9999
-# The priority of the rule that keeps Tailscale's own packets out of the backup. It comes after vagus's main rule and
-# before Tailscale's rules (5200 to 5299).
-KEEP_OUT_PRIORITY: Final = 5190
 MAIN_TABLE, LOCAL_TABLE = 254, 255
-# The MTU of tailscale0 in bytes, which is also the smallest that IPv6 allows.
-TAILSCALE_MTU: Final = 1280
 # Documentation addresses, used only for route lookups and never contacted. Only a default route matches them.
 _INTERNET_ADDRESSES: Final = {4: ("203.0.113.201", "198.51.100.201"), 6: ("2001:db8:ffff::1", "3fff::1")}
-
-RouteKind = Literal["unicast", "unreachable", "other"]
-
-# The owners of route protocol numbers, from linux/rtnetlink.h and iproute2's rt_protos.
-_PROTOCOL_OWNERS: Final = {
-    2: "kernel",
-    3: "boot",
-    4: "static",
-    11: "zebra",
-    12: "bird",
-    16: "dhcp",
-    18: "keepalived",
-    42: "babel",
-    84: "ovn",
-    186: "bgp",
-    188: "ospf",
-}
-
-
-@dataclass(frozen=True, slots=True)
-class Route:
-    """A route in vagus's table. `destination` is a canonical prefix such as "10.99.0.2/32", and `family` is 4 or 6."""
-
-    family: int
-    destination: str
-    metric: int
-    kind: RouteKind = "unicast"
-    device: str | None = None
-    gateway: str | None = None
-    source: str | None = None
-    # The TCP segment size to advertise, or 0 for the default. It is only a hint, so a route without it does not count
-    # as drift.
-    mss: int = field(default=0, compare=False)
-    # The route's MTU in bytes, or 0 for the interface's MTU. A different MTU does not count as drift, but `diff`
-    # corrects it.
-    mtu: int = field(default=0, compare=False)
-
-    @property
-    def key(self) -> tuple[str, int]:
-        """Return the key that identifies a route within its table. A replace overwrites the route with the same key."""
-        return self.destination, self.metric
-
-    def __str__(self) -> str:
-        target = f"unreachable {self.destination}" if self.kind == "unreachable" else self.destination
-        via = f" via {self.gateway}" if self.gateway else ""
-        device = f" dev {self.device}" if self.device else ""
-        return f"{target}{via}{device} metric {self.metric}"
-
-
-@dataclass(frozen=True, slots=True)
-class Rule:
-    """A routing policy rule. `selector` is the text of any condition besides the mark; vagus's own rule has none."""
-
-    family: int
-    priority: int
-    table: int
-    mark: int = 0
-    mask: int = 0
-    inverted: bool = False
-    protocol: int = 0
-    selector: str = ""
-    action: str = "lookup"
-    # Parts of the selector: its `to`, its `ipproto`, and whether it has `suppress_prefixlength`.
-    destination: str = field(default="", compare=False)
-    ip_protocol: int = field(default=0, compare=False)
-    suppresses: bool = field(default=False, compare=False)
-
-    @property
-    def owner(self) -> str:
-        """Describe the rule's owner by its protocol number.
-
-        For example, "protocol 4, static" means systemd-networkd or an operator.
-        """
-        name = _PROTOCOL_OWNERS.get(self.protocol)
-        return f"protocol {self.protocol}, {name}" if name else f"protocol {self.protocol}"
-
-    def __str__(self) -> str:
-        mark = f" fwmark {self.mark:#x}/{self.mask:#x}" if self.mask else ""
-        selector = f" {self.selector}" if self.selector else ""
-        target = f"lookup {self.table}" if self.action == "lookup" else self.action
-        inverted = "not " if self.inverted else ""
-        return f"IPv{self.family} rule {self.priority}: {inverted}from all{selector}{mark} {target}"
-
-
-@dataclass(frozen=True, slots=True)
-class StrayRoute:
-    """A route with vagus's protocol number outside vagus's table, left over from an earlier configuration."""
-
-    table: int
-    route: Route
-
-    def __str__(self) -> str:
-        return f"{self.route} table {self.table}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -230,19 +134,6 @@ def wanted_routes(config: Config, interfaces: Mapping[str, int | None], override
                     )
             routes.add(Route(destination.version, str(destination), UNREACHABLE_METRIC, "unreachable"))
     return WantedRoutes(frozenset(routes), tuple(missing))
-
-
-def route_mtus(config: Config) -> dict[str, int]:
-    """Return the route MTU of each path that has one.
-
-    A standby for Tailscale never needs to carry larger packets than Tailscale does. Limiting it to that size leaves
-    room for the tunnel's headers on PPPoE, DS-Lite and LTE lines, without any need for ICMP.
-    """
-    tailscale = config.tailscale.path if config.tailscale is not None else ""
-    for index, path in enumerate(config.paths if config.steering.enabled else ()):
-        if path.name == tailscale or path.interface.startswith("tailscale"):
-            return {standby.name: TAILSCALE_MTU for standby in config.paths[index + 1 :]}
-    return {}
 
 
 def _relayed_mss(peer: Peer, path: PathConfig, family: int, limit: int) -> int:

@@ -12,14 +12,7 @@ from collections.abc import Container, Iterable, Mapping
 from typing import NamedTuple
 
 from vagus_agent.config import Address, Network
-
-
-class NatEntry(NamedTuple):
-    """A tracked connection from `source` to `target` (after any DNAT), with its source changed to `translated`."""
-
-    source: Address
-    translated: Address
-    target: Address
+from vagus_agent.kernel.entries import NatEntry
 
 
 class MovedPeer(NamedTuple):

@@ -18,8 +18,8 @@ from time import monotonic
 from typing import Final
 
 from vagus_agent.config import Address, Config, PathConfig, TunnelConfig
-from vagus_agent.diagnostics import facts
 from vagus_agent.kernel import interfaces
+from vagus_agent.kernel.host import is_address_unit_running
 from vagus_agent.kernel.interfaces import Repair
 from vagus_agent.wireguard import device, interface
 from vagus_runtime import threads
@@ -97,7 +97,7 @@ class Restorer:
     def _address_repairs(self) -> Iterator[Repair]:
         on_lo = {assigned.ip: assigned for assigned in interfaces.addresses(interfaces.LOOPBACK)}
         for address in self._config.addresses:
-            if running := facts.is_address_unit_running(address):
+            if running := is_address_unit_running(address):
                 self._by_unit.add(address)
             stopped = not running and address in self._by_unit
             if address in on_lo:

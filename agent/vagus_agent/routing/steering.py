@@ -12,9 +12,10 @@ from typing import Final
 from msgspec import structs
 
 from vagus_agent.config import Config, Network, Peer
+from vagus_agent.kernel.entries import Route, Rule, StrayRoute
 from vagus_agent.kernel.routes import EVENTS_LOST, ROUTE_CHANGED, InterfaceState, Kernel, SteeringError
 from vagus_agent.routing import layout
-from vagus_agent.routing.layout import OVERRIDE_METRIC, Route, Rule, StrayRoute, WantedRoutes
+from vagus_agent.routing.layout import OVERRIDE_METRIC, WantedRoutes
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +43,7 @@ Devices = Mapping[str, InterfaceState | None]
 _DEBOUNCE_S: Final = 0.05
 # Maximum repair attempts before reporting a failure. Another program may change routes right after we read them.
 _MAX_ATTEMPTS: Final = 3
-# If a VPN keeps moving its rules ahead of ours, stop competing after this many moves within this many seconds.
+# If a VPN keeps moving its rules ahead of vagus's, give up after this many moves within this many seconds.
 _MAX_OVERTAKES, _OVERTAKE_WINDOW_S = 8, 3600.0
 
 

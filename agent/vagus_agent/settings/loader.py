@@ -35,7 +35,7 @@ from vagus_agent.config import (
     TailscaleConfig,
     TunnelConfig,
 )
-from vagus_agent.wireguard.peers import is_key
+from vagus_agent.settings.wireguard_key import is_key
 from vagus_protocol.codec import MAX_LINKS, Rejected
 from vagus_protocol.probe import MAX_VIEWS, name_hash, path_hash
 from vagus_protocol.signing import parse_key

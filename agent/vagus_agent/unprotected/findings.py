@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from vagus_agent.config import Config
-from vagus_agent.diagnostics.obstacles import Obstacle
+from vagus_agent.links.obstacle import Obstacle
 from vagus_agent.routing import layout
 from vagus_protocol.messages import FirewallRule, Unprotected
 from vagus_protocol.messages import UnprotectedCode as Code

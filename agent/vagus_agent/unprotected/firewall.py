@@ -12,6 +12,7 @@ from typing import NamedTuple
 from vagus_agent.cluster import containers, plan, snat
 from vagus_agent.config import Address, Config, Network, Peer
 from vagus_agent.kernel import nftables
+from vagus_agent.kernel.entries import NatEntry
 from vagus_agent.netfilter import forwarding, host
 from vagus_agent.netfilter.forwarding import ForwardedFlow
 from vagus_agent.netfilter.host import HostNetworks
@@ -19,7 +20,6 @@ from vagus_agent.netfilter.masquerade import Masquerade
 from vagus_agent.netfilter.ruleset import Ruleset
 from vagus_agent.netfilter.trace import Action, FirewallInterface, FirewallVerdict, TracedPacket, address_range, trace
 from vagus_agent.routing import layout
-from vagus_agent.routing.nat_entries import NatEntry
 from vagus_agent.wireguard.sockets import source_for
 from vagus_protocol.messages import MAX_UNPROTECTED_ITEMS, FirewallRule, Unprotected, UnprotectedCode
 

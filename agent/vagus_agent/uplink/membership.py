@@ -11,8 +11,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from vagus_agent.config import Config
-from vagus_agent.diagnostics import facts
 from vagus_agent.failover.state_file import RosterFile
+from vagus_agent.kernel.host import interface_addresses
 from vagus_agent.settings import fleet as fleet_settings
 from vagus_agent.settings.loader import load_keys
 from vagus_agent.uplink import roster
@@ -139,7 +139,7 @@ class Membership:
                 continue
             if state is not None and state.key:
                 devices[path.name] = state.key, state.port
-        return roster.own_member(self._config, facts.interfaces(()), devices)
+        return roster.own_member(self._config, interface_addresses(()), devices)
 
     def _accept_roster(self, payload: bytes) -> str:
         received = open_roster(payload, self._key, self._config.fleet, self._config.node)

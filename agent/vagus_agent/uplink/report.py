@@ -10,8 +10,8 @@ import msgspec
 from msgspec.structs import replace
 
 from vagus_agent.config import Config
-from vagus_agent.diagnostics.obstacles import Obstacle, format_obstacles
 from vagus_agent.links.link import LinkMonitor
+from vagus_agent.links.obstacle import Obstacle, format_obstacles
 from vagus_agent.overlay.checks import TailscaleConnection
 from vagus_agent.wireguard import peers
 from vagus_protocol import messages

@@ -14,8 +14,9 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from vagus_agent.config import Address, Config, Network, Peer, PeerTunnel
+from vagus_agent.settings.wireguard_key import is_key
 from vagus_agent.wireguard import endpoints
-from vagus_agent.wireguard.peers import is_key, offers_relay
+from vagus_agent.wireguard.peers import offers_relay
 from vagus_protocol.codec import MAX_LINKS
 from vagus_protocol.messages import Member, Roster, Tunnel
 from vagus_protocol.probe import name_hash

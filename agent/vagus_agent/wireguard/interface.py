@@ -19,9 +19,10 @@ from typing import Final
 
 from vagus_agent.config import Config, PathConfig, TunnelConfig
 from vagus_agent.kernel import interfaces
+from vagus_agent.kernel.entries import KEEP_OUT_PRIORITY
 from vagus_agent.kernel.interfaces import Repair
-from vagus_agent.routing.layout import KEEP_OUT_PRIORITY
-from vagus_agent.wireguard import device, peers, relay
+from vagus_agent.settings.wireguard_key import is_key
+from vagus_agent.wireguard import device, relay
 from vagus_runtime.settings import ConfigError, read_line
 from vagus_runtime.text import trimmed
 
@@ -87,7 +88,7 @@ def was_deleted(path: PathConfig, tunnel: TunnelConfig) -> bool:
 
 def read_key(tunnel: TunnelConfig) -> str:
     key = trimmed(read_line(File(tunnel.key_file), secret=True))
-    if not peers.is_key(key):
+    if not is_key(key):
         raise ConfigError([f"{tunnel.key_file}: not a WireGuard private key; generate one with `wg genkey`"])
     return key
 

@@ -6,17 +6,13 @@ peers keep their allowed IPs. This needs care, because WireGuard assigns each ne
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from ipaddress import ip_network
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from vagus_agent.config import Config, Network, PathConfig, Peer
 from vagus_agent.wireguard.endpoints import is_alias
 from vagus_protocol.discovery import Endpoint
-
-# Matches 32 bytes in canonical base64, as WireGuard prints its keys.
-_KEY: Final = re.compile(r"[A-Za-z0-9+/]{42}[AEIMQUYcgkosw048]=")
 
 
 class PeerState(NamedTuple):
@@ -46,10 +42,6 @@ class PeerChange(NamedTuple):
     keepalive_s: int | None = None
     endpoint: Endpoint | None = None
     remove: bool = False
-
-
-def is_key(text: str) -> bool:
-    return _KEY.fullmatch(text) is not None
 
 
 def wireguard_paths(config: Config) -> list[PathConfig]:

@@ -19,7 +19,7 @@ from time import monotonic
 from typing import Final
 
 from vagus_agent.config import KEEPALIVE_S, Address, Config, Network, PathConfig, Peer
-from vagus_agent.diagnostics import facts
+from vagus_agent.kernel.host import interface_addresses
 from vagus_agent.links.link import LinkMonitor
 from vagus_agent.wireguard import device, endpoints, peers, relay
 from vagus_agent.wireguard.device import WireGuardDevice
@@ -374,7 +374,7 @@ class _Reconciler:
             # removed.
             self._files.owned[path.interface] = sorted(owned)
             await self._files.save()
-        interfaces = await threads.run("wireguard", partial(facts.interfaces, ()))
+        interfaces = await threads.run("wireguard", partial(interface_addresses, ()))
         own = endpoints.first_ipv4(item.ip for name, item in interfaces if name == path.interface)
         ipv6_source = source_for(_ANY_IPV6, state.mark)
         local = endpoints.local_addresses(config, path, interfaces, 4)

@@ -12,7 +12,7 @@ import wording
 from unit.ansible.inventory_samples import DECLARED_VARIABLES, SHIPPED, load_example, valid_fleet
 from vagus_agent.cluster.plan import ALL_ENABLED
 from vagus_agent.config import ClusterConfig
-from vagus_agent.overlay.checks import in_tailscale_range
+from vagus_agent.overlay.ranges import in_tailscale_range
 from vagus_inventory import fleet, readiness, reload, settings, tailscale
 
 RUNNING = {"BackendState": "Running", "Self": {"AllowedIPs": ["100.64.0.1/32", "10.99.0.1/32"]}}

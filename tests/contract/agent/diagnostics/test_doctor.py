@@ -123,8 +123,8 @@ def test_doctor_reports_foreign_rule_that_captures_a_peer_prefix(host: Netns) ->
 def test_doctor_notes_earlier_rule_with_protocol_or_mark_condition(host: Netns, condition: str, expected: str) -> None:
     host.ip("route add default dev lan0 table 77", f"rule add pref 4000 {condition} lookup 77 protocol static")
     text = (
-        f"IPv4 rule 4000: from all{expected} lookup 77 (protocol 4, static) comes before our rule: traffic that matches "
-        "it bypasses vagus"
+        f"IPv4 rule 4000: from all{expected} lookup 77 (protocol 4, static) comes before our rule: traffic that "
+        "matches it bypasses vagus"
     )
     assert run_doctor(host) == {("note", "rule", text)}
 

@@ -19,8 +19,9 @@ from contract.kernel_fake import FakeKernel
 from contract.netns import Netns
 from vagus_agent.config import Config, MqttConfig, PathConfig, Peer, TailscaleConfig
 from vagus_agent.config import SteeringConfig as Settings
+from vagus_agent.kernel.entries import Route, Rule, StrayRoute
 from vagus_agent.kernel.routes import Kernel, Netlink, SteeringError
-from vagus_agent.routing.layout import Route, Rule, StrayRoute, own_rule, wanted_routes
+from vagus_agent.routing.layout import own_rule, wanted_routes
 from vagus_agent.routing.steering import Steering, SteeringOutcome, clear
 from vagus_lab.polling import DEFAULT_TIMEOUT_S, eventually
 
@@ -410,7 +411,7 @@ def test_permission_error_names_cap_net_admin() -> None:
 _UNPRIVILEGED = """
 import asyncio
 from vagus_agent.config import SteeringConfig
-from vagus_agent.routing.layout import Route
+from vagus_agent.kernel.entries import Route
 from vagus_agent.kernel.routes import Netlink, SteeringError
 
 async def main():

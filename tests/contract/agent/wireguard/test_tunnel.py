@@ -169,7 +169,7 @@ def restore(
 
     A systemd unit counts as running while a file with its name exists in `tmp_path`.
     """
-    monkeypatch.setattr("vagus_agent.diagnostics.facts._RUNNING_UNIT_PREFIX", f"{tmp_path}/")
+    monkeypatch.setattr("vagus_agent.kernel.host._RUNNING_UNIT_PREFIX", f"{tmp_path}/")
     netns.ip("address add 10.99.0.4 dev lo")
     tunnel.command("up")
     settings = partial(load, tmp_path / "agent.toml", files=False)

@@ -10,21 +10,21 @@ from vagus_agent.diagnostics import doctor, obstacles
 
 # Maps each doctor function that reports its own problems to how the controller learns of the same problem.
 REPORTED_AS = {
-    "_problems": "Link.obstacles",
-    "_managed": "Link.obstacles",
-    "examine": "no policy routing: Observed.state is failed",
-    "_privilege": "Observed.state is failed, and the obstacle route-refused",
-    "_routes": "repaired with a drift event, or Observed.state is failed",
-    "standbys": "the node's liveness",
-    "brokers": "the node's liveness, and Report.broker",
-    "_standby": "the links' states",
-    "unprotected": "Report.unprotected",
-    "etcd": "EtcdMember.path",
-    "_keys": "a running agent has its keys; one that cannot start is offline",
-    "_cgnat": "only that the doctor cannot read the firewall; probes show the effect",
+    "_as_problems": "Link.obstacles",
+    "_check_managed_peers": "Link.obstacles",
+    "run_checks": "no policy routing: Observed.state is failed",
+    "_check_privilege": "Observed.state is failed, and the obstacle route-refused",
+    "_check_routes": "repaired with a drift event, or Observed.state is failed",
+    "check_standbys": "the node's liveness",
+    "check_brokers": "the node's liveness, and Report.broker",
+    "_check_standby": "the links' states",
+    "check_unprotected": "Report.unprotected",
+    "check_etcd": "EtcdMember.path",
+    "_check_keys": "a running agent has its keys; one that cannot start is offline",
+    "_check_cgnat": "only that the doctor cannot read the firewall; probes show the effect",
 }
 # Maps each obstacle check that the doctor skips to the stricter doctor function that replaces it.
-STRICTER = {"address": "_addresses", "unrouted": "_routes"}
+STRICTER = {"check_service_addresses": "_check_addresses", "check_route_installed": "_check_routes"}
 
 
 def functions(module: ModuleType) -> dict[str, ast.FunctionDef | ast.AsyncFunctionDef]:
@@ -44,7 +44,7 @@ def test_agent_and_doctor_both_run_every_obstacle_check() -> None:
         if name[0] != "_" and ast.unparse(function.returns) == "Iterator[Obstacle]"
     }
     assert len(checks) > 15
-    assert checks <= {ast.unparse(call.func) for call in calls(defined["of_link"])}
+    assert checks <= {ast.unparse(call.func) for call in calls(defined["find_for_link"])}
     by_doctor = {ast.unparse(call.func) for call in calls(*functions(doctor).values())}
     assert {name for name in checks if f"obstacles.{name}" not in by_doctor} == STRICTER.keys()
 

@@ -22,14 +22,14 @@ from vagus_agent.diagnostics.obstacles import (
     CheckSchedule,
     DeviceState,
     HostFacts,
-    Obstacle,
     RouteLookup,
     TunnelPeer,
     TunnelState,
 )
+from vagus_agent.kernel.entries import Rule
 from vagus_agent.links.link import LinkMonitor
+from vagus_agent.links.obstacle import Obstacle, format_obstacles
 from vagus_agent.overlay.checks import TailscaleSelf
-from vagus_agent.routing.layout import Rule
 from vagus_agent.wireguard.device import parse_uapi
 from vagus_protocol import messages
 from vagus_protocol.messages import LinkState
@@ -103,7 +103,7 @@ def test_healthy_host_or_unreadable_facts_yield_no_obstacles() -> None:
     for path in (OVERLAY, BACKUP):
         assert find_obstacles(healthy_facts(CONFIG), path) == []
         assert find_obstacles(HostFacts(), path) == []
-    assert obstacles.format_obstacles([]) == ""
+    assert format_obstacles([]) == ""
 
 
 @pytest.mark.parametrize(
@@ -559,10 +559,10 @@ protocol_version=1
 
 def test_multiple_obstacles_are_joined_into_one_bounded_text() -> None:
     obstacle = Obstacle("one", "a", "the first", "mend it")
-    assert obstacles.format_obstacles([obstacle, Obstacle("two", "b", "the second", "mend it too")]) == (
+    assert format_obstacles([obstacle, Obstacle("two", "b", "the second", "mend it too")]) == (
         "the first; mend it. Also: the second; mend it too"
     )
-    assert len(obstacles.format_obstacles([obstacle] * 100)) < 1000
+    assert len(format_obstacles([obstacle] * 100)) < 1000
 
 
 def make_links(*states: LinkState) -> list[LinkMonitor]:
@@ -635,7 +635,7 @@ def test_docs_list_every_obstacle_code() -> None:
     codes |= {"ports-blocked", "ports-unreachable"}
     lines = (
         pathlib.Path(__file__)
-        .parents[2]
+        .parents[4]
         .joinpath("docs/interfaces.md")
         .read_text()
         .split("| code | meaning |")[1]

@@ -20,7 +20,9 @@ from vagus_agent.config import (
     TailscaleConfig,
     TunnelConfig,
 )
-from vagus_agent.routing.layout import Route, Rule, diff, path_of, route_mtus, wanted_routes, wanted_rules
+from vagus_agent.kernel.entries import Route, Rule
+from vagus_agent.overlay.mtu import route_mtus
+from vagus_agent.routing.layout import diff, path_of, wanted_routes, wanted_rules
 
 UP = {"overlay": 3, "backup": 5, "lte": 7}
 

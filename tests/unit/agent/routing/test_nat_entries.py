@@ -6,7 +6,8 @@ from ipaddress import ip_address, ip_network
 
 import pytest
 
-from vagus_agent.routing.nat_entries import MovedPeer, MoveTracker, NatEntry, find_stale_peer
+from vagus_agent.kernel.entries import NatEntry
+from vagus_agent.routing.nat_entries import MovedPeer, MoveTracker, find_stale_peer
 
 # The peers moved from the overlay (100.64.0.1, fd7a::1) to the backup (10.88.0.1, fd88::1). This node's LAN is
 # 192.168.1.0/24.

@@ -1,0 +1,111 @@
+"""Describes the entries of the kernel's tables as plain values: routes, policy rules and NAT entries."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Final, Literal, NamedTuple
+
+from vagus_agent.config import Address
+
+# The priority of the rule that keeps Tailscale's own packets out of the backup. It comes after vagus's main rule and
+# before Tailscale's rules (5200 to 5299).
+KEEP_OUT_PRIORITY: Final = 5190
+RouteKind = Literal["unicast", "unreachable", "other"]
+# The owners of route protocol numbers, from linux/rtnetlink.h and iproute2's rt_protos.
+_PROTOCOL_OWNERS: Final = {
+    2: "kernel",
+    3: "boot",
+    4: "static",
+    11: "zebra",
+    12: "bird",
+    16: "dhcp",
+    18: "keepalived",
+    42: "babel",
+    84: "ovn",
+    186: "bgp",
+    188: "ospf",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Route:
+    """A route in vagus's table. `destination` is a canonical prefix such as "10.99.0.2/32", and `family` is 4 or 6."""
+
+    family: int
+    destination: str
+    metric: int
+    kind: RouteKind = "unicast"
+    device: str | None = None
+    gateway: str | None = None
+    source: str | None = None
+    # The TCP segment size to advertise, or 0 for the default. It is only a hint, so a route without it does not count
+    # as drift.
+    mss: int = field(default=0, compare=False)
+    # The route's MTU in bytes, or 0 for the interface's MTU. A different MTU does not count as drift, but `diff`
+    # corrects it.
+    mtu: int = field(default=0, compare=False)
+
+    @property
+    def key(self) -> tuple[str, int]:
+        """Return the key that identifies a route within its table. A replace overwrites the route with the same key."""
+        return self.destination, self.metric
+
+    def __str__(self) -> str:
+        target = f"unreachable {self.destination}" if self.kind == "unreachable" else self.destination
+        via = f" via {self.gateway}" if self.gateway else ""
+        device = f" dev {self.device}" if self.device else ""
+        return f"{target}{via}{device} metric {self.metric}"
+
+
+@dataclass(frozen=True, slots=True)
+class Rule:
+    """A routing policy rule. `selector` is the text of any condition besides the mark; vagus's own rule has none."""
+
+    family: int
+    priority: int
+    table: int
+    mark: int = 0
+    mask: int = 0
+    inverted: bool = False
+    protocol: int = 0
+    selector: str = ""
+    action: str = "lookup"
+    # Parts of the selector: its `to`, its `ipproto`, and whether it has `suppress_prefixlength`.
+    destination: str = field(default="", compare=False)
+    ip_protocol: int = field(default=0, compare=False)
+    suppresses: bool = field(default=False, compare=False)
+
+    @property
+    def owner(self) -> str:
+        """Describe the rule's owner by its protocol number.
+
+        For example, "protocol 4, static" means systemd-networkd or an operator.
+        """
+        name = _PROTOCOL_OWNERS.get(self.protocol)
+        return f"protocol {self.protocol}, {name}" if name else f"protocol {self.protocol}"
+
+    def __str__(self) -> str:
+        mark = f" fwmark {self.mark:#x}/{self.mask:#x}" if self.mask else ""
+        selector = f" {self.selector}" if self.selector else ""
+        target = f"lookup {self.table}" if self.action == "lookup" else self.action
+        inverted = "not " if self.inverted else ""
+        return f"IPv{self.family} rule {self.priority}: {inverted}from all{selector}{mark} {target}"
+
+
+@dataclass(frozen=True, slots=True)
+class StrayRoute:
+    """A route with vagus's protocol number outside vagus's table, left over from an earlier configuration."""
+
+    table: int
+    route: Route
+
+    def __str__(self) -> str:
+        return f"{self.route} table {self.table}"
+
+
+class NatEntry(NamedTuple):
+    """A tracked connection from `source` to `target` (after any DNAT), with its source changed to `translated`."""
+
+    source: Address
+    translated: Address
+    target: Address

@@ -1,0 +1,35 @@
+"""Defines the obstacle, which the host, port, pod and traffic checks all use to report a problem and its remedy."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+# The maximum length of the obstacle text. The report's field holds 1024 characters, and the controller adds text around
+# it.
+_MAX_TEXT_LENGTH: Final = 900
+
+
+@dataclass(frozen=True, slots=True)
+class Obstacle:
+    """A problem that keeps a path from carrying traffic, and its remedy.
+
+    `code` identifies the problem for programs, and keeps its meaning in all later releases.
+    """
+
+    code: str
+    subject: str
+    text: str
+    remedy: str
+    # The interface that the traffic is diverted to; see `messages.Link.diverted_to`.
+    diverted_to: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.text}; {self.remedy}"
+
+
+def format_obstacles(obstacles: Sequence[Obstacle]) -> str:
+    """Join the obstacles into one text for the report. Return "" if there are none."""
+    text = ". Also: ".join(str(obstacle) for obstacle in obstacles)
+    return text if len(text) <= _MAX_TEXT_LENGTH else text[: _MAX_TEXT_LENGTH - 1] + "…"
