@@ -53,7 +53,7 @@ def _watchdog_interval_s(environ: Mapping[str, str]) -> float | None:
     microseconds = environ.get("WATCHDOG_USEC", "")
     if not (microseconds.isascii() and microseconds.isdigit() and 0 < len(microseconds) < 20) or int(microseconds) == 0:
         return None
-    # Child processes inherit the watchdog variables, so check that they are meant for this process.
+    # Child processes inherit the watchdog variables, so check that they refer to this process.
     if environ.get("WATCHDOG_PID", str(os.getpid())) != str(os.getpid()):
         return None
     return int(microseconds) / 2 / 1_000_000

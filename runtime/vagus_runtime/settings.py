@@ -60,7 +60,7 @@ class ErrorCollector:
         self._hidden: list[tuple[str, str]] = []
 
     def protect(self, kind: type[msgspec.Struct], raw: Mapping[str, Any]) -> None:
-        """Keep the credentials in `raw` out of error messages, even if a check quotes a value without using `format_value`."""
+        """Keep the credentials in `raw` out of error messages, even if a check bypasses `format_value`."""
         redaction.masked(kind, raw, self._hidden)
 
     def add(self, key: str, message: str) -> None:

@@ -62,7 +62,7 @@ class MissingFile(UnusableFile):
 
 
 def read(file: str | Path, max_bytes: int = MAX_BYTES) -> tuple[bytes, int]:
-    """Return the content and mode of `file`. Raises Unusable, and never waits long for a pipe or device."""
+    """Return the content and mode of `file`. Raises UnusableFile, and never waits long for a pipe or device."""
     try:
         kind = os.stat(file).st_mode
         for is_kind, message in _NON_FILE_ERRORS:
@@ -149,7 +149,7 @@ def _read_pipe(descriptor: int, max_bytes: int) -> bytes:
 
 
 def decode(data: bytes) -> str:
-    """Decode `data` and normalize its line endings to newlines. Raises Unusable."""
+    """Decode `data` and normalize its line endings to newlines. Raises UnusableFile."""
     encoding, start = _encoding(data)
     try:
         text = data[start:].decode(encoding)

@@ -26,7 +26,7 @@ _SET_CLOCK: Final = "set the clock (timedatectl set-ntp true)"
 
 @contextmanager
 def pem(file: str) -> Iterator[str]:
-    """Yield the path of a cleaned copy of `file` for OpenSSL, or `file` itself if it is clean. Raises Unusable."""
+    """Yield the path of a cleaned copy of `file` for OpenSSL, or `file` itself if it is clean. Raises UnusableFile."""
     data, _ = text.read(file, text.MAX_BUNDLE_BYTES)
     clean = _cleaned(data)
     if _PEM_MARKER not in clean:
@@ -48,7 +48,7 @@ def pem(file: str) -> Iterator[str]:
 def context(ca_file: str = "", cert_file: str = "", key_file: str = "") -> ssl.SSLContext:
     """Create a TLS client context. Without `ca_file`, it trusts the system's CAs.
 
-    Raises Unusable with a message that names the file.
+    Raises UnusableFile with a message that names the file.
     """
     with ExitStack() as files:
 

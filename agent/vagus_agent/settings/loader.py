@@ -163,7 +163,8 @@ def _check_path(path: PathConfig, report_error: ErrorSink) -> None:
     if not _is_interface(path.interface):
         report_error(
             "interface",
-            f"{format_value(path.interface)} is not a valid interface name: use 1 to 15 characters, without spaces, / or :",
+            f"{format_value(path.interface)} is not a valid interface name: use 1 to 15 characters, "
+            "without spaces, / or :",
         )
     elif path.interface == "lo":
         report_error("interface", "lo cannot reach any peer: use the network's interface, such as tailscale0 or wg0")

@@ -120,8 +120,8 @@ class AccessManager:
         if self._file.newer_path is None:
             return []
         return [
-            f"{self._file.newer_path}: written by a newer release and left unchanged. Until you upgrade again, users and "
-            f"API tokens are stored in {self._file.path}, starting with the user {books.FIRST_USER}"
+            f"{self._file.newer_path}: written by a newer release and left unchanged. Until you upgrade again, users "
+            f"and API tokens are stored in {self._file.path}, starting with the user {books.FIRST_USER}"
         ]
 
     # --- Startup and persistence -------------------------------------------------------------------------------------
@@ -430,7 +430,10 @@ class AccessManager:
         return self._accounts.require_user(name)
 
     async def change_own_password(self, caller: Identity, old: str, new: str, address: str) -> None:
-        """Change the caller's password and end their other sessions. Also raises `WrongCredentials`, `TooManyAttempts` or `HasherBusy`."""
+        """Change the caller's password and end their other sessions.
+
+        Also raises `WrongCredentials`, `TooManyAttempts` or `HasherBusy`.
+        """
         wait_s = self._throttle.count_attempt(caller.name, address, caller.session_key, monotonic())
         if wait_s > 0:
             raise TooManyAttempts(wait_s)

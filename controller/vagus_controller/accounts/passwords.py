@@ -64,7 +64,7 @@ class PasswordPool:
         self._waiting = 0
 
     async def check(self, password: str, password_hash: str | None, *, trusted: bool = False) -> bool:
-        """Return whether `password` matches the hash `password_hash`. Raises `HasherBusy` if too many checks are waiting.
+        """Return whether `password` matches `password_hash`. Raises `HasherBusy` if too many checks are waiting.
 
         `password_hash` is None for an unknown user: the check then takes just as long, and returns False.
         """

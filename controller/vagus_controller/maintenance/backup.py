@@ -40,7 +40,7 @@ _MAX_ATTEMPTS: Final = 5
 def back_up(settings: Path, target: Path, echo: Printer, *, standby_settings: str = "") -> None:
     """Write a backup of this controller to `target`.
 
-    If `standby_settings` is given, the file is meant for a standby controller: it contains these settings and no
+    If `standby_settings` is given, the file is for a standby controller: it contains these settings and no
     history. Raises `Refused`, `ConfigError` and `OSError`.
     """
     config = load(settings)

@@ -38,7 +38,7 @@ def owns_topic(fleet: str, prefix: str, topic: str) -> bool:
 
 
 def retained(view: FleetView, prefix: str, retained_topics: Container[str] = ()) -> dict[str, bytes]:
-    """Return the payload to retain for each Home Assistant topic. `retained_topics` holds the topics already retained."""
+    """Return the payload to retain for each Home Assistant topic. `retained_topics` are already retained."""
     return {topic: msgspec.json.encode(payload) for topic, payload in _messages(view, prefix, retained_topics)}
 
 

@@ -481,7 +481,8 @@ def _check_home_assistant(section: HomeAssistantConfig, report_error: ErrorSink)
     if not all(levels) or any(char in section.prefix for char in "+#$\0") or len(section.prefix) > _MAX_PREFIX_LENGTH:
         report_error(
             "prefix",
-            f"{format_value(section.prefix)} is not a valid MQTT topic: use names separated by /, such as homeassistant",
+            f"{format_value(section.prefix)} is not a valid MQTT topic: use names separated by /, "
+            "such as homeassistant",
         )
     elif levels[0] == "vagus":
         report_error(

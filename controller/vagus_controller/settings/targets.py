@@ -17,7 +17,8 @@ def unmatched_warnings(config: Config, sites: Mapping[str, str]) -> list[str]:
     known = {"node": set(sites), "site": set(map(name_key, sites.values()))}
     last = {scope_key(threshold): threshold for threshold in config.thresholds}
     overridden = [
-        f'thresholds: {threshold.scope} "{threshold.target}" is listed twice, and only the last entry applies; merge them'
+        f'thresholds: {threshold.scope} "{threshold.target}" is listed twice, and only the last entry applies; '
+        "merge them"
         for threshold in config.thresholds
         if threshold is not last[scope_key(threshold)]
     ]
