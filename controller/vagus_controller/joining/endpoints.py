@@ -16,7 +16,8 @@ from vagus_controller.core.fleet.facts import (
     InvalidCardValue,
 )
 from vagus_controller.core.fleet.text import invalid
-from vagus_controller.joining.settings import TAILSCALE_NETWORKS, TUNNEL_PORT
+from vagus_controller.joining.settings import TUNNEL_PORT
+from vagus_protocol.tailscale import TAILSCALE_NETWORKS
 
 # The default networks of k3s (pods, services) and of flannel.
 _CLUSTER_NETWORKS: Final = ("10.42.0.0/16", "10.43.0.0/16", "10.244.0.0/16")

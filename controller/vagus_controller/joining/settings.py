@@ -10,10 +10,10 @@ from vagus_controller.config import JoinConfig
 from vagus_controller.joining.registry import RegistryEntry
 from vagus_install import settings, toml_text
 from vagus_install.machine import TUNNEL_KEY
+from vagus_protocol.tailscale import TAILSCALE_NETWORKS
 
 INTERFACE = "wg-vagus"
 TUNNEL_PORT = 51820
-TAILSCALE_NETWORKS = ("100.64.0.0/10", "fd7a:115c:a1e0::/48")
 
 _HEADER = (
     "# Generated when this machine joined the fleet; you can edit it. All settings: vagus-agent example agent.toml\n"

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from vagus_controller.config import Config
 from vagus_controller.joining.provision import Printer, is_managed_by_ansible, provision
-from vagus_controller.joining.settings import INTERFACE, TAILSCALE_NETWORKS
+from vagus_controller.joining.settings import INTERFACE
 from vagus_controller.settings.loader import load
 from vagus_install import authority, consent, mosquitto, outside, plans, survey, toml_text
 from vagus_install.apply import InstallRun
@@ -25,6 +25,7 @@ from vagus_install.machine import (
     InstallError,
 )
 from vagus_install.system import LocalSystem
+from vagus_protocol.tailscale import TAILSCALE_NETWORKS
 from vagus_protocol.topics import NAME_RULE, is_name
 
 _PACKAGES: Final = ("mosquitto", "openssl")

@@ -38,7 +38,6 @@ from vagus_controller.config import (
     Window,
 )
 from vagus_controller.core.failover.damping import max_penalty as damping_ceiling
-from vagus_controller.joining.settings import TAILSCALE_NETWORKS
 from vagus_controller.models.hours import parse as parse_hours
 from vagus_controller.models.names import name_key
 from vagus_controller.notify.heartbeat import heartbeat_url
@@ -46,6 +45,7 @@ from vagus_controller.notify.sender import channel_url, create_service
 from vagus_protocol.codec import Rejected
 from vagus_protocol.metrics import LIMITS
 from vagus_protocol.signing import parse_key
+from vagus_protocol.tailscale import TAILSCALE_NETWORKS
 from vagus_runtime import checks, extras, settings
 from vagus_runtime.checks import check_name
 from vagus_runtime.service_user import acting_as

@@ -22,9 +22,10 @@ from vagus_controller.config import JoinConfig
 from vagus_controller.ctl.nodes import as_inventory
 from vagus_controller.joining import endpoints, registry, registry_file
 from vagus_controller.joining.registry import LINE_LIFETIME_S, JoinLine, Registry, RegistryEntry
-from vagus_controller.joining.settings import TAILSCALE_NETWORKS, agent_toml, tunnel_port
+from vagus_controller.joining.settings import agent_toml, tunnel_port
 from vagus_controller.models.records import Refused
 from vagus_controller.models.views import AddedView
+from vagus_protocol.tailscale import TAILSCALE_NETWORKS
 from vagus_runtime.settings import ConfigError
 
 NETWORKS = (("10.99.0.0/24", "fd99::/64"), ("10.88.0.0/24",))
