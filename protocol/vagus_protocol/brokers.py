@@ -148,7 +148,7 @@ class Rotation:
         self._return_at = now + self._return_wait_s * (0.75 + 0.5 * roll)
 
 
-class SilenceDetector:
+class BrokerWatchdog:
     """Detects a broker that has stopped responding.
 
     The timeout starts when a ping is sent, not at the last byte received. A client that was itself stalled for seconds

@@ -38,7 +38,7 @@ from paho.mqtt.reasoncodes import ReasonCode
 from vagus_agent import config
 from vagus_agent.uplink.backlog import Backlog
 from vagus_protocol import compression, topics
-from vagus_protocol.brokers import CONNECT_S, KEEPALIVE_S, RETURN_SOON_S, LogRateLimiter, Rotation, SilenceDetector
+from vagus_protocol.brokers import CONNECT_S, KEEPALIVE_S, RETURN_SOON_S, BrokerWatchdog, LogRateLimiter, Rotation
 from vagus_protocol.codec import encode
 from vagus_protocol.messages import Event
 from vagus_runtime import names, tls
@@ -103,7 +103,7 @@ class _MqttConnection(mqtt.Client):
         self.suppress_exceptions = True
         self.connect_timeout = CONNECT_S
         self.connack: ReasonCode | None = None
-        self.silence = SilenceDetector(monotonic())
+        self.silence = BrokerWatchdog(monotonic())
         # `compresses` is whether the broker accepts compressed reports, or None while unknown. `test_mid` is the id of
         # the test message that finds out.
         self.compresses: bool | None = None if is_v5 else False

@@ -27,7 +27,7 @@ from paho.mqtt.enums import CallbackAPIVersion, MQTTErrorCode
 from paho.mqtt.reasoncodes import ReasonCode
 
 from vagus_controller import config
-from vagus_protocol.brokers import CONNECT_S, KEEPALIVE_S, RETURN_SOON_S, LogRateLimiter, Rotation, SilenceDetector
+from vagus_protocol.brokers import CONNECT_S, KEEPALIVE_S, RETURN_SOON_S, BrokerWatchdog, LogRateLimiter, Rotation
 from vagus_runtime import names, tls
 from vagus_runtime.settings import ConfigError, read_line, typography_hint
 from vagus_runtime.text import UnusableFile
@@ -77,7 +77,7 @@ class _BufferedMqttClient(mqtt.Client):
         self.refused_filters: list[int] = []
         # Set by `BrokerSession` while the next batch of messages is already scheduled in the event loop.
         self.resuming = False
-        self.silence = SilenceDetector(monotonic())
+        self.silence = BrokerWatchdog(monotonic())
         self.on_connect = self._record_connack
         self.on_subscribe = self._record_suback
         self.on_socket_open = self._set_socket_options

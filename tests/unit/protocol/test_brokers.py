@@ -18,9 +18,9 @@ from vagus_protocol.brokers import (
     RETURN_S,
     SPREAD_S,
     STABLE_S,
+    BrokerWatchdog,
     LogRateLimiter,
     Rotation,
-    SilenceDetector,
 )
 
 
@@ -47,7 +47,7 @@ def test_brokers_are_tried_in_order() -> None:
 
 
 def test_silent_broker_is_replaced_within_5_s_despite_second_dead_broker() -> None:
-    rotation, silence = Rotation(3), SilenceDetector(100.0)
+    rotation, silence = Rotation(3), BrokerWatchdog(100.0)
     connect_to_any(rotation, 100.0 - 2 * STABLE_S, {0})
     cut_at = 100.0
     ping_at = silence.deadline()
@@ -204,7 +204,7 @@ def test_a_working_broker_is_always_found_again(count: int, seed: int, data: st.
 
 
 def test_agent_stall_is_not_mistaken_for_broker_silence() -> None:
-    silence = SilenceDetector(0.0)
+    silence = BrokerWatchdog(0.0)
     assert silence.check(60.0) == "ping"
     assert silence.check(60.0 + PING_WAIT_S - 0.1) is None
     silence.on_received(60.0 + PING_WAIT_S - 0.1)
@@ -212,7 +212,7 @@ def test_agent_stall_is_not_mistaken_for_broker_silence() -> None:
 
 
 def test_any_data_from_the_broker_resets_the_silence_timer() -> None:
-    silence = SilenceDetector(0.0)
+    silence = BrokerWatchdog(0.0)
     assert silence.check(PING_AFTER_S - 0.1) is None
     assert silence.check(PING_AFTER_S) == "ping"
     silence.on_received(2.0)
