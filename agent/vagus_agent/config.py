@@ -5,17 +5,15 @@ from __future__ import annotations
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 from typing import Literal
 
-from msgspec import Struct
+from msgspec import field
+
+from vagus_runtime.config import BrokerSettings, MqttSettings, Section
 
 Address = IPv4Address | IPv6Address
 Network = IPv4Network | IPv6Network
 
 # A node behind NAT must send the first packet, and send again before its router's mapping expires.
 KEEPALIVE_S = 25
-
-
-class Section(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Base class for the tables of the TOML file. Unknown keys are errors."""
 
 
 class TunnelConfig(Section, frozen=True, kw_only=True):
@@ -77,33 +75,24 @@ class Peer(Section, frozen=True, kw_only=True):
     prefixes: tuple[Network, ...] = ()
     # Maps a path to the peer's addresses in that network (at most one per family), used as `via … onlink` gateways. A
     # path without an entry is routed by its interface alone.
-    via: dict[str, tuple[Address, ...]] = {}
+    via: dict[str, tuple[Address, ...]] = field(default_factory=dict)
     # The paths that lead to this peer. Empty means all paths.
     paths: tuple[str, ...] = ()
     # Maps a path to the WireGuard peer that the agent manages on it. Without an entry, another tool manages that peer.
-    tunnels: dict[str, PeerTunnel] = {}
+    tunnels: dict[str, PeerTunnel] = field(default_factory=dict)
 
 
-class BrokerConfig(Section, frozen=True, kw_only=True):
+class BrokerConfig(BrokerSettings, frozen=True, kw_only=True):
     """An MQTT broker address. Addresses are tried in the order listed: backup first, then public, then overlay."""
 
-    host: str
-    port: int = 1883
-    tls: bool = False
     # The peer that hosts the broker and the path that this address uses. If set, the agent leaves the broker as soon as
     # probes find that link down.
     peer: str = ""
     path: str = ""
 
 
-class MqttConfig(Section, frozen=True, kw_only=True):
+class MqttConfig(MqttSettings, frozen=True, kw_only=True):
     brokers: tuple[BrokerConfig, ...]
-    username: str = ""
-    password_file: str = ""
-    ca_file: str = ""
-    cert_file: str = ""
-    key_file: str = ""
-    protocol: Literal["5", "3.1.1"] = "5"
     # The number of events to keep while no broker is reachable. Beyond that, the oldest are dropped and counted.
     backlog: int = 500
 

@@ -9,28 +9,18 @@ from typing import Any, Literal
 from msgspec import Struct, defstruct
 
 from vagus_protocol.metrics import LIMITS
+from vagus_runtime.config import BrokerSettings, MqttSettings
+from vagus_runtime.config import Section as Section  # TEMPORARY
 
 Network = IPv4Network | IPv6Network
 
 
-class Section(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A table of the TOML file; unknown keys are errors."""
+class BrokerConfig(BrokerSettings, frozen=True, kw_only=True):
+    """An MQTT broker address. Addresses are tried in the order listed."""
 
 
-class BrokerConfig(Section, frozen=True, kw_only=True):
-    host: str
-    port: int = 1883
-    tls: bool = False
-
-
-class MqttConfig(Section, frozen=True, kw_only=True):
+class MqttConfig(MqttSettings, frozen=True, kw_only=True):
     brokers: tuple[BrokerConfig, ...]
-    username: str = ""
-    password_file: str = ""
-    ca_file: str = ""
-    cert_file: str = ""
-    key_file: str = ""
-    protocol: Literal["5", "3.1.1"] = "5"
 
 
 class OidcConfig(Section, frozen=True, kw_only=True):

@@ -10,6 +10,7 @@ from typing import Final, Protocol, TypeVar
 
 from vagus_protocol.topics import NAME_RULE, is_name
 from vagus_runtime import redaction
+from vagus_runtime.config import BrokerSettings, MqttSettings
 from vagus_runtime.settings import ConfigError, ErrorSink, element, format_value, read_line, within
 from vagus_runtime.text import MAX_BUNDLE_BYTES, UnusableFile, read, trimmed
 
@@ -17,15 +18,6 @@ T = TypeVar("T")
 
 PORT_RANGE: Final = (1, 65535)
 MQTT_FILES: Final = ("password_file", "ca_file", "cert_file", "key_file")
-
-
-class BrokerSettings(Protocol):
-    @property
-    def host(self) -> str: ...
-    @property
-    def port(self) -> int: ...
-    @property
-    def tls(self) -> bool: ...
 
 
 class CredentialFiles(Protocol):
@@ -37,13 +29,6 @@ class CredentialFiles(Protocol):
     def cert_file(self) -> str: ...
     @property
     def key_file(self) -> str: ...
-
-
-class MqttSettings(CredentialFiles, Protocol):
-    @property
-    def brokers(self) -> Sequence[BrokerSettings]: ...
-    @property
-    def username(self) -> str: ...
 
 
 def check_name(name: str, key: str, report_error: ErrorSink) -> None:

@@ -31,7 +31,6 @@ from vagus_controller.config import (
     PublicStatusConfig,
     QualityConfig,
     ReportConfig,
-    Section,
     StatusGroup,
     StoreConfig,
     Threshold,
@@ -48,6 +47,7 @@ from vagus_protocol.signing import parse_key
 from vagus_protocol.tailscale import TAILSCALE_NETWORKS
 from vagus_runtime import checks, extras, settings
 from vagus_runtime.checks import check_name
+from vagus_runtime.config import Section
 from vagus_runtime.service_user import acting_as
 from vagus_runtime.settings import ConfigError, ErrorCollector, ErrorSink, element, format_value, within
 from vagus_runtime.text import trimmed

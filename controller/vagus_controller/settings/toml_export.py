@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
-from vagus_controller.config import Section
 from vagus_controller.settings.additions import Additions
+from vagus_runtime.config import Section
 
 
 def as_toml(additions: Additions) -> str:

@@ -1,0 +1,31 @@
+"""The parts of the configuration schema that agent and controller share."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from msgspec import Struct
+
+
+class Section(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Base class for the tables of a TOML file. Unknown keys are errors."""
+
+
+class BrokerSettings(Section, frozen=True, kw_only=True):
+    """The keys of an `[[mqtt.brokers]]` entry that both programs accept."""
+
+    host: str
+    port: int = 1883
+    tls: bool = False
+
+
+class MqttSettings(Section, frozen=True, kw_only=True):
+    """The keys of `[mqtt]` that both programs accept."""
+
+    brokers: tuple[BrokerSettings, ...]
+    username: str = ""
+    password_file: str = ""
+    ca_file: str = ""
+    cert_file: str = ""
+    key_file: str = ""
+    protocol: Literal["5", "3.1.1"] = "5"
