@@ -13,6 +13,7 @@ from typing import Final
 from vagus_agent.config import BrokerConfig, Config
 from vagus_agent.uplink import client as uplink
 from vagus_runtime import threads, tls
+from vagus_runtime.mqtt import BrokerUnreachable
 
 # Timeouts in seconds for each login step and for the whole check. All brokers are checked in parallel.
 _STEP_TIMEOUT_S: Final = 4.0
@@ -44,7 +45,7 @@ async def _check_broker(config: Config, broker: BrokerConfig) -> LoginFailure | 
             await threads.run("broker", partial(uplink.try_login, config.mqtt, broker, client_id, _STEP_TIMEOUT_S))
     except TimeoutError as error:
         return _connection_failure(broker, error)
-    except uplink.BrokerUnreachable as error:
+    except BrokerUnreachable as error:
         if isinstance(error.__cause__, OSError):
             return _connection_failure(broker, error.__cause__)
         if error.refused:

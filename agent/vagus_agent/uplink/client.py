@@ -26,24 +26,20 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from ipaddress import ip_address
-from pathlib import Path
 from time import monotonic
 from typing import Any, Final
 
 import paho.mqtt.client as mqtt
 from msgspec.structs import replace
-from paho.mqtt.enums import CallbackAPIVersion
 from paho.mqtt.reasoncodes import ReasonCode
 
 from vagus_agent import config
 from vagus_agent.uplink.backlog import Backlog
 from vagus_protocol import compression, topics
-from vagus_protocol.brokers import CONNECT_S, KEEPALIVE_S, RETURN_SOON_S, BrokerWatchdog, LogRateLimiter, Rotation
+from vagus_protocol.brokers import CONNECT_S, RETURN_SOON_S, LogRateLimiter, Rotation
 from vagus_protocol.codec import encode
 from vagus_protocol.messages import Event
-from vagus_runtime import names, tls
-from vagus_runtime.settings import ConfigError, read_line, typography_hint
-from vagus_runtime.text import UnusableFile
+from vagus_runtime.mqtt import BrokerUnreachable, MqttConnection
 
 log = logging.getLogger(__name__)
 
@@ -56,13 +52,10 @@ REANNOUNCE_S: Final = 1.0
 # `UNHEARD_RETRY_S` or as soon as a controller appears. MQTT 3.1.1 has no such code, so the events are lost there.
 NO_SUBSCRIBERS: Final = 0x10
 UNHEARD_RETRY_S: Final = 2.0
-# TCP_USER_TIMEOUT makes the kernel drop a connection with unacknowledged data, so that nothing lingers on a dead path.
-USER_TIMEOUT_MS: Final = 3000
 # A broker's address may be inside the backup network, where the MTU of vagus's routes does not apply. This segment size
 # limits packets to 1280 bytes.
 _MAX_SEGMENT_BYTES: Final = 1220
 RETAINED: Final[tuple[topics.NodeLeaf, ...]] = ("presence", "observed")
-NOT_AUTHORIZED: Final = ("Bad user name or password", "Not authorized", "Banned")
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,53 +70,21 @@ class Session:
         return f"{self.broker.host}:{self.broker.port}"
 
 
-class BrokerUnreachable(Exception):
-    """A session could not be established. The message names the broker and what to check.
-
-    `refused` is True if only an operator can fix the problem, as with a wrong password.
-    """
-
-    def __init__(self, reason: str, *, refused: bool = False) -> None:
-        super().__init__(reason)
-        self.refused = refused
-
-
-class _MqttConnection(mqtt.Client):
-    """A single MQTT connection. Clients are never reused, so no paho state leaks from one session to the next."""
+class _UplinkConnection(MqttConnection):
+    """A connection that the agent's MQTT thread drives with `poll`."""
 
     def __init__(self, protocol: str, client_id: str) -> None:
-        is_v5 = protocol == "5"
-        super().__init__(
-            CallbackAPIVersion.VERSION2,
-            client_id=client_id,
-            protocol=mqtt.MQTTv5 if is_v5 else mqtt.MQTTv311,
-            clean_session=None if is_v5 else True,
-            reconnect_on_failure=False,
-        )
-        self.suppress_exceptions = True
-        self.connect_timeout = CONNECT_S
-        self.connack: ReasonCode | None = None
-        self.silence = BrokerWatchdog(monotonic())
+        super().__init__(protocol, client_id)
         # `compresses` is whether the broker accepts compressed reports, or None while unknown. `test_mid` is the id of
         # the test message that finds out.
-        self.compresses: bool | None = None if is_v5 else False
+        self.compresses: bool | None = None if protocol == "5" else False
         self.test_mid: int | None = None
-        self.on_connect = self._connected
-        self.on_socket_open = self._configure_socket
-
-    def _connected(self, _client: mqtt.Client, _data: Any, _flags: Any, reason: ReasonCode, _props: Any) -> None:
-        self.connack = reason
-
-    def _configure_socket(self, _client: mqtt.Client, _data: Any, sock: Any) -> None:
-        # Without TCP_NODELAY, an event waits 40 ms or more for the acknowledgement of the previous event.
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, USER_TIMEOUT_MS)
 
     def _create_socket_connection(self) -> socket.socket:
         try:
             address = ip_address(self._host)
         except ValueError:
-            return names.connect(self._host, self._port, self.connect_timeout)
+            return super()._create_socket_connection()
         sock = socket.socket(socket.AF_INET if address.version == 4 else socket.AF_INET6)
         try:
             # Set the segment size before connecting, because the broker learns it from the SYN.
@@ -135,26 +96,16 @@ class _MqttConnection(mqtt.Client):
             raise
         return sock
 
-    def _ssl_wrap_socket(self, tcp_sock: Any) -> ssl.SSLSocket:
-        # Overridden because paho's version leaves the socket open when the handshake fails.
-        assert self._ssl_context is not None
-        return self._ssl_context.wrap_socket(tcp_sock, server_hostname=_host(self._host))
-
-    def _sock_recv(self, bufsize: int) -> bytes:
-        data = super()._sock_recv(bufsize)
-        self.silence.on_received(monotonic())
-        return data
-
-    def pump(self, timeout: float, wake: int) -> None:
+    def poll(self, timeout_s: float, wake: int | None = None) -> None:
         """Wait for the socket or `wake`, then do all pending I/O. `socket()` returns None once the connection ends."""
         sock = self.socket()
         if sock is None:
             return
         pending = sock.pending() if isinstance(sock, ssl.SSLSocket) else 0
-        readers: list[Any] = [sock, wake]
+        readers: list[Any] = [sock] if wake is None else [sock, wake]
         writers: list[Any] = [sock] if self.want_write() else []
-        readable, writable, _ = select.select(readers, writers, [], 0.0 if pending else max(timeout, 0.0))
-        if wake in readable:
+        readable, writable, _ = select.select(readers, writers, [], 0.0 if pending else max(timeout_s, 0.0))
+        if wake is not None and wake in readable:
             os.eventfd_read(wake)
         if sock in readable or pending:
             self.loop_read()
@@ -162,10 +113,6 @@ class _MqttConnection(mqtt.Client):
             self.loop_write()
         if self.socket() is not None:
             self.loop_misc()
-
-    def close(self) -> None:
-        """Close the socket without sending DISCONNECT, so that the broker publishes the last will."""
-        self._sock_close()
 
 
 class Uplink:
@@ -233,7 +180,7 @@ class Uplink:
         # When to send events again after the broker has reported that they have no subscribers.
         self._unheard_until: float | None = None
         self._return_thread: threading.Thread | None = None
-        self._return_result: tuple[int, _MqttConnection | None] | None = None
+        self._return_result: tuple[int, _UplinkConnection | None] | None = None
         self._stopped = asyncio.Event()
         self._thread = threading.Thread(target=self._run, name="uplink", daemon=True)
 
@@ -365,7 +312,7 @@ class Uplink:
         if readable:
             os.eventfd_read(self._wake)
 
-    def _attempt(self, index: int) -> _MqttConnection | None:
+    def _attempt(self, index: int) -> _UplinkConnection | None:
         try:
             return self._open(index)
         except Exception as error:
@@ -383,22 +330,18 @@ class Uplink:
             )
             return None
 
-    def _open(self, index: int) -> _MqttConnection:
-        """Connect and log in to a broker. Raises Unreachable.
-
-        This blocks for up to `CONNECT_S`, plus the same again for TLS, for a name lookup and for each additional
-        address of the broker.
-        """
+    def _open(self, index: int) -> _UplinkConnection:
+        """Connect and log in to a broker. This call blocks. Raises `BrokerUnreachable`."""
         broker, settings = self._settings.brokers[index], self._settings
-        client = _MqttConnection(settings.protocol, self._client_id)
+        client = _UplinkConnection(settings.protocol, self._client_id)
         client.will_set(self._topics["presence"], self._will, qos=1, retain=True)
         client.on_message = self._on_message
         client.on_publish = self._on_publish
         client.on_subscribe = self._on_subscribe
-        _log_in(client, settings, broker)
+        client.log_in(settings, broker)
         return client
 
-    def _serve(self, index: int, client: _MqttConnection) -> tuple[int, _MqttConnection | None]:
+    def _serve(self, index: int, client: _UplinkConnection) -> tuple[int, _UplinkConnection | None]:
         """Run one session until it ends.
 
         If a preferred broker takes over, return its index and its connected client. Otherwise return `index` and None.
@@ -426,7 +369,7 @@ class Uplink:
             if self._stopping:
                 self._disconnect(client)
                 return index, None
-            client.pump(self._timeout(client), self._wake)
+            client.poll(self._timeout(client), self._wake)
             if self._on_dead_path(session.broker):
                 reason, hinted = f"path {session.broker.path} to {session.broker.peer} is down", True
                 break
@@ -436,7 +379,7 @@ class Uplink:
             if self._return_soon:
                 self._return_soon = False
                 self._rotation.expedite_return(monotonic(), RETURN_SOON_S * random.random())
-            match client.silence.check(monotonic()):
+            match client.watchdog.check(monotonic()):
                 case "ping":
                     client._send_pingreq()
                 case "silent":
@@ -454,8 +397,8 @@ class Uplink:
         self._drop_session(f"broker {session.name}: {reason}", hinted=hinted)
         return index, None
 
-    def _timeout(self, client: _MqttConnection) -> float:
-        due = (client.silence.deadline(), self._announce_at, self._unheard_until)
+    def _timeout(self, client: _UplinkConnection) -> float:
+        due = (client.watchdog.deadline(), self._announce_at, self._unheard_until)
         return min(deadline for deadline in due if deadline is not None) - monotonic()
 
     def _requeue_events(self) -> None:
@@ -471,7 +414,7 @@ class Uplink:
         self._log_limited("session", logging.WARNING, f"mqtt: {reason}; reconnecting")
         self._call_in_loop(self._on_session, None, reason)
 
-    def _flush(self, client: _MqttConnection) -> None:
+    def _flush(self, client: _UplinkConnection) -> None:
         """Publish all queued retained messages, reports and events."""
         now = monotonic()
         with self._lock:
@@ -493,7 +436,7 @@ class Uplink:
             ):
                 self._backlog.mark_sent(client.publish(self._topics["event"], encode(event), qos=1).mid)
 
-    def _send_report(self, client: _MqttConnection, payload: bytes, compress: bool) -> None:
+    def _send_report(self, client: _UplinkConnection, payload: bytes, compress: bool) -> None:
         """Publish a report, compressed if that is requested and allowed.
 
         An ACL from before release 0.3 would silently drop compressed reports, so a test message checks the topic first.
@@ -510,14 +453,14 @@ class Uplink:
             down, self._down_paths = self._down_paths, []
         return len(self._settings.brokers) > 1 and bool(broker.peer) and (broker.peer, broker.path) in down
 
-    def _disconnect(self, client: _MqttConnection) -> None:
+    def _disconnect(self, client: _UplinkConnection) -> None:
         """Publish the goodbye message and disconnect, waiting at most `GOODBYE_S` for the acknowledgement."""
         if self._goodbye is None:
             return
         deadline = monotonic() + GOODBYE_S
         goodbye = client.publish(self._topics["presence"], self._goodbye, qos=1, retain=True)
         while not goodbye.is_published() and client.socket() is not None and monotonic() < deadline:
-            client.pump(deadline - monotonic(), self._wake)
+            client.poll(deadline - monotonic(), self._wake)
         client.disconnect()
         if self._return_thread is not None:
             self._return_thread.join(CONNECT_S / 2)
@@ -526,7 +469,7 @@ class Uplink:
 
     # --- returning to a preferred broker -----------------------------------------------------------------------------
 
-    def _poll_preferred_broker(self) -> tuple[int, _MqttConnection] | None:
+    def _poll_preferred_broker(self) -> tuple[int, _UplinkConnection] | None:
         """Return a connection to a preferred broker if a background attempt has made one.
 
         Start an attempt if one is due.
@@ -544,7 +487,7 @@ class Uplink:
         return None
 
     def _try_preferred_broker(self, index: int) -> None:
-        client: _MqttConnection | None = None
+        client: _UplinkConnection | None = None
         try:
             client = self._open(index)
         except Exception as error:
@@ -568,7 +511,7 @@ class Uplink:
             self._call_in_loop(self._on_controllers, topic, payload, message.retain)
 
     def _on_publish(self, client: mqtt.Client, _data: Any, mid: int, reason: ReasonCode, _props: Any) -> None:
-        if isinstance(client, _MqttConnection) and mid == client.test_mid:
+        if isinstance(client, _UplinkConnection) and mid == client.test_mid:
             client.test_mid, client.compresses = None, not reason.is_failure
             if reason.is_failure:
                 text = f"mqtt: reports are not compressed: the broker's ACL does not allow {self._compressed}"
@@ -620,77 +563,11 @@ class Uplink:
 
 
 def try_login(settings: config.MqttConfig, broker: config.BrokerConfig, client_id: str, timeout_s: float) -> None:
-    """Log in and out again, without a last will or any message. This call blocks. Raises Unreachable."""
-    client = _MqttConnection(settings.protocol, client_id)
+    """Log in and out again, without a last will or any message. This call blocks. Raises `BrokerUnreachable`."""
+    client = _UplinkConnection(settings.protocol, client_id)
     client.connect_timeout = timeout_s
     try:
-        _log_in(client, settings, broker)
+        client.log_in(settings, broker)
         client.disconnect()
     finally:
         client.close()
-
-
-def _log_in(client: _MqttConnection, settings: config.MqttConfig, broker: config.BrokerConfig) -> None:
-    """Connect `client` and log in. Raises Unreachable, with an OSError as its cause if DNS, TCP or TLS failed."""
-    label = f"broker {broker.host}:{broker.port}"
-    if settings.username:
-        client.username_pw_set(settings.username, _read_password(settings.password_file) or None)
-    if broker.tls:
-        client.tls_set_context(_tls_context(settings))
-    wake = os.eventfd(0, os.EFD_CLOEXEC)
-    try:
-        client.connect(broker.host, broker.port, keepalive=KEEPALIVE_S)
-        deadline = monotonic() + client.connect_timeout
-        while client.connack is None and client.socket() is not None and monotonic() < deadline:
-            client.pump(deadline - monotonic(), wake)
-    except ssl.SSLError as error:
-        reason = tls.clock_hint(error) or f"{tls.reason(error)}; check mqtt.ca_file and the host name"
-        raise BrokerUnreachable(f"{label}: TLS failed: {reason}") from error
-    except OSError as error:
-        raise BrokerUnreachable(f"{label}: {error.strerror or error or type(error).__name__}") from error
-    finally:
-        os.close(wake)
-    if client.connack is None:
-        closed = client.socket() is None
-        client.close()
-        if closed:
-            other = "3.1.1" if settings.protocol == "5" else "5"
-            raise BrokerUnreachable(
-                f'{label} closed the connection on CONNECT; does it need mqtt.protocol = "{other}", or TLS?'
-            )
-        raise BrokerUnreachable(
-            f"{label} does not respond to CONNECT: it is frozen, or does not support MQTT {settings.protocol}"
-        )
-    if client.connack.is_failure:
-        client.close()
-        reason_name = client.connack.getName()
-        if reason_name not in NOT_AUTHORIZED:
-            raise BrokerUnreachable(f"{label} refused the connection: {reason_name}")
-        password_file = settings.password_file
-        file = f" ({password_file}{typography_hint(Path(password_file))})" if password_file else ""
-        raise BrokerUnreachable(
-            f"{label} rejected user {settings.username!r} ({reason_name}); check mqtt.username and mqtt.password_file{file}",
-            refused=True,
-        )
-
-
-def _host(name: str) -> str | bytes:
-    """Return an ASCII host name as bytes. A str would load the IDNA codec, which costs 0.3 MB."""
-    return name.encode() if name.isascii() else name
-
-
-def _read_password(file: str) -> str:
-    """Read the password from `file`. It is read for every attempt, because it may be replaced while the agent runs."""
-    if not file:
-        return ""
-    try:
-        return read_line(Path(file))
-    except ConfigError as error:
-        raise BrokerUnreachable(f"cannot read mqtt.password_file {error}", refused=True) from None
-
-
-def _tls_context(settings: config.MqttConfig) -> ssl.SSLContext:
-    try:
-        return tls.context(settings.ca_file, settings.cert_file, settings.key_file)
-    except UnusableFile as error:
-        raise BrokerUnreachable(f"mqtt: TLS: {error}", refused=True) from None

@@ -14,79 +14,45 @@ import contextlib
 import logging
 import random
 import select
-import socket
 import ssl
 import threading
 from collections.abc import Callable
-from pathlib import Path
 from time import monotonic
 from typing import Any, Final
 
 import paho.mqtt.client as mqtt
-from paho.mqtt.enums import CallbackAPIVersion, MQTTErrorCode
+from paho.mqtt.enums import MQTTErrorCode
 from paho.mqtt.reasoncodes import ReasonCode
 
 from vagus_controller import config
-from vagus_protocol.brokers import CONNECT_S, KEEPALIVE_S, RETURN_SOON_S, BrokerWatchdog, LogRateLimiter, Rotation
-from vagus_runtime import names, tls
-from vagus_runtime.settings import ConfigError, read_line, typography_hint
-from vagus_runtime.text import UnusableFile
+from vagus_protocol.brokers import RETURN_SOON_S, LogRateLimiter, Rotation
+from vagus_runtime.mqtt import BrokerUnreachable, MqttConnection
 
 log = logging.getLogger(__name__)
 
 DISCONNECT_TIMEOUT_S: Final = 1.0
-# TCP_USER_TIMEOUT: the kernel also drops a connection whose data stays unacknowledged, so no dead socket lingers.
-USER_TIMEOUT_MS: Final = 3000
 RECEIVE_BYTES: Final = 256 * 1024
 # Number of messages handled before yielding to the event loop; about 5 ms of work.
 BATCH_SIZE: Final = 100
-NOT_AUTHORIZED: Final = ("Bad user name or password", "Not authorized", "Banned")
 
 
-class BrokerUnreachable(Exception):
-    """A connection attempt failed. The message names the broker and what to check.
-
-    `refused` is True if only an operator can fix the cause, such as a wrong password.
-    """
-
-    def __init__(self, reason: str, *, refused: bool = False) -> None:
-        super().__init__(reason)
-        self.refused = refused
-
-
-class _BufferedMqttClient(mqtt.Client):
-    """A paho client for a single connection, with a receive buffer that saves paho's four system calls per message.
+class _BufferedMqttClient(MqttConnection):
+    """A connection with a receive buffer that saves paho's four system calls per message.
 
     Messages bypass paho's `on_message` callback. paho holds a lock during that callback, and a failing publish inside
     it would try to acquire the same lock again.
     """
 
     def __init__(self, protocol: str, client_id: str, on_message: Callable[[str, bytes, bool], None]) -> None:
-        is_v5 = protocol == "5"
-        super().__init__(
-            CallbackAPIVersion.VERSION2,
-            client_id=client_id,
-            protocol=mqtt.MQTTv5 if is_v5 else mqtt.MQTTv311,
-            clean_session=None if is_v5 else True,
-            reconnect_on_failure=False,
-        )
-        self.suppress_exceptions = True
-        self.connect_timeout = CONNECT_S
-        self.connack: ReasonCode | None = None
+        super().__init__(protocol, client_id)
         self.subscribed = False
         self.refused_filters: list[int] = []
         # Set by `BrokerSession` while the next batch of messages is already scheduled in the event loop.
         self.resuming = False
-        self.silence = BrokerWatchdog(monotonic())
-        self.on_connect = self._record_connack
         self.on_subscribe = self._record_suback
-        self.on_socket_open = self._set_socket_options
         self._deliver = on_message
         self._buffer = b""
         self._offset = 0
-
-    def _record_connack(self, _client: mqtt.Client, _data: Any, _flags: Any, reason: ReasonCode, _props: Any) -> None:
-        self.connack = reason
 
     def _record_suback(
         self, _client: mqtt.Client, _data: Any, _mid: int, reasons: list[ReasonCode], _props: Any
@@ -94,25 +60,11 @@ class _BufferedMqttClient(mqtt.Client):
         self.subscribed = True
         self.refused_filters = [number for number, reason in enumerate(reasons) if reason.is_failure]
 
-    def _set_socket_options(self, _client: mqtt.Client, _data: Any, sock: Any) -> None:
-        # Without TCP_NODELAY, a command waits 40 ms or more for the previous one to be acknowledged.
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, USER_TIMEOUT_MS)
-
-    def _create_socket_connection(self) -> socket.socket:
-        return names.connect(self._host, self._port, self.connect_timeout)
-
-    def _ssl_wrap_socket(self, tcp_sock: Any) -> ssl.SSLSocket:
-        # paho's implementation leaks the socket when the TLS handshake fails.
-        assert self._ssl_context is not None
-        return self._ssl_context.wrap_socket(tcp_sock, server_hostname=self._host)
-
     def _sock_recv(self, bufsize: int) -> bytes:
         offset = self._offset
         if offset == len(self._buffer):
             self._buffer, self._offset = b"", 0
             self._buffer = super()._sock_recv(RECEIVE_BYTES)
-            self.silence.on_received(monotonic())
             offset = 0
         self._offset = offset + bufsize
         data = self._buffer[offset : offset + bufsize]
@@ -141,6 +93,13 @@ class _BufferedMqttClient(mqtt.Client):
     def _handle_on_message(self, message: mqtt.MQTTMessage) -> None:
         self._deliver(bytes(message._topic).decode(errors="replace"), bytes(message.payload), message.retain)
 
+    def poll(self, timeout_s: float) -> None:
+        sock: Any = self.socket()
+        poller = select.poll()
+        poller.register(sock, select.POLLIN)
+        if self.buffered or poller.poll(timeout_s * 1000):
+            self.loop_read()
+
     def read_one(self) -> bool:
         """Read at most one packet, and return False if the connection has ended.
 
@@ -163,10 +122,6 @@ class _BufferedMqttClient(mqtt.Client):
     @property
     def unconfirmed(self) -> bool:
         return bool(self._out_messages)
-
-    def close(self) -> None:
-        """Close the socket without sending DISCONNECT, so that the broker publishes the last will."""
-        self._sock_close()
 
 
 class BrokerSession:
@@ -316,56 +271,10 @@ class BrokerSession:
             return None
 
     def _open(self, index: int) -> _BufferedMqttClient:
-        """Connect to a broker and return the client once CONNECT is accepted. Raises `BrokerUnreachable`.
-
-        This call blocks for up to `CONNECT_S`, and as long again for each of TLS, name resolution and every additional
-        address of the broker.
-        """
-        broker, settings = self._settings.brokers[index], self._settings
-        label = f"broker {broker.host}:{broker.port}"
-        client = _BufferedMqttClient(settings.protocol, self._client_id, self._handle_message)
+        """Connect and log in to a broker. This call blocks. Raises `BrokerUnreachable`."""
+        client = _BufferedMqttClient(self._settings.protocol, self._client_id, self._handle_message)
         client.will_set(*self._will, qos=1, retain=True)
-        if settings.username:
-            client.username_pw_set(settings.username, _read_password(settings.password_file) or None)
-        if broker.tls:
-            client.tls_set_context(_tls_context(settings))
-        try:
-            client.connect(broker.host, broker.port, keepalive=KEEPALIVE_S)
-            deadline = monotonic() + CONNECT_S
-            while client.connack is None and (sock := client.socket()) is not None and monotonic() < deadline:
-                waiting: list[Any] = [sock]
-                poller = select.poll()
-                poller.register(waiting[0], select.POLLIN)
-                if client.buffered or poller.poll(max(deadline - monotonic(), 0.0) * 1000):
-                    client.loop_read()
-        except ssl.SSLError as error:
-            cause = tls.clock_hint(error) or f"{tls.reason(error)}; check mqtt.ca_file and the host name"
-            raise BrokerUnreachable(f"{label}: TLS failed: {cause}") from None
-        except OSError as error:
-            raise BrokerUnreachable(f"{label}: {error.strerror or error or type(error).__name__}") from None
-        if client.connack is None:
-            closed = client.socket() is None
-            client.close()
-            if closed:
-                other_protocol = "3.1.1" if settings.protocol == "5" else "5"
-                raise BrokerUnreachable(
-                    f'{label} closed the connection on CONNECT; does it need mqtt.protocol = "{other_protocol}", or TLS?'
-                )
-            raise BrokerUnreachable(
-                f"{label} does not respond to CONNECT: it is frozen, or does not support MQTT {settings.protocol}"
-            )
-        if client.connack.is_failure:
-            client.close()
-            reason = client.connack.getName()
-            if reason not in NOT_AUTHORIZED:
-                raise BrokerUnreachable(f"{label} refused the connection: {reason}")
-            password_file = settings.password_file
-            file_hint = f" ({password_file}{typography_hint(Path(password_file))})" if password_file else ""
-            raise BrokerUnreachable(
-                f"{label} rejected user {settings.username!r} ({reason}); check mqtt.username and "
-                f"mqtt.password_file{file_hint}",
-                refused=True,
-            )
+        client.log_in(self._settings, self._settings.brokers[index])
         return client
 
     async def _serve(self, index: int, client: _BufferedMqttClient) -> tuple[int, _BufferedMqttClient | None]:
@@ -405,14 +314,14 @@ class BrokerSession:
 
     async def _tick(self, client: _BufferedMqttClient) -> bool:
         """Wait briefly for the session to end, then handle keepalive pings. Return True if the session has ended."""
-        wait_s = min(max(client.silence.deadline() - monotonic(), 0.001), 0.5)
+        wait_s = min(max(client.watchdog.deadline() - monotonic(), 0.001), 0.5)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(wait_s):
                 await self._ended.wait()
         if self._ended.is_set():
             return True
         client.loop_misc()
-        match client.silence.check(monotonic()):
+        match client.watchdog.check(monotonic()):
             case "ping":
                 client._send_pingreq()
             case "silent":
@@ -544,20 +453,3 @@ async def _run_in_thread(work: Callable[[], _BufferedMqttClient]) -> _BufferedMq
 
     threading.Thread(target=run, name="mqtt-connect", daemon=True).start()
     return await future
-
-
-def _read_password(file: str) -> str:
-    """Return the password in `file`. It is read on every attempt, because the file may be replaced at run time."""
-    if not file:
-        return ""
-    try:
-        return read_line(Path(file))
-    except ConfigError as error:
-        raise BrokerUnreachable(f"cannot read mqtt.password_file {error}", refused=True) from None
-
-
-def _tls_context(settings: config.MqttConfig) -> ssl.SSLContext:
-    try:
-        return tls.context(settings.ca_file, settings.cert_file, settings.key_file)
-    except UnusableFile as error:
-        raise BrokerUnreachable(f"mqtt: TLS: {error}", refused=True) from None

@@ -1,0 +1,162 @@
+"""Opens an MQTT connection: TCP, TLS and login, with error messages that name the setting to check.
+
+Each program subclasses `MqttConnection` and runs its own session loop. The agent's loop has its own thread, so that a
+blocking broker cannot delay probes. The controller's loop is the event loop, which saves a hop before a failover.
+"""
+
+from __future__ import annotations
+
+import socket
+import ssl
+from abc import ABC, abstractmethod
+from pathlib import Path
+from time import monotonic
+from typing import Any, Final
+
+import paho.mqtt.client as mqtt
+from paho.mqtt.enums import CallbackAPIVersion
+from paho.mqtt.reasoncodes import ReasonCode
+
+from vagus_protocol.brokers import CONNECT_S, KEEPALIVE_S, BrokerWatchdog
+from vagus_runtime import names, tls
+from vagus_runtime.config import BrokerSettings, MqttSettings
+from vagus_runtime.settings import ConfigError, read_line, typography_hint
+from vagus_runtime.text import UnusableFile
+
+# TCP_USER_TIMEOUT makes the kernel drop a connection with unacknowledged data, so that nothing lingers on a dead path.
+_USER_TIMEOUT_MS: Final = 3000
+# paho's names for the CONNACK codes that reject the user rather than the connection.
+_NOT_AUTHORIZED: Final = ("Bad user name or password", "Not authorized", "Banned")
+
+
+class BrokerUnreachable(Exception):
+    """A connection attempt failed. The message names the broker and what to check.
+
+    `refused` is True if only an operator can fix the cause, such as a wrong password.
+    """
+
+    def __init__(self, reason: str, *, refused: bool = False) -> None:
+        super().__init__(reason)
+        self.refused = refused
+
+
+class MqttConnection(mqtt.Client, ABC):
+    """A paho client for a single connection. It is never reused, so no paho state leaks into the next session."""
+
+    def __init__(self, protocol: str, client_id: str) -> None:
+        is_v5 = protocol == "5"
+        super().__init__(
+            CallbackAPIVersion.VERSION2,
+            client_id=client_id,
+            protocol=mqtt.MQTTv5 if is_v5 else mqtt.MQTTv311,
+            clean_session=None if is_v5 else True,
+            reconnect_on_failure=False,
+        )
+        self.suppress_exceptions = True
+        self.connect_timeout = CONNECT_S
+        self.watchdog = BrokerWatchdog(monotonic())
+        self._connack: ReasonCode | None = None
+        self.on_connect = self._record_connack
+        self.on_socket_open = self._set_socket_options
+
+    @abstractmethod
+    def poll(self, timeout_s: float) -> None:
+        """Wait up to `timeout_s` for data from the broker, and process it. `log_in` calls this until CONNACK."""
+
+    def log_in(self, settings: MqttSettings, broker: BrokerSettings) -> None:
+        """Connect to `broker` and log in.
+
+        This blocks for up to `connect_timeout`, and as long again for each of TLS, name resolution and every additional
+        address of the broker. Raises `BrokerUnreachable`, with an `OSError` as its cause if DNS, TCP or TLS failed.
+        """
+        label = f"broker {broker.host}:{broker.port}"
+        if settings.username:
+            self.username_pw_set(settings.username, _read_password(settings.password_file) or None)
+        if broker.tls:
+            self.tls_set_context(_tls_context(settings))
+        try:
+            self.connect(broker.host, broker.port, keepalive=KEEPALIVE_S)
+            deadline = monotonic() + self.connect_timeout
+            while self._connack is None and self.socket() is not None and monotonic() < deadline:
+                self.poll(max(deadline - monotonic(), 0.0))
+        except ssl.SSLError as error:
+            reason = tls.clock_hint(error) or f"{tls.reason(error)}; check mqtt.ca_file and the host name"
+            raise BrokerUnreachable(f"{label}: TLS failed: {reason}") from error
+        except OSError as error:
+            raise BrokerUnreachable(f"{label}: {error.strerror or error or type(error).__name__}") from error
+        if self._connack is None:
+            closed_by_broker = self.socket() is None
+            self.close()
+            raise _no_connack_error(label, settings, closed_by_broker=closed_by_broker)
+        if self._connack.is_failure:
+            self.close()
+            raise _rejection_error(label, settings, self._connack.getName())
+
+    def close(self) -> None:
+        """Close the socket without sending DISCONNECT, so that the broker publishes the last will."""
+        self._sock_close()
+
+    def _record_connack(self, _client: mqtt.Client, _data: Any, _flags: Any, reason: ReasonCode, _props: Any) -> None:
+        self._connack = reason
+
+    def _set_socket_options(self, _client: mqtt.Client, _data: Any, sock: Any) -> None:
+        # Without TCP_NODELAY, a message waits 40 ms or more for the acknowledgement of the previous one.
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, _USER_TIMEOUT_MS)
+
+    # --- overrides of paho's private methods -------------------------------------------------------------------------
+
+    def _create_socket_connection(self) -> socket.socket:
+        return names.connect(self._host, self._port, self.connect_timeout)
+
+    def _ssl_wrap_socket(self, tcp_sock: Any) -> ssl.SSLSocket:
+        # paho's implementation leaks the socket when the TLS handshake fails.
+        assert self._ssl_context is not None
+        # Pass an ASCII name as bytes, because a str would load the IDNA codec, which costs 0.3 MB.
+        host = self._host.encode() if self._host.isascii() else self._host
+        return self._ssl_context.wrap_socket(tcp_sock, server_hostname=host)
+
+    def _sock_recv(self, bufsize: int) -> bytes:
+        data = super()._sock_recv(bufsize)
+        self.watchdog.on_received(monotonic())
+        return data
+
+
+def _no_connack_error(label: str, settings: MqttSettings, *, closed_by_broker: bool) -> BrokerUnreachable:
+    if closed_by_broker:
+        other = "3.1.1" if settings.protocol == "5" else "5"
+        return BrokerUnreachable(
+            f'{label} closed the connection on CONNECT; does it need mqtt.protocol = "{other}", or TLS?'
+        )
+    return BrokerUnreachable(
+        f"{label} does not respond to CONNECT: it is frozen, or does not support MQTT {settings.protocol}"
+    )
+
+
+def _rejection_error(label: str, settings: MqttSettings, reason: str) -> BrokerUnreachable:
+    if reason not in _NOT_AUTHORIZED:
+        return BrokerUnreachable(f"{label} refused the connection: {reason}")
+    file = settings.password_file
+    file_hint = f" ({file}{typography_hint(Path(file))})" if file else ""
+    return BrokerUnreachable(
+        f"{label} rejected user {settings.username!r} ({reason}); check mqtt.username and "
+        f"mqtt.password_file{file_hint}",
+        refused=True,
+    )
+
+
+def _read_password(file: str) -> str:
+    """Return the password in `file`. It is read on every attempt, because the file may be replaced at run time."""
+    if not file:
+        return ""
+    try:
+        return read_line(Path(file))
+    except ConfigError as error:
+        raise BrokerUnreachable(f"cannot read mqtt.password_file {error}", refused=True) from None
+
+
+def _tls_context(settings: MqttSettings) -> ssl.SSLContext:
+    try:
+        return tls.context(settings.ca_file, settings.cert_file, settings.key_file)
+    except UnusableFile as error:
+        raise BrokerUnreachable(f"mqtt: TLS: {error}", refused=True) from None
