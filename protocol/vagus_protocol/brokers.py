@@ -178,18 +178,3 @@ class BrokerWatchdog:
     def deadline(self) -> float:
         """Return the time at which `check` must be called next."""
         return self._received_at + PING_AFTER_S if self._pinged_at is None else self._pinged_at + PING_WAIT_S
-
-
-class LogRateLimiter:
-    """Rate-limits log lines: a line for a key is due if its text has changed or `every_s` seconds have passed."""
-
-    def __init__(self, every_s: float = 60.0) -> None:
-        self._every_s = every_s
-        self._last: dict[str, tuple[str, float]] = {}
-
-    def due(self, now: float, key: str, text: str) -> bool:
-        last = self._last.get(key)
-        if last is not None and last[0] == text and now - last[1] < self._every_s:
-            return False
-        self._last[key] = (text, now)
-        return True

@@ -1,4 +1,4 @@
-"""Rate-limits warnings, so that an outsider who sends garbage cannot flood the log."""
+"""Rate limiters that keep repeated messages from flooding the log."""
 
 from __future__ import annotations
 
@@ -11,6 +11,8 @@ _MAX_PER_SUBJECT: Final = 10
 
 
 class RateLimiter:
+    """Limits warnings about untrusted input, where a sender can produce endless variations of the text."""
+
     def __init__(self) -> None:
         # Maps each subject to its recent warnings and the times when they were logged.
         self._logged: dict[str, dict[str, float]] = {}
@@ -27,3 +29,18 @@ class RateLimiter:
             return None
         recent[text] = now
         return "(suppressing similar messages for a minute) " if len(recent) == _MAX_PER_SUBJECT else ""
+
+
+class LogRateLimiter:
+    """Limits lines that describe a state: a line is due at once if its text has changed, otherwise every `every_s`."""
+
+    def __init__(self, every_s: float = 60.0) -> None:
+        self._every_s = every_s
+        self._last: dict[str, tuple[str, float]] = {}
+
+    def due(self, now: float, key: str, text: str) -> bool:
+        last = self._last.get(key)
+        if last is not None and last[0] == text and now - last[1] < self._every_s:
+            return False
+        self._last[key] = (text, now)
+        return True

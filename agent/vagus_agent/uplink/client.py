@@ -36,10 +36,11 @@ from paho.mqtt.reasoncodes import ReasonCode
 from vagus_agent import config
 from vagus_agent.uplink.backlog import Backlog
 from vagus_protocol import compression, topics
-from vagus_protocol.brokers import CONNECT_S, RETURN_SOON_S, LogRateLimiter, Rotation
+from vagus_protocol.brokers import CONNECT_S, RETURN_SOON_S, Rotation
 from vagus_protocol.codec import encode
 from vagus_protocol.messages import Event
 from vagus_runtime.mqtt import BrokerUnreachable, MqttConnection
+from vagus_runtime.rate_limit import LogRateLimiter
 
 log = logging.getLogger(__name__)
 

@@ -25,8 +25,9 @@ from paho.mqtt.enums import MQTTErrorCode
 from paho.mqtt.reasoncodes import ReasonCode
 
 from vagus_controller import config
-from vagus_protocol.brokers import RETURN_SOON_S, LogRateLimiter, Rotation
+from vagus_protocol.brokers import RETURN_SOON_S, Rotation
 from vagus_runtime.mqtt import BrokerUnreachable, MqttConnection
+from vagus_runtime.rate_limit import LogRateLimiter
 
 log = logging.getLogger(__name__)
 

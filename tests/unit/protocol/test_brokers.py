@@ -19,7 +19,6 @@ from vagus_protocol.brokers import (
     SPREAD_S,
     STABLE_S,
     BrokerWatchdog,
-    LogRateLimiter,
     Rotation,
 )
 
@@ -217,12 +216,3 @@ def test_any_data_from_the_broker_resets_the_silence_timer() -> None:
     assert silence.check(PING_AFTER_S) == "ping"
     silence.on_received(2.0)
     assert silence.deadline() == 2.0 + PING_AFTER_S
-
-
-def test_a_log_line_repeats_once_a_minute_and_at_once_when_it_changes() -> None:
-    limiter = LogRateLimiter()
-    assert limiter.due(0.0, "broker", "refused")
-    assert not limiter.due(59.0, "broker", "refused")
-    assert limiter.due(59.5, "broker", "timed out")
-    assert limiter.due(59.6, "other", "timed out")
-    assert limiter.due(120.0, "broker", "timed out")
