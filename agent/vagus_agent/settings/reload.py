@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, TypeVar
 
 from msgspec import Struct
-from msgspec.structs import fields, replace
+from msgspec.structs import replace
 
 from vagus_agent.config import Config
+from vagus_runtime.reload import ReloadPlan, changed_keys
 
 S = TypeVar("S", bound=Struct)
 
@@ -26,21 +27,9 @@ _LIVE_STEERING_KEYS: Final = frozenset({"recheck_s"})
 _LIVE_PATH_KEYS: Final = frozenset({"idle_interval_s", "metered"})
 
 
-class ReloadPlan(NamedTuple):
-    """The result of a reload.
-
-    `config` is the configuration to run with. `changed` names the settings that were applied, and `needs_restart` names
-    the changed settings that need a restart.
-    """
-
-    config: Config
-    changed: tuple[str, ...]
-    needs_restart: tuple[str, ...]
-
-
-def plan(running: Config, loaded: Config) -> ReloadPlan:
+def plan(running: Config, loaded: Config) -> ReloadPlan[Config]:
     """Compare the `running` configuration with the valid one just `loaded`, and return what can be applied."""
-    changed = _changed_keys(running, loaded)
+    changed = changed_keys(running, loaded)
     live = [key for key in changed if key in _LIVE_KEYS]
     needs_restart = [key for key in changed if key not in _LIVE_KEYS]
     updates: dict[str, object] = {key: getattr(loaded, key) for key in live}
@@ -74,12 +63,7 @@ def _merge_section(running: S, loaded: S, settings: frozenset[str], prefix: str)
 
     Return the updated table, the names of the applied keys, and the names of the other changed keys.
     """
-    changed = _changed_keys(running, loaded)
+    changed = changed_keys(running, loaded)
     live = [key for key in changed if key in settings]
     part = replace(running, **{key: getattr(loaded, key) for key in live})
     return part, [prefix + key for key in live], [prefix + key for key in changed if key not in settings]
-
-
-def _changed_keys(running: Struct, loaded: Struct) -> list[str]:
-    names = [field.name for field in fields(running)]
-    return [name for name in names if getattr(running, name) != getattr(loaded, name)]
