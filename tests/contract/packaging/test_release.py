@@ -256,8 +256,8 @@ def test_a_release_whose_agent_does_not_load_is_never_active(releases: dict[str,
 
 # Points at which the test kills `install-release`, during or after `create_venv()`.
 STAGES = {
-    "after the environment": "module.fill = die",
-    "after pip": "module.trouble_of = die",
+    "after the environment": "module.install_wheels = die",
+    "after pip": "module.startup_error = die",
     "before the record": "module.os.sync = die",
     "at the record": "module.Path.replace = die",
 }
