@@ -20,13 +20,13 @@
     - name: Check what is installed
       ansible.builtin.command:
         argv: ["{{ vagus_python | default('/usr/bin/python3') }}", /opt/vagus/install-release, --list]
-      register: _vagus_rollback_there
+      register: _vagus_rollback_installed
       changed_when: false
       check_mode: false
 
     - name: A previous release is installed
       ansible.builtin.assert:
-        that: (_vagus_rollback_there.stdout | from_json).previous is not none
+        that: (_vagus_rollback_installed.stdout | from_json).previous is not none
         fail_msg: This host has no previous release. No host was changed.
         quiet: true
 
@@ -38,29 +38,29 @@
     # Restore wg-quick before switching releases, while the release that created the tunnel can still remove it.
     - name: Releases before 0.3 get their wg-quick tunnel back
       ansible.builtin.script:
-        cmd: roles/vagus_backup/files/restore-wg-quick {{ (_vagus_rollback_there.stdout | from_json).previous | quote }}
+        cmd: roles/vagus_backup/files/restore-wg-quick {{ (_vagus_rollback_installed.stdout | from_json).previous | quote }}
         removes: /etc/systemd/system/vagus-tunnel.service
       register: _vagus_rollback_tunnel
       changed_when: _vagus_rollback_tunnel.stdout | default('') | trim != ''
-      when: (_vagus_rollback_there.stdout | from_json).previous is version('0.3', '<')
+      when: (_vagus_rollback_installed.stdout | from_json).previous is version('0.3', '<')
 
     - name: The previous release is active
       ansible.builtin.command:
         argv: ["{{ vagus_python | default('/usr/bin/python3') }}", /opt/vagus/install-release, --rollback]
-      register: _vagus_rollback_done
-      changed_when: (_vagus_rollback_done.stdout | from_json).changed
+      register: _vagus_rollback_result
+      changed_when: (_vagus_rollback_result.stdout | from_json).changed
       when: not ansible_check_mode
 
     - name: Show what happened to the settings
       ansible.builtin.debug:
-        msg: "{{ (_vagus_rollback_done.stdout | from_json).notes }}"
+        msg: "{{ (_vagus_rollback_result.stdout | from_json).notes }}"
       when:
         - not ansible_check_mode
-        - (_vagus_rollback_done.stdout | from_json).notes is defined
+        - (_vagus_rollback_result.stdout | from_json).notes is defined
 
     - name: Read the active release
       ansible.builtin.set_fact:
-        _vagus_rollback_version: "{{ (_vagus_rollback_done.stdout | from_json).active }}"
+        _vagus_rollback_version: "{{ (_vagus_rollback_result.stdout | from_json).active }}"
       when: not ansible_check_mode
 
     - name: The services run the previous release
@@ -71,7 +71,7 @@
       vars:
         agents: "{{ ['vagus-agent'] if inventory_hostname in groups.vagus_nodes else [] }}"
         controllers: "{{ ['vagus-controller'] if inventory_hostname in groups.vagus_controllers else [] }}"
-      when: _vagus_rollback_done is changed or _vagus_rollback_tunnel is changed # noqa: no-handler
+      when: _vagus_rollback_result is changed or _vagus_rollback_tunnel is changed # noqa: no-handler
 
 # Query the controller on its own host, even if --limit excludes that host. Only this play detects a failed restart.
 - name: Verify the rollback
@@ -86,18 +86,18 @@
         url: "{{ vagus_api_url | default(omit) }}"
         token_file: "{{ vagus_api_token_file | default(omit) }}"
       vars:
-        done: "{{ groups.vagus_nodes | map('extract', hostvars) | selectattr('_vagus_rollback_version', 'defined') }}"
-        inventory_names: "{{ done | map(attribute='inventory_hostname') }}"
+        rolled_back: "{{ groups.vagus_nodes | map('extract', hostvars) | selectattr('_vagus_rollback_version', 'defined') }}"
+        inventory_names: "{{ rolled_back | map(attribute='inventory_hostname') }}"
         names: "{{ inventory_names | map('extract', _vagus_rollback_nodes.names) }}"
       delegate_to: "{{ groups.vagus_controllers | first }}"
       run_once: true
-      register: _vagus_rollback_judged
+      register: _vagus_rollback_health
       when: not ansible_check_mode
 
     - name: The fleet is healthy
       ansible.builtin.assert:
-        that: _vagus_rollback_judged.healthy
-        fail_msg: "Rolled back, but problems remain: {{ _vagus_rollback_judged.why | join('; ') }}"
+        that: _vagus_rollback_health.healthy
+        fail_msg: "Rolled back, but problems remain: {{ _vagus_rollback_health.why | join('; ') }}"
         quiet: true
       run_once: true
       when: not ansible_check_mode

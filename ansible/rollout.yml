@@ -49,7 +49,7 @@
         nodes: "{{ _vagus_rollout_hosts | list }}"
         version: "{{ _vagus_common_plan.version }}"
         canary: "{{ hostvars[canary]._vagus_common_plan.node.name if canary in _vagus_rollout_hosts.values() else '' }}"
-        last: "{{ _vagus_rollout_hosts | dict2items | selectattr('value', 'in', central) | map(attribute='key') }}"
+        last: "{{ _vagus_rollout_hosts | dict2items | selectattr('value', 'in', central_hosts) | map(attribute='key') }}"
         force: "{{ _vagus_common_plan.vars.vagus_rollout_force }}"
         note: true
         url: "{{ api.url }}"
@@ -57,16 +57,16 @@
       vars:
         api: "{{ hostvars[groups.vagus_controllers | first]._vagus_common_plan.controller }}"
         canary: "{{ _vagus_common_plan.vars.vagus_rollout_canary }}"
-        central: "{{ groups.vagus_controllers + groups.vagus_brokers }}"
+        central_hosts: "{{ groups.vagus_controllers + groups.vagus_brokers }}"
       delegate_to: "{{ groups.vagus_controllers | first }}"
       run_once: true
-      register: _vagus_rollout_fit
+      register: _vagus_rollout_readiness
 
     - name: List the nodes to upgrade, in order
       ansible.builtin.add_host:
         name: "{{ _vagus_rollout_hosts[item] }}"
         groups: _vagus_rollout_queue
-      loop: "{{ _vagus_rollout_fit.outdated }}"
+      loop: "{{ _vagus_rollout_readiness.outdated }}"
       run_once: true
       changed_when: false
 
@@ -84,7 +84,7 @@
         vagus_common_activate: false
 
     - name: Units are saved with their releases
-      ansible.builtin.include_tasks: tasks/keep_units.yml
+      ansible.builtin.include_tasks: tasks/save_units.yml
       when: not ansible_check_mode
 
 # Skip controllers whose host also has an agent to upgrade. A host has only one active release, so both services are
@@ -102,7 +102,7 @@
         force: "{{ _vagus_common_plan.vars.vagus_rollout_force }}"
         url: "{{ _vagus_common_plan.controller.url }}"
         token_file: "{{ _vagus_common_plan.controller.token_file }}"
-      register: _vagus_rollout_fit
+      register: _vagus_rollout_readiness
 
     - name: The controller is upgraded, or rolled back
       ansible.builtin.include_tasks: tasks/rollout_batch.yml
@@ -110,9 +110,9 @@
         vagus_rollout_services: [vagus-controller]
         vagus_rollout_nodes: []
         vagus_rollout_controller: "{{ _vagus_common_plan.version }}"
-        vagus_rollout_asked: "{{ inventory_hostname }}"
+        vagus_rollout_supervisor: "{{ inventory_hostname }}"
       when:
-        - _vagus_rollout_fit.controller_version != _vagus_common_plan.version
+        - _vagus_rollout_readiness.controller_version != _vagus_common_plan.version
         - inventory_hostname not in groups._vagus_rollout_queue | default([])
 
 - name: Upgrade the nodes, batch by batch
@@ -128,5 +128,5 @@
       vars:
         vagus_rollout_services: "{{ (['vagus-controller'] if inventory_hostname in groups.vagus_controllers else []) + ['vagus-agent'] }}"
         vagus_rollout_nodes: "{{ ansible_play_batch | map('extract', hostvars, ['_vagus_common_plan', 'node', 'name']) }}"
-        vagus_rollout_controller: "{{ _vagus_common_plan.version if vagus_rollout_asked in ansible_play_batch else '' }}"
-        vagus_rollout_asked: "{{ groups.vagus_controllers | first }}"
+        vagus_rollout_controller: "{{ _vagus_common_plan.version if vagus_rollout_supervisor in ansible_play_batch else '' }}"
+        vagus_rollout_supervisor: "{{ groups.vagus_controllers | first }}"

@@ -31,7 +31,7 @@
     - name: The fleet is idle
       ansible.builtin.import_role:
         name: vagus_controller
-        tasks_from: calm
+        tasks_from: require_idle
 
 - name: Change passwords on the clients first
   hosts: vagus_controllers:vagus_nodes
@@ -107,7 +107,7 @@
     - name: Every node has reconnected
       ansible.builtin.import_role:
         name: vagus_controller
-        tasks_from: hears
+        tasks_from: wait_for_nodes
 
     - name: The new passwords are saved as current
       vagus_fleet:
@@ -165,7 +165,7 @@
     - name: Every node has reconnected
       ansible.builtin.import_role:
         name: vagus_controller
-        tasks_from: hears
+        tasks_from: wait_for_nodes
 
     - name: The new fleet key is saved as current
       vagus_fleet:

@@ -27,7 +27,7 @@
   hosts: vagus_brokers
   gather_facts: false
   tasks:
-    - name: The host has its broker
+    - name: The broker is installed and running
       ansible.builtin.import_role:
         name: vagus_broker
         rolespec_validate: false
@@ -36,7 +36,7 @@
   hosts: vagus_controllers
   gather_facts: false
   tasks:
-    - name: The host has its controller
+    - name: The controller is installed and running
       ansible.builtin.import_role:
         name: vagus_controller
         rolespec_validate: false
@@ -45,7 +45,7 @@
   hosts: vagus_nodes
   gather_facts: false
   tasks:
-    - name: The node has its backup network and its agent
+    - name: The backup network and the agent are running
       ansible.builtin.import_role:
         name: vagus_agent
         rolespec_validate: false
@@ -57,7 +57,7 @@
     - name: Every node reports
       ansible.builtin.include_role:
         name: vagus_controller
-        tasks_from: hears
+        tasks_from: wait_for_nodes
       when: not ansible_check_mode
 
     - name: Show the nodes added with a join line

@@ -20,7 +20,7 @@
         what: [secrets]
       run_once: true
 
-    - name: Work out what each host has
+    - name: Work out each host's configuration
       vagus_fleet:
         do: plan
       register: _vagus_common_plan
@@ -37,7 +37,7 @@
   hosts: vagus_nodes
   gather_facts: false
   tasks:
-    - name: No agent
+    - name: The agent is removed
       ansible.builtin.import_role:
         name: vagus_agent
         tasks_from: uninstall
@@ -46,7 +46,7 @@
   hosts: vagus_controllers
   gather_facts: false
   tasks:
-    - name: No controller
+    - name: The controller is removed
       ansible.builtin.import_role:
         name: vagus_controller
         tasks_from: uninstall
@@ -55,7 +55,7 @@
   hosts: vagus_brokers
   gather_facts: false
   tasks:
-    - name: No broker
+    - name: The broker is removed
       ansible.builtin.import_role:
         name: vagus_broker
         tasks_from: uninstall
@@ -64,7 +64,7 @@
   hosts: vagus_nodes
   gather_facts: false
   tasks:
-    - name: No tunnel
+    - name: The tunnel is removed
       ansible.builtin.import_role:
         name: vagus_backup
         tasks_from: uninstall
@@ -73,7 +73,7 @@
   hosts: vagus_brokers:vagus_controllers:vagus_nodes
   gather_facts: false
   tasks:
-    - name: Nothing is left
+    - name: Packages, settings and releases are removed
       ansible.builtin.import_role:
         name: vagus_common
         tasks_from: uninstall

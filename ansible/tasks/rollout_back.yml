@@ -5,50 +5,52 @@
       - "{{ _vagus_common_plan.vars.vagus_python }}"
       - /opt/vagus/install-release
       - --rollback
-  register: _vagus_rollout_back
-  changed_when: _vagus_rollout_back.rc == 0 and (_vagus_rollout_back.stdout | from_json).changed
+  register: _vagus_rollout_rollback
+  changed_when: _vagus_rollout_rollback.rc == 0 and (_vagus_rollout_rollback.stdout | from_json).changed
   ignore_errors: true
   ignore_unreachable: true
   when: _vagus_rollout_switched is succeeded and _vagus_rollout_switched is not unreachable
 
 - name: Show what happened to the settings
   ansible.builtin.debug:
-    msg: "{{ (_vagus_rollout_back.stdout | from_json).notes }}"
+    msg: "{{ (_vagus_rollout_rollback.stdout | from_json).notes }}"
   when:
-    - _vagus_rollout_back is not skipped
-    - _vagus_rollout_back is succeeded and _vagus_rollout_back is not unreachable
-    - (_vagus_rollout_back.stdout | from_json).notes is defined
+    - _vagus_rollout_rollback is not skipped
+    - _vagus_rollout_rollback is succeeded and _vagus_rollout_rollback is not unreachable
+    - (_vagus_rollout_rollback.stdout | from_json).notes is defined
 
 - name: The previous release is running again
   ansible.builtin.include_tasks: tasks/restart.yml
   loop: "{{ vagus_rollout_services }}"
   loop_control:
     loop_var: vagus_rollout_service
-  when: _vagus_rollout_back is not skipped
+  when: _vagus_rollout_rollback is not skipped
 
 - name: Check the batch's health after the rollback
   vagus_rollout:
     state: wait
-    before: "{{ _vagus_rollout_before.before }}"
-    versions: "{{ dict(vagus_rollout_nodes | zip(vagus_rollout_nodes | map('extract', _vagus_rollout_before.before.versions))) }}"
-    controller: "{{ _vagus_rollout_before.controller_version if vagus_rollout_controller else '' }}"
+    before: "{{ _vagus_rollout_baseline.before }}"
+    versions: "{{ dict(vagus_rollout_nodes | zip(vagus_rollout_nodes | map('extract', _vagus_rollout_baseline.before.versions))) }}"
+    controller: "{{ _vagus_rollout_baseline.controller_version if vagus_rollout_controller else '' }}"
     steady_s: "{{ _vagus_common_plan.vars.vagus_rollout_steady_s }}"
     timeout_s: "{{ _vagus_common_plan.vars.vagus_rollout_timeout_s }}"
-    url: "{{ hostvars[vagus_rollout_asked]._vagus_common_plan.controller.url }}"
-    token_file: "{{ hostvars[vagus_rollout_asked]._vagus_common_plan.controller.token_file }}"
-  delegate_to: "{{ vagus_rollout_asked }}"
+    url: "{{ hostvars[vagus_rollout_supervisor]._vagus_common_plan.controller.url }}"
+    token_file: "{{ hostvars[vagus_rollout_supervisor]._vagus_common_plan.controller.token_file }}"
+  delegate_to: "{{ vagus_rollout_supervisor }}"
   run_once: true
-  register: _vagus_rollout_after
+  register: _vagus_rollout_rollback_health
   ignore_errors: true
   ignore_unreachable: true
 
 - name: The rollout stops here
   ansible.builtin.fail:
     msg: >-
-      {{ _vagus_common_plan.version }} was not healthy on {{ ansible_play_batch | join(', ') }}: {{ why | join('; ') }}.
-      {{ 'Rolled back, and the fleet is as it was before.' if _vagus_rollout_after.healthy | default(false) else 'Rolled
-      back, but problems remain: ' ~ after | join('; ') ~ '.' }} Hosts upgraded before this batch keep the new release;
+      {{ _vagus_common_plan.version }} was not healthy on {{ ansible_play_batch | join(', ') }}: {{ upgrade_problems | join('; ') }}.
+      {{ 'Rolled back, and the fleet is as it was before.' if _vagus_rollout_rollback_health.healthy | default(false) else 'Rolled
+      back, but problems remain: ' ~ remaining_problems | join('; ') ~ '.' }} Hosts upgraded before this batch keep the new release;
       nothing else was changed.
   vars:
-    why: "{{ _vagus_rollout_judged.why | default([_vagus_rollout_judged.msg | default('the controller could not be asked')]) }}"
-    after: "{{ _vagus_rollout_after.why | default([_vagus_rollout_after.msg | default('the controller could not be asked')]) }}"
+    upgrade_problems: "{{ _vagus_rollout_health.why | default([_vagus_rollout_health.msg | default('the controller could not be asked')]) }}"
+    remaining_problems: >-
+      {{ _vagus_rollout_rollback_health.why
+      | default([_vagus_rollout_rollback_health.msg | default('the controller could not be asked')]) }}

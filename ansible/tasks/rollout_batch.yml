@@ -3,18 +3,18 @@
 #   vagus_rollout_services    the services to restart on this host
 #   vagus_rollout_nodes       the nodes in the batch
 #   vagus_rollout_controller  the version that the controller must report afterwards, or "" for any
-#   vagus_rollout_asked       the host of the controller that supervises the batch
+#   vagus_rollout_supervisor  the host of the controller that supervises the batch
 - name: The fleet is ready for this batch
   vagus_rollout:
     state: begin
     nodes: "{{ vagus_rollout_nodes }}"
     version: "{{ _vagus_common_plan.version }}"
     force: "{{ _vagus_common_plan.vars.vagus_rollout_force }}"
-    url: "{{ hostvars[vagus_rollout_asked]._vagus_common_plan.controller.url }}"
-    token_file: "{{ hostvars[vagus_rollout_asked]._vagus_common_plan.controller.token_file }}"
-  delegate_to: "{{ vagus_rollout_asked }}"
+    url: "{{ hostvars[vagus_rollout_supervisor]._vagus_common_plan.controller.url }}"
+    token_file: "{{ hostvars[vagus_rollout_supervisor]._vagus_common_plan.controller.token_file }}"
+  delegate_to: "{{ vagus_rollout_supervisor }}"
   run_once: true
-  register: _vagus_rollout_before
+  register: _vagus_rollout_baseline
 
 - name: The batch is upgraded
   when: not ansible_check_mode
@@ -43,23 +43,23 @@
     - name: The controller reports the batch healthy
       vagus_rollout:
         state: wait
-        before: "{{ _vagus_rollout_before.before }}"
+        before: "{{ _vagus_rollout_baseline.before }}"
         versions: "{{ dict(vagus_rollout_nodes | zip([_vagus_common_plan.version] * vagus_rollout_nodes | length)) }}"
         controller: "{{ vagus_rollout_controller }}"
         steady_s: "{{ _vagus_common_plan.vars.vagus_rollout_steady_s }}"
         # Do not wait if a host failed to switch releases: the batch cannot become healthy.
-        timeout_s: "{{ 0 if unswitched else _vagus_common_plan.vars.vagus_rollout_timeout_s }}"
-        url: "{{ hostvars[vagus_rollout_asked]._vagus_common_plan.controller.url }}"
-        token_file: "{{ hostvars[vagus_rollout_asked]._vagus_common_plan.controller.token_file }}"
+        timeout_s: "{{ 0 if failed_switches else _vagus_common_plan.vars.vagus_rollout_timeout_s }}"
+        url: "{{ hostvars[vagus_rollout_supervisor]._vagus_common_plan.controller.url }}"
+        token_file: "{{ hostvars[vagus_rollout_supervisor]._vagus_common_plan.controller.token_file }}"
       vars:
         results: "{{ ansible_play_batch | map('extract', hostvars, '_vagus_rollout_switched') }}"
-        unswitched: "{{ (results | select('failed') | list) + (results | select('unreachable') | list) }}"
-      delegate_to: "{{ vagus_rollout_asked }}"
+        failed_switches: "{{ (results | select('failed') | list) + (results | select('unreachable') | list) }}"
+      delegate_to: "{{ vagus_rollout_supervisor }}"
       run_once: true
-      register: _vagus_rollout_judged
+      register: _vagus_rollout_health
       ignore_errors: true
       ignore_unreachable: true
 
     - name: The batch is rolled back
       ansible.builtin.include_tasks: tasks/rollout_back.yml
-      when: not _vagus_rollout_judged.healthy | default(false)
+      when: not _vagus_rollout_health.healthy | default(false)

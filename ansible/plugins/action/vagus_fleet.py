@@ -286,9 +286,9 @@ def _gathered_facts(fleet: InventoryFleet, task_vars: Mapping[str, Any]) -> dict
         name: task_vars["hostvars"][name] for name in task_vars["ansible_play_hosts_all"] if name in fleet.hosts
     }
     return {
-        name: hosts.parse_facts(host_vars["_vagus_common_seen"])
+        name: hosts.parse_facts(host_vars["_vagus_common_facts"])
         for name, host_vars in vars_by_host.items()
-        if "_vagus_common_seen" in host_vars
+        if "_vagus_common_facts" in host_vars
     }
 
 

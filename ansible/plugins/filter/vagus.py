@@ -49,15 +49,15 @@ def _parse_batches(value: Any) -> Any:
 class FilterModule:
     def filters(self) -> dict[str, Any]:
         return {
-            "vagus_look": hosts.facts_command,
+            "vagus_facts_command": hosts.facts_command,
             "vagus_active": lambda result: hosts.parse_facts(result).get("active", ""),
             "vagus_target": lambda result: hosts.target(hosts.parse_facts(result)),
             "vagus_has_parts": hosts.has_parts,
             "vagus_has_wireguard": lambda result: hosts.parse_facts(result).get("wireguard") == "yes",
             "vagus_needs_restart": reload.needs_restart,
             "vagus_batches": _parse_batches,
-            "vagus_silent": _silent_nodes,
-            "vagus_hindrances": lambda fleet, plans: readiness.rotation_blockers(
+            "vagus_silent_nodes": _silent_nodes,
+            "vagus_rotation_blockers": lambda fleet, plans: readiness.rotation_blockers(
                 _parse_json(fleet), json.loads(plans["stdout"])
             ),
             "vagus_tailscale": _check_tailscale,

@@ -27,8 +27,8 @@ def required_changes(
     other nodes' addresses and prefixes.
 
     In the result, `set` holds the `tailscale set` arguments that fix what can be fixed on this machine, and `missing`
-    describes those fixes. `manual_steps` lists the steps that only an operator can take. `wrong`, if present, reports
-    addresses that must not be assigned to this machine.
+    describes those fixes. `manual_steps` lists the steps that only an operator can take. `errors`, if present,
+    reports addresses that must not be assigned to this machine.
     """
     state = status.get("BackendState", "")
     if state != "Running":
@@ -40,7 +40,7 @@ def required_changes(
         message = state_messages.get(
             state, f"is not running: its state is {state or 'nothing'}; systemctl status tailscaled"
         )
-        return {"set": [], "missing": [], "person": [f"Tailscale {message}"]}
+        return {"set": [], "missing": [], "manual_steps": [f"Tailscale {message}"]}
     wanted = [ip_network(text) for text in (*addresses, *prefixes)]
     advertised = tuple(ip_network(text) for text in prefs.get("AdvertiseRoutes") or ())
     approved = tuple(ip_network(text) for text in (status.get("Self") or {}).get("AllowedIPs") or ())
@@ -75,10 +75,10 @@ def required_changes(
             f"once it is advertised, approve {_format_networks(lacking)} in the admin console, in headscale, or by "
             "autoApprovers in the policy"
         )
-    result = {"set": arguments, "missing": missing, "person": manual_steps}
+    result = {"set": arguments, "missing": missing, "manual_steps": manual_steps}
     if foreign := unassigned(own, map(ip_network, addresses)):
         assigned = ", ".join(str(network[0]) for network in approved if in_tailscale_range(network))
-        result["wrong"] = [
+        result["errors"] = [
             f"vagus_service_addresses: {_format_networks(foreign)} is not this node's Tailscale address, "
             f"which is {assigned}"
         ]

@@ -324,7 +324,7 @@ def test_unreachable_host_error_points_out_misspelled_variable(tmp_path: Path) -
         "unreachable": True,
         "msg": "Task failed: Failed to connect to the host via ssh: no such name: austin",
     }
-    errors = action_problems(control, "check", registered={"austin": {"_vagus_common_seen": host_result}})
+    errors = action_problems(control, "check", registered={"austin": {"_vagus_common_facts": host_result}})
     [error] = [problem for problem in errors if problem.startswith("austin: cannot be reached")]
     assert (
         f"reached: no such name: austin; ansible-host has no effect: write ansible_host. {wording.BRING_BACK}" in error

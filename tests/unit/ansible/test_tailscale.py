@@ -18,7 +18,7 @@ from vagus_inventory import fleet, readiness, reload, settings, tailscale
 RUNNING = {"BackendState": "Running", "Self": {"AllowedIPs": ["100.64.0.1/32", "10.99.0.1/32"]}}
 GOOD_PREFS = {"AdvertiseRoutes": ["10.99.0.1/32"], "RouteAll": True, "NetfilterMode": 2}
 OWN_ROUTES = ["10.99.0.1/32"]
-NO_CHANGES: dict[str, list[str]] = {"set": [], "missing": [], "person": []}
+NO_CHANGES: dict[str, list[str]] = {"set": [], "missing": [], "manual_steps": []}
 
 
 def test_correctly_configured_tailscale_needs_no_changes() -> None:
@@ -30,7 +30,7 @@ def test_existing_advertised_routes_are_kept_when_adding_ours() -> None:
         GOOD_PREFS | {"AdvertiseRoutes": ["192.168.1.0/24"]}, RUNNING, OWN_ROUTES, ["192.168.30.0/24"]
     )
     assert result["set"] == ["--advertise-routes=192.168.1.0/24,10.99.0.1/32,192.168.30.0/24"]
-    assert "approve 10.99.0.1/32, 192.168.30.0/24" in result["person"][0]
+    assert "approve 10.99.0.1/32, 192.168.30.0/24" in result["manual_steps"][0]
 
 
 def test_accept_routes_is_turned_on_when_disabled() -> None:
@@ -44,15 +44,15 @@ def test_operator_is_asked_to_approve_unapproved_routes() -> None:
         GOOD_PREFS, {"BackendState": "Running", "Self": {"AllowedIPs": ["100.64.0.1/32"]}}, OWN_ROUTES, []
     )
     assert result["set"] == []
-    assert result["person"][0].startswith("approve 10.99.0.1/32: in the admin console under Machines")
-    assert "headscale" in result["person"][0]
+    assert result["manual_steps"][0].startswith("approve 10.99.0.1/32: in the admin console under Machines")
+    assert "headscale" in result["manual_steps"][0]
 
 
 def test_headscale_approval_command_includes_already_approved_routes() -> None:
     """Headscale's approval command replaces the whole list of approved routes."""
     prefs = GOOD_PREFS | {"AdvertiseRoutes": ["192.168.1.0/24", "172.16.0.0/12", "10.99.0.1/32"]}
     status = {"BackendState": "Running", "Self": {"AllowedIPs": ["100.64.0.1/32", "192.168.1.0/24"]}}
-    [instruction] = tailscale.required_changes(prefs, status, OWN_ROUTES, [])["person"]
+    [instruction] = tailscale.required_changes(prefs, status, OWN_ROUTES, [])["manual_steps"]
     assert instruction.startswith("approve 10.99.0.1/32: ")
     assert "--routes 192.168.1.0/24,10.99.0.1/32`" in instruction
 
@@ -66,14 +66,14 @@ def test_fleet_using_tailscale_addresses_needs_no_route_settings() -> None:
 
 
 def test_another_machines_tailscale_address_is_refused() -> None:
-    [error] = tailscale.required_changes(GOOD_PREFS, RUNNING, ["100.64.0.9/32"], [])["wrong"]
+    [error] = tailscale.required_changes(GOOD_PREFS, RUNNING, ["100.64.0.9/32"], [])["errors"]
     assert "100.64.0.9/32 is not this node's Tailscale address, which is 100.64.0.1" in error
 
 
 def test_tailscale_firewall_conflict_is_reported_without_changing_its_mode() -> None:
     result = tailscale.required_changes(GOOD_PREFS, RUNNING, ["100.64.0.1/32"], [])
     assert result["set"] == []
-    assert "vagus_cluster_manage" in result["person"][0]
+    assert "vagus_cluster_manage" in result["manual_steps"][0]
     lifted = {"BackendState": "Running", "Self": {"CapMap": {"disable-linux-cgnat-drop-rule": None}}}
     assert tailscale.required_changes(GOOD_PREFS, lifted, ["100.64.0.1/32"], []) == NO_CHANGES
     assert tailscale.required_changes(GOOD_PREFS | {"NetfilterMode": 1}, RUNNING, ["100.64.0.1/32"], []) == NO_CHANGES
@@ -99,7 +99,7 @@ def test_only_shipped_inventory_uses_tailscale_addresses_and_manages_cluster() -
 )
 def test_no_options_are_set_while_tailscale_is_not_running(state: str, expected: str) -> None:
     assert tailscale.required_changes({}, {"BackendState": state}, OWN_ROUTES, []) == NO_CHANGES | {
-        "person": [expected]
+        "manual_steps": [expected]
     }
 
 

@@ -22,8 +22,8 @@
 
 - name: The addresses to protect are this node's own
   ansible.builtin.fail:
-    msg: "{{ _vagus_agent_tailscale.wrong | join('; ') }}"
-  when: _vagus_agent_tailscale.wrong is defined
+    msg: "{{ _vagus_agent_tailscale.errors | join('; ') }}"
+  when: _vagus_agent_tailscale.errors is defined
 
 - name: Tailscale is configured, if allowed
   ansible.builtin.command:
@@ -42,5 +42,5 @@
 
 - name: Show the manual steps
   ansible.builtin.debug:
-    msg: "{{ _vagus_agent_tailscale.person }}"
-  when: _vagus_agent_tailscale.person | length > 0
+    msg: "{{ _vagus_agent_tailscale.manual_steps }}"
+  when: _vagus_agent_tailscale.manual_steps | length > 0

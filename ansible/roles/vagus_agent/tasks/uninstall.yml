@@ -17,11 +17,11 @@
 
 - name: Tailscale no longer advertises the fleet's routes, if allowed
   ansible.builtin.command:
-    argv: [tailscale, set, "{{ _vagus_agent_withdrawn }}"]
+    argv: [tailscale, set, "{{ _vagus_agent_withdraw_argument }}"]
   vars:
-    _vagus_agent_withdrawn: >-
+    _vagus_agent_withdraw_argument: >-
       {{ _vagus_agent_prefs | vagus_tailscale_without(_vagus_common_plan.node.addresses, _vagus_common_plan.node.prefixes) }}
   changed_when: true
   when:
     - _vagus_agent_prefs is not skipped
-    - _vagus_agent_withdrawn != ''
+    - _vagus_agent_withdraw_argument != ''

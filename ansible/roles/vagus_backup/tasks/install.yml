@@ -10,7 +10,7 @@
 
 - name: The kernel has WireGuard, or wireguard-go is allowed
   ansible.builtin.assert:
-    that: _vagus_common_seen | vagus_has_wireguard or _vagus_common_plan.vars.vagus_backup_userspace
+    that: _vagus_common_facts | vagus_has_wireguard or _vagus_common_plan.vars.vagus_backup_userspace
     fail_msg: >-
       The kernel has no WireGuard, and vagus_backup_userspace is false: load the module, or set it to true to use
       wireguard-go
@@ -22,4 +22,4 @@
     tasks_from: packages
   vars:
     vagus_common_packages: [wireguard-go]
-  when: not _vagus_common_seen | vagus_has_wireguard
+  when: not _vagus_common_facts | vagus_has_wireguard

@@ -8,6 +8,6 @@
 - name: Install
   ansible.builtin.import_tasks: install.yml
 
-- name: The broker has its users, settings and unit, and runs
+- name: The broker is configured and running
   vagus_apply:
     role: broker

@@ -3,9 +3,9 @@
 - name: Read the release's version
   ansible.builtin.set_fact:
     _vagus_common_version: "{{ _vagus_common_plan.version }}"
-    _vagus_common_target: "{{ _vagus_common_seen | vagus_target }}"
+    _vagus_common_target: "{{ _vagus_common_facts | vagus_target }}"
 
-- name: List the installed releases
+- name: Read the release's installation record
   ansible.builtin.slurp:
     src: /opt/vagus/releases/{{ _vagus_common_version }}/vagus-release.json
   register: _vagus_common_record
@@ -30,7 +30,7 @@
         suffix: .vagus
       delegate_to: localhost
       become: false
-      register: _vagus_common_packed
+      register: _vagus_common_archive_dir
       changed_when: false
 
     - name: Pack the files that this host needs
@@ -38,7 +38,7 @@
         argv:
           - tar
           - --create
-          - --file={{ _vagus_common_packed.path }}/release.tar
+          - --file={{ _vagus_common_archive_dir.path }}/release.tar
           - --directory={{ _vagus_common_plan.release_dir }}
           - --owner=root
           - --group=root
@@ -65,7 +65,7 @@
 
     - name: Unpack the release
       ansible.builtin.unarchive:
-        src: "{{ _vagus_common_packed.path }}/release.tar"
+        src: "{{ _vagus_common_archive_dir.path }}/release.tar"
         dest: /opt/vagus/incoming
         owner: root
         group: root
@@ -80,7 +80,7 @@
       register: _vagus_common_installed
       changed_when: (_vagus_common_installed.stdout | from_json).changed
 
-    - name: The release switcher is installed
+    - name: The release installer is copied to /opt/vagus
       ansible.builtin.copy:
         src: "{{ _vagus_common_plan.release_dir }}/install-release"
         dest: /opt/vagus/install-release
@@ -96,11 +96,11 @@
 
     - name: Remove the archive
       ansible.builtin.file:
-        path: "{{ _vagus_common_packed.path }}"
+        path: "{{ _vagus_common_archive_dir.path }}"
         state: absent
       delegate_to: localhost
       become: false
-      when: _vagus_common_packed.path is defined
+      when: _vagus_common_archive_dir.path is defined
       changed_when: false
 
 - name: The release is active

@@ -4,13 +4,13 @@
 - name: Check what is installed
   ansible.builtin.command: # noqa: command-instead-of-module
     argv: [dpkg-query, --show, "--showformat=${db:Status-Abbrev}${Package}\\n"]
-  register: _vagus_common_before
+  register: _vagus_common_packages_before
   changed_when: false
   check_mode: false
 
 - name: Missing packages are installed
   vars:
-    missing: "{{ vagus_common_packages | reject('in', _vagus_common_before.stdout_lines | map('regex_replace', '^ii +', '')) }}"
+    missing: "{{ vagus_common_packages | reject('in', _vagus_common_packages_before.stdout_lines | map('regex_replace', '^ii +', '')) }}"
   when: missing | length > 0
   block:
     - name: Show the packages that would be installed
@@ -28,7 +28,7 @@
     - name: List the packages after installing
       ansible.builtin.command: # noqa: command-instead-of-module
         argv: [dpkg-query, --show, "--showformat=${db:Status-Abbrev}${Package}\\n"]
-      register: _vagus_common_after
+      register: _vagus_common_packages_after
       changed_when: false
       check_mode: false
 
@@ -44,10 +44,10 @@
     - name: The newly installed packages are recorded
       ansible.builtin.command:
         argv: [tee, --append, /etc/vagus/packages]
-        stdin: "{{ came | map('regex_replace', '^ii +', '') | join('\n') }}"
+        stdin: "{{ new_packages | map('regex_replace', '^ii +', '') | join('\n') }}"
       vars:
-        came: "{{ _vagus_common_after.stdout_lines | difference(_vagus_common_before.stdout_lines) | select('match', 'ii ') }}"
+        new_packages: "{{ _vagus_common_packages_after.stdout_lines | difference(_vagus_common_packages_before.stdout_lines) | select('match', 'ii ') }}"
       changed_when: true
       when:
-        - came | length > 0
+        - new_packages | length > 0
         - not ansible_check_mode

@@ -1,7 +1,7 @@
 ---
 - name: Inspect every host
-  ansible.builtin.raw: "{{ vagus_python | default('') | vagus_look }}"
-  register: _vagus_common_seen
+  ansible.builtin.raw: "{{ vagus_python | default('') | vagus_facts_command }}"
+  register: _vagus_common_facts
   changed_when: false
   failed_when: false
   ignore_unreachable: true

@@ -4,7 +4,7 @@
     name: vagus_common
     rolespec_validate: false
 
-- name: Nodes that join by a line find the release
+- name: The release is available to nodes that use a join line
   ansible.builtin.include_tasks: joining.yml
   when: _vagus_common_plan.controller.join is defined
 

@@ -8,19 +8,19 @@
       - nodes
       - --json
   register: _vagus_controller_nodes
-  until: _vagus_controller_nodes | vagus_silent(_vagus_controller_wanted) | length == 0
+  until: _vagus_controller_nodes | vagus_silent_nodes(_vagus_controller_expected_nodes) | length == 0
   retries: 30
   delay: 2
   changed_when: false
   failed_when: false
-  vars: &wanted
-    _vagus_controller_wanted: >-
+  vars: &expected_nodes
+    _vagus_controller_expected_nodes: >-
       {{ groups.vagus_nodes | map('extract', hostvars) | selectattr('_vagus_common_plan', 'defined')
       | map(attribute='_vagus_common_plan') | selectattr('node', 'defined') | map(attribute='node.name') | list }}
 
 - name: No node is silent
   ansible.builtin.assert:
-    that: _vagus_controller_nodes | vagus_silent(_vagus_controller_wanted) | length == 0
-    fail_msg: "{{ _vagus_controller_nodes | vagus_silent(_vagus_controller_wanted) | join('; ') }}"
+    that: _vagus_controller_nodes | vagus_silent_nodes(_vagus_controller_expected_nodes) | length == 0
+    fail_msg: "{{ _vagus_controller_nodes | vagus_silent_nodes(_vagus_controller_expected_nodes) | join('; ') }}"
     quiet: true
-  vars: *wanted
+  vars: *expected_nodes

@@ -25,8 +25,8 @@
 
 - name: No plan, failover or pause is active
   ansible.builtin.assert:
-    that: _vagus_controller_hindrances | length == 0 or _vagus_common_plan.vars.vagus_rotate_force
-    fail_msg: "{{ _vagus_controller_hindrances | join('; ') }}. Wait, or pass -e vagus_rotate_force=true"
+    that: _vagus_controller_blockers | length == 0 or _vagus_common_plan.vars.vagus_rotate_force
+    fail_msg: "{{ _vagus_controller_blockers | join('; ') }}. Wait, or pass -e vagus_rotate_force=true"
     quiet: true
   vars:
-    _vagus_controller_hindrances: "{{ _vagus_controller_fleet | vagus_hindrances(_vagus_controller_plans) }}"
+    _vagus_controller_blockers: "{{ _vagus_controller_fleet | vagus_rotation_blockers(_vagus_controller_plans) }}"
