@@ -48,7 +48,7 @@ class DemoFleet:
         self._processes: list[subprocess.Popen[bytes]] = []
 
     def start(self) -> None:
-        """Start the fleet and wait until every node reports and every link is proven. Raises Failed."""
+        """Start the fleet and wait until every node reports and every link is proven. Raises StartupError."""
         if not self.obstacle:
             self.networks = Networks(self.nodes)
         mqtt, http = _free_ports(2)

@@ -130,7 +130,7 @@ class InstallRun:
             self.system.call("systemctl", "reset-failed", unit)
 
     def validate(self, program: str, path: str, settings: str) -> None:
-        """Check new settings with the active release before they replace the current file. Raises Failed."""
+        """Check new settings with the active release before they replace the current file. Raises InstallError."""
         if self.check or settings == self.system.read(path):
             return
         with tempfile.TemporaryDirectory(prefix="vagus-") as folder:

@@ -54,7 +54,7 @@ subjectAltName = {names}
 
 
 def require(hosts: Iterable[str] = ()) -> None:
-    """Raise Failed unless openssl is installed and all `hosts` are valid certificate names."""
+    """Raise InstallError unless openssl is installed and all `hosts` are valid certificate names."""
     for host in hosts:
         if not is_host(host.removeprefix("*.")):
             raise InstallError(f"{host!r} is neither an address nor a host name")

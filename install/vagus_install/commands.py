@@ -1,6 +1,6 @@
 """Implements `vagus-agent setup`, `discover` and `uninstall`, and `vagus-controller uninstall`.
 
-Each command may raise Failed or OSError.
+Each command may raise InstallError or OSError.
 """
 
 from __future__ import annotations

@@ -96,7 +96,7 @@ def main(parameters: Mapping[str, Any]) -> int:
 
 
 def preflight(system: LocalSystem, confirm: consent.Confirm) -> None:
-    """Check that this machine can become a node, before anything is changed. Raises Failed."""
+    """Check that this machine can become a node, before anything is changed. Raises InstallError."""
     system.require_root_and_systemd()
     if PARAMETERS["keep"] and not survey.addresses(system).get(survey.TAILSCALE_INTERFACE):
         raise InstallError(

@@ -106,7 +106,7 @@ def _record_kubeadm_drop_in(run: InstallRun, facts: HostFacts) -> None:
 
 
 def current_spec(system: LocalSystem) -> NodeSpec:
-    """Return the node description for the existing agent.toml. Raises Failed if there is none."""
+    """Return the node description for the existing agent.toml. Raises InstallError if there is none."""
     text = system.read(AGENT_TOML)
     if text is None:
         raise InstallError(f"nothing was changed: {AGENT_TOML} does not exist; see docs/install.md#install-by-hand")

@@ -48,7 +48,7 @@ class LocalSystem:
             return subprocess.CompletedProcess(command, 127, "", str(error))
 
     def run(self, *command: str) -> str:
-        """Run a command and return its output. Raises Failed if the command fails."""
+        """Run a command and return its output. Raises InstallError if the command fails."""
         result = self.call(*command)
         if result.returncode != 0:
             raise InstallError(f"{' '.join(command)} failed: {(result.stderr or result.stdout).strip()}")

@@ -35,7 +35,7 @@ def format_line(key: str, value: object) -> str:
 def set_values(text: str, table: str, values: Mapping[str, object]) -> str:
     """Return `text` with `values` set in `table`, where "" means the top level.
 
-    A value of None removes its key. Raises Failed.
+    A value of None removes its key. Raises InstallError.
     """
     for key, value in values.items():
         wanted = tomllib.loads(text)

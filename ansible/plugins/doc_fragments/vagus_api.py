@@ -7,11 +7,11 @@ class ModuleDocFragment:
     DOCUMENTATION = r"""
 options:
   url:
-    description: Where the controller listens.
+    description: The URL of the controller's API.
     type: str
     default: http://127.0.0.1:8118
   token_file:
-    description: The file with the controller's API token, on the controller's host.
+    description: The path of the API token file on the controller's host.
     type: path
     default: /var/lib/vagus-controller/token
 """

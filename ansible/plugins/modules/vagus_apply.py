@@ -4,24 +4,25 @@ from __future__ import annotations
 
 DOCUMENTATION = """
 module: vagus_apply
-short_description: Gives a host the users, files and units of one role, or removes them
+short_description: Install or remove the users, files and systemd units of one vagus role
 description:
-  - Needs the host's plan in C(_vagus_common_plan). Supports C(--check) and C(--diff), which shows no secret.
+  - Requires the host's plan in C(_vagus_common_plan).
+  - Supports C(--check) and C(--diff). Diffs never show secrets.
 options:
   role:
-    description: C(all) removes what is left of vagus.
+    description: The role to install or remove. Use C(all) with C(state=absent) to remove all remaining vagus files.
     choices: [node, controller, broker, all]
     required: true
   state:
-    description: Whether the host has the role.
+    description: Whether the role is installed or removed.
     choices: [present, absent]
     default: present
   restart:
-    description: Restart its service even if no file changes.
+    description: Restart the role's service even if no file changes.
     type: bool
     default: false
   reloads:
-    description: A reload is enough for its new settings.
+    description: Apply changed settings by reloading the service instead of restarting it.
     type: bool
     default: false
 """

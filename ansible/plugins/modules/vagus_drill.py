@@ -5,26 +5,26 @@ from __future__ import annotations
 
 DOCUMENTATION = r"""
 module: vagus_drill
-short_description: Drill a pair, a site or a whole vagus fleet
+short_description: Run a failover drill on a pair, a site or a whole vagus fleet
 description:
   - Runs on the controller's host, starts a drill through its REST API, and waits for it to finish.
-  - It fails when the drill is refused, stopped, or a pair did not fail over and back.
+  - Fails if the drill is rejected or stopped, or if a pair does not fail over and back.
 options:
   scope:
-    description: What to drill.
+    description: Whether to drill one pair, one site or the whole fleet.
     type: str
     choices: [pair, site, fleet]
     required: true
   target:
-    description: The pair, as a--b, or the site.
+    description: The name of the pair (such as C(a--b)) or of the site.
     type: str
     default: ""
   reason:
-    description: Kept in the ledger.
+    description: The reason for the drill, which is recorded in the ledger.
     type: str
     default: ""
   timeout_s:
-    description: How long to wait for the drill. The drill itself continues after a timeout.
+    description: The number of seconds to wait for the drill. The drill itself continues after a timeout.
     type: float
     default: 1800
 extends_documentation_fragment: vagus_api
@@ -32,7 +32,7 @@ author: the vagus engineers
 """
 
 RETURN = r"""
-told: {description: A line for each pair, returned: always, type: list}
+told: {description: One result line for each pair, returned: always, type: list}
 drill: {description: The drill as the API returns it, returned: always, type: dict}
 """
 

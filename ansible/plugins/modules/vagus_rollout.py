@@ -9,8 +9,8 @@ short_description: Ask a vagus controller whether a rollout can continue
 description:
   - Runs on the controller's host and queries its REST API.
   - C(begin) fails while the fleet is not ready for an upgrade. It returns RV(before), the baseline for C(wait).
-  - C(wait) polls until the nodes are healthy on their versions and nothing in the fleet is worse than before. It does
-    not fail when they are not, so that the play can roll back; see RV(healthy) and RV(why).
+  - C(wait) polls until the nodes run the expected versions and are healthy, and the fleet has no new problems. It
+    does not fail if they stay unhealthy, so that the play can roll back. Check RV(healthy) and RV(why).
 options:
   state:
     description: The step to run.
@@ -18,7 +18,7 @@ options:
     choices: [begin, wait]
     required: true
   nodes:
-    description: The nodes to upgrade, by their names in vagus.
+    description: The vagus names of the nodes to upgrade.
     type: list
     elements: str
     default: []
@@ -36,7 +36,7 @@ options:
     type: str
     default: ""
   versions:
-    description: With C(wait), node to version.
+    description: With C(wait), a mapping from each node's name to the version that it must run.
     type: dict
     default: {}
   controller:
@@ -44,7 +44,7 @@ options:
     type: str
     default: ""
   before:
-    description: With C(wait), what C(begin) returned. Without it, only the nodes themselves are checked.
+    description: With C(wait), the baseline that C(begin) returned. Without a baseline, only the nodes are checked.
     type: dict
     default: {}
   force:
@@ -52,15 +52,15 @@ options:
     type: str
     default: ""
   note:
-    description: Whether that reason is noted on every open incident.
+    description: Whether to add the O(force) reason as a note to every open incident.
     type: bool
     default: false
   steady_s:
-    description: How long the fleet must stay healthy.
+    description: With C(wait), the number of seconds for which the fleet must stay healthy.
     type: float
     default: 30
   timeout_s:
-    description: How long it may take to become healthy.
+    description: With C(wait), the number of seconds that the fleet may take to become healthy.
     type: float
     default: 180
 extends_documentation_fragment: vagus_api
@@ -68,13 +68,13 @@ author: the vagus engineers
 """
 
 RETURN = r"""
-before: {description: The state of the fleet, returned: state=begin, type: dict}
-outdated: {description: "Nodes that run another version, in their order", returned: state=begin, type: list}
+before: {description: The fleet's state before the upgrade, returned: state=begin, type: dict}
+outdated: {description: "The nodes that run another version, in upgrade order", returned: state=begin, type: list}
 controller_version: {description: The controller's version, returned: state=begin, type: str}
 forced: {description: The problems that force overrode, returned: state=begin, type: list}
 healthy: {description: Whether the fleet became healthy, returned: state=wait, type: bool}
 why: {description: The remaining problems, returned: state=wait, type: list}
-waited_s: {description: How long it took, returned: state=wait, type: float}
+waited_s: {description: The number of seconds spent waiting, returned: state=wait, type: float}
 """
 
 import time
