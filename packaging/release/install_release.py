@@ -17,6 +17,23 @@ release's directory, and they are restored as needed when that release is activa
 
 This program uses only the standard library and no network. It verifies all required files before it changes anything.
 It must parse on Python 3.7 and newer, so that it can report an interpreter that is too old.
+
+It is deliberately one file, which a release ships unchanged as `install-release`. It runs before any vagus package is
+installed, copies itself to ROOT, and is imported on its own by the join script. The sections are:
+
+    1. This node's platform             Detects the architecture, Python and glibc.
+    2. Release directories              Reads a release and verifies its files.
+    3. Installed releases               Manages ROOT, its records and its links.
+    4. Virtual environments             Installs wheels and checks that the programs start.
+    5. Settings and services            Saves and restores settings, updates units and restarts services.
+    6. The release offered to nodes     Keeps a controller's copy of the release up to date.
+    7. Actions                          Combines the above to install, activate, roll back and remove.
+    8. Command line                     Parses the options and prints the result.
+    9. Processes and files              Runs commands and writes files atomically.
+
+Other releases depend on the options and the JSON output. Their join scripts (vagus_install/line.py) also use
+`this_node`, `Release` (`version`, `check_node`, `missing`), `Tree.parts`, `DEFAULT_ROOT` and `Refused`, so do not
+rename these.
 """
 
 from __future__ import annotations
@@ -75,6 +92,63 @@ class Refused(Exception):
     """An operation was refused or has failed. The message is shown to the user."""
 
 
+# --- 1. This node's platform -----------------------------------------------------------------------------------------
+
+
+class NodePlatform(NamedTuple):
+    platform: str
+    python: str
+    # The glibc version, or () if the system uses another C library.
+    glibc: tuple[int, ...]
+
+    @property
+    def target(self) -> str:
+        return f"{self.platform}-cp{self.python.replace('.', '')}"
+
+
+def this_node() -> NodePlatform:
+    if sys.version_info < MIN_PYTHON:
+        raise Refused(
+            f"{sys.executable} is Python {platform.python_version()}; vagus needs {_dotted(MIN_PYTHON)} or newer, "
+            "as in Debian 12 and Raspberry Pi OS 12"
+        )
+    if sys.implementation.name != "cpython":
+        raise Refused(f"{sys.executable} is {sys.implementation.name}; vagus needs CPython")
+    try:
+        import venv  # noqa: F401
+    except ImportError:
+        raise Refused(f"{sys.executable} has no venv module: apt-get install python3-venv") from None
+    name, version = platform.libc_ver()
+    glibc = tuple(int(part) for part in version.split(".") if part.isdigit()) if name == "glibc" else ()
+    bits = 64 if sys.maxsize > 2**32 else 32
+    return NodePlatform(platform_of(os.uname().machine, bits), _dotted(sys.version_info[:2]), glibc)
+
+
+def platform_of(machine: str, bits: int) -> str:
+    """Return the wheel platform for this machine.
+
+    Many Pis run a 32-bit system on a 64-bit kernel, which reports the machine as aarch64.
+    """
+    if bits == 64 and machine in ("x86_64", "aarch64"):
+        return machine
+    if bits == 32 and machine in ("armv7l", "armv8l", "aarch64"):
+        return "armv7l"
+    if machine == "armv6l":
+        raise Refused("this is an ARMv6 processor (Pi 1, Pi Zero): vagus needs ARMv7 or newer")
+    raise Refused(f"{machine} ({bits}-bit) is not supported: vagus runs on x86_64, aarch64 and armv7l")
+
+
+def _dotted(version: Sequence[int]) -> str:
+    return ".".join(map(str, version))
+
+
+def _minor(python: str) -> int:
+    return int(python.split(".")[1])
+
+
+# --- 2. Release directories ------------------------------------------------------------------------------------------
+
+
 class Requirement(NamedTuple):
     """One line of a lock file.
 
@@ -92,58 +166,6 @@ class Requirement(NamedTuple):
     @property
     def line(self) -> str:
         return f"{self.name}=={self.version} --hash=sha256:{self.sha256}"
-
-
-# --- release contents ------------------------------------------------------------------------------------------------
-
-
-def platform_of(machine: str, bits: int) -> str:
-    """Return the wheel platform for this machine.
-
-    Many Pis run a 32-bit system on a 64-bit kernel, which reports the machine as aarch64.
-    """
-    if bits == 64 and machine in ("x86_64", "aarch64"):
-        return machine
-    if bits == 32 and machine in ("armv7l", "armv8l", "aarch64"):
-        return "armv7l"
-    if machine == "armv6l":
-        raise Refused("this is an ARMv6 processor (Pi 1, Pi Zero): vagus needs ARMv7 or newer")
-    raise Refused(f"{machine} ({bits}-bit) is not supported: vagus runs on x86_64, aarch64 and armv7l")
-
-
-def read_sums(text: str) -> dict[str, str]:
-    """Parse SHA256SUMS into a mapping from file name to hash."""
-    sums = {}
-    for number, line in enumerate(text.splitlines(), 1):
-        match = _SUMS_LINE.fullmatch(line)
-        if match is None or match[2].startswith("/") or ".." in match[2].split("/"):
-            raise Refused(f"SHA256SUMS line {number} is corrupt: copy the release again")
-        sums[match[2]] = match[1]
-    return sums
-
-
-def read_lock(text: str, name: str) -> list[Requirement]:
-    requirements = []
-    for number, line in enumerate(text.splitlines(), 1):
-        if line and not line.startswith("#"):
-            match = _LOCK_LINE.fullmatch(line)
-            if match is None:
-                raise Refused(f"{name} line {number} is corrupt: copy the release again")
-            build = (match[6] or "").strip(" ()")
-            requirements.append(Requirement(match[1], match[2], match[3], tuple(match[4].split()), match[5], build))
-    return requirements
-
-
-def versions_to_keep(serials: dict[str, int], needed: Sequence[str | None], keep: int) -> list[str]:
-    """Return the versions to keep: all `needed` ones, plus the most recently installed until there are `keep`.
-
-    `serials` maps each complete release to its installation sequence number.
-    """
-    versions = list(dict.fromkeys(version for version in needed if version is not None))
-    for version in sorted(serials, key=lambda name: -serials[name]):
-        if version not in versions and len(versions) < keep:
-            versions.append(version)
-    return versions
 
 
 class Release:
@@ -243,39 +265,50 @@ class Release:
             raise Refused(f"{self.folder / name} does not match SHA256SUMS: it is corrupt or was tampered with")
 
 
-# --- this node's platform --------------------------------------------------------------------------------------------
+def read_sums(text: str) -> dict[str, str]:
+    """Parse SHA256SUMS into a mapping from file name to hash."""
+    sums = {}
+    for number, line in enumerate(text.splitlines(), 1):
+        match = _SUMS_LINE.fullmatch(line)
+        if match is None or match[2].startswith("/") or ".." in match[2].split("/"):
+            raise Refused(f"SHA256SUMS line {number} is corrupt: copy the release again")
+        sums[match[2]] = match[1]
+    return sums
 
 
-class NodePlatform(NamedTuple):
-    platform: str
-    python: str
-    # The glibc version, or () if the system uses another C library.
-    glibc: tuple[int, ...]
+def read_lock(text: str, name: str) -> list[Requirement]:
+    requirements = []
+    for number, line in enumerate(text.splitlines(), 1):
+        if line and not line.startswith("#"):
+            match = _LOCK_LINE.fullmatch(line)
+            if match is None:
+                raise Refused(f"{name} line {number} is corrupt: copy the release again")
+            build = (match[6] or "").strip(" ()")
+            requirements.append(Requirement(match[1], match[2], match[3], tuple(match[4].split()), match[5], build))
+    return requirements
 
-    @property
-    def target(self) -> str:
-        return f"{self.platform}-cp{self.python.replace('.', '')}"
 
-
-def this_node() -> NodePlatform:
-    if sys.version_info < MIN_PYTHON:
-        raise Refused(
-            f"{sys.executable} is Python {platform.python_version()}; vagus needs {_dotted(MIN_PYTHON)} or newer, "
-            "as in Debian 12 and Raspberry Pi OS 12"
-        )
-    if sys.implementation.name != "cpython":
-        raise Refused(f"{sys.executable} is {sys.implementation.name}; vagus needs CPython")
+def _try_load_release(folder: Path) -> Release | None:
     try:
-        import venv  # noqa: F401
-    except ImportError:
-        raise Refused(f"{sys.executable} has no venv module: apt-get install python3-venv") from None
-    name, version = platform.libc_ver()
-    glibc = tuple(int(part) for part in version.split(".") if part.isdigit()) if name == "glibc" else ()
-    bits = 64 if sys.maxsize > 2**32 else 32
-    return NodePlatform(platform_of(os.uname().machine, bits), _dotted(sys.version_info[:2]), glibc)
+        return Release(folder)
+    except Refused:
+        return None
 
 
-# --- installed releases ----------------------------------------------------------------------------------------------
+def _decode_ascii(content: bytes, name: str) -> str:
+    try:
+        return content.decode("ascii")
+    except UnicodeDecodeError:
+        raise Refused(f"{name} is corrupt: copy the release again") from None
+
+
+def _check_version(version: str) -> str:
+    if not _VERSION.fullmatch(version):
+        raise Refused(f"{version!r} is not a valid version")
+    return version
+
+
+# --- 3. Installed releases -------------------------------------------------------------------------------------------
 
 
 class Tree:
@@ -395,6 +428,162 @@ class Tree:
             (self.path(version) / RECORD).unlink()
             _sync_folder(self.path(version))
         shutil.rmtree(self.path(version))
+
+
+def versions_to_keep(serials: dict[str, int], needed: Sequence[str | None], keep: int) -> list[str]:
+    """Return the versions to keep: all `needed` ones, plus the most recently installed until there are `keep`.
+
+    `serials` maps each complete release to its installation sequence number.
+    """
+    versions = list(dict.fromkeys(version for version in needed if version is not None))
+    for version in sorted(serials, key=lambda name: -serials[name]):
+        if version not in versions and len(versions) < keep:
+            versions.append(version)
+    return versions
+
+
+@contextlib.contextmanager
+def _locked(root: Path, *, read_only: bool) -> Iterator[None]:
+    """Lock ROOT against other installers. The lock is on the directory itself and ends with this process."""
+    if read_only and not root.is_dir():
+        yield
+        return
+    if not read_only:
+        root.mkdir(parents=True, exist_ok=True)
+        if not os.access(root, os.W_OK):
+            raise Refused(f"{root} is not writable: run this as root")
+    folder = os.open(root, os.O_RDONLY)
+    try:
+        try:
+            fcntl.flock(folder, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise Refused(f"another install-release is running in {root}") from None
+        yield
+    finally:
+        os.close(folder)
+
+
+# --- 4. Virtual environments -----------------------------------------------------------------------------------------
+
+
+def create_venv(tree: Tree, version: str, wheels: dict[Requirement, Path], parts: Sequence[str]) -> None:
+    """Create the virtual environment for `version`, deleting anything that an earlier run left there."""
+    import venv
+
+    folder = tree.path(version)
+    if version == tree.active:
+        (tree.root / "parts").touch()
+        _replace(tree.root / "parts", " ".join(parts).encode(), (tree.root / "parts").stat())
+    if folder.exists():
+        tree.clear(version)
+    folder.parent.mkdir(parents=True, exist_ok=True)
+    _check_disk_space(folder.parent, wheels.values(), _DISK_SPACE_FACTOR)
+    try:
+        venv.EnvBuilder(symlinks=True).create(folder)
+        install_wheels(tree, version, wheels, parts)
+    except OSError as error:
+        raise Refused(
+            f"{error.filename or folder}: {error.strerror}; run this again to finish installing {version}"
+        ) from None
+
+
+def install_wheels(tree: Tree, version: str, wheels: dict[Requirement, Path], parts: Sequence[str]) -> None:
+    """Install `wheels` into the environment and check that the release starts. Installed packages are kept.
+
+    pip runs with --no-deps, because the lock lists all dependencies and platform markers are wrong on a 32-bit system
+    with a 64-bit kernel.
+    """
+    folder = tree.path(version)
+    tool = next(path for item, path in wheels.items() if TOOL in item.parts)
+    lines = [item.line for item in wheels if TOOL not in item.parts]
+    temporary = folder / "tmp"
+    temporary.mkdir(exist_ok=True)
+    try:
+        (temporary / "lock.txt").write_text("\n".join(lines) + "\n")
+        find_links = [f"--find-links={item}" for item in sorted({str(path.parent) for path in wheels.values()})]
+        pip = [str(folder / "bin/python"), "-I", f"{tool}/pip", "--no-cache-dir", "--disable-pip-version-check"]
+        install = [
+            "install",
+            "--no-input",
+            "--no-index",
+            *find_links,
+            "--only-binary=:all:",
+            "--require-hashes",
+            "--no-deps",
+        ]
+        result = _run([*pip, *install, "--compile", "-r", str(temporary / "lock.txt")], folder, TMPDIR=str(temporary))
+    except subprocess.TimeoutExpired:
+        raise Refused(f"pip did not finish within 30 minutes; run this again to finish installing {version}") from None
+    finally:
+        shutil.rmtree(temporary, ignore_errors=True)
+    if result.returncode != 0:
+        output = "\n".join((result.stderr.strip() or result.stdout.strip()).splitlines()[-8:])
+        raise Refused(f"pip could not install {version}; run this again to finish it:\n{output}")
+    problem = startup_error(folder, version, parts)
+    if problem:
+        raise Refused(f"release {version} does not start on this node: {problem}")
+
+
+def prepare_newer_python(venv: Path, python: str, newer: str, wheels: Sequence[Path]) -> None:
+    """Create the site-packages directory for the Python version `newer`.
+
+    It holds `wheels`, which differ from those for `python`, and a .pth file that points to all other packages.
+    """
+    folder, staging = venv / f"lib/python{newer}", venv / f"lib/.python{newer}.new"
+    shutil.rmtree(staging, ignore_errors=True)
+    _check_disk_space(venv, wheels, 1.0)
+    (staging / "site-packages").mkdir(parents=True)
+    for path in wheels:
+        with zipfile.ZipFile(path) as wheel:
+            wheel.extractall(staging / "site-packages")
+    (staging / "site-packages/vagus.pth").write_text(
+        "".join(f"{directory}\n" for directory in _site_packages(venv, python))
+    )
+    shutil.rmtree(folder, ignore_errors=True)
+    staging.replace(folder)
+
+
+def startup_error(venv: Path, version: str, parts: Sequence[str]) -> str:
+    """Return why a release fails to start on this machine, or "" if it starts."""
+    modules = ", ".join(imports for part, imports in PARTS.items() if part in parts)
+    try:
+        result = _run([str(venv / "bin/python"), "-I", "-W", "ignore", "-c", f"import {modules}"], venv)
+        if result.returncode == 0:
+            result = _run([str(venv / "bin/vagus-agent"), "--version"], venv)
+    except OSError as error:
+        return f"{error.filename}: {error.strerror}"
+    except subprocess.TimeoutExpired:
+        return "it did not start within 30 minutes"
+    if result.returncode < 0:
+        return f"killed by signal {-result.returncode}" + (
+            ": built for another processor" if result.returncode == -4 else ""
+        )
+    if result.returncode != 0:
+        return (result.stderr.strip().splitlines() or ["no error message"])[-1]
+    output = result.stdout.strip()
+    return "" if output == f"vagus-agent {version}" else f"it reports version {output!r}"
+
+
+def _site_packages(venv: Path, python: str) -> list[Path]:
+    """Return the site-packages directories that `python` can use, starting with its own."""
+    candidates = (venv / f"lib/python3.{minor}/site-packages" for minor in range(_minor(python), 0, -1))
+    return [directory for directory in candidates if directory.is_dir()]
+
+
+def _check_disk_space(folder: Path, wheels: Iterable[Path], factor: float) -> None:
+    unpacked = 0
+    for path in wheels:
+        with zipfile.ZipFile(path) as wheel:
+            unpacked += sum(info.file_size for info in wheel.infolist())
+    needed, free = int(unpacked * factor), shutil.disk_usage(folder).free
+    if free < needed:
+        raise Refused(
+            f"{folder} has {free >> 20} MB free, but this release needs {needed >> 20} MB: remove old releases with "
+            "--keep or --remove"
+        )
+
+
+# --- 5. Settings and services ----------------------------------------------------------------------------------------
 
 
 class SavedSettings:
@@ -557,6 +746,9 @@ class ServiceManager:
         return _run(["systemctl", *arguments], self.tree.root)
 
 
+# --- 6. The release offered to nodes ---------------------------------------------------------------------------------
+
+
 class OfferedRelease:
     """The release that a controller on this machine offers to its nodes. The previous one is kept next to it."""
 
@@ -597,122 +789,7 @@ class OfferedRelease:
         return self.put(previous)
 
 
-def _try_load_release(folder: Path) -> Release | None:
-    try:
-        return Release(folder)
-    except Refused:
-        return None
-
-
-def startup_error(venv: Path, version: str, parts: Sequence[str]) -> str:
-    """Return why a release fails to start on this machine, or "" if it starts."""
-    modules = ", ".join(imports for part, imports in PARTS.items() if part in parts)
-    try:
-        result = _run([str(venv / "bin/python"), "-I", "-W", "ignore", "-c", f"import {modules}"], venv)
-        if result.returncode == 0:
-            result = _run([str(venv / "bin/vagus-agent"), "--version"], venv)
-    except OSError as error:
-        return f"{error.filename}: {error.strerror}"
-    except subprocess.TimeoutExpired:
-        return "it did not start within 30 minutes"
-    if result.returncode < 0:
-        return f"killed by signal {-result.returncode}" + (
-            ": built for another processor" if result.returncode == -4 else ""
-        )
-    if result.returncode != 0:
-        return (result.stderr.strip().splitlines() or ["no error message"])[-1]
-    output = result.stdout.strip()
-    return "" if output == f"vagus-agent {version}" else f"it reports version {output!r}"
-
-
-def create_venv(tree: Tree, version: str, wheels: dict[Requirement, Path], parts: Sequence[str]) -> None:
-    """Create the virtual environment for `version`, deleting anything that an earlier run left there."""
-    import venv
-
-    folder = tree.path(version)
-    if version == tree.active:
-        (tree.root / "parts").touch()
-        _replace(tree.root / "parts", " ".join(parts).encode(), (tree.root / "parts").stat())
-    if folder.exists():
-        tree.clear(version)
-    folder.parent.mkdir(parents=True, exist_ok=True)
-    _check_disk_space(folder.parent, wheels.values(), _DISK_SPACE_FACTOR)
-    try:
-        venv.EnvBuilder(symlinks=True).create(folder)
-        install_wheels(tree, version, wheels, parts)
-    except OSError as error:
-        raise Refused(
-            f"{error.filename or folder}: {error.strerror}; run this again to finish installing {version}"
-        ) from None
-
-
-def install_wheels(tree: Tree, version: str, wheels: dict[Requirement, Path], parts: Sequence[str]) -> None:
-    """Install `wheels` into the environment and check that the release starts. Installed packages are kept.
-
-    pip runs with --no-deps, because the lock lists all dependencies and platform markers are wrong on a 32-bit system
-    with a 64-bit kernel.
-    """
-    folder = tree.path(version)
-    tool = next(path for item, path in wheels.items() if TOOL in item.parts)
-    lines = [item.line for item in wheels if TOOL not in item.parts]
-    temporary = folder / "tmp"
-    temporary.mkdir(exist_ok=True)
-    try:
-        (temporary / "lock.txt").write_text("\n".join(lines) + "\n")
-        find_links = [f"--find-links={item}" for item in sorted({str(path.parent) for path in wheels.values()})]
-        pip = [str(folder / "bin/python"), "-I", f"{tool}/pip", "--no-cache-dir", "--disable-pip-version-check"]
-        install = [
-            "install",
-            "--no-input",
-            "--no-index",
-            *find_links,
-            "--only-binary=:all:",
-            "--require-hashes",
-            "--no-deps",
-        ]
-        result = _run([*pip, *install, "--compile", "-r", str(temporary / "lock.txt")], folder, TMPDIR=str(temporary))
-    except subprocess.TimeoutExpired:
-        raise Refused(f"pip did not finish within 30 minutes; run this again to finish installing {version}") from None
-    finally:
-        shutil.rmtree(temporary, ignore_errors=True)
-    if result.returncode != 0:
-        output = "\n".join((result.stderr.strip() or result.stdout.strip()).splitlines()[-8:])
-        raise Refused(f"pip could not install {version}; run this again to finish it:\n{output}")
-    problem = startup_error(folder, version, parts)
-    if problem:
-        raise Refused(f"release {version} does not start on this node: {problem}")
-
-
-def prepare_newer_python(venv: Path, python: str, newer: str, wheels: Sequence[Path]) -> None:
-    """Create the site-packages directory for the Python version `newer`.
-
-    It holds `wheels`, which differ from those for `python`, and a .pth file that points to all other packages.
-    """
-    folder, staging = venv / f"lib/python{newer}", venv / f"lib/.python{newer}.new"
-    shutil.rmtree(staging, ignore_errors=True)
-    _check_disk_space(venv, wheels, 1.0)
-    (staging / "site-packages").mkdir(parents=True)
-    for path in wheels:
-        with zipfile.ZipFile(path) as wheel:
-            wheel.extractall(staging / "site-packages")
-    (staging / "site-packages/vagus.pth").write_text(
-        "".join(f"{directory}\n" for directory in _site_packages(venv, python))
-    )
-    shutil.rmtree(folder, ignore_errors=True)
-    staging.replace(folder)
-
-
-def _site_packages(venv: Path, python: str) -> list[Path]:
-    """Return the site-packages directories that `python` can use, starting with its own."""
-    candidates = (venv / f"lib/python3.{minor}/site-packages" for minor in range(_minor(python), 0, -1))
-    return [directory for directory in candidates if directory.is_dir()]
-
-
-def _hashes(wheels: Iterable[Requirement]) -> dict[str, str]:
-    return {requirement.name: requirement.sha256 for requirement in wheels if TOOL not in requirement.parts}
-
-
-# --- command line actions --------------------------------------------------------------------------------------------
+# --- 7. Actions ------------------------------------------------------------------------------------------------------
 
 
 class Installer:
@@ -906,6 +983,13 @@ class Installer:
         return releases
 
 
+def _hashes(wheels: Iterable[Requirement]) -> dict[str, str]:
+    return {requirement.name: requirement.sha256 for requirement in wheels if TOOL not in requirement.parts}
+
+
+# --- 8. Command line -------------------------------------------------------------------------------------------------
+
+
 def main(arguments: Sequence[str] | None = None) -> int:
     options = _parse_options(arguments)
     os.umask(0o022)
@@ -977,122 +1061,24 @@ def execute(options: argparse.Namespace) -> dict[str, Any]:
         return response
 
 
-@contextlib.contextmanager
-def _locked(root: Path, *, read_only: bool) -> Iterator[None]:
-    """Lock ROOT against other installers. The lock is on the directory itself and ends with this process."""
-    if read_only and not root.is_dir():
-        yield
-        return
-    if not read_only:
-        root.mkdir(parents=True, exist_ok=True)
-        if not os.access(root, os.W_OK):
-            raise Refused(f"{root} is not writable: run this as root")
-    folder = os.open(root, os.O_RDONLY)
-    try:
-        try:
-            fcntl.flock(folder, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            raise Refused(f"another install-release is running in {root}") from None
-        yield
-    finally:
-        os.close(folder)
-
-
-def _echo(text: str) -> None:
-    # A closed terminal must not stop an upgrade halfway.
-    with contextlib.suppress(OSError):
-        os.write(2, f"{text}\n".encode())
-
-
-def _check_disk_space(folder: Path, wheels: Iterable[Path], factor: float) -> None:
-    unpacked = 0
-    for path in wheels:
-        with zipfile.ZipFile(path) as wheel:
-            unpacked += sum(info.file_size for info in wheel.infolist())
-    needed, free = int(unpacked * factor), shutil.disk_usage(folder).free
-    if free < needed:
-        raise Refused(
-            f"{folder} has {free >> 20} MB free, but this release needs {needed >> 20} MB: remove old releases with "
-            "--keep or --remove"
-        )
-
-
-def _run(command: Sequence[str], folder: Path, **extra_env: str) -> subprocess.CompletedProcess[str]:
-    """Run a command in a clean environment, so that the caller's Python and pip settings do not affect it."""
-    environment = {
-        "PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
-        "LC_ALL": "C.UTF-8",
-        "HOME": str(folder),
-        "PIP_CONFIG_FILE": os.devnull,
-        **extra_env,
-    }
-    return subprocess.run(
-        list(command), env=environment, cwd="/", capture_output=True, text=True, timeout=_COMMAND_TIMEOUT_S, check=False
-    )
-
-
-def _replace(file: Path, content: bytes, like: os.stat_result) -> None:
-    """Replace a file atomically, following symlinks. The new file gets the owner and mode of `like`."""
-    file = Path(os.path.realpath(file))
-    staging = file.with_name(f".{file.name}.new")
-    with contextlib.suppress(FileNotFoundError):
-        staging.unlink()
-    with os.fdopen(os.open(staging, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as stream:
-        os.fchown(stream.fileno(), like.st_uid, like.st_gid)
-        os.fchmod(stream.fileno(), like.st_mode & 0o777)
-        stream.write(content)
-        stream.flush()
-        os.fsync(stream.fileno())
-    staging.replace(file)
-    _sync_folder(file.parent)
-
-
-def _sync_folder(folder: Path) -> None:
-    handle = os.open(folder, os.O_RDONLY)
-    try:
-        os.fsync(handle)
-    finally:
-        os.close(handle)
-
-
-def _decode_ascii(content: bytes, name: str) -> str:
-    try:
-        return content.decode("ascii")
-    except UnicodeDecodeError:
-        raise Refused(f"{name} is corrupt: copy the release again") from None
-
-
-def _check_version(version: str) -> str:
-    if not _VERSION.fullmatch(version):
-        raise Refused(f"{version!r} is not a valid version")
-    return version
-
-
-def _dotted(version: Sequence[int]) -> str:
-    return ".".join(map(str, version))
-
-
-def _minor(python: str) -> int:
-    return int(python.split(".")[1])
-
-
-def _version_arg(text: str) -> str:
-    if not _VERSION.fullmatch(text):
-        raise argparse.ArgumentTypeError(f"{text!r} is not a valid version (example: 0.1.0)")
-    return text
-
-
-def _count_arg(text: str) -> int:
-    if not text.isdigit() or int(text) < 1:
-        raise argparse.ArgumentTypeError("expected a number of releases, 1 or more")
-    return int(text)
-
-
-def _parts_arg(text: str) -> list[str]:
-    parts = text.split(",")
-    if not set(parts) <= set(PARTS):
-        raise argparse.ArgumentTypeError(f"{text!r}: expected a comma-separated list of {', '.join(PARTS)}")
-    return parts
+def _parse_options(arguments: Sequence[str] | None) -> argparse.Namespace:
+    parser = _parser()
+    options = parser.parse_args(arguments)
+    if (options.upgrade or options.missing) and not options.release:
+        parser.error("--upgrade and --missing need --release DIR")
+    if options.upgrade:
+        options.activate, options.restart, options.keep = options.activate or True, True, options.keep or _DEFAULT_KEEP
+    if options.parts is None:
+        options.parts = [] if options.upgrade else list(PARTS)
+    if options.restart and not (options.activate or options.rollback):
+        parser.error("--restart goes with --activate or --rollback")
+    if options.activate is True and not options.release:
+        parser.error("--activate needs a VERSION, or --release DIR")
+    if options.activate and (options.rollback or options.remove):
+        parser.error("--activate can only be used alone or with --release")
+    if not (options.release or options.rollback or options.list or options.remove or options.activate or options.keep):
+        parser.error("one of --release, --activate, --rollback, --list, --remove, --keep is required")
+    return options
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -1141,24 +1127,70 @@ def _parser() -> argparse.ArgumentParser:
     return parser
 
 
-def _parse_options(arguments: Sequence[str] | None) -> argparse.Namespace:
-    parser = _parser()
-    options = parser.parse_args(arguments)
-    if (options.upgrade or options.missing) and not options.release:
-        parser.error("--upgrade and --missing need --release DIR")
-    if options.upgrade:
-        options.activate, options.restart, options.keep = options.activate or True, True, options.keep or _DEFAULT_KEEP
-    if options.parts is None:
-        options.parts = [] if options.upgrade else list(PARTS)
-    if options.restart and not (options.activate or options.rollback):
-        parser.error("--restart goes with --activate or --rollback")
-    if options.activate is True and not options.release:
-        parser.error("--activate needs a VERSION, or --release DIR")
-    if options.activate and (options.rollback or options.remove):
-        parser.error("--activate can only be used alone or with --release")
-    if not (options.release or options.rollback or options.list or options.remove or options.activate or options.keep):
-        parser.error("one of --release, --activate, --rollback, --list, --remove, --keep is required")
-    return options
+def _version_arg(text: str) -> str:
+    if not _VERSION.fullmatch(text):
+        raise argparse.ArgumentTypeError(f"{text!r} is not a valid version (example: 0.1.0)")
+    return text
+
+
+def _count_arg(text: str) -> int:
+    if not text.isdigit() or int(text) < 1:
+        raise argparse.ArgumentTypeError("expected a number of releases, 1 or more")
+    return int(text)
+
+
+def _parts_arg(text: str) -> list[str]:
+    parts = text.split(",")
+    if not set(parts) <= set(PARTS):
+        raise argparse.ArgumentTypeError(f"{text!r}: expected a comma-separated list of {', '.join(PARTS)}")
+    return parts
+
+
+def _echo(text: str) -> None:
+    # A closed terminal must not stop an upgrade halfway.
+    with contextlib.suppress(OSError):
+        os.write(2, f"{text}\n".encode())
+
+
+# --- 9. Processes and files ------------------------------------------------------------------------------------------
+
+
+def _run(command: Sequence[str], folder: Path, **extra_env: str) -> subprocess.CompletedProcess[str]:
+    """Run a command in a clean environment, so that the caller's Python and pip settings do not affect it."""
+    environment = {
+        "PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
+        "LC_ALL": "C.UTF-8",
+        "HOME": str(folder),
+        "PIP_CONFIG_FILE": os.devnull,
+        **extra_env,
+    }
+    return subprocess.run(
+        list(command), env=environment, cwd="/", capture_output=True, text=True, timeout=_COMMAND_TIMEOUT_S, check=False
+    )
+
+
+def _replace(file: Path, content: bytes, like: os.stat_result) -> None:
+    """Replace a file atomically, following symlinks. The new file gets the owner and mode of `like`."""
+    file = Path(os.path.realpath(file))
+    staging = file.with_name(f".{file.name}.new")
+    with contextlib.suppress(FileNotFoundError):
+        staging.unlink()
+    with os.fdopen(os.open(staging, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as stream:
+        os.fchown(stream.fileno(), like.st_uid, like.st_gid)
+        os.fchmod(stream.fileno(), like.st_mode & 0o777)
+        stream.write(content)
+        stream.flush()
+        os.fsync(stream.fileno())
+    staging.replace(file)
+    _sync_folder(file.parent)
+
+
+def _sync_folder(folder: Path) -> None:
+    handle = os.open(folder, os.O_RDONLY)
+    try:
+        os.fsync(handle)
+    finally:
+        os.close(handle)
 
 
 if __name__ == "__main__":
