@@ -156,7 +156,7 @@ class ProbeSockets:
             sock.close()
         self._bound_sockets.clear()
 
-    def interfaces_changed(self, _: Mapping[str, int] | None = None) -> None:
+    def interfaces_changed(self, _: Mapping[str, int | None] | None = None) -> None:
         """Look up the interface indexes again, because a recreated tunnel gets a new index."""
         self._index_of.clear()
         self._send_params.clear()

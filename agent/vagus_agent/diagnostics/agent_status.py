@@ -1,0 +1,21 @@
+"""Builds the running agent's answer to `vagus-agent doctor`. `status.py` has the socket that carries it."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from time import monotonic
+
+from vagus_agent.cluster.service import ClusterService
+from vagus_agent.diagnostics.obstacle_watch import ObstacleWatch
+from vagus_agent.diagnostics.obstacles import AgentStatus
+from vagus_agent.ports.service import PortService
+from vagus_agent.unprotected.service import UnprotectedTraffic
+
+
+def collect_status(
+    obstacles: ObstacleWatch, ports: PortService, cluster: ClusterService, unprotected: UnprotectedTraffic
+) -> AgentStatus:
+    """Return the agent's status. Also request new checks, so that the controller soon shows what the doctor finds."""
+    unprotected.check_soon()
+    answer = ports.add_to(obstacles.doctor_status())
+    return replace(answer, pods=cluster.report(monotonic()), unprotected=unprotected.report() or ())

@@ -1,0 +1,40 @@
+"""Keeps systemd informed about the running agent: the watchdog, and the line that `systemctl status` shows."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Collection, Sequence
+
+from vagus_agent.config import Address
+from vagus_agent.links.link import LinkMonitor
+from vagus_protocol.messages import LinkState
+from vagus_runtime.sdnotify import Notifier
+
+log = logging.getLogger("vagus")
+
+
+async def run_watchdog(notifier: Notifier) -> None:
+    """Notify systemd's watchdog regularly, to show that the event loop is running."""
+    while True:
+        notifier.watchdog()
+        await asyncio.sleep(notifier.watchdog_interval_s or 3600.0)
+
+
+def status_line(links: Sequence[LinkMonitor], broker: str, moved: Collection[str]) -> str:
+    """Summarize the agent's state. `broker` is "" without a session, and `moved` names the peers on a backup path."""
+    alive = sum(link.state in (LinkState.UP, LinkState.DEGRADED) for link in links)
+    line = f"{alive} of {len(links)} links up; broker {broker or 'none'}"
+    return f"{line}; on another path: {', '.join(moved)}" if moved else line
+
+
+def report_missing_addresses(notifier: Notifier, missing: Sequence[Address]) -> None:
+    """Explain in the log and in the status line that the agent is waiting for its service addresses."""
+    names = " and ".join(map(str, missing))
+    remedy = "; ".join(f"ip addr add {address}/{address.max_prefixlen} dev lo" for address in missing)
+    log.warning(
+        "waiting for service address %s, which this machine does not have yet; to add it manually: %s", names, remedy
+    )
+    notifier.status(f"waiting for service address {names}, which this machine does not have yet")
+    # Report readiness now, because systemd would abort a start that takes minutes.
+    notifier.ready()

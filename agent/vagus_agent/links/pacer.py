@@ -1,0 +1,89 @@
+"""Polls the traffic to each peer, and adapts the probe intervals to it. `pace.py` has the rules."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping, Sequence
+from time import monotonic
+from typing import Final, Protocol
+
+from vagus_agent.config import Config
+from vagus_agent.links.link import LinkMonitor
+from vagus_agent.links.pace import PeerRanking
+from vagus_agent.links.prober import Prober
+from vagus_agent.links.table import LinkTable
+from vagus_agent.links.traffic_watch import TrafficWatch
+from vagus_agent.links.udp import ProbeSockets
+
+_POLL_INTERVAL_S: Final = 1.0
+
+
+class ManagedTunnels(Protocol):
+    """The methods of `WireGuardService` that are called after each traffic poll."""
+
+    def set_traffic(self, carriers: Mapping[str, str]) -> None: ...
+
+    def fit_packets(self, links: Sequence[LinkMonitor], now: float) -> bool: ...
+
+
+class ProbePacer:
+    """Probes the peers that have traffic often, and the others rarely.
+
+    `transport(link)` returns how the link's tunnel reaches the peer, and through which relay. `is_allowed()` returns
+    whether probe intervals may vary. `on_tailscale_surge` is called when Tailscale carries new traffic, because only
+    tailscaled knows which peer that traffic belongs to.
+    """
+
+    def __init__(
+        self,
+        config: Config,
+        *,
+        prober: Prober,
+        sockets: ProbeSockets,
+        links: LinkTable,
+        traffic: TrafficWatch,
+        tunnels: ManagedTunnels,
+        transport: Callable[[LinkMonitor], tuple[str, str]],
+        is_allowed: Callable[[], bool],
+        on_tailscale_surge: Callable[[], None],
+    ) -> None:
+        self._config = config
+        self._prober = prober
+        self._sockets = sockets
+        self._links = links
+        self._traffic = traffic
+        self._tunnels = tunnels
+        self._transport = transport
+        self._is_allowed = is_allowed
+        self._on_tailscale_surge = on_tailscale_surge
+        self._ranking = PeerRanking()
+
+    def reconfigure(self, config: Config) -> None:
+        self._config = config
+
+    async def run(self) -> None:
+        while True:
+            await asyncio.sleep(_POLL_INTERVAL_S)
+            await self.poll()
+
+    async def poll(self) -> None:
+        """Read the traffic counters, rank the peers again, and apply the resulting probe intervals."""
+        in_use = await self._traffic.poll(self._links.carriers(), monotonic())
+        carried = in_use.keys() | self._traffic.connected
+        self._tunnels.set_traffic({peer: path for peer, path in self._links.carriers().items() if peer in carried})
+        self._prober.set_transports(self._transport, monotonic())
+        self._prober.stale |= self._tunnels.fit_packets(self._prober.links, monotonic())
+        self._ranking.update(in_use, self._traffic.members, self._links.by_peer, monotonic())
+        self.apply()
+        tailscale = self._config.tailscale
+        if (
+            tailscale is not None
+            and len(self._ranking.watched | self._ranking.busy) < len(self._links.by_peer)
+            and self._traffic.has_surged(tailscale.path, monotonic())
+        ):
+            self._on_tailscale_surge()
+
+    def apply(self) -> None:
+        """Set the probe intervals from the latest ranking. Call this when a peer has moved to another path."""
+        watched = self._ranking.watched if self._is_allowed() else None
+        self._sockets.set_pace(watched, self._links.carriers(), self._ranking.busy)

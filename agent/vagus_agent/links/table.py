@@ -1,0 +1,38 @@
+"""Groups the prober's links by peer, and finds the link that carries each peer's traffic."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+
+from vagus_agent.config import Config
+from vagus_agent.links.link import LinkMonitor
+from vagus_protocol.usability import ALIVE
+
+
+class LinkTable:
+    """A view of `links`, the prober's own list. `current_paths()` maps peers to the path that the kernel uses."""
+
+    def __init__(
+        self, config: Config, links: Sequence[LinkMonitor], current_paths: Callable[[], Mapping[str, str]]
+    ) -> None:
+        self.all = links
+        # Each peer's links in path order. The dict is updated in place, because other components keep a reference.
+        self.by_peer: dict[str, list[LinkMonitor]] = {}
+        self._current_paths = current_paths
+        self.reconfigure(config)
+
+    def reconfigure(self, config: Config) -> None:
+        """Group the links again. Call this after reconfiguring the prober."""
+        self.by_peer.clear()
+        for peer in config.peers:
+            self.by_peer[peer.name] = [link for link in self.all if link.peer == peer.name]
+
+    def carriers(self) -> dict[str, str]:
+        """Map each peer to the path that carries its traffic. Before the first route lookup, that is the primary."""
+        paths = self._current_paths()
+        return {peer: paths.get(peer, links[0].path) for peer, links in self.by_peer.items() if links}
+
+    def reachable_peers(self) -> set[str]:
+        """Return the peers whose current path works."""
+        carriers = self.carriers()
+        return {link.peer for link in self.all if link.state in ALIVE and link.path == carriers[link.peer]}

@@ -1,0 +1,78 @@
+"""Polls tailscaled for the running agent, and keeps its latest status."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+
+from vagus_agent.config import Config, Network
+from vagus_agent.overlay.checks import TailscaleConnection
+from vagus_agent.overlay.localapi import TailscaleProbe
+from vagus_protocol.messages import Tailscale
+
+# Receives the name of Tailscale's path, the total bytes exchanged with each peer, and each peer's advertised subnets.
+PeersCallback = Callable[[str, Mapping[str, int], Mapping[str, Sequence[Network]]], Awaitable[None]]
+
+
+class TailscaleWatch:
+    """Tracks Tailscale's state. `status` is None before the first poll, and on a node without Tailscale.
+
+    `blocked()` returns the networks to pass to `TailscaleProbe.read`. `on_peers` is awaited after each poll. `warn`
+    receives a message when the backend's state changes, and `on_change` is called after any change that can affect
+    which paths work.
+    """
+
+    def __init__(
+        self,
+        config: Config,
+        *,
+        blocked: Callable[[], Sequence[Network]],
+        on_peers: PeersCallback,
+        warn: Callable[[str], None],
+        on_change: Callable[[], None],
+    ) -> None:
+        self._config = config
+        self._blocked = blocked
+        self._on_peers = on_peers
+        self._warn = warn
+        self._on_change = on_change
+        self._due = asyncio.Event()
+        self.status: Tailscale | None = None
+        # How Tailscale reaches each peer, keyed by (peer, path).
+        self.connections: dict[tuple[str, str], TailscaleConnection] = {}
+
+    def reconfigure(self, config: Config) -> None:
+        self._config = config
+
+    def check_soon(self) -> None:
+        """Poll tailscaled ahead of schedule."""
+        self._due.set()
+
+    async def run(self) -> None:
+        """Poll until cancelled. The configuration must have a `[tailscale]` table."""
+        settings = self._config.tailscale
+        assert settings is not None
+        other_networks = {path.name: path.networks for path in self._config.paths if path.name != settings.path}
+        probe = TailscaleProbe(settings, other_networks)
+        while True:
+            before = self.status
+            peers = {peer.name: peer.addresses for peer in self._config.peers}
+            self.status, connections, carried = await probe.read(peers, self._blocked())
+            subnets = {peer: connection.subnets for peer, connection in connections.items()}
+            await self._on_peers(settings.path, carried, subnets)
+            self.connections = {(peer, settings.path): connection for peer, connection in connections.items()}
+            if before is not None:
+                self._report_changes(before, self.status)
+            self._due.clear()
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._due.wait(), settings.interval_s)
+
+    def _report_changes(self, before: Tailscale, after: Tailscale) -> None:
+        if (before.backend_state, before.error) != (after.backend_state, after.error):
+            text = after.error or f"backend is {after.backend_state}"
+            self._warn(f"tailscale: {text}")
+            self._on_change()
+        if before.exit_node != after.exit_node:
+            # An exit node captures all traffic without a specific route, which may include the other paths' tunnels.
+            self._on_change()

@@ -1,0 +1,152 @@
+"""Holds the running agent's configuration, and updates it from the file, the roster and the fleet's settings."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from time import monotonic
+
+from msgspec.structs import replace
+
+from vagus_agent.config import Config, Peer, ReportConfig
+from vagus_agent.settings import fleet, reload
+from vagus_agent.settings.loader import AgentKeys, ConfigError, load, load_keys, report_keys
+from vagus_protocol.messages import ReportSettings
+from vagus_runtime import threads
+from vagus_runtime.sdnotify import Notifier
+
+log = logging.getLogger("vagus")
+
+
+class ConfigManager:
+    """Decides which configuration the agent runs with. `config` and `keys` were loaded from `file`.
+
+    `add_dynamic_peers` extends a configuration with the roster's peers and with all peers' pod subnets. `apply`
+    switches the agent to a configuration, and `apply_report` switches it to new report settings. `publish` receives an
+    event's text and log level.
+    """
+
+    def __init__(
+        self,
+        file: Path,
+        config: Config,
+        keys: AgentKeys,
+        *,
+        notifier: Notifier,
+        add_dynamic_peers: Callable[[Config], Config],
+        apply: Callable[[Config], Awaitable[None]],
+        apply_report: Callable[[ReportConfig], None],
+        publish: Callable[[str, int], None],
+    ) -> None:
+        self.config = config
+        self._file = file
+        self._keys = keys
+        self._notifier = notifier
+        self._add_dynamic_peers = add_dynamic_peers
+        self._apply = apply
+        self._apply_report = apply_report
+        self._publish = publish
+        # The peers listed in the settings file. `config` also includes the peers from the roster.
+        self._file_peers = config.peers
+        self._report_keys = report_keys(file)
+        self._fleet_report: ReportSettings | None = None
+        # Serializes changes of the configuration.
+        self._lock = asyncio.Lock()
+        self._reload_due = asyncio.Event()
+        self._peers_changed = asyncio.Event()
+
+    def start(self) -> Config:
+        """Add the dynamic peers that are known at the start, and return the resulting configuration."""
+        self.config = self._add_dynamic_peers(self.config)
+        return self.config
+
+    @property
+    def file_peer_names(self) -> list[str]:
+        """Return the names of the peers that are listed in the settings file."""
+        return [peer.name for peer in self._file_peers]
+
+    @property
+    def report_settings(self) -> ReportConfig:
+        """Return the report settings in effect, which combine the file's and the fleet's."""
+        return fleet.merge_report(self.config.report, self._report_keys, self._fleet_report)
+
+    def set_fleet_report(self, settings: ReportSettings | None) -> None:
+        before, self._fleet_report = self.report_settings, settings
+        if self.report_settings != before:
+            self._apply_report(self.report_settings)
+            log.info("reporting by the fleet's settings: %s", self.report_settings)
+
+    def reload_soon(self) -> None:
+        self._reload_due.set()
+
+    def update_peers_soon(self) -> None:
+        self._peers_changed.set()
+
+    async def run_reloads(self) -> None:
+        while True:
+            await self._reload_due.wait()
+            self._reload_due.clear()
+            self._notifier.reloading(monotonic())
+            await self.reload()
+            self._notifier.ready()
+
+    async def run_peer_updates(self) -> None:
+        while True:
+            await self._peers_changed.wait()
+            self._peers_changed.clear()
+            await self.update_peers()
+
+    async def reload(self) -> None:
+        """Read the file again and apply every change that needs no restart. If the file has an error, apply nothing."""
+        try:
+            config, keys, self._report_keys = await threads.run("reload", self._load_files)
+        except ConfigError as error:
+            for message in error.errors:
+                log.error("%s", message)
+            self._publish(f"reload failed, keeping the old configuration: {error.brief}", logging.ERROR)
+            return
+        async with self._lock:
+            plan = reload.plan(self.config, self._add_dynamic_peers(config))
+            if "peers" not in plan.needs_restart:
+                self._file_peers = config.peers
+            if plan.changed:
+                await self._switch_to(plan.config)
+            self._apply_report(self.report_settings)
+        needs_restart = plan.needs_restart + (() if keys == self._keys else ("the keys in keys_file",))
+        if needs_restart:
+            self._publish(f"restart required to apply: {', '.join(needs_restart)}", logging.WARNING)
+        changed = ", ".join(plan.changed) or "nothing that can be applied without a restart"
+        self._publish(f"configuration reloaded; changed: {changed}", logging.INFO)
+
+    async def update_peers(self) -> None:
+        """Add and remove peers and their pod subnets to match the fleet's roster. No other setting is affected."""
+        async with self._lock:
+            before = self.config
+            config = self._add_dynamic_peers(replace(before, peers=self._file_peers))
+            if config == before:
+                return
+            await self._switch_to(config)
+        # A change that affects only pod subnets gets no event.
+        if _without_prefixes(config) != _without_prefixes(before):
+            self._publish(f"the fleet's roster changed: {_describe_peer_changes(before, config)}", logging.INFO)
+
+    async def _switch_to(self, config: Config) -> None:
+        await self._apply(config)
+        self.config = config
+
+    def _load_files(self) -> tuple[Config, AgentKeys, frozenset[str]]:
+        config = load(self._file, files=True)
+        return config, load_keys(config), report_keys(self._file)
+
+
+def _without_prefixes(config: Config) -> list[Peer]:
+    return [replace(peer, prefixes=()) for peer in config.peers]
+
+
+def _describe_peer_changes(before: Config, after: Config) -> str:
+    old, new = {peer.name for peer in before.peers}, {peer.name for peer in after.peers}
+    changes = [f"{name} was added" for name in sorted(new - old)]
+    changes += [f"{name} was removed" for name in sorted(old - new)]
+    return ", ".join(changes) or "addresses of peers"

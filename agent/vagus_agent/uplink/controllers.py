@@ -1,0 +1,49 @@
+"""Tracks the agent's MQTT session, and the features that the leading controllers support."""
+
+from __future__ import annotations
+
+from vagus_agent.uplink.channel import BrokerSession
+from vagus_protocol.messages import ControllerPresence
+
+
+class ControllerTracker:
+    """Remembers what the controllers' presence messages say. `session` is None while no broker is connected."""
+
+    def __init__(self) -> None:
+        self.session: BrokerSession | None = None
+        # The leading controllers seen in this MQTT session, and whether each accepts compressed reports.
+        self._leaders: dict[str, bool] = {}
+        # The leading controllers that do not support variable probe intervals (release 0.1).
+        self._unpaced: set[str] = set()
+
+    def on_session(self, session: BrokerSession | None) -> None:
+        self.session = session
+        self._leaders.clear()
+
+    def on_presence(self, name: str, presence: ControllerPresence | None, *, retained: bool) -> None:
+        """Record a controller's presence. A retained message may be stale, so it does not prove that a leader runs."""
+        leader = presence if presence is not None and presence.leader and presence.online else None
+        if leader is not None and not leader.paced:
+            self._unpaced.add(name)
+        else:
+            self._unpaced.discard(name)
+        if leader is not None and not retained:
+            self._leaders[name] = leader.expands
+        else:
+            self._leaders.pop(name, None)
+
+    @property
+    def broker_name(self) -> str:
+        """Return the current broker's host and port, or "" without a session."""
+        return self.session.name if self.session is not None else ""
+
+    def has_leader(self) -> bool:
+        return bool(self._leaders)
+
+    def allows_compression(self) -> bool:
+        """Return whether there is a leader, and every leader accepts compressed reports."""
+        return set(self._leaders.values()) == {True}
+
+    def allows_pacing(self) -> bool:
+        """Return whether probe intervals may vary. An old leader would regard a rarely probed link as unproven."""
+        return not self._unpaced

@@ -1,0 +1,110 @@
+"""Verifies what the agent receives from controllers, and passes each message to the component that it concerns."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from functools import partial
+
+from vagus_agent.config import BrokerConfig, Config
+from vagus_agent.failover.driver import FailoverDriver
+from vagus_agent.settings import fleet
+from vagus_agent.settings.manager import ConfigManager
+from vagus_agent.uplink.channel import BrokerSession
+from vagus_agent.uplink.controllers import ControllerTracker
+from vagus_agent.uplink.events import EventPublisher
+from vagus_agent.uplink.membership import Membership
+from vagus_protocol import topics
+from vagus_protocol.codec import Rejected, decode
+from vagus_protocol.messages import BrokerAddress, ControllerPresence, EventKind
+from vagus_protocol.signing import open_redirect, open_sealed
+
+log = logging.getLogger("vagus")
+
+
+class UplinkInbox:
+    """Handles the MQTT client's callbacks, and the redirects that arrive on the probe port.
+
+    `key` is this node's key. `on_session_change` is called when a session starts or ends. This class has no
+    `reconfigure`, because it uses only settings that need a restart.
+    """
+
+    def __init__(
+        self,
+        config: Config,
+        key: bytes,
+        *,
+        failover: FailoverDriver,
+        controllers: ControllerTracker,
+        membership: Membership,
+        settings: ConfigManager,
+        events: EventPublisher,
+        set_brokers: Callable[[tuple[BrokerConfig, ...]], None],
+        on_session_change: Callable[[], None],
+    ) -> None:
+        self._config = config
+        self._key = key
+        self._failover = failover
+        self._controllers = controllers
+        self._membership = membership
+        self._settings = settings
+        self._events = events
+        self._set_brokers = set_brokers
+        self._on_session_change = on_session_change
+        # The brokers that redirects have named, as an ordered set.
+        self._redirects: dict[BrokerAddress, None] = {}
+
+    def update_brokers(self, *redirects: BrokerAddress) -> None:
+        """Give the MQTT client the brokers from the settings file, the roster and `redirects`."""
+        self._set_brokers(fleet.merge_brokers(self._config.mqtt, self._membership.roster, *redirects))
+
+    def on_desired(self, payload: bytes) -> None:
+        if not payload:
+            return
+        message = open_sealed(payload, self._key, self._config.fleet, self._config.node)
+        if isinstance(message, Rejected):
+            self._failover.on_rejected(message.reason)
+        else:
+            # The driver skips the callback for a replayed message, so that its report settings are ignored.
+            self._failover.on_desired(message, partial(self._settings.set_fleet_report, message.report))
+
+    def on_redirect(self, datagram: bytes) -> bool:
+        """Follow a controller's redirect if there is no session. Return whether `datagram` is a valid redirect."""
+        redirect = open_redirect(datagram, self._key, self._config.fleet, self._config.node)
+        if isinstance(redirect, Rejected):
+            return False
+        if self._controllers.session is None and self._config.roster is not None:
+            # Keep all redirects rather than replacing the last one. Each new broker list restarts the search, beginning
+            # with brokers that may be gone.
+            self._redirects[redirect.broker] = None
+            self.update_brokers(*self._redirects)
+        return True
+
+    def on_roster(self, payload: bytes) -> None:
+        refused = self._membership.receive(payload)
+        if refused:
+            self._events.warn_rate_limited("roster", EventKind.REFUSED, f"roster refused: {refused}")
+        elif refused is not None:
+            self.update_brokers()
+            self._settings.update_peers_soon()
+
+    def on_controllers(self, topic: str, payload: bytes, retained: bool) -> None:
+        parsed = topics.parse(topic)
+        if not isinstance(parsed, topics.ControllerTopic):
+            return
+        presence = decode(payload, ControllerPresence) if payload else None
+        if isinstance(presence, Rejected):
+            self._events.warn_rate_limited("controllers", EventKind.REFUSED, f"{topic}: {presence.reason}")
+            return
+        self._controllers.on_presence(parsed.controller, presence, retained=retained)
+        self._failover.on_controller(parsed.controller, presence, retained=retained)
+
+    def on_session(self, session: BrokerSession | None, reason: str) -> None:
+        before = self._controllers.session
+        if session is None:
+            log.warning("no broker: %s", reason)
+        elif before is None or session.broker != before.broker:
+            self._events.publish(EventKind.UPLINK, f"connected to broker {session.name}")
+        self._controllers.on_session(session)
+        self._on_session_change()
+        self._failover.on_session(session is not None)

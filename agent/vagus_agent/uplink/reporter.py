@@ -1,0 +1,199 @@
+"""Runs the report loop, and publishes this node's presence. `report.py` has the pure parts."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass
+from time import monotonic
+
+from vagus_agent.cluster.service import ClusterService
+from vagus_agent.collectors.certificates import to_report
+from vagus_agent.collectors.clock import read_clocks
+from vagus_agent.collectors.clock_jumps import ClockJumpDetector
+from vagus_agent.collectors.etcd import EtcdProbe
+from vagus_agent.collectors.kubernetes import KubernetesProbe
+from vagus_agent.collectors.services import ServiceChecks
+from vagus_agent.collectors.system import SystemProbe, boot_id, machine_hash
+from vagus_agent.config import METERED_REPORT_FACTOR, Config
+from vagus_agent.failover.saver import StateSaver
+from vagus_agent.failover.selector import PathSelector
+from vagus_agent.links.prober import Prober, is_cpu_starved
+from vagus_agent.links.table import LinkTable
+from vagus_agent.links.traffic_watch import TrafficWatch
+from vagus_agent.overlay.watch import TailscaleWatch
+from vagus_agent.settings.manager import ConfigManager
+from vagus_agent.unprotected.service import UnprotectedTraffic
+from vagus_agent.uplink import report
+from vagus_agent.uplink.channel import BrokerSession, UplinkChannel
+from vagus_agent.uplink.controllers import ControllerTracker
+from vagus_agent.uplink.events import EventPublisher, HealthEvents
+from vagus_agent.uplink.link_reporter import LinkReporter
+from vagus_agent.uplink.membership import Membership
+from vagus_agent.wireguard.service import WireGuardService
+from vagus_protocol import __version__
+from vagus_protocol.codec import encode
+from vagus_protocol.messages import Etcd, EventKind, Report, System, Unwritten
+from vagus_runtime.certificates import CertificateMonitor
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReportSources:
+    """The components whose state goes into a report. `etcd` is None on a node without etcd."""
+
+    system: SystemProbe
+    etcd: EtcdProbe | None
+    kubernetes: KubernetesProbe
+    checks: ServiceChecks
+    certificates: CertificateMonitor
+    prober: Prober
+    links: LinkTable
+    link_reporter: LinkReporter
+    traffic: TrafficWatch
+    tailscale: TailscaleWatch
+    wireguard: WireGuardService
+    cluster: ClusterService
+    unprotected: UnprotectedTraffic
+    selector: PathSelector
+    saver: StateSaver
+    membership: Membership
+    controllers: ControllerTracker
+
+
+class Reporter:
+    """Collects this node's state once per report interval, and publishes a report whenever one is due.
+
+    `show_status` and `tick` are called in every interval, even if no report is due.
+    """
+
+    def __init__(
+        self,
+        config: Config,
+        session: str,
+        sources: ReportSources,
+        *,
+        settings: ConfigManager,
+        uplink: UplinkChannel,
+        events: EventPublisher,
+        health: HealthEvents,
+        show_status: Callable[[], None],
+        tick: Callable[[], None],
+    ) -> None:
+        self._config = config
+        self._session = session
+        self._sources = sources
+        self._settings = settings
+        self._uplink = uplink
+        self._events = events
+        self._health = health
+        self._show_status = show_status
+        self._tick = tick
+        self._boot_id = boot_id()
+        self._seq = 0
+        self._schedule = report.ReportSchedule()
+        self._clock_jumps = ClockJumpDetector()
+
+    def reconfigure(self, config: Config) -> None:
+        self._config = config
+
+    def publish_presence(self) -> None:
+        presence = report.online_presence(
+            self._config, self._session, self._boot_id, __version__, machine_hash(), self._sources.membership.card
+        )
+        self._uplink.publish_retained("presence", encode(presence))
+
+    async def run(self) -> None:
+        sources = self._sources
+        due = monotonic()
+        while True:
+            system = await sources.system.collect(monotonic())
+            now = monotonic()
+            self._health.check_hanging_sources(system)
+            unwritten = sources.saver.write_problem(now)
+            self._health.check_write_errors(unwritten)
+            if jump := self._clock_jumps.check(*read_clocks()):
+                self._events.publish(EventKind.AGENT, jump, logging.WARNING)
+            base_s = base_interval_s(
+                self._config, self._settings.report_settings.interval_s, sources.controllers.session
+            )
+            sources.prober.set_starved(is_cpu_starved(system))
+            etcd = self._update_etcd(now)
+            if (interval := self._schedule.poll(base_s, system, etcd, now)) is not None:
+                self._seq += 1
+                size = self._publish(self._build(interval, system, etcd, unwritten, now), now)
+                self._schedule.record_sent(size, system, etcd, now)
+            self._show_status()
+            self._health.check_rejected_datagrams(sources.prober.rejected)
+            self._look_for_leader()
+            self._tick()
+            due = max(due + base_s, now)
+            sources.system.schedule_samples(due, base_s)
+            await asyncio.sleep(due - monotonic())
+
+    def _update_etcd(self, now: float) -> Etcd | None:
+        """Return the local etcd member's latest state, and update which other members this node reaches."""
+        probe, traffic = self._sources.etcd, self._sources.traffic
+        if probe is None:
+            return None
+        member = probe.latest(now)
+        traffic.update_etcd_members(member)
+        probe.reached = traffic.members_reached(self._sources.links.carriers())
+        return member
+
+    def _build(
+        self, interval: float, system: System, etcd: Etcd | None, unwritten: Unwritten | None, now: float
+    ) -> Report:
+        sources = self._sources
+        return Report(
+            v=1,
+            node=self._config.node,
+            session=self._session,
+            seq=self._seq,
+            boot_id=self._boot_id,
+            interval_s=interval,
+            lag_s=sources.prober.pop_worst_lag(),
+            system=system,
+            links=tuple(sources.link_reporter.describe(link, now) for link in sources.links.all),
+            etcd=etcd,
+            tailscale=sources.tailscale.status,
+            services=sources.checks.latest(),
+            epoch=sources.selector.term[0],
+            generation=sources.selector.term[1],
+            event_seq=self._events.seq,
+            dropped_events=self._uplink.dropped_events,
+            broker=sources.controllers.broker_name,
+            unwritten=unwritten,
+            stalls=sources.prober.stalls(now),
+            relayed=sources.wireguard.relayed,
+            certificates=tuple(map(to_report, sources.certificates.expiring())),
+            pods=sources.cluster.report(now),
+            unprotected=sources.unprotected.report(),
+        )
+
+    def _publish(self, message: Report, now: float) -> int:
+        """Publish a report, and return the size in bytes that counts towards the report interval."""
+        sources = self._sources
+        payload = report.encode_report(message)
+        # The Kubernetes Node list is sent rarely, so its size does not affect the report interval.
+        nodes = sources.kubernetes.pop_update(now)
+        compress = len(sources.links.all) > report.FEW_LINKS and sources.controllers.allows_compression()
+        self._uplink.publish_report(payload if nodes is None else report.with_nodes(payload, nodes), compress=compress)
+        sources.link_reporter.mark_reported()
+        return len(payload)
+
+    def _look_for_leader(self) -> None:
+        """Try a preferred broker if the fleet has several, and no leader is connected to the current one."""
+        roster = self._sources.membership.roster
+        if not self._sources.controllers.has_leader() and roster is not None and len(roster.brokers) > 1:
+            self._uplink.return_soon()
+
+
+def base_interval_s(config: Config, configured_s: float, session: BrokerSession | None) -> float:
+    """Return the report interval, which is longer than `configured_s` while reports travel over a metered path.
+
+    Each report states its interval, so the controller does not mistake the longer gap for silence.
+    """
+    carrier = session.broker.path if session is not None else ""
+    metered = any(path.metered and path.name == carrier for path in config.paths)
+    return configured_s * (METERED_REPORT_FACTOR if metered else 1)
