@@ -64,7 +64,7 @@ class _ApiNode(Struct):
     status: _NodeStatus = msgspec.field(default_factory=_NodeStatus)
 
 
-class _NodeList(Struct):
+class _NodePage(Struct):
     metadata: _ObjectMeta
     items: list[_ApiNode] | None
 
@@ -138,7 +138,7 @@ def _authority(access: kubeconfig.ApiAccess) -> str:
     return f"[{access.host}]:{access.port}" if ":" in access.host else f"{access.host}:{access.port}"
 
 
-async def _fetch_page(access: kubeconfig.ApiAccess, continue_token: str) -> _NodeList:
+async def _fetch_page(access: kubeconfig.ApiAccess, continue_token: str) -> _NodePage:
     target = f"/api/v1/nodes?limit={_PAGE_NODES}&continue={quote(continue_token, safe='')}"
     reader, writer = await asyncio.open_connection(
         access.host, access.port, ssl=access.context, server_hostname=access.name
@@ -147,7 +147,7 @@ async def _fetch_page(access: kubeconfig.ApiAccess, continue_token: str) -> _Nod
         status, headers = await http.get(reader, writer, _authority(access), target, access.token)
         if status != 200:
             raise http.HttpError(_REFUSALS.get(status, f"answers with HTTP status {status}"))
-        return msgspec.json.decode(await http.read_body(reader, headers, _PAGE_BYTES), type=_NodeList)
+        return msgspec.json.decode(await http.read_body(reader, headers, _PAGE_BYTES), type=_NodePage)
 
 
 def _to_message(node: _ApiNode) -> KubernetesNode:
