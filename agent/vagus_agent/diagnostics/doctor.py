@@ -16,9 +16,39 @@ import msgspec
 from vagus_agent.cluster import findings as pod_findings
 from vagus_agent.collectors.etcd import EtcdProbe
 from vagus_agent.config import Config, EtcdConfig, Peer
-from vagus_agent.diagnostics import broker_check, discovery_problem, obstacles, status, volume
+from vagus_agent.diagnostics import broker_check, discovery_problem, status, volume
 from vagus_agent.diagnostics import facts as read_facts
-from vagus_agent.diagnostics.obstacles import AgentStatus, HostFacts
+from vagus_agent.diagnostics.checks.host import (
+    check_address_placement,
+    check_conntrack,
+    check_interface,
+    check_ipv6,
+    check_mtu,
+    check_reverse_path,
+)
+from vagus_agent.diagnostics.checks.routes import (
+    check_behind_vpn,
+    check_diverted,
+    check_endpoint_captured,
+    check_misrouted,
+    check_network_captured,
+    check_prefix_overlap,
+    check_shadowing_rules,
+)
+from vagus_agent.diagnostics.checks.tailscale import (
+    any_in_cgnat,
+    check_cgnat,
+    check_key_expiry,
+    check_shared_path,
+    check_tailscale,
+)
+from vagus_agent.diagnostics.checks.wireguard import (
+    check_allowed_ips,
+    check_endpoint_moved,
+    check_peer_unreachable,
+    check_wireguard_faults,
+)
+from vagus_agent.diagnostics.model import ANSWERING_STATES, AgentStatus, HostFacts
 from vagus_agent.diagnostics.routes_command import current_wanted_routes
 from vagus_agent.kernel import host
 from vagus_agent.kernel.routes import Kernel, Netlink, SteeringError
@@ -200,7 +230,7 @@ def check_standbys(config: Config, agent: AgentStatus | None) -> Iterator[Findin
 
 def _check_standby(config: Config, peer: Peer, agent: AgentStatus) -> Finding:
     links = [agent.link(peer, path) for path in config.paths_to(peer)]
-    answering = [link for link in links if link.state in obstacles.ANSWERING_STATES]
+    answering = [link for link in links if link.state in ANSWERING_STATES]
     blocked = {path for name, path, _ in agent.blocked if name == peer.name}
     summary = "; ".join(_format_link(link, link.path in blocked) for link in links)
     if sum(link.large_lost_s is None and link.path not in blocked for link in answering) > 1:
@@ -229,7 +259,7 @@ def _check_standby(config: Config, peer: Peer, agent: AgentStatus) -> Finding:
 
 
 def _format_link(link: Link, blocked: bool) -> str:
-    if link.state not in obstacles.ANSWERING_STATES:
+    if link.state not in ANSWERING_STATES:
         return f"{link.path} {'never answered' if link.proven_s is None else link.state}"
     transport = "LAN" if link.transport == Transport.LAN else link.transport
     details = [
@@ -249,13 +279,13 @@ def _check_managed_peers(config: Config, facts: HostFacts) -> Iterator[Finding]:
     all_running = replace(facts, answering=frozenset(peer.name for peer in config.peers))
     for path in config.paths:
         certain: list[Obstacle] = []
-        possible = [*obstacles.check_wireguard_faults(config, path, facts)]
+        possible = [*check_wireguard_faults(config, path, facts)]
         for peer in config.peers:
             certain += [
-                *obstacles.check_wireguard_faults(config, path, facts, peer),
-                *obstacles.check_peer_unreachable(config, peer, path, facts),
+                *check_wireguard_faults(config, path, facts, peer),
+                *check_peer_unreachable(config, peer, path, facts),
             ]
-            possible += obstacles.check_peer_unreachable(config, peer, path, all_running)
+            possible += check_peer_unreachable(config, peer, path, all_running)
         for obstacle in dict.fromkeys(possible):
             yield Finding(
                 "problem" if obstacle in certain else "note",
@@ -286,9 +316,7 @@ def _check_keys(config: Config) -> Iterator[Finding]:
 def _check_addresses(config: Config, address_devices: Mapping[str, frozenset[str]]) -> Iterator[Finding]:
     units = host.address_units(config)
     for address in config.addresses:
-        obstacle = obstacles.check_address_placement(
-            address, address_devices[str(address)], units.get(str(address), "")
-        )
+        obstacle = check_address_placement(address, address_devices[str(address)], units.get(str(address), ""))
         if obstacle is None:
             yield Finding("ok", "service address", f"{address} is on lo")
         else:
@@ -332,7 +360,7 @@ def _estimate_volume(config: Config) -> Finding:
 
 def _check_conntrack() -> Finding:
     """Check that NAT entries can be flushed. This call blocks."""
-    problems = _as_problems(obstacles.check_conntrack(read_facts.conntrack_error()))
+    problems = _as_problems(check_conntrack(read_facts.conntrack_error()))
     return problems[0] if problems else Finding("ok", "conntrack", "NAT entries can be flushed after a move")
 
 
@@ -387,7 +415,7 @@ def _check_networkd() -> Iterator[Finding]:
 
 def _check_interfaces(config: Config, facts: HostFacts) -> Iterator[Finding]:
     for path in config.paths:
-        found = [*obstacles.check_interface(path, facts), *obstacles.check_mtu(config, path, facts)]
+        found = [*check_interface(path, facts), *check_mtu(config, path, facts)]
         yield from _as_problems(found)
         if not found:
             yield Finding("ok", f"path {path.name}", f"interface {path.interface} is up")
@@ -430,8 +458,8 @@ async def _check_routes(config: Config, kernel: Kernel, facts: HostFacts) -> Asy
         text = f"{conditional} ({conditional.owner}) comes before our rule: traffic that matches it bypasses vagus"
         yield Finding("note", "rule", text)
     for peer in config.peers:
-        misrouted = [*obstacles.check_misrouted(config, peer, facts)]
-        for finding in _as_problems([*obstacles.check_shadowing_rules(config, peer, facts), *misrouted]):
+        misrouted = [*check_misrouted(config, peer, facts)]
+        for finding in _as_problems([*check_shadowing_rules(config, peer, facts), *misrouted]):
             yield finding
         for address in peer.addresses:
             lookup = facts.lookups.get(str(address))
@@ -448,11 +476,11 @@ async def _check_routes(config: Config, kernel: Kernel, facts: HostFacts) -> Asy
 def _check_traffic(config: Config, facts: HostFacts) -> list[Finding]:
     found: list[Obstacle] = []
     for peer in config.peers:
-        found += [*obstacles.check_prefix_overlap(config, peer, facts), *obstacles.check_ipv6(config, peer, facts)]
+        found += [*check_prefix_overlap(config, peer, facts), *check_ipv6(config, peer, facts)]
         for path in config.paths_to(peer):
             found += [
-                *obstacles.check_diverted(config, peer, path, facts),
-                *obstacles.check_behind_vpn(peer, path, facts),
+                *check_diverted(config, peer, path, facts),
+                *check_behind_vpn(peer, path, facts),
             ]
     return _as_problems(found)
 
@@ -461,7 +489,7 @@ def _check_reverse_paths(config: Config, facts: HostFacts) -> Iterator[Finding]:
     dropped: dict[str, Obstacle] = {}
     for peer in config.peers:
         for path in config.paths_to(peer):
-            for obstacle in obstacles.check_reverse_path(peer, path, facts):
+            for obstacle in check_reverse_path(peer, path, facts):
                 dropped.setdefault(path.interface, obstacle)
     yield from _as_problems(dropped.values())
     if facts.drops and not dropped:
@@ -474,7 +502,7 @@ def _check_tunnels(config: Config, facts: HostFacts) -> Iterator[Finding]:
         peers = [peer for peer in config.peers if path in config.paths_to(peer)]
         if path.interface in facts.tunnels:
             missing = _as_problems(
-                obstacle for peer in peers for obstacle in obstacles.check_allowed_ips(config, peer, path, facts)
+                obstacle for peer in peers for obstacle in check_allowed_ips(config, peer, path, facts)
             )
             yield from missing
             if peers and not missing:
@@ -482,13 +510,13 @@ def _check_tunnels(config: Config, facts: HostFacts) -> Iterator[Finding]:
         if path is primary:
             continue
         yield from _as_problems(
-            [obstacle for peer in peers for obstacle in obstacles.check_network_captured(config, peer, path, facts)][:1]
+            [obstacle for peer in peers for obstacle in check_network_captured(config, peer, path, facts)][:1]
         )
         # The doctor does not know here whether the peers are running, so it assumes that they are and reports only
         # notes.
         assumed = replace(facts, answering=frozenset(peer.name for peer in peers))
         for silent in dict.fromkeys(
-            obstacle for peer in peers for obstacle in obstacles.check_endpoint_moved(peer, path, assumed)
+            obstacle for peer in peers for obstacle in check_endpoint_moved(peer, path, assumed)
         ):
             yield Finding("note", silent.subject, silent.text, silent.remedy)
         if facts.devices.get(path.name) is None:
@@ -497,7 +525,7 @@ def _check_tunnels(config: Config, facts: HostFacts) -> Iterator[Finding]:
             text = f"cannot tell whether {primary.name} captures the packets of {path.interface}: it is not WireGuard"
             yield Finding("note", f"path {path.name}", text)
             continue
-        captured = _as_problems(obstacles.check_endpoint_captured(config, path, facts))
+        captured = _as_problems(check_endpoint_captured(config, path, facts))
         yield from captured
         if not captured:
             yield Finding("ok", f"path {path.name}", f"its endpoints are reached outside {primary.interface}")
@@ -510,15 +538,13 @@ def _check_tailscale(config: Config, facts: HostFacts) -> Iterator[Finding]:
         text = f"tailscaled is not responding at {config.tailscale.socket}"
         yield Finding("note", "tailscale", text, "systemctl status tailscaled")
         return
-    problems = _as_problems(
-        obstacle for path in config.paths for obstacle in obstacles.check_tailscale(config, path, facts)
-    )
+    problems = _as_problems(obstacle for path in config.paths for obstacle in check_tailscale(config, path, facts))
     yield from problems
     if not problems:
         yield Finding(
             "ok", "tailscale", "it advertises this node's service addresses, and accepts the other nodes' routes"
         )
-    for expiry in (obstacle for path in config.paths for obstacle in obstacles.check_key_expiry(config, path, facts)):
+    for expiry in (obstacle for path in config.paths for obstacle in check_key_expiry(config, path, facts)):
         yield Finding("note", expiry.subject, expiry.text, expiry.remedy, expiry.code)
 
 
@@ -527,7 +553,7 @@ def _check_path_separation(config: Config, facts: HostFacts) -> Iterator[Finding
         return
     links = [(peer, path) for peer in config.peers for path in config.paths_to(peer)]
     problems = _as_problems(
-        obstacle for peer, path in links for obstacle in obstacles.check_shared_path(config, peer, path, facts)
+        obstacle for peer, path in links for obstacle in check_shared_path(config, peer, path, facts)
     )
     yield from problems
     if not problems:
@@ -535,7 +561,7 @@ def _check_path_separation(config: Config, facts: HostFacts) -> Iterator[Finding
 
 
 def _check_cgnat(config: Config, facts: HostFacts) -> Iterator[Finding]:
-    if not obstacles.any_in_cgnat(config.peers):
+    if not any_in_cgnat(config.peers):
         return
     if facts.firewall is None:
         text = f"cannot read the firewall: does Tailscale drop {CGNAT} on other interfaces?"
@@ -545,7 +571,7 @@ def _check_cgnat(config: Config, facts: HostFacts) -> Iterator[Finding]:
         obstacle
         for path in config.paths
         for peer in config.peers
-        for obstacle in obstacles.check_cgnat(config, peer, path, facts)
+        for obstacle in check_cgnat(config, peer, path, facts)
     ]
     yield from _as_problems(found[:1])
     if not found:

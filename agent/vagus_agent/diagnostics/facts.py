@@ -1,4 +1,4 @@
-"""Collects the host facts that `obstacles.py` uses: interfaces, addresses, route lookups, WireGuard, firewall.
+"""Collects the host facts that the checks use: interfaces, addresses, route lookups, WireGuard and the firewall.
 
 This module only reads. If a tool, socket or file is missing, the corresponding fact is omitted. External programs (nft,
 iptables-save) run only where the kernel cannot be queried directly, a few times an hour, and their output never
@@ -17,8 +17,8 @@ from typing import Final
 import psutil
 
 from vagus_agent.config import Config, Network, PathConfig, Peer
-from vagus_agent.diagnostics import obstacles
-from vagus_agent.diagnostics.obstacles import DeviceState, HostFacts, RouteLookup, TunnelPeer, TunnelState
+from vagus_agent.diagnostics.checks.tailscale import any_in_cgnat
+from vagus_agent.diagnostics.model import DeviceState, HostFacts, RouteLookup, TunnelPeer, TunnelState
 from vagus_agent.kernel import conntrack
 from vagus_agent.kernel.entries import Rule
 from vagus_agent.kernel.host import (
@@ -32,6 +32,7 @@ from vagus_agent.kernel.host import (
 )
 from vagus_agent.kernel.routes import Kernel
 from vagus_agent.overlay import localapi
+from vagus_agent.overlay.firewall_text import active_drop_rules, is_cgnat_relevant
 from vagus_agent.overlay.ranges import in_tailscale_range
 from vagus_agent.routing import layout
 from vagus_agent.routing.steering import rules_ahead, shadowing_rules
@@ -52,7 +53,7 @@ async def read(config: Config, kernel: Kernel, links: PeerPaths) -> HostFacts:
         interface = await kernel.interface(path.interface)
         devices[path.name] = None if interface is None else DeviceState(interface.up, read_mtu(path.interface))
     present = {path.interface for path in config.paths if devices[path.name] is not None}
-    cgnat = obstacles.any_in_cgnat(peers.values())
+    cgnat = any_in_cgnat(peers.values())
     devices_by_address, tunnels, firewall = await threads.run(
         "facts", partial(_read_blocking_facts, config, present, cgnat)
     )
@@ -268,9 +269,5 @@ def _is_silent(endpoint: str, last_handshake: int) -> bool:
 def _read_cgnat_rules() -> tuple[str, ...] | None:
     """Return the iptables and nftables rules that drop CGNAT addresses, or None if neither tool works."""
     commands = (("iptables-save", "-t", "filter"), ("nft", "-st", "list", "ruleset"))
-    found = [
-        lines
-        for command in commands
-        if (lines := command_output(*command, keep=obstacles.is_cgnat_relevant)) is not None
-    ]
-    return tuple(line for lines in found for line in obstacles.active_drop_rules(lines)) if found else None
+    found = [lines for command in commands if (lines := command_output(*command, keep=is_cgnat_relevant)) is not None]
+    return tuple(line for lines in found for line in active_drop_rules(lines)) if found else None

@@ -11,8 +11,12 @@ from time import monotonic
 from typing import Final
 
 from vagus_agent.config import Config, PathConfig, Peer
-from vagus_agent.diagnostics import facts, obstacles
-from vagus_agent.diagnostics.obstacles import AgentStatus
+from vagus_agent.diagnostics import facts
+from vagus_agent.diagnostics.checks.routes import first_misrouted_address
+from vagus_agent.diagnostics.checks.table import find_for_link
+from vagus_agent.diagnostics.model import AgentStatus, HostFacts
+from vagus_agent.diagnostics.schedule import CheckSchedule, still_applicable
+from vagus_agent.diagnostics.silence import SilenceDetector
 from vagus_agent.kernel.routes import Netlink, SteeringError
 from vagus_agent.links.link import LinkMonitor
 from vagus_agent.links.obstacle import Obstacle, format_obstacles
@@ -59,10 +63,10 @@ class ObstacleWatch:
         self._describe = describe
         self._faults = faults
         self._silent: frozenset[str] = frozenset()
-        self._schedule = obstacles.CheckSchedule()
+        self._schedule = CheckSchedule()
         self._peer_paths = _peer_paths(config)
         self._diagnoses: dict[tuple[str, str], _Diagnosis] = {}
-        self._silence = obstacles.SilenceDetector()
+        self._silence = SilenceDetector()
 
     def reconfigure(self, config: Config) -> None:
         self._config = config
@@ -84,9 +88,7 @@ class ObstacleWatch:
             return ()
         diagnosis.was_dead |= link.state is LinkState.DOWN
         replied = link.last_reply is not None and link.last_reply > diagnosis.checked_at
-        applicable = obstacles.still_applicable(
-            diagnosis.obstacles, link.state, replied=replied, was_dead=diagnosis.was_dead
-        )
+        applicable = still_applicable(diagnosis.obstacles, link.state, replied=replied, was_dead=diagnosis.was_dead)
         lost = link.state not in _DEAD and link.peer in self._routes.lost
         return [obstacle for obstacle in applicable if lost or not obstacle.diverted_to]
 
@@ -112,7 +114,7 @@ class ObstacleWatch:
                 except (SteeringError, OSError, ValueError) as error:
                     # These checks are only diagnostic, so a failure to read the host must not stop the agent.
                     log.warning("cannot check for obstacles to traffic: %s", error)
-                    self._record(due, obstacles.HostFacts(agent=self.status()), (), monotonic())
+                    self._record(due, HostFacts(agent=self.status()), (), monotonic())
             await asyncio.sleep(_POLL_INTERVAL_S)
 
     def _due_links(self, now: float) -> list[tuple[str, str]]:
@@ -155,13 +157,13 @@ class ObstacleWatch:
         )
         self._record(keys, host_facts, unanswered, started)
         for peer, _ in links:
-            misrouted = obstacles.first_misrouted_address(peer, host_facts)
+            misrouted = first_misrouted_address(peer, host_facts)
             self._routes.request(peer.name, misrouted.version if misrouted else 0)
 
     def _record(
         self,
         keys: Sequence[tuple[str, str]],
-        host_facts: obstacles.HostFacts,
+        host_facts: HostFacts,
         dead: Container[tuple[str, str]],
         checked_at: float,
     ) -> None:
@@ -170,7 +172,7 @@ class ObstacleWatch:
             if (key := (link.peer, link.path)) not in keys:
                 continue
             before = self._diagnoses.pop(key, None)
-            if current := obstacles.find_for_link(self._config, *self._peer_paths[key], host_facts):
+            if current := find_for_link(self._config, *self._peer_paths[key], host_facts):
                 self._diagnoses[key] = _Diagnosis(current, checked_at, key in dead)
             if current != (before.obstacles if before else []):
                 changed.append(link)

@@ -19,7 +19,7 @@ from typing import Final
 import msgspec
 
 from vagus_agent.config import Config
-from vagus_agent.diagnostics.obstacles import AgentStatus
+from vagus_agent.diagnostics.model import AgentStatus
 
 log = logging.getLogger("vagus")
 

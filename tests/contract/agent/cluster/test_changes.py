@@ -23,7 +23,9 @@ from contract.netns import Netns
 from vagus_agent import config as settings
 from vagus_agent.cluster import changes, firewall, flannel, plan
 from vagus_agent.cluster.ping import Pinger
-from vagus_agent.diagnostics import facts, obstacles
+from vagus_agent.diagnostics import facts
+from vagus_agent.diagnostics.checks.tailscale import check_cgnat
+from vagus_agent.diagnostics.model import HostFacts
 from vagus_agent.kernel.routes import Netlink
 from vagus_lab.polling import DEFAULT_TIMEOUT_S
 
@@ -185,8 +187,8 @@ def test_backup_traffic_bypasses_tailscale_drop_but_not_host_firewall(harness: C
 
     def dropped() -> bool:
         with harness.node.inside():
-            host_facts = obstacles.HostFacts(firewall=facts._read_cgnat_rules())
-        return any(obstacles.check_cgnat(harness.config, harness.config.peers[0], harness.config.paths[1], host_facts))
+            host_facts = HostFacts(firewall=facts._read_cgnat_rules())
+        return any(check_cgnat(harness.config, harness.config.peers[0], harness.config.paths[1], host_facts))
 
     harness.node.run("sysctl", "-qw", "net.ipv4.conf.all.rp_filter=2")
     harness.shell(f"iptables-restore --noflush <<END\n{TAILSCALE}END")

@@ -17,7 +17,7 @@ from contract.netns import Netns
 from vagus_agent.collectors.etcd import EtcdProbe
 from vagus_agent.config import Config, EtcdConfig, MqttConfig, PathConfig, Peer
 from vagus_agent.diagnostics import discovery_problem, doctor, routes_command, status
-from vagus_agent.diagnostics.obstacles import AgentStatus
+from vagus_agent.diagnostics.model import AgentStatus
 from vagus_agent.kernel.routes import Netlink
 from vagus_agent.routing.steering import Steering
 from vagus_protocol import messages

@@ -12,8 +12,10 @@ import pytest
 import wording
 from contract.netns import Netns
 from vagus_agent.config import Config, MqttConfig, PathConfig, Peer, TailscaleConfig
-from vagus_agent.diagnostics import facts, obstacles
-from vagus_agent.diagnostics.obstacles import DeviceState, HostFacts
+from vagus_agent.diagnostics import facts
+from vagus_agent.diagnostics.checks.table import find_for_link
+from vagus_agent.diagnostics.checks.tailscale import check_shared_path
+from vagus_agent.diagnostics.model import DeviceState, HostFacts
 from vagus_agent.kernel.routes import Netlink
 from vagus_agent.routing.steering import Steering
 
@@ -75,7 +77,7 @@ def read_facts(host: Netns, *, steer: bool = True) -> HostFacts:
 
 
 def obstacle_codes(host_facts: HostFacts, path: PathConfig = BACKUP) -> list[str]:
-    return [obstacle.code for obstacle in obstacles.find_for_link(CONFIG, PEER, path, host_facts)]
+    return [obstacle.code for obstacle in find_for_link(CONFIG, PEER, path, host_facts)]
 
 
 def test_healthy_host_has_no_obstacles(host: Netns) -> None:
@@ -122,7 +124,7 @@ def test_tunnel_that_tailscale_could_route_through_is_detected(host: Netns) -> N
     host.ip("link set backup0 up")
     host_facts = read_facts(host)
     assert host_facts.tailscale_exits == {"10.8.0.2": "backup0"}
-    [obstacle] = obstacles.check_shared_path(CONFIG, PEER, OVERLAY, host_facts)
+    [obstacle] = check_shared_path(CONFIG, PEER, OVERLAY, host_facts)
     # The suggested remedy is a valid command that removes the obstacle.
     host.ip(obstacle.remedy.removeprefix("ip ").partition(" (")[0])
     host_facts = read_facts(host)

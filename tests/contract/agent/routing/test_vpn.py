@@ -13,7 +13,9 @@ import pytest
 
 from contract.netns import Netns
 from vagus_agent import config
-from vagus_agent.diagnostics import facts, obstacles
+from vagus_agent.diagnostics import facts
+from vagus_agent.diagnostics.checks.table import find_for_link
+from vagus_agent.diagnostics.model import AgentStatus
 from vagus_agent.kernel.routes import Netlink
 from vagus_agent.routing.steering import Steering, SteeringOutcome
 
@@ -97,9 +99,7 @@ def test_backup_stays_closed_to_tailscale_if_vpn_started_first(start_node) -> No
 def test_loose_rp_filter_is_not_blamed_for_a_blackhole_rule(start_node) -> None:
     node = start_node("rule add pref 100 to 10.99.0.2 blackhole")
     node.sysctl("net.ipv4.conf.all.rp_filter", 2)
-    [obstacle] = obstacles.find_for_link(
-        node.config, PEER, PATH, node.run(facts.read(node.config, node.kernel, [(PEER, PATH)]))
-    )
+    [obstacle] = find_for_link(node.config, PEER, PATH, node.run(facts.read(node.config, node.kernel, [(PEER, PATH)])))
     assert (obstacle.code, "rule 100" in obstacle.text) == ("misrouted", True)
 
 
@@ -125,9 +125,7 @@ def test_rule_that_stays_ahead_is_named_when_traffic_is_lost(start_node, setting
     node = start_node(**settings)
     assert not node.reconcile_after(f"rule add pref {rule}").changed
     host_facts = node.run(facts.read(node.config, node.kernel, [(PEER, PATH)]))
-    assert not any(obstacle.diverted_to for obstacle in obstacles.find_for_link(node.config, PEER, PATH, host_facts))
-    [lost] = obstacles.find_for_link(
-        node.config, PEER, PATH, replace(host_facts, agent=obstacles.AgentStatus(lost={"tokyo": "backup"}))
-    )
+    assert not any(obstacle.diverted_to for obstacle in find_for_link(node.config, PEER, PATH, host_facts))
+    [lost] = find_for_link(node.config, PEER, PATH, replace(host_facts, agent=AgentStatus(lost={"tokyo": "backup"})))
     assert lost.diverted_to == device
     assert f"rule {rule.split(maxsplit=1)[0]}:" in lost.text

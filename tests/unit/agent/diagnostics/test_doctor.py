@@ -11,8 +11,10 @@ from msgspec.structs import replace
 
 from vagus_agent import config
 from vagus_agent.config import Config, MqttConfig, PathConfig, Peer, PeerTunnel
-from vagus_agent.diagnostics import doctor, obstacles
-from vagus_agent.diagnostics.obstacles import AgentStatus, DeviceState, HostFacts, TunnelPeer, TunnelState
+from vagus_agent.diagnostics import doctor
+from vagus_agent.diagnostics.checks.table import find_for_link
+from vagus_agent.diagnostics.model import AgentStatus, DeviceState, HostFacts, TunnelPeer, TunnelState
+from vagus_agent.diagnostics.schedule import still_applicable
 from vagus_protocol.messages import Link, LinkState
 
 OVERLAY = PathConfig(name="overlay", interface="tailscale0")
@@ -53,7 +55,7 @@ def facts(settings: Config, dead: str = "", fault: str = "", **changes: Any) -> 
 def remedies_by_code(settings: Config, host_facts: HostFacts) -> dict[str, str]:
     return {
         obstacle.code: obstacle.remedy
-        for obstacle in obstacles.find_for_link(settings, settings.peers[0], settings.paths[1], host_facts)
+        for obstacle in find_for_link(settings, settings.peers[0], settings.paths[1], host_facts)
     }
 
 
@@ -85,14 +87,12 @@ def test_root_cause_of_dead_backup_is_listed_first_with_its_remedy(
 
 
 def test_obstacle_that_explains_silence_clears_once_the_link_is_up() -> None:
-    detected = obstacles.find_for_link(
-        node(PI), PI, BACKUP, facts(node(PI), "pi", devices={"backup": DeviceState(True, 1200)})
-    )
-    assert [obstacle.code for obstacle in obstacles.still_applicable(detected, LinkState.DOWN)] == [
+    detected = find_for_link(node(PI), PI, BACKUP, facts(node(PI), "pi", devices={"backup": DeviceState(True, 1200)}))
+    assert [obstacle.code for obstacle in still_applicable(detected, LinkState.DOWN)] == [
         "no-reachable-node",
         "small-mtu",
     ]
-    assert [obstacle.code for obstacle in obstacles.still_applicable(detected, LinkState.UP)] == ["small-mtu"]
+    assert [obstacle.code for obstacle in still_applicable(detected, LinkState.UP)] == ["small-mtu"]
 
 
 def test_nat_is_not_blamed_if_peer_is_off_or_wireguard_hears_it() -> None:

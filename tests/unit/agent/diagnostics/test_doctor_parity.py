@@ -6,7 +6,8 @@ import ast
 import inspect
 from types import ModuleType
 
-from vagus_agent.diagnostics import doctor, obstacles
+from vagus_agent.diagnostics import doctor
+from vagus_agent.diagnostics.checks import host, routes, table, tailscale, wireguard
 
 # Maps each doctor function that reports its own problems to how the controller learns of the same problem.
 REPORTED_AS = {
@@ -37,7 +38,7 @@ def calls(*code: ast.AST) -> list[ast.Call]:
 
 
 def test_agent_and_doctor_both_run_every_obstacle_check() -> None:
-    defined = functions(obstacles)
+    defined = functions(host) | functions(routes) | functions(tailscale) | functions(wireguard) | functions(table)
     checks = {
         name
         for name, function in defined.items()
@@ -46,7 +47,7 @@ def test_agent_and_doctor_both_run_every_obstacle_check() -> None:
     assert len(checks) > 15
     assert checks <= {ast.unparse(call.func) for call in calls(defined["find_for_link"])}
     by_doctor = {ast.unparse(call.func) for call in calls(*functions(doctor).values())}
-    assert {name for name in checks if f"obstacles.{name}" not in by_doctor} == STRICTER.keys()
+    assert {name for name in checks if name not in by_doctor} == STRICTER.keys()
 
 
 def test_every_doctor_problem_is_also_reported_to_the_controller() -> None:
@@ -57,5 +58,5 @@ def test_every_doctor_problem_is_also_reported_to_the_controller() -> None:
         if ast.unparse(call.func) == "Finding" and ast.unparse(call.args[0]) not in ("'ok'", "'note'")
     }
     assert reporting == REPORTED_AS.keys(), (
-        "make it an obstacle in diagnostics/obstacles.py, or say here how it is reported"
+        "make it an obstacle in diagnostics/checks/, or say here how it is reported"
     )

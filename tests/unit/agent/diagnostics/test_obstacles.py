@@ -16,20 +16,19 @@ from msgspec import structs
 
 import wording
 from vagus_agent.config import Config, MqttConfig, PathConfig, Peer, ProbeConfig, TailscaleConfig
-from vagus_agent.diagnostics import obstacles
+from vagus_agent.diagnostics import checks
+from vagus_agent.diagnostics.checks.table import find_for_link
+from vagus_agent.diagnostics.checks.tailscale import _STOPPED_STATES
+from vagus_agent.diagnostics.checks.wireguard import check_allowed_ips
 from vagus_agent.diagnostics.facts import to_tunnel_state
-from vagus_agent.diagnostics.obstacles import (
-    CheckSchedule,
-    DeviceState,
-    HostFacts,
-    RouteLookup,
-    TunnelPeer,
-    TunnelState,
-)
+from vagus_agent.diagnostics.model import AgentStatus, DeviceState, HostFacts, RouteLookup, TunnelPeer, TunnelState
+from vagus_agent.diagnostics.schedule import CheckSchedule, still_applicable
+from vagus_agent.diagnostics.silence import SilenceDetector
 from vagus_agent.kernel.entries import Rule
 from vagus_agent.links.link import LinkMonitor
 from vagus_agent.links.obstacle import Obstacle, format_obstacles
 from vagus_agent.overlay.checks import TailscaleSelf
+from vagus_agent.overlay.firewall_text import active_drop_rules, applies_to_device, is_cgnat_relevant
 from vagus_agent.wireguard.device import parse_uapi
 from vagus_protocol import messages
 from vagus_protocol.messages import LinkState
@@ -93,7 +92,7 @@ def healthy_facts(config: Config, **changes: Any) -> HostFacts:
 
 def find_obstacles(facts: HostFacts, path: PathConfig = BACKUP, **addresses: tuple[str, ...]) -> list[Obstacle]:
     config, tokyo = make_config(**addresses)
-    return obstacles.find_for_link(config, tokyo, path, facts)
+    return find_for_link(config, tokyo, path, facts)
 
 
 CONFIG, TOKYO = make_config()
@@ -258,11 +257,11 @@ def test_tailscale_problem_is_an_obstacle_only_for_the_overlay(
 ) -> None:
     facts = healthy_facts(CONFIG, tailscale=replace(HEALTHY_TAILSCALE, **changes))
     config = structs.replace(CONFIG, tailscale=TailscaleConfig())
-    [obstacle] = obstacles.find_for_link(config, TOKYO, OVERLAY, facts)
+    [obstacle] = find_for_link(config, TOKYO, OVERLAY, facts)
     assert obstacle.code == code
     assert expected_text in obstacle.text
     assert remedy in obstacle.remedy
-    assert obstacles.find_for_link(config, TOKYO, BACKUP, facts) == []
+    assert find_for_link(config, TOKYO, BACKUP, facts) == []
 
 
 def test_correctly_configured_tailscale_is_no_obstacle() -> None:
@@ -279,7 +278,7 @@ def test_correctly_configured_tailscale_is_no_obstacle() -> None:
         (wider, config),
         (TailscaleSelf("Running"), structs.replace(own_addresses, tailscale=TailscaleConfig())),
     ):
-        assert obstacles.find_for_link(node, TOKYO, OVERLAY, healthy_facts(node, tailscale=own)) == []
+        assert find_for_link(node, TOKYO, OVERLAY, healthy_facts(node, tailscale=own)) == []
 
 
 # --- Tailscale's firewall --------------------------------------------------------------------------------------------
@@ -312,7 +311,7 @@ def test_cgnat_drop_rule_blocks_only_the_backup_for_cgnat_addresses(line: str) -
     ],
 )
 def test_drop_rule_applies_only_to_matching_interfaces(line: str, on_wg0: bool) -> None:
-    assert obstacles.applies_to_device(line, "wg0") is on_wg0
+    assert applies_to_device(line, "wg0") is on_wg0
 
 
 IPTABLES = f"""*filter
@@ -349,21 +348,17 @@ NFT = f"""table ip filter {{
     ids=["iptables-save", "nft"],
 )
 def test_tailscale_chain_counts_only_while_a_rule_jumps_to_it(text: str, jump: str, drop: str) -> None:
-    relevant_lines = [line for line in text.splitlines() if obstacles.is_cgnat_relevant(line)]
-    assert [line.strip() for line in obstacles.active_drop_rules(relevant_lines)] == [drop]
-    assert obstacles.active_drop_rules(text.splitlines()) == obstacles.active_drop_rules(relevant_lines), (
-        "what is not kept matters"
-    )
+    relevant_lines = [line for line in text.splitlines() if is_cgnat_relevant(line)]
+    assert [line.strip() for line in active_drop_rules(relevant_lines)] == [drop]
+    assert active_drop_rules(text.splitlines()) == active_drop_rules(relevant_lines), "what is not kept matters"
     nodivert = text.replace(jump, "")
-    assert obstacles.active_drop_rules(nodivert.splitlines()) == ()
-    assert obstacles.active_drop_rules(text.replace(drop, "").splitlines()) == (), (
-        "the node attribute takes the rule away"
-    )
+    assert active_drop_rules(nodivert.splitlines()) == ()
+    assert active_drop_rules(text.replace(drop, "").splitlines()) == (), "the node attribute takes the rule away"
 
 
 @pytest.mark.parametrize("line", ["-A INPUT -s 100.64.0.0/10 -j DROP", "ip saddr 100.64.0.0/10 drop"])
 def test_user_defined_cgnat_drop_rule_is_also_detected(line: str) -> None:
-    assert obstacles.active_drop_rules(["chain mine {", line]) == (line,)
+    assert active_drop_rules(["chain mine {", line]) == (line,)
 
 
 # --- WireGuard -------------------------------------------------------------------------------------------------------
@@ -413,7 +408,7 @@ def test_allowed_ips_check_accepts_wider_networks_and_covers_prefixes() -> None:
         prefixes=networks("192.168.7.0/24"),
         via={"backup": TOKYO.via["backup"]},
     )
-    [obstacle] = obstacles.check_allowed_ips(CONFIG, site, BACKUP, healthy_facts(CONFIG))
+    [obstacle] = check_allowed_ips(CONFIG, site, BACKUP, healthy_facts(CONFIG))
     assert "192.168.7.0/24 of tokyo" in obstacle.text
 
 
@@ -425,9 +420,9 @@ def test_unrouted_address_family_needs_no_allowed_ip() -> None:
 
 def test_without_via_address_any_wireguard_peer_may_hold_allowed_ip() -> None:
     plain = Peer(name="tokyo", addresses=TOKYO.addresses)
-    assert list(obstacles.check_allowed_ips(CONFIG, plain, BACKUP, healthy_facts(CONFIG))) == []
+    assert list(check_allowed_ips(CONFIG, plain, BACKUP, healthy_facts(CONFIG))) == []
     lacking = facts_with_peers(TunnelPeer(KEY, "", networks("10.118.0.2/32")))
-    [obstacle] = obstacles.check_allowed_ips(CONFIG, plain, BACKUP, lacking)
+    [obstacle] = check_allowed_ips(CONFIG, plain, BACKUP, lacking)
     assert "fd76::2/128" in obstacle.text
     assert "AllowedIPs of tokyo" in obstacle.remedy
 
@@ -470,7 +465,7 @@ def test_silent_endpoint_is_reported_when_peer_answers_on_another_path() -> None
 
 def test_peer_with_changed_address_is_reported_within_a_minute() -> None:
     """Waiting for WireGuard's session to expire would take three minutes."""
-    tracker, [peer], backup = obstacles.SilenceDetector(), CONFIG.peers, CONFIG.paths[1]
+    tracker, [peer], backup = SilenceDetector(), CONFIG.peers, CONFIG.paths[1]
 
     def check(received: int, now: float, *, dead: bool) -> list[Obstacle]:
         tunnel_peer = TunnelPeer(
@@ -513,7 +508,7 @@ def test_tailscale_able_to_route_through_backup_is_reported_with_remedy() -> Non
     tokyo = structs.replace(TOKYO, via={"backup": (ip_address("10.60.0.2"), ip_address("fd60::2"))})
     config = structs.replace(CONFIG, paths=(OVERLAY, backup), peers=(tokyo,), tailscale=TailscaleConfig())
     unblocked = healthy_facts(config, tailscale_exits={"10.60.0.2": "wg0", "fd60::2": "wg0"})
-    [obstacle] = obstacles.find_for_link(config, tokyo, OVERLAY, unblocked)
+    [obstacle] = find_for_link(config, tokyo, OVERLAY, unblocked)
     assert obstacle.code == "shared-path"
     assert obstacle.text == "Tailscale may send its own packets through wg0, so both paths would fail together"
     for expected_text in (
@@ -522,13 +517,13 @@ def test_tailscale_able_to_route_through_backup_is_reported_with_remedy() -> Non
         "fd60::/64",
     ):
         assert expected_text in obstacle.remedy
-    assert obstacles.find_for_link(config, tokyo, backup, unblocked) == []
+    assert find_for_link(config, tokyo, backup, unblocked) == []
     half_blocked = healthy_facts(config, tailscale_exits={"10.60.0.2": "", "fd60::2": "wg0"})
-    [obstacle] = obstacles.find_for_link(config, tokyo, OVERLAY, half_blocked)
+    [obstacle] = find_for_link(config, tokyo, OVERLAY, half_blocked)
     assert "10.60.0.0/24" not in obstacle.remedy
     blocked = healthy_facts(config, tailscale_exits={"10.60.0.2": "", "fd60::2": "eth0"})
-    assert obstacles.find_for_link(config, tokyo, OVERLAY, blocked) == []
-    assert obstacles.find_for_link(structs.replace(config, tailscale=None), tokyo, OVERLAY, unblocked) == []
+    assert find_for_link(config, tokyo, OVERLAY, blocked) == []
+    assert find_for_link(structs.replace(config, tailscale=None), tokyo, OVERLAY, unblocked) == []
 
 
 def test_wireguard_uapi_response_is_parsed_into_tunnel_facts() -> None:
@@ -628,10 +623,10 @@ def test_obstacle_checks_run_in_batches_of_50_links() -> None:
 
 
 def test_docs_list_every_obstacle_code() -> None:
-    code = ast.parse(pathlib.Path(obstacles.__file__).read_text())
+    code = ast.parse("".join(file.read_text() for file in pathlib.Path(checks.__file__).parent.glob("*.py")))
     calls = [node for node in ast.walk(code) if isinstance(node, ast.Call) and ast.unparse(node.func) == "Obstacle"]
     codes = {node.args[0].value for node in calls if isinstance(node.args[0], ast.Constant)}
-    codes |= {code for code, *_ in obstacles._STOPPED_STATES.values()} | {"tailscale-key-expired"}
+    codes |= {code for code, *_ in _STOPPED_STATES.values()} | {"tailscale-key-expired"}
     codes |= {"ports-blocked", "ports-unreachable"}
     lines = (
         pathlib.Path(__file__)
@@ -658,7 +653,7 @@ def test_probe_replies_clear_the_obstacles_they_disprove(
 ) -> None:
     codes = ("tailscale-key-expires", "allowed-ips", "interface-missing", "endpoint-silent")
     earlier = [Obstacle(code, "", "", "") for code in codes]
-    assert obstacles.still_applicable(earlier, state, replied=replied, was_dead=was_dead) == earlier[:remaining]
+    assert still_applicable(earlier, state, replied=replied, was_dead=was_dead) == earlier[:remaining]
 
 
 @pytest.mark.parametrize(
@@ -677,8 +672,7 @@ def test_host_obstacles_are_reported_according_to_link_state(
     changes: dict[str, Any], state: LinkState, codes: list[str]
 ) -> None:
     config, peer = make_config()
-    agent = obstacles.AgentStatus(links=(messages.Link(peer="tokyo", path="backup", state=state),))
+    agent = AgentStatus(links=(messages.Link(peer="tokyo", path="backup", state=state),))
     assert [
-        obstacle.code
-        for obstacle in obstacles.find_for_link(config, peer, BACKUP, healthy_facts(config, agent=agent, **changes))
+        obstacle.code for obstacle in find_for_link(config, peer, BACKUP, healthy_facts(config, agent=agent, **changes))
     ] == codes

@@ -1,0 +1,123 @@
+"""Checks this host's interfaces, service addresses and kernel settings."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from vagus_agent.config import Address, Config, PathConfig, Peer
+from vagus_agent.diagnostics.checks.remedies import (
+    RELOAD_TUNNEL,
+    interface_remedy,
+    start_command,
+)
+from vagus_agent.diagnostics.model import (
+    HostFacts,
+    RouteLookup,
+)
+from vagus_agent.links.obstacle import Obstacle
+from vagus_agent.routing import layout
+
+# The smallest MTU that IPv6 allows. It is also Tailscale's MTU, so connections that began over the overlay rely on it.
+MIN_MTU: Final = 1280
+
+
+def check_interface(path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
+    if path.name not in facts.devices:
+        return
+    device = facts.devices[path.name]
+    if device is None:
+        yield Obstacle(
+            "interface-missing",
+            f"path {path.name}",
+            f"interface {path.interface} is missing",
+            start_command(path, facts),
+        )
+    elif not device.up:
+        remedy = RELOAD_TUNNEL if path.tunnel is not None else f"ip link set {path.interface} up"
+        yield Obstacle("interface-down", f"path {path.name}", f"interface {path.interface} is down", remedy)
+
+
+def check_mtu(config: Config, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
+    device = facts.devices.get(path.name)
+    if device is not None and device.mtu is not None and device.mtu < MIN_MTU:
+        consequence = (
+            "no IPv6 passes" if layout.own_address(config, 6) is not None else "larger packets are fragmented or lost"
+        )
+        yield Obstacle(
+            "small-mtu",
+            f"path {path.name}",
+            f"the MTU of {path.interface} is {device.mtu}, below the {MIN_MTU} that traffic needs: {consequence}",
+            interface_remedy(f"ip link set {path.interface} mtu {MIN_MTU}", "MTU", path, facts),
+        )
+
+
+def check_address_placement(address: Address, devices: Iterable[str], unit: str) -> Obstacle | None:
+    """Return an obstacle if a service address is not on lo. `unit` is the unit that should add it, or ""."""
+    if "lo" in devices:
+        return None
+    remedy = (
+        f"ip addr add {address}/{address.max_prefixlen} dev lo (and in the network configuration, for the next boot)"
+    )
+    if unit:
+        remedy = f"systemctl restart {unit}"
+    names = ", ".join(sorted(devices))
+    if names:
+        return Obstacle(
+            "address-misplaced",
+            "service address",
+            f"{address} is only on {names}: its connections break if that interface goes away",
+            remedy,
+        )
+    return Obstacle("address-missing", "service address", f"{address} is not on any interface", remedy)
+
+
+def check_service_addresses(config: Config, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
+    """Yield an obstacle if a service address is missing, or exists only on another path's interface.
+
+    In the second case, the address disappears when that other path fails.
+    """
+    others = {other.interface for other in config.paths if other.interface != path.interface}
+    for address in config.addresses:
+        devices = facts.address_devices.get(str(address))
+        if devices is not None and devices <= others:
+            obstacle = check_address_placement(address, devices, facts.address_units.get(str(address), ""))
+            if obstacle is not None:
+                yield obstacle
+
+
+def check_reverse_path(peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
+    """Yield an obstacle if strict rp_filter drops the peer's packets because the route back uses another path."""
+    for address in peer.addresses:
+        reason = facts.drops.get((str(address), path.interface))
+        # Without any route back, loose mode drops the packets too. `check_misrouted` or `check_service_addresses`
+        # reports that cause.
+        if reason and not (
+            facts.routed_paths.get(str(address)) and facts.lookups.get(str(address), RouteLookup()).error
+        ):
+            remedy = f"sysctl -w net.ipv4.conf.{path.interface}.rp_filter=2 (and in /etc/sysctl.d)"
+            if "rp_filter" not in reason:
+                remedy = f"is our service address on lo, and {path.interface} up?"
+            yield Obstacle("rp-filter", "rp_filter", reason, remedy)
+            return
+
+
+def check_ipv6(config: Config, peer: Peer, facts: HostFacts) -> Iterator[Obstacle]:
+    if (
+        6 not in facts.families
+        and layout.own_address(config, 6)
+        and any(candidate.version == 6 for candidate in peer.addresses)
+    ):
+        remedy = "remove ipv6.disable=1 from the kernel command line, or the IPv6 service address from the settings"
+        yield Obstacle("family-missing", "IPv6", "this host has no IPv6: only IPv4 is steered", remedy)
+
+
+def check_conntrack(error: str) -> Iterator[Obstacle]:
+    if error:
+        text = f"flush_conntrack is on, but NAT entries cannot be flushed here: {error}"
+        yield Obstacle(
+            "conntrack-refused",
+            "conntrack",
+            text,
+            "run as root; modprobe nf_conntrack_netlink; or turn flush_conntrack off",
+        )

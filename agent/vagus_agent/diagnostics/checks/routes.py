@@ -1,0 +1,208 @@
+"""Checks whether other rules, routes or VPNs divert a peer's traffic or a tunnel's own packets."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from vagus_agent.config import Address, Config, PathConfig, Peer
+from vagus_agent.diagnostics.checks.remedies import (
+    interface_remedy,
+)
+from vagus_agent.diagnostics.model import (
+    ANSWERING_STATES,
+    HostFacts,
+    RouteLookup,
+    TunnelPeer,
+    tunnel_peers_of,
+)
+from vagus_agent.links.obstacle import Obstacle
+from vagus_agent.routing import layout
+from vagus_protocol.messages import LinkState
+
+
+def check_route_installed(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
+    """Yield an obstacle if the path's route could not be installed, since a failover to it would fail too."""
+    device = facts.devices.get(path.name)
+    for address in peer.addresses:
+        routed_paths = facts.routed_paths.get(str(address))
+        if device is not None and device.up and routed_paths is not None and path.name not in routed_paths:
+            yield Obstacle(
+                "route-refused",
+                f"peer {peer.name}",
+                f"table {config.steering.table} has no route to {address} via {path.interface}",
+                "see the vagus-agent log for the kernel's error",
+            )
+
+
+def check_shadowing_rules(
+    config: Config, peer: Peer, facts: HostFacts, path: PathConfig | None = None
+) -> Iterator[Obstacle]:
+    """Yield an obstacle if another program's earlier rule routes the peer's traffic away from `path`.
+
+    If `path` is None, check whether the traffic bypasses vagus's table.
+    """
+    for destination in layout.destinations(peer):
+        label = layout.format_destination(destination)
+        lookup = facts.lookups.get(label)
+        rules = facts.shadowing.get(destination.version)
+        if (
+            lookup is None
+            or lookup.table in (0, config.steering.table)
+            or (path is not None and lookup.path == path.name)
+        ):
+            continue
+        if not rules or not config.steering.enabled:
+            continue  # vagus's own rule is missing; the routing code restores and reports it
+        culprits = "; ".join(str(rule) for rule in rules)
+        yield Obstacle(
+            "rule-before-ours",
+            f"peer {peer.name}",
+            f"{label} matches a rule before ours, and goes via dev {lookup.device}, table {lookup.table}",
+            f"remove, or choose a lower priority than: {culprits}",
+        )
+
+
+def first_misrouted_address(peer: Peer, facts: HostFacts) -> Address | None:
+    """Return the peer's first service address that the kernel routes over none of vagus's paths, or None."""
+    return next(
+        (
+            address
+            for address in peer.addresses
+            if str(address) in facts.lookups and not facts.lookups[str(address)].path
+        ),
+        None,
+    )
+
+
+def check_misrouted(config: Config, peer: Peer, facts: HostFacts) -> Iterator[Obstacle]:
+    """Yield an obstacle if vagus's routes exist, but a rule rejects the traffic or a foreign route wins."""
+    for destination in layout.destinations(peer):
+        label, table = layout.format_destination(destination), config.steering.table
+        lookup, own = facts.lookups.get(label), layout.own_address(config, destination.version)
+        routed = any(
+            facts.routed_paths.get(str(candidate))
+            for candidate in peer.addresses
+            if candidate.version == destination.version
+        )
+        if lookup and not lookup.path and lookup.table in (0, table) and routed and facts.address_devices.get(str(own)):
+            ip = f"ip -{destination.version}"
+            target = f"into {lookup.device}" if lookup.device else "nowhere"
+            text = f"another program's rule or route sends {label} {target}"
+            if refusing := [
+                r for r in facts.shadowing.get(destination.version, ()) if lookup.error and r.action != "lookup"
+            ]:
+                text += f" ({'; '.join(map(str, refusing[:3]))})"
+            yield Obstacle(
+                "misrouted", f"peer {peer.name}", text, f"remove it: see {ip} rule and {ip} route show table {table}"
+            )
+
+
+def check_diverted(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
+    """Yield an obstacle if the path's probes pass but packets on the kernel's route do not.
+
+    See links/route_check.py.
+    """
+    if facts.agent.lost.get(peer.name) != path.name:
+        return
+    address = first_misrouted_address(peer, facts) or peer.addresses[0]
+    lookup, earlier_rules = facts.lookups.get(str(address), RouteLookup()), facts.shadowing.get(address.version, ())
+    marked = {rule: device for (target, rule), device in facts.marked.items() if target == str(address)}
+    remedy = f"see ip route get {address}, and remove that route or exclude {address} from the VPN"
+    if lookup.error:
+        device, rules = "", [rule for rule in earlier_rules if rule.action != "lookup"] or list(earlier_rules)
+        cause = "the kernel has no route for it"
+    elif lookup.device and lookup.path != path.name:
+        device, rules = lookup.device, [rule for rule in earlier_rules if rule.table == lookup.table]
+        cause = f"table {lookup.table} sends it into {device}"
+    elif marked:
+        device, rules = next(iter(marked.values())), list(marked)
+        cause = f"a firewall mark probably sends it into {device}"
+    else:
+        device, rules = "", [rule for rule in earlier_rules if rule.selector and not rule.suppresses]
+        cause = "a firewall or a conditional rule intercepts it"
+        remedy = f"allow {address} in the VPN's kill switch or the firewall: see nft list ruleset"
+    if rules:
+        cause += f" ({'; '.join(map(str, rules[:3]))})"
+        remedy = f"remove that rule, or exclude {address} from it"
+        if config.steering.enabled and rules[0].priority > 1:
+            remedy += f", or set steering.priority below {rules[0].priority} and restart vagus-agent"
+    text = f"traffic to {peer.name} ({address}) is lost: {cause}"
+    yield Obstacle("traffic-diverted", f"peer {peer.name}", text, remedy, device or "unreachable")
+
+
+def check_prefix_overlap(config: Config, peer: Peer, facts: HostFacts) -> Iterator[Obstacle]:
+    """Yield an obstacle if a peer's prefix overlaps a local network, since vagus's rule takes precedence."""
+    for prefix in peer.prefixes if config.steering.enabled else ():
+        for network, device in facts.lans.items():
+            if network.version == prefix.version and network.overlaps(prefix):
+                text = (
+                    f"its prefix {prefix} overlaps {network} on {device}: traffic for that local network goes to the "
+                    "peer"
+                )
+                yield Obstacle(
+                    "prefix-overlap",
+                    f"peer {peer.name}",
+                    text,
+                    "remove the prefix, or renumber one of the two networks",
+                )
+
+
+def check_endpoint_captured(
+    config: Config, path: PathConfig, facts: HostFacts, tunnel_peers: Iterable[TunnelPeer] | None = None
+) -> Iterator[Obstacle]:
+    """Yield an obstacle if an exit node or accepted subnet routes the backup's endpoint through the overlay."""
+    primary, tunnel = config.paths[0], facts.tunnels.get(path.interface)
+    if tunnel is None or tunnel.mark or path.name == primary.name:
+        return
+    for tunnel_peer in tunnel.peers if tunnel_peers is None else tunnel_peers:
+        if facts.exits.get(tunnel_peer.endpoint) == primary.interface:
+            yield Obstacle(
+                "tunnel-captured",
+                f"path {path.name}",
+                f"the route to its endpoint {tunnel_peer.endpoint} goes through {primary.interface}",
+                interface_remedy(f"wg set {path.interface} fwmark {config.steering.mark:#x}", "FwMark", path, facts),
+            )
+
+
+def check_network_captured(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
+    """Yield an obstacle if an exit node or accepted subnet captures the path's own network.
+
+    Brokers in that network are then unreachable.
+    """
+    primary = config.paths[0]
+    for address in peer.via.get(path.name, ()):
+        if path.name != primary.name and facts.exits.get(str(address)) == primary.interface:
+            yield Obstacle(
+                "network-captured",
+                f"path {path.name}",
+                f"the route to {address}, {peer.name}'s address on {path.interface}, goes through {primary.interface}",
+                "with an exit node: tailscale set --exit-node-allow-lan-access; otherwise do not accept a subnet "
+                "route that covers it",
+            )
+            return
+
+
+def check_behind_vpn(peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
+    """Yield an obstacle if a VPN captures the probes or the tunnel's own packets.
+
+    The VPN counts as harmless while any peer answers over this path.
+    """
+    alive = any(link.path == path.name and link.state in ANSWERING_STATES for link in facts.agent.links)
+    if alive or facts.agent.link(peer, path).state is not LinkState.DOWN:
+        return
+    subject = f"path {path.name}"
+    for tunnel_peer in tunnel_peers_of(peer, path, facts):
+        if device := facts.vpn_exits.get(tunnel_peer.endpoint):
+            text = f"the packets of {path.interface} to {tunnel_peer.endpoint} go through the full-tunnel VPN {device}"
+            yield Obstacle("behind-vpn", subject, text, f"check that {device} works, or exclude that address from it")
+            return
+    for (address, rule), device in facts.marked.items():
+        if not facts.answering and address in map(str, peer.addresses):
+            text = f"a firewall mark may send packets to {address} into {device} ({rule})"
+            yield Obstacle(
+                "behind-vpn",
+                subject,
+                text,
+                f"do not mark these packets, or set steering.priority below {rule.priority}",
+            )
+            return

@@ -1,0 +1,162 @@
+"""Checks Tailscale's login, key and routes, and whether its firewall or its packets interfere with another path."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from ipaddress import ip_network
+from typing import Final
+
+from vagus_agent.config import Address, Config, PathConfig, Peer
+from vagus_agent.diagnostics.checks.remedies import (
+    interface_remedy,
+)
+from vagus_agent.diagnostics.model import (
+    HostFacts,
+)
+from vagus_agent.kernel.entries import KEEP_OUT_PRIORITY
+from vagus_agent.links.obstacle import Obstacle
+from vagus_agent.overlay.checks import TailscaleSelf, unadvertised, unapproved, unassigned
+from vagus_agent.overlay.firewall_text import (
+    PASSING_VERDICT,
+    applies_to_device,
+)
+from vagus_agent.overlay.ranges import CGNAT, in_tailscale_range
+from vagus_agent.routing import layout
+
+# Warn this many seconds before Tailscale's key expires and removes the node from the overlay. As with certificates,
+# this leaves an operator time to act.
+_EXPIRES_SOON_S: Final = 14 * 86_400.0
+_DAY_S: Final = 86_400.0
+# The values of Tailscale's ipn.State that need action from an operator.
+_STOPPED_STATES: Final = {
+    "NeedsLogin": (
+        "tailscale-logged-out",
+        "Tailscale is logged out",
+        "tailscale up, then the command that it prints",
+    ),
+    "NeedsMachineAuth": (
+        "tailscale-not-approved",
+        "Tailscale is waiting for an admin to approve this machine",
+        "approve it in the admin console",
+    ),
+    "Stopped": ("tailscale-stopped", "Tailscale was stopped (tailscale down)", "tailscale up"),
+}
+
+
+def check_tailscale(config: Config, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
+    """Yield the reasons why Tailscale does not carry this node's service addresses or accept other nodes' routes."""
+    status = _tailscale_status(config, path, facts)
+    if status is None:
+        return
+    if status.state != "Running":
+        unknown = (
+            "tailscale-stopped",
+            f"Tailscale is not running: its state is {status.state}",
+            "systemctl status tailscaled",
+        )
+        code, text, remedy = _STOPPED_STATES.get(status.state, unknown)
+        if status.state == "NeedsLogin" and status.key_left_s is not None and status.key_left_s <= 0:
+            code, text = "tailscale-key-expired", "Tailscale's key has expired"
+        yield Obstacle(code, "tailscale", text, remedy)
+        return
+    networks = [ip_network(address) for address in config.addresses]
+    if missing := unadvertised(status, networks):
+        routes = ",".join(map(str, (*status.advertised, *missing)))
+        text = f"Tailscale does not advertise {' and '.join(map(str, missing))}"
+        remedy = (
+            f"tailscale set --advertise-routes={routes}, and approve it; "
+            "k3s withdraws advertised routes in k3s-killall.sh, and at each start with --vpn-auth"
+        )
+        yield Obstacle("route-not-advertised", "tailscale", text, remedy)
+    if pending := unapproved(status, networks):
+        text = f"Tailscale does not carry {' and '.join(map(str, pending))}: advertised, but not approved"
+        yield Obstacle(
+            "route-not-approved",
+            "tailscale",
+            text,
+            "approve it in the admin console (Edit route settings) or in headscale",
+        )
+    if foreign := unassigned(status, networks):
+        addresses = " and ".join(map(layout.format_destination, foreign))
+        text = f"{addresses} is not this node's address in Tailscale: see tailscale ip"
+        remedy = "correct `addresses` here and at its peers, or add the node again (vagusctl nodes add --again)"
+        yield Obstacle("tailscale-address-differs", "tailscale", text, remedy)
+    # Addresses that Tailscale assigns work without accepting routes.
+    routed = [*networks, *(destination for peer in config.peers for destination in layout.destinations(peer))]
+    if not status.accepts_routes and not all(map(in_tailscale_range, routed)):
+        text = "Tailscale ignores the routes to other nodes' service addresses"
+        yield Obstacle("routes-not-accepted", "tailscale", text, "tailscale set --accept-routes")
+
+
+def check_key_expiry(config: Config, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
+    status = _tailscale_status(config, path, facts)
+    if (
+        status is not None
+        and status.state == "Running"
+        and status.key_left_s is not None
+        and status.key_left_s < _EXPIRES_SOON_S
+    ):
+        # Use whole days, so that the text changes only once a day.
+        days = int(status.key_left_s / _DAY_S)
+        when = "in less than a day" if days < 1 else f"in {days} day{'s' if days > 1 else ''}"
+        remedy = (
+            "disable key expiry in the admin console, or run tailscale up --force-reauth, then the command that it "
+            "prints"
+        )
+        yield Obstacle("tailscale-key-expires", "tailscale", f"Tailscale's key expires {when}", remedy)
+
+
+def _tailscale_status(config: Config, path: PathConfig, facts: HostFacts) -> TailscaleSelf | None:
+    return facts.tailscale if config.tailscale is not None and path.name == config.tailscale.path else None
+
+
+def any_in_cgnat(peers: Iterable[Peer]) -> bool:
+    """Return whether any peer has a service address that Tailscale's firewall may drop."""
+    return any(_cgnat_address(peer) is not None for peer in peers)
+
+
+def _cgnat_address(peer: Peer) -> Address | None:
+    return next((candidate for candidate in peer.addresses if candidate.version == 4 and candidate in CGNAT), None)
+
+
+def check_cgnat(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
+    peer_address = _cgnat_address(peer)
+    first_rule = next((line for line in facts.firewall or () if applies_to_device(line, path.interface)), None)
+    if peer_address is not None and first_rule is not None and not PASSING_VERDICT.search(first_rule):
+        remedy = "set admit_backup = true under [cluster] and reload vagus-agent, or "
+        if config.cluster.admit_backup:
+            remedy = "cluster.admit_backup needs a running agent and iptables-nft; with iptables-legacy "
+        yield Obstacle(
+            "cgnat-dropped",
+            "cgnat",
+            f"Tailscale's firewall drops {peer_address} (and all of {CGNAT}) on every interface but its own",
+            f"{remedy}set node attribute disable-linux-cgnat-drop-rule (Tailscale 1.98)",
+        )
+
+
+def check_shared_path(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
+    """Yield an obstacle if Tailscale may send its own packets through another path's tunnel.
+
+    Tailscale tries any of a peer's addresses, private ones first, including its address in the backup's tunnel.
+    """
+    if config.tailscale is None or path.name != config.tailscale.path:
+        return
+    for other in config.paths_to(peer):
+        inside = [
+            next((network for network in other.networks if address in network), ip_network(address))
+            for address in peer.via.get(other.name, ())
+            if other is not path and facts.tailscale_exits.get(str(address)) == other.interface
+        ]
+        if inside:
+            mark = f"{config.steering.mark:#x}/{config.steering.mask:#x}"
+            commands = [
+                f"ip {'-6 ' if network.version == 6 else ''}rule add priority {KEEP_OUT_PRIORITY} fwmark {mark}"
+                f" to {network} prohibit"
+                for network in inside
+            ]
+            yield Obstacle(
+                "shared-path",
+                f"path {other.name}",
+                f"Tailscale may send its own packets through {other.interface}, so both paths would fail together",
+                interface_remedy(" and ".join(commands), "PostUp", other, facts),
+            )

@@ -1,0 +1,207 @@
+"""Checks a path's WireGuard peers: their AllowedIPs, endpoints and relays."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from vagus_agent.config import Config, PathConfig, Peer
+from vagus_agent.diagnostics.checks.remedies import (
+    start_command,
+    with_persistence_hint,
+)
+from vagus_agent.diagnostics.model import (
+    HostFacts,
+    peer_covering,
+    tunnel_peers_of,
+)
+from vagus_agent.links.obstacle import Obstacle
+from vagus_agent.routing import layout
+from vagus_protocol.messages import LinkState, Transport
+
+
+def check_allowed_ips(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
+    """Yield an obstacle if the peer's addresses are missing from its WireGuard AllowedIPs.
+
+    WireGuard exchanges an address's packets only with the one peer whose AllowedIPs contain it. Address families for
+    which this node has no service address are not checked.
+    """
+    tunnel = facts.tunnels.get(path.interface)
+    if tunnel is None:
+        return
+    tunnel_peers = tunnel_peers_of(peer, path, facts)
+    expected = tunnel_peers[0] if path.name in peer.via and len(tunnel_peers) == 1 else None
+    unassigned, misassigned = [], []
+    for destination in layout.destinations(peer):
+        if layout.own_address(config, destination.version) is None:
+            continue
+        holder = peer_covering(tunnel, destination)
+        if holder is None:
+            unassigned.append(str(destination))
+        elif expected is not None and holder.key != expected.key:
+            misassigned.append((str(destination), holder.key))
+    if not unassigned and not misassigned:
+        return
+    problems = [
+        f"AllowedIPs on {path.interface} assign {prefix} of {peer.name} to WireGuard peer {key}"
+        for prefix, key in misassigned
+    ]
+    if unassigned:
+        verb = "is" if len(unassigned) == 1 else "are"
+        problems.append(
+            f"{' and '.join(unassigned)} of {peer.name} {verb} in no WireGuard peer's AllowedIPs on {path.interface}"
+        )
+    remedy = f"add the missing addresses to the AllowedIPs of {peer.name} (with wg set, and in the configuration file)"
+    if path.name in peer.tunnels:
+        remedy = (
+            "the running agent sets them, unless a peer that it did not add has this key or these addresses: remove"
+            f" that peer from {path.interface}; journalctl -u vagus-agent shows other errors"
+        )
+    elif path.tunnel is not None:
+        remedy = (
+            f"this node has no WireGuard key for {peer.name}: run vagus-agent doctor there or, if agent.toml lists "
+            f"that peer, add its tunnels.{path.name}"
+        )
+    elif expected is not None:
+        wanted = [*(str(network) for network in expected.allowed), *unassigned, *(prefix for prefix, _ in misassigned)]
+        command = f"wg set {path.interface} peer {expected.key} allowed-ips {','.join(wanted)}"
+        remedy = with_persistence_hint(command, "AllowedIPs", path, facts)
+    yield Obstacle("allowed-ips", f"path {path.name}", ", and ".join(problems), remedy)
+
+
+def check_endpoint_moved(peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
+    """Yield an obstacle if a running peer is silent at its endpoint, which may have a new address.
+
+    WireGuard resolves a host name only once. A peer that answers on no path is simply down, and gets no obstacle.
+    """
+    if peer.name not in facts.answering or path.name not in peer.via or path.name in peer.tunnels:
+        return
+    for tunnel_peer in tunnel_peers_of(peer, path, facts):
+        if tunnel_peer.silent:
+            update = f"wg set {path.interface} peer {tunnel_peer.key} endpoint HOST:PORT"
+            if path.interface in facts.wg_quick:
+                update = f"systemctl reload wg-quick@{path.interface} (resolves its name again)"
+            yield Obstacle(
+                "endpoint-silent",
+                f"path {path.name}",
+                f"{peer.name} does not answer at {tunnel_peer.endpoint}, its endpoint on {path.interface}",
+                f"if it has a new address: {update}; otherwise a firewall is blocking it",
+            )
+
+
+def check_wireguard_faults(
+    config: Config, path: PathConfig, facts: HostFacts, peer: Peer | None = None
+) -> Iterator[Obstacle]:
+    """Yield the agent's failures to manage the path's WireGuard. With `peer`, yield only those that affect it."""
+    errors, subject = facts.agent.faults.get(path.name, {}), f"path {path.name}"
+    parts = errors.keys() & (errors if peer is None else _needed_parts(config, peer, path, facts))
+    if "device" in parts:
+        text = f"the agent cannot manage the WireGuard peers of {path.interface}: {errors['device']}"
+        yield Obstacle(
+            "wireguard-refused", subject, text, f"with wireguard-go: {_capability_remedy('CAP_DAC_OVERRIDE')}"
+        )
+    if "discovery" in parts:
+        text = f"the agent cannot find LAN or direct endpoints without CAP_NET_RAW: {errors['discovery']}"
+        yield Obstacle("discovery-refused", subject, text, _capability_remedy("CAP_NET_RAW"))
+    if "relay" in parts:
+        text = f"this relay cannot write its nftables table: {errors['relay']}"
+        remedy = (
+            "modprobe nft_fwd_netdev (in a container: on its host; after a kernel upgrade: reboot), or set relay ="
+            " false in [paths.tunnel] and let another node relay"
+        )
+        yield Obstacle("relay-refused", subject, text, remedy)
+    if "route" in parts:
+        text = f"the agent cannot add the route to a relay on {path.interface}: {errors['route']}"
+        yield Obstacle("route-refused", subject, text, start_command(path, facts))
+
+
+def _needed_parts(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[str]:
+    tunnel, link = peer.tunnels.get(path.name), facts.agent.link(peer, path)
+    if tunnel is None:
+        return
+    if link.state is LinkState.DOWN:
+        yield "device"
+    if tunnel.endpoint or not tunnel.port:
+        return
+    if sum(not other.tunnels[path.name].endpoint for other in config.peers if path.name in other.tunnels) > 1:
+        yield "relay"
+    if not path.endpoint and (link.state is LinkState.DOWN or link.transport == Transport.RELAYED):
+        yield from ("discovery", "route")
+
+
+def _capability_remedy(capability: str) -> str:
+    return (
+        f"systemctl edit vagus-agent, add AmbientCapabilities={capability} and CapabilityBoundingSet={capability} under"
+        " [Service], and restart it"
+    )
+
+
+def check_peer_unreachable(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
+    """Yield the reason why WireGuard receives nothing from a peer that the agent manages.
+
+    A peer that answers on no path is simply down, and gets no obstacle.
+    """
+    tunnel, tunnel_peers = peer.tunnels.get(path.name), tunnel_peers_of(peer, path, facts)
+    if tunnel is None or facts.agent.link(peer, path).state is not LinkState.DOWN:
+        return
+    if peer.name not in facts.answering and len(config.paths_to(peer)) > 1:
+        return
+    if not any(
+        tunnel_peer.key == tunnel.key
+        and (not tunnel_peer.endpoint or tunnel_peer.silent or tunnel_peer.key in facts.agent.silent)
+        for tunnel_peer in tunnel_peers
+    ):
+        return
+    if tunnel.endpoint:
+        yield _silent_endpoint(peer, path)
+    elif path.endpoint:
+        text = f"{peer.name} cannot reach this node at {path.endpoint}"
+        remedy = (
+            f"{_open_port_remedy(config.node, path.endpoint)}; if it is open, run vagus-agent doctor on {peer.name}"
+        )
+        yield Obstacle("own-endpoint-unreached", f"path {path.name}", text, remedy)
+    else:
+        yield from _check_relaying(config, peer, path, facts)
+
+
+def _check_relaying(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
+    """Yield the reason why a peer cannot be reached through a relay when both ends are behind NAT."""
+    subject = f"path {path.name}"
+    reachable = [other for other in config.peers if path.name in other.tunnels and other.tunnels[path.name].endpoint]
+    relays = [other for other in reachable if other.tunnels[path.name].relay]
+    working = [other for other in relays if facts.agent.link(other, path).state is not LinkState.DOWN]
+    if not peer.tunnels[path.name].port:
+        text = f"{peer.name} cannot be relayed: it runs release 0.2, or its agent does not manage its WireGuard peers"
+        yield Obstacle("peer-not-relayable", subject, text, f"upgrade {peer.name}, or give either node an endpoint")
+    elif not reachable:
+        remedy = (
+            "add a node with a public address, or forward a UDP port to one node and set its endpoint (agent.toml;"
+            " with Ansible: vagus_backup_endpoint)"
+        )
+        yield Obstacle("no-reachable-node", subject, "no node has an endpoint, so none can relay", remedy)
+    elif not relays:
+        remedy = f"{reachable[0].name} needs release 0.3, [paths.tunnel] with relay = true, and an unmetered path"
+        yield Obstacle("no-relay", subject, "no reachable node offers to relay", remedy)
+    elif not any(address.version == 4 for address in peer.via.get(path.name, ())):
+        text = f"{peer.name} cannot be relayed: it has no IPv4 address on {path.interface}"
+        yield Obstacle("peer-not-relayable", subject, text, "give every node an IPv4 address in this path's networks")
+    elif not working:
+        yield from (_silent_endpoint(other, path) for other in relays)
+    else:
+        text = f"relay {working[0].name} answers, but {peer.name} does not answer through it"
+        yield Obstacle(
+            "relayed-peer-silent", subject, text, f"run vagus-agent doctor on {peer.name} and {working[0].name}"
+        )
+
+
+def _silent_endpoint(peer: Peer, path: PathConfig) -> Obstacle:
+    tunnel = peer.tunnels[path.name]
+    text = f"{peer.name} does not answer at {tunnel.endpoint}, its endpoint on {path.interface}"
+    remedy = _open_port_remedy(peer.name, tunnel.endpoint)
+    if tunnel.relay:
+        return Obstacle("relay-silent", f"path {path.name}", f"relay {text}", remedy)
+    return Obstacle("endpoint-silent", f"path {path.name}", text, remedy)
+
+
+def _open_port_remedy(node: str, endpoint: str) -> str:
+    host, _, port = endpoint.rpartition(":")
+    return f"check that {node} is up at {host}, and open UDP port {port} in its firewall and at its provider or router"

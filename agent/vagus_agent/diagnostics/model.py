@@ -1,0 +1,154 @@
+"""Describes the facts that the checks work on: the state of this host, and the status of the running agent."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from ipaddress import ip_network
+from typing import Final
+
+from vagus_agent.config import Network, PathConfig, Peer
+from vagus_agent.kernel.entries import Rule
+from vagus_agent.links.obstacle import Obstacle
+from vagus_agent.overlay.checks import TailscaleSelf
+from vagus_protocol import messages
+from vagus_protocol.messages import LinkState
+
+ANSWERING_STATES: Final = (LinkState.UP, LinkState.DEGRADED)
+
+
+@dataclass(frozen=True, slots=True)
+class DeviceState:
+    """The state of a path's interface. `mtu` is None if it could not be read."""
+
+    up: bool
+    mtu: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class RouteLookup:
+    """The result of a kernel route lookup. `path` is "" if the route is not one of vagus's paths."""
+
+    path: str = ""
+    device: str = ""
+    table: int = 0
+    error: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class TunnelPeer:
+    """A peer of a WireGuard interface.
+
+    `endpoint` is the peer's host, or "" if it has none. `silent` is True if nothing answers at that endpoint.
+    `received` counts the bytes from the peer since the tunnel was created.
+    """
+
+    key: str
+    endpoint: str = ""
+    allowed: tuple[Network, ...] = ()
+    silent: bool = False
+    received: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class TunnelState:
+    """A WireGuard interface. A `mark` of 0 means that the tunnel's own packets carry no firewall mark."""
+
+    mark: int
+    peers: tuple[TunnelPeer, ...]
+
+
+@dataclass(frozen=True, kw_only=True)
+class AgentStatus:
+    """The facts that only the running agent knows."""
+
+    links: tuple[messages.Link, ...] = ()
+    # Maps each path to its failing WireGuard components (device, discovery, relay, route) and their error messages.
+    faults: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
+    # The keys of the WireGuard peers that `SilenceDetector` found to be silent.
+    silent: frozenset[str] = frozenset()
+    # A (peer, path, obstacle) entry for each link with TCP ports blocked in either direction.
+    blocked: tuple[tuple[str, str, Obstacle], ...] = ()
+    port_notes: tuple[Obstacle, ...] = ()
+    # Maps each peer whose route check fails to the path that should carry its traffic.
+    lost: Mapping[str, str] = field(default_factory=dict)
+    pods: tuple[messages.PodNetwork, ...] = ()
+    unprotected: tuple[messages.Unprotected, ...] = ()
+
+    @property
+    def answering(self) -> frozenset[str]:
+        return frozenset(link.peer for link in self.links if link.state in ANSWERING_STATES)
+
+    def link(self, peer: Peer, path: PathConfig) -> messages.Link:
+        found = next((link for link in self.links if (link.peer, link.path) == (peer.name, path.name)), None)
+        return found or messages.Link(peer=peer.name, path=path.name, state=LinkState.UNKNOWN)
+
+
+@dataclass(frozen=True, kw_only=True)
+class HostFacts:
+    """A snapshot of this host's network state. A key missing from a mapping was not queried or was unreadable."""
+
+    # Maps each of this node's service addresses to the interfaces that have it.
+    address_devices: Mapping[str, frozenset[str]] = field(default_factory=dict)
+    # Maps each path to its interface, or to None while the interface is missing.
+    devices: Mapping[str, DeviceState | None] = field(default_factory=dict)
+    # Maps each peer's service addresses and prefixes to the kernel's current route.
+    lookups: Mapping[str, RouteLookup] = field(default_factory=dict)
+    # Maps each peer's service address to the paths that have a route to it in vagus's table.
+    routed_paths: Mapping[str, frozenset[str]] = field(default_factory=dict)
+    # Maps each address family to other programs' rules that come before vagus's rule.
+    shadowing: Mapping[int, tuple[Rule, ...]] = field(default_factory=dict)
+    # Maps (a peer's service address, interface) to the reason why the kernel would drop such packets, or to "" if it
+    # would accept them.
+    drops: Mapping[tuple[str, str], str] = field(default_factory=dict)
+    # Maps each WireGuard interface to its settings.
+    tunnels: Mapping[str, TunnelState] = field(default_factory=dict)
+    # Maps each tunnel endpoint, and each peer's address in a path's network, to the outgoing interface.
+    exits: Mapping[str, str] = field(default_factory=dict)
+    # Maps each peer's tunnel address to the interface that Tailscale's own packets to it would use.
+    tailscale_exits: Mapping[str, str] = field(default_factory=dict)
+    # Tailscale's status for this node. None if the node does not use Tailscale, or tailscaled does not answer.
+    tailscale: TailscaleSelf | None = None
+    # The peers that answer over at least one path.
+    answering: frozenset[str] = frozenset()
+    # The firewall rules that drop the CGNAT range on any interface. None if no tool could read the firewall.
+    firewall: tuple[str, ...] | None = None
+    # The interfaces whose wg-quick@ unit is enabled or running.
+    wg_quick: frozenset[str] = frozenset()
+    # Maps each of this node's service addresses to the systemd unit that puts it on lo.
+    address_units: Mapping[str, str] = field(default_factory=dict)
+    # Maps each of this machine's local networks, other than the paths' networks, to its interface.
+    lans: Mapping[Network, str] = field(default_factory=dict)
+    families: tuple[int, ...] = (4, 6)
+    # Maps (a peer's service address, an earlier rule that matches on a mark) to the interface where that rule sends
+    # marked packets.
+    marked: Mapping[tuple[str, Rule], str] = field(default_factory=dict)
+    # Maps each WireGuard endpoint whose packets a full-tunnel VPN captures to that VPN's interface.
+    vpn_exits: Mapping[str, str] = field(default_factory=dict)
+    # The reason why `flush_conntrack` cannot work, if that setting is on.
+    conntrack_error: str = ""
+    agent: AgentStatus = field(default_factory=AgentStatus)
+
+
+def tunnel_peers_of(peer: Peer, path: PathConfig, facts: HostFacts) -> list[TunnelPeer]:
+    """Return the WireGuard peers that correspond to `peer` on this path, matched by its tunnel addresses.
+
+    If the configuration has no tunnel address for the peer, return all of the interface's peers.
+    """
+    tunnel = facts.tunnels.get(path.interface)
+    if tunnel is None:
+        return []
+    inner = peer.via.get(path.name, ())
+    found = [holder for via in inner if (holder := peer_covering(tunnel, ip_network(via))) is not None]
+    return list({candidate.key: candidate for candidate in found}.values()) if inner else list(tunnel.peers)
+
+
+def peer_covering(tunnel: TunnelState, destination: Network) -> TunnelPeer | None:
+    """Return the WireGuard peer with the longest prefix that covers `destination`, or None."""
+    covering = [
+        (network.prefixlen, peer)
+        for peer in tunnel.peers
+        for network in peer.allowed
+        if network.version == destination.version and destination.subnet_of(network)  # type: ignore[arg-type]
+    ]
+    return max(covering, key=lambda found: found[0])[1] if covering else None

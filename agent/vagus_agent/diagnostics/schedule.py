@@ -1,0 +1,95 @@
+"""Decides when the running agent checks a link, and which obstacles still apply between two checks."""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable
+from typing import Final
+
+from vagus_agent.links.link import LinkMonitor
+from vagus_agent.links.obstacle import Obstacle
+from vagus_protocol.messages import LinkState
+
+# Seconds to wait before diagnosing a dead link, so that the failover goes first.
+DIAGNOSE_AFTER_S: Final = 3.0
+MIN_CHECK_INTERVAL_S: Final = 30.0
+MAX_CHECK_INTERVAL_S: Final = 600.0
+# The maximum number of links to examine at once, since each costs a few kernel queries.
+MAX_LINKS_PER_CHECK: Final = 50
+# Obstacle codes that explain a dead link. The link's first reply disproves them.
+_SILENCE_CODES: Final = frozenset(
+    {"endpoint-silent", "own-endpoint-unreached", "relay-silent", "relayed-peer-silent"}
+    | {"no-reachable-node", "no-relay", "peer-not-relayable", "behind-vpn"}
+)
+# Obstacle codes that block all packets, so any reply disproves them.
+_FATAL_CODES: Final = frozenset(
+    {"interface-missing", "interface-down"}
+    | {"tailscale-logged-out", "tailscale-not-approved", "tailscale-stopped", "tailscale-key-expired"}
+)
+# Obstacle codes that do not take a link down, so they still apply after the link recovers.
+_PERSISTENT_CODES: Final = frozenset(
+    {"tailscale-key-expires", "shared-path", "prefix-overlap", "family-missing", "conntrack-refused"}
+)
+
+
+class CheckSchedule:
+    """Decides which links to examine for obstacles.
+
+    A link that is unproven, was unproven at its last check, or has an obstacle is examined at most every 30 s. Any
+    other link is examined every 10 minutes. If very many are due, some wait for the next call.
+    """
+
+    def __init__(self) -> None:
+        # Maps each (peer, path) to the time of its last check and whether it was proven then.
+        self._last_checked: dict[tuple[str, str], tuple[float, bool]] = {}
+
+    def reset(self, keys: Iterable[tuple[str, str]]) -> None:
+        """Make the links in `keys` due for a check at once."""
+        for key in keys:
+            self._last_checked.pop(key, None)
+
+    def pop_due(
+        self, links: Iterable[LinkMonitor], obstructed: Container[tuple[str, str]], now: float
+    ) -> list[tuple[str, str]]:
+        """Return the (peer, path) of each link that is due, and mark it as examined.
+
+        `obstructed` contains the links that have an obstacle.
+        """
+        due_links = []
+        for link in links:
+            key = (link.peer, link.path)
+            proven = link.state not in (LinkState.UNKNOWN, LinkState.DOWN)
+            if not proven and now - link.since < DIAGNOSE_AFTER_S:
+                continue
+            previous = self._last_checked.get(key)
+            if previous is not None:
+                checked_at, was_proven = previous
+                quiet = proven and was_proven and key not in obstructed
+                # Recheck at once if the link has come up since. Its obstacle is probably gone, and would otherwise
+                # raise an incident.
+                outdated = proven and not was_proven and key in obstructed
+                if not outdated and now - checked_at < (MAX_CHECK_INTERVAL_S if quiet else MIN_CHECK_INTERVAL_S):
+                    continue
+            self._last_checked[key] = (now, proven)
+            due_links.append(key)
+            if len(due_links) == MAX_LINKS_PER_CHECK:
+                break
+        return due_links
+
+
+def still_applicable(
+    obstacles: Iterable[Obstacle], state: LinkState, *, replied: bool = False, was_dead: bool = False
+) -> list[Obstacle]:
+    """Return the obstacles from an earlier check that still apply to a link that is now in `state`.
+
+    `replied` means that the link has answered since that check. `was_dead` means that it was down or unproven at the
+    time of the check or later.
+    """
+    if state is LinkState.DOWN:
+        return list(obstacles)
+    if replied and was_dead:
+        return [obstacle for obstacle in obstacles if obstacle.code in _PERSISTENT_CODES]
+    return [
+        obstacle
+        for obstacle in obstacles
+        if obstacle.code not in _SILENCE_CODES and not (replied and obstacle.code in _FATAL_CODES)
+    ]
