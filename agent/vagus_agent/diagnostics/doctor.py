@@ -20,33 +20,11 @@ from vagus_agent.diagnostics import broker_check, discovery_problem, status, vol
 from vagus_agent.diagnostics import facts as read_facts
 from vagus_agent.diagnostics.checks.host import (
     check_address_placement,
-    check_conntrack,
-    check_interface,
-    check_ipv6,
-    check_mtu,
-    check_reverse_path,
+    conntrack_obstacle,
 )
-from vagus_agent.diagnostics.checks.routes import (
-    check_behind_vpn,
-    check_diverted,
-    check_endpoint_captured,
-    check_misrouted,
-    check_network_captured,
-    check_prefix_overlap,
-    check_shadowing_rules,
-)
+from vagus_agent.diagnostics.checks.table import check_link, check_path, check_peer
 from vagus_agent.diagnostics.checks.tailscale import (
     any_in_cgnat,
-    check_cgnat,
-    check_key_expiry,
-    check_shared_path,
-    check_tailscale,
-)
-from vagus_agent.diagnostics.checks.wireguard import (
-    check_allowed_ips,
-    check_endpoint_moved,
-    check_peer_unreachable,
-    check_wireguard_faults,
 )
 from vagus_agent.diagnostics.model import ANSWERING_STATES, AgentStatus, HostFacts
 from vagus_agent.diagnostics.routes_command import current_wanted_routes
@@ -279,13 +257,10 @@ def _check_managed_peers(config: Config, facts: HostFacts) -> Iterator[Finding]:
     all_running = replace(facts, answering=frozenset(peer.name for peer in config.peers))
     for path in config.paths:
         certain: list[Obstacle] = []
-        possible = [*check_wireguard_faults(config, path, facts)]
+        possible = check_path("managed peers", config, path, facts)
         for peer in config.peers:
-            certain += [
-                *check_wireguard_faults(config, path, facts, peer),
-                *check_peer_unreachable(config, peer, path, facts),
-            ]
-            possible += check_peer_unreachable(config, peer, path, all_running)
+            certain += check_link("managed peers", config, peer, path, facts)
+            possible += check_link("managed peers", config, peer, path, all_running)
         for obstacle in dict.fromkeys(possible):
             yield Finding(
                 "problem" if obstacle in certain else "note",
@@ -360,8 +335,9 @@ def _estimate_volume(config: Config) -> Finding:
 
 def _check_conntrack() -> Finding:
     """Check that NAT entries can be flushed. This call blocks."""
-    problems = _as_problems(check_conntrack(read_facts.conntrack_error()))
-    return problems[0] if problems else Finding("ok", "conntrack", "NAT entries can be flushed after a move")
+    if error := read_facts.conntrack_error():
+        return _as_problems([conntrack_obstacle(error)])[0]
+    return Finding("ok", "conntrack", "NAT entries can be flushed after a move")
 
 
 def check_etcd(config: Config, settings: EtcdConfig) -> list[Finding]:
@@ -415,7 +391,7 @@ def _check_networkd() -> Iterator[Finding]:
 
 def _check_interfaces(config: Config, facts: HostFacts) -> Iterator[Finding]:
     for path in config.paths:
-        found = [*check_interface(path, facts), *check_mtu(config, path, facts)]
+        found = check_path("interface", config, path, facts)
         yield from _as_problems(found)
         if not found:
             yield Finding("ok", f"path {path.name}", f"interface {path.interface} is up")
@@ -458,8 +434,9 @@ async def _check_routes(config: Config, kernel: Kernel, facts: HostFacts) -> Asy
         text = f"{conditional} ({conditional.owner}) comes before our rule: traffic that matches it bypasses vagus"
         yield Finding("note", "rule", text)
     for peer in config.peers:
-        misrouted = [*check_misrouted(config, peer, facts)]
-        for finding in _as_problems([*check_shadowing_rules(config, peer, facts), *misrouted]):
+        found = check_peer("routing", config, peer, facts)
+        misrouted = any(obstacle.code == "misrouted" for obstacle in found)
+        for finding in _as_problems(found):
             yield finding
         for address in peer.addresses:
             lookup = facts.lookups.get(str(address))
@@ -476,12 +453,9 @@ async def _check_routes(config: Config, kernel: Kernel, facts: HostFacts) -> Asy
 def _check_traffic(config: Config, facts: HostFacts) -> list[Finding]:
     found: list[Obstacle] = []
     for peer in config.peers:
-        found += [*check_prefix_overlap(config, peer, facts), *check_ipv6(config, peer, facts)]
+        found += check_peer("traffic", config, peer, facts)
         for path in config.paths_to(peer):
-            found += [
-                *check_diverted(config, peer, path, facts),
-                *check_behind_vpn(peer, path, facts),
-            ]
+            found += check_link("traffic", config, peer, path, facts)
     return _as_problems(found)
 
 
@@ -489,7 +463,7 @@ def _check_reverse_paths(config: Config, facts: HostFacts) -> Iterator[Finding]:
     dropped: dict[str, Obstacle] = {}
     for peer in config.peers:
         for path in config.paths_to(peer):
-            for obstacle in check_reverse_path(peer, path, facts):
+            for obstacle in check_link("reverse path", config, peer, path, facts):
                 dropped.setdefault(path.interface, obstacle)
     yield from _as_problems(dropped.values())
     if facts.drops and not dropped:
@@ -502,7 +476,7 @@ def _check_tunnels(config: Config, facts: HostFacts) -> Iterator[Finding]:
         peers = [peer for peer in config.peers if path in config.paths_to(peer)]
         if path.interface in facts.tunnels:
             missing = _as_problems(
-                obstacle for peer in peers for obstacle in check_allowed_ips(config, peer, path, facts)
+                obstacle for peer in peers for obstacle in check_link("allowed ips", config, peer, path, facts)
             )
             yield from missing
             if peers and not missing:
@@ -510,13 +484,13 @@ def _check_tunnels(config: Config, facts: HostFacts) -> Iterator[Finding]:
         if path is primary:
             continue
         yield from _as_problems(
-            [obstacle for peer in peers for obstacle in check_network_captured(config, peer, path, facts)][:1]
+            [obstacle for peer in peers for obstacle in check_link("captured network", config, peer, path, facts)][:1]
         )
         # The doctor does not know here whether the peers are running, so it assumes that they are and reports only
         # notes.
         assumed = replace(facts, answering=frozenset(peer.name for peer in peers))
         for silent in dict.fromkeys(
-            obstacle for peer in peers for obstacle in check_endpoint_moved(peer, path, assumed)
+            obstacle for peer in peers for obstacle in check_link("moved endpoint", config, peer, path, assumed)
         ):
             yield Finding("note", silent.subject, silent.text, silent.remedy)
         if facts.devices.get(path.name) is None:
@@ -525,7 +499,7 @@ def _check_tunnels(config: Config, facts: HostFacts) -> Iterator[Finding]:
             text = f"cannot tell whether {primary.name} captures the packets of {path.interface}: it is not WireGuard"
             yield Finding("note", f"path {path.name}", text)
             continue
-        captured = _as_problems(check_endpoint_captured(config, path, facts))
+        captured = _as_problems(check_path("captured endpoint", config, path, facts))
         yield from captured
         if not captured:
             yield Finding("ok", f"path {path.name}", f"its endpoints are reached outside {primary.interface}")
@@ -538,13 +512,15 @@ def _check_tailscale(config: Config, facts: HostFacts) -> Iterator[Finding]:
         text = f"tailscaled is not responding at {config.tailscale.socket}"
         yield Finding("note", "tailscale", text, "systemctl status tailscaled")
         return
-    problems = _as_problems(obstacle for path in config.paths for obstacle in check_tailscale(config, path, facts))
+    problems = _as_problems(
+        obstacle for path in config.paths for obstacle in check_path("tailscale", config, path, facts)
+    )
     yield from problems
     if not problems:
         yield Finding(
             "ok", "tailscale", "it advertises this node's service addresses, and accepts the other nodes' routes"
         )
-    for expiry in (obstacle for path in config.paths for obstacle in check_key_expiry(config, path, facts)):
+    for expiry in (obstacle for path in config.paths for obstacle in check_path("key expiry", config, path, facts)):
         yield Finding("note", expiry.subject, expiry.text, expiry.remedy, expiry.code)
 
 
@@ -553,7 +529,7 @@ def _check_path_separation(config: Config, facts: HostFacts) -> Iterator[Finding
         return
     links = [(peer, path) for peer in config.peers for path in config.paths_to(peer)]
     problems = _as_problems(
-        obstacle for peer, path in links for obstacle in check_shared_path(config, peer, path, facts)
+        obstacle for peer, path in links for obstacle in check_link("shared path", config, peer, path, facts)
     )
     yield from problems
     if not problems:
@@ -571,7 +547,7 @@ def _check_cgnat(config: Config, facts: HostFacts) -> Iterator[Finding]:
         obstacle
         for path in config.paths
         for peer in config.peers
-        for obstacle in check_cgnat(config, peer, path, facts)
+        for obstacle in check_link("cgnat", config, peer, path, facts)
     ]
     yield from _as_problems(found[:1])
     if not found:

@@ -22,7 +22,7 @@ from vagus_agent.routing import layout
 MIN_MTU: Final = 1280
 
 
-def check_interface(path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
+def check_interface(config: Config, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
     if path.name not in facts.devices:
         return
     device = facts.devices[path.name]
@@ -86,7 +86,7 @@ def check_service_addresses(config: Config, path: PathConfig, facts: HostFacts) 
                 yield obstacle
 
 
-def check_reverse_path(peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
+def check_reverse_path(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
     """Yield an obstacle if strict rp_filter drops the peer's packets because the route back uses another path."""
     for address in peer.addresses:
         reason = facts.drops.get((str(address), path.interface))
@@ -112,12 +112,13 @@ def check_ipv6(config: Config, peer: Peer, facts: HostFacts) -> Iterator[Obstacl
         yield Obstacle("family-missing", "IPv6", "this host has no IPv6: only IPv4 is steered", remedy)
 
 
-def check_conntrack(error: str) -> Iterator[Obstacle]:
-    if error:
-        text = f"flush_conntrack is on, but NAT entries cannot be flushed here: {error}"
-        yield Obstacle(
-            "conntrack-refused",
-            "conntrack",
-            text,
-            "run as root; modprobe nf_conntrack_netlink; or turn flush_conntrack off",
-        )
+def check_conntrack(config: Config, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
+    """Yield an obstacle on each standby path if NAT entries could not be flushed after a move to it."""
+    if facts.conntrack_error and path != config.paths[0]:
+        yield conntrack_obstacle(facts.conntrack_error)
+
+
+def conntrack_obstacle(error: str) -> Obstacle:
+    text = f"flush_conntrack is on, but NAT entries cannot be flushed here: {error}"
+    remedy = "run as root; modprobe nf_conntrack_netlink; or turn flush_conntrack off"
+    return Obstacle("conntrack-refused", "conntrack", text, remedy)

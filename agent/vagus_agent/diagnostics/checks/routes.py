@@ -34,22 +34,23 @@ def check_route_installed(config: Config, peer: Peer, path: PathConfig, facts: H
             )
 
 
-def check_shadowing_rules(
-    config: Config, peer: Peer, facts: HostFacts, path: PathConfig | None = None
-) -> Iterator[Obstacle]:
-    """Yield an obstacle if another program's earlier rule routes the peer's traffic away from `path`.
+def check_shadowing_rules(config: Config, peer: Peer, facts: HostFacts) -> Iterator[Obstacle]:
+    """Yield an obstacle if another program's earlier rule makes the peer's traffic bypass vagus's table."""
+    return _shadowed(config, peer, facts, None)
 
-    If `path` is None, check whether the traffic bypasses vagus's table.
-    """
+
+def check_link_shadowing_rules(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
+    """Yield an obstacle if such a rule routes the traffic away from `path`, unless `check_diverted` names the cause."""
+    if not _is_diverted(peer, path, facts):
+        yield from _shadowed(config, peer, facts, path.name)
+
+
+def _shadowed(config: Config, peer: Peer, facts: HostFacts, harmless_path: str | None) -> Iterator[Obstacle]:
     for destination in layout.destinations(peer):
         label = layout.format_destination(destination)
         lookup = facts.lookups.get(label)
         rules = facts.shadowing.get(destination.version)
-        if (
-            lookup is None
-            or lookup.table in (0, config.steering.table)
-            or (path is not None and lookup.path == path.name)
-        ):
+        if lookup is None or lookup.table in (0, config.steering.table) or lookup.path == harmless_path:
             continue
         if not rules or not config.steering.enabled:
             continue  # vagus's own rule is missing; the routing code restores and reports it
@@ -97,12 +98,22 @@ def check_misrouted(config: Config, peer: Peer, facts: HostFacts) -> Iterator[Ob
             )
 
 
+def check_link_misrouted(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
+    """Yield the obstacles of `check_misrouted`, unless `check_diverted` already names the cause."""
+    if not _is_diverted(peer, path, facts):
+        yield from check_misrouted(config, peer, facts)
+
+
+def _is_diverted(peer: Peer, path: PathConfig, facts: HostFacts) -> bool:
+    return facts.agent.lost.get(peer.name) == path.name
+
+
 def check_diverted(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
     """Yield an obstacle if the path's probes pass but packets on the kernel's route do not.
 
     See links/route_check.py.
     """
-    if facts.agent.lost.get(peer.name) != path.name:
+    if not _is_diverted(peer, path, facts):
         return
     address = first_misrouted_address(peer, facts) or peer.addresses[0]
     lookup, earlier_rules = facts.lookups.get(str(address), RouteLookup()), facts.shadowing.get(address.version, ())
@@ -147,14 +158,24 @@ def check_prefix_overlap(config: Config, peer: Peer, facts: HostFacts) -> Iterat
                 )
 
 
-def check_endpoint_captured(
-    config: Config, path: PathConfig, facts: HostFacts, tunnel_peers: Iterable[TunnelPeer] | None = None
+def check_endpoint_captured(config: Config, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
+    """Yield an obstacle if an exit node or accepted subnet routes a backup's endpoint through the overlay."""
+    if tunnel := facts.tunnels.get(path.interface):
+        yield from _captured_endpoints(config, path, facts, tunnel.peers)
+
+
+def check_link_endpoint_captured(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
+    """Yield the obstacles of `check_endpoint_captured` that concern the endpoint of `peer`."""
+    return _captured_endpoints(config, path, facts, tunnel_peers_of(peer, path, facts))
+
+
+def _captured_endpoints(
+    config: Config, path: PathConfig, facts: HostFacts, tunnel_peers: Iterable[TunnelPeer]
 ) -> Iterator[Obstacle]:
-    """Yield an obstacle if an exit node or accepted subnet routes the backup's endpoint through the overlay."""
     primary, tunnel = config.paths[0], facts.tunnels.get(path.interface)
     if tunnel is None or tunnel.mark or path.name == primary.name:
         return
-    for tunnel_peer in tunnel.peers if tunnel_peers is None else tunnel_peers:
+    for tunnel_peer in tunnel_peers:
         if facts.exits.get(tunnel_peer.endpoint) == primary.interface:
             yield Obstacle(
                 "tunnel-captured",
@@ -182,7 +203,7 @@ def check_network_captured(config: Config, peer: Peer, path: PathConfig, facts: 
             return
 
 
-def check_behind_vpn(peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
+def check_behind_vpn(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
     """Yield an obstacle if a VPN captures the probes or the tunnel's own packets.
 
     The VPN counts as harmless while any peer answers over this path.

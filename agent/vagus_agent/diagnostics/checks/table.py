@@ -1,69 +1,100 @@
-"""Lists the checks."""
+"""The table of obstacle checks, which both the running agent and `vagus-agent doctor` run.
+
+To add a check, write a function that yields obstacles, add a row to `CHECKS`, and list its code in docs/interfaces.md.
+The doctor reports a row of the topic "traffic" as a problem without any further change.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable
+from typing import Final, Literal, NamedTuple
+
 from vagus_agent.config import Config, PathConfig, Peer
-from vagus_agent.diagnostics.checks.host import (
-    check_conntrack,
-    check_interface,
-    check_ipv6,
-    check_mtu,
-    check_reverse_path,
-    check_service_addresses,
-)
-from vagus_agent.diagnostics.checks.routes import (
-    check_behind_vpn,
-    check_diverted,
-    check_endpoint_captured,
-    check_misrouted,
-    check_network_captured,
-    check_prefix_overlap,
-    check_route_installed,
-    check_shadowing_rules,
-)
-from vagus_agent.diagnostics.checks.tailscale import (
-    check_cgnat,
-    check_key_expiry,
-    check_shared_path,
-    check_tailscale,
-)
-from vagus_agent.diagnostics.checks.wireguard import (
-    check_allowed_ips,
-    check_endpoint_moved,
-    check_peer_unreachable,
-    check_wireguard_faults,
-)
-from vagus_agent.diagnostics.model import (
-    HostFacts,
-    tunnel_peers_of,
-)
+from vagus_agent.diagnostics.checks import host, routes, tailscale, wireguard
+from vagus_agent.diagnostics.model import HostFacts
 from vagus_agent.links.obstacle import Obstacle
+
+# The doctor runs one topic at a time. Each topic has its own severity, and its own line for when all is well.
+Topic = Literal[
+    "traffic",
+    "interface",
+    "tailscale",
+    "key expiry",
+    "cgnat",
+    "reverse path",
+    "managed peers",
+    "allowed ips",
+    "captured endpoint",
+    "captured network",
+    "moved endpoint",
+    "shared path",
+    "routing",
+]
+
+
+class Check(NamedTuple):
+    """A check of a path, of a peer, or of a link, which is one path to one peer.
+
+    A row may have a second function for the link, which yields only the obstacles that affect that link. The agent
+    prefers it. `topic` is None if the doctor has a stricter check of its own.
+    """
+
+    topic: Topic | None
+    path: Callable[[Config, PathConfig, HostFacts], Iterable[Obstacle]] | None = None
+    peer: Callable[[Config, Peer, HostFacts], Iterable[Obstacle]] | None = None
+    link: Callable[[Config, Peer, PathConfig, HostFacts], Iterable[Obstacle]] | None = None
+
+
+# The agent reports obstacles in this order, so the most likely cause comes first.
+CHECKS: Final = (
+    Check("traffic", link=routes.check_diverted),
+    Check("interface", path=host.check_interface),
+    Check("tailscale", path=tailscale.check_tailscale),
+    Check("key expiry", path=tailscale.check_key_expiry),
+    Check(None, path=host.check_service_addresses),
+    Check("cgnat", link=tailscale.check_cgnat),
+    Check("reverse path", link=host.check_reverse_path),
+    Check("managed peers", path=wireguard.check_faults, link=wireguard.check_link_faults),
+    Check("allowed ips", link=wireguard.check_allowed_ips),
+    Check("captured endpoint", path=routes.check_endpoint_captured, link=routes.check_link_endpoint_captured),
+    Check("captured network", link=routes.check_network_captured),
+    Check("traffic", link=routes.check_behind_vpn),
+    Check("moved endpoint", link=wireguard.check_endpoint_moved),
+    Check("managed peers", link=wireguard.check_peer_unreachable),
+    Check("shared path", link=tailscale.check_shared_path),
+    Check("interface", path=host.check_mtu),
+    Check("routing", peer=routes.check_shadowing_rules, link=routes.check_link_shadowing_rules),
+    Check("routing", peer=routes.check_misrouted, link=routes.check_link_misrouted),
+    Check("traffic", peer=routes.check_prefix_overlap),
+    Check("traffic", peer=host.check_ipv6),
+    Check(None, path=host.check_conntrack),
+    Check(None, link=routes.check_route_installed),
+)
 
 
 def find_for_link(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> list[Obstacle]:
-    """Return the obstacles that keep `path` from carrying traffic to `peer`, the most likely first."""
-    lost = [*check_diverted(config, peer, path, facts)]
-    return [
-        *lost,
-        *check_interface(path, facts),
-        *check_tailscale(config, path, facts),
-        *check_key_expiry(config, path, facts),
-        *check_service_addresses(config, path, facts),
-        *check_cgnat(config, peer, path, facts),
-        *check_reverse_path(peer, path, facts),
-        *check_wireguard_faults(config, path, facts, peer),
-        *check_allowed_ips(config, peer, path, facts),
-        *check_endpoint_captured(config, path, facts, tunnel_peers_of(peer, path, facts)),
-        *check_network_captured(config, peer, path, facts),
-        *check_behind_vpn(peer, path, facts),
-        *check_endpoint_moved(peer, path, facts),
-        *check_peer_unreachable(config, peer, path, facts),
-        *check_shared_path(config, peer, path, facts),
-        *check_mtu(config, path, facts),
-        *(() if lost else check_shadowing_rules(config, peer, facts, path)),
-        *(() if lost else check_misrouted(config, peer, facts)),
-        *check_prefix_overlap(config, peer, facts),
-        *check_ipv6(config, peer, facts),
-        *(() if path == config.paths[0] else check_conntrack(facts.conntrack_error)),
-        *check_route_installed(config, peer, path, facts),
-    ]
+    """Run every check, and return the obstacles that keep `path` from carrying traffic to `peer`."""
+    found: list[Obstacle] = []
+    for check in CHECKS:
+        if check.link:
+            found += check.link(config, peer, path, facts)
+        elif check.path:
+            found += check.path(config, path, facts)
+        elif check.peer:
+            found += check.peer(config, peer, facts)
+    return found
+
+
+def check_path(topic: Topic, config: Config, path: PathConfig, facts: HostFacts) -> list[Obstacle]:
+    """Run the path checks of one topic."""
+    return [found for row in CHECKS if row.topic == topic and row.path for found in row.path(config, path, facts)]
+
+
+def check_peer(topic: Topic, config: Config, peer: Peer, facts: HostFacts) -> list[Obstacle]:
+    """Run the peer checks of one topic."""
+    return [found for row in CHECKS if row.topic == topic and row.peer for found in row.peer(config, peer, facts)]
+
+
+def check_link(topic: Topic, config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> list[Obstacle]:
+    """Run the link checks of one topic."""
+    return [found for row in CHECKS if row.topic == topic and row.link for found in row.link(config, peer, path, facts)]

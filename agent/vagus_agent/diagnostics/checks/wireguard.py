@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 
 from vagus_agent.config import Config, PathConfig, Peer
 from vagus_agent.diagnostics.checks.remedies import (
@@ -68,7 +68,7 @@ def check_allowed_ips(config: Config, peer: Peer, path: PathConfig, facts: HostF
     yield Obstacle("allowed-ips", f"path {path.name}", ", and ".join(problems), remedy)
 
 
-def check_endpoint_moved(peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
+def check_endpoint_moved(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
     """Yield an obstacle if a running peer is silent at its endpoint, which may have a new address.
 
     WireGuard resolves a host name only once. A peer that answers on no path is simply down, and gets no obstacle.
@@ -88,12 +88,20 @@ def check_endpoint_moved(peer: Peer, path: PathConfig, facts: HostFacts) -> Iter
             )
 
 
-def check_wireguard_faults(
-    config: Config, path: PathConfig, facts: HostFacts, peer: Peer | None = None
-) -> Iterator[Obstacle]:
-    """Yield the agent's failures to manage the path's WireGuard. With `peer`, yield only those that affect it."""
+def check_faults(config: Config, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
+    """Yield the agent's failures to manage the path's WireGuard."""
+    return _fault_obstacles(path, facts, facts.agent.faults.get(path.name, {}))
+
+
+def check_link_faults(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
+    """Yield the failures of `check_faults` that affect `peer`."""
+    return _fault_obstacles(
+        path, facts, facts.agent.faults.get(path.name, {}).keys() & _needed_parts(config, peer, path, facts)
+    )
+
+
+def _fault_obstacles(path: PathConfig, facts: HostFacts, parts: Container[str]) -> Iterator[Obstacle]:
     errors, subject = facts.agent.faults.get(path.name, {}), f"path {path.name}"
-    parts = errors.keys() & (errors if peer is None else _needed_parts(config, peer, path, facts))
     if "device" in parts:
         text = f"the agent cannot manage the WireGuard peers of {path.interface}: {errors['device']}"
         yield Obstacle(

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import ast
 import inspect
+import pkgutil
+from importlib import import_module
 from types import ModuleType
 
-from vagus_agent.diagnostics import doctor
-from vagus_agent.diagnostics.checks import host, routes, table, tailscale, wireguard
+from vagus_agent.diagnostics import checks, doctor
+from vagus_agent.diagnostics.checks import table
 
 # Maps each doctor function that reports its own problems to how the controller learns of the same problem.
 REPORTED_AS = {
@@ -25,7 +27,11 @@ REPORTED_AS = {
     "_check_cgnat": "only that the doctor cannot read the firewall; probes show the effect",
 }
 # Maps each obstacle check that the doctor skips to the stricter doctor function that replaces it.
-STRICTER = {"check_service_addresses": "_check_addresses", "check_route_installed": "_check_routes"}
+STRICTER = {
+    "check_service_addresses": "_check_addresses",
+    "check_route_installed": "_check_routes",
+    "check_conntrack": "_check_conntrack",
+}
 
 
 def functions(module: ModuleType) -> dict[str, ast.FunctionDef | ast.AsyncFunctionDef]:
@@ -37,17 +43,40 @@ def calls(*code: ast.AST) -> list[ast.Call]:
     return [node for tree in code for node in ast.walk(tree) if isinstance(node, ast.Call)]
 
 
-def test_agent_and_doctor_both_run_every_obstacle_check() -> None:
-    defined = functions(host) | functions(routes) | functions(tailscale) | functions(wireguard) | functions(table)
-    checks = {
-        name
-        for name, function in defined.items()
+def test_table_lists_every_obstacle_check() -> None:
+    modules = [import_module(f"{checks.__name__}.{module.name}") for module in pkgutil.iter_modules(checks.__path__)]
+    defined = {
+        getattr(module, name)
+        for module in modules
+        for name, function in functions(module).items()
         if name[0] != "_" and ast.unparse(function.returns) == "Iterator[Obstacle]"
     }
-    assert len(checks) > 15
-    assert checks <= {ast.unparse(call.func) for call in calls(defined["find_for_link"])}
-    by_doctor = {ast.unparse(call.func) for call in calls(*functions(doctor).values())}
-    assert {name for name in checks if name not in by_doctor} == STRICTER.keys()
+    assert len(defined) > 15
+    assert defined == {function for row in table.CHECKS for function in (row.path, row.peer, row.link) if function}
+
+
+def test_agent_runs_every_row_of_the_table() -> None:
+    # The agent runs one function of each row, and only a link function may stand in for another one.
+    assert all((row.path or row.peer or row.link) and not (row.path and row.peer) for row in table.CHECKS)
+
+
+def test_doctor_runs_every_row_of_the_table_or_a_stricter_check() -> None:
+    by_doctor = {
+        (ast.unparse(call.func), ast.literal_eval(call.args[0]))
+        for call in calls(*functions(doctor).values())
+        if ast.unparse(call.func) in ("check_path", "check_peer", "check_link")
+    }
+    skipped = {
+        (row.path or row.peer or row.link).__name__
+        for row in table.CHECKS
+        if not any(
+            getattr(row, scope) and (f"check_{scope}", row.topic) in by_doctor for scope in ("path", "peer", "link")
+        )
+    }
+    assert skipped == STRICTER.keys()
+    assert set(STRICTER.values()) <= {
+        node.id for node in ast.walk(functions(doctor)["run_checks"]) if isinstance(node, ast.Name)
+    }
 
 
 def test_every_doctor_problem_is_also_reported_to_the_controller() -> None:
@@ -57,6 +86,4 @@ def test_every_doctor_problem_is_also_reported_to_the_controller() -> None:
         for call in calls(code)
         if ast.unparse(call.func) == "Finding" and ast.unparse(call.args[0]) not in ("'ok'", "'note'")
     }
-    assert reporting == REPORTED_AS.keys(), (
-        "make it an obstacle in diagnostics/checks/, or say here how it is reported"
-    )
+    assert reporting == REPORTED_AS.keys(), "make it an obstacle in diagnostics/checks/, or say here how it is reported"
