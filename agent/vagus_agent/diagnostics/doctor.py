@@ -56,6 +56,10 @@ class Finding:
     # The obstacle's code, as listed in docs/interfaces.md.
     code: str = ""
 
+    @classmethod
+    def of(cls, state: Literal["problem", "note"], obstacle: Obstacle) -> Finding:
+        return cls(state, obstacle.subject, obstacle.text, obstacle.remedy, obstacle.code)
+
 
 def run(config: Config, *, json: bool = False) -> int:
     """Print all findings. Return 1 if any of them is a problem, otherwise 0."""
@@ -170,7 +174,7 @@ def check_pods(config: Config, agent: AgentStatus | None) -> Iterator[Finding]:
     for network in agent.pods if agent is not None else ():
         yield from _as_problems(pod_findings.find_problems(config, network))
         for obstacle in pod_findings.find_notes(network):
-            yield Finding("note", obstacle.subject, obstacle.text, obstacle.remedy, obstacle.code)
+            yield Finding.of("note", obstacle)
         if proven := [link.peer for link in network.links if link.state == "up"]:
             yield Finding("ok", f"pods {network.network}", f"{network.backend}: proven to {', '.join(proven)}")
 
@@ -180,9 +184,7 @@ def check_unprotected(config: Config, agent: AgentStatus | None) -> Iterator[Fin
     for traffic in agent.unprotected if agent is not None and config.steering.enabled else ():
         obstacle = unprotected_findings.describe(config, traffic)
         is_problem = traffic.code in unprotected_findings.PROBLEMS
-        yield Finding(
-            "problem" if is_problem else "note", obstacle.subject, obstacle.text, obstacle.remedy, obstacle.code
-        )
+        yield Finding.of("problem" if is_problem else "note", obstacle)
 
 
 def check_standbys(config: Config, agent: AgentStatus | None) -> Iterator[Finding]:
@@ -198,10 +200,7 @@ def check_standbys(config: Config, agent: AgentStatus | None) -> Iterator[Findin
     if not peers:
         yield Finding("note", "standby", "this node has no peers yet")
     yield from _as_problems(obstacle for _, _, obstacle in agent.blocked)
-    yield from (
-        Finding("note", obstacle.subject, obstacle.text, obstacle.remedy, obstacle.code)
-        for obstacle in agent.port_notes
-    )
+    yield from (Finding.of("note", obstacle) for obstacle in agent.port_notes)
     for peer in peers.values():
         yield _check_standby(config, peer, agent)
 
@@ -262,21 +261,12 @@ def _check_managed_peers(config: Config, facts: HostFacts) -> Iterator[Finding]:
             certain += check_link("managed peers", config, peer, path, facts)
             possible += check_link("managed peers", config, peer, path, all_running)
         for obstacle in dict.fromkeys(possible):
-            yield Finding(
-                "problem" if obstacle in certain else "note",
-                obstacle.subject,
-                obstacle.text,
-                obstacle.remedy,
-                obstacle.code,
-            )
+            yield Finding.of("problem" if obstacle in certain else "note", obstacle)
 
 
 def _as_problems(found: Iterable[Obstacle]) -> list[Finding]:
     """Convert obstacles to problem findings, without duplicates."""
-    return [
-        Finding("problem", obstacle.subject, obstacle.text, obstacle.remedy, obstacle.code)
-        for obstacle in dict.fromkeys(found)
-    ]
+    return [Finding.of("problem", obstacle) for obstacle in dict.fromkeys(found)]
 
 
 def _check_keys(config: Config) -> Iterator[Finding]:
@@ -336,7 +326,7 @@ def _estimate_volume(config: Config) -> Finding:
 def _check_conntrack() -> Finding:
     """Check that NAT entries can be flushed. This call blocks."""
     if error := read_facts.conntrack_error():
-        return _as_problems([conntrack_obstacle(error)])[0]
+        return Finding.of("problem", conntrack_obstacle(error))
     return Finding("ok", "conntrack", "NAT entries can be flushed after a move")
 
 
@@ -521,7 +511,7 @@ def _check_tailscale(config: Config, facts: HostFacts) -> Iterator[Finding]:
             "ok", "tailscale", "it advertises this node's service addresses, and accepts the other nodes' routes"
         )
     for expiry in (obstacle for path in config.paths for obstacle in check_path("key expiry", config, path, facts)):
-        yield Finding("note", expiry.subject, expiry.text, expiry.remedy, expiry.code)
+        yield Finding.of("note", expiry)
 
 
 def _check_path_separation(config: Config, facts: HostFacts) -> Iterator[Finding]:

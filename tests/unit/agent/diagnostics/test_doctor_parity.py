@@ -24,6 +24,7 @@ REPORTED_AS = {
     "check_unprotected": "Report.unprotected",
     "check_etcd": "EtcdMember.path",
     "_check_keys": "a running agent has its keys; one that cannot start is offline",
+    "_check_conntrack": "Link.obstacles",
     "_check_cgnat": "only that the doctor cannot read the firewall; probes show the effect",
 }
 # Maps each obstacle check that the doctor skips to the stricter doctor function that replaces it.
@@ -84,6 +85,6 @@ def test_every_doctor_problem_is_also_reported_to_the_controller() -> None:
         name
         for name, code in functions(doctor).items()
         for call in calls(code)
-        if ast.unparse(call.func) == "Finding" and ast.unparse(call.args[0]) not in ("'ok'", "'note'")
+        if ast.unparse(call.func) in ("Finding", "Finding.of") and ast.unparse(call.args[0]) not in ("'ok'", "'note'")
     }
     assert reporting == REPORTED_AS.keys(), "make it an obstacle in diagnostics/checks/, or say here how it is reported"
