@@ -29,7 +29,7 @@ import psutil
 import sqlalchemy as sa
 
 import table
-from ingest import ControllerProcess as Controller
+from ingest import ControllerProcess
 from ingest import Publisher, SyntheticNode
 from vagus_controller.config import BrokerConfig, Config, HistoryConfig, MqttConfig
 from vagus_controller.core.fleet.fleet import Fleet
@@ -168,7 +168,7 @@ def fill(folder: Path, nodes: int, seed: int) -> dict[str, Any]:
     }
 
 
-def time_requests(controller: Controller, paths: Callable[[int], str], requests: int) -> dict[str, Any]:
+def time_requests(controller: ControllerProcess, paths: Callable[[int], str], requests: int) -> dict[str, Any]:
     """Time repeated API requests. Return their latency and controller CPU time in ms, and the response size."""
     controller._get(paths(0))
     process = psutil.Process(controller.process.pid)
@@ -195,7 +195,7 @@ def measure(nodes: int, requests: int, seed: int) -> dict[str, Any]:
         fleet = [SyntheticNode(number, nodes, rng) for number in range(nodes)]
         publisher = Publisher(broker.port, fleet, rng)
         publisher.announce()
-        controller = Controller(broker.port, folder)
+        controller = ControllerProcess(broker.port, folder)
         try:
             with publisher.pace():
                 controller.wait_until_healthy(nodes)

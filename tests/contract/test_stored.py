@@ -41,7 +41,7 @@ from vagus_controller.accounts.sessions import SessionState
 from vagus_controller.config import HttpConfig
 from vagus_controller.joining import registry_file
 from vagus_controller.maintenance import backup_file
-from vagus_install import record as installed
+from vagus_install import record as install_record
 from vagus_install.apply import InstallRun
 from vagus_install.system import LocalSystem
 from vagus_lab.polling import until
@@ -293,7 +293,7 @@ def test_installer_recognizes_the_files_that_it_recorded(release: Path, tmp_path
         system.path(name).write_text(content)
     written = json.loads(recorded["node"]["/etc/vagus/installed.json"])
     assert all(written[key] for key in ("written", "addresses", "undo"))
-    loaded = installed.read(system.path("/etc/vagus"))
+    loaded = install_record.read(system.path("/etc/vagus"))
     assert {key: getattr(loaded, key) for key in written} == written
     assert [name for name in recorded["installed_files"] if InstallRun(system).is_edited(name, loaded)] == []
 

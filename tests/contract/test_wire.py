@@ -17,7 +17,7 @@ from contract.recordings import differences
 from contract.wire import datagrams
 from contract.wire.reader import SchemaDecoder
 from contract.wire.record import PROTOCOL, WIRE, decode_requests, encode_samples, member, record, run_codec
-from unit.agent.failover.selector_harness import SelectorHarness as AgentWorld
+from unit.agent.failover.selector_harness import SelectorHarness
 from unit.controller.core.engine_harness import KEY, ControllerHarness, MemoryOutbox
 from vagus_controller.views.snapshot import EngineSnapshot
 from vagus_protocol import topics
@@ -239,7 +239,7 @@ def test_current_agent_follows_assignments_of_earlier_controller(release: Path) 
     payload = retained[topics.node("test", "a", "desired")]
     desired = open_sealed(payload, node_key(KEY, "a"), "test", "a")
     assert isinstance(desired, Desired)
-    harness = AgentWorld()
+    harness = SelectorHarness()
     assert harness.paths["b"] == "overlay"
     harness.selector.on_desired(desired, harness.now)
     harness.apply_actions()

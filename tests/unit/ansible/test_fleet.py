@@ -28,7 +28,7 @@ from vagus_controller.joining.registry import Registry, RegistryEntry
 from vagus_controller.models.views import AddedView
 from vagus_install import mosquitto
 from vagus_inventory import hosts, joined, plan, secrets, table
-from vagus_inventory import settings as made
+from vagus_inventory import settings as inventory_settings
 from vagus_protocol.signing import broker_password
 from vagus_protocol.topics import is_name
 from wheelhouse import PLATFORMS, PYTHONS
@@ -37,7 +37,7 @@ from wheelhouse import PLATFORMS, PYTHONS
 def test_example_inventory_is_valid() -> None:
     fleet = valid_fleet()
     assert [node.name for node in fleet.nodes] == ["vps", "tokyo", "austin", "berlin"]
-    assert made.validate(fleet) == []
+    assert inventory_settings.validate(fleet) == []
 
 
 # --- Invalid input: errors name the host, the variable and the problem -----------------------------------------------
@@ -255,13 +255,15 @@ def test_broker_without_addresses_is_reported() -> None:
     ],
 )
 def test_preflight_validates_agent_settings_with_the_agent_parser(settings: dict[str, Any], expected: str) -> None:
-    problems = made.validate(valid_fleet({"tokyo": {"vagus_agent_settings": settings}}))
+    problems = inventory_settings.validate(valid_fleet({"tokyo": {"vagus_agent_settings": settings}}))
     assert len(problems) == 1
     assert problems[0].startswith(expected)
 
 
 def test_preflight_validates_controller_settings_with_the_controller_parser() -> None:
-    problems = made.validate(valid_fleet({"vps": {"vagus_controller_settings": {"failover": {"mode": "manual"}}}}))
+    problems = inventory_settings.validate(
+        valid_fleet({"vps": {"vagus_controller_settings": {"failover": {"mode": "manual"}}}})
+    )
     assert problems == ['vps: controller.toml: failover.mode: must be one of "auto", "recommend", not "manual"']
 
 
@@ -379,7 +381,7 @@ def test_has_parts_checks_the_installed_release_record(record: dict[str, Any], h
 def _secrets(fleet: Any) -> secrets.Secrets:
     completed, _ = secrets.generate_missing(
         {},
-        users=made.broker_users(fleet),
+        users=inventory_settings.broker_users(fleet),
         tunnels=plan.managed_tunnel_nodes(fleet),
         hosts=plan.certificate_hosts(fleet),
         random=os.urandom,
@@ -421,7 +423,7 @@ def test_certificate_covers_every_broker_address() -> None:
 
 
 def test_user_certificate_must_cover_every_broker_address_clients_use() -> None:
-    assert made.broker_addresses_in_use(valid_fleet()) == {
+    assert inventory_settings.broker_addresses_in_use(valid_fleet()) == {
         "127.0.0.1",
         "10.88.0.4",
         "fd88::4",
@@ -430,7 +432,7 @@ def test_user_certificate_must_cover_every_broker_address_clients_use() -> None:
     }
     elsewhere = {"mqtt": {"brokers": [{"host": "broker.example.org", "port": 8883, "tls": True}]}}
     given = {name: {"vagus_agent_settings": elsewhere} for name in ("vps", "tokyo", "austin", "berlin")}
-    assert made.broker_addresses_in_use(valid_fleet(given)) == {"127.0.0.1", "broker.example.org"}
+    assert inventory_settings.broker_addresses_in_use(valid_fleet(given)) == {"127.0.0.1", "broker.example.org"}
 
 
 def test_agent_settings_variable_is_passed_to_the_agent_config(tmp_path: Any) -> None:
@@ -464,7 +466,7 @@ def _joined(*entries: RegistryEntry) -> list[RegistryEntry]:
 
 def test_playbook_keeps_joined_nodes_in_broker_passwords_and_roster(tmp_path: Any) -> None:
     fleet = valid_fleet({"vps": {"vagus_controller_settings": JOIN}})
-    assert made.validate(fleet) == []
+    assert inventory_settings.validate(fleet) == []
     stored = _secrets(fleet)
     host_plan = plan.host_plan(fleet, fleet.hosts["vps"], stored, "", _joined(OSAKA))
     assert mosquitto.password_line("osaka", broker_password(bytes.fromhex(stored["fleet_key"]), "osaka")) in host_plan[
@@ -508,7 +510,9 @@ def test_exported_node_is_valid_inventory_and_keeps_its_password() -> None:
     fleet = valid_fleet(exported | {"vps": {"vagus_controller_settings": JOIN}}, vagus_nodes=names)
     stored = _secrets(valid_fleet())
     options = {"tunnels": plan.managed_tunnel_nodes(fleet), "hosts": plan.certificate_hosts(fleet), "joined": ["osaka"]}
-    completed, _ = secrets.generate_missing(stored, users=made.broker_users(fleet), random=os.urandom, **options)
+    completed, _ = secrets.generate_missing(
+        stored, users=inventory_settings.broker_users(fleet), random=os.urandom, **options
+    )
     assert completed["passwords"]["osaka"] == broker_password(bytes.fromhex(stored["fleet_key"]), "osaka")
     assert list(joined.find_conflicts(_joined(OSAKA), fleet, rotating=True)) == []
 
@@ -545,6 +549,6 @@ def test_human_readable_settings_are_accepted_and_unknown_site_warns() -> None:
         "heartbeat": {"url": "https://monitor.example/ping"},
     }
     fleet = valid_fleet({"vps": {"vagus_site": "New York", "vagus_controller_settings": typed}})
-    assert made.validate(fleet) == []
-    (warning,) = made.warnings(fleet)
+    assert inventory_settings.validate(fleet) == []
+    (warning,) = inventory_settings.warnings(fleet)
     assert "new yrok" in warning

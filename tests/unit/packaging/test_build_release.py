@@ -9,7 +9,7 @@ from hashlib import sha256
 from pathlib import Path
 
 import pytest
-from packaging.requirements import Requirement as Wish
+from packaging.requirements import Requirement as PackageRequirement
 from packaging.utils import canonicalize_name
 
 from build_release import compiled_wheel, main
@@ -23,12 +23,12 @@ ALL_TARGETS = targets(PLATFORMS, PYTHONS)
 SHA = "ab" * 32
 
 
-def declared_requirements(part: str) -> list[Wish]:
+def declared_requirements(part: str) -> list[PackageRequirement]:
     """Return the requirements of `part` in pyproject.toml, with vagus's own extras expanded."""
     project = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())["project"]
     requirements = []
     for line in project["dependencies"] if part == "agent" else project["optional-dependencies"][part]:
-        requirement = Wish(line)
+        requirement = PackageRequirement(line)
         requirements += (
             [nested for extra in requirement.extras for nested in declared_requirements(extra)]
             if requirement.name == "vagus"
