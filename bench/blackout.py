@@ -132,8 +132,8 @@ def _format_cell(gaps: list[float]) -> str:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--cuts", type=int, default=10, help="of each pair; half as many with a second fault")
-    parser.add_argument("--seed", type=int, default=None, help="for the moments of the cuts; random by default")
+    parser.add_argument("--cuts", type=int, default=10, help="cuts per pair; half as many with a second fault")
+    parser.add_argument("--seed", type=int, default=None, help="seed for the timing of the cuts; random by default")
     parser.add_argument("--only", choices=ROWS, action="append")
     parser.add_argument("--json", type=Path, metavar="FILE")
     options = parser.parse_args()

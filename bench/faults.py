@@ -533,11 +533,11 @@ def _start_lab(lab: Lab, etcd: bool) -> None:
     lab.start_agents()
     lab.start_controller()
     host = lab.host_with_role("controller")
-    host.python(HERE / "webhook.py", _HOOK_PORT, host.directory / "told", name="hook")
+    host.python(HERE / "webhook.py", _HOOK_PORT, host.directory / "notifications", name="hook")
     if etcd:
         lab.wait_routed()
         lab.start_etcd("--quota-backend-bytes=16000000")
-    until(lambda: _is_healthy(lab, etcd), "a fleet that is well", _SETTLE_S)
+    until(lambda: _is_healthy(lab, etcd), "the fleet is healthy", _SETTLE_S)
 
 
 def _run_case(lab: Lab, case: Case) -> Result:
@@ -586,7 +586,7 @@ def _run_scenario(lab: Lab, scenario: Scenario) -> Result:
             with contextlib.suppress(TimeoutError):
                 until(
                     lambda before=before, wanted=wanted: len(_new_alert_titles(lab, before)) >= len(wanted),
-                    "told",
+                    "the expected notifications",
                     45.0,
                 )
             time.sleep(_LISTEN_S)
@@ -647,11 +647,11 @@ def _reset_controller(lab: Lab, etcd: bool) -> None:
     for file in (lab.host_with_role("controller").directory / "controller").glob("vagus*.db*"):
         file.unlink()
     lab.start_controller()
-    until(lambda: _is_healthy(lab, etcd) and not _incidents(lab), "a controller that has just begun", _SETTLE_S)
+    until(lambda: _is_healthy(lab, etcd) and not _incidents(lab), "the new controller is healthy", _SETTLE_S)
 
 
 def _wait_until_healthy(lab: Lab, etcd: bool, within_s: float = _SETTLE_S) -> None:
-    until(lambda: _is_healthy(lab, etcd), "all well again", within_s)
+    until(lambda: _is_healthy(lab, etcd), "the fleet is healthy again", within_s)
 
 
 def _is_healthy(lab: Lab, etcd: bool) -> bool:
@@ -701,13 +701,13 @@ def _first_bad_verdict(lab: Lab, at: float) -> tuple[str, float | None]:
 
 
 def _notification_titles(lab: Lab) -> list[str]:
-    file = lab.host_with_role("controller").directory / "told"
+    file = lab.host_with_role("controller").directory / "notifications"
     return [json.loads(line)["title"] for line in file.read_text().splitlines()] if file.exists() else []
 
 
 def _format_result(result: Result) -> str:
     delay = "" if result.delay_s is None else f" after {result.delay_s:.1f} s"
-    marks = ("right" if result.ok else f"WRONG, first told: {result.first_notification or 'nothing'}") + (
+    marks = ("right" if result.ok else f"WRONG, first notification: {result.first_notification or 'nothing'}") + (
         "" if result.once else f", {result.notices} notices"
     )
     return f"{result.name}: {result.first or 'nothing'}{delay}; {result.title or 'no incident'} [{marks}]"
@@ -732,11 +732,13 @@ def _format_table(results: Sequence[Result]) -> str:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--only", action="append", metavar="WORDS", help="faults whose name has them")
-    parser.add_argument("--missing", action="store_true", help="only those that --json FILE does not have")
-    parser.add_argument("--for", type=float, default=1e9, metavar="S", dest="for_s", help="begin none after that")
-    parser.add_argument("--quiet", type=float, default=0.0, metavar="S", help="and so long without any fault")
-    parser.add_argument("--shared", action="store_true", help="others work on this machine: its load is no fault")
+    parser.add_argument("--only", action="append", metavar="WORDS", help="run only faults whose name contains WORDS")
+    parser.add_argument("--missing", action="store_true", help="skip the faults already in --json FILE")
+    parser.add_argument(
+        "--for", type=float, default=1e9, metavar="S", dest="for_s", help="start no new fault after S seconds"
+    )
+    parser.add_argument("--quiet", type=float, default=0.0, metavar="S", help="also run for S seconds without a fault")
+    parser.add_argument("--shared", action="store_true", help="ignore load alerts, because the machine is shared")
     parser.add_argument("--json", type=Path, metavar="FILE")
     parser.add_argument("--table", action="store_true")
     options = parser.parse_args()

@@ -239,7 +239,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--nodes", type=int, choices=(5, 18), default=18)
     parser.add_argument("--flat", action="store_true", help="without Tailscale, routers and distances")
-    parser.add_argument("--seconds", type=float, default=60.0, help="of counting bytes, without and with vagus")
+    parser.add_argument("--seconds", type=float, default=60.0, help="how long to count bytes, without and with vagus")
     parser.add_argument("--json", type=Path, metavar="FILE")
     options = parser.parse_args()
     figures: dict[str, Any] = {"nodes": options.nodes}

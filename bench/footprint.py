@@ -330,7 +330,7 @@ def _format_spread(stats: Mapping[str, float], digits: int) -> str:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seconds", type=float, default=60.0, help="how long to measure (default 60)")
-    parser.add_argument("--samples", type=int, default=6, help="windows of that time (default 6)")
+    parser.add_argument("--samples", type=int, default=6, help="number of samples within that time (default 6)")
     parser.add_argument("--json", type=Path, metavar="FILE")
     options = parser.parse_args()
     with (
@@ -343,7 +343,7 @@ def main() -> None:
         lab.start_etcd()
         lab.start_controller()
         try:
-            until(lambda: _is_settled(lab), "a lab that has settled", _SETTLE_S)
+            until(lambda: _is_settled(lab), "the lab has settled", _SETTLE_S)
         except TimeoutError as error:
             raise SystemExit(str(error)) from None
         figures = measure(lab, options.seconds, options.samples)

@@ -29,8 +29,7 @@ import psutil
 import sqlalchemy as sa
 
 import table
-from ingest import ControllerProcess
-from ingest import Publisher, SyntheticNode
+from ingest import ControllerProcess, Publisher, SyntheticNode
 from vagus_controller.config import BrokerConfig, Config, HistoryConfig, MqttConfig
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.history import archive, rollup
@@ -256,8 +255,8 @@ def measure_cost(folder: Path, nodes: int, seed: int) -> dict[str, float]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--nodes", type=int, default=300, help="of the fleet (default 300)")
-    parser.add_argument("--requests", type=int, default=50, help="of each chart (default 50)")
+    parser.add_argument("--nodes", type=int, default=300, help="number of nodes (default 300)")
+    parser.add_argument("--requests", type=int, default=50, help="requests per chart (default 50)")
     parser.add_argument("--json", type=Path, metavar="FILE")
     options = parser.parse_args()
     seed = random.randrange(2**32)
@@ -272,7 +271,7 @@ def main() -> None:
 def show(results: dict[str, Any]) -> None:
     table.show(
         f"{results['nodes']} nodes, {results['days']} days: {results['file_bytes'] / 1e6:,.0f} MB on disk",
-        ["", "bytes a row", "kB a node and day"],
+        ["", "bytes per row", "kB per node and day"],
         [
             [level, f"{results['bytes_a_row'][level]:.0f}", f"{size / 1000:.1f}"]
             for level, size in results["bytes_a_node_and_day"].items()

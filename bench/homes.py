@@ -398,7 +398,7 @@ def main() -> int:
     parser.add_argument("rows", nargs="*", metavar="ROW", help="what to measure (default: everything)")
     parser.add_argument("--down", type=int, default=2, metavar="SECONDS", help="a router's downtime (default: 2)")
     parser.add_argument(
-        "--seconds", type=int, default=140, help="upkeep: wait, then count, so long each (default: 140)"
+        "--seconds", type=int, default=140, help="upkeep: seconds to wait, and then to count (default: 140)"
     )
     parser.add_argument("--tracking", action="store_true", help="routers that track unsolicited packets")
     parser.add_argument("--second-vps", action="store_true", help="add a second reachable node")

@@ -431,7 +431,7 @@ class ControllerProcess:
         deadline = time.monotonic() + _READY_S
         while time.monotonic() < deadline:
             if self.process.poll() is not None:
-                raise SystemExit(f"the controller ended:\n{self._log.read_text()}")
+                raise SystemExit(f"the controller exited:\n{self._log.read_text()}")
             with contextlib.suppress(OSError):
                 for event in json.loads(self._get(f"/api/v1/events?limit=100&subject={subject}")):
                     if event["text"].startswith(prefix):
@@ -439,7 +439,7 @@ class ControllerProcess:
             # Poll slowly, because each request costs the controller CPU. The event carries its own timestamp anyway.
             time.sleep(1)
         raise SystemExit(
-            f"the controller told no event {prefix!r} about {subject} within {_READY_S:.0f} s; the end of its log:\n"
+            f"the controller reported no event {prefix!r} about {subject} within {_READY_S:.0f} s; its log ends:\n"
             + self._log.read_text()[-2000:]
         )
 
@@ -630,9 +630,9 @@ def _terminate(process: subprocess.Popen[Any]) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rounds", type=int, default=3, help="of every row (default 3)")
-    parser.add_argument("--reports", type=int, default=60_000, help="in a round (default 60,000)")
-    parser.add_argument("--nodes", type=int, nargs="+", default=[1000, 10_000], help="sizes of the fleet")
+    parser.add_argument("--rounds", type=int, default=3, help="rounds per row (default 3)")
+    parser.add_argument("--reports", type=int, default=60_000, help="reports per round (default 60,000)")
+    parser.add_argument("--nodes", type=int, nargs="+", default=[1000, 10_000], help="fleet sizes to measure")
     parser.add_argument("--rows", nargs="+", choices=_ROWS, default=list(_ROWS))
     parser.add_argument("--no-pace", action="store_true", help="leave out the second table")
     parser.add_argument("--json", type=Path, metavar="FILE")

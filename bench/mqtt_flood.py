@@ -103,9 +103,7 @@ def main() -> None:
     parser.add_argument("--fleet", default="bench")
     parser.add_argument("--nodes", type=int, default=1000)
     parser.add_argument("--messages", type=int, default=100_000)
-    parser.add_argument(
-        "--rate", type=float, default=0.0, help="messages a second; 0: as fast as the broker takes them"
-    )
+    parser.add_argument("--rate", type=float, default=0.0, help="messages per second; 0 for no limit")
     arguments = parser.parse_args()
     sock = connect(arguments.host, arguments.port, arguments.user, arguments.password)
     sock.settimeout(120)

@@ -97,7 +97,7 @@ def time_first_snapshot(port: int, token: str) -> tuple[float, int]:
             body += inflate.decompress(packed[:-2])
             if body.endswith(b"\n\n") and b'event: fleet\ndata: {"fleet"' in body:
                 return elapsed_s, received
-    raise SystemExit("the stream ended before its first picture")
+    raise SystemExit("the stream ended before its first snapshot")
 
 
 def time_snapshots(
@@ -185,7 +185,7 @@ def start_listeners(
     process = subprocess.Popen(argv, stdout=subprocess.PIPE, text=True)
     assert process.stdout is not None
     if process.stdout.readline() != "begin\n":
-        raise SystemExit("the listening clients did not begin")
+        raise SystemExit("the listening clients did not start")
     return process
 
 
@@ -354,7 +354,7 @@ def show(figures: dict[str, Any]) -> None:
     last, update = figures["last_client_s"], figures["update_ms"]
     rows = [
         _row("the page's HTML", figures["shell_s"], "150 ms"),
-        _row("the whole picture, from request to last byte", figures["picture_s"], "150 ms"),
+        _row("the full snapshot, from request to last byte", figures["picture_s"], "150 ms"),
         _row("CPU of the controller for it", figures["picture_cpu_s"]),
         _row("the same, when another page led there", figures["led_picture_s"], "150 ms"),
         _row("CPU of the controller for it", figures["led_picture_cpu_s"]),
@@ -380,7 +380,7 @@ def show(figures: dict[str, Any]) -> None:
     )
     sizes = [
         ["a first visit, compressed", f"{figures['weight_bytes'] / 1000:.0f} kB"],
-        ["the first picture, compressed", f"{figures['picture_bytes'] / 1000:.0f} kB"],
+        ["the first snapshot, compressed", f"{figures['picture_bytes'] / 1000:.0f} kB"],
         ["each client, a second", f"{figures['client_bytes_per_s'] / 1000:.0f} kB"],
         ["messages a second", f"{figures['updates_per_s']:.1f}"],
         ["the browser between messages, a second", f"{figures['between_ms_per_s']:.1f} ms"],
@@ -399,8 +399,8 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--nodes", type=int, default=1000)
     parser.add_argument("--clients", type=int, default=50)
-    parser.add_argument("--seconds", type=float, default=30.0, help="of streaming, and of browsing (default 30)")
-    parser.add_argument("--rounds", type=int, default=9, help="first pictures (default 9)")
+    parser.add_argument("--seconds", type=float, default=30.0, help="how long to stream and to browse (default 30)")
+    parser.add_argument("--rounds", type=int, default=9, help="number of first snapshots to time (default 9)")
     parser.add_argument("--json", type=Path, metavar="FILE")
     parser.add_argument("--listen", type=int, help=argparse.SUPPRESS)
     parser.add_argument("--port", type=int, help=argparse.SUPPRESS)

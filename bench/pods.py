@@ -61,7 +61,7 @@ def inject_failure(lab: ClusterLab, failure: str) -> None:
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="bench/pods", description=__doc__)
-    parser.add_argument("--rounds", type=int, default=3, help="of each failure (3)")
+    parser.add_argument("--rounds", type=int, default=3, help="rounds per failure (default 3)")
     rounds, rng = parser.parse_args().rounds, random.Random(1)
     gaps: dict[str, list[list[float]]] = {failure: [] for failure in FAILURES}
     with ClusterLab(controller=CONTROLLER) as lab, contextlib.ExitStack() as stack:

@@ -70,8 +70,16 @@ def main() -> None:
     )
     parser.add_argument("--minutes", type=float, default=60.0)
     parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(10**6))
-    parser.add_argument("--led", type=float, default=1.0, metavar="S", help="longest led silence (default 1.0)")
-    parser.add_argument("--alone", type=float, default=12.0, metavar="S", help="longest silence alone (default 12)")
+    parser.add_argument(
+        "--led", type=float, default=1.0, metavar="S", help="longest outage allowed with a controller (default 1.0)"
+    )
+    parser.add_argument(
+        "--alone",
+        type=float,
+        default=12.0,
+        metavar="S",
+        help="longest outage allowed without a controller (default 12)",
+    )
     parser.add_argument("--json", type=Path, metavar="FILE")
     options = parser.parse_args()
     print(f"seed {options.seed}", file=sys.stderr, flush=True)
@@ -314,7 +322,7 @@ def _report(
     ]
     failures += [f"{daemon} grew by {share:.1%}" for daemon, share in growth.items() if share > 0.02]
     if not settled:
-        failures.append("the two ends of a pair did not end on the path that they were told")
+        failures.append("the two ends of a pair did not end on their assigned path")
     for label, lines in history.items():
         print(f"\n{label}, as the controller has it:", *lines, sep="\n  ", file=sys.stderr)
     if failures:

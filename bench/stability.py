@@ -55,7 +55,7 @@ def main() -> None:
         figures = _collect_figures(lab, started_wall, seconds, max(loads))
     columns = ["minutes", "worst load1", "automatic moves", "down by one end", "pairs × paths", "suspicions, est."]
     keys = ["minutes", "load1", "moves", "downs", "links", "suspicions"]
-    table.show("weather that is no reason to move", columns, [[figures[key] for key in keys]])
+    table.show("disturbances that should cause no move", columns, [[figures[key] for key in keys]])
     table.write(options.json, figures)
     if figures["moves"]:
         raise SystemExit("moves:\n" + "\n".join(figures["why"]))

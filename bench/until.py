@@ -19,4 +19,4 @@ def until(ready: Callable[[], bool], description: str, within_s: float) -> None:
         except OSError:
             pass
         time.sleep(0.1)
-    raise TimeoutError(f"not within {within_s:.0f} s: {description}")
+    raise TimeoutError(f"timed out after {within_s:.0f} s waiting for: {description}")

@@ -228,7 +228,10 @@ def test_a_joined_node_keeps_its_peers_without_a_broker(joined_fleet: dict[str, 
             stack.enter_context(subprocess.Popen(["nsenter", f"--net={netns.path}", *agent, "run", *options])).kill
         )
         before = allowed(joined_fleet["allowed_ips"])
-        until(lambda: before <= allowed(netns.run("wg", "show", interface, "allowed-ips")), "its peers are as before")
+        until(
+            lambda: before <= allowed(netns.run("wg", "show", interface, "allowed-ips")),
+            "the recorded peers are restored",
+        )
 
 
 # --- Files recorded by release 0.3 and later -------------------------------------------------------------------------
@@ -330,13 +333,16 @@ def test_rolled_back_controller_leads_and_leaves_newer_files_untouched(folder: P
             events = record.fetch_responses(controller, ["/api/v1/events"])["/api/v1/events"]
             return [item["severity"] for item in events if wording.NEWER_FORMAT in item["text"]]
 
-        until(lambda: warning_severities() == ["warning"] * 3, "it is told")
+        until(lambda: warning_severities() == ["warning"] * 3, "three warnings about the newer format")
         with urllib.request.urlopen(f"http://127.0.0.1:{controller.port}/healthz", timeout=10) as response:
             notes = json.load(response)["notes"]
         for name, note in zip(("vagus.db", "vagus-history.db", "accounts.json"), notes, strict=True):
             assert f"{state_dir / name}: {wording.NEWER_FORMAT}" in note
             assert note in controller.log
-        until(lambda: record.fetch_responses(controller, ["/api/v1/fleet"])["/api/v1/fleet"]["leads"], "it leads")
+        until(
+            lambda: record.fetch_responses(controller, ["/api/v1/fleet"])["/api/v1/fleet"]["leads"],
+            "the controller is the leader",
+        )
         controller.stop()
         assert {name: (state_dir / name).read_bytes() for name in before} == before
         assert {"vagus.schema-1.db", "vagus-history.schema-1.db", "accounts.version-1.json"} <= {

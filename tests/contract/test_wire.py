@@ -118,7 +118,7 @@ def changed_protocol(directory: Path, old_text: str, new_text: str, file: str = 
     shutil.copytree(PROTOCOL / "vagus_protocol", directory / "vagus_protocol")
     source = directory / "vagus_protocol" / file
     text = source.read_text()
-    assert old_text in text, f"{file} has no {old_text!r} any more: change this test"
+    assert old_text in text, f"{file} does not contain {old_text!r}: update this test"
     source.write_text(text.replace(old_text, new_text))
     return directory
 
@@ -208,11 +208,11 @@ def test_current_controller_takes_over_fleet_of_earlier_release(release: Path) -
         "held",
     )
     assert all(path.proven for path in held.paths)
-    assert harness.pair("b--c").assigned == "backup", "the trial that was under way is tried anew, and confirmed"
+    assert harness.pair("b--c").assigned == "backup", "the pending trial must be repeated and confirmed"
     assert [(pause.scope, pause.target, pause.who, pause.reason) for pause in view.pauses] == [
         ("node", "c", "ben", "a new disk")
     ]
-    assert view.epoch > 1, "its decisions count for agents that knew the leader before"
+    assert view.epoch > 1, "the epoch must exceed the previous leader's"
     desired = harness.desired("a")
     assert desired.epoch == view.epoch
 

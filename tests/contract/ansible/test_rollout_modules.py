@@ -118,7 +118,7 @@ def test_rollout_orders_outdated_nodes_and_checks_batch_health(operator: Rollout
     unhealthy = run_module(
         "vagus_rollout", {**wait, "versions": dict.fromkeys(NAMES, NEW), "steady_s": 0, "timeout_s": 0}
     )
-    assert not unhealthy["failed"], "the play goes on, to go back"
+    assert not unhealthy["failed"], "the play must continue so that it can roll back"
     assert not unhealthy["healthy"]
     assert f"{NAMES[0]} runs {OLD}, not {NEW}" in unhealthy["why"]
 

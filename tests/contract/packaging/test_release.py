@@ -210,7 +210,7 @@ def test_agent_only_install_omits_controller_which_can_be_added_later(releases: 
     assert not (packages / "grpc").exists()
     before = (packages / "msgspec/__init__.py").stat().st_ino
     assert install(root, releases["1.0"])["changed"] is True
-    assert (packages / "msgspec/__init__.py").stat().st_ino == before, "what the running agent uses was not touched"
+    assert (packages / "msgspec/__init__.py").stat().st_ino == before, "the running agent's files must not change"
     (listed,) = install(root, None, "--list")["releases"]
     assert listed == {"version": "1.0", "whole": True, "parts": ["agent", "etcd", "controller", "oidc"]}
     for program in ("vagus-controller", "vagusctl"):

@@ -89,7 +89,7 @@ def run_fleet(folder: Path) -> dict[str, Any]:
             file.unlink()
         shutil.copy(Path(charts) / "vagus-history.db", directory)
         lab.start_controller()
-        until(lambda: settled_on(lab, "overlay"), "all is well")
+        until(lambda: settled_on(lab, "overlay"), "all pairs are on the overlay")
 
         post = lambda path, **body: lab.api(f"/api/v1/{path}", method="POST", body=body)  # noqa: E731
         post("users", name="ben", role="viewer", password=PASSWORD)
@@ -109,9 +109,9 @@ def run_fleet(folder: Path) -> dict[str, Any]:
         post(f"incidents/{incident}/note", text="the provider's ticket is 4711\nsecond line")
         lab.restore("overlay")
         lab.restore("backup")
-        until(lambda: not lab.api("/api/v1/incidents"), "it is over", 150)
+        until(lambda: not lab.api("/api/v1/incidents"), "the incident is resolved", 150)
         lab.kill_host("pi2")
-        until(lambda: lab.api("/api/v1/incidents"), "another one")
+        until(lambda: lab.api("/api/v1/incidents"), "a second incident")
         deadline = time.monotonic() + 70
         until(lambda: time.monotonic() > deadline, "a minute of charts", 90)
         lab.kill_controller()

@@ -85,7 +85,7 @@ def capture_parser(start: Callable[[], object]) -> Any:
         return caught.args[0]
     finally:
         argparse.ArgumentParser.parse_args, typer.Typer.__call__, sys.argv, sys.path[:] = originals  # type: ignore[method-assign]
-    raise AssertionError("it reads no command line")
+    raise AssertionError("the program did not parse its arguments")
 
 
 def describe_commands(tree: Path) -> dict[str, Any]:

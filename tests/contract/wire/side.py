@@ -29,7 +29,7 @@ def schemas() -> dict[str, Any]:
     _, components = msgspec.json.schema_components([getattr(messages, kind) for kind in KINDS], ref_template="{name}")
     for name, schema in components.items():
         part = getattr(messages, name)
-        assert not hasattr(part, "__post_init__"), f"{name} checks what no schema records"
+        assert not hasattr(part, "__post_init__"), f"{name} has validation that its schema cannot record"
         if "prefixItems" in schema:
             # This struct is encoded as an array, so record the field name of each position.
             schema["names"] = part.__struct_fields__
@@ -87,7 +87,7 @@ def _sample_values(info: Any) -> list[Any]:
             ]
         case inspect.UnionType(types=types):
             return [value for part in types for value in _sample_values(part)]
-    raise TypeError(f"no samples of {info}: tell side.py what to take")
+    raise TypeError(f"no sample values for {info}: add a case to _sample_values")
 
 
 def _sample_structs(info: inspect.StructType) -> list[Any]:

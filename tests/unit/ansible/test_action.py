@@ -295,7 +295,7 @@ def test_check_mode_writes_no_secrets_file(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("name", "old", "new"),
     [
-        pytest.param("hosts.yml", "    berlin:\n", "    0123:\n", id="a host's name that is a number"),
+        pytest.param("hosts.yml", "    berlin:\n", "    0123:\n", id="numeric host name"),
         pytest.param("hosts", "[node]\n", "[node]\npi7 vagus_site Garage\n", id="a variable without ="),
     ],
 )

@@ -79,7 +79,7 @@ def test_example_inventory_is_valid() -> None:
         pytest.param(
             {"tokyo": {"vagus_backup_addresses": ["10.77.0.1"]}},
             "tokyo: vagus_backup_addresses: 10.77.0.1 is outside vagus_backup_networks (10.88.0.0/24, fd88::/64)",
-            id="a backup address elsewhere",
+            id="backup address outside the backup networks",
         ),
         pytest.param(
             {"tokyo": {"vagus_backup_addresses": ["10.88.0.2"]}},
@@ -89,7 +89,7 @@ def test_example_inventory_is_valid() -> None:
         pytest.param(
             {"tokyo": {"vagus_node_name": "Tokyo/1"}},
             "tokyo: vagus_node_name: 'Tokyo/1' is not a valid node name: use 1 to 63 characters from a-z",
-            id="a name that MQTT cannot carry",
+            id="node name invalid in MQTT topics",
         ),
         pytest.param(
             {"tokyo": {"vagus_node_name": "to#kyo+"}}, "tokyo: vagus_node_name: 'to#kyo+' is not", id="wildcards"
@@ -97,22 +97,22 @@ def test_example_inventory_is_valid() -> None:
         pytest.param(
             {"tokyo": {"vagus_node_name": "controller"}},
             "tokyo: vagus_node_name: 'controller' is a reserved broker username",
-            id="a name with the controller's rights",
+            id="reserved node name",
         ),
         pytest.param(
             {"tokyo": {"vagus_node_name": "austin"}},
             "austin: its name in the inventory: 'austin' is already used by tokyo",
-            id="two nodes of one name",
+            id="duplicate node names",
         ),
         pytest.param(
             {"vps": {"vagus_controller_name": "tokyo"}},
             "vps: vagus_controller_name: 'tokyo' is already used by tokyo",
-            id="a controller called as a node",
+            id="controller named like a node",
         ),
         pytest.param(
             {"tokyo": {"vagus_backup_interface": "wireguard-backup-0"}},
             "tokyo: vagus_backup_interface: 'wireguard-backup-0' is not a valid interface name",
-            id="a name that Linux cannot carry",
+            id="interface name too long",
         ),
         pytest.param(
             {"tokyo": {"vagus_service_adresses": ["10.99.0.1"]}},
@@ -122,12 +122,12 @@ def test_example_inventory_is_valid() -> None:
         pytest.param(
             {"tokyo": {"vagus_service_addresses": {"a": "10.99.0.1"}}},
             "tokyo: vagus_service_addresses: must be a list [ … ], not {'a': '10.99.0.1'}",
-            id="a table in the place of a list",
+            id="mapping instead of a list",
         ),
         pytest.param(
             {"tokyo": {"vagus_service_addresses": ["10.99.0.1/32"]}},
             "tokyo: vagus_service_addresses: '10.99.0.1/32' is not an IP address",
-            id="a network in the place of an address",
+            id="network instead of an address",
         ),
         pytest.param(
             {"tokyo": {"vagus_tailscale": "perhaps"}},
@@ -152,7 +152,7 @@ def test_example_inventory_is_valid() -> None:
         pytest.param(
             {"tokyo": {"vagus_backup_lan_addresses": ["192.168.1.0/24"]}},
             "tokyo: vagus_backup_lan_addresses: '192.168.1.0/24' is not an IP address",
-            id="a network for a LAN address",
+            id="network instead of a LAN address",
         ),
         pytest.param(
             {"austin": {"vagus_backup_endpoint": "austin.example.org:51820"}},
@@ -162,27 +162,27 @@ def test_example_inventory_is_valid() -> None:
         pytest.param(
             {"austin": {"vagus_backup_endpoint": "100.64.0.2"}},
             "austin: vagus_backup_endpoint: 100.64.0.2 is in 100.64.0.0/10 of vagus_overlay_networks, so the backup",
-            id="a backup inside the overlay",
+            id="endpoint in the overlay network",
         ),
         pytest.param(
             {"austin": {"vagus_backup_endpoint": "fd88::2"}},
             "austin: vagus_backup_endpoint: fd88::2 is in fd88::/64 of vagus_backup_networks, so",
-            id="a backup inside itself",
+            id="endpoint in the backup network",
         ),
         pytest.param(
             {"tokyo": {"vagus_rollout_batches": ["1", "0"]}},
             "tokyo: vagus_rollout_batches: '0' is neither a number of nodes, such as 3, nor a percentage, such as 50%",
-            id="a batch that Ansible takes for all at once",
+            id="batch size zero",
         ),
         pytest.param(
             {"tokyo": {"vagus_rollout_batches": ["1", "few"]}},
             "tokyo: vagus_rollout_batches: 'few' is neither a number of nodes",
-            id="a batch of no number",
+            id="batch size not a number",
         ),
         pytest.param(
             {"tokyo": {"vagus_rollout_batches": ["101%"]}},
             "tokyo: vagus_rollout_batches: '101%' is neither a number of nodes",
-            id="more than all",
+            id="batch size above 100 percent",
         ),
         pytest.param(
             {"tokyo": {"vagus_rollout_batches": []}},
@@ -192,12 +192,12 @@ def test_example_inventory_is_valid() -> None:
         pytest.param(
             {"tokyo": {"vagus_rollout_steady_s": -1}},
             "tokyo: vagus_rollout_steady_s: -1 is not a valid duration: expected seconds, 0 or more",
-            id="no time",
+            id="negative duration",
         ),
         pytest.param(
             {"austin": {"vagus_backup_manage": False}},
             "vps: vagus_backup_manage: is true here but false on austin",
-            id="half a mesh",
+            id="backup managed on only some nodes",
         ),
         pytest.param(
             {"vps": {"vagus_broker_certificate_file": "cert.pem"}},
@@ -524,7 +524,7 @@ def test_documented_variables_match_the_role_declarations() -> None:
     text = (REPOSITORY / "docs/ansible.md").read_text()
     documented = text[text.index(table.BEGIN) : text.index(table.END) + len(table.END)]
     assert documented == table.render_table(list(DECLARED_VARIABLES.values())), (
-        "python3 -m vagus_inventory.table, in ansible/plugins, makes it"
+        "regenerate the table: python3 -m vagus_inventory.table in ansible/plugins"
     )
 
 
