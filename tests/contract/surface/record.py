@@ -10,6 +10,7 @@ from __future__ import annotations
 import argparse
 import contextlib
 import importlib
+import importlib.util
 import io
 import json
 import re
@@ -103,9 +104,11 @@ def describe_commands(tree: Path) -> dict[str, Any]:
             options |= _describe_argparse(parser, name)
     programs = {"install-release": tree / "packaging/release/install_release.py"}
     for script in sorted((tree / "scripts").iterdir()):
-        match = re.search(r'"\$ROOT/(\S+\.py)" "\$@"', script.read_text())
-        if match:
+        text = script.read_text()
+        if match := re.search(r'"\$ROOT/(\S+\.py)" "\$@"', text):
             programs[f"scripts/{script.name}"] = tree / match[1]
+        elif match := re.search(r'exec "\$PYTHON" -m (\S+) "\$@"', text):
+            programs[f"scripts/{script.name}"] = Path(importlib.util.find_spec(match[1]).origin)
         elif script.name != "lib":
             options[f"scripts/{script.name}"] = {}
     for name, file in programs.items():
