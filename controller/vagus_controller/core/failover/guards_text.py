@@ -19,7 +19,6 @@ from vagus_controller.core.failover.guards import (
 )
 from vagus_controller.core.failover.pauses import Pause
 from vagus_controller.core.failover.windows_text import maintenance
-from vagus_controller.core.moves import plans_text
 from vagus_controller.models.durations import seconds
 
 BLIND: Final = "the controller lost contact with the fleet"
@@ -68,7 +67,7 @@ def describe(guard: Guard) -> str:
         case Flapping():
             return _flapping(facts, blocks)
         case PlanSummary() | CoolDown():
-            plan = plans_text.describe(facts)
+            plan = describe_plan(facts)
             return f"waiting for the running plan: {plan}" if blocks else f"{plan}, and this is urgent"
 
 
@@ -86,6 +85,13 @@ def brief(guard: Guard) -> str:
         case Flapping(flaps):
             return f"damped for another {seconds(flaps.left_s)}: its paths are flapping"
     return describe(guard)
+
+
+def describe_plan(plan: PlanSummary | CoolDown) -> str:
+    if isinstance(plan, CoolDown):
+        return f"the last one was stopped {plan.stopped}; the next starts in {seconds(plan.left_s)}"
+    subject = "--".join(plan.pair) if plan.pairs == 1 else f"{plan.pairs} pairs"
+    return f"{' and '.join(sorted(plan.kinds))} of {subject} to {' or '.join(sorted(plan.paths))}"
 
 
 def _flapping(facts: Flapping, blocks: bool) -> str:

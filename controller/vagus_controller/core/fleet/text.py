@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from vagus_controller.core.detect.liveness.text import duplicates
 from vagus_controller.core.fleet.facts import (
     Arrival,
     CardFault,
@@ -55,6 +54,10 @@ def describe(subject: str, event: FleetEvent) -> str:
             detail = f"sessions {' and '.join(sessions)}; {duplicates(two_machines)}"
             return f"two agents report as {subject} ({detail}): rename one of them"
     return _ARRIVALS[event].format(subject)
+
+
+def duplicates(two_machines: bool) -> str:
+    return "two machines: a cloned SD card, or a copied configuration" if two_machines else "two agents on one machine"
 
 
 def after_stall(slept_s: float) -> str:

@@ -18,7 +18,6 @@ from typing import Final, Literal
 
 from msgspec.structs import replace
 
-from vagus_controller.core.commands_text import DEFAULT_REASON
 from vagus_controller.core.detect.link.status import LinkStatus
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.failover.decision import Decision, Situation
@@ -40,6 +39,7 @@ from vagus_controller.core.moves.facts import (
     WeakQuorum,
 )
 from vagus_controller.core.moves.plans import UNDER_WAY, Plans
+from vagus_controller.core.moves.plans_text import DEFAULT_REASON
 from vagus_controller.core.moves.transaction import Action, Confirm, Finished, MovePlan, Refuse, RollBack, SendBack
 from vagus_controller.core.outbox import Outbox
 from vagus_controller.models.records import DrillPairView, DrillView, LastDrill, LedgerEntry, Refused, Severity

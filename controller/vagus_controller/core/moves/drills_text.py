@@ -14,7 +14,6 @@ from vagus_controller.core.failover.pauses import Pause
 from vagus_controller.core.fleet import unprotected_text
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.fleet.unprotected import UnprotectedAt
-from vagus_controller.core.moves import plans_text
 from vagus_controller.core.moves.facts import (
     Blind,
     DrillBlocker,
@@ -44,7 +43,7 @@ def describe(facts: DrillBlocker | Unfit) -> str:
         case OtherDrill(drill_id, subject):
             return f"drill {drill_id} is running ({subject}): try again when it has finished; see `vagusctl drills`"
         case PlanSummary():
-            plan = plans_text.describe(facts)
+            plan = guards_text.describe_plan(facts)
             return f"a plan is running ({plan}): try again when it has finished; see `vagusctl plans`"
         case Blind(controller):
             return f"{guards_text.BLIND} ({controller.reason}): wait until contact is restored"

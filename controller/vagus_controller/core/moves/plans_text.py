@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, Literal
 
-from vagus_controller.core.failover.decision import CoolDown, Decision, Intent, PlanSummary
+from vagus_controller.core.failover.decision import Decision, Intent
+from vagus_controller.core.failover.guards_text import describe_plan
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.moves.facts import (
     SkippedStep,
@@ -17,10 +18,11 @@ from vagus_controller.core.moves.facts import (
     TrialUnreachable,
     TrialVerified,
 )
-from vagus_controller.models.durations import seconds
 from vagus_controller.models.phrases import limit_lines
 from vagus_protocol.messages import PlanOrder
 
+# The reason recorded for a move or drill whose operator gave none.
+DEFAULT_REASON: Final = "requested"
 ON_TRIAL: Final = "on trial at both ends"
 MOVED_OTHERWISE: Final = "another move superseded it"
 WAS_A_DRILL: Final = "it was a drill"
@@ -32,11 +34,7 @@ _SKIP_REASONS: Final = {
 }
 
 
-def describe(plan: PlanSummary | CoolDown) -> str:
-    if isinstance(plan, CoolDown):
-        return f"the last one was stopped {plan.stopped}; the next starts in {seconds(plan.left_s)}"
-    subject = "--".join(plan.pair) if plan.pairs == 1 else f"{plan.pairs} pairs"
-    return f"{' and '.join(sorted(plan.kinds))} of {subject} to {' or '.join(sorted(plan.paths))}"
+describe = describe_plan  # TEMPORARY
 
 
 def outcome(step: Decision, facts: TrialOutcome | None) -> str:

@@ -15,6 +15,7 @@ from vagus_controller.core.detect.liveness.facts import (
     Rebooted,
 )
 from vagus_controller.core.detect.verdict import Verdict
+from vagus_controller.core.fleet.text import duplicates
 from vagus_controller.models.durations import seconds
 from vagus_controller.models.phrases import limit_lines
 
@@ -37,10 +38,6 @@ def describe(state: LivenessState, detail: LivenessDetail, observer: Verdict) ->
             views = [f"{peer.name}: {'; '.join(map(_sighting, peer.paths))}" for peer in detail.witnesses]
             return _overdue(state, detail, observer), limit_lines(views)
     return "its agent was stopped" if state is LivenessState.OFFLINE else "reports on time", ()
-
-
-def duplicates(two_machines: bool) -> str:
-    return "two machines: a cloned SD card, or a copied configuration" if two_machines else "two agents on one machine"
 
 
 def _overdue(state: LivenessState, overdue: Overdue, observer: Verdict) -> str:
