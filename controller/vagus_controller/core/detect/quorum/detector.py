@@ -38,10 +38,10 @@ from vagus_controller.config import Config
 from vagus_controller.core.detect.certificates.facts import ExpiringCertificate, ExpiryStage
 from vagus_controller.core.detect.liveness.detector import check_peers
 from vagus_controller.core.detect.quorum import members, ranking, text
-from vagus_controller.core.detect.quorum.etcd_errors import EtcdError
 from vagus_controller.core.detect.quorum.facts import (
     NOSPACE,
     Alarm,
+    EtcdError,
     EtcdFinding,
     EtcdNote,
     EtcdTimers,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from enum import Enum, auto
+from enum import Enum, StrEnum, auto
 from typing import Final, Literal, NamedTuple
 
 from vagus_controller.core.detect.certificates.facts import ExpiringCertificate
@@ -26,6 +26,19 @@ CORRUPT: Final = "CORRUPT"
 # information.
 VoterCondition = Literal["reads", "electing", "failing", "unheard"]
 Absence = Literal["", "stopped", "stuck"]
+
+
+class EtcdError(StrEnum):
+    """Error phrases from agents and etcd that have no error code. They are part of the protocol."""
+
+    # Sent by an agent before its first etcd read, so it means neither success nor failure.
+    UNTRIED = "not tried yet"
+    # etcd's error for reads that were pending during a leader election. The next read succeeds.
+    ELECTED = "leader changed"
+    # Release 0.1 agents use these phrases for an etcd member that does not answer.
+    NO_ANSWER = "no answer"
+    REFUSED = "refused the connection"
+    CONNECTION_REFUSED = "connection refused"
 
 
 class EtcdTimers(NamedTuple):

@@ -17,12 +17,12 @@ from vagus_controller.config import QualityConfig
 from vagus_controller.core.detect.certificates.detector import find_expiring
 from vagus_controller.core.detect.certificates.facts import ExpiringCertificate, ExpiryStage
 from vagus_controller.core.detect.liveness.detector import UNANSWERED, reply_age
-from vagus_controller.core.detect.quorum.etcd_errors import EtcdError
 from vagus_controller.core.detect.quorum.facts import (
     MAX_LOSS,
     Absence,
     Alarm,
     BlamedLink,
+    EtcdError,
     EtcdFinding,
     EtcdTimers,
     ImpairedLink,
