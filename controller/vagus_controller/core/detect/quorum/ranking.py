@@ -8,12 +8,34 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from vagus_controller.core.detect.certificates.facts import ExpiringCertificate
+from vagus_controller.core.detect.certificates.facts import ExpiringCertificate, ExpiryStage
 from vagus_controller.core.detect.quorum import members
-from vagus_controller.core.detect.quorum.facts import CORRUPT, NOSPACE, Alarm, EtcdFinding
+from vagus_controller.core.detect.quorum.facts import (
+    CORRUPT,
+    NOSPACE,
+    Alarm,
+    EtcdFinding,
+    NearQuota,
+    Split,
+    Stranger,
+    Unmoved,
+    Unnamed,
+)
 from vagus_controller.core.detect.verdict import RANK
 from vagus_controller.models.records import Severity
 
+# Incidents are stored with these codes, so they must never change.
+_CODES: Final[dict[type | ExpiryStage, str]] = {
+    Alarm: "alarm",
+    NearQuota: "nearquota",
+    Split: "split",
+    Stranger: "stranger",
+    Unmoved: "unmoved",
+    Unnamed: "unnamed",
+    ExpiryStage.EXPIRING: "expiring",
+    ExpiryStage.EXPIRED: "expired",
+    ExpiryStage.WRONG_CLOCK: "wrong_clock",
+}
 _ORDER: Final = (
     *(CORRUPT, NOSPACE, "alarm", "stranger", "expired"),
     *("split", "nearquota", "expiring", "wrong_clock", "unmoved", "unnamed"),
@@ -22,7 +44,7 @@ _ORDER: Final = (
 
 def finding_code(finding: EtcdFinding) -> str:
     """Return the stable code of a finding, as stored with incidents."""
-    return (finding.stage.name if isinstance(finding, ExpiringCertificate) else type(finding).__name__).lower()
+    return _CODES[finding.stage if isinstance(finding, ExpiringCertificate) else type(finding)]
 
 
 def rank_findings(findings: Iterable[EtcdFinding]) -> list[EtcdFinding]:
