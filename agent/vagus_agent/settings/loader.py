@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from itertools import combinations
-from pathlib import Path as File
+from pathlib import Path
 from typing import Any, NamedTuple
 
 import msgspec
@@ -65,7 +65,7 @@ class AgentKeys(NamedTuple):
         return "Keys(…)"
 
 
-def load(path: File, *, files: bool = False, reader: str = "") -> Config:
+def load(path: Path, *, files: bool = False, reader: str = "") -> Config:
     """Load and validate the configuration in `path`. Raises ConfigError.
 
     With `files`, also check that the files it names are readable, as the user `reader` if one is given.
@@ -94,7 +94,7 @@ def load(path: File, *, files: bool = False, reader: str = "") -> Config:
     return config
 
 
-def report_keys(path: File) -> frozenset[str]:
+def report_keys(path: Path) -> frozenset[str]:
     """Return the keys set in the file's `[report]` table, which override the fleet's settings. Raises ConfigError."""
     table = settings.read_toml(path).get("report")
     return frozenset(table if isinstance(table, dict) else ())
@@ -102,7 +102,7 @@ def report_keys(path: File) -> frozenset[str]:
 
 def load_keys(config: Config) -> AgentKeys:
     """Load the keys from `config.keys_file`. Raises ConfigError, whose message never shows a key."""
-    file = File(config.keys_file)
+    file = Path(config.keys_file)
     raw = settings.parse_toml(file, settings.read_text(file, secret=True))
     errors = ErrorCollector(file)
     table = settings.build(_KeysTable, raw, errors, {})
@@ -557,7 +557,7 @@ def _unknown_name_error(kind: str, name: str, configured: Iterable[str]) -> str:
     return f"there is no {kind} {format_value(name)}; configured: {', '.join(configured) or 'none'}"
 
 
-def check_contents(path: File, config: Config) -> None:
+def check_contents(path: Path, config: Config) -> None:
     """Check the contents of the password and TLS files that the settings name. Raises ConfigError.
 
     The daemon does not run this check.

@@ -20,7 +20,7 @@ from typing import Final, Literal, Protocol
 import msgspec
 from msgspec import Struct
 
-from vagus_controller.accounts import model as books
+from vagus_controller.accounts import model
 from vagus_controller.accounts.files import SESSIONS_FILE, VERSION, AccountsFile, read_sessions
 from vagus_controller.accounts.model import Accounts, Origin, Role, Token, User, digest
 from vagus_controller.accounts.passwords import PasswordPool, hash_password, needs_rehash, verify_password
@@ -121,7 +121,7 @@ class AccessManager:
             return []
         return [
             f"{self._file.newer_path}: written by a newer release and left unchanged. Until you upgrade again, users "
-            f"and API tokens are stored in {self._file.path}, starting with the user {books.FIRST_USER}"
+            f"and API tokens are stored in {self._file.path}, starting with the user {model.FIRST_USER}"
         ]
 
     # --- Startup and persistence -------------------------------------------------------------------------------------
@@ -151,21 +151,21 @@ class AccessManager:
             log.log(
                 max(logging.WARNING, log.getEffectiveLevel()),
                 "first start: sign in on the page as %s with the password %s, which is shown only once",
-                books.FIRST_USER,
+                model.FIRST_USER,
                 password,
             )
 
     def _ensure_operator(self, password: str) -> None:
         """Ensure that the user `operator` exists, with the operator role and this password."""
-        user = self._accounts.find_user(books.FIRST_USER)
+        user = self._accounts.find_user(model.FIRST_USER)
         if user is not None and user.role == "operator" and verify_password(password, user.password):
             return
-        new = self._new_user(books.FIRST_USER, "operator", hash_password(password))
+        new = self._new_user(model.FIRST_USER, "operator", hash_password(password))
 
         def change(accounts: Accounts) -> Accounts:
             if accounts.find_user(new.name) is None:
-                return books.add_user(accounts, new)
-            return books.change_user(accounts, new.name, role="operator", password=new.password, serial=new.serial)
+                return model.add_user(accounts, new)
+            return model.change_user(accounts, new.name, role="operator", password=new.password, serial=new.serial)
 
         try:
             self._set_accounts(self._file.change(change)[1])
@@ -239,7 +239,7 @@ class AccessManager:
         self._audit_changes(_CONSOLE_ACTOR, old, self._accounts)
 
     def _audit_changes(self, actor: str, old: Accounts, new: Accounts) -> None:
-        for name, description in books.describe_changes(old, new):
+        for name, description in model.describe_changes(old, new):
             self._audit(actor, "accounts", f"user {name}", description)
 
     def on_clock_jump(self, offset_s: float, since: float = math.inf) -> None:
@@ -249,12 +249,12 @@ class AccessManager:
         """
         self._sessions.shift_times(offset_s)
         self._save_requested.set()
-        if books.shift_times(self._accounts, offset_s, since) != self._accounts:
+        if model.shift_times(self._accounts, offset_s, since) != self._accounts:
             self._shift_task = asyncio.ensure_future(self._shift_account_times(offset_s, since))
 
     async def _shift_account_times(self, offset_s: float, since: float) -> None:
         try:
-            await self._update_accounts(lambda accounts: books.shift_times(accounts, offset_s, since))
+            await self._update_accounts(lambda accounts: model.shift_times(accounts, offset_s, since))
         except SaveError as error:
             log.warning("cannot correct the expiry of tokens created while the clock was wrong: %s", error)
 
@@ -271,7 +271,7 @@ class AccessManager:
             return Identity(name=claimed_name, role="operator", origin="file", via="file", actor=claimed_name)
         self._reload_if_changed()
         token = self._tokens.get(key)
-        if token is None or books.is_expired(token, self._clock()):
+        if token is None or model.is_expired(token, self._clock()):
             return None
         role = self._effective_role(token)
         if role is None:
@@ -292,7 +292,7 @@ class AccessManager:
         if token.origin == "oidc":
             return token.role if token.policy == self._oidc_policy != "" else None
         user = self._accounts.find_user(token.owner)
-        return None if user is None else books.lower_role(token.role, user.role)
+        return None if user is None else model.lower_role(token.role, user.role)
 
     def authenticate_session(self, secret: str) -> Identity | None:
         """Return the identity for a session cookie and mark the session as used, or return None if it is invalid."""
@@ -377,7 +377,7 @@ class AccessManager:
         def change(accounts: Accounts) -> Accounts:
             if accounts.find_user(user.name) != user:
                 return accounts
-            return books.change_user(accounts, user.name, password=password_hash, serial=user.serial)
+            return model.change_user(accounts, user.name, password=password_hash, serial=user.serial)
 
         with contextlib.suppress(SaveError):
             await self._update_accounts(change)
@@ -416,7 +416,7 @@ class AccessManager:
     async def add_user(self, caller: Identity, name: str, role: Role, password: str) -> User:
         self._check_password(name, password)
         user = self._new_user(name, role, await self._passwords.hash(password))
-        await self._update_accounts(lambda accounts: books.add_user(accounts, user), caller.actor)
+        await self._update_accounts(lambda accounts: model.add_user(accounts, user), caller.actor)
         return user
 
     async def change_user(self, caller: Identity, name: str, role: Role | None, password: str | None) -> User:
@@ -425,7 +425,7 @@ class AccessManager:
         if password is not None:
             self._check_password(name, password)
             password_hash = await self._passwords.hash(password)
-        change = lambda accounts: books.change_user(accounts, name, role=role, password=password_hash, serial=serial)  # noqa: E731
+        change = lambda accounts: model.change_user(accounts, name, role=role, password=password_hash, serial=serial)  # noqa: E731
         await self._update_accounts(change, caller.actor)
         return self._accounts.require_user(name)
 
@@ -448,15 +448,15 @@ class AccessManager:
             self._save_requested.set()
 
     def _check_password(self, name: str, password: str) -> None:
-        if self._password_file and name == books.FIRST_USER:
+        if self._password_file and name == model.FIRST_USER:
             raise Refused(f"the password of {name} is set by http.password_file: change it there, and restart")
-        if problem := books.password_error(password, name):
+        if problem := model.password_error(password, name):
             raise Refused(problem)
 
     async def remove_user(self, caller: Identity, name: str) -> None:
-        if self._password_file and name == books.FIRST_USER:
+        if self._password_file and name == model.FIRST_USER:
             raise Refused(f"{name} is defined by http.password_file: remove that setting first")
-        await self._update_accounts(lambda accounts: books.remove_user(accounts, name), caller.actor)
+        await self._update_accounts(lambda accounts: model.remove_user(accounts, name), caller.actor)
 
     def tokens(self, caller: Identity) -> list[tuple[Token, float | None]]:
         """Return tokens with their last-used times: all tokens for an operator, otherwise only the caller's own."""
@@ -469,21 +469,21 @@ class AccessManager:
 
     async def add_token(self, caller: Identity, name: str, role: Role, expires_in_s: float | None) -> tuple[Token, str]:
         """Create an API token and return it with its secret, which is not stored anywhere."""
-        if books.lower_role(role, caller.role) != role:
+        if model.lower_role(role, caller.role) != role:
             raise Refused(f"a {caller.role} cannot create a token with more rights than a {caller.role}")
-        secret, now = books.TOKEN_PREFIX + secrets.token_urlsafe(32), self._clock()
+        secret, now = model.TOKEN_PREFIX + secrets.token_urlsafe(32), self._clock()
         token = Token(
             id=secrets.token_hex(6),
             name=name,
             role=role,
-            owner=books.FILE_OWNER if caller.origin == "file" else caller.name,
+            owner=model.FILE_OWNER if caller.origin == "file" else caller.name,
             origin=caller.origin,
             policy=self._oidc_policy if caller.origin == "oidc" else "",
             digest=digest(secret),
             made_at=now,
             expires_at=None if expires_in_s is None else now + expires_in_s,
         )
-        await self._update_accounts(lambda accounts: books.add_token(accounts, token, now))
+        await self._update_accounts(lambda accounts: model.add_token(accounts, token, now))
         until = "until revoked" if expires_in_s is None else f"for {expires_in_s / 86400:.3g} days"
         self._audit(caller.actor, "accounts", f"token {name}", f"created as {role}, {until}")
         return token, secret
@@ -493,7 +493,7 @@ class AccessManager:
         token = next((token for token, _ in self.tokens(caller) if token.id == token_id), None)
         if token is None:
             raise KeyError(token_id)
-        await self._update_accounts(lambda accounts: books.revoke_token(accounts, token_id))
+        await self._update_accounts(lambda accounts: model.revoke_token(accounts, token_id))
         self._audit(caller.actor, "accounts", f"token {token.name}", "revoked")
 
 
@@ -504,6 +504,6 @@ def _owns(caller: Identity, token: Token) -> bool:
 def load_password(file: str) -> str:
     """Read the operator's password from `file`. Raises `ConfigError`, whose message never includes the password."""
     password = normalize_typography(read_line(Path(file), secret=True))
-    if problem := books.password_error(password, books.FIRST_USER):
+    if problem := model.password_error(password, model.FIRST_USER):
         raise ConfigError([f"{file}: {problem}"])
     return password

@@ -14,7 +14,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from vagus_controller.accounts import model as books
+from vagus_controller.accounts import model
 from vagus_controller.accounts.files import AccountsFile
 from vagus_controller.accounts.model import Accounts, User
 from vagus_controller.accounts.passwords import hash_password
@@ -52,11 +52,11 @@ def run(http: HttpConfig, options: argparse.Namespace, echo: Callable[[str], Non
             _print_accounts(accounts, echo)
         return
     if options.what in ("add", "set-password"):
-        if http.password_file and options.name == books.FIRST_USER:
+        if http.password_file and options.name == model.FIRST_USER:
             raise Refused(
                 f"the password of {options.name} is set in {http.password_file}: change it there, and restart"
             )
-        problem = books.username_error(options.name) or ("" if file.exists() else _first_start_error(options))
+        problem = model.username_error(options.name) or ("" if file.exists() else _first_start_error(options))
         if problem:
             raise Refused(problem)
     try:
@@ -80,20 +80,20 @@ def _first_start_error(options: argparse.Namespace) -> str:
 def _build_change(options: argparse.Namespace, file: AccountsFile) -> tuple[Callable[[Accounts], Accounts], str]:
     name: str = options.name
     if options.what == "revoke-token":
-        return (lambda accounts: books.revoke_token(accounts, name)), f"token {name} revoked"
+        return (lambda accounts: model.revoke_token(accounts, name)), f"token {name} revoked"
     if options.what == "remove":
-        return (lambda accounts: books.remove_user(accounts, name)), f"{name} removed"
+        return (lambda accounts: model.remove_user(accounts, name)), f"{name} removed"
     if options.what == "set-role":
-        return (lambda accounts: books.change_user(accounts, name, role=options.role)), f"{name} is now {options.role}"
+        return (lambda accounts: model.change_user(accounts, name, role=options.role)), f"{name} is now {options.role}"
     if options.what == "set-password":
         file.read().require_user(name)
     password_hash, serial = hash_password(_prompt_password(name)), secrets.token_hex(8)
     if options.what == "set-password":
         return (
-            lambda accounts: books.change_user(accounts, name, password=password_hash, serial=serial)
+            lambda accounts: model.change_user(accounts, name, password=password_hash, serial=serial)
         ), f"password of {name} changed"
     user = User(name=name, role=options.role, password=password_hash, serial=serial, made_at=time.time())
-    return (lambda accounts: books.add_user(accounts, user)), f"{name} created as {options.role}"
+    return (lambda accounts: model.add_user(accounts, user)), f"{name} created as {options.role}"
 
 
 def _prompt_password(name: str) -> str:
@@ -103,7 +103,7 @@ def _prompt_password(name: str) -> str:
             raise Refused("the passwords do not match; nothing was changed")
     else:
         password = _read_stdin_line()
-    if problem := books.password_error(password, name):
+    if problem := model.password_error(password, name):
         raise Refused(f"{problem}; nothing was changed")
     return password
 

@@ -20,7 +20,7 @@ from vagus_controller.joining.registry import LINE_LIFETIME_S, JoinLine, Registr
 from vagus_controller.joining.settings import agent_toml, tunnel_port
 from vagus_controller.models.records import Refused
 from vagus_controller.models.views import AddedView, JoiningView, LineView
-from vagus_controller.upgrade import releases as offered
+from vagus_controller.upgrade import releases
 from vagus_install import bundle, names
 from vagus_protocol.signing import broker_password
 
@@ -212,7 +212,7 @@ class Joiner:
         try:
             entry = registry.find_by_secret(self._registry, secret, self._clock())
             digest = self._offered_digest()
-            version = offered.read_version(Path(join.release))
+            version = releases.read_version(Path(join.release))
         except Refused as refused:
             message = f"vagus: nothing was changed: {refused}".replace("'", "’")
             return f"echo '{message}' >&2\nexit 1\n"
@@ -233,7 +233,7 @@ class Joiner:
     def release_file(self, secret: str, name: str) -> Path:
         """Return the path of a release file for a joining machine. Raise `Refused` if the secret is not valid."""
         registry.find_by_secret(self._registry, secret, self._clock())
-        return offered.release_file(Path(self._settings.release), name)
+        return releases.release_file(Path(self._settings.release), name)
 
     def claim(self, secret: str, claim: Claim, client: str, *, is_local: bool) -> bytes:
         """Redeem a join line and return the machine's /etc/vagus files as a tar archive.

@@ -36,7 +36,7 @@ from vagus_controller.config import (
     Threshold,
     Window,
 )
-from vagus_controller.core.failover.damping import max_penalty as damping_ceiling
+from vagus_controller.core.failover.damping import max_penalty
 from vagus_controller.models.hours import parse as parse_hours
 from vagus_controller.models.names import name_key
 from vagus_controller.notify.heartbeat import heartbeat_url
@@ -353,11 +353,11 @@ def _check_damping(damping: DampingConfig, report_error: ErrorSink) -> None:
     within({"longest_s": (1, 604_800), "longest_hold_s": (0, 604_800)})(damping, report_error)
     if damping.reuse >= damping.suppress:
         report_error("reuse", f"must be below suppress ({damping.suppress:g}), or damping would end immediately")
-    elif damping.half_life_s > 0 and damping.reuse > 0 and damping_ceiling(damping) <= damping.suppress:
+    elif damping.half_life_s > 0 and damping.reuse > 0 and max_penalty(damping) <= damping.suppress:
         report_error(
             "longest_s",
             f"is too short for a half-life of {damping.half_life_s:g} s: the penalty could never exceed "
-            f"{damping_ceiling(damping):.0f}, and suppress is {damping.suppress:g}",
+            f"{max_penalty(damping):.0f}, and suppress is {damping.suppress:g}",
         )
 
 

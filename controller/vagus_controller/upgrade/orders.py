@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from vagus_controller.models.records import Refused
 from vagus_controller.models.upgrades import FollowerView, UpgradesView
-from vagus_controller.upgrade import releases as offered
+from vagus_controller.upgrade import releases
 from vagus_protocol import upgrades
 from vagus_protocol.codec import Rejected
 from vagus_protocol.signing import node_key
@@ -58,7 +58,7 @@ class Upgrades:
         if self._release is None:
             return OfferedRelease()
         try:
-            version = offered.read_version(self._release)
+            version = releases.read_version(self._release)
             return OfferedRelease(version, hashlib.sha256((self._release / "SHA256SUMS").read_bytes()).hexdigest())
         except (OSError, Refused):
             return OfferedRelease()
@@ -66,7 +66,7 @@ class Upgrades:
     def file(self, name: str) -> Path:
         """Return the path of a file of the release. Raises Refused and OSError."""
         assert self._release is not None
-        return offered.release_file(self._release, name)
+        return releases.release_file(self._release, name)
 
     # --- Requests from nodes -----------------------------------------------------------------------------------------
 

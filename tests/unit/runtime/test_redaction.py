@@ -14,11 +14,11 @@ import sqlalchemy as sa
 from sources import REPOSITORY
 from toml_text import set_key, to_toml, uncommented
 from vagus_agent import config as agent
-from vagus_agent.settings import loader as agent_file
+from vagus_agent.settings import loader as agent_loader
 from vagus_controller import config as controller
 from vagus_controller.__main__ import main
 from vagus_controller.history.database import Database
-from vagus_controller.settings import loader as controller_file
+from vagus_controller.settings import loader as controller_loader
 from vagus_runtime import bug_report, redaction
 from vagus_runtime.settings import ConfigError, format_value, parse_toml, read_line
 
@@ -32,7 +32,7 @@ URLS = [
 ]
 # The last password is a base64 key that happens to start with a slash.
 PASSWORDS = [f"my {MARKER}", MARKER, f"/{MARKER}/b+c="]
-PROGRAMS = {"agent": (agent.Config, agent_file.load), "controller": (controller.Config, controller_file.load)}
+PROGRAMS = {"agent": (agent.Config, agent_loader.load), "controller": (controller.Config, controller_loader.load)}
 
 
 def example(program: str) -> dict[str, Any]:

@@ -13,18 +13,18 @@ import pytest
 
 from sources import REPOSITORY
 from vagus_agent.__main__ import main
-from vagus_agent.settings import loader as agent_file
+from vagus_agent.settings import loader as agent_loader
 from vagus_controller.accounts import access, passwords
 from vagus_controller.config import Channel
 from vagus_controller.notify.sender import channel_url
-from vagus_controller.settings import loader as controller_file
+from vagus_controller.settings import loader as controller_loader
 from vagus_runtime import settings, text
 from vagus_runtime.settings import ConfigError
 
 ROOT = REPOSITORY
 EXAMPLES = {
-    ROOT / "agent/vagus_agent/examples/agent.toml": agent_file.load,
-    ROOT / "controller/vagus_controller/examples/controller.toml": controller_file.load,
+    ROOT / "agent/vagus_agent/examples/agent.toml": agent_loader.load,
+    ROOT / "controller/vagus_controller/examples/controller.toml": controller_loader.load,
 }
 # Ways in which an editor or another operating system may save the same text.
 ENCODINGS = {
@@ -70,7 +70,7 @@ def test_secrets_load_identically_in_any_encoding_or_line_ending(encoding: str, 
 
     assert access.load_password(str(file("correct horse"))) == "correct horse"
     assert settings.read_line(file("a-broker's-password")) == "a-broker's-password"
-    assert controller_file.read_fleet_key(file("ab" * 32)) == b"\xab" * 32
+    assert controller_loader.read_fleet_key(file("ab" * 32)) == b"\xab" * 32
     assert channel_url(Channel(name="phone", url_file=str(file("json://10.0.0.1/x")))) == "json://10.0.0.1/x"
 
 
@@ -81,7 +81,7 @@ def test_keys_load_identically_in_any_encoding_or_line_ending(encoding: str, tmp
             write_secret(tmp_path / "k", ENCODINGS[encoding](f'node = "{"ab" * 32}"\nprobe = "{"cd" * 32}"\n'.encode()))
         )
 
-    assert agent_file.load_keys(Named) == (b"\xab" * 32, b"\xcd" * 32)  # type: ignore[arg-type]
+    assert agent_loader.load_keys(Named) == (b"\xab" * 32, b"\xcd" * 32)  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize(
@@ -112,7 +112,7 @@ def test_unreadable_settings_file_error_names_the_problem_and_fix(data: bytes, m
 def test_file_read_errors_never_contain_the_secret(tmp_path: Path) -> None:
     password = "Tr0ub4dor"
     for data in (f"{password}\xfc".encode("latin-1"), f"{password}\0".encode()):
-        for read in (access.load_password, lambda file: controller_file.read_fleet_key(Path(file))):
+        for read in (access.load_password, lambda file: controller_loader.read_fleet_key(Path(file))):
             with pytest.raises(ConfigError) as error:
                 read(str(write_secret(tmp_path / "secret", data)))
             assert password not in str(error.value)

@@ -22,7 +22,7 @@ from contract.api_harness import TOKEN, ApiServer
 from contract.clients import PAGE_HEADERS, assert_problem, read_events, sign_in, signed_in
 from unit.controller.history.store_harness import fill_disk
 from vagus_controller.__main__ import main
-from vagus_controller.accounts import access as accounts
+from vagus_controller.accounts import access as access_module
 from vagus_controller.accounts import passwords
 from vagus_controller.accounts.access import AccessManager
 from vagus_controller.accounts.throttle import ADDRESS_LIMIT
@@ -649,7 +649,7 @@ def console(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Capt
 def test_users_command_changes_accounts_of_a_running_controller(
     api_server: ApiServer, new_browser: ClientFactory, console: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(accounts, "_RELOAD_INTERVAL_S", 0.0)
+    monkeypatch.setattr(access_module, "_RELOAD_INTERVAL_S", 0.0)
     code, output = console("add", "bob", "--role", "viewer", stdin="bobs own password")
     assert (code, "bob created as viewer" in output) == (0, True)
     client = signed_in(new_browser(), "bob", "bobs own password")

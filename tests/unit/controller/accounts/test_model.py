@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import wording
-from vagus_controller.accounts import model as books
+from vagus_controller.accounts import model
 from vagus_controller.accounts.model import Accounts, Role, Token, User
 from vagus_controller.accounts.sessions import MAX_SESSIONS, MAX_SESSIONS_PER_USER, BrowserSession, SessionStore
 from vagus_controller.accounts.throttle import (
@@ -206,36 +206,36 @@ def test_session_use_is_saved_at_most_once_a_minute() -> None:
 
 
 def test_user_changes_are_described_and_removal_deletes_their_tokens() -> None:
-    accounts = books.add_user(Accounts(), user("ines"))
-    accounts = books.add_user(accounts, user("bob", "viewer"))
-    accounts = books.add_token(accounts, token("ci", "bob"), 0)
-    accounts = books.add_token(accounts, token("ci", "ines"), 0)
+    accounts = model.add_user(Accounts(), user("ines"))
+    accounts = model.add_user(accounts, user("bob", "viewer"))
+    accounts = model.add_token(accounts, token("ci", "bob"), 0)
+    accounts = model.add_token(accounts, token("ci", "ines"), 0)
     assert [item.name for item in accounts.users] == ["bob", "ines"]
-    changed = books.change_user(accounts, "bob", role="operator", password="$new", serial="2")
+    changed = model.change_user(accounts, "bob", role="operator", password="$new", serial="2")
     assert changed.require_user("bob") == User(name="bob", role="operator", password="$new", serial="2", made_at=0)
-    assert books.describe_changes(accounts, changed) == [
+    assert model.describe_changes(accounts, changed) == [
         ("bob", "role changed to operator (was viewer)"),
         ("bob", wording.NEW_PASSWORD),
     ]
-    remaining = books.remove_user(accounts, "bob")
+    remaining = model.remove_user(accounts, "bob")
     assert [item.owner for item in remaining.tokens] == ["ines"]
-    assert books.describe_changes(accounts, remaining) == [("bob", f"removed, {wording.USER_REMOVED}")]
-    assert books.describe_changes(remaining, accounts) == [("bob", "created as viewer")]
+    assert model.describe_changes(accounts, remaining) == [("bob", f"removed, {wording.USER_REMOVED}")]
+    assert model.describe_changes(remaining, accounts) == [("bob", "created as viewer")]
 
 
 def test_last_operator_cannot_be_removed_or_demoted() -> None:
-    accounts = books.add_user(books.add_user(Accounts(), user("ines")), user("bob", "viewer"))
+    accounts = model.add_user(model.add_user(Accounts(), user("ines")), user("bob", "viewer"))
     with pytest.raises(Refused, match="ines is the last operator"):
-        books.remove_user(accounts, "ines")
+        model.remove_user(accounts, "ines")
     with pytest.raises(Refused, match="add another one first"):
-        books.change_user(accounts, "ines", role="viewer")
-    assert books.remove_user(accounts, "bob").require_user("ines")
+        model.change_user(accounts, "ines", role="viewer")
+    assert model.remove_user(accounts, "bob").require_user("ines")
 
 
 @pytest.mark.parametrize("name", ["", "Ines", "-", "1a", "a b", "ines@example.org", "a" * 33, "ïnes", "a\n", "../a"])
 def test_invalid_usernames_are_rejected(name: str) -> None:
     with pytest.raises(Refused, match="a username must be"):
-        books.add_user(Accounts(), user(name))
+        model.add_user(Accounts(), user(name))
 
 
 @pytest.mark.parametrize(
@@ -250,31 +250,31 @@ def test_invalid_usernames_are_rejected(name: str) -> None:
     ],
 )
 def test_short_long_or_guessable_passwords_are_rejected(password: str, expected: str) -> None:
-    error = books.password_error(password, "operator-ines")
+    error = model.password_error(password, "operator-ines")
     assert expected in error if expected else error == ""
 
 
 def test_duplicate_user_and_token_names_are_rejected() -> None:
-    accounts = books.add_token(books.add_user(Accounts(), user("ines")), token("ci", expires_at=100), 0)
+    accounts = model.add_token(model.add_user(Accounts(), user("ines")), token("ci", expires_at=100), 0)
     with pytest.raises(Refused, match="user ines already"):
-        books.add_user(accounts, user("ines"))
+        model.add_user(accounts, user("ines"))
     with pytest.raises(Refused, match="you already have a token named ci"):
-        books.add_token(accounts, token("ci"), 99)
+        model.add_token(accounts, token("ci"), 99)
     # The name is free again once the first token has expired.
-    assert len(books.add_token(accounts, token("ci"), 100).tokens) == 1
+    assert len(model.add_token(accounts, token("ci"), 100).tokens) == 1
     with pytest.raises(KeyError):
-        books.revoke_token(accounts, "another")
+        model.revoke_token(accounts, "another")
 
 
 def test_token_never_has_a_higher_role_than_its_owner() -> None:
-    assert books.lower_role("operator", "viewer") == books.lower_role("viewer", "operator") == "viewer"
-    assert books.lower_role("operator", "operator") == "operator"
+    assert model.lower_role("operator", "viewer") == model.lower_role("viewer", "operator") == "viewer"
+    assert model.lower_role("operator", "operator") == "operator"
 
 
 def test_number_of_users_and_tokens_is_limited() -> None:
-    accounts = Accounts(users=tuple(user(f"u{number}") for number in range(books.MAX_USERS)))
+    accounts = Accounts(users=tuple(user(f"u{number}") for number in range(model.MAX_USERS)))
     with pytest.raises(Refused, match="remove some"):
-        books.add_user(accounts, user("one-more"))
-    accounts = Accounts(tokens=tuple(token(f"t{number}") for number in range(books.MAX_TOKENS)))
+        model.add_user(accounts, user("one-more"))
+    accounts = Accounts(tokens=tuple(token(f"t{number}") for number in range(model.MAX_TOKENS)))
     with pytest.raises(Refused, match="revoke some"):
-        books.add_token(accounts, token("one more"), 0)
+        model.add_token(accounts, token("one more"), 0)
