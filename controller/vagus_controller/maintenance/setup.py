@@ -76,8 +76,8 @@ def set_up(
     """Install and start the controller and the broker, reusing whatever an earlier run has created.
 
     If `fleet` is None, the fleet in the `settings` file is used. `brokers` lists the broker's addresses for nodes, if
-    they differ from `join.address`. `release` is the directory that nodes install from. Raises Failed, ConfigError and
-    OSError.
+    they differ from `join.address`. `release` is the directory that nodes install from. Raises `InstallError`,
+    `ConfigError` and `OSError`.
     """
     system = LocalSystem()
     _check_machine(system, settings)

@@ -35,7 +35,7 @@ def write_private(file: Path, data: bytes) -> Path:
 @pytest.mark.parametrize(
     "line",
     [BOM + b"its correct-horse\n", b"its correct-horse \r\n", "its\u00a0correct–horse\n".encode()],
-    ids=["a mark", "a blank", "a typographic dash and blank"],
+    ids=["byte-order mark", "trailing space", "en dash and no-break space"],
 )
 def test_password_file_works_despite_unnormalized_hash_from_release_0_1(line: bytes, tmp_path: Path) -> None:
     file = write_private(tmp_path / "password", line)

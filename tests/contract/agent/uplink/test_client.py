@@ -364,7 +364,7 @@ def test_uplink_delivers_events_over_tls_with_private_ca(protocol: Literal["5", 
         agent.wait_for_session()
         for seq in range(50):
             agent.publish(make_event(seq))
-        until(lambda: agent.uplink.waiting_events == 0, "no event waits")
+        until(lambda: agent.uplink.waiting_events == 0, "the backlog to be empty")
 
 
 def test_events_without_subscribers_are_held_until_a_controller_appears() -> None:
@@ -419,7 +419,7 @@ def test_publish_denied_by_acl_is_logged(caplog: pytest.LogCaptureFixture, tmp_p
     ):
         agent.wait_for_session()
         agent.publish(make_event(1))
-        until(lambda: agent.uplink.waiting_events == 0, "no event waits")
+        until(lambda: agent.uplink.waiting_events == 0, "the backlog to be empty")
     assert any("does not allow user 'pi' to publish" in record.getMessage() for record in caplog.records)
 
 
@@ -445,7 +445,7 @@ def report_topics(agent: UplinkHarness, watcher: MqttRecorder) -> list[str]:
         # Once this event is acknowledged, the broker has also responded to all earlier messages.
         agent.publish(make_event(number + 1))
         watcher.wait_for(is_event, "the event")
-        until(lambda: not agent.uplink.waiting_events, "the broker has confirmed it")
+        until(lambda: not agent.uplink.waiting_events, "the broker to acknowledge the event")
     return used_topics
 
 
@@ -469,7 +469,7 @@ def test_compression_stays_off_if_its_probe_ended_the_session() -> None:
         agent.wait_for_session()
         broker.freeze()
         agent.call(lambda: agent.uplink.publish_report(b"a report", compress=True))
-        until(lambda: not agent.uplink._reports, "the question is on its way")
+        until(lambda: not agent.uplink._reports, "the report and the compression test to be sent")
         broker.kill()
         broker.start()
         agent.wait_for_session()

@@ -496,10 +496,10 @@ def test_full_disk_is_reported_and_sessions_keep_working(
     api_server: ApiServer, new_browser: ClientFactory, tmp_path: Path
 ) -> None:
     client = signed_in(new_browser())
-    until((tmp_path / "sessions.json").exists, "the session is on disk")
+    until((tmp_path / "sessions.json").exists, "the session to be saved")
     fill_disk(tmp_path / "ballast")
     other = signed_in(new_browser())
-    until(lambda: any("No space left" in text for text in api_server.access.problems), "the problem is told")
+    until(lambda: any("No space left" in text for text in api_server.access.problems), "the problem to be reported")
     new_user = {"name": "bob", "role": "viewer", "password": "a long password"}
     detail = assert_problem(client.post("/api/v1/users", json=new_user, headers=PAGE_HEADERS), 503)
     assert "nothing was changed: No space left" in detail
@@ -507,7 +507,7 @@ def test_full_disk_is_reported_and_sessions_keep_working(
     assert len(client.get("/api/v1/users").json()) == 2
     (tmp_path / "ballast").unlink()
     assert client.post("/api/v1/users", json=new_user, headers=PAGE_HEADERS).status_code == 201
-    until(lambda: api_server.access.problems == [], "it is written again")
+    until(lambda: api_server.access.problems == [], "saving to succeed again")
 
 
 # --- First start and configuration -----------------------------------------------------------------------------------

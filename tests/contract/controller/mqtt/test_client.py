@@ -119,8 +119,8 @@ def test_maximum_size_orders_are_retained_for_the_next_leader(
             await asyncio.wait_for(session.barrier(), DEFAULT_TIMEOUT_S)
             assert session.publish(topic, orders, qos=1, retain=True)
             assert session.publish(REPORT, b"after it", qos=1)
-            await recorder.until(lambda: (REPORT, b"after it", False) in recorder.messages, "what came after it")
-            assert (topic, orders, False) in recorder.messages, "its own words come back to it"
+            await recorder.until(lambda: (REPORT, b"after it", False) in recorder.messages, "message after the orders")
+            assert (topic, orders, False) in recorder.messages, "the session must receive its own orders"
         async with broker_session(local_broker(broker.port), protocol=protocol) as (session, recorder):
             await asyncio.wait_for(session.barrier(), DEFAULT_TIMEOUT_S)
             assert (topic, orders, True) in recorder.messages
@@ -151,7 +151,7 @@ def test_payloads_arrive_intact_with_any_qos_and_properties(
             recorder.messages.clear()
             for topic, payload, qos, properties in sent:
                 publisher.publish(topic, payload, qos=qos, properties=properties)
-            await recorder.until(lambda: len(recorder.messages) >= len(sent), "all of them")
+            await recorder.until(lambda: len(recorder.messages) >= len(sent), "complete set of messages")
             # The broker forwards a QoS 2 message only after its handshake, so later messages may overtake it.
             assert sorted(recorder.messages) == sorted((topic, payload, False) for topic, payload, _, _ in sent)
             assert recorder.connect_count() == 1
@@ -287,7 +287,9 @@ def test_message_handler_exception_is_logged_once_and_session_continues(caplog: 
             await asyncio.wait_for(session.barrier(), DEFAULT_TIMEOUT_S)
             for payload in (b"bad",) * 50 + (b"good",):
                 watcher.publish(REPORT, payload)
-            await recorder.until(lambda: (REPORT, b"good", False) in recorder.messages, "the good one")
+            await recorder.until(
+                lambda: (REPORT, b"good", False) in recorder.messages, "good message"
+            )
             assert recorder.connect_count() == 1
 
     with Mosquitto() as broker, MqttRecorder(broker.port, "nothing") as watcher:

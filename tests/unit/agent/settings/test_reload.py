@@ -203,10 +203,10 @@ def test_existing_links_keep_their_state_across_a_reload() -> None:
         b.changes.clear()
         a.reconfigure(node_config("a", "b", "c", probe=ProbeConfig(burst=3, up_after=9)), network.now, 0.7)
         network.run(26)
-        assert a.links[:2] == before, "the same links, and what they know"
+        assert a.links[:2] == before, "existing links must keep their state"
         assert [change for change in (*a.changes, *b.changes) if change.link.peer != "c"] == []
         assert all(link.loss(network.now, 60) == 0 for link in (*before, *b.links))
-        assert network.states("a")["c", "overlay"] is LinkState.DOWN, "the new peer is probed, and there is none yet"
+        assert network.states("a")["c", "overlay"] is LinkState.DOWN, "the new peer is probed, but is not running"
 
 
 def test_reload_starts_probing_new_peers_and_stops_for_removed_ones() -> None:
@@ -273,7 +273,7 @@ def test_reload_keeps_assigned_paths_of_remaining_peers() -> None:
     assert harness.paths == {"b": "backup"}
     assert harness.observed.paths == {"b": "backup"}
     harness.assign((1, 1), b="backup", c="backup")
-    assert harness.note_texts(EventKind.REFUSED) == [], "the same word again, of a peer that is gone, is no trouble"
+    assert harness.note_texts(EventKind.REFUSED) == [], "a repeated assignment may name a removed peer"
     harness.assign((1, 2), b="overlay")
     assert harness.paths == {"b": "overlay"}
 
@@ -295,7 +295,7 @@ def test_reload_ends_reflex_on_removed_path_and_applies_orphan_timeout() -> None
     harness.run(3)
     assert harness.paths["b"] == "backup"
     reconfigure(harness, replace(AGENT_CONFIG, reflex="off"))
-    assert harness.paths["b"] == "backup", "held: settings move nothing"
+    assert harness.paths["b"] == "backup", "a reload must not move traffic"
     reconfigure(
         harness,
         replace(

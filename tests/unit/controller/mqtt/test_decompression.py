@@ -23,7 +23,7 @@ def test_compressed_report_is_processed_once_and_republished_only_by_leader(lead
     assert expander.receive(COMPRESSED, compression.compress(report), harness.now)
     assert harness.engine.fleet.nodes["a"].seq == 1000
     assert published == [(PLAIN, report)] * leads
-    assert expander.receive(PLAIN, report, harness.now), "the leader's copy"
+    assert expander.receive(PLAIN, report, harness.now), "the leader's uncompressed copy must be consumed"
     assert not expander.receive(PLAIN, encode(build.report("a", 1001)), harness.now)
 
 

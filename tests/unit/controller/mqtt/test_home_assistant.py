@@ -181,4 +181,4 @@ def test_rejected_publishes_log_acl_hint_and_stop_until_reconnect(caplog: pytest
     assert integration.idle
     broker.closed = False
     broker.connect(integration)
-    assert not integration.idle, "another session, another try"
+    assert not integration.idle, "a new session must publish again"

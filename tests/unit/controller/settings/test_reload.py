@@ -94,7 +94,7 @@ def test_earlier_moves_count_against_a_reloaded_move_limit() -> None:
     for _ in range(5):
         harness.now += 1
         harness.report_both(UP)
-        assert not [decision for decision in harness.decide() if decision.moves], "the one move was made already"
+        assert not [decision for decision in harness.decide() if decision.moves], "the only allowed move has been made"
 
 
 def test_ongoing_load_spike_ends_under_a_reloaded_threshold() -> None:
@@ -132,7 +132,7 @@ def test_reloaded_timeout_for_the_other_ends_report_takes_effect() -> None:
             harness.engine.tick(harness.now)
         return harness.pair("a--b").paths[0].verdict.state
 
-    assert state(60.0) == "up", "it still waits for the other end's word"
+    assert state(60.0) == "up", "the detector must wait for the other end's report"
     assert state(1.0) != "up"
 
 

@@ -72,7 +72,7 @@ def test_any_settings_version_can_be_restored_including_after_undo(tmp_path: Pat
     assert store.config.failover.windows == (TOKYO,)
     asyncio.run(store.restore(0, who="ines"))
     assert store.config == FILE_CONFIG
-    assert add_window(store, SUNDAY) == 7, "no other window ever had its number"
+    assert add_window(store, SUNDAY) == 7, "window ids must never be reused"
     assert [(entry.number, entry.who) for entry in store.versions][:3] == [(1, "ines"), (2, "ines"), (3, "ben")]
     with pytest.raises(Refused, match="version 7 is already the current version"):
         asyncio.run(store.restore(7, who="ines"))
@@ -145,10 +145,10 @@ def test_channel_url_file_is_kept_while_any_version_needs_it(tmp_path: Path) -> 
     versions = (tmp_path / SETTINGS_FILE).read_text()
     (tmp_path / SETTINGS_FILE).write_text("{")
     make_settings_store(tmp_path)
-    assert file.exists(), "who brings a copy back needs it"
+    assert file.exists(), "a restored copy of the settings would need this file"
     (tmp_path / SETTINGS_FILE).write_text(versions)
     make_settings_store(tmp_path, file_config=replace(FILE_CONFIG, notify=NotifyConfig(channel=(channel,))))
-    assert file.exists(), "the settings file names it"
+    assert file.exists(), "the settings file still refers to this file"
     make_settings_store(tmp_path)
     assert not file.exists()
 
@@ -181,7 +181,7 @@ def test_own_retained_windows_are_used_only_if_disk_is_empty(tmp_path: Path) -> 
     store = make_settings_store(tmp_path)
     orders = (WindowOrder(id=1, at=SUNDAY.at, reason=SUNDAY.reason),)
     asyncio.run(store.follow(FILE_CONFIG.name, orders))
-    assert store.config.failover.windows == (SUNDAY,), "its disk was lost"
+    assert store.config.failover.windows == (SUNDAY,), "a controller with an empty disk must adopt its windows"
     asyncio.run(store.remove_window(1, who="ines"))
     asyncio.run(store.follow(FILE_CONFIG.name, orders))
     assert store.config.failover.windows == ()

@@ -188,7 +188,7 @@ def test_health_check_counts_only_incidents_opened_since_the_upgrade(fleet: Roll
     fleet.open_incident(8, f"{wording.LOAD_SPIKE} a")
     assert troubles(fleet, before, "a") == [f"incident 8 has opened: {wording.LOAD_SPIKE} a"]
     fleet.incidents[-1] = msgspec.structs.replace(fleet.incidents[-1], troubles=0)
-    assert troubles(fleet, before, "a") == [], "nothing of it lasts"
+    assert troubles(fleet, before, "a") == [], "an incident without current problems must not block"
 
 
 def test_health_check_fails_when_controller_has_no_broker(fleet: RolloutHarness) -> None:
@@ -223,7 +223,7 @@ def poll_gate(fleet: RolloutHarness, gate: Any, seconds: float = 300.0) -> tuple
         if state != "wait":
             return state, fleet.now - gate.started_at
         fleet.run(2)
-    raise AssertionError("it never came to an end")
+    raise AssertionError("the health gate never reached a result")
 
 
 def test_batch_is_healthy_after_the_steady_period(fleet: RolloutHarness) -> None:
@@ -385,7 +385,7 @@ def run_drill(fleet: RolloutHarness, *pairs: tuple[str, str]) -> dict[str, Any]:
         result: dict[str, Any] = fleet.api_snapshot["drills"][0]
         if result["state"] != "under way":
             return result
-    raise AssertionError("the drill has no end")
+    raise AssertionError("the drill never finished")
 
 
 def test_drill_result_is_reported_for_each_pair(fleet: RolloutHarness) -> None:
