@@ -13,22 +13,24 @@ _MAX_PER_SUBJECT: Final = 10
 class RateLimiter:
     """Limits warnings about untrusted input, where a sender can produce endless variations of the text."""
 
-    def __init__(self) -> None:
+    def __init__(self, notice: str = "(suppressing similar messages for a minute) ") -> None:
+        self._notice = notice
         # Maps each subject to its recent warnings and the times when they were logged.
         self._logged: dict[str, dict[str, float]] = {}
 
     def admit(self, subject: str, text: str, now: float) -> str | None:
-        """Return the prefix with which to log `text` (usually ""), or None if the warning should be suppressed."""
-        recent = {
-            message: logged_at
-            for message, logged_at in self._logged.get(subject, {}).items()
-            if now - logged_at < _WINDOW_S
-        }
-        self._logged[subject] = recent
+        """Return None if the warning should be suppressed, and otherwise the text to add to it.
+
+        That text is `notice` for the warning that reaches the subject's limit, and "" for all others.
+        """
+        recent = {message: at for message, at in self._logged.get(subject, {}).items() if now - at < _WINDOW_S}
         if text in recent or len(recent) >= _MAX_PER_SUBJECT:
             return None
         recent[text] = now
-        return "(suppressing similar messages for a minute) " if len(recent) == _MAX_PER_SUBJECT else ""
+        # Forget idle subjects, because a sender may choose the subject too.
+        self._logged = {name: times for name, times in self._logged.items() if now - max(times.values()) < _WINDOW_S}
+        self._logged[subject] = recent
+        return self._notice if len(recent) == _MAX_PER_SUBJECT else ""
 
 
 class LogRateLimiter:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from vagus_runtime.rate_limit import LogRateLimiter
+from vagus_runtime.rate_limit import LogRateLimiter, RateLimiter
 
 
 def test_a_log_line_repeats_once_a_minute_and_at_once_when_it_changes() -> None:
@@ -12,3 +12,22 @@ def test_a_log_line_repeats_once_a_minute_and_at_once_when_it_changes() -> None:
     assert limiter.due(59.5, "broker", "timed out")
     assert limiter.due(59.6, "other", "timed out")
     assert limiter.due(120.0, "broker", "timed out")
+
+
+def test_same_warning_is_admitted_once_a_minute_per_subject() -> None:
+    limiter = RateLimiter()
+    assert [limiter.admit("a", "bad", now) for now in (0.0, 59.0, 60.0)] == ["", None, ""]
+    assert limiter.admit("b", "bad", 60.0) == ""
+
+
+def test_tenth_distinct_warning_gets_the_notice_and_later_ones_are_suppressed() -> None:
+    limiter = RateLimiter("notice")
+    assert [limiter.admit("a", str(number), 0.0) for number in range(11)] == [*[""] * 9, "notice", None]
+    assert limiter.admit("a", "10", 60.0) == ""
+
+
+def test_idle_subjects_are_forgotten() -> None:
+    limiter = RateLimiter()
+    for minute in range(100):
+        limiter.admit(str(minute), "bad", 60.0 * minute)
+    assert list(limiter._logged) == ["99"]
