@@ -95,7 +95,7 @@ def test_traffic_bypasses_full_tunnel_vpn_and_diversion_is_critical(home: HomesL
         sh(home, f"ip route add {peer.service} via {peer.underlay} table 77; ip rule add pref 99 lookup 77")
         sh(home, f"nft insert rule inet firewall input ip saddr {home['pi1'].service} accept", "pi2")
         until(lambda: links(home)[0].get("obstacles") == ["rule-before-ours"], lambda: links(home))
-        assert_holds(lambda: not links(home)[0].get("diverted_to"), 12.0, "a detoured pair was moved")
+        assert_holds(lambda: not links(home)[0].get("diverted_to"), 12.0, "the agent diverted a detour")
         sh(home, "ip rule del pref 99")
         until_no_finding(home)
         assert stream.alive
