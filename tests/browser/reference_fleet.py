@@ -223,8 +223,8 @@ class SimulatedFleet(Faults):
                 self.agents[node].relays[peer, path] = connection
 
     def _record_ledger(self) -> None:
-        assert self.controller.incident_service is not None
-        incidents = self.controller.incident_service.incidents
+        assert self.controller.engine is not None
+        incidents = self.controller.engine.incidents.tracker
         acted = incidents.on_action
 
         def record(entry: LedgerEntry, now: float) -> None:
@@ -272,9 +272,9 @@ class SimulatedFleet(Faults):
                         self.network.change((node, peer, path), cut=True)
 
     def incidents(self) -> list[IncidentView]:
-        return list(self.controller.incident_service.incidents.reports(self.controller.process.now))
+        return list(self.controller.engine.incidents.tracker.reports(self.controller.process.now))
 
     def view(self) -> FleetView:
         engine, now = self.controller.engine, self.controller.process.now
-        briefs = self.controller.incident_service.incidents.briefs(now)
+        briefs = self.controller.engine.incidents.tracker.briefs(now)
         return EngineSnapshot(engine, now, at=self.at, broker="127.0.0.1:8883", incidents=briefs).full_view()

@@ -1,16 +1,13 @@
-"""A simulated controller: the real controller core with an MQTT session, a disk and an operator."""
+"""A simulated controller: the real engine with an MQTT session, a disk and an operator."""
 
 from __future__ import annotations
 
 import random
 from collections.abc import Callable, Iterable, Sequence
-from typing import Protocol
-
-from msgspec import structs
+from typing import NamedTuple, Protocol
 
 from sim import settings
 from sim.broker import SimBroker, SimClient
-from sim.incident_service import SimIncidentService
 from sim.scheduler import Fuse, Scheduler, SimProcess
 from vagus_controller.clock.drill_schedule import DrillSchedule
 from vagus_controller.config import Config
@@ -18,7 +15,7 @@ from vagus_controller.core.commands import Commands
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.engine import TICK_S, Engine
 from vagus_controller.core.fleet.fleet import Notice
-from vagus_controller.core.incidents import notifications as notices
+from vagus_controller.core.incidents.notifications import Notification
 from vagus_controller.models.records import DrillRequest, IncidentView, LedgerEntry, PlanRequest, Refused, Severity
 from vagus_protocol import topics
 
@@ -48,14 +45,22 @@ class ControllerObserver(Protocol):
 
     def incident(self, controller: SimController, view: IncidentView) -> None: ...
 
-    def notification(self, controller: SimController, notification: notices.Notification) -> None: ...
+    def notification(self, controller: SimController, notification: Notification) -> None: ...
+
+
+class SimDisk(NamedTuple):
+    """A controller's saved state. `incident_id` lags one save behind, because the real store writes its rows later."""
+
+    engine: bytes = b""
+    incidents: bytes = b""
+    incident_id: int = 0
 
 
 class SimController:
     """A simulated controller.
 
-    `name` identifies it in the simulation and may differ from its configured name. `disk` holds the saved state of its
-    core and of its incident service. `image` is an older copy of `disk`.
+    `name` identifies it in the simulation and may differ from its configured name.
+    `image` is an older copy of `disk`.
     """
 
     def __init__(
@@ -71,9 +76,12 @@ class SimController:
         self.process = SimProcess(scheduler, name)
         self.name = name
         self._config = config
-        self.disk = self.image = (b"", b"")
+        self.disk = self.image = SimDisk()
         self.engine: Engine | None = None
-        self.incident_service: SimIncidentService | None = None
+        # The notifications that wait for delivery, oldest first.
+        self.unsent: list[Notification] = []
+        # The last incident ID that was allocated, and its value at the last save.
+        self._incident_id = self._incident_id_at_save = 0
         self.runs = 0
         # How many times the disk was lost or restored from a backup.
         self.disk_generation = 0
@@ -97,7 +105,7 @@ class SimController:
         if self.process.running:
             return
         if disk == "lost":
-            self.disk = (b"", b"")
+            self.disk = SimDisk()
         elif disk == "older":
             self.disk = self.image
         if disk != "kept":
@@ -110,14 +118,15 @@ class SimController:
         now = self.process.now
         self._schedule = DrillSchedule(self._config.drill.schedule)
         self.engine = Engine(self._config, settings.FLEET_KEY, session, _SimOutbox(self), now, version="sim")
-        core_state, incident_state = self.disk
-        self.incident_service = SimIncidentService(
-            self.process, self._config, self.engine, incident_state, self._save_incidents, self, self._notify_rng
-        )
-        self._observer.incidents_restored(self, [view.id for view in self.incident_service.incidents.reports(now)])
-        if core_state:
-            trouble = self.engine.restore(core_state, now)
-            assert not trouble, trouble
+        self.unsent = []
+        self._incident_id = self._incident_id_at_save = self.disk.incident_id
+        if self.disk.incidents:
+            error = self.engine.incidents.restore(self.disk.incidents, now)
+            assert not error, error
+        self._observer.incidents_restored(self, [view.id for view in self.engine.incidents.tracker.reports(now)])
+        if self.disk.engine:
+            error = self.engine.restore(self.disk.engine, now)
+            assert not error, error
         self._topic, will = self.engine.presence(online=False)
         self._client = SimClient(
             self._broker,
@@ -138,7 +147,7 @@ class SimController:
             return
         self._trace(self.name, "crashes")
         self.process.stop()
-        self.engine = self.incident_service = None
+        self.engine = None
         if self._client is not None:
             self._broker.crashed(self._client, silent)
             self._client = None
@@ -191,8 +200,7 @@ class SimController:
             self.process.freeze()
             self._broker.frozen(self._client)
 
-    # --- MQTT callbacks (`ClientCallbacks`)
-    # -------------------------------------------------------------------------------------
+    # --- MQTT callbacks (`ClientCallbacks`) --------------------------------------------------------------------------
 
     def session_started(self) -> None:
         assert self._client is not None
@@ -231,8 +239,6 @@ class SimController:
         self._wall_read, now = self._wall_ahead, self.process.now
         wall = self._scheduler.now + self._wall_ahead
         self.engine.tick(now, wall)
-        assert self.incident_service is not None
-        self.incident_service.tick(now, wall)
         if self._schedule.due(wall):
             self._observer.drill_requested()
             Commands(self.engine).scheduled_drill(now)
@@ -278,9 +284,9 @@ class SimController:
                 except Refused:
                     self._pauses = pauses
                     raise
-            self._trace(self.name, f"a person: {action} {' '.join(args)}")
+            self._trace(self.name, f"operator: {action} {' '.join(args)}")
         except (Refused, KeyError) as refused:
-            self._trace(self.name, f"a person: {action} {' '.join(args)}: refused: {refused}")
+            self._trace(self.name, f"operator: {action} {' '.join(args)}: refused: {refused}")
 
     def publish(self, topic: str, payload: bytes) -> None:
         self.output_fuse.step()
@@ -297,19 +303,45 @@ class SimController:
     def save(self) -> None:
         self.output_fuse.step()
         if self.engine is not None:
-            self.disk = (self.engine.dump_state(self.process.now), self.disk[1])
+            self.disk = self.disk._replace(engine=self.engine.dump_state(self.process.now))
 
-    def _save_incidents(self, saved: bytes) -> None:
-        self.disk = (self.disk[0], saved)
+    # --- incidents and notifications ---------------------------------------------------------------------------------
 
-    # --- incident_service.Reader ----------------------------------------------------------------------------------
+    def new_incident_id(self, above: int) -> int:
+        self._incident_id = max(self._incident_id, above) + 1
+        return self._incident_id
+
+    def save_incidents(self, state: bytes) -> None:
+        self.disk = self.disk._replace(incidents=state, incident_id=self._incident_id_at_save)
+        self._incident_id_at_save = self._incident_id
 
     def incident(self, view: IncidentView) -> None:
         self._observer.incident(self, view)
 
-    def notification(self, notification: notices.Notification) -> None:
-        self._trace(self.name, f"people are told: {notification.what}: {notification.title}")
-        self._observer.notification(self, notification)
+    def notify(self, notifications: Sequence[Notification]) -> None:
+        """Deliver notifications after a network delay. If the controller crashes first, its next run sends them."""
+        self.unsent += notifications
+        for _ in notifications:
+            self.process.after(self._notify_rng.uniform(0.01, 0.5), lambda: self._deliver_next(*self.clocks))
+
+    def _deliver_next(self, now: float, wall: float) -> None:
+        """Deliver the oldest unsent notification, because a channel sends in order."""
+        assert self.engine is not None
+        if self.unsent:
+            notification = self.unsent.pop(0)
+            self._trace(self.name, f"notifies: {notification.what}: {notification.title}")
+            self._observer.notification(self, notification)
+            self.engine.incidents.on_delivered(notification, wall)
+            self.engine.incidents.save(now)
+
+    def advance_incidents(self, by_s: float) -> None:
+        """Run only the incidents, `by_s` seconds in the future, and deliver their notifications at once."""
+        assert self.engine is not None
+        now, wall = (clock + by_s for clock in self.clocks)
+        leadership = self.engine.leadership
+        self.engine.incidents.tick(now, wall, leads=leadership.leads, epoch=leadership.epoch)
+        while self.unsent:
+            self._deliver_next(now, wall)
 
 
 class _SimOutbox:
@@ -329,7 +361,7 @@ class _SimOutbox:
     def notices(self, notices: Iterable[Notice]) -> None: ...
 
     def warn(self, who: str, text: str) -> None:
-        self._controller.log(f"complains of {who}: {text}")
+        self._controller.log(f"warning about {who}: {text}")
 
     def decision(
         self, who: str, action: str, subject: str, reason: str, *, evidence: Sequence[str] = (), outcome: str = ""
@@ -340,7 +372,7 @@ class _SimOutbox:
         self._controller.log(f"{action} {subject} ({who}): {reason}")
         if action == "adopt":
             self._controller.adopted(subject)
-        entry = LedgerEntry(
+        return LedgerEntry(
             id=self._entries,
             at=0.0,
             who=who,
@@ -350,20 +382,27 @@ class _SimOutbox:
             evidence=tuple(evidence),
             outcome=outcome,
         )
-        self._acted(entry)
-        return entry
 
     def outcome(self, entry: LedgerEntry, outcome: str) -> None:
         self._controller.log(f"{entry.action} {entry.subject}: {outcome}")
-        self._acted(structs.replace(entry, outcome=outcome))
 
-    def _acted(self, entry: LedgerEntry) -> None:
-        if self._controller.incident_service is not None:
-            self._controller.incident_service.incidents.on_action(entry, self._controller.process.now)
+    def verdicts(self, verdicts: Iterable[Verdict]) -> None: ...
 
-    def verdicts(self, verdicts: Iterable[Verdict]) -> None:
-        if self._controller.incident_service is not None:
-            self._controller.incident_service.incidents.on_verdicts(verdicts)
+    def new_incident_id(self, above: int) -> int:
+        return self._controller.new_incident_id(above)
+
+    def incident(self, incident: IncidentView) -> None:
+        self._controller.incident(incident)
+
+    def notify(self, notifications: Sequence[Notification]) -> list[Notification]:
+        self._controller.notify(notifications)
+        return []
+
+    def unsent(self) -> list[Notification]:
+        return self._controller.unsent
+
+    def save_incidents(self, state: bytes) -> None:
+        self._controller.save_incidents(state)
 
     def save(self) -> None:
         self._controller.save()

@@ -39,9 +39,9 @@ class NotificationInbox:
     def undetected(self) -> str:
         """Return a dead link that the leader has not detected yet, or "". The fleet is not stable until then."""
         for controller in self._world.controllers.values():
-            if controller.is_active_leader and controller.incident_service is not None:
+            if controller.is_active_leader and controller.engine is not None:
                 for link in self._dead_links():
-                    if controller.incident_service.incidents._correlation.active_trouble(("link", link)) is None:
+                    if controller.engine.incidents.tracker._correlation.active_trouble(("link", link)) is None:
                         return link
         return ""
 

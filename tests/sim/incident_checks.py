@@ -147,11 +147,11 @@ class IncidentChecks:
 
     def check(self, controller: SimController) -> None:
         """Check that each cause has one open incident and each trouble is in one incident. Runs twice a second."""
-        if controller.incident_service is None:
+        if controller.engine is None:
             return
         incident_by_trouble: dict[Key, Incident] = {}
         causes: dict[IncidentCause, Incident] = {}
-        for incident in controller.incident_service.incidents._correlation.live.values():
+        for incident in controller.engine.incidents.tracker._correlation.live.values():
             for trouble in incident.active_troubles():
                 other = incident_by_trouble.setdefault(trouble.key, incident)
                 if other is not incident:
@@ -167,9 +167,9 @@ class IncidentChecks:
     def _stale(self) -> str:
         """Describe a trouble that a controller still reports although its fault has ended, or return ""."""
         for controller in self._world.controllers.values():
-            if controller.incident_service is None or not controller.is_synced:
+            if controller.engine is None or not controller.is_synced:
                 continue
-            for incident in controller.incident_service.incidents._correlation.live.values():
+            for incident in controller.engine.incidents.tracker._correlation.live.values():
                 for trouble in incident.active_troubles():
                     if not self._is_real_fault(controller, trouble.key, trouble.state):
                         return f"{controller.name} holds {' '.join(trouble.key)} for {trouble.state}"
@@ -181,16 +181,13 @@ class IncidentChecks:
             self._fail("incident-ends", lingering)
         controllers = self._world.controllers.values()
         running = [
-            (controller, controller.incident_service)
-            for controller in controllers
-            if controller.incident_service and controller.is_synced
+            (controller, controller.engine) for controller in controllers if controller.engine and controller.is_synced
         ]
         for later in _DRAIN_TIMES_S:
-            for controller, service in running:
-                service.tick(*(clock + later for clock in controller.clocks))
-                service.flush()
-        for controller, service in running:
-            for incident in service.incidents._correlation.live.values():
+            for controller, _ in running:
+                controller.advance_incidents(later)
+        for controller, engine in running:
+            for incident in engine.incidents.tracker._correlation.live.values():
                 if not incident.active_troubles():
                     self._fail(
                         "incident-ends", f"{controller.name} keeps incident {incident.record.id} ({incident.cause})"
@@ -198,8 +195,8 @@ class IncidentChecks:
             self.check(controller)
         for violation in self._inbox.violations():
             self._fail("last-notice-true", violation)
-        for controller, service in running:
-            for incident in service.incidents._correlation.live.values():
+        for controller, engine in running:
+            for incident in engine.incidents.tracker._correlation.live.values():
                 states = {trouble.state for trouble in incident.active_troubles() if incident.is_cause(trouble)}
                 if incident.is_open and incident.record.called not in states:
                     self._fail(

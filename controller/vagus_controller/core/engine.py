@@ -1,15 +1,17 @@
 """The controller's core: makes all decisions from messages, time and commands, without any I/O.
 
     message ─► fleet ─► detectors ─► failover ─► desired ─► outbox
+                            └────────────┴─► incidents ─► notifications ─► outbox
 
-A driver (the daemon, or a simulation in virtual time) creates a `Engine` with an `Outbox`, and then calls:
+A driver (the daemon, or a simulation in virtual time) creates an `Engine` with an `IncidentOutbox`, and then calls:
 
-- `restore`, with the state that the previous run saved.
+- `restore` and `incidents.restore`, with the state that the previous run saved.
 - `on_session`, whenever the broker session starts or ends.
 - `on_message`, for every message that matches `topics.controller_subscriptions`, including the core's own. An empty
   payload means that a retained message was cleared.
-- `settled`, after each connect, once all retained messages have been delivered. This allows the core to lead.
+- `on_settled`, after each connect, once all retained messages have been delivered. This allows the core to lead.
 - `tick`, every `TICK_S`, with or without a session.
+- `incidents.on_delivered` and `incidents.save`, after it has delivered a notification.
 
 `now` is monotonic time in seconds. All output goes through the outbox during the same call. The core has no clock and
 no randomness, so the same calls produce the same output. Operators' commands are in `commands.Commands`.
@@ -17,7 +19,7 @@ no randomness, so the same calls produce the same output. Operators' commands ar
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 from typing import Final
 
 import msgspec
@@ -32,9 +34,10 @@ from vagus_controller.core.detect.link.detector import LinkDetector
 from vagus_controller.core.detect.link.status import DEAD
 from vagus_controller.core.detect.liveness.detector import LivenessDetector
 from vagus_controller.core.detect.load.detector import LoadDetector
-from vagus_controller.core.detect.machine.detector import MachineDetector
+from vagus_controller.core.detect.machine.detector import MachineDetector, store_verdict
 from vagus_controller.core.detect.quorum.detector import QuorumDetector
 from vagus_controller.core.detect.thresholds import Thresholds
+from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.failover import guards_text, pauses_text, policy_text
 from vagus_controller.core.failover.pauses import Pauses
 from vagus_controller.core.failover.policy import Decision, FailoverPolicy, Intent, Pair, PolicyState, Situation
@@ -42,6 +45,10 @@ from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.local_health import LocalHealth
 from vagus_controller.core.fleet.pair import ordered, parse_pair, subject
 from vagus_controller.core.fleet.rosters import Rosters
+from vagus_controller.core.incidents.lifecycle import Incidents
+from vagus_controller.core.incidents.manager import IncidentManager, IncidentOutbox
+from vagus_controller.core.incidents.notifications import NotificationPolicy
+from vagus_controller.core.incidents.tap import IncidentTap
 from vagus_controller.core.leader import leadership
 from vagus_controller.core.leader.handover import Handover
 from vagus_controller.core.leader.orders import OrderLog
@@ -52,7 +59,7 @@ from vagus_controller.core.moves.plans import Plans
 from vagus_controller.core.moves.transaction import MovePlan
 from vagus_controller.core.moves.unfinished import open_trials
 from vagus_controller.core.outbox import Outbox
-from vagus_controller.models.records import LastDrill, Severity
+from vagus_controller.models.records import LastDrill, LedgerEntry, Severity
 from vagus_protocol import topics
 from vagus_protocol.codec import Rejected, decode, encode
 from vagus_protocol.json_text import from_json
@@ -110,7 +117,7 @@ class Engine:
         config: Config,
         fleet_key: bytes,
         session: str,
-        outbox: Outbox,
+        outbox: IncidentOutbox,
         now: float,
         *,
         version: str = "",
@@ -127,7 +134,7 @@ class Engine:
         self.fleet = Fleet(config, removed)
         self.leadership = leadership.Leadership(config.name, session)
         self.pauses = Pauses()
-        self.outbox = outbox
+        self.outbox: Outbox = IncidentTap(outbox, self._on_verdicts, self._on_action)
         self.version = version
         self.started = self._last_call_at = now
         self._local_health = LocalHealth(now, TICK_S)
@@ -142,10 +149,10 @@ class Engine:
         self.machines = MachineDetector(self._thresholds)
         self.cluster = KubernetesDetector()
         self.certificates = CertificateDetector(config.fleet, now)
-        self.plans = Plans(self.failover, self, self._publish_desired, self._publish_orders, outbox)
+        self.plans = Plans(self.failover, self, self._publish_desired, self._publish_orders, self.outbox)
         liveness_verdicts = self.liveness.verdicts
         self.drills = Drills(
-            self.fleet, self.failover, self.plans, self.pauses, outbox, self.situation, liveness_verdicts
+            self.fleet, self.failover, self.plans, self.pauses, self.outbox, self.situation, liveness_verdicts
         )
         self.rosters = Rosters(config.fleet, config.nodes, self._assignments.key, config.join)
         order_log = OrderLog(config.fleet, config.name, session, fleet_key)
@@ -156,9 +163,17 @@ class Engine:
             self.plans,
             self.drills,
             self.rosters,
-            outbox,
+            self.outbox,
             self._invalidate_old_orders,
         )
+        tracker = Incidents(
+            self.fleet, self.failover, self.members, outbox.new_incident_id, self.drills.unfit, self.quorum.missing
+        )
+        notification_policy = NotificationPolicy(
+            config.notify, self.failover.windows, self.fleet.site_of, config.fleet, config.http.url
+        )
+        self.incidents = IncidentManager(tracker, notification_policy, outbox)
+        self._disk_verdict: Verdict | None = None
         self._predecessor = Predecessor()
         # Nodes whose retained `Desired` message was overwritten by an older or invalid one, and must be republished.
         self._overwritten: set[str] = set()
@@ -176,13 +191,14 @@ class Engine:
         self.quorum_verdict = self.quorum.evaluate(self.fleet, now)
 
     def reconfigure(self, config: Config) -> None:
-        """Apply new thresholds and guards, keeping the controller's identity, decisions and verdicts."""
+        """Apply new thresholds, guards and channels, keeping the controller's identity, decisions and verdicts."""
         self.config = self.fleet.config = config
         self._thresholds.reconfigure(config.thresholds)
         self.failover.reconfigure(config.failover)
         self.liveness.reconfigure(config.liveness.blind_share)
         self.links.reconfigure(config.failover)
         self.load.reconfigure(config)
+        self.incidents.policy.reconfigure(config.notify)
         if self.fleet.connected:
             self.announce()
         self.renew_permits(self._last_call_at)
@@ -193,7 +209,7 @@ class Engine:
     # --- Saving and restoring state ----------------------------------------------------------------------------------
 
     def restore(self, saved: bytes, now: float) -> str:
-        """Restore the state that `saved` returned in a previous run.
+        """Restore the state that `dump_state` returned in a previous run.
 
         Return "" on success. If the state is corrupt, restore nothing and return the error.
         """
@@ -546,7 +562,7 @@ class Engine:
     def tick(self, now: float, wall: float | None = None) -> None:
         """Evaluate the fleet and act on the result. Call this every `TICK_S`.
 
-        `wall` is Unix time, used only for maintenance windows, or None if the time is unknown.
+        `wall` is Unix time, or None if it is unknown. It is used only for maintenance windows, quiet hours and display.
         """
         self._detect_suspend(now)
         self.fleet.timeout_factor = self._local_health.tick(now)
@@ -606,6 +622,7 @@ class Engine:
                 *(*self.load.pop_updates(), *self.machines.pop_updates(), self.certificates.verdict),
             )
         )
+        self.incidents.tick(now, wall, leads=self.leadership.leads, epoch=self.leadership.epoch)
         self.outbox.changed()
 
     def renew_permits(self, now: float) -> None:
@@ -652,6 +669,24 @@ class Engine:
     def members(self) -> frozenset[str]:
         """Return the nodes that run a voting etcd member."""
         return self.quorum.members(self.fleet)
+
+    # --- Incidents ---------------------------------------------------------------------------------------------------
+
+    def _on_verdicts(self, verdicts: Sequence[Verdict]) -> None:
+        self.incidents.tracker.on_verdicts(verdicts)
+
+    def _on_action(self, entry: LedgerEntry) -> None:
+        self.incidents.tracker.on_action(entry, self._last_call_at)
+
+    def on_disk_problems(self, problems: Sequence[str], now: float) -> None:
+        """Update the verdict on the controller's own disk. `problems` is empty while the disk works."""
+        self._disk_verdict = store_verdict(self._disk_verdict, self.config.name, problems, now)
+        self.outbox.verdicts([self._disk_verdict])
+
+    def shift_time(self, by_s: float, since: float) -> list[int]:
+        """Shift all timestamps from `since` onwards by `by_s` seconds, and return the IDs of the affected incidents."""
+        self.drills.shift_time(by_s, since)
+        return self.incidents.tracker.shift_time(by_s, since)
 
     # --- Checks for running plans (transaction.Checks) ---------------------------------------------------------------
 

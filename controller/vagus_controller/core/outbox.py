@@ -11,7 +11,10 @@ from vagus_controller.models.records import LedgerEntry, Severity
 
 
 class Outbox(Protocol):
-    """The side effects of the controller's core. Every method must return at once, without calling into the core."""
+    """The side effects of the controller's core. Every method must return at once, without calling into the core.
+
+    `incidents.manager.IncidentOutbox` adds the methods for incidents and notifications.
+    """
 
     def publish(self, topic: str, payload: bytes) -> None:
         """Publish a retained message at QoS 1.
@@ -40,9 +43,7 @@ class Outbox(Protocol):
         """Report current verdicts, which may or may not have changed."""
 
     def save(self) -> None:
-        """Request that the result of `Brain.saved` is written to disk, because it has a change that must survive a
-        restart.
-        """
+        """Write the result of `Engine.dump_state` to disk, because it has a change that must survive a restart."""
 
     def changed(self) -> None:
         """Signal that the fleet's state has changed, so that live views take a new snapshot."""

@@ -10,7 +10,6 @@ from typing import Final
 
 import msgspec
 
-from vagus_controller.api.stream import ChangeFeed
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.fleet.fleet import Notice
 from vagus_controller.history.store import HistoryStore
@@ -27,10 +26,14 @@ _QUIET: Final = (Severity.OK, Severity.INFO, Severity.UNKNOWN)
 
 
 class EventLog:
-    def __init__(self, store: HistoryStore, feed: ChangeFeed, clock: Callable[[], float] = time.time) -> None:
+    """Writes history entries to `store`, and passes each one to `broadcast` for the clients of the change stream."""
+
+    def __init__(
+        self, store: HistoryStore, broadcast: Callable[[HistoryUpdate], None], clock: Callable[[], float] = time.time
+    ) -> None:
         self.clock = clock
         self._store = store
-        self._feed = feed
+        self._broadcast = broadcast
         self._changes = 0
         self._verdicts: dict[tuple[str, str], Verdict] = {}
         # The subjects for which no verdict has been recorded yet.
@@ -43,7 +46,7 @@ class EventLog:
             at=self.clock(), source=source, kind=kind, subject=subject, text=text, severity=severity
         )
         self._changes += 1
-        self._feed.publish(HistoryUpdate(self._changes, "event", entry))
+        self._broadcast(HistoryUpdate(self._changes, "event", entry))
         line = " ".join(text.splitlines())
         log.log(logging.INFO if severity in _QUIET else logging.WARNING, "%s %s: %s", subject, kind, line)
 
@@ -79,7 +82,7 @@ class EventLog:
             outcome=outcome,
         )
         self._changes += 1
-        self._feed.publish(HistoryUpdate(self._changes, "ledger", entry))
+        self._broadcast(HistoryUpdate(self._changes, "ledger", entry))
         log.info("%s %s: %s", action, subject, reason)
         return entry
 
@@ -87,7 +90,7 @@ class EventLog:
         """Store the outcome of a ledger entry and publish the entry again."""
         self._store.update_outcome(entry.id, outcome)
         self._changes += 1
-        self._feed.publish(HistoryUpdate(self._changes, "ledger", msgspec.structs.replace(entry, outcome=outcome)))
+        self._broadcast(HistoryUpdate(self._changes, "ledger", msgspec.structs.replace(entry, outcome=outcome)))
 
     def verdicts(self, verdicts: Iterable[Verdict]) -> None:
         """Record an event for each verdict whose state or severity changed.
@@ -112,4 +115,4 @@ class EventLog:
     def incident(self, incident: IncidentView) -> None:
         self._store.record_incident(incident)
         self._changes += 1
-        self._feed.publish(HistoryUpdate(self._changes, "incident", incident))
+        self._broadcast(HistoryUpdate(self._changes, "incident", incident))

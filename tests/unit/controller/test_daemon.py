@@ -22,11 +22,11 @@ def test_broken_store_is_reported_as_a_single_warning_event(tmp_path: Path) -> N
     (tmp_path / "file").touch()
     url = f"sqlite:///{tmp_path}/file/vagus.db"
     controller = Controller(tmp_path / "controller.toml", replace(config(), store=StoreConfig(url=url)), b"k" * 32)
-    controller._access = SimpleNamespace(notes=[])
+    controller._health.access = SimpleNamespace(notes=[])
     controller._store.start()
     try:
         for _ in range(3):
-            controller._report_problems()
+            controller._health.report()
         events = [event for event in controller._store.events(HistoryQuery(100)) if event.kind == "store"]
         assert [(event.subject, event.severity) for event in events] == [(controller.config.name, Severity.WARNING)]
         assert f"{tmp_path}/file/vagus.db: history is {wording.MEMORY_ONLY}" in events[0].text
@@ -41,10 +41,10 @@ def test_open_incidents_appear_in_fleet_view_and_snapshot_head(tmp_path: Path, m
         b"k" * 32,
     )
     briefs = (incident_samples.brief(incident_samples.osaka_overlay_incident()),)
-    monkeypatch.setattr(controller.incident_service.incidents, "briefs", lambda _now: briefs)
-    assert controller.fleet().incidents == briefs
+    monkeypatch.setattr(controller._engine.incidents.tracker, "briefs", lambda _now: briefs)
+    assert controller.operator.fleet().incidents == briefs
     # Every change in the web page's stream starts with this head.
-    assert controller.snapshot().head.incidents == briefs
+    assert controller.operator.snapshot().head.incidents == briefs
 
 
 def test_clock_jump_corrects_stored_timestamps_and_logs_an_event(tmp_path: Path) -> None:
@@ -54,7 +54,7 @@ def test_clock_jump_corrects_stored_timestamps_and_logs_an_event(tmp_path: Path)
         b"k" * 32,
     )
     moved: list[tuple[float, float]] = []
-    controller._access = SimpleNamespace(on_clock_jump=lambda by_s, since: moved.append((by_s, since)))
+    controller._health.access = SimpleNamespace(on_clock_jump=lambda by_s, since: moved.append((by_s, since)))
     controller._store.start()
     try:
         wall, ahead = 1_797_000_000.0, 3 * 3600.0
@@ -66,7 +66,7 @@ def test_clock_jump_corrects_stored_timestamps_and_logs_an_event(tmp_path: Path)
         controller._check_clock()
         controller._check_clock()
         assert moved == [(-3 * 3600.0, wall + 3 * 3600.0)]
-        assert controller.clock() == controller.snapshot().head.at == wall
+        assert controller.clock() == controller.operator.snapshot().head.at == wall
         until(lambda: not controller._store._shifts, "the rows have moved")
         events = controller._store.events(HistoryQuery(10))
         assert [(event.kind, event.at) for event in events] == [("clock", wall), ("x", wall)]
@@ -81,11 +81,11 @@ def test_load_baselines_survive_a_controller_restart(tmp_path: Path) -> None:
     before._store.start()
     message = report("pi", system=system(runnable=9, load5=9.0, load15=9.0))
     assert before._engine.load.on_report("pi", message, 100.0).state == "normal"
-    before._save_baselines(100.0)
+    before.state.save_baselines(100.0)
     before._store.stop()
     after._store.start()
     try:
-        after._restore()
+        after.state.restore()
         assert after._engine.load.dump_state(100.0) == before._engine.load.dump_state(100.0)
         assert b'"pi"' in after._engine.load.dump_state(100.0)
     finally:

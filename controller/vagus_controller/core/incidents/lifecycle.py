@@ -633,7 +633,7 @@ class Incidents:
         return msgspec.json.encode([_to_saved(incident, now) for incident in incidents])
 
     def restore(self, saved: bytes, now: float) -> str:
-        """Restore the incidents that `saved` encoded in a previous run.
+        """Restore the incidents that `dump_state` encoded in a previous run.
 
         Return "" on success. If the data is invalid, restore nothing and return the error message.
         """
@@ -653,14 +653,14 @@ class Incidents:
             incident.ended = None if entry.ended_s is None else now - entry.ended_s
             for saved_trouble in entry.troubles:
                 verdict = Verdict(
-                    saved_trouble.kind,
+                    saved_trouble.kind,  # type: ignore[arg-type]
                     saved_trouble.subject,
                     saved_trouble.state,
                     saved_trouble.severity,
                     "",
                     (),
                     now - saved_trouble.age_s,
-                )  # type: ignore[arg-type]
+                )
                 trouble = Trouble(verdict, now - saved_trouble.age_s)
                 trouble.verdict, trouble.problems = None, saved_trouble.problems
                 trouble.ended_at = None if saved_trouble.over_s is None else now - saved_trouble.over_s

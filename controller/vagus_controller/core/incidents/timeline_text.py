@@ -63,3 +63,12 @@ def response(counts: ResponseCounts) -> str:
 def not_open(incident: int, state: str, merged_into: int | None) -> str:
     into = f" into incident {merged_into}" if merged_into is not None else ""
     return f"incident {incident} is {state}{into}: no further action is possible"
+
+
+def notified(channel: str, title: str) -> str:
+    return f"notified {channel}: {title}"
+
+
+def ledger_reason(incident_id: int, title: str, note: str) -> str:
+    """Return the reason that the ledger gives for an operator's action on an incident."""
+    return f"incident {incident_id} ({title})" + (f": {note}" if note else "")

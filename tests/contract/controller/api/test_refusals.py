@@ -33,7 +33,7 @@ class _StoringOutbox(EventLog, MemoryOutbox):
 
     def __init__(self, api_server: ApiServer) -> None:
         MemoryOutbox.__init__(self)
-        EventLog.__init__(self, api_server.store, api_server.changes)
+        EventLog.__init__(self, api_server.store, api_server.changes.publish)
 
 
 class CtlResult(NamedTuple):

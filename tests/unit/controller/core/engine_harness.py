@@ -11,7 +11,8 @@ from vagus_controller.core.commands import Commands
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.engine import TICK_S, Engine
 from vagus_controller.core.fleet.fleet import Notice
-from vagus_controller.models.records import LedgerEntry, PlanRequest, PlanView, Severity
+from vagus_controller.core.incidents.notifications import Notification
+from vagus_controller.models.records import IncidentView, LedgerEntry, PlanRequest, PlanView, Severity
 from vagus_controller.models.views import PairView
 from vagus_controller.views.snapshot import EngineSnapshot
 from vagus_lab.offline import messages as build
@@ -46,6 +47,9 @@ class MemoryOutbox:
         self.events: list[str] = []
         self.severities: dict[str, Severity] = {}
         self.saves = 0
+        self.incident_views: dict[int, IncidentView] = {}
+        self.notifications: list[Notification] = []
+        self.incident_state = b""
 
     def publish(self, topic: str, payload: bytes) -> None:
         self.retained[topic] = payload
@@ -83,6 +87,23 @@ class MemoryOutbox:
 
     def save(self) -> None:
         self.saves += 1
+
+    def new_incident_id(self, above: int) -> int:
+        return above + 1
+
+    def incident(self, incident: IncidentView) -> None:
+        self.incident_views[incident.id] = incident
+
+    def notify(self, notifications: Sequence[Notification]) -> list[Notification]:
+        """Deliver the notifications at once, so that none is dropped or left unsent."""
+        self.notifications += notifications
+        return []
+
+    def unsent(self) -> list[Notification]:
+        return []
+
+    def save_incidents(self, state: bytes) -> None:
+        self.incident_state = state
 
 
 class ControllerHarness:

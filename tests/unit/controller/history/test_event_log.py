@@ -29,7 +29,7 @@ def verdict(state: str, severity: Severity, reason: str = "because") -> Verdict:
 
 def log_verdicts(store: HistoryStore, *verdicts: Verdict) -> list[EventEntry]:
     """Pass the verdicts to an event log in order, and return the stored events, oldest first."""
-    event_log = EventLog(store, ChangeFeed())
+    event_log = EventLog(store, ChangeFeed().publish)
     for item in verdicts:
         event_log.verdicts([item])
     return store.events(HistoryQuery(100))[::-1]
@@ -64,6 +64,6 @@ def test_multiline_event_is_logged_on_one_line_but_stored_unchanged(
     store: HistoryStore, caplog: pytest.LogCaptureFixture
 ) -> None:
     with caplog.at_level("INFO", "vagus"):
-        EventLog(store, ChangeFeed()).event("pi-1", "agent", "pi-1", "all is well\nvps liveness: node down")
+        EventLog(store, ChangeFeed().publish).event("pi-1", "agent", "pi-1", "all is well\nvps liveness: node down")
     assert caplog.messages == ["pi-1 agent: all is well vps liveness: node down"]
     assert store.events(HistoryQuery(1))[0].text == "all is well\nvps liveness: node down"

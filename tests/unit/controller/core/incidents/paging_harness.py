@@ -10,7 +10,7 @@ from unit.controller.core.engine_harness import NODES, ControllerHarness
 from vagus_controller.config import NotifyConfig
 from vagus_controller.core.engine import TICK_S
 from vagus_controller.core.incidents.lifecycle import Incidents
-from vagus_controller.core.incidents.notifications import Notification, NotificationPolicy
+from vagus_controller.core.incidents.notifications import Notification
 from vagus_controller.models.records import Severity
 from vagus_controller.views.snapshot import summary
 from vagus_lab.offline import messages as build
@@ -18,7 +18,7 @@ from vagus_lab.offline.notifications import NOON, channel
 
 
 class PagingHarness(ControllerHarness):
-    """A controller core with incidents and one notification channel.
+    """An engine with one notification channel.
 
     `extra` holds additional fields for each node's reports. Nodes in `mute` do not report, and nodes in `stopped` have
     shut down cleanly.
@@ -28,19 +28,19 @@ class PagingHarness(ControllerHarness):
         self.extra: dict[str, dict[str, Any]] = {}
         self.mute: set[str] = set()
         self.stopped: set[str] = set()
-        self.notifications: list[Notification] = []
         super().__init__(**failover)
 
-    def connect(self) -> None:
-        engine = self.engine
-        self.incidents = Incidents(
-            engine.fleet, engine.failover, engine.members, lambda above: above + 1, dict, engine.quorum.missing
-        )
-        self.outbox.verdicts = self.incidents.on_verdicts  # type: ignore[method-assign, assignment]
-        self._notifier = NotificationPolicy(
-            NotifyConfig(channel=(channel(),)), engine.failover.windows, engine.fleet.site_of, "test", ""
-        )
-        super().connect()
+    def start(self, saved: bytes = b"", session: str = "s1") -> None:
+        self.config = msgspec.structs.replace(self.config, notify=NotifyConfig(channel=(channel(),)))
+        super().start(saved, session)
+
+    @property
+    def incidents(self) -> Incidents:
+        return self.engine.incidents.tracker
+
+    @property
+    def notifications(self) -> list[Notification]:
+        return self.outbox.notifications
 
     def receive(self, node: str, leaf: Any, message: Any) -> None:
         if leaf == "presence":
@@ -59,18 +59,15 @@ class PagingHarness(ControllerHarness):
         self.receive(node, "presence", build.presence(node, *(peer for peer in NODES if peer != node)))
 
     def restart(self) -> None:
-        incidents, channels = self.incidents.dump_state(self.now), self._notifier.snapshot(self.now)
+        self.engine.incidents.save(self.now, final=True)
         self.start(self.engine.dump_state(self.now), f"s{self.seq}")
-        assert not self.incidents.restore(incidents, self.now)
-        self._notifier.restore(channels, self.incidents.reports(self.now), self.now)
+        assert not self.engine.incidents.restore(self.outbox.incident_state, self.now)
 
     def run(self, seconds: float, *, answering: bool = True) -> None:
         for _ in range(round(seconds / TICK_S)):
             self.now += TICK_S
-            wall = NOON + self.now
             self.report()
-            self.engine.tick(self.now, wall)
-            self.notifications += self._notifier.tick(self.incidents.tick(self.now, wall), self.now, wall, leads=True)
+            self.engine.tick(self.now, NOON + self.now)
 
     def collect_notifications(self, seconds: float) -> list[str]:
         """Run for `seconds` and return the title and text of each notification sent in that time."""

@@ -1,0 +1,73 @@
+"""Collects the controller's own problems and warnings, for /healthz and for the event log."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from time import monotonic
+
+from vagus_controller.accounts.access import AccessManager
+from vagus_controller.core.engine import Engine
+from vagus_controller.history.archive import Archive
+from vagus_controller.history.event_log import EventLog
+from vagus_controller.history.store import HistoryStore
+from vagus_controller.joining.joiner import Joiner
+from vagus_controller.mqtt.client import BrokerSession
+from vagus_controller.notify.dispatcher import Dispatcher
+from vagus_controller.notify.heartbeat import HeartbeatSender
+from vagus_controller.settings.store import SettingsStore
+from vagus_controller.settings.targets import unmatched_warnings
+
+
+@dataclass(kw_only=True)
+class ControllerHealth:
+    engine: Engine
+    event_log: EventLog
+    broker: BrokerSession
+    store: HistoryStore
+    archive: Archive
+    joiner: Joiner
+    settings: SettingsStore
+    dispatcher: Dispatcher
+    heartbeat: HeartbeatSender
+    # None until the account files have been read.
+    access: AccessManager | None = None
+    # Warnings that have already been recorded as events.
+    _reported_notes: set[str] = field(default_factory=set, init=False)
+
+    def problems(self) -> list[str]:
+        """Return the problems that keep this controller from working; the list is empty if it is healthy."""
+        problems = self._disk_problems()
+        if not self.broker.connected:
+            problems.append("no broker session")
+        accounts = self.access.problems if self.access is not None else []
+        return problems + accounts + self.settings.problems + self.dispatcher.problems()
+
+    def notes(self) -> list[str]:
+        """Return warnings for the operator about things that do not stop the controller from working."""
+        config = self.engine.config
+        disks = (note for note in (self.store.note, self.archive.note) if note)
+        accounts = self.access.notes if self.access is not None else []
+        # Channels are often added on the page of a new controller, before `http.url` has been set.
+        linkless = config.notify.channel and not config.http.url
+        links = ["notifications do not link to their incidents: set http.url in the settings file"] if linkless else []
+        return [*disks, *accounts, *self.settings.notes, *links, *self.heartbeat.notes, *self._unmatched_settings()]
+
+    def report(self) -> None:
+        """Pass the disk's problems to the engine, and record each new warning as an event.
+
+        Users of the web page would not see a warning that only went to the log.
+        """
+        self.engine.on_disk_problems(self._disk_problems(), monotonic())
+        before, self._reported_notes = self._reported_notes, set(self.notes())
+        for note in sorted(self._reported_notes - before):
+            self.event_log.warn(self.engine.config.name, note, "store")
+
+    def _disk_problems(self) -> list[str]:
+        return [problem for problem in (self.store.problem, self.archive.problem, self.joiner.problem) if problem]
+
+    def _unmatched_settings(self) -> list[str]:
+        """Warn about settings that match no node. Return nothing until the broker has delivered the nodes' sites."""
+        nodes = self.engine.fleet.nodes
+        if not self.broker.settled or all(state.presence is None for state in nodes.values()):
+            return []
+        return unmatched_warnings(self.engine.config, {name: state.site for name, state in nodes.items()})

@@ -1,0 +1,115 @@
+"""Answers the API's queries and runs its commands on the engine, supplying the time that the engine cannot read."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from time import monotonic
+
+from vagus_controller.core.commands import Commands
+from vagus_controller.core.engine import Engine
+from vagus_controller.core.survival.forecast import Forecast
+from vagus_controller.models.records import (
+    DrillRequest,
+    DrillView,
+    IncidentView,
+    LedgerEntry,
+    PauseView,
+    PlanRequest,
+    PlanView,
+)
+from vagus_controller.models.survival import KubernetesView, SurvivalView
+from vagus_controller.models.views import AgentView, ChannelView, CheckView, FleetView, NotificationTest
+from vagus_controller.mqtt.client import BrokerSession
+from vagus_controller.notify.service import NotificationService
+from vagus_controller.views.explain import explain_pair
+from vagus_controller.views.kubernetes import kubernetes_view
+from vagus_controller.views.snapshot import EngineSnapshot, agent_view
+
+
+class LiveOperator:
+    """The `Operator` of a running controller. `clock` returns the time of day."""
+
+    def __init__(
+        self, engine: Engine, notifications: NotificationService, broker: BrokerSession, clock: Callable[[], float]
+    ) -> None:
+        self._engine = engine
+        self._commands = Commands(engine)
+        self._notifications = notifications
+        self._broker = broker
+        self._clock = clock
+
+    # --- Views -------------------------------------------------------------------------------------------------------
+
+    def fleet(self) -> FleetView:
+        return self.snapshot().full_view()
+
+    def snapshot(self) -> EngineSnapshot:
+        now = monotonic()
+        incidents = self._engine.incidents.tracker.briefs(now)
+        return EngineSnapshot(self._engine, now, at=self._clock(), broker=self._broker.broker, incidents=incidents)
+
+    def agent(self, node: str) -> AgentView:
+        return agent_view(self._engine.fleet, node)
+
+    def explain(self, pair: str) -> tuple[CheckView, ...]:
+        return explain_pair(self._engine, pair, monotonic())
+
+    async def survival(self) -> SurvivalView:
+        # The forecast evaluates every failure for every pair, which would block the event loop in a large fleet.
+        return await asyncio.to_thread(Forecast(self._engine, monotonic(), self._broker.broker).view)
+
+    def kubernetes(self) -> KubernetesView:
+        return kubernetes_view(self._engine)
+
+    # --- Moves, drills and pauses ------------------------------------------------------------------------------------
+
+    def switchover(self, pair: str, path: str, *, who: str, reason: str, force: bool = False) -> LedgerEntry:
+        return self._commands.switchover(pair, path, monotonic(), who=who, reason=reason, force=force)
+
+    def failback(self, pair: str, *, who: str, reason: str) -> LedgerEntry:
+        return self._commands.failback(pair, monotonic(), who=who, reason=reason)
+
+    def approve(self, pair: str, *, who: str, reason: str) -> LedgerEntry:
+        return self._commands.approve(pair, monotonic(), who=who, reason=reason)
+
+    def plan(self, ask: PlanRequest, *, who: str) -> PlanView:
+        return self._commands.plan(ask, monotonic(), who=who)
+
+    def plans(self) -> tuple[PlanView, ...]:
+        return self._engine.plans.views(monotonic())
+
+    def drill(self, ask: DrillRequest, *, who: str) -> DrillView:
+        return self._commands.drill(ask, monotonic(), who=who)
+
+    def drills(self) -> tuple[DrillView, ...]:
+        return self._engine.drills.views(monotonic())
+
+    def pause(self, scope: str, target: str, *, who: str, reason: str, for_s: float) -> PauseView:
+        return self._commands.pause(scope, target, monotonic(), who=who, reason=reason, for_s=for_s)
+
+    def resume(self, pause_id: int, *, who: str) -> None:
+        self._commands.resume(pause_id, monotonic(), who=who)
+
+    # --- Incidents and notifications ---------------------------------------------------------------------------------
+
+    def incidents(self) -> tuple[IncidentView, ...]:
+        return self._engine.incidents.tracker.open(monotonic())
+
+    def incident(self, incident_id: int) -> IncidentView:
+        return self._engine.incidents.tracker.find(incident_id, monotonic())
+
+    def acknowledge(self, incident_id: int, *, who: str) -> IncidentView:
+        return self._engine.incidents.acknowledge(incident_id, monotonic(), self._clock(), who=who)
+
+    def note(self, incident_id: int, text: str, *, who: str) -> IncidentView:
+        return self._engine.incidents.note(incident_id, text, monotonic(), self._clock(), who=who)
+
+    def resolve(self, incident_id: int, note: str, *, who: str) -> IncidentView:
+        return self._engine.incidents.resolve(incident_id, note, monotonic(), self._clock(), who=who)
+
+    def channels(self) -> tuple[ChannelView, ...]:
+        return self._notifications.channels()
+
+    async def test_channel(self, name: str, *, who: str) -> NotificationTest:
+        return await self._notifications.test(name, who)

@@ -1,0 +1,147 @@
+"""Connects incident tracking to the notification policy, and decides when their state is saved.
+
+    verdicts, ledger entries ─► `Incidents` ─► `NotificationPolicy` ─► outbox
+
+The engine owns one `IncidentManager`. Like the rest of the core, it does no I/O: `now` is monotonic time, `wall` is
+Unix time, and all output goes through the outbox.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, Protocol
+
+import msgspec
+
+from vagus_controller.core.incidents import timeline_text
+from vagus_controller.core.incidents.lifecycle import Incidents
+from vagus_controller.core.incidents.notifications import Notification, NotificationPolicy, NotificationState
+from vagus_controller.core.outbox import Outbox
+from vagus_controller.models.records import IncidentView
+from vagus_protocol.json_text import from_json
+
+# Minimum seconds between saves and broadcasts for minor changes, because a large incident is 60 kB.
+_SAVE_INTERVAL_S: Final = 2.0
+
+
+class IncidentOutbox(Outbox, Protocol):
+    """An `Outbox` that also stores incidents and delivers notifications."""
+
+    def new_incident_id(self, above: int) -> int:
+        """Return an unused incident ID that is greater than `above`."""
+
+    def incident(self, incident: IncidentView) -> None:
+        """Record a new or changed incident in the history."""
+
+    def notify(self, notifications: Sequence[Notification]) -> list[Notification]:
+        """Queue notifications for delivery, and return any older ones that were dropped to make room."""
+
+    def unsent(self) -> list[Notification]:
+        """Return the queued notifications that their channels have not accepted yet."""
+
+    def save_incidents(self, state: bytes) -> None:
+        """Write `state` to disk. The next run passes it to `IncidentManager.restore`."""
+
+
+class _SavedIncidentState(msgspec.Struct):
+    incidents: msgspec.Raw
+    notices: NotificationState
+    unsent: list[Notification]
+
+
+class IncidentManager:
+    """Advances the incidents in `tracker`, sends the notifications that `policy` chooses, and saves both."""
+
+    def __init__(self, tracker: Incidents, policy: NotificationPolicy, outbox: IncidentOutbox) -> None:
+        self.tracker = tracker
+        self.policy = policy
+        self._outbox = outbox
+        # The incidents that changed since the last save, by ID.
+        self._changed: dict[int, IncidentView] = {}
+        # incident ID → its significant fields (see `_significant_fields`) when it was last published
+        self._published: dict[int, tuple[object, ...]] = {}
+        self._save_due = 0.0
+        # State that must be saved when it changes, even if no incident has changed.
+        self._pending: tuple[object, ...] = ()
+
+    def tick(self, now: float, wall: float | None, *, leads: bool, epoch: int) -> None:
+        """Update the incidents and send the notifications that are due. Without `wall`, timestamps are 0."""
+        changed = self.tracker.tick(now, wall or 0.0)
+        for report in changed:
+            # Remove and reinsert, to keep the most recently changed incident last.
+            self._changed.pop(report.id, None)
+            self._changed[report.id] = report.view()
+        notifications = self.policy.tick(changed, now, wall, leads=leads, epoch=epoch)
+        for dropped in self._outbox.notify(notifications):
+            self.policy.on_dropped(dropped, now)
+        before, self._pending = self._pending, (self.policy.epoch, self.tracker.unannounced())
+        is_significant = notifications or any(
+            _significant_fields(incident) != self._published.get(incident.id) for incident in self._changed.values()
+        )
+        if is_significant or before != self._pending or (self._changed and now >= self._save_due):
+            self._save_due = now + _SAVE_INTERVAL_S
+            self.save(now)
+
+    def on_delivered(self, notification: Notification, wall: float) -> None:
+        """Add a delivered notification to its incident's timeline."""
+        text = timeline_text.notified(notification.channel, notification.title)
+        self.tracker.remark(notification.incident, text, wall)
+
+    # --- Saving and restoring state ----------------------------------------------------------------------------------
+
+    def save(self, now: float, *, final: bool = False) -> None:
+        """Save the state and publish the changed incidents. `final` means that this run will send nothing more."""
+        saved = _SavedIncidentState(
+            incidents=msgspec.Raw(self.tracker.dump_state(now)),
+            notices=self.policy.snapshot(now, final=final),
+            unsent=self._outbox.unsent(),
+        )
+        self._outbox.save_incidents(msgspec.json.encode(saved))
+        for view in self._changed.values():
+            self._published.pop(view.id, None)
+            if view.state == "open":
+                self._published[view.id] = _significant_fields(view)
+            self._outbox.incident(view)
+        self._changed.clear()
+
+    def restore(self, state: bytes, now: float) -> str:
+        """Restore the state that a previous run saved, and queue its unsent notifications again.
+
+        Return "" on success. If the state is corrupt, restore nothing and return the error.
+        """
+        try:
+            saved = from_json(state, _SavedIncidentState)
+        except msgspec.MsgspecError as error:
+            return str(error)
+        if damage := self.tracker.restore(bytes(saved.incidents), now):
+            return damage
+        self.policy.restore(saved.notices, self.tracker.reports(now), now)
+        self._outbox.notify(saved.unsent)
+        self._published = {incident.id: _significant_fields(incident) for incident in self.tracker.open(now)}
+        return ""
+
+    # --- Operator actions --------------------------------------------------------------------------------------------
+
+    def acknowledge(self, incident_id: int, now: float, wall: float, *, who: str) -> IncidentView:
+        view = self.tracker.acknowledge(incident_id, who, now, wall)
+        return self._record_action("acknowledge", view, "", who, now)
+
+    def note(self, incident_id: int, text: str, now: float, wall: float, *, who: str) -> IncidentView:
+        view = self.tracker.note(incident_id, text, who, now, wall)
+        return self._record_action("note", view, text, who, now)
+
+    def resolve(self, incident_id: int, note: str, now: float, wall: float, *, who: str) -> IncidentView:
+        view = self.tracker.resolve(incident_id, note, who, now, wall)
+        return self._record_action("resolve", view, note, who, now)
+
+    def _record_action(self, action: str, view: IncidentView, text: str, who: str, now: float) -> IncidentView:
+        reason = timeline_text.ledger_reason(view.id, view.title, text)
+        self._outbox.decision(who, action, view.subject or "fleet", reason)
+        self._changed[view.id] = view
+        self.save(now)
+        return view
+
+
+def _significant_fields(view: IncidentView) -> tuple[object, ...]:
+    """Return the fields whose change is saved and published at once."""
+    return (view.state, view.severity, view.title, view.did, view.acknowledged_by, len(view.notes))

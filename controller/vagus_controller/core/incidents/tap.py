@@ -1,0 +1,60 @@
+"""Feeds the core's verdicts and ledger entries to the incident tracker on their way to the outbox."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+
+from msgspec.structs import replace
+
+from vagus_controller.core.detect.verdict import Verdict
+from vagus_controller.core.fleet.fleet import Notice
+from vagus_controller.core.outbox import Outbox
+from vagus_controller.models.records import LedgerEntry, Severity
+
+
+class IncidentTap:
+    """An `Outbox` that forwards everything to `outbox`, and copies verdicts and ledger entries to two callbacks."""
+
+    def __init__(
+        self,
+        outbox: Outbox,
+        on_verdicts: Callable[[Sequence[Verdict]], None],
+        on_action: Callable[[LedgerEntry], None],
+    ) -> None:
+        self._outbox = outbox
+        self._on_verdicts = on_verdicts
+        self._on_action = on_action
+
+    def verdicts(self, verdicts: Iterable[Verdict]) -> None:
+        batch = tuple(verdicts)
+        self._outbox.verdicts(batch)
+        self._on_verdicts(batch)
+
+    def decision(
+        self, who: str, action: str, subject: str, reason: str, *, evidence: Sequence[str] = (), outcome: str = "done"
+    ) -> LedgerEntry:
+        entry = self._outbox.decision(who, action, subject, reason, evidence=evidence, outcome=outcome)
+        self._on_action(entry)
+        return entry
+
+    def outcome(self, entry: LedgerEntry, outcome: str) -> None:
+        self._outbox.outcome(entry, outcome)
+        self._on_action(replace(entry, outcome=outcome))
+
+    def publish(self, topic: str, payload: bytes) -> None:
+        self._outbox.publish(topic, payload)
+
+    def event(self, source: str, kind: str, subject: str, text: str, severity: Severity = Severity.INFO) -> None:
+        self._outbox.event(source, kind, subject, text, severity)
+
+    def notices(self, notices: Iterable[Notice]) -> None:
+        self._outbox.notices(notices)
+
+    def warn(self, who: str, text: str) -> None:
+        self._outbox.warn(who, text)
+
+    def save(self) -> None:
+        self._outbox.save()
+
+    def changed(self) -> None:
+        self._outbox.changed()

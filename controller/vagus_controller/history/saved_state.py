@@ -1,0 +1,55 @@
+"""Saves and restores the engine's state and the availability history, each under its own key in the store."""
+
+from __future__ import annotations
+
+import logging
+from time import monotonic
+from typing import Final
+
+from vagus_controller.core.engine import Engine
+from vagus_controller.history.availability import Availability
+from vagus_controller.history.store import HistoryStore
+
+log = logging.getLogger("vagus")
+
+_BASELINE_SAVE_INTERVAL_S: Final = 600.0
+
+
+class StatePersistence:
+    def __init__(self, store: HistoryStore, engine: Engine, availability: Availability) -> None:
+        self._store = store
+        self._engine = engine
+        self._availability = availability
+        self._baselines_due = monotonic() + _BASELINE_SAVE_INTERVAL_S
+
+    def restore(self) -> None:
+        """Restore what the previous run saved. Log an error for each corrupt part, and continue without it."""
+        load, engine = self._store.load_state, self._engine
+        if (saved := load("incidents")) is not None and (error := engine.incidents.restore(saved, monotonic())):
+            log.error("the saved incidents are corrupt (%s): ongoing ones will be reopened", error)
+        if (saved := load("controller")) is not None and (error := engine.restore(saved, monotonic())):
+            log.error("the saved state is corrupt (%s): starting from the broker's retained messages", error)
+        if (saved := load("load")) is not None and (error := engine.load.restore(saved, monotonic())):
+            log.error("load baselines are corrupt (%s): relearning them", error)
+        if (saved := load("availability")) is not None and (error := self._availability.restore(saved)):
+            log.error("the availability history is corrupt (%s); starting a new one", error)
+
+    def save_engine(self) -> None:
+        self._store.save_state("controller", self._engine.dump_state(monotonic()))
+
+    def save_incidents(self, state: bytes) -> None:
+        self._store.save_state("incidents", state)
+
+    def wait_for_incidents(self, timeout_s: float) -> bool:
+        """Block until the incident state is on disk, and return whether it is."""
+        return self._store.wait_for_state("incidents", timeout_s)
+
+    def save_baselines(self, now: float) -> None:
+        """Save load baselines and availability. They change constantly, so they are saved separately and rarely."""
+        self._baselines_due = now + _BASELINE_SAVE_INTERVAL_S
+        self._store.save_state("load", self._engine.load.dump_state(now))
+        self._store.save_state("availability", self._availability.dump())
+
+    def tick(self, now: float) -> None:
+        if now >= self._baselines_due:
+            self.save_baselines(now)

@@ -1,0 +1,98 @@
+"""Adds and removes nodes while the controller runs, keeping the joiner's registry and the engine in step."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from time import monotonic
+
+from vagus_controller.core.engine import Engine
+from vagus_controller.joining.joiner import FleetHooks, Joiner, JoinProgress
+from vagus_controller.joining.replica import RegistryReplica, has_standby
+from vagus_controller.models.records import Refused
+from vagus_controller.models.views import JoiningView, LineView
+from vagus_controller.views.snapshot import EngineSnapshot
+
+
+class FleetMembership:
+    """Implements `Enrolment` for the API. `restart` asks the daemon to restart after a node was removed."""
+
+    def __init__(self, engine: Engine, joiner: Joiner, replica: RegistryReplica, restart: Callable[[], None]) -> None:
+        self._engine = engine
+        self._joiner = joiner
+        self._replica = replica
+        self._restart = restart
+
+    def joining(self) -> JoiningView:
+        return self._joiner.joining()
+
+    def add(self, name: str, site: str, endpoint: str, *, again: bool, who: str) -> LineView:
+        line = self._joiner.add(name, site, endpoint, again=again, who=who)
+        self._engine.add(name)
+        return line
+
+    def remove(self, name: str, *, who: str) -> None:
+        leadership = self._engine.leadership
+        if not leadership.leads and not has_standby(self._engine.config):
+            raise Refused(
+                f"only the leader can change the roster, and this controller is on standby: {leadership.reason}"
+            )
+        self._joiner.remove(name, who=who)
+        self._remove_and_restart(name)
+
+    def tick(self, now: float) -> None:
+        """Advance the joiner, and apply the additions and removals that other controllers made."""
+        self._joiner.tick(now)
+        added, removed = self._joiner.replicate(self._replica)
+        for name in added:
+            self._engine.add(name)
+        for name in sorted(removed):
+            self._engine.outbox.decision("vagus", "remove node", name, "another controller removed it")
+            self._remove_and_restart(name)
+
+    def _remove_and_restart(self, name: str) -> None:
+        self._engine.remove(name)
+        # A node's state is spread over many components, so restart to clear it. A restart moves no traffic.
+        self._restart()
+
+    def absent_nodes(self) -> dict[str, tuple[str, ...]]:
+        """Return the nodes that are not reporting, with their service addresses."""
+        all_nodes = {node.name: node.addresses for node in self._joiner.joining().nodes}
+        all_nodes |= {member.name: member.addresses for member in self._engine.rosters.members}
+        nodes, now = self._engine.fleet.nodes, monotonic()
+        reporting = {name for name, state in nodes.items() if state.report_at and not self._engine.silent(name, now)}
+        return {name: addresses for name, addresses in all_nodes.items() if name not in reporting}
+
+
+def fleet_hooks(engine: Callable[[], Engine], snapshot: Callable[[], EngineSnapshot]) -> FleetHooks:
+    """Return the joiner's queries about the fleet. `engine` is a function because the joiner is created first."""
+    return FleetHooks(
+        lambda: known_names(engine()),
+        lambda: _used_addresses(engine()),
+        lambda node: _join_progress(engine(), snapshot, node),
+    )
+
+
+def known_names(engine: Engine) -> set[str]:
+    """Return the names of this controller and of all nodes in the fleet."""
+    return {engine.config.name, *engine.fleet.nodes} - engine.removed
+
+
+def _used_addresses(engine: Engine) -> set[str]:
+    presences = (state.presence for state in engine.fleet.nodes.values())
+    addresses = {address for presence in presences if presence is not None for address in presence.addresses}
+    for member in engine.rosters.members:
+        addresses.update(member.addresses, *member.paths.values())
+    return addresses
+
+
+def _join_progress(engine: Engine, take_snapshot: Callable[[], EngineSnapshot], node: str) -> JoinProgress:
+    state = engine.fleet.nodes.get(node)
+    members = {member.name for member in engine.rosters.members}
+    if state is None or state.report_at is None or node not in members:
+        return JoinProgress()
+    snapshot = take_snapshot()
+    pairs = [snapshot.pair(pair) for pair in engine.fleet.pairs_of(node)]
+    paths = [path for pair in pairs for path in pair.paths]
+    # A pair has no paths yet while only the other node lists it.
+    peers = sum(bool(pair.paths) for pair in pairs)
+    return JoinProgress(True, len(members) - 1, peers, len(paths), sum(path.proven for path in paths))
