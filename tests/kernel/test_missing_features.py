@@ -28,7 +28,7 @@ INTERFACES = """
 import asyncio
 from vagus_agent.config import SteeringConfig
 from vagus_agent.kernel.routes import Netlink
-from vagus_agent.wireguard import device
+from vagus_agent.kernel import wireguard
 
 async def check():
     kernel = Netlink(SteeringConfig())
@@ -39,7 +39,7 @@ async def check():
 
 def poll():
     asyncio.run(check())
-    assert device.read("lo") is None
+    assert wireguard.read("lo") is None
 """
 
 

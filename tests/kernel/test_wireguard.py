@@ -54,19 +54,19 @@ def test_systemd_units_configure_kernel_wireguard_key_and_peers(fleet: KernelFle
 _MANY_PEERS = """
 import base64, json
 from ipaddress import ip_network
-from vagus_agent.wireguard import device
-from vagus_agent.wireguard.peers import PeerChange
+from vagus_agent.kernel import wireguard
+from vagus_agent.kernel.entries import PeerChange
 keys = [base64.b64encode(bytes([n]) * 32).decode() for n in range(1, 66)]
-device.configure("many", keys.pop(), 7, 0)
+wireguard.configure("many", keys.pop(), 7, 0)
 for n, key in enumerate(keys):
     allowed = frozenset(ip_network(f"fd00:{n}::{each}") for each in range(1000 if n == 5 else 4))
-    device.apply("many", PeerChange(key, allowed, endpoint=device.parse_endpoint(f"192.0.2.{n}:9")))
-device.apply("many", PeerChange(keys[0], remove=True))
-device.apply("many", PeerChange(keys[0], keepalive_s=5))
-device.apply("many", PeerChange(keys[1], keepalive_s=25, endpoint=device.parse_endpoint("[2001:db8::1]:65535")))
-device.apply("many", PeerChange(keys[2], frozenset([ip_network("10.1.0.0/16")])))
-assert device.read("lo") is device.read("missing") is None
-found = device.read("many")
+    wireguard.apply("many", PeerChange(key, allowed, endpoint=wireguard.parse_endpoint(f"192.0.2.{n}:9")))
+wireguard.apply("many", PeerChange(keys[0], remove=True))
+wireguard.apply("many", PeerChange(keys[0], keepalive_s=5))
+wireguard.apply("many", PeerChange(keys[1], keepalive_s=25, endpoint=wireguard.parse_endpoint("[2001:db8::1]:65535")))
+wireguard.apply("many", PeerChange(keys[2], frozenset([ip_network("10.1.0.0/16")])))
+assert wireguard.read("lo") is wireguard.read("missing") is None
+found = wireguard.read("many")
 peers = {key: [str(p.endpoint), sorted(map(str, p.allowed)), p.keepalive_s] for key, p in found.peers.items()}
 print(json.dumps([found.key, peers]))
 """

@@ -17,10 +17,9 @@ from typing import Final, NamedTuple
 from vagus_agent.cluster import masquerading, pods
 from vagus_agent.cluster.pods import FlannelDevice, FlannelNetwork
 from vagus_agent.config import Address, Network
-from vagus_agent.kernel import interfaces, netlink
+from vagus_agent.kernel import interfaces, netlink, wireguard
 from vagus_agent.kernel.host import interface_addresses
 from vagus_agent.kernel.netlink import ACK, DUMP, attribute, attributes, nested
-from vagus_agent.wireguard import device as wireguard
 
 # Constants from linux/rtnetlink.h, if_link.h and neighbour.h.
 _NEW_LINK, _GET_LINK, _GET_NEIGHBOUR = 16, 18, 30

@@ -6,8 +6,8 @@ from dataclasses import replace
 from time import monotonic
 
 from vagus_agent.cluster.service import ClusterService
+from vagus_agent.diagnostics.model import AgentStatus
 from vagus_agent.diagnostics.obstacle_watch import ObstacleWatch
-from vagus_agent.diagnostics.obstacles import AgentStatus
 from vagus_agent.ports.service import PortService
 from vagus_agent.unprotected.service import UnprotectedTraffic
 
@@ -17,5 +17,10 @@ def collect_status(
 ) -> AgentStatus:
     """Return the agent's status. Also request new checks, so that the controller soon shows what the doctor finds."""
     unprotected.check_soon()
-    answer = ports.add_to(obstacles.doctor_status())
-    return replace(answer, pods=cluster.report(monotonic()), unprotected=unprotected.report() or ())
+    return replace(
+        obstacles.doctor_status(),
+        blocked=ports.blocked(),
+        port_notes=ports.notes(),
+        pods=cluster.report(monotonic()),
+        unprotected=unprotected.report() or (),
+    )

@@ -19,7 +19,7 @@ import psutil
 from vagus_agent.config import Config, Network, PathConfig, Peer
 from vagus_agent.diagnostics.checks.tailscale import any_in_cgnat
 from vagus_agent.diagnostics.model import DeviceState, HostFacts, RouteLookup, TunnelPeer, TunnelState
-from vagus_agent.kernel import conntrack
+from vagus_agent.kernel import conntrack, wireguard
 from vagus_agent.kernel.entries import Rule
 from vagus_agent.kernel.host import (
     address_devices,
@@ -36,7 +36,6 @@ from vagus_agent.overlay.firewall_text import active_drop_rules, is_cgnat_releva
 from vagus_agent.overlay.ranges import in_tailscale_range
 from vagus_agent.routing import layout
 from vagus_agent.routing.steering import rules_ahead, shadowing_rules
-from vagus_agent.wireguard import device as wireguard
 from vagus_runtime import threads
 
 # WireGuard renews an active session every 2 minutes and drops it after 3.

@@ -1,1 +1,1 @@
-"""Talks to the Linux kernel over netlink: routes, rules, interfaces, nftables, conntrack and sockets."""
+"""Talks to the Linux kernel over netlink: routes, rules, interfaces, nftables, conntrack, sockets and WireGuard."""

@@ -1,11 +1,12 @@
-"""Describes the entries of the kernel's tables as plain values: routes, policy rules and NAT entries."""
+"""Describes the entries of the kernel's tables as plain values: routes, policy rules, NAT entries, WireGuard peers."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
 from typing import Final, Literal, NamedTuple
 
-from vagus_agent.config import Address
+from vagus_agent.config import Address, Network
+from vagus_protocol.discovery import Endpoint
 
 # The priority of the rule that keeps Tailscale's own packets out of the backup. It comes after vagus's main rule and
 # before Tailscale's rules (5200 to 5299).
@@ -109,3 +110,27 @@ class NatEntry(NamedTuple):
     source: Address
     translated: Address
     target: Address
+
+
+class PeerState(NamedTuple):
+    """A peer's state on the interface.
+
+    `sent` and `received` count bytes. `handshake` is the Unix time of the last handshake, or 0 if there was none.
+    """
+
+    allowed: frozenset[Network] = frozenset()
+    keepalive_s: int = 0
+    endpoint: Endpoint | None = None
+    sent: int = 0
+    received: int = 0
+    handshake: int = 0
+
+
+class PeerChange(NamedTuple):
+    """Adds, updates or removes the peer with this key. Fields that are None stay unchanged."""
+
+    key: str
+    allowed: frozenset[Network] | None = None
+    keepalive_s: int | None = None
+    endpoint: Endpoint | None = None
+    remove: bool = False

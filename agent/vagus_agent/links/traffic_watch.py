@@ -15,10 +15,10 @@ from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
 from vagus_agent.config import Address, Config, Network, Peer
+from vagus_agent.kernel import wireguard
 from vagus_agent.kernel.connections import interface_totals, remote_addresses
+from vagus_agent.kernel.entries import PeerState
 from vagus_agent.links.link import LinkMonitor
-from vagus_agent.wireguard import device
-from vagus_agent.wireguard.peers import PeerState
 from vagus_protocol.messages import Etcd, LinkState
 from vagus_runtime import threads
 
@@ -215,7 +215,7 @@ def _read_counters(
         log.debug("cannot read interface traffic counters: %s", error)
     for interface in interfaces:
         try:
-            if (state := device.read(interface, _TIMEOUT_S)) is not None:
+            if (state := wireguard.read(interface, _TIMEOUT_S)) is not None:
                 counters[interface] = list(state.peers.values())
         except OSError as error:
             log.debug("%s does not report its traffic: %s", interface, error)

@@ -6,8 +6,9 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from vagus_agent.config import Network
-from vagus_agent.overlay.ranges import TAILSCALE_RANGES, in_tailscale_range, is_covered
+from vagus_agent.overlay.ranges import in_tailscale_range, is_covered
 from vagus_protocol.messages import Relay
+from vagus_protocol.tailscale import TAILSCALE_RANGES
 
 
 @dataclass(frozen=True, slots=True)

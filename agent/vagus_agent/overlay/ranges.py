@@ -1,17 +1,16 @@
-"""Defines the address ranges from which Tailscale assigns its addresses."""
+"""Tests networks against the ranges from which Tailscale assigns its addresses."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from ipaddress import IPv4Network, ip_network
+from ipaddress import IPv4Network
 from typing import Final
 
 from vagus_agent.config import Network
+from vagus_protocol.tailscale import TAILSCALE_NETWORKS, TAILSCALE_RANGES
 
 # Tailscale's ts-input chain drops packets from this range on every interface but its own, including replies.
-CGNAT: Final = IPv4Network("100.64.0.0/10")
-# Tailscale assigns each node one address from each of these networks.
-TAILSCALE_RANGES: Final = (CGNAT, ip_network("fd7a:115c:a1e0::/48"))
+CGNAT: Final = IPv4Network(TAILSCALE_NETWORKS[0])
 
 
 def in_tailscale_range(network: Network) -> bool:

@@ -7,11 +7,11 @@ import logging
 import secrets
 from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import partial
 from math import inf
 from time import monotonic
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -30,7 +30,6 @@ from vagus_runtime.json_file import JsonFile
 
 log = logging.getLogger("vagus")
 
-_Status = TypeVar("_Status")  # TEMPORARY
 _TICK_S: Final = 1.0
 _SCAN_S: Final = 5.0
 _SAVE_S: Final = 10.0
@@ -125,10 +124,6 @@ class PortService:
     def notes(self) -> tuple[Obstacle, ...]:
         """Return the reasons why ports cannot be tested, for `vagus-agent doctor`."""
         return () if self._permitted else (findings.unprivileged(),)
-
-    # TEMPORARY: until daemon.py calls `blocked` and `notes`.
-    def add_to(self, status: _Status) -> _Status:
-        return replace(status, blocked=self.blocked(), port_notes=self.notes())  # type: ignore[type-var]
 
     # --- background loops --------------------------------------------------------------------------------------------
 

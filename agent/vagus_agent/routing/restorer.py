@@ -18,10 +18,10 @@ from time import monotonic
 from typing import Final
 
 from vagus_agent.config import Address, Config, PathConfig, TunnelConfig
-from vagus_agent.kernel import interfaces
+from vagus_agent.kernel import interfaces, wireguard
 from vagus_agent.kernel.host import is_address_unit_running
 from vagus_agent.kernel.interfaces import Repair
-from vagus_agent.wireguard import device, interface
+from vagus_agent.wireguard import interface
 from vagus_runtime import threads
 from vagus_runtime.settings import ConfigError
 
@@ -138,9 +138,9 @@ class Restorer:
         yield from interface.repairs(path, tunnel)
         # Ignore a device that cannot be read, because wireguard/service.py reports it.
         with suppress(OSError):
-            if (state := device.read(name, _DEVICE_TIMEOUT_S)) is not None:
+            if (state := wireguard.read(name, _DEVICE_TIMEOUT_S)) is not None:
                 if state.key:
-                    self._keys[name] = device.private_key(name)
+                    self._keys[name] = wireguard.private_key(name)
                 if not state.key or (state.port, state.mark) != (tunnel.port, mark):
                     yield Repair(f"key, port and mark of {name}", configure)
 

@@ -12,11 +12,12 @@ from msgspec.structs import replace
 
 from vagus_agent.config import Config
 from vagus_agent.failover.state_file import RosterFile
+from vagus_agent.kernel import wireguard
 from vagus_agent.kernel.host import interface_addresses
 from vagus_agent.settings import fleet as fleet_settings
 from vagus_agent.settings.loader import load_keys
 from vagus_agent.uplink import roster
-from vagus_agent.wireguard import device, peers
+from vagus_agent.wireguard import peers
 from vagus_protocol.codec import Rejected
 from vagus_protocol.messages import Card, Member, Roster
 from vagus_protocol.signing import open_roster, seal_card
@@ -132,7 +133,7 @@ class Membership:
         devices = {}
         for path in peers.wireguard_paths(self._config):
             try:
-                state = device.read(path.interface)
+                state = wireguard.read(path.interface)
             except OSError as error:
                 # Log at debug level only, because the WireGuard reconciler already warns about this.
                 log.debug("%s: its WireGuard key cannot be read: %s", path.interface, error)

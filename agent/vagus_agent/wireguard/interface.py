@@ -18,11 +18,11 @@ from time import monotonic, sleep
 from typing import Final
 
 from vagus_agent.config import Config, PathConfig, TunnelConfig
-from vagus_agent.kernel import interfaces
+from vagus_agent.kernel import interfaces, wireguard
 from vagus_agent.kernel.entries import KEEP_OUT_PRIORITY
 from vagus_agent.kernel.interfaces import Repair
 from vagus_agent.settings.wireguard_key import is_key
-from vagus_agent.wireguard import device, relay
+from vagus_agent.wireguard import relay
 from vagus_runtime.settings import ConfigError, read_line
 from vagus_runtime.text import trimmed
 
@@ -97,7 +97,7 @@ def configure(interface: str, key: str, port: int, mark: int) -> None:
     """Set the interface's key, port and mark, creating the interface if it is missing."""
     if interfaces.read_link(interface) is None:
         _create(interface)
-    device.configure(interface, key, port, mark)
+    wireguard.configure(interface, key, port, mark)
 
 
 def repairs(path: PathConfig, tunnel: TunnelConfig) -> Iterator[Repair]:
@@ -157,7 +157,7 @@ def _create(interface: str) -> None:
         raise OSError(errno.EIO, f"wireguard-go failed to start: run {program} -f {interface} to see why")
     # Wait for wireguard-go's socket. Do not change the socket's owner or mode, because wireguard-go then exits.
     deadline = monotonic() + _START_TIMEOUT_S
-    while device.read(interface) is None:
+    while wireguard.read(interface) is None:
         if monotonic() > deadline:
             raise OSError(errno.EIO, f"wireguard-go is not responding: run {program} -f {interface} to see why")
         sleep(0.05)

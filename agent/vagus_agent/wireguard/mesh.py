@@ -34,9 +34,9 @@ from math import inf
 from typing import Final, NamedTuple
 
 from vagus_agent.config import Address, Network
+from vagus_agent.kernel.entries import PeerState
 from vagus_agent.wireguard import endpoints
 from vagus_agent.wireguard.endpoints import Aliases, LocalAddress, Rank
-from vagus_agent.wireguard.peers import PeerState
 from vagus_agent.wireguard.replay import Freshness, PingWindow
 from vagus_protocol.discovery import Endpoint, Ping, pack, read_counter, unpack
 from vagus_protocol.messages import Transport

@@ -11,37 +11,13 @@ from ipaddress import ip_network
 from typing import NamedTuple
 
 from vagus_agent.config import Config, Network, PathConfig, Peer
+from vagus_agent.kernel.entries import PeerChange, PeerState
 from vagus_agent.wireguard.endpoints import is_alias
-from vagus_protocol.discovery import Endpoint
-
-
-class PeerState(NamedTuple):
-    """A peer's state on the interface.
-
-    `sent` and `received` count bytes. `handshake` is the Unix time of the last handshake, or 0 if there was none.
-    """
-
-    allowed: frozenset[Network] = frozenset()
-    keepalive_s: int = 0
-    endpoint: Endpoint | None = None
-    sent: int = 0
-    received: int = 0
-    handshake: int = 0
 
 
 class WantedPeer(NamedTuple):
     allowed: frozenset[Network]
     keepalive_s: int
-
-
-class PeerChange(NamedTuple):
-    """Adds, updates or removes the peer with this key. Fields that are None stay unchanged."""
-
-    key: str
-    allowed: frozenset[Network] | None = None
-    keepalive_s: int | None = None
-    endpoint: Endpoint | None = None
-    remove: bool = False
 
 
 def wireguard_paths(config: Config) -> list[PathConfig]:

@@ -19,12 +19,14 @@ from time import monotonic
 from typing import Final
 
 from vagus_agent.config import KEEPALIVE_S, Address, Config, Network, PathConfig, Peer
+from vagus_agent.kernel import wireguard
+from vagus_agent.kernel.entries import PeerChange
 from vagus_agent.kernel.host import interface_addresses
+from vagus_agent.kernel.wireguard import WireGuardDevice
 from vagus_agent.links.link import LinkMonitor
-from vagus_agent.wireguard import device, endpoints, peers, relay
-from vagus_agent.wireguard.device import WireGuardDevice
+from vagus_agent.wireguard import endpoints, peers, relay
 from vagus_agent.wireguard.mesh import Mesh, MeshHost, MeshMember
-from vagus_agent.wireguard.peers import PeerChange, WantedPeer
+from vagus_agent.wireguard.peers import WantedPeer
 from vagus_agent.wireguard.sockets import PingSockets, source_for
 from vagus_protocol.discovery import Endpoint
 from vagus_protocol.messages import Relayed, Transport
@@ -208,7 +210,7 @@ class _EndpointResolver:
         """
         checks.check_host_port(endpoint, "", _raise_invalid)
         with suppress(ValueError):
-            return (device.parse_endpoint(endpoint),)
+            return (wireguard.parse_endpoint(endpoint),)
         if endpoint not in self._resolved_at or (
             refresh and monotonic() - self._resolved_at[endpoint] >= _RESOLVE_INTERVAL_S
         ):
@@ -291,7 +293,7 @@ class _Reconciler:
     async def run(self, tasks: asyncio.TaskGroup) -> None:
         for name, text in self._files.endpoints.get(self._path.interface, {}).items():
             with suppress(ValueError):
-                self._cached[name] = device.parse_endpoint(text)
+                self._cached[name] = wireguard.parse_endpoint(text)
         try:
             while True:
                 self._wake.clear()
@@ -313,7 +315,7 @@ class _Reconciler:
     async def _read(self, tasks: asyncio.TaskGroup) -> list[PeerChange]:
         interface, before = self._path.interface, self._device
         self._next_read = monotonic() + (_READ_INTERVAL_S if self._has_managed_peers else _RESOLVE_INTERVAL_S)
-        state = self._device = await threads.run("wireguard", partial(device.read, interface))
+        state = self._device = await threads.run("wireguard", partial(wireguard.read, interface))
         if state is None:
             # Stop answering pings, because a pong would tell peers that the tunnel works.
             self._close()
@@ -514,7 +516,7 @@ def _apply_changes(interface: str, changes: Sequence[PeerChange]) -> None:
     failed = None
     for change in changes:
         try:
-            device.apply(interface, change)
+            wireguard.apply(interface, change)
         except TimeoutError:
             raise
         except OSError as error:

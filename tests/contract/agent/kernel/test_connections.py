@@ -15,9 +15,9 @@ from pyroute2.netlink.generic.wireguard import wgmsg
 from contract.netns import Netns
 from vagus_agent.kernel import connections
 from vagus_agent.kernel.connections import remote_addresses
+from vagus_agent.kernel.entries import PeerState
+from vagus_agent.kernel.wireguard import parse_kernel, parse_uapi
 from vagus_agent.ports import usage
-from vagus_agent.wireguard.device import parse_kernel, parse_uapi
-from vagus_agent.wireguard.peers import PeerState
 from vagus_lab.polling import until
 from vagus_protocol.discovery import Endpoint
 

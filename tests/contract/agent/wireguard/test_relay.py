@@ -21,8 +21,9 @@ from msgspec.structs import replace
 
 from contract.netns import Netns
 from vagus_agent.config import Peer, PeerTunnel
+from vagus_agent.kernel import wireguard
 from vagus_agent.settings.loader import load
-from vagus_agent.wireguard import device, endpoints
+from vagus_agent.wireguard import endpoints
 from vagus_agent.wireguard.service import WireGuardService
 from vagus_lab.polling import until
 from vagus_runtime import names
@@ -72,7 +73,7 @@ class MeshNode:
         (self.directory / "agent.toml").write_text(SETTINGS.format(self))
         stack.callback(self.tunnel, "down")
         self.tunnel("up")
-        self.key = device.read(self.interface).key
+        self.key = wireguard.read(self.interface).key
         self._thread, self._stop = None, threading.Event()
         stack.callback(self.stop)
 
@@ -176,7 +177,7 @@ def test_relay_forwards_only_for_fleet_members(nodes):
     # Remove `a` from the fleet, but leave it on the interface as if it had been added by hand.
     vps.stop()
     (vps.directory / "tunnel-peers.json").write_text(f'{{"{vps.interface}": ["{b.key}"]}}')
-    other = a.peer(key=device.public_key(bytes(range(32))))
+    other = a.peer(key=wireguard.public_key(bytes(range(32))))
     vps.start(b.peer(), replace(other, name="c", via={"backup": (ip_address("10.88.0.9"),)}))
     until(lambda: "10.88.0.9" in vps.netns.run("nft", "list ruleset") and a.reaches(vps))
     assert not a.reaches(b, destination=alias[b])
@@ -187,7 +188,7 @@ def test_pair_switches_from_relay_to_direct_and_then_to_ipv6(internet, nodes):
     vps, a, b = nodes
 
     def endpoints_are(*expected):
-        actual = (device.read(near.interface).peers[far.key].endpoint for near, far in ((b, a), (a, b)))
+        actual = (wireguard.read(near.interface).peers[far.key].endpoint for near, far in ((b, a), (a, b)))
         return tuple(str(endpoint.address) for endpoint in actual) == expected and a.reaches(b)
 
     internet.run("nft", "flush ruleset")

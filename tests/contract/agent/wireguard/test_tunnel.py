@@ -18,10 +18,11 @@ import pytest
 
 from contract.netns import Netns
 from vagus_agent import config
+from vagus_agent.kernel import wireguard
+from vagus_agent.kernel.entries import PeerChange
 from vagus_agent.routing.restorer import Restorer
 from vagus_agent.settings.loader import load
-from vagus_agent.wireguard import device, service
-from vagus_agent.wireguard.peers import PeerChange
+from vagus_agent.wireguard import service
 from vagus_agent.wireguard.service import WireGuardService
 from vagus_lab.polling import eventually
 
@@ -88,16 +89,16 @@ def test_tunnel_up_and_down_are_idempotent_and_manage_rules(netns: Netns, tunnel
 def test_wireguard_peers_can_be_added_changed_and_removed(tunnel: TunnelHarness) -> None:
     tunnel.command("up")
     ipv4, ipv6 = ip_network("10.88.0.2/32"), ip_network("fd88::2/128")
-    near, far = map(device.parse_endpoint, ("198.18.0.2:51820", "[2001:db8::2]:51820"))
+    near, far = map(wireguard.parse_endpoint, ("198.18.0.2:51820", "[2001:db8::2]:51820"))
 
     def apply_changes(*changes):
         for change in changes:
-            device.apply(tunnel.interface, change)
-        return {key: state[:3] for key, state in device.read(tunnel.interface).peers.items()}
+            wireguard.apply(tunnel.interface, change)
+        return {key: state[:3] for key, state in wireguard.read(tunnel.interface).peers.items()}
 
     both = apply_changes(PeerChange(PEER, {ipv4, ipv6}, 25, near), PeerChange(OTHER, set(), 0, far))
     assert both == {PEER: ({ipv4, ipv6}, 25, near), OTHER: (set(), 0, far)}
-    assert device.read(tunnel.interface)[:3] == (device.public_key(tunnel.private), 51999, 0x80000)
+    assert wireguard.read(tunnel.interface)[:3] == (wireguard.public_key(tunnel.private), 51999, 0x80000)
     apply_changes(
         PeerChange(PEER, {ipv6}),
         PeerChange(OTHER, remove=True),
@@ -133,7 +134,7 @@ def test_new_peer_is_added_even_if_disk_is_unwritable(
     )
 
     def peers() -> list[str]:
-        state = device.read(tunnel.interface)
+        state = wireguard.read(tunnel.interface)
         return list(state.peers) if state is not None else []
 
     async def run_service() -> None:
@@ -148,14 +149,14 @@ def test_new_peer_is_added_even_if_disk_is_unwritable(
 
 
 def test_reading_a_non_wireguard_interface_returns_none() -> None:
-    assert device.read("lo") is None
+    assert wireguard.read("lo") is None
 
 
 def test_derived_public_key_matches_wg_pubkey(netns: Netns) -> None:
     for _ in range(5):
         private = secrets.token_bytes(32)
         output = netns.run("sh", "-c", f"echo {b64encode(private).decode()} | wg pubkey")
-        assert device.public_key(private) == output.strip()
+        assert wireguard.public_key(private) == output.strip()
 
 
 # --- Restoring the tunnel and service addresses ----------------------------------------------------------------------
@@ -184,7 +185,7 @@ def test_the_tunnel_is_restored_without_its_key_file(
     name = tunnel.interface
 
     def tunnel_state():
-        return netns.ip("rule", "-6 rule", f"-br address show {name} scope global"), device.read(name)
+        return netns.ip("rule", "-6 rule", f"-br address show {name} scope global"), wireguard.read(name)
 
     before = tunnel_state()
     (tmp_path / "key").unlink()

@@ -25,11 +25,11 @@ from vagus_agent.diagnostics.model import AgentStatus, DeviceState, HostFacts, R
 from vagus_agent.diagnostics.schedule import CheckSchedule, still_applicable
 from vagus_agent.diagnostics.silence import SilenceDetector
 from vagus_agent.kernel.entries import Rule
+from vagus_agent.kernel.wireguard import parse_uapi
 from vagus_agent.links.link import LinkMonitor
 from vagus_agent.links.obstacle import Obstacle, format_obstacles
 from vagus_agent.overlay.checks import TailscaleSelf
 from vagus_agent.overlay.firewall_text import active_drop_rules, applies_to_device, is_cgnat_relevant
-from vagus_agent.wireguard.device import parse_uapi
 from vagus_protocol import messages
 from vagus_protocol.messages import LinkState
 

@@ -10,11 +10,11 @@ from msgspec.structs import replace
 
 from unit.agent.failover.selector_harness import AGENT_CONFIG
 from vagus_agent.config import CheckConfig, Config, Peer, ProbeConfig
+from vagus_agent.kernel.entries import PeerState
+from vagus_agent.kernel.wireguard import WireGuardDevice
 from vagus_agent.links import traffic_watch
 from vagus_agent.links.link import LinkMonitor
 from vagus_agent.links.traffic_watch import TrafficWatch
-from vagus_agent.wireguard.device import WireGuardDevice
-from vagus_agent.wireguard.peers import PeerState
 from vagus_protocol.messages import Etcd, EtcdMember, LinkState
 
 B, C = ip_address("10.118.0.2"), ip_address("10.118.0.3")
@@ -40,7 +40,7 @@ class TrafficHarness:
         self.flows = {"w": 0, "l": 0}
         monkeypatch.setattr(traffic_watch, "remote_addresses", self._connected)
         monkeypatch.setattr(traffic_watch, "interface_totals", lambda: self.flows)
-        monkeypatch.setattr(traffic_watch.device, "read", self._read)
+        monkeypatch.setattr(traffic_watch.wireguard, "read", self._read)
 
     def _connected(self) -> dict[bytes, bool]:
         if self.connections is None:

@@ -18,8 +18,8 @@ from typing import Final, NamedTuple
 
 from vagus_agent.config import Network
 from vagus_agent.kernel import netlink
+from vagus_agent.kernel.entries import PeerChange, PeerState
 from vagus_agent.kernel.netlink import attribute, attributes, nested
-from vagus_agent.wireguard.peers import PeerChange, PeerState
 from vagus_protocol.discovery import Endpoint
 
 _TIMEOUT_S: Final = 5.0
