@@ -14,9 +14,9 @@ from vagus_agent.kernel.netlink import attribute, attributes
 from vagus_agent.netfilter.trace import (
     INTERFACE_NAME_BYTES,
     Action,
+    ChainRule,
     Condition,
     Field,
-    FirewallRule,
     Hook,
     Range,
     host_order,
@@ -111,8 +111,8 @@ class _TableDecoder:
     def __init__(self, family: int, name: str, version: int) -> None:
         self._family, self._name, self._version = family, name, version
 
-    def reachable_from(self, chain: str) -> dict[str, tuple[FirewallRule, ...]]:
-        chains: dict[str, tuple[FirewallRule, ...]] = {}
+    def reachable_from(self, chain: str) -> dict[str, tuple[ChainRule, ...]]:
+        chains: dict[str, tuple[ChainRule, ...]] = {}
         pending = [chain]
         while pending:
             if (name := pending.pop()) not in chains:
@@ -121,9 +121,9 @@ class _TableDecoder:
                 pending += (rule.target for rule in chains[name] if rule.target)
         return chains
 
-    def _decode(self, number: int, raw: nft.RawRule) -> Iterator[FirewallRule]:
+    def _decode(self, number: int, raw: nft.RawRule) -> Iterator[ChainRule]:
         """Yield the rule, or one rule for each entry of its verdict map."""
-        rule = FirewallRule(number, ())
+        rule = ChainRule(number, ())
         registers: dict[int, _Register] = {}
         constants: dict[int, bytes] = {}
         for name, data in nft.expressions(raw):
@@ -185,7 +185,7 @@ class _TableDecoder:
         length = entries[0][0] if entries else 0
         return register.condition(length, tuple(bounds for _, bounds, _ in entries), _number(data, 5) == 1)
 
-    def _verdict_map(self, rule: FirewallRule, register: _Register, name: str) -> Iterator[FirewallRule]:
+    def _verdict_map(self, rule: ChainRule, register: _Register, name: str) -> Iterator[ChainRule]:
         for length, bounds, verdict in self._entries(register, name) or ():
             condition = register.condition(length, (bounds,), False)
             yield _with_verdict(rule._replace(conditions=(*rule.conditions, condition)), verdict)
@@ -233,14 +233,14 @@ def _masked(register: _Register, data: _Attributes) -> _Register:
     return register._replace(mask=register.mask & mask, xor=register.xor & mask ^ xor)
 
 
-def _with_verdict(rule: FirewallRule, data: bytes) -> FirewallRule:
+def _with_verdict(rule: ChainRule, data: bytes) -> ChainRule:
     verdict = dict(attributes(dict(attributes(data)).get(2, b"")))
     return rule._replace(action=_VERDICTS.get(_number(verdict, 1)), target=_text(verdict.get(2, b"")))
 
 
 def _with_meta(
-    rule: FirewallRule, data: _Attributes, registers: dict[int, _Register], constants: dict[int, bytes]
-) -> FirewallRule:
+    rule: ChainRule, data: _Attributes, registers: dict[int, _Register], constants: dict[int, bytes]
+) -> ChainRule:
     """Decode `meta mark set`. Other keys do not affect the verdict."""
     source = _number(data, 3)
     if _META.get(_number(data, 2)) != (Field.MARK, 4):
@@ -265,7 +265,7 @@ def _iptables_match(name: str, revision: int, info: bytes) -> Condition | None:
     return _UNKNOWN
 
 
-def _iptables_target(rule: FirewallRule, name: str, revision: int, info: bytes) -> FirewallRule:
+def _iptables_target(rule: ChainRule, name: str, revision: int, info: bytes) -> ChainRule:
     if name == "MARK" and revision == 2:
         return rule._replace(set_mark=(~int.from_bytes(info[4:8]), int.from_bytes(info[:4])))
     return rule._replace(action=_IPTABLES_TARGETS.get(name))

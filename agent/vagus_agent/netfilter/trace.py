@@ -61,7 +61,7 @@ class Condition(NamedTuple):
     negated: bool = False
 
 
-class FirewallRule(NamedTuple):
+class ChainRule(NamedTuple):
     # Position in the chain, from 1, as `iptables --line-numbers` counts.
     number: int
     conditions: tuple[Condition, ...]
@@ -78,7 +78,7 @@ class Hook(NamedTuple):
     table: str
     chain: str
     policy: Action
-    chains: Mapping[str, tuple[FirewallRule, ...]]
+    chains: Mapping[str, tuple[ChainRule, ...]]
 
 
 class FirewallInterface(NamedTuple):
@@ -179,7 +179,7 @@ class _Tracer:
                 return _verdict(hook, chain, rule)
         return None
 
-    def _add_exception(self, hook: Hook, chain: str, rule: FirewallRule) -> None:
+    def _add_exception(self, hook: Hook, chain: str, rule: ChainRule) -> None:
         verdict = None
         if rule.action is Action.RETURN:
             verdict = FirewallVerdict(Action.RETURN, hook.table, chain, rule.number)
@@ -191,7 +191,7 @@ class _Tracer:
         if verdict is not None:
             self.result.exceptions.append(verdict)
 
-    def _matches(self, rule: FirewallRule) -> bool | None:
+    def _matches(self, rule: ChainRule) -> bool | None:
         """Return whether the rule matches the packet, or None if it may match only some such packets."""
         undecided = set()
         for condition in rule.conditions:
@@ -205,7 +205,7 @@ class _Tracer:
         return None if undecided else True
 
 
-def _verdict(hook: Hook, chain: str, rule: FirewallRule) -> FirewallVerdict | None:
+def _verdict(hook: Hook, chain: str, rule: ChainRule) -> FirewallVerdict | None:
     if rule.action is None or rule.action is Action.RETURN:
         return None
     names_interface = any(condition.field in _INTERFACE_FIELDS for condition in rule.conditions)
