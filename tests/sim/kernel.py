@@ -12,9 +12,9 @@ from typing import Any, TypeVar
 
 from contract.kernel_fake import FakeKernel
 from vagus_agent.config import Config
+from vagus_agent.kernel.entries import Route, Rule
 from vagus_agent.kernel.routes import SteeringError
 from vagus_agent.routing import layout
-from vagus_agent.routing.layout import Route, Rule
 
 T = TypeVar("T")
 

@@ -4,19 +4,17 @@ from __future__ import annotations
 
 import os
 import threading
-from contextlib import suppress
 from pathlib import Path
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 import msgspec
 
 from vagus_agent.failover.selector import SelectorState
 from vagus_protocol.json_text import from_json
 from vagus_runtime import text
+from vagus_runtime.json_file import sync, write_atomically
 
-__all__ = ["JsonFile", "RosterFile", "SelectorState", "StateFile"]
-
-T = TypeVar("T")
+__all__ = ["RosterFile", "SelectorState", "StateFile"]
 
 # A disk with fewer free bytes than this counts as full.
 _MIN_FREE_BYTES: Final = 1 << 16
@@ -65,7 +63,7 @@ class StateFile:
     def save(self, state: SelectorState) -> None:
         """Write the state and sync it to disk. Raises OSError."""
         with self._write_lock:
-            _write_atomically(self._path, msgspec.json.encode(state))
+            write_atomically(self._path, msgspec.json.encode(state))
 
     def is_likely_unwritable(self) -> bool:
         """Return whether writes to the disk are likely to fail, without writing anything."""
@@ -76,7 +74,7 @@ class StateFile:
             disk = os.statvfs(folder)
             # fsync reaches the device. It fails on an ext4 that errors have made read-only, even though the mount flags
             # still show "rw".
-            _sync(self._path)
+            sync(self._path)
         except OSError:
             return True
         return disk.f_bavail * disk.f_frsize < _MIN_FREE_BYTES or (disk.f_files > 0 and disk.f_favail == 0)
@@ -100,48 +98,7 @@ class RosterFile:
 
     def save(self, payload: bytes) -> None:
         """Write the roster and sync it to disk. Raises OSError."""
-        _write_atomically(self._path, payload)
-
-
-class JsonFile(Generic[T]):
-    """A JSON file that caches a mapping. The agent still works if the file is lost."""
-
-    def __init__(self, directory: str, name: str, kind: type[dict[str, T]]) -> None:
-        self._path = Path(directory) / name
-        self._kind = kind
-        self._stored: dict[str, T] = {}
-
-    def load(self) -> dict[str, T]:
-        """Return the saved mapping, or an empty one if the file cannot be read."""
-        with suppress(text.UnusableFile, msgspec.MsgspecError):
-            self._stored = from_json(text.read(self._path)[0], self._kind)
-        return dict(self._stored)
-
-    def save(self, content: dict[str, T]) -> None:
-        """Write `content` and sync it to disk, unless it is unchanged. Raises OSError."""
-        if content != self._stored:
-            _write_atomically(self._path, msgspec.json.encode(content))
-            self._stored = content
-
-
-def _write_atomically(path: Path, data: bytes) -> None:
-    """Replace `path` atomically, syncing first the file and then its directory."""
-    temporary = path.with_suffix(".new")
-    path.parent.mkdir(parents=True, exist_ok=True)
-    with temporary.open("wb") as file:
-        file.write(data)
-        file.flush()
-        os.fsync(file.fileno())
-    temporary.replace(path)
-    _sync(path.parent)
-
-
-def _sync(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
+        write_atomically(self._path, payload)
 
 
 def _salvage(data: bytes) -> SelectorState:

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from vagus_agent.failover.state_file import JsonFile, SelectorState, StateFile
+from vagus_agent.failover.state_file import SelectorState, StateFile
 from vagus_controller.accounts.model import Accounts
 from vagus_controller.ctl import client
 from vagus_controller.history import archive
@@ -21,6 +21,7 @@ from vagus_controller.maintenance import backup_file
 from vagus_controller.maintenance.backup_file import Manifest, ManifestItem
 from vagus_controller.models.records import Refused
 from vagus_runtime import versioned_file
+from vagus_runtime.json_file import JsonFile
 from vagus_runtime.settings import ConfigError
 
 DEEP = b'{"unknown":' + b"[" * 100_000
