@@ -1,0 +1,140 @@
+"""Tests the order in which the driver carries out a real selector's decisions."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from time import monotonic
+from unittest.mock import Mock
+
+from msgspec.structs import replace
+
+from unit.agent.failover.selector_harness import AGENT_CONFIG
+from vagus_agent.config import Config
+from vagus_agent.failover.driver import FailoverDriver
+from vagus_agent.failover.selector import PathSelector, SelectorState
+from vagus_agent.links.prober import Prober
+from vagus_agent.links.table import LinkTable
+from vagus_agent.links.udp import ProbeSockets
+from vagus_agent.routing.steering import SteeringOutcome
+from vagus_protocol.messages import Assignment, Desired, LinkState, Observed
+
+
+class DriverHarness:
+    """A driver whose route writes, verifications, `Observed` messages and saves are recorded in `steps`.
+
+    The harness itself plays the steering and the saver.
+    """
+
+    def __init__(self) -> None:
+        self.steps: list[str] = []
+        self.overrides: dict[str, str] = {}
+        self.observed = asyncio.Event()
+        prober = Prober(AGENT_CONFIG, bytes(32), 1, monotonic(), 0.0)
+        for link in prober.links:
+            link.state, link.peer_state, link.last_reply = LinkState.UP, LinkState.UP, monotonic()
+        sockets = Mock(ProbeSockets)
+        sockets.measure = lambda peer, path: self.steps.append(f"measure {peer}")
+        sockets.verify = lambda peer, path: self.steps.append(f"verify {peer}")
+        self.driver = FailoverDriver(
+            AGENT_CONFIG,
+            selector=PathSelector(AGENT_CONFIG, LinkTable(AGENT_CONFIG, prober.links, dict).by_peer, "s", monotonic()),
+            steering=self,
+            saver=self,
+            prober=prober,
+            sockets=sockets,
+            pacer=Mock(),
+            ports=Mock(),
+            checks=Mock(),
+            conntrack_flush=Mock(),
+            publish_event=Mock(),
+            publish_observed=self._on_observed,
+            on_routes=Mock(),
+        )
+
+    def _on_observed(self, observed: Observed) -> None:
+        self.steps.append("observed")
+        self.observed.set()
+
+    async def load(self) -> tuple[SelectorState, str]:
+        return SelectorState(), ""
+
+    def save(self) -> None:
+        self.steps.append("save")
+
+    async def installed_overrides(self) -> None:
+        return None
+
+    async def reconcile(self, overrides: dict[str, str], reason: str) -> SteeringOutcome:
+        self.overrides = dict(overrides)
+        return SteeringOutcome(paths=dict(overrides))
+
+    async def reconfigure(self, config: Config, overrides: dict[str, str]) -> SteeringOutcome:
+        return await self.reconcile(overrides, "")
+
+    async def override(self, peer: str, path: str, reason: str) -> SteeringOutcome:
+        await asyncio.sleep(0)
+        self.steps.append(f"route {peer}")
+        return await self.reconcile(self.overrides | {peer: path}, reason)
+
+    async def assign(self, generation: int, *, drill: bool = False, **paths: str) -> bool:
+        """Deliver a `Desired` message, wait for the next `Observed`, and return whether the message was current."""
+        assignments = {peer: Assignment(path=path, trial=drill, drill=drill) for peer, path in paths.items()}
+        desired = Desired(
+            v=1,
+            fleet="t",
+            node="a",
+            controller="x",
+            epoch=1,
+            generation=generation,
+            assignments=assignments,
+            confirm_within_s=60.0,
+        )
+        on_current = Mock()
+        self.observed.clear()
+        self.driver.on_desired(desired, on_current)
+        await asyncio.wait_for(self.observed.wait(), 30)
+        return on_current.called
+
+
+@asynccontextmanager
+async def running_driver() -> AsyncIterator[DriverHarness]:
+    agent = DriverHarness()
+    await agent.driver.start()
+    task = asyncio.create_task(agent.driver.run())
+    try:
+        yield agent
+    finally:
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
+
+
+def test_all_peers_move_before_any_move_is_verified_or_reported() -> None:
+    async def scenario() -> list[str]:
+        async with running_driver() as agent:
+            await agent.assign(1, drill=True, b="backup", c="backup")
+            return [step for step in agent.steps if step != "save"]
+
+    expected = ["measure b", "measure c", "route b", "route c", "verify b", "verify c", "observed"]
+    assert asyncio.run(scenario()) == expected
+
+
+def test_replayed_message_is_not_treated_as_current() -> None:
+    async def scenario() -> None:
+        async with running_driver() as agent:
+            assert await agent.assign(2, b="backup")
+            assert not await agent.assign(1, b="lte")
+            assert agent.overrides["b"] == "backup"
+
+    asyncio.run(scenario())
+
+
+def test_new_configuration_keeps_only_the_overrides_that_it_can_route() -> None:
+    async def scenario() -> None:
+        async with running_driver() as agent:
+            await agent.assign(1, b="backup", c="lte")
+            await agent.driver.install_routes(replace(AGENT_CONFIG, paths=AGENT_CONFIG.paths[:2]))
+            assert agent.overrides == {"b": "backup"}
+
+    asyncio.run(scenario())
