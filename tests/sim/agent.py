@@ -199,8 +199,7 @@ class SimAgent:
             self._paths = {peer.name: self.kernel.path_to(peer.name) for peer in self.config.peers}
         return self._paths
 
-    # --- MQTT callbacks (`ClientCallbacks`)
-    # -------------------------------------------------------------------------------------
+    # --- MQTT callbacks (`ClientCallbacks`) ---------------------------------------------------------------------------
 
     def _wants(self, topic: str) -> bool:
         return topic in self._wanted or topic.startswith(self._controllers)

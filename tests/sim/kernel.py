@@ -112,7 +112,7 @@ def run(call: Coroutine[Any, Any, T]) -> T:
         call.send(None)
     except StopIteration as done:
         return done.value  # type: ignore[no-any-return]
-    raise AssertionError("it waits, and nobody else runs here")
+    raise AssertionError("the coroutine suspended, but the simulation has no event loop")
 
 
 @cache

@@ -193,7 +193,7 @@ class NatNode:
         layers, payload = 0, inner
         while isinstance(payload, Datagram) and isinstance(payload.payload, Sealed):
             layers, payload = layers + 1, payload.payload.inner
-        assert layers <= len(self.world.relays), "relays pass a packet to each other"
+        assert layers <= len(self.world.relays), "a packet is looping between relays"
         state = self.peers.get(peer)
         if self.powered and state.endpoint is not None:
             self.peers[peer] = state._replace(sent=state.sent + (32 if inner is None else 144))

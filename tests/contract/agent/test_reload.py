@@ -146,7 +146,7 @@ def test_reload_changes_peers_without_disturbing_existing_routes_or_links(nodes:
     austin.wait_for_status("STATUS=2 of 2 links up")
     time.sleep(WATCH_S)
     lost = [line for line in austin.route_changes.splitlines() if "10.99.0.2" in line or "rule" in line.lower()]
-    assert lost == [], "of the peer that stayed, and of the rule, nothing was touched"
+    assert lost == [], "the remaining peer's routes and the rule must not change"
     for node in nodes:
         assert [line for line in node.log.splitlines() if "down" in line and "osaka" not in line] == [], node.log
 

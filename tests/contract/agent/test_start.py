@@ -79,8 +79,8 @@ class AgentProcess:
     def until(self, condition: Callable[[], bool], description: str) -> None:
         deadline = time.monotonic() + DEFAULT_TIMEOUT_S
         while not condition():
-            assert self.process.poll() is None, f"it ended:\n{self._log.read_text()}"
-            assert time.monotonic() < deadline, f"not: {description}\n{self._log.read_text()}"
+            assert self.process.poll() is None, f"the agent exited:\n{self._log.read_text()}"
+            assert time.monotonic() < deadline, f"timed out waiting for: {description}\n{self._log.read_text()}"
             time.sleep(0.02)
 
 

@@ -17,7 +17,7 @@ def run_python(program: str) -> str:
 
 def test_agent_does_not_load_unused_standard_library_modules() -> None:
     loaded = set(run_python(f"{IMPORTS}; print(*sys.modules)").split())
-    assert {"pyroute2", "paho.mqtt.client", "urllib.request"} <= loaded, "imported in name"
+    assert {"pyroute2", "paho.mqtt.client", "urllib.request"} <= loaded, "lazy modules must be registered"
     unwanted = {"http.client", "email", "email.parser", "importlib.metadata", "tempfile", "pickle", "zipfile"}
     assert not loaded & unwanted
 

@@ -116,7 +116,7 @@ class ProbeRecorder:
     def until(self, condition: Callable[[Etcd], bool], description: str) -> Etcd:
         deadline = time.monotonic() + DEFAULT_TIMEOUT_S
         while not condition(etcd := self.latest()):
-            assert time.monotonic() < deadline, f"not in time: {description}; the last was {etcd}"
+            assert time.monotonic() < deadline, f"timed out waiting for {description}; last state: {etcd}"
             time.sleep(0.02)
         return etcd
 
@@ -194,7 +194,7 @@ def test_probe_follows_etcd_starting_crashing_and_restarting(tmp_path: Path, sta
     endpoint = cluster.clients[0]
     initial = recorder.until(lambda e: e.reason != "nothing yet", "an observation")
     assert (initial.answering, initial.reason) == (False, f"{endpoint} refused the connection")
-    assert initial.absence == "never", "it may as well be elsewhere"
+    assert initial.absence == "never", "an endpoint that never answered may be misconfigured"
     with running_cluster(cluster):
         recorder.until(read_works, "a read")
         cluster.processes[0].kill()
@@ -218,7 +218,7 @@ def test_frozen_member_is_reported_as_timeout_without_blocking(
         max_age = max(max_age, etcd.age_s)
         time.sleep(0.01)
     assert etcd.reason == f"no answer from {single_member.clients[0]} in {TIMEOUT_S:g} s"
-    assert max_age > TIMEOUT_S / 2, "the last answer gets old before it is given up"
+    assert max_age > TIMEOUT_S / 2, "the last answer must age until the timeout"
     single_member.processes[0].send_signal(signal.SIGCONT)
     recorder.until(read_works, "a read after the thaw")
 
@@ -232,7 +232,7 @@ def test_probe_stops_promptly_while_etcd_is_frozen(single_member: EtcdCluster) -
     started = time.monotonic()
     recorder.probe.stop()
     assert time.monotonic() - started < settings.timeout_s
-    assert recorder.latest().answering, "a stop is no observation"
+    assert recorder.latest().answering, "stopping the probe must not record a failure"
 
 
 def test_probe_follows_leader_change_quorum_loss_and_recovery(
@@ -259,7 +259,7 @@ def test_probe_follows_leader_change_quorum_loss_and_recovery(
 
     three_members.processes[third].send_signal(signal.SIGSTOP)
     lost = recorder.until(lambda e: e.read_s is None, "no quorum")
-    assert lost.answering, "a member without quorum still tells its status"
+    assert lost.answering, "a member without quorum still reports its status"
     assert lost.read_error
     recorder.until(lambda e: e.leader_id == "", "no leader")
 

@@ -100,7 +100,7 @@ def test_probe_uses_systemd_credentials_and_rarely_repeats_unchanged_nodes(probe
         (K3S.replace("server-ca.crt", "a\0b"), "kubeconfig"),
         (K3S + "    tls-server-name: other", "fails TLS"),
     ],
-    ids=lambda each: each[-20:].strip().replace("\0", ""),
+    ids=lambda value: value[-20:].strip().replace("\0", ""),
 )
 def test_invalid_kubeconfig_is_reported_as_an_error(probe, credentials, kubeconfig: str, expected: str) -> None:
     assert expected in first_report(probe, credentials, kubeconfig, ONE_NODE).error

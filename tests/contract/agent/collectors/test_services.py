@@ -181,7 +181,7 @@ def test_checks_run_independently_and_report_state_changes() -> None:
             api_server = asyncio.create_task(checks.run())
             await eventually(lambda: len(web.client_addresses) > 3 and len(checks.latest()) == 2)
             assert [(service.name, service.ok) for service in checks.latest()] == [("web", True), ("hung", False)]
-            assert changes == [("hung", False)], "what answers from the start is no news"
+            assert changes == [("hung", False)], "a service that is healthy from the start must cause no event"
             web.response = http_response("500 Oops")
             await eventually(lambda: ("web", False) in changes)
             web.response = http_response("200 OK")
@@ -225,7 +225,7 @@ def test_verify_runs_peer_checks_at_once_and_reports_new_failures() -> None:
             web.response = broken.response = http_response("200 OK")
             checks.verify("pi-2", results.append)
             await eventually(lambda: len(results) == 4)
-            assert all(service.ok for service in checks.latest()), "the newer one counts, the former is left"
+            assert all(service.ok for service in checks.latest()), "the newer verification must replace the older one"
 
     asyncio.run(main())
 

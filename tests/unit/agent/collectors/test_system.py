@@ -155,7 +155,7 @@ def test_traffic_is_reported_for_physical_and_path_interfaces_only(host: FakeHos
         NetIo(interface="wg0", received_bps=1000.0, sent_bps=0.0),
     )
     host.write("proc/net/dev", NET_DEV + extra_lines.format(10))
-    assert probe.read(104.0).net_io == (), "one that was made anew, and one that ran backwards"
+    assert probe.read(104.0).net_io == (), "recreated interfaces and decreasing counters must be skipped"
 
 
 def stat_with_tasks(running: int, blocked: int) -> str:
@@ -230,7 +230,7 @@ def test_processes_are_not_scanned_while_load_is_low(host: FakeHost, monkeypatch
     host.write("proc/stat", stat_with_tasks(8, 0))
     host.set_process(500, "sh", started=7, ticks=0)
     probe = host.make_probe()
-    monkeypatch.setattr(probe, "_sample_process", lambda pid: pytest.fail(f"{pid} was looked at"))
+    monkeypatch.setattr(probe, "_sample_process", lambda pid: pytest.fail(f"process {pid} was sampled"))
     for step in range(9):
         probe.sample(100.0 + step)
 
@@ -464,7 +464,7 @@ def test_probe_handles_a_vanished_process_and_a_reused_pid(host: FakeHost) -> No
 
     host.set_process(10, "etcd", started=900, ticks=1)
     times = [6.0 + 2 * step for step in range(PID_SLICES + 2)]
-    assert [bool(probe.read(now).processes) for now in times][-1], "found again within one turn of all slices"
+    assert [bool(probe.read(now).processes) for now in times][-1], "the process must be found within one full scan"
     host.set_process(10, "bash", started=2000, ticks=50_000)
     assert [probe.read(40.0 + 2 * step).processes for step in range(PID_SLICES + 2)] == [()] * (PID_SLICES + 2)
 

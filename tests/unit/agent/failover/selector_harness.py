@@ -168,7 +168,7 @@ class SelectorHarness:
                 self.selector.tick(self.now)
             if self.now >= self.selector.deadline:
                 self.selector.tick(self.now)
-                assert self.selector.deadline > self.now, "what was due is still due: a driver would never rest"
+                assert self.selector.deadline > self.now, "the deadline did not advance, so a driver would spin"
             self.apply_actions()
         self.now = end
         self._record_replies()

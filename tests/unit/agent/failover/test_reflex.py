@@ -55,7 +55,7 @@ def test_agent_accepts_only_one_controller_session_per_epoch() -> None:
         assert isinstance(result, Refusal)
         assert ": a new leader needs a higher epoch" in result.reason
     same = evaluate(msgspec.structs.replace(desired(1, 1, b="backup"), session="s2"), first, CONFIG)
-    assert isinstance(same, Refusal), "the other one must learn of it before it decides anything"
+    assert isinstance(same, Refusal), "a second controller must not reuse the epoch"
     next_generation = msgspec.structs.replace(desired(1, 2, b="overlay"), session="s1")
     assert evaluate(next_generation, first, CONFIG) == AcceptedDesired(1, 2, {"b": "overlay"})
     higher_epoch = msgspec.structs.replace(desired(2, 1, b="overlay"), session="s2")
@@ -100,7 +100,7 @@ def test_trial_path_is_stored_separately_from_the_confirmed_path() -> None:
     assert with_trial == AcceptedDesired(1, 2, {"b": "overlay"}, {"b": "backup"})
     assert evaluate(on_trial(1, 2, b="backup"), with_trial, CONFIG) is with_trial
     for other in (desired(1, 2, b="backup"), desired(1, 2, b="overlay"), on_trial(1, 2, b="overlay"), desired(1, 2)):
-        assert isinstance(evaluate(other, with_trial, CONFIG), Refusal), "the same term with another content"
+        assert isinstance(evaluate(other, with_trial, CONFIG), Refusal), "the same term with different content"
     assert evaluate(desired(1, 3, b="backup"), with_trial, CONFIG) == AcceptedDesired(1, 3, {"b": "backup"})
     refused = evaluate(on_trial(1, 3, b="carrier-pigeon"), with_trial, CONFIG)
     assert isinstance(refused, Refusal)

@@ -28,7 +28,7 @@ def test_confirmed_assignment_is_reported_only_after_kernel_applies_it() -> None
     harness = SelectorHarness(kernel_s=0.05)
     harness.assign((1, 1), b="backup")
     assert harness.selector.overrides["b"] == "backup"
-    assert harness.observed.generation == 0, "nothing is claimed before the kernel has it"
+    assert harness.observed.generation == 0, "Observed must wait for the routes"
     harness.run(0.1)
     assert harness.observed.paths["b"] == "backup"
     assert (harness.observed.epoch, harness.observed.generation) == (1, 1)
@@ -53,7 +53,7 @@ def test_outdated_assignment_is_refused_and_reported() -> None:
     assert "older" in harness.observed.reason
     assert len(harness.note_texts(EventKind.REFUSED)) == 1
     harness.assign((2, 1), b="overlay")
-    assert len(harness.note_texts(EventKind.REFUSED)) == 1, "the same complaint is not told twice in a minute"
+    assert len(harness.note_texts(EventKind.REFUSED)) == 1, "a repeated refusal must be rate-limited"
     harness.run(61)
     harness.assign((2, 1), b="overlay")
     assert len(harness.note_texts(EventKind.REFUSED)) == 2
@@ -109,7 +109,7 @@ def test_retained_leader_presence_alone_does_not_prevent_orphaning() -> None:
     harness.selector.on_session(True, harness.now)
     harness.selector.on_controller("x", leader, harness.now, retained=True)
     harness.run(AGENT_CONFIG.orphaned_after_s - 0.1)
-    assert not harness.selector.is_orphaned(harness.now), "it has its time to say that it lives"
+    assert not harness.selector.is_orphaned(harness.now), "the leader still has time to announce itself"
     harness.run(0.2)
     assert harness.selector.is_orphaned(harness.now)
     harness.selector.on_controller("x", leader, harness.now)
@@ -117,12 +117,12 @@ def test_retained_leader_presence_alone_does_not_prevent_orphaning() -> None:
     assert not harness.selector.is_orphaned(harness.now)
     harness.selector.on_controller("x", leader, harness.now, retained=True)
     harness.run(100)
-    assert not harness.selector.is_orphaned(harness.now), "it was heard in this session"
+    assert not harness.selector.is_orphaned(harness.now), "the leader has announced itself in this session"
     harness.selector.on_session(False, harness.now)
     harness.selector.on_session(True, harness.now)
     harness.selector.on_controller("x", leader, harness.now, retained=True)
     harness.run(AGENT_CONFIG.orphaned_after_s + 0.1)
-    assert harness.selector.is_orphaned(harness.now), "in the new session, it was not"
+    assert harness.selector.is_orphaned(harness.now), "the leader has not announced itself in the new session"
 
 
 def test_agent_with_leader_and_no_permit_does_not_fail_over() -> None:
@@ -140,7 +140,7 @@ def test_agent_without_broker_is_orphaned_until_a_leader_is_heard() -> None:
     assert harness.selector.is_orphaned(harness.now)
     harness.selector.on_session(True, harness.now)
     harness.apply_actions()
-    assert harness.selector.is_orphaned(harness.now), "a session alone is no leader: its word is retained, and comes"
+    assert harness.selector.is_orphaned(harness.now), "a session alone does not prove that a leader runs"
 
 
 def test_reflex_move_ends_when_controller_assigns_the_same_path() -> None:
@@ -150,7 +150,7 @@ def test_reflex_move_ends_when_controller_assigns_the_same_path() -> None:
     harness.run(10)
     harness.set_leader(True)
     harness.assign((1, 1), b="overlay")
-    assert harness.paths["b"] == "backup", "not onto a dead path"
+    assert harness.paths["b"] == "backup", "traffic must not move to a dead path"
     harness.assign((1, 2), b="backup")
     assert harness.observed.reflex == {}
     assert harness.paths["b"] == "backup"

@@ -66,7 +66,7 @@ def test_unconfirmed_trial_reverts_and_is_not_retried_on_redelivery() -> None:
     assert harness.paths["b"] == "overlay"
     harness.restart()
     harness.assign((1, 2), within_s=3.0, b=TRIAL)
-    assert harness.observed.state is ObservedState.APPLIED, "a restart does not make it another desired"
+    assert harness.observed.state is ObservedState.APPLIED, "the same message must be accepted after a restart"
     assert harness.paths["b"] == "overlay"
     assert harness.verification("b").state == "reverted"
 
@@ -89,7 +89,7 @@ def test_failed_verification_is_reported_but_does_not_revert_early() -> None:
     assert harness.verification("b").state == "failed"
     assert harness.verification("b").reason == "none of 5 came back"
     assert harness.note_texts(EventKind.TRIAL) == [f"b via backup {wording.TRIAL_FAILED}: none of 5 came back"]
-    assert harness.paths["b"] == "backup", "whoever began it knows whether the old path is better"
+    assert harness.paths["b"] == "backup", "the controller decides whether to return to the old path"
     harness.run(10)
     assert harness.paths["b"] == "overlay"
     assert "none of 5 came back" in harness.verification("b").reason
@@ -118,7 +118,7 @@ def test_trial_stays_pending_until_its_service_checks_finish() -> None:
     harness.assign((1, 1), c=TRIAL)
     selector = harness.selector
     selector.on_checks("c", "lte", ("db",))
-    assert selector.observed.verifications["c"].failed_checks == (), "another path's checks are none of it"
+    assert selector.observed.verifications["c"].failed_checks == (), "checks over another path must be ignored"
     harness.failing_verifications.clear()
     # Stop the test driver from reporting check results.
     harness.config = msgspec.structs.replace(harness.config, checks=())
@@ -204,7 +204,7 @@ def test_expired_trial_kept_as_reflex_survives_a_repeated_assignment() -> None:
     assert harness.paths == {"b": "backup", "c": "backup"}
     assert harness.observed.reflex == {"b": "backup"}
     harness.assign((2, 1), b=TRIAL)
-    assert harness.observed.reflex == {}, "a new epoch begins it anew"
+    assert harness.observed.reflex == {}, "a new epoch must restart the trial"
     assert harness.paths["b"] == "backup"
 
 
@@ -218,7 +218,7 @@ def test_agent_leaves_dead_trial_path_early_only_without_controller() -> None:
     harness.run(10)
     assert harness.paths["b"] == "overlay"
     assert harness.verification("b").state == "reverted"
-    assert harness.observed.reflex == {}, "it is where it was confirmed"
+    assert harness.observed.reflex == {}, "the peer is back on its confirmed path"
 
 
 def test_trial_onto_a_dead_path_does_not_end_a_working_reflex() -> None:

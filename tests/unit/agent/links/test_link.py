@@ -184,7 +184,7 @@ def test_degraded_link_keeps_its_reason_after_being_suspect() -> None:
     network.lost = lambda sender, to, path: path == "overlay" and network.random.random() < 0.06
     network.run(120)
     entries = [change for _, change in network.changes if change.new is DEGRADED]
-    assert [change for change in entries if change.old is SUSPECT], "no suspicion came to nothing: no test"
+    assert [change for change in entries if change.old is SUSPECT], "precondition: a suspicion must have cleared"
     assert all("probes lost" in change.reason for change in entries)
 
 
@@ -214,14 +214,14 @@ def test_probe_rate_stays_bounded_when_all_links_are_unstable() -> None:
     network.delay = lambda sender, to, path: rng.choice((0.001, 0.4))
     network.sent = 0
     network.run(30)
-    assert network.sent / 30 / len(nodes) < 100, "without a budget: 2,000"
+    assert network.sent / 30 / len(nodes) < 100, "the probe budget was exceeded"
     network.delay = lambda sender, to, path: 0.001
     network.run(60)
     network.lost = lambda sender, to, path: path == "overlay"
     network.changes.clear()
     network.run(0.5)
     assert "b" in {change.link.peer for node, change in network.down_changes() if node == "a"}, (
-        "with traffic, as quick as ever"
+        "a failure must be detected quickly for a peer with traffic"
     )
 
 
@@ -389,7 +389,7 @@ def test_finished_outage_does_not_count_as_packet_loss() -> None:
     network.lost = lambda sender, to, path: path == "overlay"
     network.run(15)
     overlay = next(link for link in network.probers["a"].links if link.path == "overlay")
-    assert (overlay.loss(network.now, 10) or 0.0) > 0.9, "while it lasts it is"
+    assert (overlay.loss(network.now, 10) or 0.0) > 0.9, "an ongoing outage counts as loss"
     network.lost = lambda sender, to, path: False
     network.changes.clear()
     network.run(5)

@@ -107,7 +107,7 @@ def test_number_of_pairs_probed_at_full_rate_is_limited() -> None:
     watch.update({"n05": 0.0}, (), NAMES, 0.0)
     watch.update(dict.fromkeys(NAMES, 0.0), (), NAMES, 20.0)
     assert len(watch.watched) == MAX_WATCHED
-    assert "n05" in watch.watched, "one that was watched before stays so"
+    assert "n05" in watch.watched, "a watched peer must stay watched"
     assert watch.busy == set(NAMES) - watch.watched
     before = watch.watched
     watch.update({}, (), NAMES, 79.0)
@@ -123,7 +123,7 @@ def test_full_probe_rate_goes_to_etcd_members_then_busiest_peers() -> None:
     watch.update(traffic, members, NAMES, 1.0)
     assert watch.watched == {*members, "n07", "n08"}
     watch.update(traffic | {"n01": 1.5e6}, members, NAMES, 2.0)
-    assert watch.watched == {*members, "n07", "n08"}, "a little more displaces nobody"
+    assert watch.watched == {*members, "n07", "n08"}, "slightly more traffic must not displace a peer"
     watch.update(traffic | {"n01": 3e6}, members, NAMES, 3.0)
     assert watch.watched == {*members, "n07", "n01"}
 

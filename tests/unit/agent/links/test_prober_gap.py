@@ -97,7 +97,7 @@ def test_drill_starts_gap_measurement_before_move_and_reports_result() -> None:
     harness = SelectorHarness()
     assign(harness, 1, "backup", trial=True, drill=True)
     assert [(peer, path) for peer, path in harness.selector.pop_measure_requests()] == [("b", "backup")]
-    assert harness.paths["b"] == "overlay", "it is asked for before the kernel is"
+    assert harness.paths["b"] == "overlay", "the measurement must start before the route changes"
     harness.apply_actions()
     assert harness.verification("b").gap_s is None
     harness.selector.on_gap(TrafficGap("b", "backup", 0.04))
@@ -108,7 +108,7 @@ def test_drill_starts_gap_measurement_before_move_and_reports_result() -> None:
     assert harness.verification("b").gap_s is None
     harness.selector.on_gap(TrafficGap("b", "backup", 0.5))
     harness.apply_actions()
-    assert harness.verification("b").gap_s is None, "of another move"
+    assert harness.verification("b").gap_s is None, "the gap belongs to another move"
 
 
 def test_gap_is_not_measured_for_moves_outside_drills() -> None:

@@ -80,7 +80,7 @@ def test_starvation_ending_mid_burst_is_not_counted_as_loop_lag(seed: int, node:
     network.run(1)
     network.lost = lambda sender, to, path: path == "overlay"
     network.run(0.5)
-    assert network.state("a", "b", "overlay") is SUSPECT, "its patience is over: no test"
+    assert network.state("a", "b", "overlay") is SUSPECT, "precondition: the link must still be suspect"
     network.probers["a"].pop_worst_lag()
     network.probers[node].set_starved(False)
     network.run(1)

@@ -176,7 +176,7 @@ def test_endpoint_change_triggers_wide_probes_and_resets_their_loss_count() -> N
     net.due["a"] = net.now
     net.run(1.0)
     assert link.lost_by_size(net.now) == 0
-    assert link.black_hole, "only an answer proves the new endpoint"
+    assert link.black_hole, "only a reply proves that the new endpoint works"
 
 
 def test_ordinary_loss_is_not_attributed_to_size() -> None:

@@ -94,21 +94,21 @@ def test_link_recovery_is_announced_only_if_suspect_state_was_reported() -> None
     """Otherwise the controller would treat the link as suspect until the next report."""
     up, suspect, down = LinkState.UP, LinkState.SUSPECT, LinkState.DOWN
     backup, overlay = probed_link("b", "backup", up), probed_link("b", "overlay", up)
-    announcer = report.LinkEventFilter()
-    assert announcer.should_publish(backup, [backup, overlay])
-    assert announcer.should_publish(overlay, [backup, overlay])
+    event_filter = report.LinkEventFilter()
+    assert event_filter.should_publish(backup, [backup, overlay])
+    assert event_filter.should_publish(overlay, [backup, overlay])
     backup.state = suspect
-    assert not announcer.should_publish(backup, [backup, overlay])
+    assert not event_filter.should_publish(backup, [backup, overlay])
     backup.state = up
-    assert not announcer.should_publish(backup, [backup, overlay]), "nobody heard of it"
+    assert not event_filter.should_publish(backup, [backup, overlay]), "the suspicion was never published"
     backup.state = suspect
-    announcer.mark_published([backup, overlay])
+    event_filter.mark_published([backup, overlay])
     backup.state = up
-    assert announcer.should_publish(backup, [backup, overlay]), "a report told it"
+    assert event_filter.should_publish(backup, [backup, overlay]), "a report published the suspicion"
     backup.state, overlay.state = suspect, down
-    assert announcer.should_publish(overlay, [backup, overlay])
+    assert event_filter.should_publish(overlay, [backup, overlay])
     backup.state = up
-    assert announcer.should_publish(backup, [backup, overlay]), "the other link's event told it"
+    assert event_filter.should_publish(backup, [backup, overlay]), "the other link's event published the suspicion"
 
 
 def report_times(
