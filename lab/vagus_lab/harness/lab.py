@@ -29,7 +29,7 @@ import urllib.request
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from types import FrameType, TracebackType
-from typing import Any
+from typing import Any, Self
 
 from vagus_demo import forward
 from vagus_lab.harness import faults, hosts, services, tailscale_rules
@@ -103,7 +103,7 @@ class Lab:
 
     # --- setup and teardown ------------------------------------------------------------------------------------------
 
-    def __enter__(self) -> Lab:
+    def __enter__(self) -> Self:
         if os.geteuid() != 0:
             raise LabError("the lab needs root to create network namespaces")
         for program, package in _PROGRAMS.items():
