@@ -1,7 +1,7 @@
-"""Guards: the checks that allow or block a move that the policy proposes (a wish).
+"""Guards: the checks that allow or block a move that the policy proposes.
 
-`Failover.evaluate` stops at the first guard that blocks, and `explain` lists all of them.
-`core/failover/guards_text.py` renders the results.
+`FailoverPolicy.evaluate` stops at the first guard that blocks, and `views/explain.py` lists all of them.
+`guards_text.py` renders the results.
 """
 
 from __future__ import annotations

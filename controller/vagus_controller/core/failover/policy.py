@@ -1,7 +1,7 @@
 """The failover policy: decides which pairs move, which wait, and why.
 
-There are two sources of truth: the judgement of each link (`LinkDetector.status`), and each pair's intent, which is the
-path assigned to both ends. A decision becomes an intent when its trial begins (`record`). The trial ends in `confirmed`
+There are two sources of truth: the status of each link (`LinkDetector.status`), and each pair's intent, which is the
+path assigned to both ends. A decision becomes an intent when its trial begins (`record`). The trial ends in `confirm`
 or `roll_back`, and the policy skips the pair until then. These invariants hold by construction:
 
   - A pair moves only to a proven path that has not just failed a trial. To leave an unusable path, it may
@@ -18,8 +18,8 @@ Agents with a permit (`permits.py`) leave a dead path before the controller deci
 same decision as without a permit. That decision does not depend on whether the move or the outage is reported first
 (`agent_moves.py`).
 
-`_observe` updates the state from reports and elapsed time. The later steps (`wish`, the guards, `explain.py`) only read
-it.
+`_observe` updates the state from reports and elapsed time. The later steps (`propose`, the guards,
+`views/explain.py`) only read it.
 """
 
 from __future__ import annotations

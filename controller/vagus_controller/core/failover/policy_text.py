@@ -19,8 +19,8 @@ Hold = tuple[str, str]
 def unproven(candidate: Candidate) -> str:
     """Explain why a candidate path is not proven, or return "" if it is."""
     if candidate.backs_off and (trial := candidate.trial) is not None:
-        ago, old_path = seconds(trial.ago_s), seconds(trial.retry_s)
-        return f"it failed its trial {ago} ago: {trial.reason}; retrying in {old_path}"
+        ago, retry_in = seconds(trial.ago_s), seconds(trial.retry_s)
+        return f"it failed its trial {ago} ago: {trial.reason}; retrying in {retry_in}"
     return link.unproven(candidate.link)
 
 

@@ -8,8 +8,8 @@ as alternating sessions (`duplicate_sessions.py`).
 `on_report` is the hot path. It stores a report's bytes and decodes them on demand, because thousands of decoded reports
 do not fit in the CPU cache.
 
-Changes are tracked per node, so that detectors need not scan the whole fleet. `stirred` returns the nodes for which
-more than measurements changed, and `overdue` returns those whose reports may be late.
+Changes are tracked per node, so that detectors need not scan the whole fleet. `changed_since` returns the nodes for
+which more than measurements changed, and `overdue` returns those whose reports may be late.
 """
 
 from __future__ import annotations

@@ -5,8 +5,8 @@ A drill handles one pair at a time, in two legs. "Out" is a trial of the standby
 controller dies during a drill, the agents return on their own. Any sign of trouble ends the drill and sends the pair
 back at once, unless its primary path has died in the meantime.
 
-An operator's request calls `ask`, and the clock calls `tick`. `watch` is called whenever something may have changed,
-and `Plans` calls `happened` for every action in a drill's plan.
+An operator's request calls `start`, and the clock calls `tick`. `watch` is called whenever something may have
+changed, and `Plans` calls `on_action` for every action in a drill's plan.
 """
 
 from __future__ import annotations
@@ -255,7 +255,7 @@ class Drills:
         return next((path for path in paths if not self._failover.limitation(self._fleet, pair, path, now)), paths[0])
 
     def _failing_link(self, pair: Pair, paths: Sequence[str], now: float) -> LinkStatus | None:
-        """Return the judgement of the first failing path in `paths`, or None."""
+        """Return the status of the first failing path in `paths`, or None."""
         links = (self._failover.links.status(self._fleet, pair, path, now) for path in paths)
         return next((link for link in links if link.is_failing), None)
 

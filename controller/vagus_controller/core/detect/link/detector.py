@@ -1,4 +1,4 @@
-"""Maintains the judgements and verdicts of all links.
+"""Maintains the status and the verdict of every link.
 
 Most links are up at both ends most of the time. Such a pair is re-evaluated when an end reports a change or goes
 silent, and otherwise only sampled. All other pairs are checked on every evaluation, or in turns if there are many.
@@ -87,7 +87,7 @@ class LinkDetector:
         self._settings = settings
 
     def status(self, fleet: Fleet, pair: Pair, path: str, now: float) -> LinkStatus:
-        """Return the link's judgement from the newest reports, without changing any state."""
+        """Return the link's status from the newest reports, without changing any state."""
         cache = self._cache.get((pair, path))
         evaluator = LinkEvaluator(pair, path, self._quality, RttBaseline()) if cache is None else cache.evaluator
         return evaluator.evaluate(fleet, self._settings, now)

@@ -65,7 +65,7 @@ _DEFECT_CONDITIONS: Final = {
 
 
 class LinkEvaluator:
-    """Judges one link. `evaluate` has no side effects; `record` stores a judgement as input for later ones."""
+    """Evaluates one link. `evaluate` has no side effects; `record` stores a status as input for later ones."""
 
     def __init__(self, pair: Pair, path: str, settings: config.QualityConfig, baseline: RttBaseline) -> None:
         self.baseline = baseline

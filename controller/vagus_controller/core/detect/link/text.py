@@ -1,4 +1,4 @@
-"""Text that describes the controller's judgement of a link."""
+"""Text that describes a link's status."""
 
 from __future__ import annotations
 
