@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from ipaddress import ip_address, ip_network
+from ipaddress import ip_address
 from typing import Final
 
 from vagus_controller.config import QualityConfig
@@ -43,6 +43,7 @@ from vagus_controller.core.fleet.node import LinkSeen
 from vagus_controller.models.records import Severity
 from vagus_protocol.messages import Certificate, Etcd, EtcdMember, LinkState, System
 from vagus_protocol.metrics import MEMORY_USED, memory_used
+from vagus_protocol.tailscale import TAILSCALE_RANGES
 from vagus_protocol.usability import ALIVE
 
 # Disk latency in seconds at which an etcd write takes longer than a heartbeat. etcd's own warnings use this limit.
@@ -230,10 +231,6 @@ def finding_severity(finding: EtcdFinding) -> Severity:
     return Severity.CRITICAL if urgent else Severity.WARNING
 
 
-# The networks from which Tailscale assigns node addresses. By default, a failover does not move these addresses.
-_TAILSCALE_NETWORKS: Final = (ip_network("100.64.0.0/10"), ip_network("fd7a:115c:a1e0::/48"))
-
-
 def find_pinned_addresses(fleet: Fleet, listed: Sequence[EtcdMember], paths: Mapping[str, str]) -> list[EtcdFinding]:
     """Return a finding if etcd members use peer addresses that only one path carries, and so cannot fail over.
 
@@ -284,7 +281,7 @@ def peer_hosts(member: EtcdMember) -> list[str]:
 def is_tailscale_address(host: str) -> bool:
     """Return whether `host` is a Tailscale IP address. A host name gives False, because the core cannot resolve it."""
     try:
-        return any(ip_address(host) in network for network in _TAILSCALE_NETWORKS)
+        return any(ip_address(host) in network for network in TAILSCALE_RANGES)
     except ValueError:
         return False
 
