@@ -78,6 +78,10 @@ class MachineDetector:
         updates, self._updates = self._updates, []
         return updates
 
+    def temperature_limit(self, node: str, system: System) -> float:
+        """Return the temperature in °C from which the node is hot: its threshold, or else its hardware's limit."""
+        return self._thresholds.for_node(node).get("temperature_c", system.temperature_limit_c or _DEFAULT_LIMIT_C)
+
     def on_report(self, node: str, report: Report, now: float) -> None:
         system = report.system
         flags = system.throttling if system is not None else None
@@ -151,11 +155,11 @@ class MachineDetector:
                 continue
             if (self._track_symptom(node, sensor.name, value >= threshold, clear_after_s, now) or 0.0) >= _WARM_S:
                 yield sensor.state, Severity.WARNING, HighSensor(sensor, value, threshold)
-        celsius, threshold, warn_s = system.temperature_c, limits.get("temperature_c"), _WARM_S
+        celsius = system.temperature_c
         if celsius is None:
             return
-        if threshold is None:
-            threshold, warn_s = system.temperature_limit_c or _DEFAULT_LIMIT_C, _HOT_S
+        threshold = self.temperature_limit(node, system)
+        warn_s = _WARM_S if "temperature_c" in limits else _HOT_S
         warm_s = self._track_symptom(node, "temperature", celsius >= threshold, clear_after_s, now)
         if warm_s is not None and warm_s >= _WARM_S and not hot:
             yield (
