@@ -173,9 +173,9 @@ BANS: list[tuple[str, tuple[str, ...], str, tuple[str, ...]]] = [
     ),
     (
         AGENT,
-        within(AGENT, "uplink.client"),
+        (f"{AGENT}.uplink.client", "vagus_runtime.mqtt"),
         "routing and probing must work without a broker",
-        within(AGENT, "daemon diagnostics.broker_check"),
+        within(AGENT, "daemon uplink diagnostics.broker_check"),
     ),
     *(
         (module, within(CONTROLLER, "core.detect.link.text"), "a link's status depends on facts, not on text", ())
@@ -189,8 +189,19 @@ BANS: list[tuple[str, tuple[str, ...], str, tuple[str, ...]]] = [
         "importing it costs more than the rest of the agent",
         within(AGENT, "kernel.routes kernel.conntrack"),
     ),
-    (AGENT, ("paho",), "one module wraps the MQTT library", within(AGENT, "uplink.client")),
-    (AGENT, ("psutil",), "few modules depend on psutil", within(AGENT, "collectors.system diagnostics.facts")),
+    ("vagus_runtime", ("paho",), "one module opens MQTT connections", ("vagus_runtime.mqtt",)),
+    (
+        AGENT,
+        ("paho", "vagus_runtime.mqtt"),
+        "only the session loop uses the MQTT library",
+        within(AGENT, "uplink.client"),
+    ),
+    (
+        AGENT,
+        ("psutil",),
+        "few modules depend on psutil",
+        within(AGENT, "collectors.system kernel.host diagnostics.facts"),
+    ),
     (
         AGENT,
         ("sqlite3", "sqlalchemy", "litestar", "uvicorn", "httpx", "typer", "rich", "requests", "urllib.request"),
@@ -201,7 +212,7 @@ BANS: list[tuple[str, tuple[str, ...], str, tuple[str, ...]]] = [
         AGENT,
         ("subprocess",),
         "an overloaded node must be able to fail over without starting a process",
-        within(AGENT, "diagnostics.facts wireguard.interface upgrade"),
+        within(AGENT, "kernel.host wireguard.interface upgrade"),
     ),
     (
         AGENT,
@@ -210,7 +221,7 @@ BANS: list[tuple[str, tuple[str, ...], str, tuple[str, ...]]] = [
         within(AGENT, "upgrade __main__"),
     ),
     (CONTROLLER, ("etcd3", "grpc", "pyroute2"), "only agents access etcd and the kernel", ()),
-    (CONTROLLER, ("paho",), "one module wraps the MQTT library", within(CONTROLLER, "mqtt.client")),
+    (CONTROLLER, ("paho",), "only the session loop uses the MQTT library", within(CONTROLLER, "mqtt.client")),
     (
         CONTROLLER,
         ("sqlalchemy",),
@@ -295,10 +306,13 @@ _PURE = frozenset(
 # The pure modules and packages of vagus. They may import only each other and `_PURE`.
 PURE_MODULES = (
     "vagus_protocol",
-    *within("vagus_runtime", "rate_limit"),
+    *within("vagus_runtime", "rate_limit config reload"),
     *within("vagus_install", "machine names toml_text settings plans"),
-    *within(AGENT, "config settings.fleet settings.reload collectors.clock_jumps overlay.checks"),
-    *within(f"{AGENT}.links", "link prober pace route_check"),
+    *within(
+        AGENT, "config settings.fleet settings.reload settings.wireguard_key kernel.entries collectors.clock_jumps"
+    ),
+    *within(f"{AGENT}.overlay", "checks ranges mtu firewall_text"),
+    *within(f"{AGENT}.links", "link prober pace route_check obstacle"),
     *within(f"{AGENT}.wireguard", "endpoints peers mesh replay"),
     *within(f"{AGENT}.routing", "layout nat_entries"),
     *within(f"{AGENT}.netfilter", "trace masquerade forwarding"),
@@ -307,7 +321,7 @@ PURE_MODULES = (
     *within(f"{AGENT}.unprotected", "peers findings"),
     *within(f"{AGENT}.failover", "selector fencing trial reflex"),
     *within(f"{AGENT}.uplink", "backlog report roster"),
-    *within(f"{AGENT}.diagnostics", "obstacles volume"),
+    *within(f"{AGENT}.diagnostics", "model checks schedule silence volume"),
     *within(CONTROLLER, "models config core views mqtt.home_assistant_messages upgrade.health_gate"),
     *within(f"{CONTROLLER}.accounts", "model throttle sessions"),
     *within(f"{CONTROLLER}.settings", "additions toml_export reload"),

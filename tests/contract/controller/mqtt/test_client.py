@@ -287,9 +287,7 @@ def test_message_handler_exception_is_logged_once_and_session_continues(caplog: 
             await asyncio.wait_for(session.barrier(), DEFAULT_TIMEOUT_S)
             for payload in (b"bad",) * 50 + (b"good",):
                 watcher.publish(REPORT, payload)
-            await recorder.until(
-                lambda: (REPORT, b"good", False) in recorder.messages, "good message"
-            )
+            await recorder.until(lambda: (REPORT, b"good", False) in recorder.messages, "good message")
             assert recorder.connect_count() == 1
 
     with Mosquitto() as broker, MqttRecorder(broker.port, "nothing") as watcher:
