@@ -22,6 +22,8 @@ from sqlalchemy.dialects import sqlite
 from sqlalchemy.engine import URL, Connection, Engine
 from sqlalchemy.exc import DBAPIError, SQLAlchemyError
 
+from vagus_runtime.rate_limit import LogRateLimiter
+
 if TYPE_CHECKING:
     from sqlalchemy.dialects import postgresql
 
@@ -65,7 +67,7 @@ class Database:
         self._version = version
         # The database's schema version if a newer release wrote it, else 0.
         self._newer_version = 0
-        self._last_logged = ("", float("-inf"))
+        self._log_limiter = LogRateLimiter(_LOG_INTERVAL_S)
         # thread ID → the time since which that thread has been waiting for the database
         self._waiting_since: dict[int, float] = {}
         self._readers = threading.BoundedSemaphore(MAX_READERS)
@@ -260,10 +262,7 @@ class Database:
         """Return the problem message for `error`, and log it. A repeated message is logged only occasionally."""
         message = " ".join((str(error.orig) if isinstance(error, DBAPIError) else str(error)).split())
         problem = f"{self.name}: {subject} kept in memory only: {message}; {_remedy(message)}"
-        text, at = self._last_logged
-        now = time.monotonic()
-        if text != problem or now - at >= _LOG_INTERVAL_S:
-            self._last_logged = (problem, now)
+        if self._log_limiter.due(time.monotonic(), "failure", problem):
             log.error("%s: %s", log.name.rpartition(".")[2], problem)
         return problem
 

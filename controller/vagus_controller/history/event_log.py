@@ -15,13 +15,12 @@ from vagus_controller.core.fleet.fleet import Notice
 from vagus_controller.history.store import HistoryStore
 from vagus_controller.models.records import IncidentView, LedgerEntry, Severity
 from vagus_controller.models.views import HistoryUpdate
+from vagus_runtime.rate_limit import RateLimiter
 
 log = logging.getLogger("vagus")
 
-# The same warning is recorded at most once per `_WARNING_INTERVAL_S`. The number of different warnings per sender is
-# limited too, because garbage input can produce endless variations.
-_WARNING_INTERVAL_S: Final = 60.0
-_MAX_WARNINGS_PER_SENDER: Final = 10
+# A warning counts as a repeat if this many characters at its start match an earlier one.
+_WARNING_KEY_CHARS: Final = 80
 _QUIET: Final = (Severity.OK, Severity.INFO, Severity.UNKNOWN)
 
 
@@ -38,8 +37,7 @@ class EventLog:
         self._verdicts: dict[tuple[str, str], Verdict] = {}
         # The subjects for which no verdict has been recorded yet.
         self._unrecorded: set[tuple[str, str]] = set()
-        # sender → first 80 characters of a warning → when it was recorded
-        self._warned_at: dict[str, dict[str, float]] = {}
+        self._warning_limiter = RateLimiter("; suppressing further messages about this sender for a minute")
 
     def event(self, source: str, kind: str, subject: str, text: str, severity: Severity = Severity.INFO) -> None:
         entry = self._store.record_event(
@@ -56,18 +54,9 @@ class EventLog:
 
     def warn(self, who: str, text: str, kind: str = "refused") -> None:
         """Record a warning about bad input, at most once a minute per message and with a limit per sender."""
-        now = monotonic()
-        recent = {prefix: at for prefix, at in self._warned_at.get(who, {}).items() if now - at < _WARNING_INTERVAL_S}
-        if text[:80] in recent or len(recent) >= _MAX_WARNINGS_PER_SENDER:
-            return
-        recent[text[:80]] = now
-        active = {
-            name: kinds for name, kinds in self._warned_at.items() if now - max(kinds.values()) < _WARNING_INTERVAL_S
-        }
-        self._warned_at = {**active, who: recent}
-        if len(recent) == _MAX_WARNINGS_PER_SENDER:
-            text += "; suppressing further messages about this sender for a minute"
-        self.event("controller", kind, who, text, Severity.WARNING)
+        notice = self._warning_limiter.admit(who, text[:_WARNING_KEY_CHARS], monotonic())
+        if notice is not None:
+            self.event("controller", kind, who, text + notice, Severity.WARNING)
 
     def decision(
         self, who: str, action: str, subject: str, reason: str, *, evidence: Sequence[str] = (), outcome: str = "done"
