@@ -9,8 +9,7 @@ from typing import Any, Literal
 from msgspec import Struct, defstruct
 
 from vagus_protocol.metrics import LIMITS
-from vagus_runtime.config import BrokerSettings, MqttSettings
-from vagus_runtime.config import Section as Section  # TEMPORARY
+from vagus_runtime.config import BrokerSettings, MqttSettings, Section
 
 Network = IPv4Network | IPv6Network
 

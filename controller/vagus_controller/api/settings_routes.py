@@ -13,13 +13,14 @@ from msgspec.structs import asdict, replace
 
 from vagus_controller.api.auth import ApiRequest, require_manager
 from vagus_controller.api.routes import RequestModel, find_target, get_actor, not_found
-from vagus_controller.config import Section, Threshold, Window, with_limits
+from vagus_controller.config import Threshold, Window, with_limits
 from vagus_controller.models.hours import zones
 from vagus_controller.models.records import MAX_REASON_LENGTH, Refused, View
 from vagus_controller.models.views import Operator, WindowView
 from vagus_controller.settings.loader import canonical_window, validation_errors
 from vagus_controller.settings.store import SettingsStore
 from vagus_controller.settings.targets import unmatched_warnings
+from vagus_runtime.config import Section
 
 Target = Annotated[str, Meta(max_length=200)]
 
