@@ -11,14 +11,10 @@ import struct
 from collections.abc import Iterator
 from typing import Final
 
-from vagus_agent.kernel import proc_sockets
+from vagus_agent.kernel import netlink, proc_sockets
 
-# Constants from linux/netlink.h, linux/sock_diag.h and linux/inet_diag.h.
-_NETLINK_SOCK_DIAG: Final = 4
+# Constants from linux/sock_diag.h and linux/inet_diag.h.
 _SOCK_DIAG_BY_FAMILY: Final = 20
-_NLMSG_ERROR, _NLMSG_DONE = 2, 3
-_REQUEST_DUMP: Final = 0x301
-_HEADER: Final = struct.Struct("=IHHII")
 # struct inet_diag_req_v2: family, protocol, extensions, states, and a socket ID that stays empty for a dump.
 _REQUEST: Final = struct.Struct("=BBBxI48x")
 # Socket state bits. A UDP socket counts as established once it is connected.
@@ -81,23 +77,19 @@ def sockets(protocol: int, states: int) -> Iterator[bytes]:
 
 
 def _query(protocol: int, states: int) -> Iterator[bytes]:
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, _NETLINK_SOCK_DIAG) as kernel:
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, netlink.SOCK_DIAG) as kernel:
         kernel.settimeout(1.0)
         for family in _FAMILIES:
-            request = _REQUEST.pack(family, protocol, 0, states)
-            kernel.send(_HEADER.pack(_HEADER.size + len(request), _SOCK_DIAG_BY_FAMILY, _REQUEST_DUMP, 1, 0) + request)
+            kernel.send(netlink.message(_SOCK_DIAG_BY_FAMILY, netlink.DUMP, _REQUEST.pack(family, protocol, 0, states)))
             yield from _read_replies(kernel)
 
 
 def _read_replies(kernel: socket.socket) -> Iterator[bytes]:
     while True:
-        data = kernel.recv(65536)
-        while len(data) >= _HEADER.size:
-            length, kind, _, _, _ = _HEADER.unpack_from(data)
-            if kind in (_NLMSG_DONE, _NLMSG_ERROR):
+        for reply in netlink.parse(kernel.recv(65536)):
+            if reply.is_last:
                 # If a kernel module is missing, the error arrives in the dump's final message.
-                if code := -struct.unpack_from("=i", data, _HEADER.size)[0]:
-                    raise OSError(code, "the kernel lists no sockets")
+                if reply.errno:
+                    raise OSError(reply.errno, "the kernel lists no sockets")
                 return
-            yield data[_HEADER.size : length]
-            data = data[(length + 3) & ~3 :]
+            yield reply.body

@@ -1,4 +1,4 @@
-"""Minimal netlink helpers for requests that run every second, where pyroute2 would use many times more CPU."""
+"""Encodes and decodes netlink messages. For requests that run every second, pyroute2 would use many times more CPU."""
 
 from __future__ import annotations
 
@@ -7,17 +7,46 @@ import socket
 import struct
 from collections.abc import Iterator
 from math import inf
-from typing import Final
+from typing import Final, NamedTuple
 
-ROUTE, NETFILTER, GENERIC = 0, 12, 16
+# Protocols, flags and message types from linux/netlink.h.
+ROUTE, SOCK_DIAG, NETFILTER, GENERIC = 0, 4, 12, 16
 ACK, REPLACE, EXCLUSIVE, DUMP, CREATE, APPEND = 0x4, 0x100, 0x200, 0x300, 0x400, 0x800
+ERROR, DONE = 2, 3
 
 _REQUEST: Final = 0x1
-_ERROR, _DONE = 2, 3
+# For error replies: the flag that says attributes follow, and the attribute that holds the kernel's explanation.
+_ACK_TLVS, _EXPLANATION = 0x200, 1
 _NESTED: Final = 0x8000
 _HEADER: Final = struct.Struct("=IHHII")
 _ATTRIBUTE: Final = struct.Struct("=HH")
 _TIMEOUT_S: Final = 5.0
+
+
+class NetlinkMessage(NamedTuple):
+    """A message from the kernel. In a notification, `port` identifies the socket that caused the change."""
+
+    kind: int
+    flags: int
+    port: int
+    body: bytes
+
+    @property
+    def is_last(self) -> bool:
+        """Return whether this message ends a reply: an acknowledgement, an error or the end of a dump."""
+        return self.kind in (ERROR, DONE)
+
+    @property
+    def errno(self) -> int:
+        """Return the error number of a last message, or 0 for success."""
+        return -int(struct.unpack_from("=i", self.body)[0])
+
+    @property
+    def explanation(self) -> str:
+        """Return the kernel's text for an error, or "". The socket needs NETLINK_EXT_ACK and NETLINK_CAP_ACK."""
+        # The error number is followed by the request's header, and then by the attributes.
+        fields = dict(attributes(self.body[4 + _HEADER.size :])) if self.flags & _ACK_TLVS else {}
+        return fields.get(_EXPLANATION, b"").rstrip(b"\0").decode(errors="replace")
 
 
 def attribute(kind: int, value: bytes | str) -> bytes:
@@ -42,6 +71,17 @@ def message(kind: int, flags: int, *parts: bytes) -> bytes:
     return _HEADER.pack(_HEADER.size + len(body), kind, flags | _REQUEST, 1, 0) + body
 
 
+def parse(data: bytes) -> Iterator[NetlinkMessage]:
+    """Yield the messages in one datagram."""
+    offset = 0
+    while offset + _HEADER.size <= len(data):
+        length, kind, flags, _, port = _HEADER.unpack_from(data, offset)
+        if length < _HEADER.size:
+            return
+        yield NetlinkMessage(kind, flags, port, data[offset + _HEADER.size : offset + length])
+        offset += (length + 3) & ~3
+
+
 def request(protocol: int, *messages: bytes, max_bytes: float = inf) -> list[bytes]:
     """Send the messages and return the bodies of the replies. One message must have the flag ACK or DUMP.
 
@@ -54,12 +94,10 @@ def request(protocol: int, *messages: bytes, max_bytes: float = inf) -> list[byt
         while max_bytes >= 0:
             data = kernel.recv(65536)
             max_bytes -= len(data)
-            while data:
-                length, kind, _, _, _ = _HEADER.unpack_from(data)
-                if kind in (_ERROR, _DONE):
-                    if code := -struct.unpack_from("=i", data, _HEADER.size)[0]:
-                        raise OSError(code, os.strerror(code))
+            for reply in parse(data):
+                if reply.is_last:
+                    if reply.errno:
+                        raise OSError(reply.errno, os.strerror(reply.errno))
                     return replies
-                replies.append(data[_HEADER.size : length])
-                data = data[(length + 3) & ~3 :]
+                replies.append(reply.body)
     return replies

@@ -15,15 +15,13 @@ from contextlib import suppress
 from ipaddress import ip_address
 from typing import Final, NamedTuple
 
+from vagus_agent.kernel import netlink
 from vagus_agent.kernel.entries import Route, RouteKind
 
 # Constants from linux/netlink.h and linux/rtnetlink.h.
-_HEADER: Final = struct.Struct("=IHHII")
 _RTMSG: Final = struct.Struct("=BBBBBBBBI")
-_ATTRIBUTE: Final = struct.Struct("=HH")
 _U32: Final = struct.Struct("=I")
-_NLMSG_ERROR, _NLMSG_DONE, _RTM_NEWROUTE, _RTM_DELROUTE, _RTM_GETROUTE = 2, 3, 24, 25, 26
-_REQUEST, _ACK, _REPLACE, _DUMP, _CREATE = 0x1, 0x4, 0x100, 0x300, 0x400
+_RTM_NEWROUTE, _RTM_DELROUTE, _RTM_GETROUTE = 24, 25, 26
 _DST, _SRC, _IIF, _OIF, _GATEWAY, _PRIORITY, _PREFSRC, _METRICS, _TABLE, _MARK = 1, 2, 3, 4, 5, 6, 7, 8, 15, 16
 _MTU, _ADVMSS = 2, 8
 _RTM_GETLINK, _IFLA_IFNAME = 18, 3
@@ -31,8 +29,6 @@ _IFINFOMSG: Final = struct.Struct("=4xi8x")
 _RTM_F_LOOKUP_TABLE, _RTNH_F_ONLINK = 0x1000, 0x4
 _SCOPE_UNIVERSE, _SCOPE_LINK, _SCOPE_NOWHERE = 0, 253, 255
 _SOL_NETLINK, _CAP_ACK, _EXT_ACK, _STRICT_CHECK = 270, 10, 11, 12
-# For error replies: the flag that says attributes follow, and the attribute that holds the kernel's explanation.
-_ACK_TLVS, _EXPLANATION = 0x200, 1
 _FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
 UNICAST, _UNREACHABLE = 1, 7
 _KINDS: Final[dict[int, RouteKind]] = {UNICAST: "unicast", _UNREACHABLE: "unreachable"}
@@ -114,18 +110,15 @@ def show(
     name.
     """
     head = _RTMSG.pack(_FAMILIES[family], 0, 0, 0, 0, protocol, 0, 0, 0)
-    _send(kernel, _RTM_GETROUTE, _DUMP, head + _pack({_TABLE: table and _U32.pack(table)}))
+    _send(kernel, _RTM_GETROUTE, netlink.DUMP, head + _pack({_TABLE: table and _U32.pack(table)}))
     entries: list[RouteEntry] = []
     while True:
-        data = kernel.recv(65536)
-        while data:
-            length, kind, *_ = _HEADER.unpack_from(data)
-            body, data = data[_HEADER.size : length], data[length + 3 & ~3 :]
-            if kind not in (_NLMSG_DONE, _NLMSG_ERROR):
-                entries.append(_parse_entry(body, family, name_of))
+        for reply in netlink.parse(kernel.recv(65536)):
+            if not reply.is_last:
+                entries.append(_parse_entry(reply.body, family, name_of))
             # ENOENT is expected here, because the kernel treats an empty table as nonexistent.
-            elif (code := -struct.unpack_from("=i", body)[0]) not in (0, errno.ENOENT):
-                raise OSError(code, os.strerror(code))
+            elif reply.errno not in (0, errno.ENOENT):
+                raise OSError(reply.errno, os.strerror(reply.errno))
             else:
                 return entries
 
@@ -156,12 +149,12 @@ def replace(kernel: socket.socket, route: Route, interface: int, table: int, pro
     scope = _SCOPE_LINK if kind == UNICAST and route.gateway is None else _SCOPE_UNIVERSE
     metrics = _pack({_MTU: route.mtu and _U32.pack(route.mtu), _ADVMSS: route.mss and _U32.pack(route.mss)})
     body = _encode_route(route, interface, table, protocol, scope, kind) + _pack({_METRICS: metrics or None})
-    _request(kernel, _RTM_NEWROUTE, _ACK | _REPLACE | _CREATE, body)
+    _request(kernel, _RTM_NEWROUTE, netlink.ACK | netlink.REPLACE | netlink.CREATE, body)
 
 
 def delete(kernel: socket.socket, route: Route, interface: int, table: int, protocol: int) -> None:
     """Delete a route, regardless of its scope and type. Raises OSError."""
-    _request(kernel, _RTM_DELROUTE, _ACK, _encode_route(route, interface, table, protocol, _SCOPE_NOWHERE, 0))
+    _request(kernel, _RTM_DELROUTE, netlink.ACK, _encode_route(route, interface, table, protocol, _SCOPE_NOWHERE, 0))
 
 
 def _encode_route(route: Route, interface: int, table: int, protocol: int, scope: int, kind: int) -> bytes:
@@ -181,33 +174,21 @@ def _encode_route(route: Route, interface: int, table: int, protocol: int, scope
 
 
 def _send(kernel: socket.socket, kind: int, flags: int, body: bytes) -> None:
-    kernel.sendto(_HEADER.pack(_HEADER.size + len(body), kind, _REQUEST | flags, 1, 0) + body, (0, 0))
+    kernel.sendto(netlink.message(kind, flags, body), (0, 0))
 
 
 def _request(kernel: socket.socket, kind: int, flags: int, body: bytes) -> bytes:
     _send(kernel, kind, flags, body)
-    data = kernel.recv(8192)
-    length, kind, flags, *_ = _HEADER.unpack_from(data)
-    reply = data[_HEADER.size : length]
-    if kind == _NLMSG_ERROR and (code := -struct.unpack_from("=i", reply)[0]):
-        # The error code is followed by the request's header, and then by the attributes.
-        extended_ack = _unpack(reply[_U32.size + _HEADER.size :]) if flags & _ACK_TLVS else {}
-        raise OSError(
-            code, extended_ack.get(_EXPLANATION, b"").rstrip(b"\0").decode(errors="replace") or os.strerror(code)
-        )
-    return reply
+    reply = next(netlink.parse(kernel.recv(8192)))
+    if reply.kind == netlink.ERROR and reply.errno:
+        raise OSError(reply.errno, reply.explanation or os.strerror(reply.errno))
+    return reply.body
 
 
 def _pack(attributes: Mapping[int, object]) -> bytes:
-    """Encode the attributes whose value is `bytes` and skip the others. Values must not need padding."""
-    given = ((kind, value) for kind, value in attributes.items() if isinstance(value, bytes))
-    return b"".join(_ATTRIBUTE.pack(_ATTRIBUTE.size + len(value), kind) + value for kind, value in given)
+    """Encode the attributes whose value is `bytes` and skip the others."""
+    return b"".join(netlink.attribute(kind, value) for kind, value in attributes.items() if isinstance(value, bytes))
 
 
 def _unpack(data: bytes) -> dict[int, bytes]:
-    fields, offset = {}, 0
-    while offset < len(data):
-        size, kind = _ATTRIBUTE.unpack_from(data, offset)
-        fields[kind] = data[offset + _ATTRIBUTE.size : offset + size]
-        offset += max(size + 3 & ~3, _ATTRIBUTE.size)
-    return fields
+    return dict(netlink.attributes(data))

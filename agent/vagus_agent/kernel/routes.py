@@ -18,7 +18,7 @@ from ipaddress import ip_address
 from typing import Any, Final, Protocol, cast
 
 from vagus_agent.config import SteeringConfig as Settings
-from vagus_agent.kernel import route_socket
+from vagus_agent.kernel import netlink, route_socket
 from vagus_agent.kernel.entries import Route, Rule, StrayRoute
 
 
@@ -117,11 +117,10 @@ class Kernel(Protocol):
         """
 
 
-# Constants from linux/rtnetlink.h, linux/fib_rules.h and linux/netlink.h.
+# Constants from linux/rtnetlink.h and linux/fib_rules.h.
 _RTM_NEWLINK, _RTM_DELLINK, _RTM_NEWADDR, _RTM_DELADDR, _RTM_NEWROUTE, _RTM_DELROUTE = 16, 17, 20, 21, 24, 25
 _RTM_NEWRULE, _RTM_DELRULE = 32, 33
 _GROUPS: Final = 0x1 | 0x10 | 0x40 | 0x80 | 0x100 | 0x400 | (1 << 18)  # links; IPv4 and IPv6 addresses, routes, rules
-_NLM_F_REPLACE: Final = 0x100
 _FIB_RULE_INVERT: Final = 2
 _RT_TABLE_COMPAT: Final = 252
 _IFF_UP: Final = 1
@@ -464,11 +463,7 @@ def _rule_request(rule: Rule) -> dict[str, Any]:
 def _describe_notifications(data: bytes, settings: Settings, own_ports: tuple[int, ...]) -> list[str]:
     """Return a description of each relevant netlink notification in `data`, skipping those that we caused."""
     descriptions = []
-    offset = 0
-    while offset + 16 <= len(data):
-        length, kind, flags, _, port = struct.unpack_from("=IHHII", data, offset)
-        if length < 16:
-            break
+    for kind, flags, port, body in netlink.parse(data):
         if port not in own_ports or kind in (_RTM_NEWLINK, _RTM_DELLINK):
             if kind in (_RTM_NEWLINK, _RTM_DELLINK):
                 descriptions.append("an interface changed")
@@ -477,22 +472,21 @@ def _describe_notifications(data: bytes, settings: Settings, own_ports: tuple[in
             elif kind == _RTM_NEWADDR:
                 # struct ifaddrmsg starts with the family and the prefix length. Report only /32 and /128 addresses:
                 # service addresses normally have that length, and routers re-announce other prefixes every few seconds.
-                if offset + 18 <= len(data) and data[offset + 17] in (32, 128):
+                if len(body) >= 2 and body[1] in (32, 128):
                     descriptions.append("an address was added")
             elif kind == _RTM_DELRULE:
                 descriptions.append("a rule was removed")
             elif kind == _RTM_NEWRULE:
                 descriptions.append("a rule was added")
-            elif kind in (_RTM_NEWROUTE, _RTM_DELROUTE) and offset + 28 <= len(data):
+            elif kind in (_RTM_NEWROUTE, _RTM_DELROUTE) and len(body) >= 12:
                 # struct rtmsg holds family, two lengths, tos, table and protocol. Tables above 255 appear as
                 # RT_TABLE_COMPAT.
-                table, protocol = data[offset + 20], data[offset + 21]
+                table, protocol = body[4], body[5]
                 in_our_table = table == (settings.table if settings.table < 256 else _RT_TABLE_COMPAT)
                 is_own = protocol == settings.protocol
-                if is_own or (in_our_table and kind == _RTM_NEWROUTE and flags & _NLM_F_REPLACE):
+                if is_own or (in_our_table and kind == _RTM_NEWROUTE and flags & netlink.REPLACE):
                     descriptions.append(ROUTE_CHANGED)
-                elif data[offset + 17] <= 1:
+                elif body[1] <= 1:
                     # A VPN may add its default route after its rule. Some VPNs use two /1 routes instead of a /0.
                     descriptions.append("a default route changed")
-        offset += (length + 3) & ~3
     return descriptions
