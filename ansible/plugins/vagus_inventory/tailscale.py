@@ -6,7 +6,8 @@ from collections.abc import Mapping, Sequence
 from ipaddress import ip_network
 from typing import Any, Final
 
-from vagus_agent.overlay.checks import TailscaleSelf, in_tailscale_range, unadvertised, unapproved, unassigned
+from vagus_agent.overlay.checks import TailscaleSelf, unadvertised, unapproved, unassigned
+from vagus_agent.overlay.ranges import in_tailscale_range
 
 # The value for "on" in Tailscale's `preftype.NetfilterMode`.
 _NETFILTER_ON: Final = 2
