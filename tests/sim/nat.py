@@ -13,9 +13,9 @@ from math import inf
 from typing import NamedTuple
 
 from sim.scheduler import Scheduler, SimProcess
+from vagus_agent.kernel.entries import PeerState
 from vagus_agent.wireguard import endpoints
 from vagus_agent.wireguard.mesh import Mesh, MeshHost, MeshMember
-from vagus_agent.wireguard.peers import PeerState
 from vagus_agent.wireguard.replay import Freshness
 from vagus_protocol.discovery import Endpoint, pack, unpack
 

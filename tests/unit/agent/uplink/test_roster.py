@@ -23,9 +23,10 @@ from vagus_agent.config import (
     TailscaleConfig,
     TunnelConfig,
 )
+from vagus_agent.kernel.entries import PeerChange, PeerState
 from vagus_agent.uplink import roster
 from vagus_agent.wireguard import peers
-from vagus_agent.wireguard.peers import PeerChange, PeerState, WantedPeer
+from vagus_agent.wireguard.peers import WantedPeer
 from vagus_lab.offline.messages import presence
 from vagus_protocol import messages, topics
 from vagus_protocol.codec import MAX_LINKS, Rejected
