@@ -1,10 +1,10 @@
 """The upgrade messages between a node and its controller, sent by HTTPS to the port where nodes join.
 
-  POST /upgrade/NODE              sends the node's Status and returns the controller's Answer
+  POST /upgrade/NODE              sends the node's Status and returns the controller's UpgradeAnswer
   GET  /upgrade/NODE/TOKEN/FILE   downloads a file of the release
 
-Both messages are signed with the node's key. An `Answer` repeats the nonce of its `Status`. The node generates a new
-nonce for each request, so an `Answer` cannot be replayed.
+Both messages are signed with the node's key. An `UpgradeAnswer` repeats the nonce of its `Status`. The node generates a
+new nonce for each request, so an `UpgradeAnswer` cannot be replayed.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ class Status(Struct, frozen=True, kw_only=True):
     state: State | None = None
 
 
-class Answer(Struct, frozen=True, kw_only=True):
+class UpgradeAnswer(Struct, frozen=True, kw_only=True):
     """The controller's reply to a `Status`.
 
     `version` is the offered release and `digest` is the SHA-256 of its SHA256SUMS file. Both are empty if no release is
@@ -74,10 +74,10 @@ class Answer(Struct, frozen=True, kw_only=True):
     order: Order | None = None
 
 
-M = TypeVar("M", Status, Answer)
+M = TypeVar("M", Status, UpgradeAnswer)
 
 
-def seal(message: Status | Answer, key: bytes) -> bytes:
+def seal(message: Status | UpgradeAnswer, key: bytes) -> bytes:
     body = msgspec.json.encode(message)
     return _signature(key, type(message).__name__, body) + b"\n" + body
 

@@ -20,7 +20,7 @@ from typing import Any, Final
 
 from vagus_agent.upgrade import UpgradeError
 from vagus_agent.upgrade.source import ReleaseSource
-from vagus_protocol.upgrades import Answer, is_older
+from vagus_protocol.upgrades import UpgradeAnswer, is_older
 
 ROOT: Final = Path("/opt/vagus")
 
@@ -52,7 +52,7 @@ class Installation:
             self._trial.unlink(missing_ok=True)
             os.sync()
 
-    def upgrade(self, source: ReleaseSource, offer: Answer, *, trial: bool = False) -> None:
+    def upgrade(self, source: ReleaseSource, offer: UpgradeAnswer, *, trial: bool = False) -> None:
         """Download and install the offered release. Raises UpgradeError and OSError."""
         if not offer.digest:
             raise UpgradeError("the controller offers no release: see docs/maintenance.md#upgrade")
@@ -76,7 +76,7 @@ class Installation:
             self._run_installer(self._root / "install-release", "--rollback", "--restart")
             self.confirm()
 
-    def _download(self, source: ReleaseSource, offer: Answer) -> Path:
+    def _download(self, source: ReleaseSource, offer: UpgradeAnswer) -> Path:
         folder = self._root / "download" / offer.digest
         for other in set(folder.parent.glob("*")) - {folder}:
             shutil.rmtree(other, ignore_errors=True)

@@ -16,7 +16,7 @@ from vagus_agent.upgrade import UpgradeError
 from vagus_agent.upgrade.installation import Installation
 from vagus_agent.upgrade.source import ReleaseSource
 from vagus_protocol import __version__
-from vagus_protocol.upgrades import MAX_TEXT, TRIAL_S, Answer, Order, State
+from vagus_protocol.upgrades import MAX_TEXT, TRIAL_S, Order, State, UpgradeAnswer
 from vagus_runtime.settings import ConfigError
 
 _IDLE_S: Final = 10.0
@@ -83,7 +83,7 @@ class OrderPoller:
             self._work = todo, self._worker.submit(self._execute, todo, self._source, answer)
         return order is not None or on_trial or self._work is not None
 
-    def _query(self) -> Answer | None:
+    def _query(self) -> UpgradeAnswer | None:
         state = State(
             active=self._installation.active,
             previous=self._installation.previous,
@@ -104,7 +104,7 @@ class OrderPoller:
         self._last_poll_error = ""
         return answer
 
-    def _execute(self, order: Order, source: ReleaseSource | None, answer: Answer | None) -> str:
+    def _execute(self, order: Order, source: ReleaseSource | None, answer: UpgradeAnswer | None) -> str:
         """Carry out an order. Return an error message, or "" on success."""
         try:
             if order.action == "upgrade":

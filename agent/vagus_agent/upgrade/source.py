@@ -15,7 +15,7 @@ from vagus_agent.upgrade import UpgradeError
 from vagus_agent.uplink.membership import with_roster
 from vagus_protocol import upgrades
 from vagus_protocol.codec import Rejected
-from vagus_protocol.upgrades import Answer, State, Status
+from vagus_protocol.upgrades import State, Status, UpgradeAnswer
 from vagus_runtime import tls
 from vagus_runtime.text import UnusableFile
 
@@ -55,7 +55,7 @@ class ReleaseSource:
         # authenticates the controller instead.
         self._tls.check_hostname = False
 
-    def query(self, state: State | None = None) -> Answer:
+    def query(self, state: State | None = None) -> UpgradeAnswer:
         failures = []
         for address in self._addresses:
             try:
@@ -67,9 +67,9 @@ class ReleaseSource:
                 return answer
         raise UpgradeError(f"no answer from a controller: {'; '.join(failures)}")
 
-    def _query_address(self, address: tuple[str, int], status: Status) -> Answer:
+    def _query_address(self, address: tuple[str, int], status: Status) -> UpgradeAnswer:
         payload = self._request(address, "", upgrades.seal(status, self._key), _MAX_ANSWER_BYTES)
-        answer = upgrades.open_sealed(payload, Answer, self._key)
+        answer = upgrades.open_sealed(payload, UpgradeAnswer, self._key)
         if isinstance(answer, Rejected):
             raise UpgradeError(f"{address[0]}: {answer.reason}")
         if answer.nonce != status.nonce:

@@ -17,7 +17,7 @@ from vagus_controller.upgrade import releases
 from vagus_protocol import upgrades
 from vagus_protocol.codec import Rejected
 from vagus_protocol.signing import node_key
-from vagus_protocol.upgrades import Answer, Order, State, Status
+from vagus_protocol.upgrades import Order, State, Status, UpgradeAnswer
 
 ORDER_TTL_S: Final = 30.0
 STATE_TTL_S: Final = 60.0
@@ -88,7 +88,7 @@ class Upgrades:
 
     def answer(self, node: str, status: Status, offer: OfferedRelease, now: float) -> bytes:
         order = self._pending_order(node, now) if status.state is not None else None
-        answer = Answer(nonce=status.nonce, version=offer.version, digest=offer.digest, order=order)
+        answer = UpgradeAnswer(nonce=status.nonce, version=offer.version, digest=offer.digest, order=order)
         return upgrades.seal(answer, self._node_key(node))
 
     def _node_key(self, node: str) -> bytes:

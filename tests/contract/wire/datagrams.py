@@ -40,7 +40,7 @@ def encode_samples() -> dict[str, bytes]:
         "answer": ports.Answer(id=1, listening=True, overloaded=True, route=PATH, firewall=firewall),
     }
     state = upgrades.State(active="0.3.0", previous="0.2.0", on_trial=True, step="Downloading", done="7", error="none")
-    response = upgrades.Answer(
+    response = upgrades.UpgradeAnswer(
         nonce="1", version="0.3.1", digest="ab" * 32, order=upgrades.Order(id="8", action="keep")
     )
     return {
@@ -78,7 +78,7 @@ def decode_sample(name: str, data: bytes) -> Any:
         case "status":
             decoded = upgrades.open_sealed(data, upgrades.Status, NODE_KEY)
         case "answer":
-            decoded = upgrades.open_sealed(data, upgrades.Answer, NODE_KEY)
+            decoded = upgrades.open_sealed(data, upgrades.UpgradeAnswer, NODE_KEY)
         case _:
             decoded = data.decode()
     return msgspec.to_builtins(dump(decoded), enc_hook=str)

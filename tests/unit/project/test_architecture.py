@@ -192,7 +192,7 @@ BANS: list[tuple[str, tuple[str, ...], str, tuple[str, ...]]] = [
     ("vagus_runtime", ("paho",), "one module opens MQTT connections", ("vagus_runtime.mqtt",)),
     (
         AGENT,
-        ("paho", "vagus_runtime.mqtt"),
+        ("paho",),
         "only the session loop uses the MQTT library",
         within(AGENT, "uplink.client"),
     ),

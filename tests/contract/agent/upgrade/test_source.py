@@ -19,7 +19,7 @@ from vagus_controller.upgrade.orders import Upgrades
 from vagus_lab.polling import DEFAULT_TIMEOUT_S, until
 from vagus_lab.ports import free_port, is_listening
 from vagus_protocol.signing import node_key, probe_key
-from vagus_protocol.upgrades import Answer, Order, State
+from vagus_protocol.upgrades import Order, State, UpgradeAnswer
 
 KEY = b"k" * 32
 ORDER = Order(id="1", action="upgrade")
@@ -136,7 +136,7 @@ def test_an_older_release_is_not_installed(upgrade_server):
     (upgrade_server.folder / "current").symlink_to("releases/10.0")
     with pytest.raises(UpgradeError, match="upgrade the controller first"):
         Installation(print, upgrade_server.folder).upgrade(
-            upgrade_server.source(), Answer(nonce="", version="9.9", digest="00")
+            upgrade_server.source(), UpgradeAnswer(nonce="", version="9.9", digest="00")
         )
 
 

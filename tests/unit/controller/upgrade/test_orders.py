@@ -18,7 +18,7 @@ from vagus_controller.models.records import Refused
 from vagus_controller.upgrade.orders import ORDER_TTL_S, OfferedRelease, Upgrades
 from vagus_protocol import upgrades
 from vagus_protocol.signing import node_key
-from vagus_protocol.upgrades import TRIAL_S, Answer, Order, Status
+from vagus_protocol.upgrades import TRIAL_S, Order, Status, UpgradeAnswer
 
 KEY, OFFER = b"k" * 32, OfferedRelease(NEW, "ab")
 
@@ -48,7 +48,7 @@ class FakeInstallation:
     def query(self, state):
         key, controller, now = node_key(KEY, self.name), self.harness.controller, self.harness.fleet.now
         status = controller.receive_status(self.name, upgrades.seal(Status(nonce="1", state=state), key), now)
-        return upgrades.open_sealed(controller.answer(self.name, status, OFFER, now), Answer, key)
+        return upgrades.open_sealed(controller.answer(self.name, status, OFFER, now), UpgradeAnswer, key)
 
     def upgrade(self, _source, offer, *, trial):
         if self.fault == "refused":
