@@ -36,6 +36,7 @@ from vagus_controller.models.views import (
     Steering,
     VerdictView,
 )
+from vagus_controller.views.severity import faults_by_node, rate_node, rate_pair
 from vagus_protocol.messages import (
     Disk,
     DiskIo,
@@ -123,6 +124,7 @@ def node(
         generation=12,
         observed={},
         drift=drift,
+        temperature_limit_c=80.0 if system is not None and system.temperature_c is not None else None,
         report=Report(
             v=1,
             node=name,
@@ -313,6 +315,21 @@ def fleet_view(
         pauses=pauses,
         faults=faults,
     )
+
+
+def rated(fleet: FleetView) -> FleetView:
+    """Return the fleet as the API sends it, rated by the controller's rules. The samples themselves are unrated.
+
+    The ratings that only the engine can make (silence, and machine problems after the first) are kept as they are.
+    """
+    faults, blind = faults_by_node(fleet.faults), fleet.observer.state == "blind"
+
+    def rate(node: NodeView) -> NodeView:
+        flags = {"high-temperature": node.hot, "low-memory": node.low_memory, "full-disk": node.full_disk}
+        problems = [problem for problem, is_set in flags.items() if is_set]
+        return rate_node(node, faults.get(node.name, ()), problems, silent=node.stale, blind=blind)
+
+    return replace(fleet, nodes=tuple(map(rate, fleet.nodes)), pairs=tuple(map(rate_pair, fleet.pairs)))
 
 
 def aged(fleet: FleetView, by_s: float) -> FleetView:

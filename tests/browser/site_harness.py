@@ -86,6 +86,15 @@ class FakeOperator:
         self.calls: list[tuple[Any, ...]] = []
         self.refusal = ""
 
+    @property
+    def view(self) -> FleetView:
+        """The fleet that the API returns. A fleet that a test assigns is rated, as by a real controller."""
+        return self._view
+
+    @view.setter
+    def view(self, fleet: FleetView) -> None:
+        self._view = samples.rated(fleet)
+
     def fleet(self) -> FleetView:
         return self.view
 

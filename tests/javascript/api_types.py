@@ -13,7 +13,8 @@ from typing import Any
 
 import msgspec
 
-from vagus_controller.models import chart_views, records, views
+from vagus_controller import models
+from vagus_controller.models import records
 
 _PRIMITIVES = {"string": "string", "integer": "number", "number": "number", "boolean": "boolean", "null": "null"}
 # Views to which store.js adds `heard`, the time at which the page received them.
@@ -47,10 +48,9 @@ def subclasses(base: type) -> list[type]:
 
 
 def main() -> None:
-    for module in pkgutil.iter_modules(views.__path__, f"{views.__name__}."):
+    for module in pkgutil.iter_modules(models.__path__, f"{models.__name__}."):
         importlib.import_module(module.name)
-    modules = (records.__name__, views.__name__, chart_views.__name__)
-    roots = [cls for cls in subclasses(records.View) if cls.__module__.startswith(modules)]
+    roots = [cls for cls in subclasses(records.View) if cls.__module__.startswith(models.__name__)]
     _, schemas = msgspec.json.schema_components(roots, ref_template="{name}")
     # The agents' messages leave out fields that have their default.
     sparse = {cls.__name__ for cls in subclasses(msgspec.Struct) if cls.__struct_config__.omit_defaults}

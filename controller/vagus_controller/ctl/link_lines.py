@@ -10,21 +10,11 @@ from typing import Final, NamedTuple
 
 from rich.text import Text
 
-from vagus_controller.ctl.symbols import (
-    GAP,
-    Symbols,
-    header_row,
-    overflow_line,
-    plural,
-    rank,
-    row,
-    section_title,
-    worst,
-)
+from vagus_controller.ctl.ratings import pair_severity, path_severity, status_severity
+from vagus_controller.ctl.symbols import GAP, Symbols, header_row, overflow_line, plural, row, section_title
 from vagus_controller.ctl.tables import duration, percent, text, transport, worst_measurement
-from vagus_controller.models.records import Severity
+from vagus_controller.models.records import Severity, rank, worst
 from vagus_controller.models.views import FleetView, PairView, PathView
-from vagus_controller.views.severity import is_cut_off, path_severity
 
 _MAX_NAME_WIDTH: Final = 40
 _MIN_CELL_WIDTH, _MAX_CELL_WIDTH = 13, 28
@@ -42,18 +32,6 @@ def primary_path(pair: PairView) -> str:
 
 def is_moved(pair: PairView) -> bool:
     return any(path != primary_path(pair) for path in (pair.assigned, *pair.observed))
-
-
-def pair_severity(pair: PairView) -> Severity:
-    """Return the worst severity among the pair's paths and its move status."""
-    if is_cut_off(pair):
-        return Severity.CRITICAL
-    severities = [path_severity(pair, path) for path in pair.paths]
-    if pair.status in ("waiting", "recommended"):
-        severities.append(Severity.WARNING)
-    elif is_moved(pair) or pair.status != "settled":
-        severities.append(Severity.INFO)
-    return worst(severities)
 
 
 class _LinksLayout(NamedTuple):
@@ -158,15 +136,17 @@ def _path_label(path: PathView, room: int) -> str:
 
 
 def _status_cell(pair: PairView, age: float, symbols: Symbols) -> Text:
+    severity = status_severity(pair)
+    if pair.status == "settled" and pair.cut_off:
+        return text(f"{symbols.severity[severity]} cut off", severity)
     if pair.status == "settled" and pair.assigned == primary_path(pair):
         return text("on primary" if not is_moved(pair) else "failing back")
-    label, severity = {
-        "settled": (f"on {pair.assigned}", Severity.INFO),
-        "moving": ("moving", Severity.INFO),
-        "waiting": ("waits", Severity.WARNING),
-        "recommended": ("approve?", Severity.WARNING),
-        "held": (f"held on {pair.assigned}", Severity.INFO),
-    }.get(pair.status, (pair.status, Severity.UNKNOWN))
+    label = {
+        "settled": f"on {pair.assigned}",
+        "waiting": "waits",
+        "recommended": "approve?",
+        "held": f"held on {pair.assigned}",
+    }.get(pair.status, pair.status)
     cell = text(f"{symbols.severity[severity]} {label}", severity)
     return cell.append(f" {duration(pair.since_s + age)}")
 

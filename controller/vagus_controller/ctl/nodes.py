@@ -8,8 +8,8 @@ from urllib.parse import quote
 
 import typer
 
-from vagus_controller.ctl import tables
 from vagus_controller.ctl.client import ApiClient, CtlError, decode
+from vagus_controller.ctl.node_columns import print_nodes
 from vagus_controller.ctl.output import Json, show
 from vagus_controller.models.views import AddedView, JoiningView, LineView, NodeView
 
@@ -31,7 +31,7 @@ def _client(context: typer.Context) -> ApiClient:
 def nodes_list(context: typer.Context, json: Json = False) -> None:
     """List nodes with their state and load; add or remove a node."""
     if context.invoked_subcommand is None:
-        show(json, _client(context).request("GET", "/nodes"), tuple[NodeView, ...], tables.print_nodes)
+        show(json, _client(context).request("GET", "/nodes"), tuple[NodeView, ...], print_nodes)
 
 
 @nodes.command("add")

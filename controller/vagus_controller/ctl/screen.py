@@ -1,7 +1,7 @@
 """Draws the screen of `vagusctl watch`: the content of the fleet page, fitted to the terminal.
 
-This module does no I/O. It takes the picture, the terminal size and two clock values, and returns lines with the most
-urgent information first. The sections share the remaining space, and each shows a count of what did not fit.
+This module does no I/O. It takes the watch state, the terminal size and two clock values, and returns lines with the
+most urgent information first. The sections share the remaining space, and each shows a count of what did not fit.
 """
 
 from __future__ import annotations
@@ -15,11 +15,12 @@ from rich.text import Text
 
 from vagus_controller.ctl.link_lines import render_links
 from vagus_controller.ctl.node_lines import render_nodes
-from vagus_controller.ctl.symbols import GAP, Symbols, header_row, plural, rank
+from vagus_controller.ctl.ratings import current_system
+from vagus_controller.ctl.symbols import GAP, Symbols, header_row, plural
 from vagus_controller.ctl.tables import duration, format_time, text
 from vagus_controller.ctl.watch_state import HistoryEntry, WatchState
 from vagus_controller.models.hours import with_zone
-from vagus_controller.models.records import Severity
+from vagus_controller.models.records import Severity, rank
 from vagus_controller.models.views import EventEntry, FleetView, QuorumView
 
 # Seconds without a message before the data is marked as stale. The controller sends at least every 3 s.
@@ -38,7 +39,7 @@ _LINKS_STEP, _NODES_STEP, _ENTRIES_STEP = 2, 1, 1
 
 
 def draw(state: WatchState, width: int, height: int, now: float, at: float, symbols: Symbols) -> Text:
-    """Draw the whole screen. `now` is monotonic like the picture's times, and `at` is the Unix time to display."""
+    """Draw the whole screen. `now` is monotonic like the times in `state`, and `at` is the Unix time to display."""
     lines = [_title_line(state, width, now, at, symbols)]
     if state.connection_error:
         lines += [text(line, Severity.CRITICAL) for line in _wrap_lines(state.connection_error, width, _SUMMARY_LINES)]
@@ -180,7 +181,7 @@ def _describe_member(quorum: QuorumView, position: int, symbols: Symbols) -> tup
 
 def _slow_disk_warnings(fleet: FleetView) -> list[str]:
     """Return warnings for the etcd members that seem to be slowed by their disk."""
-    systems = {node.name: node.report.system for node in fleet.nodes if node.report is not None}
+    systems = {node.name: current_system(node) for node in fleet.nodes}
     warnings = []
     for member in fleet.quorum.members:
         system = systems.get(member.node)

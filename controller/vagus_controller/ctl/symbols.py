@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from rich.text import Text
 
 from vagus_controller.ctl.tables import text
-from vagus_controller.models.records import Severity
+from vagus_controller.models.records import Severity, rank, worst
 
 
 class Symbols(NamedTuple):
@@ -30,22 +30,7 @@ UNICODE_SYMBOLS: Final = Symbols(dict(zip(_SEVERITY_ORDER, "✓»!✗?", strict=
 # ASCII symbols, for terminals without Unicode support.
 ASCII_SYMBOLS: Final = Symbols(dict(zip(_SEVERITY_ORDER, "+>!X?", strict=True)), "T", "t", "s", "-")
 
-_RANK: Final = {
-    Severity.OK: 0,
-    Severity.INFO: 1,
-    Severity.UNKNOWN: 2,
-    Severity.WARNING: 3,
-    Severity.CRITICAL: 4,
-}
 GAP: Final = 2
-
-
-def rank(severity: Severity) -> int:
-    return _RANK[severity]
-
-
-def worst(severities: Iterable[Severity]) -> Severity:
-    return max(severities, key=rank, default=Severity.OK)
 
 
 def is_unhealthy(severity: Severity) -> bool:

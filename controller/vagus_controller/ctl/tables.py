@@ -15,6 +15,7 @@ from rich.text import Text
 
 from vagus_controller.ctl import grid
 from vagus_controller.ctl.grid import TableColumn
+from vagus_controller.ctl.ratings import is_stale, path_severity
 from vagus_controller.models import durations
 from vagus_controller.models.hours import with_zone
 from vagus_controller.models.records import (
@@ -38,8 +39,6 @@ from vagus_controller.models.views import (
     WhyView,
     WindowView,
 )
-from vagus_controller.views.severity import current_system, path_severity
-from vagus_protocol.metrics import SENSORS, Sensor
 
 _STYLES: Final = {
     Severity.OK: "green",
@@ -137,7 +136,7 @@ def print_status(console: Console, fleet: FleetView) -> None:
         console.print(text(message, Severity.WARNING))
     candidates: list[VerdictView] = [fleet.observer, fleet.quorum.verdict]
     for node in fleet.nodes:
-        candidates += node.verdicts
+        candidates += (node.liveness,) if is_stale(node) else node.verdicts
     candidates += [
         replace(path.verdict, severity=path_severity(pair, path)) for pair in fleet.pairs for path in pair.paths
     ]
@@ -175,48 +174,10 @@ def _reason_with_evidence(verdict: VerdictView) -> str:
     return "; ".join((verdict.reason, *verdict.evidence[:4]))
 
 
-def print_nodes(console: Console, views: Sequence[NodeView]) -> None:
-    sensors = [sensor for sensor in SENSORS if any(sensor.name in _readings(node) for node in views)]
-    columns = (
-        *(
-            TableColumn("node"),
-            TableColumn("site", 2),
-            TableColumn("state"),
-            TableColumn("heard", 1),
-            TableColumn("load"),
-        ),
-        *(TableColumn("memory", 3), TableColumn("disk", 4), TableColumn("temp", 5)),
-        *(TableColumn(sensor.name.replace("_", " "), 6) for sensor in sensors),
-        *(TableColumn("version", 7), TableColumn("note", wraps=True)),
-    )
-    table(console, columns, (_node_row(node, sensors) for node in views), "no node has reported yet")
-    print_relays(console, views)
+def print_nodes(console: Console, views: Sequence[NodeView]) -> None:  # TEMPORARY: for test_metrics_sensors.py
+    from vagus_controller.ctl import node_columns
 
-
-def _readings(node: NodeView) -> dict[str, float]:
-    system = current_system(node)
-    return system.sensors if system is not None else {}
-
-
-def _node_row(node: NodeView, sensors: Sequence[Sensor]) -> tuple[Text | str, ...]:
-    system = current_system(node)
-    load = memory = disk = temperature = ABSENT
-    if system is not None:
-        load = f"{system.load1:.1f}/{system.cores}"
-        if system.memory_bytes and system.memory_available_bytes is not None:
-            memory = percent(1 - system.memory_available_bytes / system.memory_bytes)
-        if system.disks:
-            disk = percent(max(item.used for item in system.disks))
-        if system.temperature_c is not None:
-            temperature = f"{system.temperature_c:.0f} °C"
-    notes = [verdict.reason for verdict in node.verdicts if verdict.severity is not Severity.OK]
-    notes += [f"drift: {item}" for item in node.drift]
-    return (
-        *(node.name, node.site, text(node.liveness.state, node.liveness.severity), duration(node.report_age_s)),
-        *(text(load, node.load.severity), memory, disk, temperature),
-        *(ABSENT if (value := _readings(node).get(item.name)) is None else item.show(value) for item in sensors),
-        *(node.version, "; ".join(notes)),
-    )
+    node_columns.print_nodes(console, views)
 
 
 def print_links(console: Console, pairs: Sequence[PairView], *, skip_urgent: bool = False) -> None:

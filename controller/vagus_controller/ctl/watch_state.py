@@ -37,7 +37,7 @@ class WatchState(Struct, frozen=True, kw_only=True):
 
 
 def apply_message(state: WatchState, message: FleetView | FleetChange | HistoryEntry | None, now: float) -> WatchState:
-    """Return the picture with one stream message applied. None only shows that the controller is alive."""
+    """Return the state with one stream message applied. None only shows that the controller is alive."""
     state = replace(state, last_message_at=now, connection_error="")
     match message:
         case FleetView():

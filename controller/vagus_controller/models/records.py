@@ -6,6 +6,7 @@ is a Unix timestamp, used only for display.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from enum import StrEnum
 from typing import Final, Literal
 
@@ -33,6 +34,18 @@ class Severity(StrEnum):
     WARNING = "warning"
     CRITICAL = "critical"
     UNKNOWN = "unknown"
+
+
+# The severities from least to most serious.
+SEVERITY_ORDER: Final = (Severity.OK, Severity.INFO, Severity.UNKNOWN, Severity.WARNING, Severity.CRITICAL)
+
+
+def rank(severity: Severity) -> int:
+    return SEVERITY_ORDER.index(severity)
+
+
+def worst(severities: Iterable[Severity]) -> Severity:
+    return max(severities, key=rank, default=Severity.OK)
 
 
 class LastDrill(View, frozen=True, kw_only=True):

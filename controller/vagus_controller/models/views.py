@@ -88,6 +88,19 @@ class NodeView(View, frozen=True, kw_only=True):
     # The verdict on the node's disk, voltage and temperature, or None if it reports none of these.
     machine: VerdictView | None = None
     relaying: tuple[RelayView, ...] = ()
+    # The node's worst problem, including the faults attributed to it, and that problem in a word or two. A controller
+    # before release 0.4 sends neither these nor the fields that follow.
+    severity: Severity | None = None
+    label: str = ""
+    # Whether the node has stopped, is down or has long been silent. If so, `report`, `load` and `machine` describe its
+    # last known state and must not be shown as current.
+    stale: bool = False
+    # Whether the temperature, the memory use and a disk's use are too high by this node's thresholds. False if `stale`.
+    hot: bool = False
+    low_memory: bool = False
+    full_disk: bool = False
+    # The temperature threshold that applies to this node, or None if it reports no temperature.
+    temperature_limit_c: float | None = None
     # This field must stay last, because api/snapshot_cache.py patches it at the end of the encoded JSON.
     drawn_s: float = 0.0
 
@@ -148,6 +161,8 @@ class LinkEnd(View, frozen=True, kw_only=True):
 
     node: str
     link: Link | None
+    # The severity of the link's state at this end, rated like `PathView.severity`.
+    severity: Severity | None = None
 
 
 class PathView(View, frozen=True, kw_only=True):
@@ -172,6 +187,9 @@ class PathView(View, frozen=True, kw_only=True):
     relayed_by: str = ""
     # Whether some or all of the pair's traffic would be lost on this path.
     unusable: bool = False
+    # The severity for the pair's traffic. Unlike the verdict's, it is only a warning for a dead path that the pair can
+    # do without. None from a controller before release 0.4.
+    severity: Severity | None = None
 
 
 class MoveWarning(View, frozen=True, kw_only=True):
@@ -202,6 +220,12 @@ class PairView(View, frozen=True, kw_only=True):
     drill: LastDrill | None = None
     # The traffic that a drill, switchover or failback of this pair would interrupt.
     move_warnings: tuple[MoveWarning, ...] = ()
+    # Whether the pair's traffic uses a dead path, or all of its paths are dead.
+    cut_off: bool = False
+    # `status_severity` rates where the traffic is and whether it can move, and `severity` includes the paths as well.
+    # Both are None from a controller before release 0.4.
+    severity: Severity | None = None
+    status_severity: Severity | None = None
     drawn_s: float = 0.0
 
 

@@ -1,8 +1,8 @@
-"""Decides which changes of the fleet's state are worth sending to subscribers, who all share one stream.
+"""Decides which changes of the fleet's state to send to subscribers, who all share one stream.
 
 Each view is compared with the version that was last sent, so many small changes cannot add up unnoticed. A change of
-state, path or proof is sent at the next poll. A change of measurements or wording is sent only if a user would notice
-it, and no sooner than `_MIN_INTERVAL_S` after the previous update.
+state, severity, path or proof is sent at the next poll. A change of measurements or wording is sent only if a user
+would notice it, and no sooner than `_MIN_INTERVAL_S` after the previous update.
 
 Building views costs more than comparing them, so each poll builds a bounded number: those marked as changed, those that
 are unhealthy, and a rotating share that covers all the rest within `_ROUND_S`. A small fleet is checked completely on
@@ -78,10 +78,13 @@ class Deltas:
         names, pairs, self._change_cursor = snapshot.changed_since(self._change_cursor)
         name_batch, self._next_node = _next_batch(snapshot.names, self._next_node, share)
         pair_batch, self._next_pair = _next_batch(snapshot.pairs, self._next_pair, share)
+        head = snapshot.head
+        # A fault can change a node's severity although nothing about the node itself has changed.
+        affected = (name for fault in head.faults for name in fault.nodes if name in self._nodes)
         # Nodes and pairs beyond the `_MAX_PER_POLL` limit are picked up later by the rotating check.
-        nodes = dict.fromkeys((*islice((*names, *self._unhealthy_nodes), _MAX_PER_POLL), *name_batch))
+        nodes = dict.fromkeys((*islice((*names, *self._unhealthy_nodes, *affected), _MAX_PER_POLL), *name_batch))
         links = dict.fromkeys((*islice((*pairs, *self._unhealthy_pairs), _MAX_PER_POLL), *pair_batch))
-        return self._compare(snapshot, snapshot.head, nodes, links, gone, now)
+        return self._compare(snapshot, head, nodes, links, gone, now)
 
     def backfill(self, snapshot: Snapshot, now: float, limit: int) -> FleetChange | None:
         """Return an update with the head and up to `limit` nodes and `limit` pairs that were never sent.
@@ -190,13 +193,15 @@ def _can_skip_pair(sent: _SentPair, view: PairView, elapsed_s: float) -> bool:
 
 
 def _is_node_healthy(view: NodeView) -> bool:
-    return not view.drift and all(each.severity is Severity.OK for each in view.verdicts)
+    return view.severity is Severity.OK
 
 
 def _node_state_changed(sent: NodeView, view: NodeView) -> bool:
     return (
         [(each.state, each.severity) for each in sent.verdicts]
         != [(each.state, each.severity) for each in view.verdicts]
+        or (sent.severity, sent.label, sent.stale) != (view.severity, view.label, view.stale)
+        or (sent.hot, sent.low_memory, sent.full_disk) != (view.hot, view.low_memory, view.full_disk)
         or sent.online != view.online
         or sent.drift != view.drift
         or [each.pairs for each in sent.relaying] != [each.pairs for each in view.relaying]
@@ -209,6 +214,7 @@ def _same_node_details(sent: NodeView, view: NodeView) -> bool:
     return (
         _same_report(sent.report, view.report)
         and sent.relaying == view.relaying
+        and sent.temperature_limit_c == view.temperature_limit_c
         and [each.reason for each in sent.verdicts] == [each.reason for each in view.verdicts]
         and (sent.epoch, sent.generation, sent.version, sent.site)
         == (view.epoch, view.generation, view.version, view.site)
@@ -228,6 +234,7 @@ def _is_pair_healthy(view: PairView) -> bool:
 def _pair_state_changed(sent: PairView, view: PairView, elapsed_s: float) -> bool:
     return (
         sent.status != view.status
+        or (sent.severity, sent.status_severity, sent.cut_off) != (view.severity, view.status_severity, view.cut_off)
         or sent.assigned != view.assigned
         or sent.observed != view.observed
         or sent.origin != view.origin
@@ -243,6 +250,7 @@ def _path_state_changed(sent: PathView, path: PathView) -> bool:
     return (
         sent.verdict.state != path.verdict.state
         or sent.verdict.severity != path.verdict.severity
+        or (sent.severity, sent.unusable) != (path.severity, path.unusable)
         or sent.proven != path.proven
         or sent.path != path.path
         or (sent.transport, sent.relayed_by) != (path.transport, path.relayed_by)

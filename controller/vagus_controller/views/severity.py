@@ -1,4 +1,4 @@
-"""How serious the state of a pair or a node is for the fleet's traffic.
+"""Rates nodes and pairs. The API sends the results, so that the web page and vagusctl show the same severities.
 
 A link's verdict describes that link alone, so a dead link is always critical. For the operator, critical means that
 traffic is lost: a dead path that carries none is a warning.
@@ -6,31 +6,125 @@ traffic is lost: a dead path that carries none is a warning.
 
 from __future__ import annotations
 
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Final
 
-from vagus_controller.models.records import Severity
-from vagus_controller.models.views import NodeView, PairView, PathView
-from vagus_protocol.messages import System
+from msgspec.structs import replace
 
-_GONE: Final = ("node down", "offline")
+from vagus_controller.core.detect.liveness.facts import LivenessState
+from vagus_controller.models.records import Severity, rank, worst
+from vagus_controller.models.views import FaultView, LinkEnd, NodeView, PairView, PathView
+from vagus_protocol.messages import LinkState
+
+_GONE: Final = (LivenessState.DOWN, LivenessState.OFFLINE)
 _HOT: Final = ("high-temperature", "thermal-throttling")
+# The kinds of verdicts and faults that are based on a node's figures, and so are out of date when the figures are.
+_BASED_ON_FIGURES: Final = ("load", "machine")
+_END_SEVERITY: Final = {
+    LinkState.UP: Severity.OK,
+    LinkState.DEGRADED: Severity.WARNING,
+    LinkState.SUSPECT: Severity.WARNING,
+}
+_STATUS_SEVERITY: Final = {
+    "moving": Severity.INFO,
+    "held": Severity.INFO,
+    "waiting": Severity.WARNING,
+    "recommended": Severity.WARNING,
+}
 
 
-def is_cut_off(pair: PairView) -> bool:
-    """Return whether the pair's traffic uses a dead path, or all of its paths are dead."""
+# --- pairs -----------------------------------------------------------------------------------------------------------
+
+
+def rate_pair(pair: PairView) -> PairView:
+    """Return the pair with `cut_off` and the severities of the pair, its paths and their ends filled in."""
     dead = [path.path for path in pair.paths if path.unusable]
-    return any(path in pair.observed for path in dead) or 0 < len(dead) == len(pair.paths)
+    cut_off = any(path in pair.observed for path in dead) or 0 < len(dead) == len(pair.paths)
+    primary = pair.paths[0].path if pair.paths else ""
+    if cut_off:
+        status = Severity.CRITICAL
+    elif pair.status != "settled":
+        status = _STATUS_SEVERITY.get(pair.status, Severity.UNKNOWN)
+    elif pair.assigned == primary:
+        status = Severity.OK
+    else:
+        status = Severity.WARNING if dead else Severity.INFO
+    on_primary = pair.observed == (primary, primary)
+    severities = [_path_severity(path, cut_off=cut_off) for path in pair.paths]
+    return replace(
+        pair,
+        paths=tuple(
+            replace(path, severity=severity, ends=tuple(_rate_end(end, cut_off=cut_off) for end in path.ends))
+            for path, severity in zip(pair.paths, severities, strict=True)
+        ),
+        severity=worst((*severities, status, Severity.OK if on_primary else Severity.INFO)),
+        status_severity=status,
+        cut_off=cut_off,
+    )
 
 
-def path_severity(pair: PairView, path: PathView) -> Severity:
-    return Severity.WARNING if path.unusable and not is_cut_off(pair) else path.verdict.severity
+def _path_severity(path: PathView, *, cut_off: bool) -> Severity:
+    return Severity.WARNING if path.unusable and not cut_off else path.verdict.severity
 
 
-def current_system(node: NodeView) -> System | None:
-    """Return the node's machine figures, or None if the node is gone and its last figures are out of date."""
-    return None if node.report is None or node.liveness.state in _GONE else node.report.system
+def _rate_end(end: LinkEnd, *, cut_off: bool) -> LinkEnd:
+    if end.link is None:
+        return replace(end, severity=Severity.UNKNOWN)
+    if end.link.state is LinkState.DOWN:
+        return replace(end, severity=Severity.CRITICAL if cut_off else Severity.WARNING)
+    return replace(end, severity=_END_SEVERITY.get(end.link.state, Severity.UNKNOWN))
 
 
-def is_hot(node: NodeView) -> bool:
-    """Return whether the controller has found the node too hot, by the thresholds that apply to it."""
-    return node.machine is not None and node.machine.state in _HOT
+# --- nodes -----------------------------------------------------------------------------------------------------------
+
+
+def faults_by_node(faults: Iterable[FaultView]) -> dict[str, list[FaultView]]:
+    """Return the faults that are attributed to each node, in their original order."""
+    by_node: dict[str, list[FaultView]] = {}
+    for fault in faults:
+        for name in fault.nodes:
+            by_node.setdefault(name, []).append(fault)
+    return by_node
+
+
+def rate_node(
+    node: NodeView, faults: Sequence[FaultView], problems: Collection[str], *, silent: bool, blind: bool
+) -> NodeView:
+    """Return the node with its severity, its label and the flags about its figures filled in.
+
+    `faults` are the faults attributed to the node. `problems` are all findings of the machine detector, of which the
+    verdict's state names only the first. `silent` is whether the node's last report is older than its silence timeout,
+    and `blind` whether the controller has lost contact with the fleet.
+    """
+    stale = node.report is not None and (silent or node.liveness.state in _GONE)
+    current = () if stale or node.machine is None else (node.machine.state, *problems)
+    if blind:
+        severity, label = Severity.UNKNOWN, "Unknown"
+    else:
+        candidates = _node_problems(node, faults, stale=stale)
+        severity, label = max(candidates, key=lambda each: rank(each[0]), default=(Severity.OK, "Up"))
+    return replace(
+        node,
+        severity=severity,
+        label=label,
+        stale=stale,
+        hot=any(problem in _HOT for problem in current),
+        low_memory="low-memory" in current,
+        full_disk="full-disk" in current,
+    )
+
+
+def _node_problems(node: NodeView, faults: Sequence[FaultView], *, stale: bool) -> Iterator[tuple[Severity, str]]:
+    """Yield the severity and label of each problem of a node. Among equally severe problems, the first is shown."""
+    outdated = _BASED_ON_FIGURES if stale else ()
+    faults = [fault for fault in faults if fault.kind not in outdated]
+    for fault in faults:
+        yield fault.severity, fault.label or "Incident"
+    # Include verdicts that are too minor or too recent to have become a fault.
+    for verdict in node.verdicts:
+        explained = bool(faults) and verdict.severity is Severity.UNKNOWN
+        if verdict.severity is not Severity.OK and not explained and verdict.kind not in outdated:
+            state = verdict.state.replace("-", " ")
+            yield verdict.severity, f"Load {state}" if verdict is node.load else state[:1].upper() + state[1:]
+    if node.drift and not stale:
+        yield Severity.WARNING, "Drift"

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import cached_property
 
 from msgspec.structs import replace
 
 from vagus_controller.core.detect.link.status import UNUSABLE
+from vagus_controller.core.detect.machine.detector import _DEFAULT_LIMIT_C  # TEMPORARY
 from vagus_controller.core.detect.quorum.detector import QuorumDetector
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.engine import Engine
@@ -19,6 +21,7 @@ from vagus_controller.core.fleet.unprotected_text import describe
 from vagus_controller.models.records import IncidentBrief, Severity
 from vagus_controller.models.views import (
     AgentView,
+    FaultView,
     FleetView,
     LinkEnd,
     MemberView,
@@ -35,6 +38,8 @@ from vagus_controller.models.views import (
     WindowView,
 )
 from vagus_controller.views.faults import find_faults, headline
+from vagus_controller.views.severity import faults_by_node, rate_node, rate_pair
+from vagus_protocol.messages import System
 
 
 class EngineSnapshot:
@@ -61,11 +66,18 @@ class EngineSnapshot:
         self.names: Sequence[str] = sorted(engine.fleet.nodes)
         self.pairs: Sequence[Pair] = engine.fleet.pairs()
 
+    @cached_property
+    def _faults(self) -> tuple[FaultView, ...]:
+        return find_faults(self._engine, self._now, self._at, self._incidents)
+
+    @cached_property
+    def _faults_by_node(self) -> dict[str, list[FaultView]]:
+        return faults_by_node(self._faults)
+
     @property
     def head(self) -> FleetView:
         engine, now = self._engine, self._now
-        current_faults = find_faults(engine, now, self._at, self._incidents)
-        text, severity = headline(engine, current_faults)
+        text, severity = headline(engine, self._faults)
         return FleetView(
             fleet=engine.config.fleet,
             controller=engine.config.name,
@@ -84,7 +96,7 @@ class EngineSnapshot:
             quorum=quorum_view(engine.quorum, engine.quorum_verdict, engine.fleet, now),
             pauses=tuple(pause.view(now) for pause in engine.pauses.active),
             incidents=self._incidents,
-            faults=current_faults,
+            faults=self._faults,
             leads=engine.leadership.leads,
             standing=engine.leadership.reason,
             windows=tuple(
@@ -94,10 +106,18 @@ class EngineSnapshot:
         )
 
     def node(self, name: str) -> NodeView:
-        return _node_view(self._engine, name, self._now)
+        engine = self._engine
+        view, machine = _node_view(engine, name, self._now), engine.machines.verdicts.get(name)
+        return rate_node(
+            view,
+            self._faults_by_node.get(name, ()),
+            machine.facts.problems if machine is not None else (),
+            silent=(view.report_age_s or 0.0) > engine.fleet.silent_after(engine.fleet.nodes[name]),
+            blind=engine.observer.state == "blind",
+        )
 
     def pair(self, pair: Pair) -> PairView:
-        return _pair_view(self._engine, pair, self._now)
+        return rate_pair(_pair_view(self._engine, pair, self._now))
 
     def full_view(self) -> FleetView:
         return replace(self.head, nodes=tuple(map(self.node, self.names)), pairs=tuple(map(self.pair, self.pairs)))
@@ -159,6 +179,7 @@ def _node_view(engine: Engine, name: str, now: float) -> NodeView:
         kind="load", subject=name, state="unknown", severity=Severity.UNKNOWN, reason="no report yet", since_s=0.0
     )
     load = engine.load.verdicts.get(name)
+    system = report.system if report is not None else None
     liveness, machine = engine.liveness.verdicts.get(name), engine.machines.verdicts.get(name)
     return NodeView(
         name=name,
@@ -180,7 +201,16 @@ def _node_view(engine: Engine, name: str, now: float) -> NodeView:
         drift=observed.drift if observed is not None else (),
         report=report,
         relaying=_relaying(engine, name, now),
+        temperature_limit_c=_temperature_limit(engine, name, system)
+        if system is not None and system.temperature_c is not None
+        else None,
     )
+
+
+def _temperature_limit(engine: Engine, name: str, system: System) -> float:
+    # TEMPORARY: becomes `MachineDetector.temperature_limit`.
+    limits = engine._thresholds.for_node(name)
+    return limits.get("temperature_c", system.temperature_limit_c or _DEFAULT_LIMIT_C)
 
 
 def _relaying(engine: Engine, name: str, now: float) -> tuple[RelayView, ...]:

@@ -5,7 +5,7 @@ import { since } from './ages.js';
 import { h, icon, redraw, replaceChildren } from './dom.js';
 import { covers } from './faults.js';
 import { ABSENT, closed, duration, known, plural, rank, sentence, share, worst } from './format.js';
-import { figures, matches, mood, moved, needsAttention, pairUrl, pathSeverity, pathShape, pathState, senders, standing } from './pairs.js';
+import { figures, matches, moved, needsAttention, pairUrl, pathShape, pathState, senders, standing } from './pairs.js';
 import { transport, transportLines } from './transports.js';
 
 // Above this many pairs only those that need attention are listed, below a matrix.
@@ -39,7 +39,7 @@ export function drawLinks(place, fleet, ui) {
   const two = ui.sites ?? (ui.filter ? null : onlySite(cells));
   const inner = !many || !two ? [] : ui.sites ? wanted : fleet.pairs;
   redraw(place('links-nodes'), [String(ui.sites), ...inner.map(seen)], () => [inner.length > 0 && nodeMatrix(inner, two), ui.sites && chosen(ui.sites)]);
-  if (many) wanted.sort((a, b) => rank(mood(b)) - rank(mood(a)));
+  if (many) wanted.sort((a, b) => rank(b.severity) - rank(a.severity));
   const shown = many ? wanted.slice(0, MOST_ROWS) : wanted;
   const left = wanted.length - shown.length;
   redraw(place('links-pairs'), [many, ui.filter, left, folded.length, ...shown], () => [
@@ -88,7 +88,7 @@ function counted(pairs, shown) {
   let away = 0;
   for (const pair of pairs) {
     // What is moved is no better than "info".
-    const place = rank(mood(pair));
+    const place = rank(pair.severity);
     if (place > 1) troubled += 1;
     if (place > 0 && moved(pair)) away += 1;
   }
@@ -128,7 +128,7 @@ function pairRow(pair, paths) {
 function pathCell(pair, path, name) {
   if (!path) return h('td', { role: 'cell', 'data-label': name }, h('span.muted', {}, 'none'));
   const { rtt, loss } = figures(path);
-  const severity = pathSeverity(pair, path);
+  const severity = path.severity;
   const carriers = senders(pair, path.path);
   const carries = carriers.length > 0;
   const facts = [duration(rtt), loss > 0 ? `${share(loss)} loss` : ABSENT, transport(path)];
@@ -167,7 +167,7 @@ function siteCells(pairs) {
     const key = sitesOf(pair);
     let cell = cells.get(key);
     if (!cell) cells.set(key, (cell = { worst: 'ok', troubled: 0, total: 0 }));
-    const severity = mood(pair);
+    const severity = pair.severity;
     cell.total += 1;
     if (severity === 'ok') continue;
     cell.troubled += 1;
@@ -240,7 +240,7 @@ const seals = new WeakMap();
 function seen(pair) {
   let found = seals.get(pair);
   if (found === undefined) {
-    found = [pair.name, pair.observed, mood(pair), ...pair.paths.map((path) => [path.path, path.verdict.state, path.verdict.severity, transport(path)])].join(' ');
+    found = [pair.name, pair.observed, pair.severity, ...pair.paths.map((path) => [path.path, path.verdict.state, path.verdict.severity, path.severity, transport(path)])].join(' ');
     seals.set(pair, found);
   }
   return found;
@@ -282,8 +282,8 @@ function pairLink(pair) {
   const states = pair.paths.map((path) => `${path.path} ${path.verdict.state}${path.transport ? `, ${transport(path)}` : ''}${senders(pair, path.path).length ? ', traffic' : ''}`);
   const label = `${pair.nodes.join(' ↔ ')}: ${states.join('; ')}`;
   return h(
-    `a.cell.${mood(pair)}`,
+    `a.cell.${pair.severity}`,
     { href: pairUrl(pair), 'aria-label': label, title: label },
-    pair.paths.map((path) => h('span.glyph', { 'data-carries': senders(pair, path.path).length ? 'yes' : 'no' }, icon(pathShape(path), pathSeverity(pair, path), 12))),
+    pair.paths.map((path) => h('span.glyph', { 'data-carries': senders(pair, path.path).length ? 'yes' : 'no' }, icon(pathShape(path), path.severity, 12))),
   );
 }

@@ -27,6 +27,8 @@ export function machineBody(node) {
   const told = node.report?.system;
   const unwritten = node.report?.unwritten;
   if (!told) return [none('The agent has not reported on the machine yet.')];
+  if (node.stale) return [none('No current figures: the node is not reporting. The charts show the last ones.')];
+  const fullest = Math.max(...(told.disks ?? []).map((disk) => disk.used));
   const kinds = [['cores', told.psi_cpu], ['disks', told.psi_io], ['memory', told.psi_memory]];
   const used = told.memory_bytes && told.memory_available_bytes != null ? 1 - told.memory_available_bytes / told.memory_bytes : null;
   const states = [['programs', told.cpu_user], ['kernel', told.cpu_system], ['disk awaited', told.cpu_iowait], ['stolen', told.cpu_steal]];
@@ -39,7 +41,7 @@ export function machineBody(node) {
       fact('Load, 1 / 5 / 15 min', `${number(told.load1, 2)} / ${number(told.load5, 2)} / ${number(told.load15, 2)}`),
       fact('CPU', states.some(([, value]) => value != null) ? states.map(([name, value]) => `${name} ${share(value)}`).join(', ') : 'not reported'),
       fact('Pressure (PSI)', pressures.length ? pressures.map(([name, psi]) => `${name} ${share(psi.some)}`).join(', ') : 'not reported: this kernel measures no pressure'),
-      fact('Temperature', told.temperature_c == null ? 'not reported: no sensor' : celsius(told.temperature_c)),
+      fact('Temperature', told.temperature_c == null ? 'not reported: no sensor' : node.hot ? h('span.text-warning', {}, celsius(told.temperature_c)) : celsius(told.temperature_c)),
       SENSORS.filter(({ name }) => told.sensors?.[name] != null).map((sensor) => fact(sensor.title, reading(sensor, told.sensors[sensor.name]))),
       fact('Power and throttling', power(told.throttling)),
     ),
@@ -47,9 +49,9 @@ export function machineBody(node) {
     h(
       'dl.of',
       {},
-      used === null ? [h('dt', {}, 'memory'), h('span'), h('dd', {}, ABSENT)] : level('memory', used, `${share(used)} of ${bytes(told.memory_bytes)}`, used >= 0.95 ? 'warning' : 'ok'),
+      used === null ? [h('dt', {}, 'memory'), h('span'), h('dd', {}, ABSENT)] : level('memory', used, `${share(used)} of ${bytes(told.memory_bytes)}`, node.low_memory ? 'warning' : 'ok'),
       told.swap_bytes ? level('swap', (told.swap_used_bytes ?? 0) / told.swap_bytes, `${bytes(told.swap_used_bytes)} of ${bytes(told.swap_bytes)}`) : null,
-      (told.disks ?? []).map((disk) => level(disk.mount, disk.used, `${share(disk.used)}, ${bytes(disk.free_bytes)} free`, disk.used >= 0.9 ? 'warning' : 'ok')),
+      (told.disks ?? []).map((disk) => level(disk.mount, disk.used, `${share(disk.used)}, ${bytes(disk.free_bytes)} free`, node.full_disk && disk.used === fullest ? 'warning' : 'ok')),
       (told.unread ?? []).map((one) => [h('dt', { title: one.what }, one.what), h('span'), h('dd.text-warning', {}, missing(one))]),
       unwritten && [h('dt', { title: unwritten.what }, unwritten.what), h('span'), h('dd.text-warning', {}, `not writable for ${duration(unwritten.since_s ?? 0)}`)],
     ),

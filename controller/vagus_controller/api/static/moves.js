@@ -6,7 +6,7 @@ import { h, icon } from './dom.js';
 import { isGone } from './faults.js';
 import { closed, sentence } from './format.js';
 import { moveWarnings } from './movewarnings.js';
-import { blocker, dark, home, pairUrl } from './pairs.js';
+import { blocker, home, pairUrl } from './pairs.js';
 import { covering } from './pauses.js';
 import { named, store } from './store.js';
 import { toast } from './toast.js';
@@ -31,14 +31,14 @@ export function blockedList(fleet) {
   const held = [...fleet.pauses, ...(fleet.windows ?? [])];
   const paused = (pair) => pair.nodes.some((name) => covering(held, named(fleet.nodes, name) ?? { name }).length > 0);
   const waits = ({ status }) => status === 'recommended' || status === 'waiting';
-  const blocked = fleet.pairs.filter((pair) => waits(pair) && (dark(pair) || !paused(pair)) && !pair.nodes.some((name) => isGone(named(fleet.nodes, name)))).sort((a, b) => dark(b) - dark(a));
+  const blocked = fleet.pairs.filter((pair) => waits(pair) && (pair.cut_off || !paused(pair)) && !pair.nodes.some((name) => isGone(named(fleet.nodes, name)))).sort((a, b) => b.cut_off - a.cut_off);
   // Many share a cause, which the headline has; the Failover page lists them.
   if (!blocked.length || blocked.length > MOST_BLOCKED) return null;
   return h(
     'ul.pauses',
     { 'data-key': 'blocked' },
     blocked.map((pair) => {
-      const severity = dark(pair) ? 'critical' : 'warning';
+      const severity = pair.status_severity;
       return h(
         'li',
         { 'data-key': pair.name },

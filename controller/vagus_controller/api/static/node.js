@@ -5,7 +5,7 @@ import { agentBody, machineBody, overlayBody, servicesBody } from './machine.js'
 import { since } from './ages.js';
 import * as api from './api.js';
 import { h, icon, replaceChildren } from './dom.js';
-import { covers, nodeMark } from './faults.js';
+import { covers } from './faults.js';
 import { closed, duration, known, plural, text, worst } from './format.js';
 import { link } from './headline.js';
 import { timeline } from './history.js';
@@ -14,7 +14,7 @@ import { notes } from './nodes.js';
 import { NodeCharts } from './nodecharts.js';
 import { linksBody } from './nodelinks.js';
 import { OverTime, beside, ofNode } from './overtime.js';
-import { dark, moved, needsAttention } from './pairs.js';
+import { moved, needsAttention } from './pairs.js';
 import { covering, heldList, onPauseClick, pauseButton } from './pauses.js';
 import { MOODS, page, subject } from './shell.js';
 import { drawSoon, listen, named, store } from './store.js';
@@ -108,7 +108,7 @@ function standing(fleet, node, pairs) {
     (fault) => !own.includes(fault) && (fault.kind === 'controller' || (member && fault.kind === 'quorum') || pairs.some((pair) => needsAttention(pair) && covers(fault, pair, sites(pair)))),
   );
   // A fault that is blamed on another node is that node's mark, not this one's.
-  const severity = worst([nodeMark(fleet, node).severity, ...related.filter((fault) => fault.kind === 'link' && !fault.nodes.length).map((fault) => known(fault.severity))]);
+  const severity = worst([node.severity, ...related.filter((fault) => fault.kind === 'link' && !fault.nodes.length).map((fault) => known(fault.severity))]);
   const advised = [...own, ...related].filter(({ advice }) => advice).slice(0, 3);
   // Advice quotes the verdict of a fault's first node.
   const quoted = advised.filter(({ nodes, kind }) => nodes[0] === name && kind !== 'liveness').map(({ kind }) => kind);
@@ -123,10 +123,10 @@ function standing(fleet, node, pairs) {
 function inWords(node, pairs) {
   const away = pairs.filter(moved).length;
   const parts = node.liveness.state === 'fresh' ? [] : [node.liveness.state.replaceAll('-', ' ')];
-  if (known(node.load.severity) !== 'ok' && node.report) parts.push(`load ${node.load.state}`);
-  if (node.machine) parts.push(node.machine.state.replaceAll('-', ' '));
+  if (known(node.load.severity) !== 'ok' && node.report && !node.stale) parts.push(`load ${node.load.state}`);
+  if (node.machine && !node.stale) parts.push(node.machine.state.replaceAll('-', ' '));
   if (!parts.length && !away) parts.push('the agent is reporting');
-  const lost = pairs.filter(dark).length;
+  const lost = pairs.filter((pair) => pair.cut_off).length;
   if (lost) parts.push(`traffic to ${lost} of ${plural(pairs.length, 'peer')} is down`);
   else if (pairs.length) parts.push(away ? `traffic to ${away} of ${plural(pairs.length, 'peer')} is on backup` : `traffic to ${pairs.length === 1 ? 'its peer' : `all ${pairs.length} peers`} is on primary`);
   else parts.push('it has no peers');
@@ -140,7 +140,7 @@ function who(node) {
     fact('Site', text(node.site)),
     fact('Service addresses', node.addresses.length ? node.addresses.join(', ') : 'not reported yet'),
     fact('Agent', text(node.version)),
-    fact('Uptime', since(report?.system?.uptime_s, node.heard)),
+    fact('Uptime', since(node.stale ? null : report?.system?.uptime_s, node.heard)),
     fact('Boot', h('code', { title: agent?.boot_id || null }, agent?.boot_id ? agent.boot_id.slice(0, 8) : '—')),
     fact('Last report', node.report_age_s === null ? 'none yet' : since(node.report_age_s, node.heard, 'ago')),
     fact('Broker', text(node.broker)),

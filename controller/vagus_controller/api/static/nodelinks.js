@@ -3,7 +3,7 @@
 import { h, icon } from './dom.js';
 import { ABSENT, closed, duration, rank, sentence, share, text } from './format.js';
 import { nodeUrl } from './nodes.js';
-import { endSeverity, home, mood, pairUrl, roundTrip, standing } from './pairs.js';
+import { home, pairUrl, roundTrip, standing } from './pairs.js';
 import { transport } from './transports.js';
 
 const MOST_ROWS = 20;
@@ -13,7 +13,7 @@ const COLUMNS = ['Peer', 'Actual path', 'Assigned path', 'Paths, as this node se
 export function linksBody(node, pairs, agent) {
   if (!pairs.length) return [h('p.empty', {}, 'This node has no peers.')];
   if (pairs.length <= MOST_ROWS) return [table(node, pairs, agent)];
-  const sorted = [...pairs].sort((a, b) => rank(mood(b)) - rank(mood(a)));
+  const sorted = [...pairs].sort((a, b) => rank(b.severity) - rank(a.severity));
   const rest = sorted.slice(MOST_ROWS);
   return [table(node, sorted.slice(0, MOST_ROWS), agent), h('details.rest', { 'data-key': 'rest' }, h('summary', {}, `${rest.length} more`), table(node, rest, agent))];
 }
@@ -47,8 +47,7 @@ function row(node, pair, agent) {
 }
 
 function pathLine(pair, path, end) {
-  const { link } = path.ends[end];
-  const severity = endSeverity(pair, link);
+  const { link, severity } = path.ends[end];
   const facts = link ? [roundTrip(link) != null && duration(link.rtt_s), `loss ${share(link.loss_10s)}`, (link.transport || link.relay) && transport(link)].filter(Boolean).join(', ') : 'no report';
   return h(
     'li',

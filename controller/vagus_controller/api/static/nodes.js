@@ -2,7 +2,6 @@
 
 import { since } from './ages.js';
 import { h, icon } from './dom.js';
-import { isGone, nodeMark } from './faults.js';
 import { ABSENT, bytes, celsius, closed, known, number, rank, sentence, share, text } from './format.js';
 import { matches } from './pairs.js';
 import { store } from './store.js';
@@ -13,15 +12,13 @@ const FEW_NODES = 20;
 
 export const nodeUrl = (name) => `/nodes/${encodeURIComponent(name)}`;
 
-// The figures of a node that is gone are old.
-const system = (node) => (isGone(node) ? null : node.report?.system ?? null);
+const system = (node) => (node.stale ? null : node.report?.system ?? null);
 const perCore = (node) => (system(node) ? system(node).load1 / system(node).cores : null);
-const mark = (node) => nodeMark(store.fleet, node);
 
 const COLUMNS = [
   { title: 'Node', value: (node) => node.name, cell: named },
   { title: 'Site', value: (node) => node.site || null, cell: (node) => h('span.muted', {}, text(node.site)) },
-  { title: 'State', value: (node) => -rank(mark(node).severity), cell: state },
+  { title: 'State', value: (node) => -rank(node.severity), cell: state },
   { title: 'Load per core', value: perCore, first: 'desc', cell: load },
   { title: 'Memory', value: (node) => memoryUsed(system(node)), first: 'desc', cell: memory },
   { title: 'Disk', value: (node) => fullest(system(node))?.used ?? null, first: 'desc', cell: disk },
@@ -69,11 +66,11 @@ export class Nodes {
   draw(fleet, filter) {
     const found = fleet.nodes.filter((node) => matches(filter, node.name, node.site));
     const places = placesOf(fleet.nodes);
-    const ranks = new Map(found.map((node) => [node, fleet.nodes.length > FEW_NODES ? rank(mark(node).severity) : 0]));
+    const ranks = new Map(found.map((node) => [node, fleet.nodes.length > FEW_NODES ? rank(node.severity) : 0]));
     found.sort((a, b) => ranks.get(b) - ranks.get(a) || places.get(a.name) - places.get(b.name));
     this.#table.none = filter && fleet.nodes.length ? 'No node or site matches the filter.' : 'No node has reported yet.';
     this.#table.show(found);
-    const marks = JSON.stringify([fleet.observer.state, fleet.quorum.leader, fleet.quorum.members.map(({ node }) => node), fleet.faults.map(({ severity, label, nodes }) => [severity, label, nodes])]);
+    const marks = JSON.stringify([fleet.quorum.leader, fleet.quorum.members.map(({ node }) => node)]);
     if (marks !== this.#marks) this.#table.again();
     this.#marks = marks;
   }
@@ -106,7 +103,7 @@ function below(node) {
 }
 
 function state(node) {
-  const { severity, label } = mark(node);
+  const { severity, label } = node;
   const remarks = notes(node).map(([, words]) => words).join(' ');
   return h(
     'span.status-line',
@@ -123,7 +120,7 @@ export function notes(node, kinds = []) {
   const found = [];
   for (const verdict of [node.liveness, node.load, node.machine].filter(Boolean)) {
     const severity = known(verdict.severity);
-    if (severity !== 'ok' && !kinds.includes(verdict.kind)) found.push([severity, closed(sentence(verdict.reason))]);
+    if (severity !== 'ok' && !kinds.includes(verdict.kind)) found.push([severity, closed(node.stale && verdict !== node.liveness ? `Last known: ${verdict.reason}` : sentence(verdict.reason))]);
   }
   for (const drift of node.drift) found.push(['warning', `Route drift: ${closed(drift)}`]);
   const tailscale = node.report?.tailscale;
@@ -156,12 +153,12 @@ function load(node) {
 }
 
 // A figure has the colour of the controller's verdict on it.
-const judged = ({ machine }, ...states) => (states.includes(machine?.state) ? known(machine.severity) : 'ok');
+const judged = (tooHigh) => (tooHigh ? 'warning' : 'ok');
 
-// The bar runs from room temperature to where a Raspberry Pi throttles hard.
+// The bar is full at the node's own threshold.
 function temperature(node) {
   const value = system(node)?.temperature_c;
-  return value == null ? ABSENT : meter(celsius(value), (value - 20) / 65, judged(node, 'thermal-throttling', 'high-temperature'), null);
+  return value == null ? ABSENT : meter(celsius(value), value / node.temperature_limit_c, judged(node.hot), null);
 }
 
 // A new node's few minutes would be a dot at the edge.
@@ -242,12 +239,12 @@ function memory(node) {
   const figures = system(node);
   const used = memoryUsed(figures);
   if (used === null) return [ABSENT];
-  return meter(`${Math.round(100 * used)} %`, used, judged(node, 'low-memory'), `${bytes(figures.memory_available_bytes)} available of ${bytes(figures.memory_bytes)}`);
+  return meter(`${Math.round(100 * used)} %`, used, judged(node.low_memory), `${bytes(figures.memory_available_bytes)} available of ${bytes(figures.memory_bytes)}`);
 }
 
 const fullest = (system) => (system?.disks ?? []).reduce((top, one) => (top && top.used >= one.used ? top : one), null);
 
 function disk(node) {
   const found = fullest(system(node));
-  return found ? meter(`${Math.round(100 * found.used)} %`, found.used, judged(node, 'full-disk'), `${found.mount}: ${bytes(found.free_bytes)} free`) : ABSENT;
+  return found ? meter(`${Math.round(100 * found.used)} %`, found.used, judged(node.full_disk), `${found.mount}: ${bytes(found.free_bytes)} free`) : ABSENT;
 }

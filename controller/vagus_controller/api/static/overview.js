@@ -5,7 +5,7 @@ import { h, icon, redraw } from './dom.js';
 import { isGone } from './faults.js';
 import { closed, known, plural, rank, sentence } from './format.js';
 import { when } from './history.js';
-import { covered, dark, dead, mood, moved } from './pairs.js';
+import { covered, dead, moved } from './pairs.js';
 import { margin } from './quorum.js';
 import { named } from './store.js';
 
@@ -42,7 +42,7 @@ function incidentLine(one, fleet) {
 export function drawVitals(target, fleet, ledger) {
   const answers = [observer(fleet), ...[network(fleet), quorum(fleet)].map((answer) => (fleet.observer.state === 'blind' ? remembered(answer) : answer))];
   const moving = fleet.pairs.filter((pair) => pair.status === 'moving').length;
-  const blocked = fleet.pairs.filter((pair) => pair.status === 'waiting' && dark(pair) && !pair.nodes.some((name) => isGone(named(fleet.nodes, name)))).length;
+  const blocked = fleet.pairs.filter((pair) => pair.status === 'waiting' && pair.cut_off && !pair.nodes.some((name) => isGone(named(fleet.nodes, name)))).length;
   redraw(target, [answers.join('\n'), moving, blocked, fleet.pauses.map(({ id }) => id), fleet.windows, ledger, fleet.leads, fleet.standing, fleet.mode], () => [
     ...answers.map((answer) => vital(...answer)),
     vital(...deeds(fleet, ledger, moving, blocked)),
@@ -70,11 +70,11 @@ function network({ nodes, pairs: all }) {
   if (all.length && !pairs.length) return ['network', 'Network', 'unknown', 'Unknown', 'No pair has two running agents.'];
   if (!pairs.length) return ['network', 'Network', 'unknown', 'No pair yet', 'A pair appears when two agents name each other.'];
   const [lost, cut, ill, away, bare, single] = [
-    dark,
+    (pair) => pair.cut_off,
     (pair) => pair.paths.some(dead),
-    (pair) => rank(mood(pair)) > rank('info') && !pair.paths.some(dead),
+    (pair) => rank(pair.severity) > rank('info') && !pair.paths.some(dead),
     moved,
-    (pair) => pair.paths.length > 1 && !dark(pair) && !covered(pair) && !moved(pair),
+    (pair) => pair.paths.length > 1 && !pair.cut_off && !covered(pair) && !moved(pair),
     (pair) => pair.paths.length < 2,
   ].map((is) => pairs.filter(is).length);
   const parts = [];

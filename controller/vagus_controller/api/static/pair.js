@@ -8,7 +8,7 @@ import { timeline } from './history.js';
 import { moveButtons, onMoveClick } from './moves.js';
 import { OverTime, ofPair } from './overtime.js';
 import { PairCharts } from './paircharts.js';
-import { dark, endSeverity, lastDrill, ORIGINS, pathSeverity, pathShape, pathState, roundTrip, senders, standing } from './pairs.js';
+import { lastDrill, ORIGINS, pathShape, pathState, roundTrip, senders, standing } from './pairs.js';
 import { evidence } from './quorum.js';
 import { page, subject } from './shell.js';
 import { drawSoon, listen, named } from './store.js';
@@ -86,7 +86,7 @@ function standingBody(pair) {
   const [a, b] = pair.nodes;
   const kernel = (node, path) => `${node} sends by ${path || 'no vagus route'}`;
   return [
-    h('p.state-line', {}, icon(dark(pair) ? 'critical' : shape, dark(pair) ? 'critical' : severity, 22), h('span', {}, words), h('span.muted.for', {}, 'for ', since(pair.since_s, pair.heard))),
+    h('p.state-line', {}, icon(pair.cut_off ? severity : shape, severity, 22), h('span', {}, words), h('span.muted.for', {}, 'for ', since(pair.since_s, pair.heard))),
     h('p', {}, closed(sentence(pair.reason))),
     h('p.muted', {}, `Assigned path: ${text(pair.assigned)}, ${ORIGINS[pair.origin] ?? pair.origin}. Actual path: ${kernel(a, pair.observed[0])}, ${kernel(b, pair.observed[1])}.`),
     pair.drill ? h(`p.${pair.drill.ok ? 'muted' : 'warn-text'}`, {}, lastDrill(pair.drill)) : h('p.muted', {}, 'Not drilled yet.'),
@@ -96,7 +96,7 @@ function standingBody(pair) {
 // --- paths -------------------------------------------------------------------------------------------------------------
 
 const FIGURES = [
-  ['State', (link, pair) => h('span.status-line', {}, icon(link.state, endSeverity(pair, link), 14), sentence(link.state))],
+  ['State', (link, _pair, severity) => h('span.status-line', {}, icon(link.state, severity, 14), sentence(link.state))],
   ['Transport', transport],
   ['Round trip', (link) => duration(roundTrip(link))],
   ['Jitter', (link) => duration(link.state === 'down' ? null : link.jitter_s)],
@@ -108,7 +108,7 @@ const FIGURES = [
 ];
 
 function pathCard(pair, path) {
-  const severity = pathSeverity(pair, path);
+  const severity = path.severity;
   const carriers = senders(pair, path.path);
   const proof = evidence(path.verdict);
   return h(
@@ -128,7 +128,7 @@ function pathCard(pair, path) {
       'table.ends',
       { role: 'table', 'aria-label': `${pair.name} over ${path.path}, both ends` },
       h('thead', {}, h('tr', {}, h('td', {}), path.ends.map((end) => h('th', { scope: 'col' }, `seen from ${end.node}`)))),
-      h('tbody', {}, FIGURES.map(([title, show]) => h('tr', { 'data-key': title }, h('th', { scope: 'row' }, title), path.ends.map((end) => h('td', {}, end.link ? show(end.link, pair) : title === 'State' ? 'no report' : ABSENT))))),
+      h('tbody', {}, FIGURES.map(([title, show]) => h('tr', { 'data-key': title }, h('th', { scope: 'row' }, title), path.ends.map((end) => h('td', {}, end.link ? show(end.link, pair, end.severity) : title === 'State' ? 'no report' : ABSENT))))),
     ),
     // The evidence has their reasons.
     path.ends.map((end) => [!proof && end.link?.reason, end.link?.obstacle].filter(Boolean).map((words) => h('p.muted.below', {}, `${end.node}: ${closed(words)}`))),

@@ -1,6 +1,6 @@
 // What there is to say of a pair of nodes, from its view; see views.py.
 
-import { ago, closed, duration, known, rank, worst } from './format.js';
+import { ago, closed, duration, rank } from './format.js';
 import { serverTime } from './store.js';
 
 // A pair's primary path.
@@ -8,35 +8,10 @@ export const home = (pair) => pair.paths[0]?.path ?? '';
 
 export const moved = (pair) => pair.assigned !== home(pair) || pair.observed.some((path) => path !== home(pair));
 
-// Red means that traffic is lost. A dead path that carries none is a warning, here as in the headline.
-export const pathSeverity = (pair, path) => (dead(path) && !dark(pair) ? 'warning' : known(path.verdict.severity));
-
-// Of one end's view of a path.
-export function endSeverity(pair, link) {
-  if (link?.state === 'down') return dark(pair) ? 'critical' : 'warning';
-  return { up: 'ok', degraded: 'warning', suspect: 'warning' }[link?.state] ?? 'unknown';
-}
-
 // A dead link has no round trip, though its agent remembers the last one.
 export const roundTrip = (link) => (link.state === 'down' ? null : link.rtt_s);
 
-const moods = new WeakMap();
-
-// The worst severity of anything about the pair.
-export function mood(pair) {
-  let found = moods.get(pair);
-  if (found === undefined) {
-    const all = pair.paths.map((path) => pathSeverity(pair, path));
-    if (pair.status === 'waiting' || pair.status === 'recommended') all.push('warning');
-    if (moved(pair) || pair.status !== 'settled') all.push('info');
-    if (dark(pair)) all.push('critical');
-    found = worst(all);
-    moods.set(pair, found);
-  }
-  return found;
-}
-
-export const needsAttention = (pair) => rank(mood(pair)) > 0;
+export const needsAttention = (pair) => rank(pair.severity) > 0;
 
 // Which of the pair's nodes send their traffic by `path` now.
 export const senders = (pair, path) => pair.nodes.filter((_, end) => pair.observed[end] === path);
@@ -55,9 +30,6 @@ export const pathState = (path) => (worksRelayed(path) ? 'up' : path.verdict.sta
 
 // A path that loses some or all of this pair's traffic, as the controller judges it.
 export const dead = (path) => path.unusable;
-
-// Whether the pair is cut off: its traffic is on a dead path, or there is no other.
-export const dark = (pair) => pair.paths.some((path) => dead(path) && senders(pair, path.path).length > 0) || lost(pair);
 
 // Whether no path is left to move to.
 export const lost = (pair) => pair.paths.length > 0 && pair.paths.every(dead);
@@ -82,18 +54,18 @@ export const pairUrl = (pair) => `/pairs/${encodeURIComponent(pair.name)}`;
 
 // Shape, severity and words of how the pair stands.
 export function standing(pair) {
-  if (dark(pair)) return ['down', 'critical', 'Cut off'];
-  const away = pair.paths.some(dead) ? 'warning' : 'info';
-  if (pair.status === 'settled') return pair.assigned === home(pair) ? ['up', 'ok', 'On primary'] : [away, away, `On ${pair.assigned}`];
-  return STANDINGS[pair.status] ?? ['unknown', 'unknown', pair.status];
+  const severity = pair.status_severity;
+  if (pair.cut_off) return ['down', severity, 'Cut off'];
+  if (pair.status === 'settled') return pair.assigned === home(pair) ? ['up', severity, 'On primary'] : [severity, severity, `On ${pair.assigned}`];
+  return [severity, severity, STANDINGS[pair.status] ?? pair.status];
 }
 
 const STANDINGS = {
   __proto__: null,
-  moving: ['info', 'info', 'Moving'],
-  waiting: ['warning', 'warning', 'Waiting'],
-  recommended: ['warning', 'warning', 'Needs approval'],
-  held: ['info', 'info', 'Moved by operator'],
+  moving: 'Moving',
+  waiting: 'Waiting',
+  recommended: 'Needs approval',
+  held: 'Moved by operator',
 };
 
 export const ORIGINS = {

@@ -61,7 +61,8 @@ function marginSeverity({ margin: left, verdict, voters }) {
 function slowDisks(fleet) {
   const found = [];
   for (const { node: name, etcd } of fleet.quorum.members) {
-    const disks = named(fleet.nodes, name)?.report?.system?.disk_io ?? [];
+    const node = named(fleet.nodes, name);
+    const disks = node?.stale ? [] : node?.report?.system?.disk_io ?? [];
     const busy = disks.find((disk) => disk.busy >= BUSY_DISK);
     if (busy) found.push(`Slow disk? ${name}: ${busy.device} is busy ${Math.round(busy.busy * 100)} % of the time; etcd waits for it.`);
     else if (etcd?.read_s >= SLOW_READ_S) found.push(`Slow disk or link? A read through ${name} takes ${duration(etcd.read_s)}.`);

@@ -2,7 +2,6 @@
 // so colour is never the only cue.
 
 import { h, icon, redraw } from './dom.js';
-import { nodeMark } from './faults.js';
 import { duration, known, plural, rank } from './format.js';
 import { nodeUrl } from './nodes.js';
 import { memberState } from './quorum.js';
@@ -57,7 +56,7 @@ function card(fleet, site, links, linked) {
   const { quorum } = fleet;
   const members = quorum.members.filter(({ node }) => site.nodes.some(({ name }) => name === node));
   const role = (/** @type {string} */ name) => (name === quorum.leader ? 'leader' : members.some(({ node }) => node === name) ? 'member' : '');
-  const dots = site.nodes.map((node) => ({ name: node.name, ...nodeMark(fleet, node), role: role(node.name) }));
+  const dots = site.nodes.map((node) => ({ name: node.name, severity: node.severity ?? 'unknown', label: node.label ?? '', role: role(node.name) }));
   const fault = fleet.faults.find(({ scope, targets }) => scope === 'site' && targets.includes(site.name));
   const lan = links.find(({ a, b }) => a === site.name && b === site.name);
   const marked = dots.filter(({ severity, label }) => severity !== 'ok' && label !== fault?.label).sort((a, b) => rank(b.severity) - rank(a.severity));

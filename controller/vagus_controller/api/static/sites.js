@@ -2,7 +2,7 @@
 
 import { isGone } from './faults.js';
 import { rank } from './format.js';
-import { dark, figures, mood, moved } from './pairs.js';
+import { figures, moved } from './pairs.js';
 
 /**
  * @typedef {'dead' | 'backup' | 'impaired' | 'relayed' | 'direct' | 'unknown'} State
@@ -31,10 +31,10 @@ function stateOf(pair) {
   let found = states.get(pair);
   if (!found) {
     const path = pair.paths.find((each) => each.path === pair.assigned);
-    const severity = mood(pair);
+    const severity = pair.severity ?? 'unknown';
     /** @type {State} */
     let state = path?.transport === 'relayed' ? 'relayed' : 'direct';
-    if (dark(pair)) state = 'dead';
+    if (pair.cut_off) state = 'dead';
     else if (!path || path.verdict.state === 'unknown') state = 'unknown';
     else if (moved(pair)) state = 'backup';
     else if (rank(severity) >= rank('warning')) state = 'impaired';

@@ -13,7 +13,7 @@ from rich.console import Console
 from browser import incident_samples, samples
 from browser.samples import BERLIN, LISBON, OSAKA
 from seed_share import examples
-from vagus_controller.ctl import tables
+from vagus_controller.ctl.node_columns import print_nodes
 from vagus_controller.ctl.screen import allocate_lines, draw
 from vagus_controller.ctl.symbols import ASCII_SYMBOLS, UNICODE_SYMBOLS, Symbols
 from vagus_controller.ctl.watch_state import WatchState, apply_message, with_entries
@@ -44,7 +44,9 @@ def bad_hour() -> FleetView:
 
 def watch_state(fleet: FleetView) -> WatchState:
     """Return the watch state for `fleet`, received at time 100 s."""
-    return with_entries(apply_message(WatchState(), fleet, 100.0), [*samples.events(), *samples.ledger()])
+    return with_entries(
+        apply_message(WatchState(), samples.rated(fleet), 100.0), [*samples.events(), *samples.ledger()]
+    )
 
 
 def render_screen(
@@ -102,7 +104,7 @@ def test_link_row_shows_state_active_path_latency_and_standby_proof() -> None:
     moved = line_containing(f"{BERLIN}--{OSAKA} ", screen)
     assert "○ ! down 100 %" in moved
     assert "▶ ✓ direct 244 ms" in moved
-    assert "» on backup 41 s" in moved
+    assert "! on backup 41 s" in moved
     on_primary = line_containing(f"{BERLIN}--{LISBON} ", screen)
     assert " ".join(on_primary.split()) == f"{BERLIN}--{LISBON} ▶ ✓ direct 46 ms ● ✓ direct 51 ms on primary"
     relayed = line_containing("pi-lisbon--vps-fra ", screen)
@@ -134,8 +136,8 @@ def test_path_used_by_only_one_end_gets_its_own_marker() -> None:
 
 def test_node_row_shows_load_pressure_temperature_and_throttling() -> None:
     screen = render_screen(watch_state(bad_hour()), 160, 50)
-    row = line_containing("! spike", screen)
-    for expected in (OSAKA, "6.28", "100%/42%/0%", "81 °C", "78 %", "under-voltage; throttled"):
+    row = line_containing("100%/42%/0%", screen)
+    for expected in (OSAKA, "! on backup", "6.28", "100%/42%/0%", "81 °C", "78 %", "under-voltage; throttled"):
         assert expected in row
 
 
@@ -160,9 +162,9 @@ def test_dead_path_is_critical_only_while_traffic_uses_it():
 
 def test_figures_of_a_dead_node_are_not_shown():
     def figures(fleet):
-        node = next(item for item in fleet.nodes if item.name == samples.VPS)
+        node = next(item for item in samples.rated(fleet).nodes if item.name == samples.VPS)
         console = Console(file=io.StringIO(), width=160)
-        tables.print_nodes(console, [node])
+        print_nodes(console, [node])
         watched = render_screen(watch_state(replace(fleet, nodes=(node,))), 160, 50)
         system = node.report.system
         return f"{system.load1:.1f}/" in console.file.getvalue(), f" {system.load1 / system.cores:.2f} " in watched
@@ -209,7 +211,7 @@ def test_large_fleet_screen_counts_the_rows_that_do_not_fit(width: int, height: 
     fleet = samples.large()
     screen = render_screen(watch_state(fleet), width, height)
     lost = sum(pair.assigned == "backup" for pair in fleet.pairs)
-    listed = sum("on backup" in line for line in screen.splitlines())
+    listed = sum("--" in line and "on backup" in line for line in screen.splitlines())
     assert f"LINKS 4950, {lost} unhealthy" in screen
     assert listed >= 4
     assert f"and {4950 - listed} more, {lost - listed} of them unhealthy" in screen
@@ -241,7 +243,7 @@ def test_watch_screen_is_readable_without_colour() -> None:
     assert "\x1b[31" in coloured or "\x1b[1;31" in coloured
     without = render_screen(state, colour=True, environment={"NO_COLOR": "1"})
     assert not any(f"{code}m" in without for code in ("[31", ";31", "[32", "[33", ";33", "[34"))
-    for text in ("! down", "✓ direct", "! spike", "! WARNING", "» on backup"):
+    for text in ("! down", "✓ direct", "! waits", "! WARNING", "! on backup"):
         assert text in plain
 
 

@@ -1,0 +1,144 @@
+"""The columns of `vagusctl nodes` and of the nodes section of `vagusctl watch`.
+
+To add a column, add an entry to `COLUMNS`. The node's name always comes first and its notes last.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final, NamedTuple
+
+from rich.console import Console
+from rich.text import Text
+
+from vagus_controller.ctl.grid import TableColumn
+from vagus_controller.ctl.ratings import current_system, is_stale, node_label, node_severity
+from vagus_controller.ctl.tables import ABSENT, duration, percent, print_relays, table, text
+from vagus_controller.models.records import Severity
+from vagus_controller.models.views import NodeView
+from vagus_protocol.messages import System
+from vagus_protocol.metrics import SENSORS, Sensor, memory_used
+
+Cell = Text | str
+
+
+class NodeColumn(NamedTuple):
+    """A column of the node tables.
+
+    `drop_order` puts the column into `vagusctl nodes`, where a narrow terminal drops the highest number first and never
+    drops 0. An `optional` column is left out there if no node has a value for it.
+
+    `watch_width` puts the column into `vagusctl watch`, in terminals that are at least `watch_from` characters wide.
+    `with_symbol` prefixes the cell there with the symbol of the node's severity.
+    """
+
+    title: str
+    cell: Callable[[NodeView], Cell]
+    drop_order: int | None = None
+    optional: bool = False
+    watch_width: int | None = None
+    watch_from: int = 0
+    with_symbol: bool = False
+
+
+def _figure(render: Callable[[NodeView, System], Cell]) -> Callable[[NodeView], Cell]:
+    """Return a cell function for a machine figure. The cell shows a dash if the node has no current figures."""
+    return lambda node: ABSENT if (system := current_system(node)) is None else render(node, system)
+
+
+def _liveness(node: NodeView) -> Cell:
+    return text(node.liveness.state, node_severity(node))
+
+
+def _condition(node: NodeView) -> Cell:
+    severity = node_severity(node)
+    return text(node.liveness.state if severity is Severity.OK else node_label(node), severity)
+
+
+def _load(node: NodeView, system: System) -> Cell:
+    return text(f"{system.load1:.1f}/{system.cores}", node.load.severity)
+
+
+def _load_per_core(node: NodeView, system: System) -> Cell:
+    is_high = node.load.severity in (Severity.WARNING, Severity.CRITICAL)
+    return text(f"{system.load1 / system.cores:.2f}", node.load.severity if is_high else None)
+
+
+def _pressure(_node: NodeView, system: System) -> Cell:
+    kinds = (system.psi_cpu, system.psi_io, system.psi_memory)
+    shares = (ABSENT if pressure is None else f"{pressure.some * 100:.0f}%" for pressure in kinds)
+    return "/".join(shares) if any(kinds) else ABSENT
+
+
+def _marked(value: str, *, too_high: bool) -> Cell:
+    return text(f"{value}!", Severity.WARNING) if too_high and value != ABSENT else value
+
+
+def _memory(node: NodeView, system: System) -> Cell:
+    return _marked(percent(memory_used(system)), too_high=node.low_memory)
+
+
+def _disk(node: NodeView, system: System) -> Cell:
+    return _marked(percent(max((disk.used for disk in system.disks), default=None)), too_high=node.full_disk)
+
+
+def _temperature(node: NodeView, system: System) -> Cell:
+    return _marked(ABSENT if system.temperature_c is None else f"{system.temperature_c:.0f} °C", too_high=node.hot)
+
+
+def _sensor_column(sensor: Sensor) -> NodeColumn:
+    def reading(_node: NodeView, system: System) -> Cell:
+        return sensor.show(system.sensors[sensor.name]) if sensor.name in system.sensors else ABSENT
+
+    return NodeColumn(sensor.name.replace("_", " "), _figure(reading), drop_order=6, optional=True)
+
+
+COLUMNS: Final = (
+    NodeColumn("site", lambda node: node.site, drop_order=2, watch_width=12, watch_from=110),
+    NodeColumn("state", _liveness, drop_order=0),
+    NodeColumn("state", _condition, watch_width=12, with_symbol=True),
+    NodeColumn("heard", lambda node: duration(node.report_age_s), drop_order=1),
+    NodeColumn("load", _figure(_load), drop_order=0),
+    NodeColumn("per core", _figure(_load_per_core), watch_width=8, watch_from=42),
+    NodeColumn("cpu/io/mem", _figure(_pressure), watch_width=11, watch_from=64),
+    NodeColumn("memory", _figure(_memory), drop_order=3, watch_width=6, watch_from=100),
+    NodeColumn("disk", _figure(_disk), drop_order=4, watch_width=6, watch_from=100),
+    NodeColumn("temp", _figure(_temperature), drop_order=5, watch_width=6, watch_from=52),
+    *map(_sensor_column, SENSORS),
+    NodeColumn("version", lambda node: node.version, drop_order=7),
+)
+
+
+def describe_problems(node: NodeView) -> list[str]:
+    """Return the reasons of the node's verdicts and its drift. Findings from outdated figures are marked as such."""
+    notes = [
+        f"last known: {verdict.reason}" if is_stale(node) and verdict is not node.liveness else verdict.reason
+        for verdict in node.verdicts
+        if verdict.severity is not Severity.OK
+    ]
+    return notes + [f"drift: {item}" for item in node.drift]
+
+
+def print_nodes(console: Console, nodes: Sequence[NodeView]) -> None:
+    """Print the table of `vagusctl nodes`, followed by the traffic that the nodes relay."""
+    columns = [
+        column
+        for column in COLUMNS
+        if column.drop_order is not None
+        and not (column.optional and all(column.cell(node) == ABSENT for node in nodes))
+    ]
+    headings = (
+        TableColumn("node"),
+        *(TableColumn(column.title, column.drop_order or 0) for column in columns),
+        TableColumn("note", wraps=True),
+    )
+    rows = ((node.name, *(column.cell(node) for column in columns), _note(node)) for node in nodes)
+    table(console, headings, rows, "no node has reported yet")
+    print_relays(console, nodes)
+
+
+def _note(node: NodeView) -> str:
+    """Return the node's problems, starting with its label unless the state column already shows that."""
+    label = node_label(node)
+    is_shown = node_severity(node) is Severity.OK or label == node.liveness.state
+    return "; ".join([*(() if is_shown else (label,)), *describe_problems(node)])

@@ -1,0 +1,48 @@
+"""Reads the controller's ratings of nodes and pairs.
+
+A controller of release 0.3 or earlier sends no ratings. Each function then approximates the missing field from the
+verdicts that such a controller does send. Do not add rules here: they belong in `views/severity.py`.
+"""
+
+from __future__ import annotations
+
+from vagus_controller.models.records import Severity, worst
+from vagus_controller.models.views import NodeView, PairView, PathView
+from vagus_protocol.messages import System
+
+
+def path_severity(pair: PairView, path: PathView) -> Severity:
+    if path.severity is not None:
+        return path.severity
+    return Severity.WARNING if path.unusable and path.path not in pair.observed else path.verdict.severity
+
+
+def status_severity(pair: PairView) -> Severity:
+    return pair.status_severity or Severity.INFO
+
+
+def pair_severity(pair: PairView) -> Severity:
+    return pair.severity or worst(path_severity(pair, path) for path in pair.paths)
+
+
+def node_severity(node: NodeView) -> Severity:
+    return node.severity or worst(verdict.severity for verdict in node.verdicts)
+
+
+def node_label(node: NodeView) -> str:
+    """Return the node's condition in a word or two, starting in lower case."""
+    if node.label:
+        return node.label[:1].lower() + node.label[1:]
+    severity = node_severity(node)
+    return next(verdict.state for verdict in node.verdicts if verdict.severity is severity)
+
+
+def is_stale(node: NodeView) -> bool:
+    if node.severity is not None:
+        return node.stale
+    return node.report is not None and node.liveness.state in ("offline", "node down", "cut off", "unknown")
+
+
+def current_system(node: NodeView) -> System | None:
+    """Return the node's machine figures, or None if it has reported none or they are out of date."""
+    return None if node.report is None or is_stale(node) else node.report.system

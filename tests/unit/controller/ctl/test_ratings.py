@@ -1,0 +1,73 @@
+"""Tests that vagusctl shows the controller's ratings, and still works with a controller that sends none."""
+
+from __future__ import annotations
+
+import io
+import json
+from pathlib import Path
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+from rich.console import Console
+
+from browser import samples
+from browser.samples import BERLIN, OSAKA, VPS
+from browser.terminal import nodes_rows, watch_link_rows, watch_node_rows
+from vagus_controller.ctl.client import decode
+from vagus_controller.ctl.ratings import pair_severity
+from vagus_controller.ctl.tables import print_links
+from vagus_controller.models.records import Severity
+from vagus_controller.models.views import FleetView
+
+RECORDED_0_3 = Path(__file__).parents[3] / "contract" / "surface" / "0.3.json"
+
+
+def from_release_0_3(fleet: FleetView) -> FleetView:
+    """Return the fleet as vagusctl decodes it if nodes and pairs have only the fields that release 0.3 recorded."""
+    schemas = json.loads(RECORDED_0_3.read_text())["schemas"]
+
+    def strip(views: list[dict[str, Any]], schema: str) -> list[dict[str, Any]]:
+        known = {name.rstrip("?") for name in schemas[schema]["fields"]}
+        for view in views:
+            for name in view.keys() - known:
+                del view[name]
+        return views
+
+    document = json.loads(msgspec.json.encode(samples.rated(fleet)))
+    strip(document["nodes"], "NodeView")
+    for pair in strip(document["pairs"], "PairView"):
+        for path in strip(pair["paths"], "PathView"):
+            strip(path["ends"], "LinkEnd")
+    return decode(json.dumps(document).encode(), FleetView)
+
+
+def test_watch_and_links_show_the_severity_that_the_controller_sent() -> None:
+    fleet = samples.rated(samples.healthy())
+    overlay, backup = fleet.pairs[-1].paths
+    pair = replace(
+        fleet.pairs[-1], severity=Severity.CRITICAL, paths=(replace(overlay, severity=Severity.INFO), backup)
+    )
+    _, (name, row), *_ = watch_link_rows(replace(fleet, pairs=(*fleet.pairs[:-1], pair))).items()
+    assert name == pair.name
+    assert "» direct" in row
+    output = io.StringIO()
+    print_links(Console(file=output, width=200, force_terminal=True, color_system="standard", _environ={}), [pair])
+    assert "\x1b[34mup" in output.getvalue()
+
+
+def test_pair_on_backup_is_not_critical_with_a_0_3_controller() -> None:
+    fleet = from_release_0_3(samples.troubled())
+    assert fleet.pairs[1].severity is None
+    assert [pair_severity(pair) for pair in fleet.pairs[:2]] == [Severity.OK, Severity.WARNING]
+    assert "! down" in watch_link_rows(fleet)[f"{BERLIN}--{OSAKA}"]
+    assert "! spike" in watch_node_rows(fleet)[OSAKA]
+
+
+def test_dead_node_is_critical_and_has_no_figures_with_a_0_3_controller() -> None:
+    fleet = from_release_0_3(samples.silent_node())
+    assert "✗ node down" in watch_node_rows(fleet)[VPS]
+    assert "✗ down" in watch_link_rows(fleet)[f"{BERLIN}--{VPS}"]
+    for rows in (nodes_rows(fleet), watch_node_rows(fleet)):
+        assert "%" in rows[BERLIN]
+        assert "%" not in rows[VPS]

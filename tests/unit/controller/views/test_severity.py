@@ -1,0 +1,143 @@
+"""Tests the controller's ratings of nodes and pairs, and that the stream sends them when they change."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from browser import reference_fleet, samples
+from browser.reference_fleet import THREE, SimulatedFleet
+from browser.samples import BERLIN, OSAKA
+from static_snapshot import StaticSnapshot
+from vagus_controller.config import Threshold
+from vagus_controller.models.records import Severity
+from vagus_controller.models.views import NodeView
+from vagus_controller.views.delta import Deltas
+from vagus_controller.views.severity import rate_node, rate_pair
+from vagus_protocol.messages import Throttling
+
+OK, INFO, WARNING, CRITICAL = Severity.OK, Severity.INFO, Severity.WARNING, Severity.CRITICAL
+HEALTHY = samples.pair(BERLIN, OSAKA, 0.2, 0.2)
+MOVED = samples.moved_pair(BERLIN, OSAKA, 0.2, 0.2)
+
+
+def nodes_of(fleet: SimulatedFleet) -> dict[str, NodeView]:
+    return {node.name: node for node in fleet.view().nodes}
+
+
+def report_everywhere(monkeypatch: pytest.MonkeyPatch, **figures: Any) -> None:
+    """Make every simulated machine report these figures."""
+    metrics = reference_fleet._machine_metrics
+    monkeypatch.setattr(reference_fleet, "_machine_metrics", lambda *args: replace(metrics(*args), **figures))
+
+
+@pytest.mark.parametrize(
+    ("pair", "severity", "status", "paths"),
+    [
+        pytest.param(HEALTHY, OK, OK, [OK, OK], id="healthy"),
+        pytest.param(MOVED, WARNING, WARNING, [WARNING, OK], id="safely on backup"),
+        pytest.param(replace(MOVED, paths=HEALTHY.paths), INFO, INFO, [OK, OK], id="waiting to fail back"),
+        pytest.param(replace(HEALTHY, status="recommended"), WARNING, WARNING, [OK, OK], id="needs approval"),
+        pytest.param(samples.backup_dead().pairs[1], WARNING, OK, [OK, WARNING], id="dead standby"),
+        pytest.param(
+            replace(MOVED, observed=("overlay", "backup")),
+            CRITICAL,
+            CRITICAL,
+            [CRITICAL, OK],
+            id="one end on dead path",
+        ),
+        pytest.param(samples.stuck().pairs[1], CRITICAL, CRITICAL, [CRITICAL, CRITICAL], id="all paths dead"),
+    ],
+)
+def test_pair_is_critical_only_if_its_traffic_is_lost(pair, severity, status, paths) -> None:
+    rated = rate_pair(pair)
+    assert (rated.severity, rated.status_severity, rated.cut_off) == (severity, status, severity is CRITICAL)
+    assert [path.severity for path in rated.paths] == paths
+    assert [[end.severity for end in path.ends] for path in rated.paths] == [[each, each] for each in paths]
+
+
+def test_failover_is_a_warning_for_the_pairs_and_the_node_whose_overlay_died() -> None:
+    fleet = SimulatedFleet(reference_fleet.home_sites(austin=1, berlin=1, tokyo=2))
+    fleet.set_path("overlay", ["tokyo-1"], cut=True)
+    fleet.run(10)
+    view = fleet.view()
+    assert {(pair.assigned, pair.severity) for pair in view.pairs} == {("overlay", OK), ("backup", WARNING)}
+    assert [(node.name, node.severity, node.label) for node in view.nodes if node.severity is not OK] == [
+        ("tokyo-1", WARNING, "On backup")
+    ]
+
+
+@pytest.mark.parametrize("undervoltage", [False, True], ids=["only problem", "second problem"])
+def test_node_is_hot_by_its_own_threshold(monkeypatch: pytest.MonkeyPatch, undervoltage: bool) -> None:
+    report_everywhere(monkeypatch, temperature_c=85.0, throttling=Throttling(undervoltage=undervoltage))
+    fleet = SimulatedFleet(THREE)
+    engine = fleet.controller.engine
+    thresholds = (Threshold(temperature_c=95.0), Threshold(scope="node", target="tokyo-1", temperature_c=60.0))
+    engine.reconfigure(replace(engine.config, thresholds=thresholds))
+    fleet.run(70)
+    assert {name: (node.hot, node.temperature_limit_c) for name, node in nodes_of(fleet).items()} == {
+        "austin-1": (False, 95.0),
+        "berlin-1": (False, 95.0),
+        "tokyo-1": (True, 60.0),
+    }
+
+
+@pytest.mark.parametrize(("fault", "state"), [("power_off", "node down"), ("cut_broker", "cut off")])
+def test_figures_become_stale_when_a_node_stops_reporting(fault: str, state: str) -> None:
+    fleet = SimulatedFleet(THREE)
+    getattr(fleet, fault)("tokyo-1")
+    fleet.run(1)
+    assert not nodes_of(fleet)["tokyo-1"].stale
+    fleet.run(60)
+    assert [(node.name, node.liveness.state) for node in fleet.view().nodes if node.stale] == [("tokyo-1", state)]
+
+
+def test_stopped_node_is_stale_at_once_and_is_not_rated_by_its_last_figures() -> None:
+    node = replace(
+        samples.troubled().nodes[2],
+        liveness=samples.verdict("liveness", OSAKA, "offline", INFO, "its agent has stopped"),
+        machine=samples.verdict("machine", OSAKA, "high-temperature", WARNING, "81 °C"),
+    )
+    rated = rate_node(node, (), ("low-memory", "full-disk"), silent=False, blind=False)
+    assert (rated.stale, rated.severity, rated.label) == (True, INFO, "Offline")
+    assert (rated.hot, rated.low_memory, rated.full_disk) == (False, False, False)
+
+
+def test_nodes_are_unknown_while_the_controller_has_no_broker() -> None:
+    assert {node.severity for node in samples.rated(samples.broker_lost()).nodes} == {Severity.UNKNOWN}
+
+
+@pytest.mark.parametrize(
+    ("kind", "field", "value"),
+    [
+        *(("nodes", flag, True) for flag in ("stale", "hot", "low_memory", "full_disk")),
+        ("nodes", "severity", WARNING),
+        ("nodes", "label", "On backup"),
+        ("pairs", "severity", WARNING),
+        ("pairs", "status_severity", WARNING),
+        ("pairs", "cut_off", True),
+    ],
+)
+def test_changed_rating_is_sent_at_the_next_poll(kind: str, field: str, value: object) -> None:
+    fleet, deltas = samples.rated(samples.healthy()), Deltas()
+    deltas.backfill(StaticSnapshot(fleet), 0.0, 100)
+    first, *others = getattr(fleet, kind)
+    changed = replace(fleet, **{kind: (replace(first, **{field: value}), *others)})
+    change = deltas.poll(StaticSnapshot(changed), 0.25)
+    assert change is not None
+    assert [(each.name, getattr(each, field)) for each in (*change.nodes, *change.pairs)] == [(first.name, value)]
+
+
+def test_node_of_a_large_fleet_is_sent_as_soon_as_a_fault_names_it() -> None:
+    class UnchangedSnapshot(StaticSnapshot):
+        def changed_since(self, since: int):
+            return (), (), since
+
+    fleet, deltas = samples.ring(200, 4), Deltas()
+    deltas.backfill(UnchangedSnapshot(samples.rated(fleet)), 0.0, 1000)
+    fault = replace(samples.troubled().faults[0], nodes=(fleet.nodes[-1].name,))
+    change = deltas.poll(UnchangedSnapshot(samples.rated(replace(fleet, faults=(fault,)))), 0.25)
+    assert change is not None
+    assert [(node.name, node.severity) for node in change.nodes] == [(fleet.nodes[-1].name, WARNING)]
