@@ -13,8 +13,7 @@ A loss is a lost etcd quorum, a dead node, traffic that cannot fail over, or the
 is notified, regardless of earlier notices. A lost quorum is sent at once to every channel that subscribes to quorum
 incidents; other losses that happen together are sent together.
 
-During quiet hours and maintenance windows a notice waits, and is dropped if it is out of date by then. A harmless load
-spike is notified once (`spikes.py`).
+The rules in `suppression.py` can hold a notice back, for example during quiet hours and maintenance windows.
 
 Invariant: once the fleet is stable, the last notification about each subject is true. Each channel's record of an
 incident therefore holds the faults that were reported, and any lasting difference from the current faults is sent.
@@ -41,8 +40,9 @@ from vagus_controller.core.failover.windows_text import quiet_hours
 from vagus_controller.core.incidents import notifications_text as text
 from vagus_controller.core.incidents.lifecycle import MAX_HOLD_S
 from vagus_controller.core.incidents.report import IncidentFault, IncidentReport, NotificationKind
-from vagus_controller.core.incidents.scopes import SIMULTANEOUS_S, grade, parse_link
+from vagus_controller.core.incidents.scopes import SIMULTANEOUS_S, grade
 from vagus_controller.core.incidents.spikes import KnownSpike, Spikes
+from vagus_controller.core.incidents.suppression import DueNotification, affected_nodes, suppression_reason
 from vagus_controller.models.names import same_name
 from vagus_controller.models.records import CauseView, Severity
 
@@ -224,20 +224,27 @@ class NotificationPolicy:
         self, channel: config.Channel, view: IncidentReport, now: float, wall: float | None
     ) -> Notification | None:
         sent = self._sent.get((channel.name, view.id))
+        routine = False
         if view.cause.kind == "load" and view.state == "open":
             notified = sent is not None and not sent.over
             routine = not notified and self._spikes.is_routine(channel.name, view, now)
             if notified or routine:
                 self._spikes.observe(channel.name, view, now, notified=notified)
-            if routine:
-                return None
         kind = self._due_kind(channel, view, sent, now)
         if kind is None:
             return None
-        severity = sent.severity if kind in ("over", "update") and sent is not None else view.severity
-        if severity not in channel.quiet_severities and self.active_quiet_hours(channel.name, wall):
-            return None
-        if self._in_maintenance(view, wall):
+        due = DueNotification(
+            channel=channel,
+            incident=view,
+            kind=kind,
+            severity=sent.severity if kind in ("over", "update") and sent is not None else view.severity,
+            routine_spike=routine,
+            quiet_hours=self._quiet[channel.name],
+            maintenance=self._windows,
+            site_of=self._site_of,
+            wall=wall,
+        )
+        if suppression_reason(due) is not None:
             return None
         return self._notify(channel, view, kind, now, wall)
 
@@ -382,24 +389,7 @@ class NotificationPolicy:
         cause = view.cause
         if cause.scope == "site":
             return {cause.target}
-        return {self._site_of(node) for node in self._nodes(view)}
-
-    def _nodes(self, view: IncidentReport) -> list[str]:
-        scope, target = view.cause.scope, view.cause.target
-        if scope in ("sites", "apart"):
-            return sorted(
-                {node for trouble in view.troubles if trouble.is_cause for node in parse_link(trouble.subject)[0]}
-            )
-        return target.split("--") if scope == "pair" else [target] if scope == "node" else []
-
-    def _in_maintenance(self, view: IncidentReport, wall: float | None) -> bool:
-        """Return whether a maintenance window covers the incident's subject, or any node involved."""
-        if view.quorum_lost:
-            # Only a fleet-wide maintenance window silences a lost quorum.
-            return bool(self._windows.covering("", "", wall))
-        ends = [(node, self._site_of(node)) for node in self._nodes(view)]
-        site = view.cause.target if view.cause.scope == "site" else ""
-        return any(self._windows.covering(*end, wall) for end in ends or [("", site)])
+        return {self._site_of(node) for node in affected_nodes(view)}
 
     # --- takeovers and cleanup ---------------------------------------------------------------------------------------
 

@@ -1,0 +1,87 @@
+"""Suppression rules: the checks that hold back a notification that is due.
+
+`suppression_reason` applies `RULES` in order and stops at the first one that matches. A suppressed notification is not
+recorded as sent. It is due again on the next tick, and is sent as soon as no rule matches, unless it is out of date by
+then.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from enum import StrEnum
+from typing import Final
+
+from msgspec import Struct
+
+from vagus_controller import config
+from vagus_controller.core.failover.windows import Windows
+from vagus_controller.core.incidents.report import IncidentReport, NotificationKind
+from vagus_controller.core.incidents.scopes import parse_link
+from vagus_controller.models.records import Severity
+
+
+class Suppression(StrEnum):
+    ROUTINE_SPIKE = "routine spike"
+    QUIET_HOURS = "quiet hours"
+    MAINTENANCE = "maintenance"
+
+
+class DueNotification(Struct, frozen=True, kw_only=True):
+    """The inputs to the rules: a notification that is due for one channel, and its circumstances.
+
+    For an update or a recovery, `severity` is the one that the channel was last sent. `routine_spike` is true for a
+    harmless load spike of a kind that the channel already knows (see `spikes.py`). `wall` is Unix time, or None if it
+    is unknown.
+    """
+
+    channel: config.Channel
+    incident: IncidentReport
+    kind: NotificationKind
+    severity: Severity
+    routine_spike: bool
+    quiet_hours: Windows
+    maintenance: Windows
+    site_of: Callable[[str], str]
+    wall: float | None
+
+
+def _is_routine_spike(due: DueNotification) -> bool:
+    return due.routine_spike
+
+
+def _in_quiet_hours(due: DueNotification) -> bool:
+    """Return whether the channel has quiet hours now, and does not exempt this severity from them."""
+    return due.severity not in due.channel.quiet_severities and bool(due.quiet_hours.covering("", "", due.wall))
+
+
+def _in_maintenance(due: DueNotification) -> bool:
+    """Return whether a maintenance window covers the incident's subject, or any node involved."""
+    incident = due.incident
+    if incident.quorum_lost:
+        # Only a fleet-wide maintenance window silences a lost quorum.
+        return bool(due.maintenance.covering("", "", due.wall))
+    ends = [(node, due.site_of(node)) for node in affected_nodes(incident)]
+    site = incident.cause.target if incident.cause.scope == "site" else ""
+    return any(due.maintenance.covering(*end, due.wall) for end in ends or [("", site)])
+
+
+RULES: Final[tuple[tuple[Suppression, Callable[[DueNotification], bool]], ...]] = (
+    (Suppression.ROUTINE_SPIKE, _is_routine_spike),
+    (Suppression.QUIET_HOURS, _in_quiet_hours),
+    (Suppression.MAINTENANCE, _in_maintenance),
+)
+
+
+def suppression_reason(due: DueNotification) -> Suppression | None:
+    """Return the first rule that holds the notification back, or None if it may be sent."""
+    return next((name for name, matches in RULES if matches(due)), None)
+
+
+def affected_nodes(incident: IncidentReport) -> list[str]:
+    """Return the nodes that the incident's cause names. The list is empty if the cause is a site or the fleet."""
+    scope, target = incident.cause.scope, incident.cause.target
+    if scope in ("sites", "apart"):
+        return sorted(
+            {node for trouble in incident.troubles if trouble.is_cause for node in parse_link(trouble.subject)[0]}
+        )
+    return target.split("--") if scope == "pair" else [target] if scope == "node" else []
