@@ -15,6 +15,7 @@ from vagus_controller.core.failover.decision import Candidate
 from vagus_controller.core.failover.policy import Decision, Pair
 from vagus_controller.core.fleet.pair import parse_pair
 from vagus_controller.core.moves.plans import plan_view, split_into_stages
+from vagus_controller.core.moves.plans_text import DEFAULT_REASON
 from vagus_controller.core.moves.transaction import MovePlan, PlanRun
 from vagus_controller.models.names import same_name
 from vagus_controller.models.records import (
@@ -126,7 +127,7 @@ class Commands:
         plan = MovePlan(
             id=0 if ask.dry_run else executor.new_id(),
             who=who,
-            reason=ask.reason or text.DEFAULT_REASON,
+            reason=ask.reason or DEFAULT_REASON,
             stages=split_into_stages(tuple(steps), dead),
             force=ask.force and bool(selection.unfit),
         )
@@ -181,7 +182,7 @@ class Commands:
             raise Refused(text.no_such_path(pair, path, paths))
         self._require_no_trial(pair)
         current_path = engine.failover.intent(engine.fleet, pair).path
-        full_reason = reason or text.DEFAULT_REASON
+        full_reason = reason or DEFAULT_REASON
         if not path:
             if current_path == paths[0]:
                 raise _AlreadyOnPath(text.already_on_path(pair, current_path, failback=True))

@@ -6,14 +6,13 @@ from collections.abc import Mapping, Sequence
 from typing import Final, Literal
 
 from vagus_controller.core.failover.decision import Candidate, Decision, PlanSummary
+from vagus_controller.core.failover.guards_text import describe_plan
 from vagus_controller.core.failover.policy_text import limitation
 from vagus_controller.core.fleet.fleet import Pair
-from vagus_controller.core.moves import plans_text
 from vagus_controller.core.moves.transaction import TRIAL_TIMEOUT_S, StepState
 from vagus_controller.models.phrases import limit_lines
 from vagus_controller.models.records import PlanRequest, Refused
 
-DEFAULT_REASON: Final = "requested"
 NEEDS_REASON: Final = "a forced switchover requires a reason for the ledger"
 NEEDS_PAIRS: Final = "specify pairs, or one of fleet, site and node"
 _UNPROVEN: Final = {
@@ -57,11 +56,11 @@ def nothing_to_move(path: str, skipped: list[str]) -> str:
 
 
 def busy(plan: PlanSummary) -> str:
-    return f"a plan is running ({plans_text.describe(plan)}): try again when it has finished; see `vagusctl plans`"
+    return f"a plan is running ({describe_plan(plan)}): try again when it has finished; see `vagusctl plans`"
 
 
 def on_trial(pair: Pair, plan: PlanSummary) -> str:
-    return f"{'--'.join(pair)} is on trial ({plans_text.describe(plan)}): try again in a few seconds"
+    return f"{'--'.join(pair)} is on trial ({describe_plan(plan)}): try again in a few seconds"
 
 
 def needless_target(ask: PlanRequest) -> str:
