@@ -245,7 +245,7 @@ class SimBroker:
         session.at_broker = False
         if self._sessions.get(session.client.id) is session:
             del self._sessions[session.client.id]
-        self._trace("broker", f"{session.client.process.name}'s session is over: its last will is published")
+        self._trace("broker", f"{session.client.process.name}'s session has ended: publishing its last will")
         self._publish(session.client.process.name, *session.client.will, True)
         if session.at_client and session.client.session is session:
             session.client.process.after(self._delay(session), self._broken, session, "the broker closed it")

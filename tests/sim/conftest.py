@@ -10,9 +10,9 @@ import pytest
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("sim", "the simulation")
-    group.addoption("--schedules", type=int, help="how many schedules; without it, a sixth of 6,000")
-    group.addoption("--seed", type=int, help="of the first one")
-    group.addoption("--jobs", type=int, default=2, help="processes")
-    group.addoption("--probed", action="store_const", const=True, help="real probers in every schedule")
-    group.addoption("--only", default="", help="one seed, with these of its faults alone (numbers, or none)")
-    group.addoption("--tell", action="store_true", help="one seed, told event by event")
+    group.addoption("--schedules", type=int, help="the number of schedules (default: a sixth of 6,000)")
+    group.addoption("--seed", type=int, help="the seed of the first schedule")
+    group.addoption("--jobs", type=int, default=2, help="the number of processes")
+    group.addoption("--probed", action="store_const", const=True, help="use real probers in every schedule")
+    group.addoption("--only", default="", help="run one seed with only these faults (their numbers, or none)")
+    group.addoption("--trace", action="store_true", help="run one seed and print every event")

@@ -253,11 +253,13 @@ class SimController:
             self._observer.command_requested(_PLAN_S if action == "plan" else 0.0)
         try:
             if action == "switchover":
-                commands.switchover(args[0], args[1], now, who="person", reason="asked", force=force)
+                commands.switchover(args[0], args[1], now, who="operator", reason="requested", force=force)
             elif action == "failback":
-                commands.failback(args[0], now, who="person", reason="asked")
+                commands.failback(args[0], now, who="operator", reason="requested")
             elif action == "plan":
-                commands.plan(PlanRequest(path=args[0], scope="fleet", reason="asked", force=force), now, who="person")
+                commands.plan(
+                    PlanRequest(path=args[0], scope="fleet", reason="requested", force=force), now, who="operator"
+                )
             elif action == "approve":
                 fleet, failover = self.engine.fleet, self.engine.failover
                 waiting = [
@@ -266,21 +268,21 @@ class SimController:
                     if (proposal := failover.waiting(pair)) and proposal.kind == "recommend"
                 ]
                 for pair in waiting:
-                    commands.approve("--".join(pair), now, who="person", reason="")
+                    commands.approve("--".join(pair), now, who="operator", reason="")
             elif action == "drill":
                 scope, target = ("fleet", "") if args[0] == "fleet" else ("pair", args[0])
                 self._observer.drill_requested()
-                commands.drill(DrillRequest(scope=scope, target=target), now, who="person")  # type: ignore[arg-type]
+                commands.drill(DrillRequest(scope=scope, target=target), now, who="operator")  # type: ignore[arg-type]
             elif action == "pause":
                 scope, target = ("fleet", "") if args[0] == "fleet" else ("node", args[0])
-                commands.pause(scope, target, now, who="person", reason="work", for_s=settings.PAUSE_S)
+                commands.pause(scope, target, now, who="operator", reason="work", for_s=settings.PAUSE_S)
                 self._pauses.append((args[0], self._scheduler.now + settings.PAUSE_S))
             elif action == "resume":
                 # Clear the pauses first, because the controller may crash right after it publishes the resume.
                 pauses, self._pauses = self._pauses, []
                 try:
                     for pause in list(self.engine.pauses.active):
-                        commands.resume(pause.id, now, who="person")
+                        commands.resume(pause.id, now, who="operator")
                 except Refused:
                     self._pauses = pauses
                     raise

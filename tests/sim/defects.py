@@ -57,7 +57,7 @@ class UsabilityChecks:
             # An adoption only records an agent's move, so it sends no traffic to the unusable path.
             if trial.step.kind != "adopt" and _should_avoid(_view(controller, pair), assignment.path):
                 self._fail(
-                    "follows-the-page", f"{controller.name} moves {pair} to {assignment.path}: {assignment.reason}"
+                    "no-unusable-path", f"{controller.name} moves {pair} to {assignment.path}: {assignment.reason}"
                 )
 
     def check(self) -> None:
@@ -95,7 +95,7 @@ class UsabilityChecks:
                     key = (controller.name, view.name, user, path)
                     self._since[key] = before.get(key, now)
                     if now - self._since[key] > max_s:
-                        self._fail("follows-the-page", f"{view.name}: {user} stays on {path} ({view.reason})")
+                        self._fail("no-unusable-path", f"{view.name}: {user} stays on {path} ({view.reason})")
 
     @property
     def pending(self) -> bool:

@@ -22,7 +22,7 @@ class Belief(NamedTuple):
 class NotificationInbox:
     """Tracks the faults that a reader of all notifications believes to be ongoing.
 
-    `is_real_fault(chief, key, state)` returns whether a trouble corresponds to a real fault.
+    `is_real_fault(controller, key, state)` returns whether a trouble corresponds to a real fault.
     """
 
     def __init__(self, world: World, is_real_fault: Callable[[SimController, Key, str], bool]) -> None:
@@ -54,7 +54,7 @@ class NotificationInbox:
             return
         for fault, belief in self._beliefs.items():
             if not self._is_true(leader, fault, belief.grade):
-                yield f"{fault} is not {belief.grade}, and the last notification was: {belief.notification.title}"
+                yield f"{fault} is not {belief.grade}, but the last notification was: {belief.notification.title}"
         for link in self._dead_links():
             link_belief = self._beliefs.get(f"link:{link}")
             if not (
@@ -62,7 +62,7 @@ class NotificationInbox:
                 if link_belief
                 else any(_covers(other, link) for other in self._beliefs.values())
             ):
-                yield f"{link} is dead, and no notification says so"
+                yield f"{link} is dead, but no notification reported it"
 
     def _dead_links(self) -> list[str]:
         world = self._world

@@ -103,7 +103,9 @@ class IncidentChecks:
         if view.id and key not in self._known:
             self._known.add(key)
             if not self._has_recent_cause(controller, view.cause):
-                self._fail("alarm-with-cause", f"{controller.name} opens incident {view.id}: {view.title}")
+                self._fail(
+                    "alarm-with-cause", f"{controller.name} opens incident {view.id} without a fault: {view.title}"
+                )
 
     def notification(self, controller: SimController, notification: Notification) -> None:
         self._inbox.read(notification)
@@ -114,7 +116,7 @@ class IncidentChecks:
         before = self._notified.get(key)
         over = notification.what == "over"
         if key not in self._known:
-            self._fail("alarm-with-cause", f"{controller.name} tells of what is no incident: {notification.title}")
+            self._fail("alarm-with-cause", f"{controller.name} notifies without an incident: {notification.title}")
         if before is not None:
             worst, was_over = before
             worse = notification.quorum_lost or RANK.index(notification.severity) > RANK.index(worst)
@@ -134,7 +136,7 @@ class IncidentChecks:
                 "over": was_over,
             }[notification.what]
             if duplicate:
-                self._fail("told-once", f"{controller.name}: {notification.what}: {notification.title}")
+                self._fail("notified-once", f"{controller.name} repeats {notification.what!r}: {notification.title}")
             if notification.what in ("back", "update"):
                 worst = notification.severity
             elif not over:
@@ -158,7 +160,7 @@ class IncidentChecks:
                     both = f"{other.cause} and {incident.cause}"
                     self._fail("one-incident", f"{controller.name} has {' '.join(trouble.key)} in {both}")
             if incident.is_open and causes.setdefault(incident.cause, incident) is not incident:
-                self._fail("one-incident", f"{controller.name} has two open for {incident.cause}")
+                self._fail("one-incident", f"{controller.name} has two open incidents for {incident.cause}")
 
     def lingering(self) -> str:
         """Describe a stale trouble or an undetected dead link in a controller, or return "" if there is none."""
@@ -172,7 +174,7 @@ class IncidentChecks:
             for incident in controller.engine.incidents.tracker._correlation.live.values():
                 for trouble in incident.active_troubles():
                     if not self._is_real_fault(controller, trouble.key, trouble.state):
-                        return f"{controller.name} holds {' '.join(trouble.key)} for {trouble.state}"
+                        return f"{controller.name} still reports {' '.join(trouble.key)} as {trouble.state}"
         return ""
 
     def check_final(self) -> None:
@@ -190,17 +192,19 @@ class IncidentChecks:
             for incident in engine.incidents.tracker._correlation.live.values():
                 if not incident.active_troubles():
                     self._fail(
-                        "incident-ends", f"{controller.name} keeps incident {incident.record.id} ({incident.cause})"
+                        "incident-ends",
+                        f"{controller.name} has not closed incident {incident.record.id} ({incident.cause})",
                     )
             self.check(controller)
         for violation in self._inbox.violations():
-            self._fail("last-notice-true", violation)
+            self._fail("last-notification-true", violation)
         for controller, engine in running:
             for incident in engine.incidents.tracker._correlation.live.values():
                 states = {trouble.state for trouble in incident.active_troubles() if incident.is_cause(trouble)}
                 if incident.is_open and incident.record.called not in states:
                     self._fail(
-                        "incident-ends", f"{controller.name} keeps a cause that is over: {incident.record.title}"
+                        "incident-ends",
+                        f"{controller.name} still names a cause that has ended: {incident.record.title}",
                     )
 
     # --- ground truth ------------------------------------------------------------------------------------------------

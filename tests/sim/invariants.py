@@ -33,39 +33,40 @@ if TYPE_CHECKING:
     from sim.world import World
 
 DESCRIPTIONS: Final = {
-    "no-older-word": "An agent never accepts a desired that is not newer than all it has on its disk.",
-    "known-author": "An agent accepts only what a controller of this fleet said, to this node.",
-    "one-voice": "Under one epoch, an agent follows one life of one controller; in the end all follow who leads.",
-    "ends-agree": "Where nothing but controllers, old words and old disks go wrong, the ends of a pair go by different "
-    "paths for no longer than a probe interval and a message.",
-    "converges": "Both ends of every pair go by the same path, a bounded time after the last fault.",
-    "company-known": "A bounded time after the last fault, an agent knows whether a controller leads it.",
-    "no-dead-path": "While another path carries packets and somebody may act, no pair stays on a dead one for long.",
-    "follows-the-page": "Traffic never moves to, or stays on, a path that is shown as unusable while another is shown "
-    "as proven, unless a person's rule holds it.",
-    "held-is-still": "While a pause or maintenance covers a node, its own configuration forbids it, or a person must "
-    "be asked, a controller sends no pair of it elsewhere by itself.",
-    "permit-needed": "An agent that is led moves a peer by itself only with a permit in its newest desired, and no "
-    "controller leaves a permit standing where it may not move the pair itself.",
-    "permit-is-failover": "A move under a permit that still stands is recorded as a failover, not as an adoption, "
-    "whichever of the agent's messages arrives first.",
-    "only-with-cause": "No pair is sent off its first path by itself, not even without quorum, unless something was "
-    "wrong with that path or with an end.",
-    "quorum-regained": "A bounded time after the last fault, the members go by paths that give them a quorum.",
-    "drill-in-peace": "No drill begins or goes on under a pause or while another pair is off its first path, and none "
-    "begins while quorum is lost.",
-    "drill-leaves-nothing": "What a drill tried is never confirmed, unless the path that it left has died.",
-    "moves-bounded": "The number of times that a node's traffic to a peer moves is bounded by the number of faults.",
-    "own-prefixes-only": "Every route that carries our protocol number is of the configuration, and in our table.",
-    "trial-ends": "A trial that nobody confirmed does not outlive its time.",
-    "clear-leaves-nothing": "After a clear no route and no rule of ours is left, and nobody else's is gone.",
-    "incident-ends": "A bounded time after what was wrong has gone, its incident is over.",
-    "one-incident": "A cause has one open incident, and what is bad is in one.",
-    "told-once": "A controller tells nobody of one event twice, whatever becomes of it meanwhile.",
-    "last-notice-true": "Once the fleet is calm, the last notification about each subject is true, and every fault "
-    "that lasts has been notified.",
-    "alarm-with-cause": "No incident opens, and nobody is told, where nothing was wrong.",
-    "no-exception": "Nothing in the product raises.",
+    "no-stale-desired": "An agent accepts a `Desired` message only if it is newer than the one saved on its disk.",
+    "known-author": "An agent accepts only messages that a controller of this fleet signed for this node.",
+    "one-leader-per-epoch": "Within an epoch, an agent follows a single run of a single controller. In the end, all "
+    "agents follow the leader.",
+    "ends-agree": "If the only faults are controller failures, replayed messages and restored disks, the two ends of "
+    "a pair use different paths for at most one probe interval plus one message delay.",
+    "converges": "Within a bounded time after the last fault, both ends of every pair use the same path.",
+    "leader-known": "Within a bounded time after the last fault, every agent knows whether it has a leader.",
+    "no-dead-path": "A pair does not stay on a dead path for long if another path works and failover is allowed.",
+    "no-unusable-path": "Traffic never moves to, or stays on, a path that is shown as unusable while another is shown "
+    "as proven, unless an operator's command or setting keeps it there.",
+    "no-move-while-held": "A controller never moves a pair automatically while one of its nodes is paused, in "
+    "maintenance or opted out, or while moves need an operator's approval.",
+    "permit-needed": "An agent that has a leader moves a peer on its own only if its latest `Desired` message has a "
+    "permit. A controller withdraws the permit when it may not move the pair itself.",
+    "permit-is-failover": "A move under a valid permit is recorded as a failover, not as an adoption, whichever of "
+    "the agent's messages arrives first.",
+    "only-with-cause": "A pair leaves its primary path automatically only if that path or one of its nodes had a "
+    "fault, even when quorum is lost.",
+    "quorum-regained": "Within a bounded time after the last fault, etcd members use paths that give them a quorum.",
+    "drill-only-when-healthy": "No drill starts or continues during a pause or while another pair is off its primary "
+    "path, and no drill starts while quorum is lost.",
+    "drill-leaves-nothing": "A drill's move is never confirmed, unless the path that it left has died.",
+    "moves-bounded": "The number of faults bounds how often a node's traffic to a peer changes path.",
+    "own-prefixes-only": "Every route with vagus's protocol number is for a configured prefix and is in vagus's table.",
+    "trial-ends": "An unconfirmed trial ends by its deadline.",
+    "clear-leaves-nothing": "Clearing removes all of vagus's routes and rules, and no others.",
+    "incident-ends": "An incident closes within a bounded time after its fault has ended.",
+    "one-incident": "Each cause has at most one open incident, and each trouble belongs to only one incident.",
+    "notified-once": "A controller never sends two notifications for one event, even across restarts and takeovers.",
+    "last-notification-true": "Once the fleet is stable, the last notification about each subject is true, and every "
+    "ongoing fault has been notified.",
+    "alarm-with-cause": "No incident opens and no notification is sent without a real fault.",
+    "no-exception": "The product never raises an exception.",
 }
 # Extra seconds allowed for a kernel write, and for state that the agent checks only when it reports.
 _SLACK_S: Final = 0.5
@@ -174,7 +175,7 @@ class Invariants:
         record = self._record_of(agent)
         permitted = peer in self._permits.get((agent.name, *record.term, record.leader), ())
         if agent.config.reflex != "always" and not agent.orphaned and not permitted:
-            self.fail("permit-needed", f"{agent.name} moves {peer} under {record.term}")
+            self.fail("permit-needed", f"{agent.name} moves {peer} without a permit, in term {record.term}")
         # A permit covers only a move off a dead path. With `reflex = "always"`, an agent also leaves a path that merely
         # blocks a port, and the controller may adopt that move.
         if permitted and agent.has_dead_link(peer):
@@ -189,7 +190,9 @@ class Invariants:
             move = self._permitted_moves.get((node, peer))
             is_recent = move is not None and move[1:] == leader and self._world.scheduler.now - move[0] < _IN_FLIGHT_S
             if is_recent and engine.failover.permits.covers((a, b)):
-                self.fail("permit-is-failover", f"{controller.name} adopts {subject}, which {node} moved by its permit")
+                self.fail(
+                    "permit-is-failover", f"{controller.name} adopts {subject}, although {node} moved it with a permit"
+                )
 
     def agent_ended(self, agent: SimAgent) -> None:
         self._move_checks.agent_changed(agent.name)
@@ -221,11 +224,12 @@ class Invariants:
         assert isinstance(desired, Desired)
         record, term = self._record_of(agent), (desired.epoch, desired.generation)
         if term <= record.term:
-            self.fail("no-older-word", f"{agent.name} accepted {term} after {record.term}")
+            self.fail("no-stale-desired", f"{agent.name} accepted {term} after {record.term}")
         leader = f"{desired.controller} {desired.session}"
         if desired.epoch == record.term[0] and record.leader not in ("", leader):
             self.fail(
-                "one-voice", f"under epoch {desired.epoch} {agent.name} follows {leader}, and followed {record.leader}"
+                "one-leader-per-epoch",
+                f"in epoch {desired.epoch}, {agent.name} follows {leader} after following {record.leader}",
             )
         record.term, record.leader = term, leader
         trials: dict[str, _AcceptedTrial] = {}
@@ -237,7 +241,7 @@ class Invariants:
                 if drilled and not self._move_checks.has_cause(agent.name, peer, confirmed_path):
                     self.fail(
                         "drill-leaves-nothing",
-                        f"{agent.name} → {peer} stays on {assignment.path} ({assignment.reason})",
+                        f"{agent.name} → {peer} stays on {assignment.path} after a drill ({assignment.reason})",
                     )
                 record.confirmed[peer] = assignment.path
             elif running is not None and (running.path, running.epoch) == (assignment.path, desired.epoch):
@@ -259,7 +263,7 @@ class Invariants:
                 if record.moves[peer] > _BASE_MOVES + _MOVES_PER_FAULT * self._faults:
                     self.fail(
                         "moves-bounded",
-                        f"{agent.name} → {peer} moved {record.moves[peer]} times with {self._faults} faults",
+                        f"{agent.name} → {peer} moved {record.moves[peer]} times for {self._faults} faults",
                     )
             record.paths[peer] = path
         self._next_due = min(self._next_due, self._path_checks.steered(agent))
@@ -307,8 +311,8 @@ class Invariants:
             ):
                 self.fail(
                     "trial-ends",
-                    f"{agent.name} sends {peer} by {trial.path}, on trial since {trial.since:.3f} s for "
-                    f"{trial.within_s:g} s and not confirmed: it belongs on {confirmed_path}",
+                    f"{agent.name} still routes {peer} over {trial.path}, on trial since {trial.since:.3f} s for "
+                    f"{trial.within_s:g} s and not confirmed; it should be back on {confirmed_path}",
                 )
 
     # --- kernels -----------------------------------------------------------------------------------------------------
@@ -328,9 +332,9 @@ class Invariants:
         run(steering.clear(kernel, agent.config, overrides_only=False))
         routes, rules = kernel.ours()
         if routes or rules:
-            self.fail("clear-leaves-nothing", f"{agent.name} has {', '.join(map(str, (*routes, *rules)))}")
+            self.fail("clear-leaves-nothing", f"{agent.name} still has {', '.join(map(str, (*routes, *rules)))}")
         if kernel.foreign() != before:
-            self.fail("clear-leaves-nothing", f"{agent.name} lost somebody else's route or rule")
+            self.fail("clear-leaves-nothing", f"{agent.name} removed another program's route or rule")
 
     # --- checks at the end of a run ----------------------------------------------------------------------------------
 
@@ -389,9 +393,9 @@ class Invariants:
         left_alone = led and world.schedule.opted_out in (a, b)
         for node, path in zip((a, b), ends, strict=True):
             if alive and path not in alive and not left_alone:
-                return "no-dead-path", f"{node} goes by {path or 'nothing'}, which is dead, and {alive[0]} is alive"
+                return "no-dead-path", f"{node} uses {path or 'no path'}, which is dead, while {alive[0]} works"
         if led and ends[0] != ends[1]:
-            return "converges", f"{a} goes by {ends[0]}, {b} by {ends[1]}"
+            return "converges", f"{a} uses {ends[0]}, but {b} uses {ends[1]}"
         return None
 
     def check_final(self) -> None:
@@ -402,11 +406,12 @@ class Invariants:
                 self.fail(violation[0], f"{a}--{b}, {since:.1f} s after the last fault: {violation[1]}")
         for name in self._agents_off_leader():
             self.fail(
-                "one-voice", f"{name} follows {self._records[name].leader} under epoch {self._records[name].term[0]}"
+                "one-leader-per-epoch",
+                f"{name} follows {self._records[name].leader} in epoch {self._records[name].term[0]}",
             )
         for name in self._agents_misjudging_leader():
-            believes = "nobody" if self._world.agents[name].orphaned else "a controller"
-            self.fail("company-known", f"{name} holds that {believes} leads it")
+            belief = "no leader" if self._world.agents[name].orphaned else "a leader"
+            self.fail("leader-known", f"{name} wrongly believes that it has {belief}")
         if self.lacks_quorum():
             self.fail("quorum-regained", f"leader {self._world.etcd.leader or 'none'}")
         self._incident_checks.check_final()

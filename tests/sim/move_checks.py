@@ -75,25 +75,25 @@ class MoveChecks:
         confirmed = self._confirmed(node).get(peer, settings.PATHS[0])
         if old.trial and (not assignment.trial or path == confirmed):
             return  # This is the rollback of a trial, not a new move.
-        description = f"{controller.name} sends {node} → {peer} from {old.path} to {path} ({assignment.reason})"
+        description = f"{controller.name} moves {node} → {peer} from {old.path} to {path} ({assignment.reason})"
         pair = _pair(node, peer)
         if assignment.drill:
             self._check_drill_start(controller, pair, description)
         elif self._now <= self.manual_until:
             return
         ends = (world.agents[node].paths()[peer], world.agents[peer].paths()[node])
-        if path == ends[0] or (assignment.drill and controller.drilled_by == "person"):
+        if path == ends[0] or (assignment.drill and controller.drilled_by == "operator"):
             return
         hold = self._hold_reason(controller, pair, old, assignment)
         if hold:
-            self._fail("held-is-still", f"{description}, under {hold}")
+            self._fail("no-move-while-held", f"{description}, despite {hold}")
         if (
             not assignment.drill
             and old.path == settings.PATHS[0]
             and path not in ends
             and not self.has_cause(node, peer, old.path)
         ):
-            self._fail("only-with-cause", description)
+            self._fail("only-with-cause", f"{description}, although nothing was wrong")
 
     def _hold_reason(self, controller: SimController, pair: Pair, old: Assignment, assignment: Assignment) -> str:
         """Return why the controller must not move the pair automatically, or "" if it may."""
@@ -101,16 +101,16 @@ class MoveChecks:
         if any(map(controller.paused, pair)):
             return "a pause"
         if any(map(controller.in_window, pair)):
-            return "maintenance"
+            return "a maintenance window"
         # Even for an opted-out node, the controller may adopt an agent's reflex move and fail it back.
         if (
             schedule.opted_out in pair
             and "reflex" not in (old.origin, assignment.origin)
             and not self._is_on_reflex_path(pair)
         ):
-            return f"{schedule.opted_out}'s own configuration"
+            return f"{schedule.opted_out}'s opt-out"
         if schedule.mode == "recommend" and not assignment.drill and assignment.origin != "reflex":
-            return "a person who was not asked"
+            return "the need for an operator's approval"
         return ""
 
     def _is_on_reflex_path(self, pair: Pair) -> bool:
@@ -132,14 +132,16 @@ class MoveChecks:
     def _check_drill_start(self, controller: SimController, pair: Pair, description: str) -> None:
         """Check that a drill of `pair` is allowed to begin now."""
         if controller.has_pause:
-            self._fail("drill-in-peace", f"{description}, under a pause")
+            self._fail("drill-only-when-healthy", f"{description}, during a pause")
         for node in self._world.schedule.nodes:
             for peer, assignment in self._published.get((controller.name, controller.runs, node), {}).items():
                 if assignment.path != settings.PATHS[0] and _pair(node, peer) != pair:
-                    self._fail("drill-in-peace", f"{description}, and {node} → {peer} goes by {assignment.path}")
+                    self._fail(
+                        "drill-only-when-healthy", f"{description}, while {node} → {peer} uses {assignment.path}"
+                    )
         lost_since = self._world.etcd.lost_since
         if lost_since is not None and self._now - lost_since > _QUORUM_KNOWN_S:
-            self._fail("drill-in-peace", f"{description}, without quorum for {self._now - lost_since:.1f} s")
+            self._fail("drill-only-when-healthy", f"{description}, without quorum for {self._now - lost_since:.1f} s")
 
     def check_permits(self, controller: SimController) -> None:
         """Fail if the controller is late in withdrawing a permit that it may not grant."""
@@ -167,8 +169,8 @@ class MoveChecks:
         if not (drilled and ((off_primary and controller.is_active_leader) or paused)):
             self._disturbed_since.pop(controller.name, None)
         elif self._now - self._disturbed_since.setdefault(controller.name, self._now) > _INTERRUPTED_S:
-            reason = "under a pause" if paused else f"and {off_primary[0]} is off its first path"
-            self._fail("drill-in-peace", f"{controller.name} goes on drilling {drilled[0]}, {reason}")
+            reason = "during a pause" if paused else f"while {off_primary[0]} is off its primary path"
+            self._fail("drill-only-when-healthy", f"{controller.name} continues to drill {drilled[0]} {reason}")
 
     @property
     def _now(self) -> float:

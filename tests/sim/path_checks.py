@@ -63,7 +63,7 @@ class PathChecks:
             lasted = self._world.scheduler.now - since
             if lasted > _MAX_DISAGREE_S:
                 out, back = self._current_paths(pair)
-                self._fail("ends-agree", f"{pair[0]} goes by {out} and {pair[1]} by {back} for {lasted:.2f} s")
+                self._fail("ends-agree", f"{pair[0]} used {out} and {pair[1]} used {back} for {lasted:.2f} s")
         return self._due
 
     @property
@@ -87,8 +87,8 @@ class PathChecks:
             if working and now - self._dead[pair][0] > _MAX_DEAD_S:
                 out, back = self._current_paths(pair)
                 others = ", ".join(sorted(self._dead[pair][1]))
-                text = f"{pair[0]} goes by {out} and {pair[1]} by {back} since {since:.1f} s, which is dead"
-                self._fail("no-dead-path", f"{text}, and {others} is alive all the while")
+                text = f"{pair[0]} uses {out} and {pair[1]} uses {back}, which has been dead since {since:.1f} s"
+                self._fail("no-dead-path", f"{text}, while {others} has worked throughout")
 
     def _alternatives(self, pair: Pair) -> frozenset[str]:
         """Return the working paths of a pair whose current path is dead.

@@ -26,7 +26,7 @@ def _schedule(
 
 
 REGRESSIONS: Final[dict[str, FaultSchedule]] = {
-    "a controller that was restored from a backup left a later alarm standing": _schedule(
+    "a controller restored from a backup never resolved a later alert": _schedule(
         8451,
         "healed",
         ScheduledFault(7.3, "cut", ("a", "b", "backup")),
@@ -34,14 +34,14 @@ REGRESSIONS: Final[dict[str, FaultSchedule]] = {
         ScheduledFault(15.0, "controller_starts", ("north", "older")),
         controllers=1,
     ),
-    "two controllers that started alike led under one epoch": _schedule(2751, "healed"),
-    "a leader that died with its broker was taken for alive by its standby": _schedule(
+    "two controllers that started together led in the same epoch": _schedule(2751, "healed"),
+    "a standby missed that the leader had died together with the broker": _schedule(
         0, "leader and broker die", reflex="off"
     ),
-    "a leader that died with its broker was taken for alive by its agents": _schedule(
+    "agents missed that the leader had died together with the broker": _schedule(
         0, "nobody leads", ScheduledFault(12.382, "broker_stops"), nodes=3
     ),
-    "an epoch was given anew when both controller and broker had forgotten it": _schedule(
+    "an epoch was reused after both controller and broker lost their state": _schedule(
         0,
         "healed",
         ScheduledFault(8.0, "broker_stops"),
@@ -50,13 +50,13 @@ REGRESSIONS: Final[dict[str, FaultSchedule]] = {
         ScheduledFault(9.0, "controller_starts", ("north", "lost")),
         controllers=1,
     ),
-    "a leader that was cut off took over an epoch whose words were the same as its own": _schedule(
+    "a disconnected leader reused a rival's epoch because their assignments were identical": _schedule(
         105217,
         "healed",
         ScheduledFault(4.712, "cut_broker", ("north",)),
         ScheduledFault(11.259, "restore_broker", ("north",)),
     ),
-    "an agent that came before its leader was never greeted": _schedule(
+    "an agent that connected before the leader never received its announcement": _schedule(
         293,
         "healed",
         ScheduledFault(11.811, "broker_stops"),
@@ -66,7 +66,7 @@ REGRESSIONS: Final[dict[str, FaultSchedule]] = {
         ScheduledFault(16.6, "restore", ("b", "c", "overlay")),
         nodes=3,
     ),
-    "a node that came while its leader was away was never told": _schedule(
+    "a node that connected while the leader was offline never received assignments": _schedule(
         3351,
         "healed",
         ScheduledFault(8.629, "agent_crashes", ("b", False)),
@@ -76,7 +76,7 @@ REGRESSIONS: Final[dict[str, FaultSchedule]] = {
         ScheduledFault(15.248, "restore", ("a", "b", "backup")),
         controllers=1,
     ),
-    "a leader's old word, published again, kept everybody from leading": _schedule(
+    "a replayed message from an old leader kept every controller from leading": _schedule(
         4565,
         "overlay dead",
         ScheduledFault(7.777, "broker_stops"),
@@ -90,7 +90,7 @@ REGRESSIONS: Final[dict[str, FaultSchedule]] = {
         ScheduledFault(19.863, "replay", ("", 0.3502368814117097)),
         nodes=3,
     ),
-    "an agent was not told what was confirmed before it was left again": _schedule(
+    "an agent missed a path's confirmation because the next move replaced it": _schedule(
         200936,
         "overlay impaired",
         ScheduledFault(4.959, "cut", ("b", "a", "overlay")),
@@ -98,7 +98,7 @@ REGRESSIONS: Final[dict[str, FaultSchedule]] = {
         ScheduledFault(6.401, "ambush", (0.11990281542236102, "command", "drill", "fleet")),
         ScheduledFault(29.562, "etcd_starts", ("a",)),
     ),
-    "a controller that was stopped decided by what had been true": _schedule(
+    "a controller decided on stale reports after it was suspended": _schedule(
         200301,
         "overlay impaired",
         ScheduledFault(16.683, "controller_freezes", ("north",)),
@@ -108,7 +108,7 @@ REGRESSIONS: Final[dict[str, FaultSchedule]] = {
         controllers=1,
         reflex="off",
     ),
-    "a pair that got stuck in a critical incident was taken for the same event": replace(
+    "a pair that got stuck during a critical incident was treated as the same event": replace(
         _schedule(
             683,
             "leader and broker die",
@@ -120,7 +120,7 @@ REGRESSIONS: Final[dict[str, FaultSchedule]] = {
         twins=True,
         adopts=False,
     ),
-    "a move off a blocked path that an operator had chosen was counted as a move by permit": draw(
+    "a move off a blocked path that an operator had chosen was counted as a permitted move": draw(
         5784, only=(1, 7, 14, 15)
     ),
 }

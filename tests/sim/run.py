@@ -1,6 +1,6 @@
 """Run many schedules in parallel, and shrink and show those that fail.
 
-scripts/test sim -- [--schedules N] [--seed S] [--jobs J] [--probed] [--only 1,4] [--tell]
+scripts/test sim -- [--schedules N] [--seed S] [--jobs J] [--probed] [--only 1,4] [--trace]
 PYTHONPATH=tests .venv/bin/python -m sim …      the same, sorted by invariant
 """
 
@@ -89,7 +89,7 @@ def shrink(seed: int, invariant: str, probed: bool | None = None) -> tuple[int, 
 def replay_command(seed: int, fault_numbers: Iterable[int], probed: bool | None = None) -> str:
     """Return the shell command that replays a schedule with its trace."""
     only = ",".join(map(str, fault_numbers)) or "none"
-    return f"scripts/test sim -- --seed {seed} --only {only} --tell{' --probed' if probed else ''}"
+    return f"scripts/test sim -- --seed {seed} --only {only} --trace{' --probed' if probed else ''}"
 
 
 def trace(seed: int, only: tuple[int, ...] | None, probed: bool | None = None) -> tuple[str, Violation | None]:
@@ -102,7 +102,7 @@ def trace(seed: int, only: tuple[int, ...] | None, probed: bool | None = None) -
     ]
     lines = [
         f"seed {seed}: nodes {', '.join(plan.nodes)}; controllers {', '.join(plan.controllers)}; reflex {plan.reflex}; "
-        f"{''.join(f'{setting}; ' for setting in unusual)}in the end {plan.end_state}"
+        f"{''.join(f'{setting}; ' for setting in unusual)}final state {plan.end_state}"
         f"{'; real probers' if plan.probed else ''}"
     ]
     lines += [
@@ -110,7 +110,7 @@ def trace(seed: int, only: tuple[int, ...] | None, probed: bool | None = None) -
         for number, fault in zip(plan.fault_numbers, plan.faults, strict=True)
     ]
     violation = World(plan, lambda at, source, text: lines.append(f"{at:9.3f}  {source:<7} {text}")).run()
-    lines.append(str(violation) if violation is not None else "all is well")
+    lines.append(str(violation) if violation is not None else "no invariant was violated")
     return "\n".join(lines), violation
 
 
@@ -122,12 +122,12 @@ def explain(failure: SeedFailure, probed: bool | None = None) -> str:
 
 def build_parser() -> argparse.ArgumentParser:
     arg_parser = argparse.ArgumentParser(prog="sim", description=__doc__)
-    arg_parser.add_argument("--schedules", type=int, default=1000, help="how many")
-    arg_parser.add_argument("--seed", type=int, default=1, help="of the first one")
-    arg_parser.add_argument("--jobs", type=int, default=2, help="processes")
-    arg_parser.add_argument("--probed", action="store_const", const=True, help="real probers in every schedule")
-    arg_parser.add_argument("--only", default="", help="the numbers of the faults to keep, or none; for one seed")
-    arg_parser.add_argument("--tell", action="store_true", help="show one seed's schedule, event by event")
+    arg_parser.add_argument("--schedules", type=int, default=1000, help="the number of schedules")
+    arg_parser.add_argument("--seed", type=int, default=1, help="the seed of the first schedule")
+    arg_parser.add_argument("--jobs", type=int, default=2, help="the number of processes")
+    arg_parser.add_argument("--probed", action="store_const", const=True, help="use real probers in every schedule")
+    arg_parser.add_argument("--only", default="", help="run one seed with only these faults (their numbers, or none)")
+    arg_parser.add_argument("--trace", action="store_true", help="run one seed and print every event")
     return arg_parser
 
 
@@ -139,7 +139,7 @@ def parse_fault_numbers(text: str) -> tuple[int, ...] | None:
 
 def main(arguments: list[str] | None = None) -> int:
     options = build_parser().parse_args(arguments)
-    if options.tell or options.only:
+    if options.trace or options.only:
         text, violation = trace(options.seed, parse_fault_numbers(options.only), options.probed)
         print(text)
         return int(violation is not None)

@@ -54,7 +54,7 @@ class Scheduler:
                 crash.victim.crash()
             self.events += 1
             if self.events > _MAX_EVENTS:
-                raise RuntimeError(f"{self.events} events in {self.now:.0f} s: something turns in circles")
+                raise RuntimeError(f"{self.events} events in {self.now:.0f} s: probably an endless loop")
             self.after_each()
             if is_done():
                 return

@@ -14,17 +14,14 @@ from typing import Any
 import pytest
 from msgspec import structs
 
-from sim import agent, run, schedule, settings
-from sim import controller as chief
+from sim import agent, controller, run, schedule, settings
 from sim.invariants import DESCRIPTIONS
 from vagus_agent.failover import fencing, reflex, selector
 from vagus_agent.routing import layout, steering
-from vagus_controller.core.detect.link import ends, evaluation
-from vagus_controller.core.detect.link import status as judgement
+from vagus_controller.core.detect.link import ends, evaluation, status
 from vagus_controller.core.failover import agent_moves, damping, guards, pauses, permits, policy, windows
 from vagus_controller.core.fleet import fleet
-from vagus_controller.core.incidents import correlation, incident, lifecycle, scopes
-from vagus_controller.core.incidents import notifications as notices
+from vagus_controller.core.incidents import correlation, incident, lifecycle, notifications, scopes
 from vagus_controller.core.leader import leadership, predecessor
 from vagus_controller.core.moves import drills, transaction
 from vagus_protocol import signing
@@ -91,18 +88,18 @@ def _reuses_epoch(patch: pytest.MonkeyPatch) -> None:
 
 
 def _publishes_to_one_end(patch: pytest.MonkeyPatch) -> None:
-    publish = chief._SimOutbox.publish
+    publish = controller._SimOutbox.publish
 
     def mutant(self: Any, topic: str, payload: bytes) -> None:
         if not topic.endswith("/b/desired"):
             publish(self, topic, payload)
 
-    patch.setattr(chief._SimOutbox, "publish", mutant)
+    patch.setattr(controller._SimOutbox, "publish", mutant)
 
 
 def _misses_dead_paths(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(ends, "confirmed_outage", lambda *_: None)
-    patch.setattr(evaluation.LinkEvaluator, "_outage_condition", lambda *_: judgement.Condition.UP)
+    patch.setattr(evaluation.LinkEvaluator, "_outage_condition", lambda *_: status.Condition.UP)
 
 
 def _stays_on_a_black_hole(patch: pytest.MonkeyPatch) -> None:
@@ -160,7 +157,7 @@ def _blames_the_path_for_quorum(patch: pytest.MonkeyPatch) -> None:
 
     def mutant(self: Any, fleet_: Any, situation: Any, pair: Any, paths: Any, now: float) -> Any:
         first = paths[settings.PATHS[0]]
-        blamed = structs.replace(first.link, condition=judgement.Condition.DEGRADED, states=(LinkState.DEGRADED,) * 2)
+        blamed = structs.replace(first.link, condition=status.Condition.DEGRADED, states=(LinkState.DEGRADED,) * 2)
         paths = paths | {blamed.path: first._replace(link=blamed)} if first.proven else paths
         return original(self, fleet_, situation, pair, paths, now)
 
@@ -226,7 +223,7 @@ def _undoes_reflex_unchecked(patch: pytest.MonkeyPatch) -> None:
 
     def mutant(mode: Any, orphaned: bool, peer: str, links: Any, assigned: str, held: str | None, permit: bool) -> Any:
         if held is not None:
-            return reflex.ReflexMove(peer, None, "back to what was assigned")
+            return reflex.ReflexMove(peer, None, "back to the assigned path")
         return decide(mode, orphaned, peer, links, assigned, held, permit)
 
     patch.setattr(reflex, "decide", mutant)
@@ -259,7 +256,7 @@ def _raises_on_duplicate_message(patch: pytest.MonkeyPatch) -> None:
     def mutant(self: Any, observed: Any, now: float) -> Any:
         state = self.nodes.get(observed.node)
         if state is not None and state.observed == observed:
-            raise ValueError("the same again")
+            raise ValueError("duplicate message")
         return on_observed(self, observed, now)
 
     patch.setattr(fleet.Fleet, "on_observed", mutant)
@@ -268,8 +265,8 @@ def _raises_on_duplicate_message(patch: pytest.MonkeyPatch) -> None:
 def _trusts_retained_presence(patch: pytest.MonkeyPatch) -> None:
     on_controller = selector.PathSelector.on_controller
 
-    def mutant(self: Any, controller: str, presence: Any, now: float, *, retained: bool = False) -> None:
-        on_controller(self, controller, presence, now)
+    def mutant(self: Any, name: str, presence: Any, now: float, *, retained: bool = False) -> None:
+        on_controller(self, name, presence, now)
 
     patch.setattr(selector.PathSelector, "on_controller", mutant)
 
@@ -303,11 +300,11 @@ def _keeps_trouble_in_two_incidents(patch: pytest.MonkeyPatch) -> None:
 
 def _forgets_sent_notifications(patch: pytest.MonkeyPatch) -> None:
     """Make a restarted controller forget which notifications it has sent."""
-    restore = notices.NotificationPolicy.restore
+    restore = notifications.NotificationPolicy.restore
     patch.setattr(
-        notices.NotificationPolicy,
+        notifications.NotificationPolicy,
         "restore",
-        lambda self, _, known, now: restore(self, notices.NotificationState(), known, now),
+        lambda self, _, known, now: restore(self, notifications.NotificationState(), known, now),
     )
 
 
@@ -317,11 +314,11 @@ def _hides_a_fault_in_an_old_incident(patch: pytest.MonkeyPatch) -> None:
 
 
 def _sends_no_update(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(notices.NotificationPolicy, "_is_outdated", lambda *_, wanted: False)
+    patch.setattr(notifications.NotificationPolicy, "_is_outdated", lambda *_, wanted: False)
 
 
 def _keeps_predecessors_alert(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(notices.NotificationPolicy, "_summarise", lambda *_: [])
+    patch.setattr(notifications.NotificationPolicy, "_summarise", lambda *_: [])
 
 
 def _blames_the_other_path(patch: pytest.MonkeyPatch) -> None:
@@ -336,20 +333,20 @@ def _blames_the_other_path(patch: pytest.MonkeyPatch) -> None:
 
 
 MUTANTS: tuple[tuple[str, Patch, int], ...] = (
-    ("no-older-word", _accepts_any_epoch, 77),
+    ("no-stale-desired", _accepts_any_epoch, 77),
     ("known-author", _skips_signature_check, 8),
-    ("one-voice", _reuses_epoch, 0),
+    ("one-leader-per-epoch", _reuses_epoch, 0),
     ("ends-agree", _applies_refused_message, 554),
     ("converges", _publishes_to_one_end, 3),
-    ("company-known", _trusts_retained_presence, 377),
+    ("leader-known", _trusts_retained_presence, 377),
     ("no-dead-path", _misses_dead_paths, 32),
-    ("follows-the-page", _stays_on_a_black_hole, 4),
-    ("follows-the-page", _fails_back_to_a_black_hole, 4),
-    ("held-is-still", _ignores_pauses, 166),
-    ("held-is-still", _ignores_maintenance, 84),
-    ("held-is-still", _drills_in_maintenance, 249),
-    ("held-is-still", _ignores_opt_out, 180),
-    ("held-is-still", _skips_approval, 32),
+    ("no-unusable-path", _stays_on_a_black_hole, 4),
+    ("no-unusable-path", _fails_back_to_a_black_hole, 4),
+    ("no-move-while-held", _ignores_pauses, 166),
+    ("no-move-while-held", _ignores_maintenance, 84),
+    ("no-move-while-held", _drills_in_maintenance, 249),
+    ("no-move-while-held", _ignores_opt_out, 180),
+    ("no-move-while-held", _skips_approval, 32),
     ("permit-needed", _needs_no_permit, 32),
     ("permit-needed", _withdraws_no_permit, 43),
     ("permit-is-failover", _adopts_before_the_link_event_arrives, 165),
@@ -357,9 +354,9 @@ MUTANTS: tuple[tuple[str, Patch, int], ...] = (
     ("quorum-regained", _ignores_impaired_paths, 0),
     ("moves-bounded", _undoes_reflex_unchecked, 21),
     ("moves-bounded", _fails_back_without_damping, 26),
-    ("drill-in-peace", _drills_during_incidents, 26),
-    ("drill-in-peace", _checks_incidents_only_at_drill_start, 1788),
-    ("drill-in-peace", _never_interrupts_drills, 84),
+    ("drill-only-when-healthy", _drills_during_incidents, 26),
+    ("drill-only-when-healthy", _checks_incidents_only_at_drill_start, 1788),
+    ("drill-only-when-healthy", _never_interrupts_drills, 84),
     ("drill-leaves-nothing", _confirms_a_drill, 246),
     ("drill-leaves-nothing", _inherits_a_drill_as_a_move, 268),
     ("own-prefixes-only", _writes_a_default_route, 0),
@@ -367,10 +364,10 @@ MUTANTS: tuple[tuple[str, Patch, int], ...] = (
     ("clear-leaves-nothing", _clears_only_overrides, 0),
     ("incident-ends", _never_resolves_incidents, 1),
     ("one-incident", _keeps_trouble_in_two_incidents, 0),
-    ("told-once", _forgets_sent_notifications, 9),
-    ("last-notice-true", _hides_a_fault_in_an_old_incident, 11),
-    ("last-notice-true", _sends_no_update, 63),
-    ("last-notice-true", _keeps_predecessors_alert, 163),
+    ("notified-once", _forgets_sent_notifications, 9),
+    ("last-notification-true", _hides_a_fault_in_an_old_incident, 11),
+    ("last-notification-true", _sends_no_update, 63),
+    ("last-notification-true", _keeps_predecessors_alert, 163),
     ("alarm-with-cause", _blames_the_other_path, 3),
     ("no-exception", _raises_on_duplicate_message, 0),
 )
@@ -408,6 +405,6 @@ def test_simulation_detects_each_mutant(
         for failure in batch.failures:
             if failure.invariant == invariant:
                 with capsys.disabled():
-                    print(f"\nTo be quick again, write seed {failure.seed} beside {mutant.__name__} in {__file__}")
+                    print(f"\nTo skip this search, set the seed of {mutant.__name__} to {failure.seed} in {__file__}")
                 return
-    pytest.fail(f"{len(seeds)} schedules, and none of them broke {invariant}")
+    pytest.fail(f"none of {len(seeds)} schedules violated {invariant}")

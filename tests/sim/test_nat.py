@@ -80,9 +80,9 @@ def run_random_schedule(seed, older=()):
             node.start()
     fleet.run(30)
     recovered_at = fleet.now
-    assert not fleet.dead_pairs(), "every pair has a backup 30 s after the last fault"
+    assert not fleet.dead_pairs(), "every pair should have a backup 30 s after the last fault"
     fleet.run(200)
-    assert not fleet.lost(recovered_at), "looking for a better endpoint loses nothing"
+    assert not fleet.lost(recovered_at), "searching for a better endpoint should lose no packets"
     assert not suboptimal_pairs(fleet)
     assert not fleet.dead_pairs()
 
@@ -161,7 +161,7 @@ def test_mesh_leaves_endpoint_that_passes_pings_but_drops_wireguard():
     fleet.filtered, died = set(), fleet.now
     fleet.nodes["v1"].power_off()
     fleet.run(30)
-    assert not fleet.lost(died + 15), "it is tried again when nothing else works"
+    assert not fleet.lost(died + 15), "the endpoint should be retried when no other works"
 
 
 @pytest.mark.parametrize("seed", range(3))

@@ -135,7 +135,7 @@ class World(Faults):
 
     def _apply_end_state(self) -> None:
         """Repair everything, then apply the lasting fault that `schedule.end_state` names."""
-        self.trace("fault", f"the last: {self.schedule.end_state}")
+        self.trace("fault", f"final state: {self.schedule.end_state}")
         self.last_fault_at = self.scheduler.now
         self.invariants.fault("rest", self.schedule.nodes)
         for wire, condition in self.network.wires.items():
