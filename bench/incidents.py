@@ -13,7 +13,7 @@ from time import process_time
 from typing import Any
 
 import table
-from vagus_controller.config import FailoverConfig as FailoverSettings
+from vagus_controller.config import FailoverConfig
 from vagus_controller.core.detect.link.detector import LinkDetector
 from vagus_controller.core.detect.liveness.detector import LivenessDetector
 from vagus_controller.core.failover.policy import FailoverPolicy
@@ -40,7 +40,7 @@ class Ring:
             self.fleet.on_presence(build.presence(name, *self.peers[name], site=f"s{index % _SITES}"), self.now)
         self.links, self.liveness = LinkDetector(config), LivenessDetector(config)
         ids = itertools.count(1)
-        failover = FailoverPolicy(FailoverSettings(), self.links)
+        failover = FailoverPolicy(FailoverConfig(), self.links)
         self.incidents = Incidents(self.fleet, failover, frozenset, lambda _above: next(ids), dict)
 
     def run(self, seconds: float, dead: str = "") -> dict[str, list[float]]:

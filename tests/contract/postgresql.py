@@ -91,7 +91,7 @@ class PostgreSQL(ServerProcess):
 
 
 class PostgresDatabase:
-    """A test's own PostgreSQL database, the counterpart of the file-based `unit.store_world.Place`."""
+    """A test's own PostgreSQL database, the counterpart of the file-based `DatabaseFile`."""
 
     def __init__(self, server: PostgreSQL, options: str = "") -> None:
         self.server = server

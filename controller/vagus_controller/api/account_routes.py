@@ -10,7 +10,7 @@ from litestar.handlers import HTTPRouteHandler
 from litestar.params import FromPath, RequestBody
 from msgspec import UNSET, Meta, UnsetType
 
-from vagus_controller.accounts import model as books
+from vagus_controller.accounts import model
 from vagus_controller.accounts.access import AccessManager
 from vagus_controller.accounts.model import Origin, Role, Token, User
 from vagus_controller.api.auth import ApiRequest, can_see_accounts, client_address, get_identity, require_manager
@@ -21,7 +21,7 @@ _MAX_TOKEN_S: Final = 10 * 365 * 86400
 
 UserName = Annotated[str, Meta(min_length=1, max_length=32, pattern="^[a-z][a-z0-9._-]*$")]
 TokenName = Annotated[str, Meta(min_length=1, max_length=64, pattern="^[A-Za-z0-9][A-Za-z0-9 ._@-]*$")]
-NewPassword = Annotated[str, Meta(min_length=books.MIN_PASSWORD_LENGTH, max_length=books.MAX_PASSWORD_LENGTH)]
+NewPassword = Annotated[str, Meta(min_length=model.MIN_PASSWORD_LENGTH, max_length=model.MAX_PASSWORD_LENGTH)]
 
 
 class MeView(View, frozen=True, kw_only=True):
@@ -71,7 +71,7 @@ class NewTokenView(View, frozen=True, kw_only=True):
 
 
 class PasswordAsk(RequestModel, frozen=True, kw_only=True):
-    old: Annotated[str, Meta(max_length=books.MAX_PASSWORD_LENGTH)]
+    old: Annotated[str, Meta(max_length=model.MAX_PASSWORD_LENGTH)]
     new: NewPassword
 
 

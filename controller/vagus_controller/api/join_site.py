@@ -27,7 +27,7 @@ from vagus_controller.joining.joiner import Claim, Joiner
 from vagus_controller.models.records import Refused
 from vagus_controller.upgrade.orders import Upgrades
 from vagus_protocol.json_text import from_json
-from vagus_protocol.upgrades import PATH as UPGRADE
+from vagus_protocol.upgrades import PATH as UPGRADE_PATH
 
 log = logging.getLogger("vagus.joining")
 
@@ -68,7 +68,7 @@ class JoinSite:
         self, scope: Any, secret: str, subpath: str, receive: Callable[..., Any]
     ) -> tuple[int, bytes | IO[bytes]]:
         method = scope["method"]
-        if secret == UPGRADE:
+        if secret == UPGRADE_PATH:
             return 200, await self._handle_upgrade(scope, subpath, receive)
         if method == "GET" and subpath == "":
             return 200, self._joiner.script(secret).encode()

@@ -57,7 +57,7 @@ class _RowShift(NamedTuple):
 
 
 class HistoryStore:
-    """Writes the history and implements `views.HistoryReader` for reading it.
+    """Writes the history and implements `HistoryReader` for reading it.
 
     Call `start` before use and `stop` to flush. All methods are thread-safe.
     """
@@ -284,7 +284,7 @@ class HistoryStore:
         rows = self._read(sa.select(journals.state.c.value).where(journals.state.c.key == key))
         return bytes(rows[0]["value"]) if rows else None
 
-    # --- the views.History protocol ----------------------------------------------------------------------------------
+    # --- the HistoryReader protocol ----------------------------------------------------------------------------------
 
     def events(self, wanted: HistoryQuery) -> list[EventEntry]:
         return self._list(self._events, wanted)

@@ -1,8 +1,8 @@
 """Delivers notifications through Apprise, with one thread per channel so that a hanging channel delays nothing else.
 
-Failed deliveries are retried with exponential backoff. Only the newest notice of each incident is queued, so an
-incident that ended during a channel's outage is sent once, as resolved. A notice stays in the saved state until its
-channel accepts it: a controller that is killed while sending may repeat a notice, but never loses one.
+Failed deliveries are retried with exponential backoff. Only the newest notification of each incident is queued, so an
+incident that ended during a channel's outage is sent once, as resolved. A notification stays in the saved state until
+its channel accepts it: a controller that is killed while sending may repeat a notification, but never loses one.
 """
 
 from __future__ import annotations
@@ -35,8 +35,8 @@ _STOP_WAIT_S: Final = 2.0
 class Dispatcher:
     """Queues notifications and delivers them to all channels.
 
-    `persist` must block until the notices from `unsent` are on disk. `on_sent` is called with each delivered notice.
-    Both run in the channels' threads.
+    `persist` must block until the notifications from `unsent` are on disk. `on_sent` is called with each delivered
+    notification. Both run in the channels' threads.
     """
 
     def __init__(
@@ -83,7 +83,7 @@ class Dispatcher:
                 worker.thread.join(max(0.0, deadline - monotonic()))
 
     def send(self, notifications: Iterable[Notification]) -> list[Notification]:
-        """Queue the notices, and return any older notices that were dropped because a queue was full."""
+        """Queue the notifications, and return any older notifications that were dropped because a queue was full."""
         return [
             old
             for notification in notifications
@@ -96,7 +96,7 @@ class Dispatcher:
         return self._workers[channel].test()
 
     def unsent(self) -> list[Notification]:
-        """Return the notices that are queued or currently being sent."""
+        """Return the notifications that are queued or currently being sent."""
         return [notification for worker in self._workers.values() for notification in worker.unsent()]
 
     def views(self, quiet: Callable[[str], str]) -> tuple[ChannelView, ...]:
@@ -126,7 +126,7 @@ class _ChannelWorker:
         self._clock = clock
         self._lock = threading.Lock()
         self._wake = threading.Condition(self._lock)
-        # The newest undelivered notice of each incident, by incident ID.
+        # The newest undelivered notification of each incident, by incident ID.
         self._waiting: dict[int, Notification] = {}
         self._tests: list[Future[NotificationTest]] = []
         self._stopping = False
@@ -237,7 +237,7 @@ class _ChannelWorker:
 
     def _deliver(self, notification: Notification) -> None:
         if not self._failures:
-            # Save the state before sending, so that the recovery notice still follows if the controller restarts.
+            # Save the state before sending, so that the recovery notification still follows if the controller restarts.
             self._persist()
         waited = 0.0 if notification.at is None else self._clock() - notification.at
         delay_note = (f"\n(Delivery was delayed by {seconds(waited)}.)") if waited >= _LATE_S else ""

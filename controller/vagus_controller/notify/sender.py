@@ -69,7 +69,7 @@ class AppriseSender:
         return ""
 
     def send(self, channel: Channel, notification: Notification, delay_note: str = "") -> str:
-        """Send a notice. Return an error message with secrets removed, or "" on success."""
+        """Send a notification. Return an error message with secrets removed, or "" on success."""
         if self._channel is not channel and (failure := self.set_up(channel)):
             return failure
         # Apprise rejects a notification that has a title but no body.

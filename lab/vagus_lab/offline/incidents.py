@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 from functools import cache
 from itertools import combinations
 
-from vagus_controller.config import FailoverConfig as FailoverSettings
+from vagus_controller.config import FailoverConfig
 from vagus_controller.core.detect.link.detector import LinkDetector
 from vagus_controller.core.detect.liveness.detector import LivenessDetector
 from vagus_controller.core.detect.load.detector import LoadDetector
@@ -91,7 +91,7 @@ class IncidentHarness:
         self.config = self.fleet_harness.config
         self.fleet = self.fleet_harness.fleet
         self.links = LinkDetector(self.config)
-        self.failover = FailoverPolicy(FailoverSettings(), self.links)
+        self.failover = FailoverPolicy(FailoverConfig(), self.links)
         self.liveness = LivenessDetector(self.config)
         self.load = LoadDetector(self.config)
         self.machines = MachineDetector()

@@ -39,7 +39,7 @@ class NotificationHarness:
         self.leads = True
         self.epoch = 1
         self.sent: list[Notification] = []
-        # A wording-independent summary of each notice in `sent`: its type and its `incident_code` incident.
+        # A wording-independent summary of each notification in `sent`: its type and its `incident_code` incident.
         self.sent_codes: list[str] = []
         self.notifier = self.new_notifier()
 
@@ -76,7 +76,7 @@ class NotificationHarness:
         return self.sent[before:]
 
     def collect_codes(self, seconds: float) -> list[str]:
-        """Run for `seconds` and return the summaries of the new notices, leaving out resolutions."""
+        """Run for `seconds` and return the summaries of the new notifications, leaving out resolutions."""
         before = len(self.sent_codes)
         self.run(seconds)
         return [code for code in self.sent_codes[before:] if not code.startswith("over: ")]

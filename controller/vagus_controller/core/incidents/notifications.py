@@ -1,6 +1,6 @@
-"""Decides which channel is notified of which incident, and when. Each event sends one notice per channel.
+"""Decides which channel is notified of which incident, and when. Each event sends one notification per channel.
 
-| the incident | the channel | notice |
+| the incident | the channel | notification |
 | --- | --- | --- |
 | is open | subscribes to it and was not notified yet | began |
 | is more severe than notified, or has a new loss | subscribes to it | worse |
@@ -10,18 +10,18 @@
 | has ended or was resolved | was notified of it | over, with its duration |
 
 A loss is a lost etcd quorum, a dead node, traffic that cannot fail over, or the controller losing contact. Every loss
-is notified, regardless of earlier notices. A lost quorum is sent at once to every channel that subscribes to quorum
-incidents; other losses that happen together are sent together.
+is notified, regardless of earlier notifications. A lost quorum is sent at once to every channel that subscribes to
+quorum incidents; other losses that happen together are sent together.
 
-The rules in `suppression.py` can hold a notice back, for example during quiet hours and maintenance windows.
+The rules in `suppression.py` can hold a notification back, for example during quiet hours and maintenance windows.
 
 Invariant: once the fleet is stable, the last notification about each subject is true. Each channel's record of an
 incident therefore holds the faults that were reported, and any lasting difference from the current faults is sent.
 
 A standby makes the same decisions as the leader and assumes that the leader sent them. It sends only what no other
 controller can: its own troubles, and updates to incidents that it reported itself. After a takeover it sends the
-notices of the last `_RESEND_WINDOW_S`. `_CONFIRM_S` later it confirms the open incidents, and sends a summary that
-closes those that only its predecessor knew of.
+notifications of the last `_RESEND_WINDOW_S`. `_CONFIRM_S` later it confirms the open incidents, and sends a summary
+that closes those that only its predecessor knew of.
 """
 
 from __future__ import annotations
@@ -46,14 +46,14 @@ from vagus_controller.core.incidents.suppression import DueNotification, affecte
 from vagus_controller.models.names import same_name
 from vagus_controller.models.records import CauseView, Severity
 
-# After a takeover, notices younger than this are sent again, because the old leader may have died before sending them.
-# A duplicate is better than a lost notice.
+# After a takeover, notifications younger than this are sent again, because the old leader may have died before sending
+# them. A duplicate is better than a lost notification.
 _RESEND_WINDOW_S: Final = 30.0
 # Seconds to remember what a channel was sent about an ended incident, in case the incident reopens.
 _REMEMBER_S: Final = 86_400.0
 # A loss that recurs within this many seconds counts as the same loss.
 _SAME_LOSS_S: Final = 30.0
-# Seconds to delay a "worse" notice, so that pairs that fail one after another are reported together.
+# Seconds to delay a "worse" notification, so that pairs that fail one after another are reported together.
 _WORSE_DELAY_S: Final = 5.0
 _QUORUM: Final = ""
 # Seconds that a change must last before an update is sent. `_NEW_FAULT_DELAY_S` applies to a new fault, and
@@ -69,9 +69,9 @@ _MILDER: Final = ""
 class Notification(Struct, frozen=True, kw_only=True):
     """One notification for one channel.
 
-    `incident` is 0 for a test or a summary. `quorum_lost` is true if this is the first notice of a lost etcd quorum.
-    `at` is the Unix time, used to show a delivery delay. `cause`, `faults` (with their grades) and `recovered` repeat
-    the content as structured data.
+    `incident` is 0 for a test or a summary. `quorum_lost` is true if this is the first notification of a lost etcd
+    quorum. `at` is the Unix time, used to show a delivery delay. `cause`, `faults` (with their grades) and `recovered`
+    repeat the content as structured data.
     """
 
     channel: str
@@ -97,8 +97,8 @@ class _SentRecord(Struct, kw_only=True):
     faults: dict[str, str] | None = None
     title: str = ""
     updates: int = 0
-    # `ours` is true if this controller sent a notice about the incident. `unconfirmed` is true if the latest notice may
-    # never have been sent.
+    # `ours` is true if this controller sent a notification about the incident. `unconfirmed` is true if the latest
+    # notification may never have been sent.
     ours: bool = True
     unconfirmed: bool = False
 
@@ -107,8 +107,8 @@ class NotificationState(Struct, kw_only=True):
     """The notification state that is saved across restarts.
 
     `sent` holds (channel, incident ID, what was sent). `quorum` maps each notified loss (see `_loss_key`) to the
-    seconds since it was last seen. `ended` holds the incidents whose recovery notice is still delayed. The other fields
-    mirror attributes of `NotificationPolicy`.
+    seconds since it was last seen. `ended` holds the incidents whose recovery notification is still delayed. The other
+    fields mirror attributes of `NotificationPolicy`.
     """
 
     sent: list[tuple[str, int, _SentRecord]] = msgspec.field(name="told", default=[])
@@ -121,7 +121,7 @@ class NotificationState(Struct, kw_only=True):
 
 
 class NotificationPolicy:
-    """Turns incident changes into notices for each channel. `site_of` returns a node's site."""
+    """Turns incident changes into notifications for each channel. `site_of` returns a node's site."""
 
     def __init__(
         self, settings: config.NotifyConfig, windows: Windows, site_of: Callable[[str], str], fleet: str, url: str
@@ -142,7 +142,7 @@ class NotificationPolicy:
         self._differs_since: dict[tuple[str, int], dict[str, float]] = {}
         # active fault → the ID of its incident
         self._active_faults: dict[str, int] = {}
-        # Recent notices that this standby assumes the leader has sent, with their times.
+        # Recent notifications that this standby assumes the leader has sent, with their times.
         self._assumed: dict[tuple[str, int], tuple[float, Notification]] = {}
         # channel → the time at which its summary is due
         self._summaries: dict[str, float] = {}
@@ -162,7 +162,7 @@ class NotificationPolicy:
     def tick(
         self, changed: Iterable[IncidentReport], now: float, wall: float | None, *, leads: bool, epoch: int = 0
     ) -> list[Notification]:
-        """Return the notices to send now.
+        """Return the notifications to send now.
 
         `wall` is the Unix time, used only for quiet hours, maintenance windows and display.
         """
@@ -180,13 +180,13 @@ class NotificationPolicy:
             notifications = self._summarise(now, wall)
         self._prune(now)
         notifications = list({(each.channel, each.incident): each for each in notifications}.values())
-        # Send the most serious notice first, in case the recipient reads only one.
+        # Send the most serious notification first, in case the recipient reads only one.
         return sorted(
             notifications, key=lambda each: (each.what == "over", not each.quorum_lost, -RANK.index(each.severity))
         )
 
     def on_dropped(self, notification: Notification, now: float) -> None:
-        """Record that a notice was dropped because its channel's queue was full, and schedule a summary."""
+        """Record that a notification was dropped because its channel's queue was full, and schedule a summary."""
         self._summaries[notification.channel] = now + _CONFIRM_S
         if sent := self._sent.get((notification.channel, notification.incident)):
             sent.unconfirmed, sent.at = True, now
@@ -218,7 +218,7 @@ class NotificationPolicy:
         at = self._loss_seen_at.get(_loss_key(channel, loss))
         return at is not None and now - at <= _SAME_LOSS_S
 
-    # --- choosing notices --------------------------------------------------------------------------------------------
+    # --- choosing notifications --------------------------------------------------------------------------------------
 
     def _decide(
         self, channel: config.Channel, view: IncidentReport, now: float, wall: float | None
@@ -251,7 +251,7 @@ class NotificationPolicy:
     def _notify(
         self, channel: config.Channel, view: IncidentReport, kind: NotificationKind, now: float, wall: float | None
     ) -> Notification | None:
-        """Record the incident's current state as notified, and return the notice if this controller must send it."""
+        """Record the incident's state as notified, and return the notification if this controller must send it."""
         key = (channel.name, view.id)
         sent = self._sent.setdefault(key, _SentRecord(severity=view.severity, at=now, over=True, ours=False))
         previous, faults = sent.faults or {}, _reported_faults(view)
@@ -316,7 +316,7 @@ class NotificationPolicy:
         if wanted and (worse := self._escalation_kind(channel.name, view, sent, now)):
             return worse
         if wanted and (channel.name, view.id) in self._worse_since:
-            # A "worse" notice is due in a few seconds and will include these changes.
+            # A "worse" notification is due in a few seconds and will include these changes.
             return None
         if self._is_outdated(channel.name, view, sent, now, wanted=wanted):
             return "update"
@@ -326,7 +326,7 @@ class NotificationPolicy:
         return "lasts" if confirms or 0 < channel.repeat_s <= now - sent.at else None
 
     def _is_outdated(self, channel: str, view: IncidentReport, sent: _SentRecord, now: float, *, wanted: bool) -> bool:
-        """Return whether the incident has differed from the channel's last notice for long enough to send an update."""
+        """Return whether the incident has differed from the last notification for long enough to send an update."""
         previous = self._differs_since.pop((channel, view.id), {})
         if sent.faults is None:
             sent.faults = _reported_faults(view)
@@ -394,7 +394,7 @@ class NotificationPolicy:
     # --- takeovers and cleanup ---------------------------------------------------------------------------------------
 
     def _take_over(self, epoch: int, now: float) -> list[Notification]:
-        """Return the recent notices that the previous leader may not have sent before it died."""
+        """Return the recent notifications that the previous leader may not have sent before it died."""
         if self.epoch is not None and epoch > self.epoch + 1:
             # Another controller has led in between, or this controller's saved state was lost.
             self._summaries = {channel.name: now + _CONFIRM_S for channel in self._channels}
@@ -469,8 +469,8 @@ class NotificationPolicy:
     def snapshot(self, now: float, *, final: bool = True) -> NotificationState:
         """Return the notification state to save.
 
-        If `final` is false, more notices may be sent afterwards. A controller that starts from such a state, after a
-        crash or from a backup, therefore sends every channel a summary.
+        If `final` is false, more notifications may be sent afterwards. A controller that starts from such a state,
+        after a crash or from a backup, therefore sends every channel a summary.
         """
         sent = [
             (channel, incident, msgspec.structs.replace(sent, at=now - sent.at))
@@ -515,7 +515,7 @@ def _reported_faults(view: IncidentReport) -> dict[str, str]:
 
 
 def _is_covered(fault: IncidentFault, view: IncidentReport, sent: _SentRecord, now: float) -> bool:
-    """Return whether a recent notice's title already covers this link fault.
+    """Return whether a recent notification's title already covers this link fault.
 
     The last links of a failed network are often detected late, and need no update of their own.
     """

@@ -16,7 +16,7 @@ import pytest
 import wording
 from contract.api_harness import PAIR, TOKEN, ApiServer
 from contract.clients import assert_problem
-from contract.controller_process import TOKEN as ITS_TOKEN
+from contract.controller_process import TOKEN as PROCESS_TOKEN
 from contract.controller_process import ControllerProcess
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_lab.mosquitto import Mosquitto, MqttRecorder
@@ -176,7 +176,7 @@ def test_controller_charts_mqtt_reports_and_keeps_them_across_restart(tmp_path: 
     def chart() -> Any:
         with contextlib.suppress(httpx.TransportError):
             url = f"http://127.0.0.1:{controller.port}/api/v1/nodes/pi/history?range=1h"
-            response = httpx.get(url, headers={"Authorization": f"Bearer {ITS_TOKEN}"}, timeout=10)
+            response = httpx.get(url, headers={"Authorization": f"Bearer {PROCESS_TOKEN}"}, timeout=10)
             if response.status_code == 200 and response.json()["at"]:
                 return response.json()
         return None

@@ -18,7 +18,7 @@ from contract.api_harness import ApiServer
 from contract.clients import PAGE_HEADERS, assert_problem, signed_in
 from contract.fake_oidc import CLIENT_ID, CLIENT_SECRET, PUBLIC_URL, FakeOidcProvider, new_key, oidc_settings
 from vagus_controller.api.auth import SESSION_COOKIE
-from vagus_controller.api.oidc import COOKIE as LEAVING
+from vagus_controller.api.oidc import COOKIE as STATE_COOKIE
 from vagus_controller.api.oidc import name_from_claims, role_from_claims
 from vagus_controller.config import OidcConfig
 from vagus_lab.polling import DEFAULT_TIMEOUT_S
@@ -60,7 +60,7 @@ def test_oidc_operator_can_sign_in_and_send_commands(
     assert "Sign in with 127.0.0.1" in client.get("/login").text
     response = follow_sign_in(api_server, client, "/events?subject=a")
     assert (response.status_code, response.headers["location"]) == (303, "/events?subject=a")
-    assert LEAVING not in client.cookies
+    assert STATE_COOKIE not in client.cookies
     me = client.get("/api/v1/me").json()
     assert (me["name"], me["role"], me["origin"], me["has_password"]) == (
         "ines@example.org",
@@ -113,7 +113,7 @@ def test_providers_refusal_reason_is_shown_escaped(
 
 def test_deeply_nested_cookie_is_refused(client: httpx.Client) -> None:
     cookie = (b'{"x":' + b"[" * 20_000).hex()
-    response = client.get("/login/oidc/callback", headers={"Cookie": f"{LEAVING}={cookie}"})
+    response = client.get("/login/oidc/callback", headers={"Cookie": f"{STATE_COOKIE}={cookie}"})
     assert response.status_code == 403
     assert "did not start in this browser" in response.text
 
@@ -204,16 +204,16 @@ def test_callback_without_matching_sign_in_attempt_is_rejected(
         victim.get("/login/oidc")
         assert "another sign-in attempt" in victim.get(callback).text
         assert SESSION_COOKIE not in victim.cookies
-    state_cookie = client.cookies[LEAVING]
+    state_cookie = client.cookies[STATE_COOKIE]
     assert client.get(callback).status_code == 303
     client.cookies.clear()
-    replayed = client.get(callback, headers={"Cookie": f"{LEAVING}={state_cookie}"})
+    replayed = client.get(callback, headers={"Cookie": f"{STATE_COOKIE}={state_cookie}"})
     assert replayed.status_code == 502
     expired = json.loads(bytes.fromhex(state_cookie))
     expired["at"] -= 601
-    cookie = {"Cookie": f"{LEAVING}={json.dumps(expired).encode().hex()}"}
+    cookie = {"Cookie": f"{STATE_COOKIE}={json.dumps(expired).encode().hex()}"}
     assert "timed out" in client.get(callback, headers=cookie).text
-    assert "did not start in this browser" in client.get(callback, headers={"Cookie": f"{LEAVING}=zz"}).text
+    assert "did not start in this browser" in client.get(callback, headers={"Cookie": f"{STATE_COOKIE}=zz"}).text
 
 
 def test_provider_keys_are_refetched_after_rotation(

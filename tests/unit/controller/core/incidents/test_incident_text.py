@@ -42,7 +42,7 @@ def test_incident_explanation_runs_from_cause_to_consequence() -> None:
 
 
 class CausalChainHarness(IncidentHarness):
-    """Three etcd members. `relayed` holds the pairs on DERP, and `top_processes` maps a node to its busiest processes."""
+    """Three etcd members. `relayed` holds the pairs on DERP; `top_processes` has each node's busiest processes."""
 
     def __init__(self, **changes: Any) -> None:
         self.relayed: set[tuple[str, str]] = set()
@@ -248,8 +248,8 @@ def test_quorum_incident_states_what_is_unknown_about_a_missing_member(reason: s
     absence = {"whether": "frozen or starved", "why": "not running"}.get(doubt.partition(" ")[0])
     member_text = f"db-3 failing (db-3 {absence})" if absence else "db-3 unheard"
     assert (
-        chain
-        == f"etcd quorum at risk: 2 of 3 members serve reads: one more failure loses quorum; {member_text} since 12:00:00 UTC"
+        chain == f"etcd quorum at risk: 2 of 3 members serve reads: one more failure loses quorum; "
+        f"{member_text} since 12:00:00 UTC"
     )
 
 
