@@ -15,4 +15,4 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption("--jobs", type=int, default=2, help="the number of processes")
     group.addoption("--probed", action="store_const", const=True, help="use real probers in every schedule")
     group.addoption("--only", default="", help="run one seed with only these faults (their numbers, or none)")
-    group.addoption("--trace", action="store_true", help="run one seed and print every event")
+    group.addoption("--show-trace", action="store_true", help="run one seed and print every event")

@@ -1,6 +1,6 @@
 """Run many schedules in parallel, and shrink and show those that fail.
 
-scripts/test sim -- [--schedules N] [--seed S] [--jobs J] [--probed] [--only 1,4] [--trace]
+scripts/test sim -- [--schedules N] [--seed S] [--jobs J] [--probed] [--only 1,4] [--show-trace]
 PYTHONPATH=tests .venv/bin/python -m sim …      the same, sorted by invariant
 """
 
@@ -89,7 +89,7 @@ def shrink(seed: int, invariant: str, probed: bool | None = None) -> tuple[int, 
 def replay_command(seed: int, fault_numbers: Iterable[int], probed: bool | None = None) -> str:
     """Return the shell command that replays a schedule with its trace."""
     only = ",".join(map(str, fault_numbers)) or "none"
-    return f"scripts/test sim -- --seed {seed} --only {only} --trace{' --probed' if probed else ''}"
+    return f"scripts/test sim -- --seed {seed} --only {only} --show-trace{' --probed' if probed else ''}"
 
 
 def trace(seed: int, only: tuple[int, ...] | None, probed: bool | None = None) -> tuple[str, Violation | None]:
@@ -127,7 +127,7 @@ def build_parser() -> argparse.ArgumentParser:
     arg_parser.add_argument("--jobs", type=int, default=2, help="the number of processes")
     arg_parser.add_argument("--probed", action="store_const", const=True, help="use real probers in every schedule")
     arg_parser.add_argument("--only", default="", help="run one seed with only these faults (their numbers, or none)")
-    arg_parser.add_argument("--trace", action="store_true", help="run one seed and print every event")
+    arg_parser.add_argument("--show-trace", action="store_true", help="run one seed and print every event")
     return arg_parser
 
 
@@ -139,7 +139,7 @@ def parse_fault_numbers(text: str) -> tuple[int, ...] | None:
 
 def main(arguments: list[str] | None = None) -> int:
     options = build_parser().parse_args(arguments)
-    if options.trace or options.only:
+    if options.show_trace or options.only:
         text, violation = trace(options.seed, parse_fault_numbers(options.only), options.probed)
         print(text)
         return int(violation is not None)

@@ -30,7 +30,7 @@ def test_no_schedule_breaks_an_invariant(request: pytest.FixtureRequest, capsys:
     seed, count, jobs = option("--seed", None), option("--schedules", None), option("--jobs", 2)
     probed, only = option("--probed", None), option("--only", "")
     first = 1 if seed is None else seed
-    if only or option("--trace", False):
+    if only or option("--show-trace", False):
         text, violation = run.trace(first, run.parse_fault_numbers(only), probed)
         with capsys.disabled():
             print(f"\n{text}")
@@ -75,7 +75,7 @@ def test_same_seed_gives_the_same_simulation_trace(probed: bool, monkeypatch: py
 
 def test_simulation_trace_does_not_depend_on_python_hash_seed() -> None:
     """Sets iterate in a different order in each process, which must not change the trace."""
-    command = [sys.executable, "-m", "sim", "--seed", "0", "--trace"]
+    command = [sys.executable, "-m", "sim", "--seed", "0", "--show-trace"]
     path = str(Path(__file__).parents[1])
     first, again = (
         subprocess.run(
@@ -110,4 +110,4 @@ def test_failing_schedule_is_shrunk_to_the_fault_that_matters(monkeypatch: pytes
     assert failure.invariant == "no-exception"
     fault_numbers = run.shrink(failure.seed, failure.invariant)
     assert [fault.kind for fault in schedule.draw(failure.seed, only=fault_numbers).faults] == ["forge"]
-    assert f"--seed {failure.seed} --only {fault_numbers[0]} --trace" in run.explain(failure)
+    assert f"--seed {failure.seed} --only {fault_numbers[0]} --show-trace" in run.explain(failure)
