@@ -14,8 +14,7 @@ from vagus_agent.cluster import containers, firewall, flannel, plan, snat
 from vagus_agent.cluster.plan import HostChanges
 from vagus_agent.cluster.pods import FlannelNetwork
 from vagus_agent.config import ClusterConfig, Config
-from vagus_agent.kernel import interfaces as host
-from vagus_agent.kernel import nftables
+from vagus_agent.kernel import interfaces, nftables
 from vagus_agent.kernel.entries import KEEP_OUT_PRIORITY
 from vagus_agent.kernel.host import address_devices
 from vagus_agent.netfilter import host as netfilter_host
@@ -38,7 +37,7 @@ def read_installed(config: Config) -> HostChanges:
         firewall.read().admitted,
         flannel.rebound_devices(),
         snat.installed_rules(),
-        host.keep_outs(_keep_out_protocol(config)),
+        interfaces.keep_outs(_keep_out_protocol(config)),
     )
 
 
@@ -73,11 +72,11 @@ def protect_pods(
 
     def keep_out() -> None:
         protocol = _keep_out_protocol(config)
-        present = host.keep_outs(protocol)
+        present = interfaces.keep_outs(protocol)
         for network in wanted.kept_out - present:
-            host.add_keep_out(network, protocol)
+            interfaces.add_keep_out(network, protocol)
         for network in present - wanted.kept_out:
-            host.remove_keep_out(network, protocol)
+            interfaces.remove_keep_out(network, protocol)
 
     steps: dict[str, Callable[[], None]] = {"keep_tailscale_out": keep_out, "rebind_vxlan": rebind}
     failed = {}
@@ -156,10 +155,12 @@ def _describe_installation(config: Config) -> Iterator[HostChange]:
     for path in config.paths:
         tunnel_line = partial(line, setting="paths.tunnel")
         if path.tunnel is not None:
-            yield tunnel_line(f"interface {path.interface}", present=host.read_link(path.interface))
+            yield tunnel_line(f"interface {path.interface}", present=interfaces.read_link(path.interface))
             for network in path.networks:
                 if any(address in network for address in path.tunnel.addresses):
-                    yield tunnel_line(f"rule {KEEP_OUT_PRIORITY} to {network}", present=host.has_keep_out(network))
+                    yield tunnel_line(
+                        f"rule {KEEP_OUT_PRIORITY} to {network}", present=interfaces.has_keep_out(network)
+                    )
             if nftables.rules(nftables.NETDEV, relay.table_name(path.interface)):
                 yield HostChange(f"nftables table {relay.table_name(path.interface)}", "paths.tunnel.relay")
         for peer in config.peers:

@@ -11,7 +11,7 @@ from functools import partial
 from typing import Final
 
 from vagus_agent.config import BrokerConfig, Config
-from vagus_agent.uplink import client as uplink
+from vagus_agent.uplink import client
 from vagus_runtime import threads, tls
 from vagus_runtime.mqtt import BrokerUnreachable
 
@@ -42,7 +42,7 @@ async def _check_broker(config: Config, broker: BrokerConfig) -> LoginFailure | 
     client_id = f"vagus-doctor-{secrets.token_hex(4)}"
     try:
         async with asyncio.timeout(_TOTAL_TIMEOUT_S):
-            await threads.run("broker", partial(uplink.try_login, config.mqtt, broker, client_id, _STEP_TIMEOUT_S))
+            await threads.run("broker", partial(client.try_login, config.mqtt, broker, client_id, _STEP_TIMEOUT_S))
     except TimeoutError as error:
         return _connection_failure(broker, error)
     except BrokerUnreachable as error:

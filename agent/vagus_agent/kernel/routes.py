@@ -17,7 +17,7 @@ from functools import cache, partial
 from ipaddress import ip_address
 from typing import Any, Final, Protocol, cast
 
-from vagus_agent.config import SteeringConfig as Settings
+from vagus_agent.config import SteeringConfig
 from vagus_agent.kernel import netlink, route_socket
 from vagus_agent.kernel.entries import Route, Rule, StrayRoute
 
@@ -157,7 +157,7 @@ def has_ipv6() -> bool:
 class Netlink:
     """Implements `Kernel` for the network namespace in which `open` is called. Rules are managed with pyroute2."""
 
-    def __init__(self, settings: Settings) -> None:
+    def __init__(self, settings: SteeringConfig) -> None:
         self._settings = settings
         self._requests: Any = None
         self._events: socket.socket | None = None
@@ -460,7 +460,7 @@ def _rule_request(rule: Rule) -> dict[str, Any]:
     return request
 
 
-def _describe_notifications(data: bytes, settings: Settings, own_ports: tuple[int, ...]) -> list[str]:
+def _describe_notifications(data: bytes, settings: SteeringConfig, own_ports: tuple[int, ...]) -> list[str]:
     """Return a description of each relevant netlink notification in `data`, skipping those that we caused."""
     descriptions = []
     for kind, flags, port, body in netlink.parse(data):

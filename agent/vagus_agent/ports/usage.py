@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
 from vagus_agent.config import Config
-from vagus_agent.kernel import connections as traffic
+from vagus_agent.kernel.connections import sockets
 from vagus_agent.ports.proof import PortTarget
 from vagus_agent.routing.layout import own_address
 from vagus_protocol.messages import Etcd
@@ -96,7 +96,7 @@ def listeners(address: str, port: int) -> list[TcpSocket]:
 
 
 def _sockets(*states: int) -> Iterator[TcpSocket]:
-    for message in traffic.sockets(socket.IPPROTO_TCP, sum(1 << state for state in states)):
+    for message in sockets(socket.IPPROTO_TCP, sum(1 << state for state in states)):
         family, state, port, remote_port, address, remote, queued, limit = _MESSAGE.unpack_from(message)
         ends = (
             _format_address(family, address),

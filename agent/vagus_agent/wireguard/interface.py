@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from ipaddress import ip_interface
-from pathlib import Path as File
+from pathlib import Path
 from time import monotonic, sleep
 from typing import Final
 
@@ -87,7 +87,7 @@ def was_deleted(path: PathConfig, tunnel: TunnelConfig) -> bool:
 
 
 def read_key(tunnel: TunnelConfig) -> str:
-    key = trimmed(read_line(File(tunnel.key_file), secret=True))
+    key = trimmed(read_line(Path(tunnel.key_file), secret=True))
     if not is_key(key):
         raise ConfigError([f"{tunnel.key_file}: not a WireGuard private key; generate one with `wg genkey`"])
     return key
@@ -145,7 +145,7 @@ def _create(interface: str) -> None:
     except OSError as error:
         if error.errno != errno.EOPNOTSUPP:
             raise OSError(error.errno, f"{interface}: {error.strerror}") from None
-    if not File("/dev/net/tun").exists():
+    if not Path("/dev/net/tun").exists():
         raise OSError(errno.ENODEV, "this kernel has no WireGuard, and wireguard-go needs /dev/net/tun")
     # Discard wireguard-go's output, because it keeps running in the background and would hold our pipes open.
     program, quiet = "wireguard-go", subprocess.DEVNULL

@@ -103,7 +103,7 @@ def test_strict_rp_filter_is_detected_on_the_standby_path(host: Netns) -> None:
     )
     assert obstacle_codes(host_facts) == ["rp-filter"]
     host.sysctl("net.ipv4.conf.all.rp_filter", 2)
-    assert obstacle_codes(read_facts(host)) == [], "the larger of both counts, and 2 is loose"
+    assert obstacle_codes(read_facts(host)) == [], "the larger of the two settings applies, and 2 is loose mode"
 
 
 def test_small_mtu_and_down_or_missing_interface_are_detected(host: Netns) -> None:
@@ -119,7 +119,7 @@ def test_small_mtu_and_down_or_missing_interface_are_detected(host: Netns) -> No
 
 
 def test_tunnel_that_tailscale_could_route_through_is_detected(host: Netns) -> None:
-    assert read_facts(host).tailscale_exits == {}, "a LAN is no tunnel"
+    assert read_facts(host).tailscale_exits == {}, "LAN paths are not checked"
     host.ip("link del backup0", "tuntap add dev backup0 mode tun", "addr add 10.8.0.1/24 dev backup0")
     host.ip("link set backup0 up")
     host_facts = read_facts(host)
@@ -137,7 +137,7 @@ def test_foreign_rule_with_higher_priority_is_detected(host: Netns) -> None:
     host_facts = read_facts(host)
     assert obstacle_codes(host_facts) == ["rule-before-ours"]
     assert [(rule.priority, rule.table) for rule in host_facts.shadowing[4]] == [(100, 77)]
-    assert obstacle_codes(read_facts(host), OVERLAY) == [], "it goes the same way"
+    assert obstacle_codes(read_facts(host), OVERLAY) == [], "the foreign rule routes over this path too"
 
 
 def test_missing_routes_are_reported_as_refused(host: Netns) -> None:
@@ -160,7 +160,7 @@ def test_tailscale_cgnat_drop_rule_is_detected_when_active(host: Netns) -> None:
         "nft add rule ip filter ts-input ip saddr 100.64.0.0/10 iifname != overlay0 counter drop",
     ):
         host.run(*command.split())
-    assert obstacle_codes(read_facts(host)) == [], "nothing jumps to it"
+    assert obstacle_codes(read_facts(host)) == [], "no rule jumps to the chain"
     host.run("nft", "add", "chain", "ip", "filter", "INPUT")
     host.run("nft", "add", "rule", "ip", "filter", "INPUT", "jump", "ts-input")
     host_facts = read_facts(host)

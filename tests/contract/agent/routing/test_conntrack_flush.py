@@ -27,8 +27,7 @@ import pytest
 
 import wording
 from contract.netns import Netns
-from vagus_agent.config import Config, MqttConfig, PathConfig, Peer
-from vagus_agent.config import SteeringConfig as Settings
+from vagus_agent.config import Config, MqttConfig, PathConfig, Peer, SteeringConfig
 from vagus_agent.diagnostics import doctor
 from vagus_agent.kernel import conntrack
 from vagus_agent.kernel.routes import Netlink
@@ -54,7 +53,7 @@ CONFIG = Config(
     mqtt=MqttConfig(brokers=()),
     keys_file="/nowhere",
     peers=(FAR,),
-    steering=Settings(flush_conntrack=True),
+    steering=SteeringConfig(flush_conntrack=True),
 )
 NAT = """
 table inet t {
@@ -204,14 +203,14 @@ def test_nat_flow_gets_new_source_address_after_peer_moves(
             assert net.count_new_flows() == 1
             for path, before, after in (("backup", overlay, backup), ("overlay", backup, overlay)):
                 outcome = await steering.override("far", path)
-                assert translated.observed_source() == before, "the kernel lets go by itself: all this is needless"
+                assert translated.observed_source() == before, "the kernel updated the NAT entry, so no flush is needed"
                 flushed.clear()
                 flush.on_paths(outcome.paths, ())
                 await eventually(lambda: flushed or errors)
                 assert flushed == [f"far goes via {path}: a NAT entry was flushed"]
                 assert translated.observed_source() == after
                 assert plain.observed_source() == own
-            assert net.count_new_flows() == 1, "what nobody translates is left alone"
+            assert net.count_new_flows() == 1, "a connection without NAT must not be flushed"
         assert errors == []
         assert not task.done()
         task.cancel()
@@ -269,27 +268,27 @@ def test_doctor_reports_whether_nat_entries_can_be_flushed(net: NatNetwork) -> N
         return [(finding.state, finding.text) for finding in results if finding.subject == "conntrack"]
 
     assert findings(CONFIG) == [("ok", "NAT entries can be flushed after a move")]
-    assert findings(msgspec.structs.replace(CONFIG, steering=Settings())) == [], "nobody asked for it"
+    assert findings(msgspec.structs.replace(CONFIG, steering=SteeringConfig())) == [], "flush_conntrack is off"
 
 
 _UNPRIVILEGED = """
 import asyncio, pickle, sys
 from vagus_agent.diagnostics import doctor
-from vagus_agent.conntrack_flush import ConntrackFlush
+from vagus_agent.routing.conntrack_flush import ConntrackFlush
 
 config = pickle.loads(bytes.fromhex(sys.argv[1]))
 print(doctor._check_conntrack())
 
 async def main():
-    said = asyncio.Event()
-    def say(text):
+    reported = asyncio.Event()
+    def report(text):
         print(text)
-        said.set()
-    flush = ConntrackFlush(config, say, say)
+        reported.set()
+    flush = ConntrackFlush(config, report, report)
     task = asyncio.create_task(flush.run())
     for path in ("overlay", "backup"):
         flush.on_paths({"far": path}, ())
-    await said.wait()
+    await reported.wait()
     print("still runs" if not task.done() else "ended")
 
 asyncio.run(main())

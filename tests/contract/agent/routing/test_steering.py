@@ -17,8 +17,7 @@ from msgspec import structs
 import wording
 from contract.kernel_fake import FakeKernel
 from contract.netns import Netns
-from vagus_agent.config import Config, MqttConfig, PathConfig, Peer, TailscaleConfig
-from vagus_agent.config import SteeringConfig as Settings
+from vagus_agent.config import Config, MqttConfig, PathConfig, Peer, SteeringConfig, TailscaleConfig
 from vagus_agent.kernel.entries import Route, Rule, StrayRoute
 from vagus_agent.kernel.routes import Kernel, Netlink, SteeringError
 from vagus_agent.routing.layout import own_rule, wanted_routes
@@ -26,7 +25,7 @@ from vagus_agent.routing.steering import Steering, SteeringOutcome, clear
 from vagus_lab.polling import DEFAULT_TIMEOUT_S, eventually
 
 # The periodic recheck never runs during a test, so every repair must come from a kernel event.
-SETTINGS = Settings(recheck_s=3600.0)
+SETTINGS = SteeringConfig(recheck_s=3600.0)
 LOG = logging.getLogger("test")
 STATIC = 4  # RTPROT_STATIC, which these tests use for other daemons' routes
 
@@ -550,7 +549,7 @@ def test_restart_keeps_valid_routes_and_removes_stale_ones(host: KernelHost) -> 
         foreign = Route(4, "10.99.0.9/32", 50, device="overlay0")
         host.put_route(foreign, protocol=STATIC)
         host.put_rule(Rule(4, 900, 901, protocol=SETTINGS.protocol))
-        outcome = await Steering(host.kernel, CONFIG, LOG).reconcile({"berlin": "backup"}, "second life")
+        outcome = await Steering(host.kernel, CONFIG, LOG).reconcile({"berlin": "backup"}, "restart")
         assert outcome.changed
         assert outcome.paths == {"berlin": "backup", "oslo": "overlay"}
         assert outcome.drift == (
@@ -590,7 +589,7 @@ def test_our_leftover_routes_in_other_tables_are_removed_and_reported(host: Kern
         removed = await clear(host.kernel, CONFIG, overrides_only=False)
         assert {str(stray) for stray in strays} <= set(removed)
         assert await host.kernel.strays() == frozenset()
-        assert host.has_route(foreign, table=77), "another protocol's stays"
+        assert host.has_route(foreign, table=77), "another protocol's route must stay"
 
     run_on_host(host, work)
 
@@ -613,7 +612,7 @@ def test_unconfigured_override_or_metric_is_removed_and_reported(host: KernelHos
         host.put_route(stale, protocol=SETTINGS.protocol)
         steering = Steering(host.kernel, CONFIG, LOG)
         assert await steering.installed_overrides() == {}
-        outcome = await steering.reconcile({}, "second life")
+        outcome = await steering.reconcile({}, "restart")
         assert outcome.drift == (f"{wording.LEFT_BEHIND}: {stale}",)
         await assert_routes_installed(host, {})
 
@@ -639,7 +638,7 @@ def test_restarted_agent_reads_existing_overrides_from_the_kernel(host: KernelHo
         await Steering(host.kernel, CONFIG, LOG).reconcile({"berlin": "backup"}, "first life")
         overrides = await Steering(host.kernel, CONFIG, LOG).installed_overrides()
         assert overrides == {"berlin": "backup"}
-        assert not (await Steering(host.kernel, CONFIG, LOG).reconcile(overrides, "second life")).changed
+        assert not (await Steering(host.kernel, CONFIG, LOG).reconcile(overrides, "restart")).changed
 
     run_on_host(host, work)
 
@@ -748,7 +747,7 @@ def test_watch_reports_when_a_capturing_rule_appears_and_disappears(host: Kernel
                 host.put_rule(Rule(family, 100, 77, protocol=STATIC))
             await eventually(lambda: outcomes, "a rule before ours is news")
             assert "perhaps because of IPv4 rule 100: from all lookup 77 (protocol 4, static)" in outcomes[-1].failed
-            assert Rule(4, 100, 77, protocol=STATIC) in await host.kernel.rules(), "it is not ours to remove"
+            assert Rule(4, 100, 77, protocol=STATIC) in await host.kernel.rules(), "another program's rule must stay"
             await wait_until_idle(steering)
             host.delete_rules_at(100)
             await eventually(lambda: not outcomes[-1].failed, "its end is news too")
@@ -900,7 +899,7 @@ def test_disabled_steering_removes_its_routes_and_adds_none(host: KernelHost) ->
             mqtt=CONFIG.mqtt,
             keys_file=CONFIG.keys_file,
             peers=CONFIG.peers,
-            steering=Settings(enabled=False),
+            steering=SteeringConfig(enabled=False),
         )
         steering = Steering(host.kernel, off, LOG)
         assert (await steering.reconcile({}, "off")).changed

@@ -361,7 +361,7 @@ def test_containers_that_only_tailscale_lets_out_are_reported(network):
 def test_node_with_ip_forwarding_off_is_reported(network):
     network.node.sysctl("net.ipv4.ip_forward", 0)
     assert summarize(network.check_prefix()) == [("forwarding-off", INNER_NETWORK[0])]
-    assert network.check(prefixes={"b": (ip_network("172.17.0.1/32"),)}) == [], "the node's own address"
+    assert network.check(prefixes={"b": (ip_network("172.17.0.1/32"),)}) == [], "this address needs no forwarding"
 
 
 def test_tailscales_subnet_nat_is_reported_unless_the_backup_has_one_too(network):

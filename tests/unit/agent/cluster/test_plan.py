@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import replace as but
+import dataclasses
 from ipaddress import ip_address, ip_network
 
 import pytest
@@ -17,7 +17,9 @@ from vagus_protocol import messages
 A, B, C = (ip_address(f"100.64.0.{number}") for number in (1, 2, 3))
 OWN_SUBNET, SUBNET_B, SUBNET_C = (ip_network(f"10.42.{number}.0/24") for number in (1, 2, 3))
 ROUTED = FlannelNetwork(ip_network("10.42.0.0/16"), OWN_SUBNET)
-VXLAN = but(ROUTED, device=FlannelDevice("flannel.1", "vxlan", {B: SUBNET_B, C: SUBNET_C}, A, "tailscale0"))
+VXLAN = dataclasses.replace(
+    ROUTED, device=FlannelDevice("flannel.1", "vxlan", {B: SUBNET_B, C: SUBNET_C}, A, "tailscale0")
+)
 CONFIG = config.Config(
     fleet="home",
     node="a",
@@ -39,7 +41,10 @@ CHAINS = (plan.INPUT, plan.FORWARD)
     ("text", "expected"),
     [
         ("FLANNEL_NETWORK=10.42.0.0/16\nFLANNEL_SUBNET=10.42.1.1/24\nFLANNEL_IPMASQ=true\n", [ROUTED]),
-        ("FLANNEL_NETWORK=10.9.0.0/16,10.42.0.0/16\r\nFLANNEL_SUBNET=10.42.1.1/24", [but(ROUTED, masquerades=False)]),
+        (
+            "FLANNEL_NETWORK=10.9.0.0/16,10.42.0.0/16\r\nFLANNEL_SUBNET=10.42.1.1/24",
+            [dataclasses.replace(ROUTED, masquerades=False)],
+        ),
         ("FLANNEL_NETWORK=0.0.0.0/0\nFLANNEL_SUBNET=10.42.1.1/24", []),
         ("FLANNEL_NETWORK=fd42::/16\nFLANNEL_SUBNET=10.42.1.1/24", []),
         ("FLANNEL_NETWORK=10.42.0.0/16\nFLANNEL_SUBNET=10.42.1.1", []),
@@ -73,8 +78,13 @@ def test_pod_subnet_owner_is_remembered_until_contradicted() -> None:
 
 def test_empty_flannel_device_keeps_subnets_but_missing_entry_removes_one() -> None:
     owners = pods.update_owners({}, [VXLAN], CONFIG.peers, {})
-    assert learn_owners(owners, but(VXLAN, device=but(VXLAN.device, remotes={}))) == {SUBNET_B: "b", SUBNET_C: "c"}
-    assert learn_owners(owners, but(VXLAN, device=but(VXLAN.device, remotes={B: SUBNET_B}))) == {SUBNET_B: "b"}
+    assert learn_owners(owners, dataclasses.replace(VXLAN, device=dataclasses.replace(VXLAN.device, remotes={}))) == {
+        SUBNET_B: "b",
+        SUBNET_C: "c",
+    }
+    assert learn_owners(
+        owners, dataclasses.replace(VXLAN, device=dataclasses.replace(VXLAN.device, remotes={B: SUBNET_B}))
+    ) == {SUBNET_B: "b"}
     # While flannel's device is missing, its subnets must not count as routed by Tailscale.
     assert pods.routed_by_tailscale([ROUTED], pods.update_owners(owners, [ROUTED], CONFIG.peers, {})) == {}
 
@@ -127,7 +137,7 @@ def test_each_pod_network_risk_disappears_once_its_fix_is_applied() -> None:
     ]
     assert [*plan.find_risks(CONFIG, ROUTED, owners, plan.HostChanges())] == ["pods-masqueraded", "pods-not-routed"]
     for settings, network in (
-        (CONFIG, but(VXLAN, device=but(VXLAN.device, lower="lo"))),
+        (CONFIG, dataclasses.replace(VXLAN, device=dataclasses.replace(VXLAN.device, lower="lo"))),
         (pods.add_pod_prefixes(CONFIG, {SUBNET_B: "b"}), ROUTED),
     ):
         assert [
@@ -136,7 +146,9 @@ def test_each_pod_network_risk_disappears_once_its_fix_is_applied() -> None:
 
 
 def test_flannel_on_non_service_addresses_is_reported_and_left_unchanged() -> None:
-    network = but(VXLAN, device=but(VXLAN.device, local=ip_address("192.168.1.5"), lower="eth0"))
+    network = dataclasses.replace(
+        VXLAN, device=dataclasses.replace(VXLAN.device, local=ip_address("192.168.1.5"), lower="eth0")
+    )
     wanted = plan.wanted_changes(CONFIG, plan.ALL_ENABLED, [network], ())
     assert not wanted.rebound
     assert [*plan.find_risks(CONFIG, network, {}, wanted)] == ["pods-not-steered"]

@@ -87,4 +87,4 @@ def test_every_doctor_problem_is_also_reported_to_the_controller() -> None:
         for call in calls(code)
         if ast.unparse(call.func) in ("Finding", "Finding.of") and ast.unparse(call.args[0]) not in ("'ok'", "'note'")
     }
-    assert reporting == REPORTED_AS.keys(), "make it an obstacle in diagnostics/checks/, or say here how it is reported"
+    assert reporting == REPORTED_AS.keys(), "add the problem to diagnostics/checks/ or to REPORTED_AS"

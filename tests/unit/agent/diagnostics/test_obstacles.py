@@ -350,10 +350,10 @@ NFT = f"""table ip filter {{
 def test_tailscale_chain_counts_only_while_a_rule_jumps_to_it(text: str, jump: str, drop: str) -> None:
     relevant_lines = [line for line in text.splitlines() if is_cgnat_relevant(line)]
     assert [line.strip() for line in active_drop_rules(relevant_lines)] == [drop]
-    assert active_drop_rules(text.splitlines()) == active_drop_rules(relevant_lines), "what is not kept matters"
+    assert active_drop_rules(text.splitlines()) == active_drop_rules(relevant_lines), "the filter lost a rule"
     nodivert = text.replace(jump, "")
     assert active_drop_rules(nodivert.splitlines()) == ()
-    assert active_drop_rules(text.replace(drop, "").splitlines()) == (), "the node attribute takes the rule away"
+    assert active_drop_rules(text.replace(drop, "").splitlines()) == (), "the node attribute removes the rule"
 
 
 @pytest.mark.parametrize("line", ["-A INPUT -s 100.64.0.0/10 -j DROP", "ip saddr 100.64.0.0/10 drop"])
@@ -437,7 +437,7 @@ def test_backup_endpoint_routed_via_overlay_is_reported_unless_fwmark_set() -> N
     assert find_obstacles(healthy_facts(CONFIG, tunnels={"wg0": TunnelState(0x80000, peers)}, exits=inside)) == []
     elsewhere = {"203.0.113.2": "eth0", "203.0.113.3": "tailscale0"}
     assert find_obstacles(healthy_facts(CONFIG, tunnels={"wg0": TunnelState(0, peers)}, exits=elsewhere)) == [], (
-        "another peer's endpoint"
+        "only another peer's endpoint is captured"
     )
 
 
@@ -553,9 +553,9 @@ protocol_version=1
 
 
 def test_multiple_obstacles_are_joined_into_one_bounded_text() -> None:
-    obstacle = Obstacle("one", "a", "the first", "mend it")
-    assert format_obstacles([obstacle, Obstacle("two", "b", "the second", "mend it too")]) == (
-        "the first; mend it. Also: the second; mend it too"
+    obstacle = Obstacle("one", "a", "the first", "fix it")
+    assert format_obstacles([obstacle, Obstacle("two", "b", "the second", "fix it too")]) == (
+        "the first; fix it. Also: the second; fix it too"
     )
     assert len(format_obstacles([obstacle] * 100)) < 1000
 

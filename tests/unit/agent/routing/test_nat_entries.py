@@ -53,10 +53,10 @@ def test_nat_entry_is_stale_only_if_translated_to_old_path_address(
 def test_each_path_change_is_reported_as_a_move_once() -> None:
     tracker = MoveTracker()
     paths = {"austin": "overlay", "berlin": "overlay"}
-    assert tracker.update(paths, ()) == {}, "the start moves nothing"
+    assert tracker.update(paths, ()) == {}, "the first update is not a move"
     assert tracker.update(paths, ()) == {}
     assert tracker.update({**paths, "austin": "backup"}, ()) == {"austin": "backup"}
-    assert tracker.update({**paths, "austin": "backup"}, ()) == {}, "each move once"
+    assert tracker.update({**paths, "austin": "backup"}, ()) == {}, "each move is reported once"
     assert tracker.update(paths, ()) == {"austin": "overlay"}
 
 
@@ -64,7 +64,7 @@ def test_trial_counts_as_a_move_only_once_confirmed() -> None:
     tracker = MoveTracker()
     tracker.update({"austin": "overlay"}, ())
     assert tracker.update({"austin": "backup"}, {"austin"}) == {}
-    assert tracker.update({"austin": "overlay"}, ()) == {}, "rolled back: nothing has moved"
+    assert tracker.update({"austin": "overlay"}, ()) == {}, "a reverted trial is not a move"
     assert tracker.update({"austin": "backup"}, {"austin"}) == {}
     assert tracker.update({"austin": "backup"}, ()) == {"austin": "backup"}
 

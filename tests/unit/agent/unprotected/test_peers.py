@@ -63,7 +63,7 @@ def test_a_connection_to_a_port_inside_tailscaled_is_reported_while_it_is_open()
     exchange, ports = PeerExchange(), frozenset({22, 6443})
     assert exchange.next_query([], frozenset({6443}), 0)
     exchange.on_answer(TrafficAnswer())
-    assert exchange.next_query([], ports, 5), "a new port is asked about at once"
+    assert exchange.next_query([], ports, 5), "a new port triggers a query at once"
     exchange.on_answer(TrafficAnswer(tailscale_ports=(22, 443)))
     assert list(exchange.findings("b", [], ports)) == [SESSION]
     assert list(exchange.findings("b", [], frozenset({6443}))) == []
