@@ -12,6 +12,7 @@ from browser.incident_samples import brief, past_spike_incident
 from unit.controller.core.engine_harness import HOLD_S, KEY, NODES, ControllerHarness, MemoryOutbox
 from vagus_controller.core.engine import TICK_S, Engine, next_tick
 from vagus_controller.core.leader.leadership import TAKEOVER_S
+from vagus_controller.core.moves import plans_text
 from vagus_controller.core.moves.transaction import TRIAL_TIMEOUT_S
 from vagus_controller.models.records import CauseView, IncidentBrief, Refused, Severity
 from vagus_controller.views.snapshot import EngineSnapshot, summary
@@ -68,7 +69,7 @@ def test_failback_moves_one_canary_pair_before_the_others() -> None:
         trials = [name for name in ("a--b", "a--c", "b--c") if harness.assignment(name[0], name[-1]).trial]
         if trials:
             break
-    assert len(trials) == 1, "the first pair goes alone"
+    assert len(trials) == 1, "the canary moves alone"
     harness.answer()
     assert [harness.assignment(*name.split("--")).trial for name in ("a--b", "a--c", "b--c") if name not in trials] == [
         True
@@ -95,7 +96,7 @@ def test_failed_canary_keeps_the_other_pairs_on_the_backup() -> None:
     for node, peer in (("a", "b"), ("b", "c")):
         assert (harness.assignment(node, peer).path, harness.assignment(node, peer).trial) == ("backup", False)
     harness.run(10)
-    assert len(harness.entries("failback")) == 2, "another canary, after a while"
+    assert len(harness.entries("failback")) == 2, "a second canary starts after the cool-down"
     harness.trial_response = dict.fromkeys(NODES, "verified")
     harness.run(30)
     assert {harness.pair(name).assigned for name in ("a--b", "a--c", "b--c")} == {"overlay"}
@@ -108,7 +109,7 @@ def test_trial_rolls_back_immediately_when_its_path_dies() -> None:
     assert (harness.assignment("a", "b").path, harness.assignment("a", "b").trial) == ("backup", True)
     harness.dead.add(("a--b", "backup"))
     harness.event("a", "b")
-    assert harness.assignment("a", "b").path == "backup", "one end alone does not decide"
+    assert harness.assignment("a", "b").path == "backup", "a report from one end is not enough"
     harness.event("b", "a")
     assert (harness.assignment("a", "b").path, harness.assignment("a", "b").trial) == ("overlay", False)
     assert harness.assignment("b", "a").path == "overlay"
@@ -136,7 +137,8 @@ def test_failed_trial_rolls_back_and_cannot_be_retried_immediately() -> None:
     assert (harness.assignment("a", "b").path, harness.assignment("a", "b").trial) == ("overlay", False)
     assert harness.pair("a--b").assigned == "overlay"
     (entry,) = harness.entries("switchover")
-    assert "rolled back to overlay: b: no packet came back" in entry.outcome
+    assert harness.steps("a--b") == [("backup", "rolled back")]
+    assert "b: no packet came back" in entry.outcome
     with pytest.raises(Refused, match=wording.TRIAL_FAILED):
         harness.commands.switchover("a--b", "backup", harness.now + 1, who="ann", reason="work")
 
@@ -189,9 +191,10 @@ def test_stalled_controller_waits_for_fresh_reports_before_deciding() -> None:
     harness.engine.tick(harness.now)
     assert harness.assignment("a", "b").path == "overlay"
     assert any("stalled for 17 s" in line for line in harness.outbox.events)
+    assert EngineSnapshot(harness.engine, harness.now).full_view().observer.state == "settling"
     assert "after stalling" in EngineSnapshot(harness.engine, harness.now).full_view().observer.reason
     harness.run(3)
-    assert harness.assignment("a", "b").path == "backup", "it is still so"
+    assert harness.assignment("a", "b").path == "backup", "fresh reports confirm the outage"
 
 
 def test_settling_after_reconnect_ends_on_time_even_between_ticks() -> None:
@@ -229,7 +232,7 @@ def test_stalled_controller_reads_trial_results_before_timing_out_the_trial() ->
     harness.commands.switchover("a--b", "backup", harness.now, who="ann", reason="work")
     harness.now += 7.0
     harness.engine.tick(harness.now)
-    assert harness.assignment("a", "b").path == "backup", "their answers wait to be read"
+    assert harness.assignment("a", "b").path == "backup", "the agents' answers are still queued"
     harness.answer()
     harness.run(1)
     assignment = harness.assignment("a", "b")
@@ -305,7 +308,7 @@ def test_controller_without_database_recovers_its_state_from_retained_messages()
     other.restore_links()
     other.run(HOLD_S + 3)
     assert other.pair("b--c").assigned == "overlay"
-    assert other.pair("a--c").assigned == "backup", "what a person decided stays"
+    assert other.pair("a--c").assigned == "backup", "an operator's switchover is not undone"
 
 
 def test_controller_adopts_an_agents_reflex_move_through_a_trial() -> None:
@@ -369,7 +372,7 @@ def test_fleet_plan_runs_in_the_stages_that_its_dry_run_shows() -> None:
     assert view.state == "done"
     assert {harness.pair(name).origin for name in ("a--b", "a--c", "b--c")} == {"operator"}
     (entry,) = harness.entries("plan")
-    assert entry.outcome == "done: 3 of 3 pairs moved"
+    assert entry.outcome == plans_text.finished(moved=3, pairs=3)
     assert [switchover.outcome[:17] for switchover in harness.entries("switchover")] == [wording.MOVE_DONE] * 3
     failback = harness.plan("ann", path="", scope="node", target="a", reason="over")
     assert {step.pair for stage in failback.stages for step in stage.steps} == {"a--b", "a--c"}
@@ -383,12 +386,13 @@ def test_plan_moves_pairs_on_a_dead_path_before_the_canary() -> None:
     harness.cut("overlay", "a--c")
     harness.report()
     harness.run(1)
-    request = {"path": "backup", "scope": "fleet", "reason": "the overlay dies piece by piece"}
+    request = {"path": "backup", "scope": "fleet", "reason": "the overlay is failing"}
     stages = harness.plan("ann", **request, dry_run=True).stages
     assert [[step.pair for step in stage.steps] for stage in stages] == [["a--c"], ["a--b"], ["b--c"]]
     harness.plan("ann", **request)
     harness.run(3)
-    assert harness.entries("plan")[0].outcome == "done: 3 of 3 pairs moved"
+    assert [harness.steps(pair) for pair in ("a--b", "a--c", "b--c")] == [[("backup", "confirmed")]] * 3
+    assert harness.entries("plan")[0].outcome == plans_text.finished(moved=3, pairs=3)
     harness = ControllerHarness(mode="recommend")
     harness.cut()
     harness.report()
@@ -402,8 +406,11 @@ def test_plan_stops_without_moving_others_when_its_canary_fails() -> None:
     harness.plan("ann", path="backup", scope="fleet", reason="work")
     harness.run(2)
     (entry,) = harness.entries("plan")
-    assert entry.outcome.startswith("stopped in stage 1: a--b: b: no packet came back")
-    assert "0 of 3 pairs moved" in entry.outcome
+    (view,) = harness.engine.plans.views(harness.now)
+    assert view.state == "stopped"
+    assert [step.state for stage in view.stages for step in stage.steps] == ["rolled back", "not begun", "not begun"]
+    stop = plans_text.stopped("in", 1, "b: no packet came back", ("a", "b"))
+    assert entry.outcome == plans_text.finished(moved=0, pairs=3, stop=stop)
     assert {harness.pair(name).assigned for name in ("a--b", "a--c", "b--c")} == {"overlay"}
 
 
@@ -515,6 +522,7 @@ def test_path_that_drops_large_packets_is_unproven_but_beats_a_dead_one() -> Non
     paths = {path.path: path for path in EngineSnapshot(harness.engine, harness.now).pair(("a", "b")).paths}
     assert paths["overlay"].proven
     assert not paths["backup"].proven
+    assert paths["backup"].verdict.state == "black-hole"
     assert "lower the MTU" in paths["backup"].unproven
     harness.dead.add(("a--b", "overlay"))
     harness.run(5)
@@ -611,7 +619,7 @@ def test_reconnected_leader_republishes_presence_for_a_limited_time() -> None:
     harness.run(10)
     final_count = harness.outbox.published.count(topic)
     harness.run(10)
-    assert harness.outbox.published.count(topic) == final_count, "it does not go on for ever"
+    assert harness.outbox.published.count(topic) == final_count, "the leader stops republishing"
 
 
 def test_demoted_controller_does_not_finish_its_running_trial() -> None:
@@ -699,10 +707,10 @@ def test_k3s_etcd_gets_k3s_timers_and_warning_about_tailscale_addresses() -> Non
         status = build.member(node, *others, members=members)
         harness.receive(node, "report", build.report(node, harness.seq + 1, links=harness.links(node), etcd=status))
     harness.engine.tick(harness.now)
-    assert harness.engine.links.timers == (0.5, 5.0), "k3s' own"
-    assert summary(harness.engine, harness.now)[0].startswith(
-        "etcd needs attention: its members use Tailscale addresses"
-    )
+    assert harness.engine.links.timers == (0.5, 5.0), "the default timers of k3s"
+    facts = harness.engine.quorum_verdict.facts
+    assert (facts.problems, facts.finding_leads) == (("unmoved",), True)
+    assert facts.unmoved in summary(harness.engine, harness.now)[0]
 
 
 @pytest.mark.parametrize(("tick_duration_s", "min_idle_share"), [(0.01, 0.97), (0.4, 0.74), (1.0, 0.59)])

@@ -7,6 +7,7 @@ import pytest
 from unit.controller.core.engine_harness import ControllerHarness
 from vagus_controller.config import Window
 from vagus_controller.core.engine import TICK_S
+from vagus_controller.core.failover.guards import GuardName
 from vagus_controller.views.explain import explain_pair
 
 NAME = "a--b"
@@ -39,10 +40,11 @@ def test_flapping_pair_stays_on_backup_while_others_stay_on_primary() -> None:
         "a--c": "overlay",
         "b--c": "overlay",
     }
+    assert harness.engine.failover.waiting(("a", "b")).guard == GuardName.FLAPS
     assert "damped" in harness.entries("hold", NAME)[-1].reason
     assert harness.pair(NAME).status == "waiting"
     assert not harness.engine.failover.stuck()  # A damped pair waits but does not count as stuck.
-    assert explain_checks(harness)["flap damping"][0] == "block"
+    assert explain_checks(harness)[GuardName.FLAPS][0] == "block"
 
 
 def test_flap_damping_survives_a_controller_restart() -> None:
@@ -52,7 +54,7 @@ def test_flap_damping_survives_a_controller_restart() -> None:
     harness.start(harness.engine.dump_state(harness.now), session="s2")
     harness.run(60)
     assert recorded_moves(harness) == before
-    assert explain_checks(harness)["flap damping"][0] == "block"
+    assert explain_checks(harness)[GuardName.FLAPS][0] == "block"
 
 
 def test_damped_pair_still_leaves_a_dead_path() -> None:

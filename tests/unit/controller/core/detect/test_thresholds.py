@@ -80,7 +80,7 @@ def test_a_disk_that_fills_is_reported_until_there_is_room() -> None:
     assert harness.machine_verdict() == ("full-disk", "/ is 91% full (threshold 90%): free some space there")
     harness.system_overrides = {"disks": (Disk(mount="/", used=0.89, free_bytes=1),)}
     harness.run(5)
-    assert harness.machine_verdict()[0] == "full-disk", "it does not come and go"
+    assert harness.machine_verdict()[0] == "full-disk", "the warning must not flap near the threshold"
     harness.system_overrides = {"disks": (Disk(mount="/", used=0.87, free_bytes=1),)}
     harness.run(5)
     assert harness.machine_verdict() == ("", "")

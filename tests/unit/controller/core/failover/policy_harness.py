@@ -12,7 +12,7 @@ from vagus_controller.core.failover.pauses import Pause
 from vagus_controller.core.failover.policy import Decision, FailoverPolicy, Situation
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.models.records import Severity
-from vagus_lab.offline import messages as fleet_builders
+from vagus_lab.offline import messages as build
 from vagus_protocol.messages import Link, LinkState, PathOffer, PeerOffer, Presence, Report
 
 PAIR = ("a", "b")
@@ -23,7 +23,7 @@ HEALTHY = Verdict("quorum", "etcd", "healthy", Severity.OK, "3 of 3", (), 0.0)
 
 
 def make_policy(settings: config.FailoverConfig) -> FailoverPolicy:
-    return FailoverPolicy(settings, LinkDetector(fleet_builders.config(failover=settings)))
+    return FailoverPolicy(settings, LinkDetector(build.config(failover=settings)))
 
 
 class PolicyHarness:

@@ -15,6 +15,7 @@ from seed_share import examples
 from unit.controller.core.failover.policy_harness import DEGRADED, DOWN, PAIR, SUSPECT, UP, PolicyHarness
 from vagus_controller import config
 from vagus_controller.core.failover.damping import FAILURE_PENALTY, MOVE_PENALTY, FlapDamper, max_penalty
+from vagus_controller.core.failover.guards import GuardName
 from vagus_controller.core.failover.policy import Decision, FailoverPolicy, PolicyState
 from vagus_protocol.messages import LinkState
 
@@ -51,7 +52,7 @@ def test_damped_pair_explains_the_wait_and_fails_back_after_flapping_ends() -> N
     assert moves(quiet) == []
     waiting = harness.failover.waiting(PAIR)
     assert waiting is not None
-    assert waiting.guard == "flap damping"
+    assert waiting.guard == GuardName.FLAPS
     assert wording.DAMPED in waiting.reason
     assert [decision.kind for decision in moves(harness.run(30))] == ["failback"]
 

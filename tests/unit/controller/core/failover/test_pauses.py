@@ -7,8 +7,7 @@ import math
 import pytest
 
 from unit.controller.core.failover.policy_harness import PolicyHarness
-from vagus_controller.core.failover.pauses import Pauses, as_orders
-from vagus_controller.core.failover.pauses_text import describe
+from vagus_controller.core.failover.pauses import Pause, Pauses, as_orders
 from vagus_controller.models.records import Refused
 
 
@@ -16,11 +15,11 @@ def test_pause_covers_its_target_survives_restart_and_expires() -> None:
     harness = PolicyHarness()
     pauses = Pauses()
     pause = pauses.add(harness.fleet, "node", "a", "works", "ann", 60.0, 100.0)
-    assert describe(pauses.covering(harness.fleet, "a")) == "node a paused by ann: works"
+    assert pauses.covering(harness.fleet, "a") == Pause(pause.id, "node", "a", "works", "ann", 160.0)
     assert pauses.covering(harness.fleet, "b") is None
     restored = Pauses()
     restored.restore(as_orders(pauses.active, 130.0), 5.0)
-    assert describe(restored.covering(harness.fleet, "a")) == "node a paused by ann: works"
+    assert restored.covering(harness.fleet, "a") == Pause(pause.id, "node", "a", "works", "ann", 35.0)
     assert restored.expire(34.0) == []
     assert [expired.id for expired in restored.expire(35.0)] == [pause.id]
     pauses.end(pause.id)

@@ -13,12 +13,13 @@ from seed_share import examples
 from unit.controller.core.failover.policy_harness import BLIND, DEGRADED, DOWN, PAIR, SUSPECT, UP, PolicyHarness
 from vagus_controller import config
 from vagus_controller.core.failover import guards
+from vagus_controller.core.failover.guards import GuardName
 from vagus_controller.core.failover.guards_text import describe
 from vagus_controller.core.failover.policy import Decision, Intent
-from vagus_controller.core.failover.policy_text import limitation
+from vagus_controller.core.leader.facts import RoleCause, RoleReason
 from vagus_controller.core.leader.leadership import TAKEOVER_S, Leadership
 from vagus_controller.models.durations import seconds
-from vagus_lab.offline import messages as fleet_builders
+from vagus_lab.offline import messages as build
 from vagus_protocol.messages import ControllerPresence, LinkState, Observed, ObservedState, Relay
 
 
@@ -104,12 +105,12 @@ def test_move_limit_blocks_further_moves() -> None:
     harness.report_both(UP, DOWN)
     (decision,) = harness.decide()
     assert decision.kind == "hold"
-    assert "limit" in decision.reason
+    assert decision.guard == GuardName.LIMIT
 
 
 @pytest.mark.parametrize(("nodes", "configured", "expected"), [(5, 200, 200), (18, 200, 612), (18, 150, 150)])
 def test_default_move_limit_grows_with_the_fleet_size(nodes: int, configured: int, expected: int) -> None:
-    fleet = fleet_builders.FleetHarness(*(f"n{number:02}" for number in range(nodes))).fleet
+    fleet = build.FleetHarness(*(f"n{number:02}" for number in range(nodes))).fleet
 
     def limit(moves: int) -> guards.Guard:
         context = SimpleNamespace(settings=config.FailoverConfig(max_moves=configured), fleet=fleet, moves=moves)
@@ -211,6 +212,7 @@ def test_lost_quorum_moves_members_off_degraded_path_after_a_delay() -> None:
     harness.report_both(DEGRADED)
     (decision,) = harness.decide()
     assert decision.kind == "failover"
+    assert decision.quorumless
     assert "no quorum" in decision.reason
 
 
@@ -301,7 +303,7 @@ def test_two_leaders_with_same_name_and_epoch_resolve_to_one() -> None:
     assert first.on_presence(presence("c", "s2", second.epoch)) is not None
     change = second.on_presence(presence("c", "s1", first.epoch))
     assert change is not None
-    assert change.epoch > first.epoch, "what the other told under the same epoch must not stand"
+    assert change.epoch > first.epoch, "a new epoch must supersede the other leader's assignments"
     assert (first.leads, second.leads) == (False, True)
 
 
@@ -310,13 +312,13 @@ def test_standby_takes_over_if_retained_leader_does_not_respond() -> None:
     leadership.on_presence(presence("c", "s1", 8), fresh=False)
     assert leadership.tick(0.0, True) is None
     leadership.on_presence(presence("c", "s1", 8))
-    assert leadership.tick(100.0, True) is None, "it answered"
+    assert leadership.tick(100.0, True) is None, "the leader responded"
     leadership.new_session()
     assert leadership.tick(200.0, True) is None
     change = leadership.tick(200.0 + 2 * TAKEOVER_S, True)
     assert change is not None
     assert change.epoch > 8
-    assert "is not responding" in change.reason
+    assert change.grounds == RoleReason(RoleCause.LEADER_SILENT, "c", 8)
 
 
 def test_two_standby_controllers_take_over_at_staggered_times() -> None:
@@ -327,7 +329,7 @@ def test_two_standby_controllers_take_over_at_staggered_times() -> None:
         assert first.tick(float(second), True) is other.tick(float(second), True) is None
     assert other.tick(TAKEOVER_S, True) is not None
     assert first.tick(TAKEOVER_S, True) is None
-    assert first.tick(2 * TAKEOVER_S, True) is not None, "the other may be hanging"
+    assert first.tick(2 * TAKEOVER_S, True) is not None, "the preferred controller may be frozen"
 
 
 def test_leader_without_saved_state_raises_its_epoch_above_the_agents() -> None:
@@ -443,17 +445,14 @@ def test_failed_trial_restores_the_path_and_doubles_the_retry_delay() -> None:
             f"{wording.TRIAL_FAILED} {seconds(expected - 1)} ago: b never had an echo; {wording.RETRY_IN} 1.0 s"
             in hold.reason
         )
-        assert wording.TRIAL_FAILED in limitation(
-            harness.failover.limitation(harness.fleet, PAIR, "backup", harness.now)
-        )
+        backup = harness.failover.limitation(harness.fleet, PAIR, "backup", harness.now)
+        assert backup.trial[1:] == (expected - 1, 1.0, "b never had an echo")
         harness.now += 1
         harness.report_both(DOWN)
     # While the current path works, the retry delay may reach ten minutes.
     harness.now += 530
     harness.report_both()
-    assert f"{wording.RETRY_IN} 10 s" in limitation(
-        harness.failover.limitation(harness.fleet, PAIR, "backup", harness.now)
-    )
+    assert harness.failover.limitation(harness.fleet, PAIR, "backup", harness.now).trial.retry_s == 10.0
     harness.now += 10
     harness.report_both()
     assert not harness.failover.limitation(harness.fleet, PAIR, "backup", harness.now)
@@ -498,7 +497,7 @@ def test_only_urgent_moves_happen_while_a_plan_is_running() -> None:
     harness.busy = True
     (hold,) = harness.proposals()
     assert hold.kind == "hold"
-    assert hold.guard == "plan under way"
+    assert hold.guard == GuardName.PLAN
     assert "12 pairs" in hold.reason
     harness.report_both(UP, DOWN)
     (decision,) = harness.proposals()

@@ -87,7 +87,7 @@ def test_pair_leaves_metered_path_for_recovered_backup_after_hold() -> None:
     (decision,) = harness.run_with(2, overlay=DOWN)
     assert (decision.kind, decision.path, decision.urgent) == ("failover", "backup", False)
     assert decision.reason == f"backup {wording.PROVEN_LONG_ENOUGH} for 10 s, {wording.PREFERRED_TO} lte"
-    assert moves(harness.run_with(60, overlay=DOWN)) == [], "there it stays"
+    assert moves(harness.run_with(60, overlay=DOWN)) == [], "the pair stays on the backup"
 
 
 def test_failback_prefers_primary_when_it_recovers_with_backup() -> None:

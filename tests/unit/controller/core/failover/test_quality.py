@@ -23,12 +23,11 @@ from unit.controller.core.failover.policy_harness import (
     PolicyHarness,
     make_policy,
 )
-from vagus_controller.config import FailoverConfig as Settings
-from vagus_controller.config import QualityConfig
+from vagus_controller.config import FailoverConfig, QualityConfig
 from vagus_controller.core.detect.link.reading import Reading
+from vagus_controller.core.failover.guards import GuardName
 from vagus_controller.core.failover.policy import Decision, Situation
-from vagus_lab.offline.messages import FleetHarness as Many
-from vagus_lab.offline.messages import link, presence
+from vagus_lab.offline.messages import FleetHarness, link, presence
 from vagus_protocol.messages import PathOffer, PeerOffer, Relay
 
 AUTO = QualityConfig(mode="auto", members="auto")
@@ -191,6 +190,8 @@ def test_etcd_members_leave_slow_path_sooner_by_default() -> None:
     assert kinds(harness.run(9)) == []
     (decision,) = harness.run(5)
     assert decision.kind == "failover"
+    overlay = harness.failover.links.status(harness.fleet, PAIR, "overlay", harness.now)
+    assert (decision.degraded, overlay.figures.etcd_limit_s) == (True, 0.1)
     assert "etcd members, whose timers tolerate 100 ms" in decision.reason
 
 
@@ -224,11 +225,11 @@ def test_loss_difference_needs_enough_probes_before_a_move() -> None:
 
 
 def test_absurdly_small_probe_interval_does_not_crash_evaluation() -> None:
-    harness = Many("a", "b")
+    harness = FleetHarness("a", "b")
     for node, peer in (PAIR, PAIR[::-1]):
         offers = tuple(PathOffer(name=path, idle_interval_s=5e-324) for path in ("overlay", "backup"))
         harness.deliver(presence(node, peer, paths=offers))
-    failover = make_policy(Settings(quality=AUTO))
+    failover = make_policy(FailoverConfig(quality=AUTO))
     for _ in range(3):
         harness.advance(2.0)
         for node, peer in (PAIR, PAIR[::-1]):
@@ -324,8 +325,8 @@ def run_degraded_fleet(share: float, count: int = 9) -> tuple[list[Decision], in
 
     Return all decisions, and the number of pairs in the fleet.
     """
-    harness = Many(*(f"n{index}" for index in range(count)))
-    failover = make_policy(Settings(quality=AUTO, max_moves=10_000))
+    harness = FleetHarness(*(f"n{index}" for index in range(count)))
+    failover = make_policy(FailoverConfig(quality=AUTO, max_moves=10_000))
     pairs = [(a, b) for a in harness.names for b in harness.names if a < b]
     degraded_pairs = set(pairs[: round(share * len(pairs))])
     situation = healthy_situation()
@@ -359,8 +360,8 @@ def test_small_share_of_degraded_pairs_fails_over() -> None:
 def test_quality_moves_are_held_when_too_many_pairs_are_degraded() -> None:
     decisions, pairs = run_degraded_fleet(0.6)
     assert {decision.kind for decision in decisions} == {"hold"}
-    assert f"of {pairs} pairs moved or would move for poor quality alone" in decisions[-1].reason
-    assert decisions[-1].guard == "degraded share"
+    assert {decision.guard for decision in decisions} == {GuardName.SHARE}
+    assert f"of {pairs} pairs" in decisions[-1].reason
 
 
 def test_one_degraded_pair_may_move_even_in_a_tiny_fleet() -> None:
@@ -418,11 +419,11 @@ def test_quality_move_picks_the_best_proven_path() -> None:
         "lte": HEALTHY_BACKUP | {"rtt_s": 0.1},
         "fibre": HEALTHY_BACKUP | {"rtt_s": 0.01, "proven_s": 40.0},
     }
-    harness = Many("a", "b")
+    harness = FleetHarness("a", "b")
     for node, peer in (PAIR, PAIR[::-1]):
         offers = (PeerOffer(name=peer, addresses=(), paths=paths),)
         harness.deliver(presence(node, peers=offers, paths=tuple(PathOffer(name=path) for path in paths), site="x"))
-    failover = make_policy(Settings(quality=AUTO))
+    failover = make_policy(FailoverConfig(quality=AUTO))
     situation = healthy_situation()
     decisions = []
     for _ in range(40):

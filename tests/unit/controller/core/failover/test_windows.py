@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from unit.controller.core.failover.policy_harness import BLIND, DEGRADED, DOWN, PAIR, SUSPECT, UP, PolicyHarness
 from vagus_controller.config import QualityConfig, Window
+from vagus_controller.core.failover.guards import Guard, GuardName, OptOut
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.models import hours
 from vagus_controller.models.hours import parse
@@ -151,7 +152,7 @@ def test_failover_is_held_until_the_maintenance_window_ends() -> None:
     harness.wall = (SUNDAY + timedelta(hours=3)).timestamp()
     (hold,) = harness.proposals()
     assert hold.kind == "hold"
-    assert hold.guard == "maintenance window"
+    assert hold.guard == GuardName.WINDOW
     assert "new router" in hold.reason
     harness.wall += 3600
     assert harness.decision_kinds() == ["failover"]
@@ -164,8 +165,9 @@ def test_failover_is_held_for_a_node_with_automatic_moves_off(node: str) -> None
     harness.report_both(DOWN)
     (hold,) = harness.proposals()
     assert hold.kind == "hold"
-    assert f"{node}'s own configuration forbids automatic moves" in hold.reason
-    assert harness.failover.blocking_guard(harness.fleet, harness.situation, PAIR, harness.now)
+    assert hold.guard == GuardName.OPT_OUT
+    guard = harness.failover.blocking_guard(harness.fleet, harness.situation, PAIR, harness.now)
+    assert guard == Guard(GuardName.OPT_OUT, blocks=True, facts=OptOut(node))
 
 
 @pytest.mark.parametrize("mover", PAIR)

@@ -115,7 +115,7 @@ def test_pairs_that_are_always_on_derp_are_healthy_also_after_a_restart() -> Non
         harness.run(150)
         assert not harness.published
         assert {verdict.severity for verdict in harness.links.verdicts.values()} == {Severity.OK}
-        assert not harness.links.checked, "they cost no more than direct pairs"
+        assert not harness.links.checked, "healthy relayed pairs need no check"
         harness.restart()
 
 

@@ -184,7 +184,7 @@ def test_original_agent_stopping_is_not_mistaken_for_a_reboot(seed: int) -> None
     assert notification_kinds(notifications.sent)[0] == "began"
     notifications.run(30.0)
     others = [code for code in notifications.sent_codes if "duplicate" not in code]
-    assert [code.split()[:3] for code in others] == [["began:", "link", NAME]], "nobody answers the clone that is left"
+    assert [code.split()[:3] for code in others] == [["began:", "link", NAME]], "no peer answers the remaining clone"
 
 
 @pytest.mark.parametrize("seed", share(range(4)))

@@ -58,7 +58,7 @@ def test_link_event_overrides_report_until_the_next_report() -> None:
     assert (seen.link.state, seen.at) == (LinkState.DOWN, harness.now)
     other = harness.fleet.link("a", "c", "overlay")
     assert other is not None
-    assert other.link.state is LinkState.UP, "an event speaks of its own peer only"
+    assert other.link.state is LinkState.UP, "an event updates only the links to its peer"
     harness.advance(1.0)
     harness.report("a")
     seen = harness.fleet.link("a", "b", "overlay")
@@ -298,11 +298,11 @@ def test_pair_uses_common_paths_in_order_of_first_node() -> None:
 
     harness = FleetHarness()
     harness.deliver(presence("b", **offers("a", "lte", "backup", "overlay")))
-    assert harness.fleet.paths_of(("a", "b")) == ["lte", "backup", "overlay"], "a has not told yet"
+    assert harness.fleet.paths_of(("a", "b")) == ["lte", "backup", "overlay"], "a has not announced its paths yet"
     harness.deliver(presence("a", **offers("b", "overlay", "backup")))
     assert harness.fleet.paths_of(("a", "b")) == ["overlay", "backup"]
     harness.deliver(presence("a", **offers("c", "overlay")))
-    assert harness.fleet.paths_of(("a", "b")) == [], "a does not name b any more"
+    assert harness.fleet.paths_of(("a", "b")) == [], "a has removed b from its peers"
 
 
 @pytest.mark.parametrize("last_message", [last_will, goodbye])
@@ -312,7 +312,7 @@ def test_node_offline_at_startup_uses_paths_offered_by_its_peer(last_message: Ca
     harness.deliver(last_message("a"))
     assert harness.fleet.paths_of(("a", "b")) == list(PATHS)
     harness.deliver(presence("a"))
-    assert harness.fleet.paths_of(("a", "b")) == [], "it is there, and does not name b"
+    assert harness.fleet.paths_of(("a", "b")) == [], "a is online and does not list b as a peer"
 
 
 def test_only_node_first_seen_after_startup_is_reported_as_joined() -> None:
@@ -376,7 +376,7 @@ def test_fleet_invariants_hold_for_any_message_sequence(steps: list[tuple[object
         for name, (session, seq, at) in before.items():
             state = harness.fleet.nodes[name]
             if state.session == session and at is not None and harness.now - at <= 1.0 and seq >= 0:
-                assert state.seq >= seq, "within a session that is not silent the sequence never goes back"
+                assert state.seq >= seq, "the sequence number never decreases in an active session"
 
 
 def check_invariants(fleet: Fleet, now: float) -> None:

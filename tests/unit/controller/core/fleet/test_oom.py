@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from unit.controller.core.detect.quorum.etcd_harness import K3S, TIMED_OUT, EtcdHarness
 from vagus_controller.config import Threshold
-from vagus_controller.core.fleet.oom import OomHistory
+from vagus_controller.core.fleet.oom import AGENT, OomHistory
 from vagus_controller.models.records import Severity
 from vagus_lab.offline import messages as build
 from vagus_protocol.messages import Etcd, Process, Service, System, Tailscale
@@ -41,8 +41,8 @@ def test_low_memory_is_a_warning_that_does_not_flap(cluster: EtcdHarness) -> Non
         assert not cluster.collect_notifications(seconds)
         assert cluster.summary == ("Low memory on a", Severity.WARNING)
     cluster.add_report_fields("a", system=memory())
-    [resolved] = cluster.collect_notifications(100)
-    assert "over after" in resolved
+    assert len(cluster.collect_notifications(100)) == 1
+    assert cluster.notifications[-1].what == "over"
 
 
 def test_short_memory_peak_raises_no_warning(cluster: EtcdHarness) -> None:
@@ -68,8 +68,8 @@ def test_oom_kill_is_reported_and_ends_by_itself(cluster: EtcdHarness) -> None:
     assert opened.startswith("[test] warning: out of memory on a")
     assert "the kernel killed 2 processes for lack of memory (OOM): free memory" in opened
     assert "journalctl -k" in opened
-    [resolved] = cluster.collect_notifications(330)
-    assert "over after" in resolved
+    assert len(cluster.collect_notifications(330)) == 1
+    assert cluster.notifications[-1].what == "over"
 
 
 @pytest.mark.parametrize("low_before", [False, True])
@@ -92,6 +92,7 @@ def test_oom_kill_is_named_as_the_cause_of_a_stopped_member(
     assert not incident.doubts
     assert cluster.notifications[-1].title.endswith(incident.title)
     assert f"a {KILLED}" in cluster.notifications[-1].text
+    assert cluster.engine.quorum_verdict.facts.oom_killed == ("a",)
     assert f"a {KILLED}" in cluster.engine.quorum_verdict.reason
     assert cluster.summary[0].startswith(f"etcd quorum is at risk: a does not answer, {KILLED}")
 
@@ -100,13 +101,13 @@ def test_oom_kill_stays_the_cause_until_etcd_member_recovers(cluster: EtcdHarnes
     cluster.stop_etcd("a")
     cluster.add_report_fields("a", system=memory(kills=1))
     assert len(cluster.collect_notifications(400)) == 1
-    assert KILLED in cluster.engine.quorum_verdict.reason
+    assert cluster.engine.quorum_verdict.facts.oom_killed == ("a",)
     cluster.set("a")
-    [resolved] = cluster.collect_notifications(40)
-    assert "over after" in resolved
+    assert len(cluster.collect_notifications(40)) == 1
+    assert cluster.notifications[-1].what == "over"
     cluster.stop_etcd("a")
     cluster.run(10)
-    assert KILLED not in cluster.engine.quorum_verdict.reason
+    assert cluster.engine.quorum_verdict.facts.oom_killed == ()
 
 
 def test_lost_quorum_notification_names_the_oom_kill(cluster: EtcdHarness) -> None:
@@ -125,7 +126,7 @@ def test_unrelated_etcd_stop_is_not_blamed_on_oom_kill(cluster: EtcdHarness, nod
     cluster.run(apart_s)
     cluster.stop_etcd(node)
     cluster.run(10)
-    assert KILLED not in cluster.engine.quorum_verdict.reason
+    assert cluster.engine.quorum_verdict.facts.oom_killed == ()
     assert {view.cause.kind for view in cluster.incidents.open(cluster.now)} == {"machine", "quorum"}
 
 
@@ -157,7 +158,7 @@ def test_agent_restart_is_blamed_on_oom_unless_stopped_cleanly(cluster: EtcdHarn
     cluster.run(2)
     verdict = cluster.engine.machines.verdicts["a"]
     assert verdict.state == "out-of-memory"
-    assert ("vagus-agent stopped" in verdict.reason) is not goodbye
+    assert (AGENT in verdict.reason) is not goodbye
 
 
 K3S_PROCESS = (Process(name="k3s", count=1, cpu=0.1, rss_bytes=1),)

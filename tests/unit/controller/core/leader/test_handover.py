@@ -15,9 +15,12 @@ import pytest
 import wording
 from unit.controller.core.engine_harness import KEY, NODES, ControllerHarness, MemoryOutbox
 from vagus_controller.core.engine import TICK_S
+from vagus_controller.core.failover.guards import GuardName
 from vagus_controller.core.failover.pauses import Pause
+from vagus_controller.core.leader.facts import RoleCause, RoleReason
 from vagus_controller.core.leader.leadership import TAKEOVER_S
 from vagus_controller.core.leader.orders import REFRESH_S, OrderLog, OrdersContent
+from vagus_controller.core.moves import plans_text
 from vagus_controller.core.moves.plans import OPEN
 from vagus_controller.core.moves.transaction import RESUME_TIMEOUT_S
 from vagus_controller.models.records import DrillRequest, LedgerEntry, PauseView, Refused, Severity
@@ -139,6 +142,11 @@ class HandoverHarness(ControllerHarness):
     def last_plan(self) -> LedgerEntry:
         return self.entries("plan")[-1]
 
+    def plan_result(self) -> tuple[str, list[str]]:
+        """Return the state of the latest plan, and the pairs that are assigned to the backup."""
+        state = self.engine.plans.views(self.now)[0].state
+        return state, [name for name in PAIRS if self.pair(name).assigned == "backup"]
+
     def is_settled(self, path: str, origin: str | None = None) -> bool:
         views = [self.pair(name) for name in PAIRS]
         assignments = [self.assignment(*ends) for name in PAIRS for ends in (name.split("--"), name.split("--")[::-1])]
@@ -163,9 +171,9 @@ def crash_points(failing_node: str = "") -> Iterator[HandoverHarness]:
         except ControllerCrash:
             yield harness
             continue
-        assert writes > 5, "it has died often enough"
+        assert writes > 5, "the test must cover several crash points"
         return
-    raise AssertionError("it never ends")
+    raise AssertionError("the plan did not finish within 100 writes")
 
 
 # --- Plans -----------------------------------------------------------------------------------------------------------
@@ -180,7 +188,7 @@ def test_plan_completes_after_controller_crash_at_any_step(takeover: str) -> Non
         harness.replace_controller(takeover)
         harness.run(RESUME_TIMEOUT_S)
         if not in_orders and not started:
-            assert harness.is_settled("overlay"), "it was never asked of this one"
+            assert harness.is_settled("overlay"), "the new leader never learned of the plan"
             continue
         if in_orders:
             resumed += 1
@@ -189,7 +197,7 @@ def test_plan_completes_after_controller_crash_at_any_step(takeover: str) -> Non
         assert harness.is_settled("backup", "operator"), [harness.pair(name) for name in PAIRS]
         assert harness.orders().plan is None
         harness.run(30)
-        assert harness.is_settled("backup", "operator"), "what a person decided stays"
+        assert harness.is_settled("backup", "operator"), "an operator's switchover is not undone"
     assert resumed > 3
 
 
@@ -218,7 +226,7 @@ def test_plan_keeps_author_and_reason_across_two_takeovers() -> None:
     assert (line.who, line.subject) == ("ann", "fleet")
     assert "new overlay keys" in line.reason
     assert "resumed after the controller stopped" in line.reason
-    assert line.outcome == "done: 3 of 3 pairs moved"
+    assert line.outcome == plans_text.finished(moved=3, pairs=3)
     view = harness.engine.plans.views(harness.now)[0]
     assert (view.state, view.who) == ("done", "ann")
     assert harness.is_settled("backup", "operator")
@@ -231,15 +239,13 @@ def test_resumed_plan_stops_and_reports_unproven_target_path() -> None:
     harness.replace_controller("standby")
     harness.run(5)
     view = harness.engine.plans.views(harness.now)[0]
-    assert view.state == "under way", "it waits a while: nodes may only be late"
+    assert view.state == "under way", "the plan waits, because the nodes may only be late"
     with pytest.raises(Refused, match=wording.PLAN_UNDER_WAY):
         harness.plan("bob", path="backup", pairs=("a--c",), reason="more")
     harness.run(RESUME_TIMEOUT_S)
     assert f"b--c: backup {wording.NOT_PROVEN}" in harness.last_plan().outcome
     assert "1 of 3 pairs moved" in harness.last_plan().outcome
-    assert harness.engine.plans.views(harness.now)[0].state == "stopped"
-    assert harness.pair("a--b").assigned == "backup"
-    assert harness.pair("a--c").assigned == "overlay"
+    assert harness.plan_result() == ("stopped", ["a--b"])
 
 
 def test_failover_takes_priority_over_a_resumed_plan() -> None:
@@ -280,7 +286,8 @@ def test_forced_plan_stays_forced_after_takeover() -> None:
     harness.plan("ann", path="backup", scope="fleet", reason="I know", force=True)
     harness.replace_controller("standby")
     harness.run(RESUME_TIMEOUT_S)
-    assert harness.last_plan().outcome == "done: 3 of 3 pairs moved"
+    assert harness.engine.plans.views(harness.now)[0].state == "done"
+    assert harness.last_plan().outcome == plans_text.finished(moved=3, pairs=3)
 
 
 def test_plan_too_large_to_hand_over_is_reported_as_aborted(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -320,13 +327,12 @@ def test_pause_stops_running_plan_before_its_next_stage() -> None:
     harness.plan("ann", path="backup", scope="fleet", reason="work")
     harness.pause("node", "c")
     harness.run(5)
-    assert harness.pair("a--b").assigned == "backup", "what was on trial is brought to its end"
-    assert harness.pair("a--c").assigned == harness.pair("b--c").assigned == "overlay"
+    assert harness.plan_result() == ("stopped", ["a--b"]), "only the running trial finishes"
     assert "eva paused node c: request the remaining moves again" in harness.last_plan().outcome
     assert "1 of 3 pairs moved" in harness.last_plan().outcome
     harness.plan("ann", path="backup", scope="fleet", reason="I know of the pause")
     harness.run(5)
-    assert harness.is_settled("backup"), "what a person asks for after it is done"
+    assert harness.is_settled("backup"), "a plan requested during the pause runs"
 
 
 @pytest.mark.parametrize("takeover", ["disk", "bare", "standby"])
@@ -336,8 +342,7 @@ def test_resumed_plan_starts_no_new_moves_during_a_pause(takeover: str) -> None:
     harness.plan("ann", path="backup", scope="fleet", reason="work")
     harness.replace_controller(takeover)
     harness.run(RESUME_TIMEOUT_S)
-    assert harness.pair("a--b").assigned == "backup", "the trial was brought to its end"
-    assert harness.pair("a--c").assigned == harness.pair("b--c").assigned == "overlay"
+    assert harness.plan_result() == ("stopped", ["a--b"]), "only the running trial finishes"
     assert "the fleet paused by eva: work: request the remaining moves again" in harness.last_plan().outcome
 
 
@@ -359,6 +364,7 @@ def test_pause_survives_takeover_and_expires_on_time(takeover: str, scope: str, 
     while harness.now < started_at + 59:
         harness.run(TICK_S)
         assert harness.pair("a--b").assigned == "overlay"
+    assert harness.engine.failover.waiting(("a", "b")).guard == GuardName.PAUSE
     assert "paused" in harness.pair("a--b").reason
     harness.run(5)
     assert harness.pair("a--b").assigned == "backup"
@@ -418,6 +424,7 @@ def test_standby_snapshot_names_the_leader() -> None:
     harness.engine.on_message(*leader.presence(online=True), harness.now)
     harness.run(1)
     shown = EngineSnapshot(harness.engine, harness.now).full_view()
+    assert harness.engine.leadership.grounds == RoleReason(RoleCause.OTHER_LEADS, "brain", leader.leadership.epoch)
     assert (shown.leads, shown.standing) == (False, f"brain {wording.LEADER} {leader.leadership.epoch}")
 
 
@@ -426,7 +433,7 @@ def test_active_pause_is_republished_with_its_remaining_time() -> None:
     harness.run(REFRESH_S * 2)
     quiet = harness.outbox.published.count(ORDERS)
     harness.run(REFRESH_S * 4)
-    assert harness.outbox.published.count(ORDERS) == quiet, "nothing stands, and nothing is said again"
+    assert harness.outbox.published.count(ORDERS) == quiet, "empty orders are not republished"
     harness.pause(for_s=600.0)
     harness.run(300.0)
     assert harness.outbox.published.count(ORDERS) - quiet == 1 + 300 / REFRESH_S
@@ -550,7 +557,7 @@ def test_deposed_leader_adopts_new_pauses_and_reports_its_lost_ones() -> None:
     assert payload is not None
     harness.engine.on_message(topics.orders("test", "zz"), payload, harness.now)
     assert [pause.who for pause in EngineSnapshot(harness.engine, harness.now).full_view().pauses] == ["eva"], (
-        "while we lead, ours stand"
+        "a leader keeps its own pauses"
     )
     leader = msgspec.json.encode(
         {"v": 1, "controller": "zz", "session": "zz", "online": True, "leader": True, "epoch": rival.term[0]}
@@ -632,7 +639,7 @@ def test_drill_is_aborted_and_reported_when_controller_stops(takeover: str, afte
     shown = harness.engine.drills.views(harness.now)[0]
     assert (shown.state, shown.who, [pair.state for pair in shown.pairs]) == ("stopped", "ops", ["aborted"])
     harness.run(60)
-    assert harness.is_settled("overlay"), "nothing of it is left"
+    assert harness.is_settled("overlay"), "the drill leaves no pair on the backup"
     assert harness.orders().drill is None
 
 

@@ -39,7 +39,7 @@ def test_restarted_controller_does_not_wait_for_its_previous_session() -> None:
     restarted = Leadership("c", "s2")
     restarted.on_presence(presence("s1", 5), fresh=False)
     restarted.on_presence(presence("s1", 5, online=False))
-    assert restarted.tick(0.0, True) is not None, "its last will came late"
+    assert restarted.tick(0.0, True) is not None, "the previous session's last will arrived late"
 
 
 def test_duplicate_controller_stays_on_standby_until_leader_goes_offline() -> None:
@@ -78,7 +78,7 @@ def test_leader_republishes_presence_and_warns_about_duplicate_controller() -> N
     own_presence = outbox.retained[topic]
     outbox.retained[topic] = twin.presence(online=True)[1]
     harness.engine.on_message(topic, outbox.retained[topic], harness.now)
-    assert outbox.retained[topic] == own_presence, "agents would take the fleet for orphaned"
+    assert outbox.retained[topic] == own_presence, "otherwise agents conclude that no controller leads"
     [warning] = outbox.warnings
     assert "is also named" in warning
     assert "s0" in warning
@@ -100,9 +100,7 @@ def test_replayed_own_presence_is_corrected_and_does_not_block_takeover() -> Non
     receive_presence(own, session="s0", online=True, leader=True, epoch=49)
     receive_presence(other, session="s9", online=False)
     harness.run(TICK_S)
-    assert outbox.retained[own] == harness.engine.presence(online=True)[1], (
-        "agents would take the dead for their leader"
-    )
+    assert outbox.retained[own] == harness.engine.presence(online=True)[1], "otherwise agents follow a dead leader"
     harness.run(TAKEOVER_S + 2 * TICK_S)
     assert harness.engine.leadership.leads
 
@@ -120,7 +118,7 @@ def test_standby_rate_limits_presence_when_duplicate_controller_leads() -> None:
         if topic in harness.outbox.published[before:]:
             harness.engine.on_message(topic, encode(twin), harness.now)
         assert not harness.engine.leadership.leads
-    assert 2 <= harness.outbox.published.count(topic) - initial_count <= 6, "in 50 seconds"
+    assert 2 <= harness.outbox.published.count(topic) - initial_count <= 6, "about one message every ten seconds"
 
 
 # --- Replayed `Desired` messages -------------------------------------------------------------------------------------
@@ -176,5 +174,5 @@ def test_reflex_move_is_adopted_only_from_the_current_epoch() -> None:
     assert not harness.entries("adopt")
     assert harness.assignment("a", "b").path == "overlay"
     harness.receive("a", "observed", observed(harness, "a", **reflex_move))
-    assert harness.entries("adopt"), "it heard us, and stays"
+    assert harness.entries("adopt"), "the agent keeps its move in the current epoch"
     assert harness.assignment("a", "b").path == "backup"

@@ -86,7 +86,7 @@ def test_drill_moves_to_backup_and_back_and_records_the_gaps(harness: DrillHarne
     harness.run_until_failback()
     assignment = harness.assignment("a", "b")
     assert (assignment.path, assignment.trial, assignment.drill) == ("overlay", True, True), (
-        "the way back is verified too"
+        "the failback is also a trial"
     )
     harness.answer()
     drill = harness.run_until_finished()
@@ -140,7 +140,7 @@ def test_fleet_drill_moves_one_pair_at_a_time(harness: DrillHarness) -> None:
         harness.answer()
         harness.run(0.5)
         on_backup = [pair for pair in (("a", "b"), ("a", "c"), ("b", "c")) if harness.path(pair) == "backup"]
-        assert len(on_backup) <= 1, "one at a time"
+        assert len(on_backup) <= 1, "only one pair is drilled at a time"
         seen.update(on_backup)
     assert seen == {("a", "b"), ("a", "c"), ("b", "c")}
     assert [pair.state for pair in harness.latest_drill().pairs] == ["ok"] * 3
@@ -157,7 +157,7 @@ def test_failed_verification_rolls_back_and_stops_the_fleet_drill(harness: Drill
     assert harness.path() == "overlay"
     assert not harness.assignment("a", "b").trial
     assert not harness.last_result().ok
-    assert list(harness.engine.drills.unfit()) == [("a", "b")], "it would fail to fail over"
+    assert list(harness.engine.drills.unfit()) == [("a", "b")], "the pair cannot fail over"
     harness.trial_response["b"] = "verified"
     harness.run(30)
     harness.drill()
@@ -172,12 +172,12 @@ def test_drill_rolls_back_immediately_when_the_backup_dies(harness: DrillHarness
     harness.run(2)
     harness.dead.add(("a--b", "backup"))
     harness.event("a", "b")
-    assert harness.path() == "overlay", "in the same call"
+    assert harness.path() == "overlay", "the rollback needs no tick"
     assert not harness.assignment("a", "b").trial
     [pair] = harness.latest_drill().pairs
     assert pair.state == "aborted"
     assert "backup is down at a" in pair.reason
-    assert harness.engine.drills.unfit() == {}, "the link itself tells"
+    assert harness.engine.drills.unfit() == {}, "the link verdict reports this fault"
 
 
 def test_pair_stays_on_backup_if_overlay_dies_during_a_drill(harness: DrillHarness) -> None:
@@ -325,7 +325,7 @@ def test_drill_schedule_fires_once_per_occurrence_in_utc() -> None:
 def test_clock_jump_does_not_start_a_scheduled_drill() -> None:
     schedule = DrillSchedule("0 4 * * 0")
     assert not schedule.due(SUNDAY)
-    assert not schedule.due(SUNDAY + 30 * 86400), "it is not made up for"
+    assert not schedule.due(SUNDAY + 30 * 86400), "a missed drill is not run later"
     assert not schedule.due(SUNDAY - 30 * 86400)
     assert schedule.due(SUNDAY - 28 * 86400 + 30)
 

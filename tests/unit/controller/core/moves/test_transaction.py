@@ -399,17 +399,19 @@ def test_every_trial_ends_once_in_time_for_any_agent_responses(
         for action in fresh:
             if isinstance(action, Try):
                 for item in action.steps:
-                    assert item.pair not in started, "one trial a pair"
+                    assert item.pair not in started, "each pair has only one trial"
                     started[item.pair] = harness.now
                     if item.pair != AB and not urgent:
                         assert isinstance(harness.outcomes(AB)[0], Confirm), "the canary goes first"
             elif isinstance(action, Confirm | RollBack):
-                assert len(harness.outcomes(action.step.pair)) == 1, "never both, never twice"
+                assert len(harness.outcomes(action.step.pair)) == 1, "a trial has exactly one outcome"
                 if isinstance(action, Confirm):
                     pair = action.step.pair
                     pair_results = {node: result for (item, node), result in results.items() if item == pair}
                     if (pair, "overlay") in harness.dead_paths:
-                        assert {"verified", "checks", "applied"} & set(pair_results.values()), "on nobody's word"
+                        assert {"verified", "checks", "applied"} & set(pair_results.values()), (
+                            "at least one end must report the move"
+                        )
                     else:
                         waited = set(pair) - silent or set(pair)
                         assert all(pair_results.get(node) == "verified" for node in waited), pair_results
@@ -418,7 +420,7 @@ def test_every_trial_ends_once_in_time_for_any_agent_responses(
     check_invariants.seen = 0  # type: ignore[attr-defined]
     if urgent:
         for pair in pairs:
-            assert isinstance(harness.start((step(pair),), urgent=True)[0], Try), "urgent never waits"
+            assert isinstance(harness.start((step(pair),), urgent=True)[0], Try), "an urgent plan starts at once"
     else:
         harness.start((step(AB),), (step(AC), step(BC)))
     check_invariants()
@@ -436,7 +438,7 @@ def test_every_trial_ends_once_in_time_for_any_agent_responses(
         check_invariants()
         for pair, started_at in started.items():
             if harness.executor.on_trial(pair) is not None:
-                assert harness.now - started_at < MAX_TRIAL_S + 4.0, "in bounded time, counted in ticks"
+                assert harness.now - started_at < MAX_TRIAL_S + 4.0, "a trial must end by its deadline"
     for _ in range(60):
         harness.wait(0.5)
         check_invariants()

@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 import wording
 from vagus_controller.core.detect.link.detector import LinkDetector
+from vagus_controller.core.detect.link.status import Confirmation, LinkStatus, Outage, ProofGap
 from vagus_controller.core.detect.link.text import unproven
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.models.records import Severity
@@ -39,8 +40,15 @@ class LinkVerdictHarness(FleetHarness):
     def verdict(self, path: str = "overlay") -> Verdict:
         return self.links.evaluate(self.fleet, self.now, PAIR)[PAIR, path]
 
+    def status(self, pair: tuple[str, str] = PAIR) -> LinkStatus:
+        return self.links.status(self.fleet, pair, "overlay", self.now)
+
+    def proof_gaps(self, pair: tuple[str, str] = PAIR) -> dict[str, ProofGap]:
+        """Return why each end that does not prove the overlay fails to do so."""
+        return {pair[missing.end]: missing.gap for missing in self.status(pair).missing}
+
     def proven(self, pair: tuple[str, str] = PAIR) -> tuple[bool, str]:
-        status = self.links.status(self.fleet, pair, "overlay", self.now)
+        status = self.status(pair)
         return status.proven, unproven(status)
 
 
@@ -101,7 +109,7 @@ def test_first_down_event_waits_for_the_other_end_to_confirm() -> None:
     harness.event(B, overlay_link(A, "down"))
     waiting = harness.verdict()
     assert (waiting.state, waiting.since) == ("up", up.since)
-    assert "waiting for austin-1" in waiting.reason
+    assert harness.status().outage == Outage(PAIR.index(B), Confirmation.AWAITED)
     harness.advance(0.05)
     harness.event(A, overlay_link(B, "down"))
     assert harness.verdict().state == "down"
@@ -115,7 +123,7 @@ def test_peer_state_carried_in_probes_confirms_link_is_down() -> None:
     harness.event(B, overlay_link(A, "down", peer_state=LinkState.DOWN))
     verdict = harness.verdict()
     assert verdict.state == "down"
-    assert "from austin-1" in verdict.reason
+    assert harness.status().outage == Outage(PAIR.index(B), Confirmation.AGREES_BY_PROBE)
 
 
 def test_link_is_down_when_other_end_does_not_respond_in_time() -> None:
@@ -127,7 +135,7 @@ def test_link_is_down_when_other_end_does_not_respond_in_time() -> None:
     assert harness.verdict().state == "up"
     harness.advance(1.1)
     assert harness.verdict().state == "down"
-    assert "austin-1 has had no reply since" in harness.verdict().reason
+    assert harness.status().outage == Outage(PAIR.index(B), Confirmation.NO_REPLY_SINCE)
 
 
 def test_link_with_one_down_and_one_suspect_end_is_down() -> None:
@@ -161,7 +169,7 @@ def test_link_is_one_way_when_one_end_keeps_reporting_up() -> None:
     harness.report_both(overlay_link(B, "up"), overlay_link(A, "down", since_s=2.0))
     verdict = harness.verdict()
     assert verdict.state == "one-way"
-    assert "tokyo-1's probes or their replies are lost" in verdict.reason
+    assert harness.status().outage == Outage(PAIR.index(B), Confirmation.GETS_REPLIES)
     harness.advance(2.0)
     harness.report_both(overlay_link(B, "up"), overlay_link(A, "down", since_s=4.0))
     assert harness.verdict().since == verdict.since
@@ -261,7 +269,7 @@ def test_outdated_link_state_from_silent_node_is_ignored() -> None:
     harness.report_both(overlay_link(B, "down", since_s=8.0), None)
     verdict = harness.verdict()
     assert verdict.state == "down"
-    assert "tokyo-1 is silent" in verdict.reason
+    assert harness.status().outage == Outage(PAIR.index(A), Confirmation.SILENT)
     harness.advance(60.0)
     assert harness.verdict().state == "unknown"
 
@@ -273,7 +281,7 @@ def test_unchanged_link_verdicts_are_reused_and_removed_pairs_forgotten() -> Non
     assert list(verdicts) == [(PAIR, "overlay"), (PAIR, "backup")]
     assert verdicts[PAIR, "backup"].state == "unknown"
     again = harness.links.evaluate(harness.fleet, harness.advance(0.5))
-    assert all(again[key] is verdicts[key] for key in verdicts), "what did not change is not built again"
+    assert all(again[key] is verdicts[key] for key in verdicts), "unchanged verdicts must be reused"
     for name, session in ((A, "2"), (B, "2")):
         harness.deliver(presence(name, session=session))
     assert harness.links.evaluate(harness.fleet, harness.now) == {}
@@ -290,10 +298,9 @@ def test_link_is_proven_only_while_both_ends_have_recent_replies() -> None:
     harness.advance(4.7)
     assert harness.proven() == (True, "")
     harness.advance(0.2)
-    proven, reason = harness.proven()
-    assert not proven
-    assert "austin-1 had its last reply over overlay 5.1 s ago" in reason
-    assert "tokyo-1" in reason
+    assert not harness.status().proven
+    assert harness.proof_gaps() == {A: ProofGap.OLD_REPLY, B: ProofGap.OLD_REPLY}
+    assert [missing.age_s for missing in harness.status().missing] == pytest.approx([5.1, 5.1])
 
 
 @pytest.mark.parametrize(
@@ -327,10 +334,10 @@ def test_link_to_offline_or_unknown_node_is_not_proven() -> None:
     harness = LinkVerdictHarness()
     harness.report_both(overlay_link(B, "up"), overlay_link(A, "up"))
     harness.deliver(goodbye(B))
-    assert harness.proven() == (False, "tokyo-1 is offline")
-    unknown_node = harness.proven((A, "zurich-1"))
-    assert not unknown_node[0]
-    assert "zurich-1 never reported" in unknown_node[1]
+    assert not harness.status().proven
+    assert harness.proof_gaps() == {B: ProofGap.OFFLINE}
+    assert not harness.status((A, "zurich-1")).proven
+    assert harness.proof_gaps((A, "zurich-1"))["zurich-1"] is ProofGap.NEVER_REPORTED
 
 
 def test_a_metered_path_is_proven_by_an_older_reply() -> None:
@@ -356,7 +363,7 @@ def test_unproven_standby_reason_includes_the_reported_obstacle() -> None:
     proven, reason = harness.proven()
     assert not proven
     assert reason.startswith(f"austin-1: {DROP} (")
-    assert "tokyo-1 never had a reply" in reason
+    assert harness.proof_gaps()[B] is ProofGap.NO_REPLY
     verdict = harness.verdict()
     assert (verdict.state, verdict.severity) == ("unproven", Severity.WARNING)
     assert verdict.reason.endswith(f"never had a reply over it, because austin-1: {DROP}")

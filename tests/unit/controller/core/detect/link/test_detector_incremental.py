@@ -122,7 +122,7 @@ def test_fleet_wide_link_change_is_evaluated_in_batches(monkeypatch: pytest.Monk
         detector.evaluate(harness.fleet, harness.advance(0.1))
     assert {verdict.state for verdict in detector.verdicts.values()} == {"up"}
     detector.evaluate(harness.fleet, harness.advance(0.1))
-    assert detector.checked == [], "all is well: nothing to look at"
+    assert detector.checked == [], "healthy pairs need no check"
 
 
 def test_report_stored_as_bytes_decodes_to_the_same_report() -> None:

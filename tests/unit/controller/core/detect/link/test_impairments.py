@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 
 import wording
 from vagus_controller.core.detect.link.detector import LinkDetector
+from vagus_controller.core.detect.link.status import Confirmation, LinkStatus, Outage
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.models.records import Severity
 from vagus_lab.offline.messages import FleetHarness, link, report, system
@@ -74,6 +75,9 @@ class ImpairedLinkHarness(FleetHarness):
             verdicts = self.links.evaluate(self.fleet, self.now)
         return verdicts[PAIR, "overlay"]
 
+    def status(self) -> LinkStatus:
+        return self.links.status(self.fleet, PAIR, "overlay", self.now)
+
 
 @pytest.fixture
 def harness() -> ImpairedLinkHarness:
@@ -88,7 +92,9 @@ def test_one_way_loss_is_reported_with_its_direction(harness: ImpairedLinkHarnes
     assert "20% lost from austin to tokyo, 0% from tokyo to austin" in verdict.reason
     assert harness.run_for(60).state == "up"
     verdict = harness.run_for(60, loss_back=0.3, state="degraded")
-    assert "30% lost from tokyo to austin" in verdict.reason
+    loss = harness.status().figures.one_way_loss
+    assert loss is not None
+    assert (verdict.state, PAIR[loss.source], round(loss.share, 2)) == ("one-way-loss", B, 0.3)
 
 
 def test_symmetric_loss_is_reported_as_degraded(harness: ImpairedLinkHarness) -> None:
@@ -125,7 +131,9 @@ def test_lost_burst_is_one_way_only_if_other_end_loses_nothing(
         8, loss_out=0.3, loss_back=0.3, state="degraded", reason="15 of 40 lost", loss_10s=loses_now
     )
     assert verdict.state == state
-    assert "tokyo sees it degraded: " in verdict.reason
+    confirmation = Confirmation.SEES_LOSS if loses_now else Confirmation.GETS_REPLIES
+    assert harness.status().outage == Outage(PAIR.index(A), confirmation)
+    assert harness.status().states == (LinkState.DOWN, LinkState.DEGRADED)
     assert f"5 of 5 {wording.BURST_LOST}" in verdict.reason
 
 
@@ -136,30 +144,29 @@ def test_link_without_probe_counters_is_only_reported_as_degraded(harness: Impai
 def test_link_dead_in_one_direction_is_reported_as_one_way(harness: ImpairedLinkHarness) -> None:
     verdict = harness.run_for(20, loss_out=1.0, state="down")
     assert verdict.state == "one-way"
-    assert "packets from austin to tokyo" in verdict.reason
+    assert harness.status().figures.receiving_end == PAIR.index(A)
     assert harness.run_for(20, loss_out=1.0, loss_back=1.0, state="down").state == "down"
     assert harness.run_for(20).state == "up"
 
 
 def test_dead_link_that_tailscale_calls_direct_gets_its_own_state(harness: ImpairedLinkHarness) -> None:
     verdict = harness.run_for(8, loss_out=1.0, loss_back=1.0, state="down", since_s=5.0, relay=Relay.DIRECT)
-    assert verdict.state == "down", "it trusts a path for some seconds"
+    assert verdict.state == "down", "Tailscale needs a few seconds to notice a dead path"
     harness.link_overrides[B] = {"relay": Relay.IDLE}
     verdict = harness.run_for(20, loss_out=1.0, loss_back=1.0, state="down", since_s=30.0, relay=Relay.DIRECT)
     assert (verdict.state, verdict.severity) == ("direct-but-dead", Severity.CRITICAL)
-    assert "austin reports tokyo as direct, but no probe gets through" in verdict.reason
     assert harness.links.dead() == [PAIR]
     verdict = harness.run_for(4, loss_out=1.0, loss_back=1.0, state="down", since_s=40.0, relay=Relay.IDLE)
-    assert verdict.state == "down", "it says so no more"
+    assert verdict.state == "down", "no end reports a direct connection"
     harness.link_overrides[B] = {}
     assert harness.run_for(20).state == "up"
 
 
 def test_sustained_round_trip_increase_marks_the_link_slow(harness: ImpairedLinkHarness) -> None:
-    assert harness.run_for(10, rtt_s=0.21).state == "up", "not for long enough"
+    assert harness.run_for(10, rtt_s=0.21).state == "up", "the increase has not lasted long enough"
     verdict = harness.run_for(20, rtt_s=0.21)
     assert (verdict.state, verdict.severity) == ("slow", Severity.WARNING)
-    assert "round trip 38 ms → 210 ms" in verdict.reason
+    assert verdict.facts.step == pytest.approx((BASELINE_RTT_S, 0.21), abs=0.0005)
     assert harness.run_for(30).state == "up"
 
 
@@ -177,16 +184,17 @@ def test_relayed_verdict_includes_the_round_trip_increase(harness: ImpairedLinkH
 def test_overlay_tunneled_through_backup_is_distinct_from_relayed(harness: ImpairedLinkHarness) -> None:
     verdict = harness.run_for(10, relay=Relay.RIDING_BACKUP)
     assert (verdict.state, verdict.severity) == ("riding-backup", Severity.WARNING)
-    assert "not independent" in verdict.reason
 
 
 def test_loss_of_only_large_packets_is_a_black_hole(harness: ImpairedLinkHarness) -> None:
     harness.link_overrides[A] = {"large_lost_s": 20.0}
     verdict = harness.run_for(4)
     assert (verdict.state, verdict.severity) == ("black-hole", Severity.CRITICAL)
-    assert "from austin to tokyo" in verdict.reason
+    defect = harness.status().defect
+    assert defect is not None
+    assert PAIR[defect.end] == A
     harness.link_overrides[A] = {"large_lost_s": 20.0, "loss_10s": 0.3}
-    assert harness.run_for(4, state="degraded").state == "degraded", "they are lost like all others"
+    assert harness.run_for(4, state="degraded").state == "degraded", "small packets are lost too"
     harness.link_overrides[A] = {}
     assert harness.run_for(4).state == "up"
 
@@ -194,18 +202,51 @@ def test_loss_of_only_large_packets_is_a_black_hole(harness: ImpairedLinkHarness
 def test_out_of_order_probes_are_reported_with_their_direction(harness: ImpairedLinkHarness) -> None:
     verdict = harness.run_for(40, reordered_share=0.2)
     assert verdict.state == "reordering"
-    assert "from austin to tokyo arrive out of order" in verdict.reason
+    reordering = harness.status().figures.reordering
+    assert reordering is not None
+    assert PAIR[reordering.source] == A
     assert harness.run_for(60).state == "up"
 
 
 BUSY = {"system": system(runnable=25, load1=25.0)}
 
 
+@pytest.mark.parametrize(
+    ("conditions", "austin_link", "expected"),
+    [
+        ({"loss_out": 1.0, "state": "down"}, {}, "packets from austin to tokyo are lost"),
+        (
+            {"loss_out": 1.0, "loss_back": 1.0, "state": "down", "since_s": 30.0, "relay": Relay.IDLE},
+            {"relay": Relay.DIRECT},
+            "Tailscale on austin reports tokyo as direct, but no probe gets through",
+        ),
+        ({"rtt_s": 0.21}, {}, "round trip 38 ms → 210 ms, with no loss"),
+        ({"relay": Relay.RIDING_BACKUP}, {}, "so the two paths are not independent"),
+        ({}, {"large_lost_s": 20.0}, "full-size packets from austin to tokyo are lost while small ones pass"),
+        ({"reordered_share": 0.2}, {}, "of packets from austin to tokyo arrive out of order"),
+    ],
+    ids=["one-way", "direct-but-dead", "slow", "riding-backup", "black-hole", "reordering"],
+)
+def test_reason_describes_the_impairment(
+    harness: ImpairedLinkHarness, conditions: dict[str, Any], austin_link: dict[str, Any], expected: str
+) -> None:
+    harness.link_overrides[A] = austin_link
+    assert expected in harness.run_for(40, **conditions).reason
+
+
+def test_reason_of_an_overloaded_link_names_the_busy_node_and_its_load(harness: ImpairedLinkHarness) -> None:
+    harness.report_overrides[B] = BUSY
+    reason = harness.run_for(10, state="degraded").reason
+    assert reason.startswith("tokyo responds slowly because it is overloaded: it reports load 25")
+
+
 def test_degraded_link_to_busy_peer_is_reported_as_overloaded(harness: ImpairedLinkHarness) -> None:
     harness.report_overrides[B] = BUSY
     verdict = harness.run_for(10, state="degraded", reason="7% of the last minute's probes lost")
     assert verdict.state == "overloaded"
-    assert verdict.reason.startswith("tokyo responds slowly because it is overloaded: it reports load 25")
+    overload = harness.status().overload
+    assert overload is not None
+    assert (overload.node, round(overload.load)) == (B, 25)
     harness.report_overrides[B] = {}
     assert harness.run_for(10, state="degraded").state == "degraded"
 

@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+import wording
 from vagus_controller.core.detect.liveness.detector import LivenessDetector
 from vagus_controller.core.detect.verdict import Hysteresis, Verdict, next_verdict
 from vagus_controller.core.fleet.local_health import LocalHealth
@@ -135,7 +136,7 @@ def test_cleanly_stopped_agent_is_offline_rather_than_down() -> None:
     assert harness.state("e") == "offline"
     harness.run(30.0, *without("e"), links=links("e", state="down"))
     assert harness.state("e") == "offline"
-    assert "stopped" in harness.verdict("e").reason
+    assert harness.verdict("e").reason == wording.AGENT_STOPPED
     harness.report("e")
     assert harness.state("e") == "fresh"
 
@@ -148,7 +149,7 @@ def test_mqtt_last_will_only_shortens_the_node_down_timeout() -> None:
     harness.run(4.0, *without("e"), links=links("e", state="down"))
     assert harness.state("e") == "fresh"
     harness.run(1.5, *without("e"), links=links("e", state="down"))
-    assert harness.state("e") == "node down", "late is silent once the broker lost it too"
+    assert harness.state("e") == "node down", "a late node counts as silent after its last will"
     harness.report("e")
     assert harness.state("e") == "fresh"
 
@@ -181,6 +182,7 @@ def test_without_broker_session_controller_is_blind_and_nodes_unknown() -> None:
     harness.fleet.on_session(False, harness.now, "timed out")
     harness.advance(60.0)
     assert harness.observer() == "blind"
+    assert not harness.liveness.controller(harness.fleet, harness.now).facts.has_session
     assert "timed out" in harness.liveness.controller(harness.fleet, harness.now).reason
     assert {harness.state(name) for name in NODES} == {"unknown"}
 
@@ -205,6 +207,7 @@ def test_controller_is_blind_when_most_nodes_go_silent_at_once() -> None:
     harness.run(6.0)
     harness.run(11.0, "a", "b", links=links("c", "d", "e", state="down"))
     assert harness.observer() == "blind"
+    assert harness.liveness.controller(harness.fleet, harness.now).facts.has_session
     assert "3 of 5" in harness.liveness.controller(harness.fleet, harness.now).reason
     assert [harness.state(name) for name in "cde"] == ["unknown"] * 3
     harness.run(2.0, "a", "b", "c", "d")
@@ -397,7 +400,7 @@ def test_witnesses_at_more_sites_shorten_the_node_down_timeout() -> None:
     three = seconds_until_down(harness_with_sites("abcde"), {"a": "down", "b": "down", "c": "down"})
     assert 5.0 < three < two < alone <= 10.5
     assert seconds_until_down(harness_with_sites("xxxxe"), dict.fromkeys("abcd", "down")) == alone, (
-        "of one site they count once"
+        "witnesses at one site count as one"
     )
 
 
@@ -421,10 +424,10 @@ def test_slow_controller_extends_the_node_down_timeout() -> None:
 def test_timeout_factor_grows_with_controller_lag_and_decays() -> None:
     health = LocalHealth(0.0, 0.5)
     assert health.tick(0.5) == 1.0
-    assert health.tick(1.4) == 1.0, "0.4 s is no trouble"
+    assert health.tick(1.4) == 1.0, "a delay of 0.4 s is tolerated"
     assert health.tick(3.4) == pytest.approx(2.5)
     assert health.tick(3.9) < 2.5
-    assert health.tick(1000.0) == 3.0, "not for ever, however late"
+    assert health.tick(1000.0) == 3.0, "the multiplier is capped"
     now = 1000.0
     while health.tick(now := now + 0.5) > 1.1:
         assert now < 1060.0
@@ -458,7 +461,9 @@ def test_fast_reboot_is_detected_by_boot_id_and_then_clears() -> None:
     assert "rebooted" in run_after_reboot(harness, "e", 20.0)
     assert run_after_reboot(harness, "e", 20.0) >= {"fresh"}
     assert harness.state("e") == "fresh"
-    assert not any(notice.kind == "joined" for notice in harness.notices if notice.subject == "e"), "it is not new"
+    assert not any(notice.kind == "joined" for notice in harness.notices if notice.subject == "e"), (
+        "a rebooted node is not a new node"
+    )
 
 
 def test_reboot_after_clean_shutdown_is_only_informational() -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from vagus_controller.core.detect.load.detector import LoadDetector
+from vagus_controller.core.detect.load.facts import SpikeCause
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_lab.offline.messages import config, report, system
 
@@ -26,6 +27,11 @@ class LoadHarness:
             "pi", report("pi", self.seq, system=system(**metrics), links=links), self.now
         )
         return self.verdict
+
+    @property
+    def causes(self) -> tuple[SpikeCause, ...]:
+        """The causes of the current spike, most likely first."""
+        return self.detector.causes["pi"]
 
     def run(self, seconds: float, **metrics: Any) -> list[str]:
         """Report the given figures for `seconds`, and return the verdict's state after each report."""

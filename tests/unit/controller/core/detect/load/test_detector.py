@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 
 import wording
 from unit.controller.core.detect.load.load_harness import LoadHarness
+from vagus_controller.core.detect.load.facts import SpikeCause
 from vagus_controller.core.detect.verdict import LoadFacts
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.models.records import Severity
@@ -30,8 +31,17 @@ def test_load_25_on_a_pi_is_detected_within_seconds() -> None:
     verdict = machine.verdict
     assert verdict is not None
     assert verdict.severity is Severity.WARNING
-    assert verdict.reason == (
-        "25 tasks running or waiting on 4 cores (usually 1.1) for 4.0 s: CPU, tailscaled uses 1.8 cores"
+    assert verdict.facts.load == pytest.approx(25, abs=0.5)
+    assert machine.causes == (SpikeCause("process", processes=("tailscaled",), cores=(1.8,)),)
+
+
+def test_spike_reason_gives_the_load_its_usual_level_and_its_duration() -> None:
+    machine = LoadHarness()
+    machine.run(60.0, runnable=1)
+    machine.run(6.0, runnable=25, processes=(Process(name="tailscaled", count=1, cpu=1.8, rss_bytes=1),))
+    assert machine.verdict is not None
+    assert machine.verdict.reason == (
+        "25 tasks running or waiting on 4 cores (usually 1.1) for 6.0 s: CPU, tailscaled uses 1.8 cores"
     )
 
 
@@ -74,7 +84,7 @@ def test_single_core_spikes_at_eight_tasks_but_not_three() -> None:
     assert set(machine.run(60.0, cores=1, runnable=3)) == {"normal"}
     assert machine.run(10.0, cores=1, runnable=8)[-1] == "spike"
     assert machine.verdict is not None
-    assert machine.verdict.reason.startswith("8 tasks running or waiting on 1 core (usually ")
+    assert machine.verdict.facts.load == pytest.approx(8, abs=0.5)
 
 
 def test_steadily_busy_machine_is_not_in_a_spike() -> None:
@@ -347,8 +357,7 @@ def test_spike_reason_names_the_cause_shown_by_the_metrics(metrics: dict[str, An
 def test_past_undervoltage_is_not_named_as_spike_cause() -> None:
     machine = LoadHarness()
     machine.run(10.0, runnable=25, throttling=Throttling(undervoltage_since_boot=True, throttled_since_boot=True))
-    assert machine.verdict is not None
-    assert machine.verdict.reason.endswith(": CPU")
+    assert machine.causes == (SpikeCause("cpu", 0),)
 
 
 def test_throttling_is_listed_first_only_if_it_preceded_the_spike() -> None:
@@ -359,13 +368,12 @@ def test_throttling_is_listed_first_only_if_it_preceded_the_spike() -> None:
         machine.run(60.0)
     before.run(30.0, throttling=hot)
     after.run(20.0, runnable=25, processes=k3s)
-    causes = [
-        machine.sample(runnable=25, processes=k3s, throttling=hot).reason.split(": ", 1)[1]
-        for machine in (after, before)
-        if machine is after or machine.run(20.0, runnable=25, processes=k3s, throttling=hot)
-    ]
-    assert causes[0] == "CPU, k3s uses 3.5 cores; the CPU is throttled"
-    assert causes[1] == "the CPU is throttled; CPU, k3s uses 3.5 cores"
+    before.run(20.0, runnable=25, processes=k3s, throttling=hot)
+    for machine in (after, before):
+        machine.sample(runnable=25, processes=k3s, throttling=hot)
+    process, throttled = SpikeCause("process", processes=("k3s",), cores=(3.5,)), SpikeCause("throttled")
+    assert after.causes == (process, throttled)
+    assert before.causes == (throttled, process)
 
 
 def test_spike_with_retransmission_storm_names_the_relayed_link() -> None:
@@ -387,8 +395,7 @@ def test_small_share_of_retransmissions_is_not_a_spike_cause() -> None:
     machine = LoadHarness()
     for index in range(30):
         machine.sample(runnable=25 if index > 20 else 1, tcp_segments=100_000 * index, tcp_retransmits=100 * index)
-    assert machine.verdict is not None
-    assert machine.verdict.reason.endswith(": CPU")
+    assert machine.causes == (SpikeCause("cpu", 0),)
 
 
 def test_mean_task_count_is_preferred_over_the_instant_count() -> None:
@@ -412,8 +419,7 @@ def test_tasks_in_uninterruptible_sleep_are_detected_from_load1() -> None:
         )
     assert set(states[:60]) == {"normal"}
     assert "spike" in states[60:80]
-    assert machine.verdict is not None
-    assert "no local disk explains" in machine.verdict.reason
+    assert [cause.kind for cause in machine.causes] == ["blocked"]
 
 
 def test_spike_evidence_lists_relayed_and_degraded_links() -> None:
@@ -467,7 +473,7 @@ def test_spike_names_the_processes_that_use_the_cpu() -> None:
     busy = tuple(Process(name=name, count=1, cpu=cpu, rss_bytes=1) for name, cpu in (("tmux: server", 2.0), ("k3s", 1)))
     machine.run(20.0, runnable=25, cpu_iowait=0.5, disk_io=disk, processes=busy)
     assert machine.verdict is not None
-    assert "a request takes 1.4 s" in machine.verdict.reason
+    assert machine.causes[0] == SpikeCause("io", disk=disk[0])
     assert isinstance(machine.verdict.facts, LoadFacts)
     assert machine.verdict.facts.takers == ("tmux: server", "k3s")
 

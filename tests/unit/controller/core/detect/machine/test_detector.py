@@ -83,7 +83,7 @@ def test_throttling_caused_by_undervoltage_is_not_reported_as_heat() -> None:
     harness.throttling["a"] = Throttling(undervoltage=True, throttled=True)
     harness.run(400)
     assert incident_code(harness.only_incident()) == "machine a undervoltage"
-    assert "heat" not in harness.only_incident().troubles[0].reason
+    assert "thermal-throttling" not in harness.machines.verdicts["a"].facts.problems
 
 
 def test_unwritable_disk_is_an_incident_until_writes_succeed() -> None:

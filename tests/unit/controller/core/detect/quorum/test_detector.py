@@ -14,10 +14,10 @@ from vagus_agent.collectors import etcd_timers
 from vagus_controller.config import FailoverConfig, QualityConfig
 from vagus_controller.core.detect.quorum import members
 from vagus_controller.core.detect.quorum.detector import QuorumDetector
+from vagus_controller.core.detect.quorum.facts import QuorumCauses, Split, StarvedMember, Stranger, Voter, VoterStatus
 from vagus_controller.core.detect.quorum.text import describe
 from vagus_controller.core.detect.verdict import QuorumFacts, Verdict
-from vagus_controller.core.incidents.incident_text import cause_chain
-from vagus_controller.core.incidents.incident_text import describe_cause as named
+from vagus_controller.core.incidents.incident_text import cause_chain, describe_cause
 from vagus_controller.core.incidents.scopes import Trouble, own_cause
 from vagus_controller.models.records import Severity
 from vagus_controller.models.views import QuorumView
@@ -44,6 +44,19 @@ class QuorumHarness(FleetHarness):
 
     def verdict(self) -> Verdict:
         return self.quorum.evaluate(self.fleet, self.now)
+
+    def facts(self) -> QuorumFacts:
+        facts = self.verdict().facts
+        assert isinstance(facts, QuorumFacts)
+        return facts
+
+    def voter(self, name: str) -> Voter:
+        self.verdict()
+        return next(voter for voter in self.quorum.findings.voters if voter.name == name)
+
+    def causes(self) -> QuorumCauses:
+        self.verdict()
+        return members.find_causes(self.fleet, self.quorum.findings.voters, self.quorum.timers, self.now)
 
     def view(self) -> QuorumView:
         return quorum_view(self.quorum, self.verdict(), self.fleet, self.now)
@@ -93,18 +106,18 @@ def test_quorum_state_and_margin_follow_the_number_of_failed_members(size: int) 
             else:
                 harness.report_etcd(name, **({"leader_id": f"id-db-{size}"} if quorate else TIMED_OUT))
         view = harness.view()
+        assert harness.facts().stopped == harness.names[:failed]
+        assert harness.voter("db-1").status is VoterStatus.GONE
+        assert "db-1" in view.verdict.reason
         if not quorate:
             assert view.verdict.state == "lost"
             assert view.margin == 0
             assert view.leader == ""
-            assert "db-1" in view.verdict.reason
         else:
             margin = size - failed - majority
             assert view.verdict.state == ("healthy" if margin else "at-risk")
             assert view.verdict.severity is Severity.WARNING
             assert view.margin == margin
-            assert "db-1" in view.verdict.reason
-            assert any("db-1: does not answer: connection refused" in line for line in view.verdict.evidence)
 
 
 def test_a_single_election_is_neither_churning_nor_lost() -> None:
@@ -115,7 +128,8 @@ def test_a_single_election_is_neither_churning_nor_lost() -> None:
         harness.report_etcd(name, leader_id="", read_s=0.004)
     verdict = harness.verdict()
     assert verdict.state == "at-risk"
-    assert "an election" in verdict.reason
+    assert {harness.voter(name).status for name in DB} == {VoterStatus.NO_LEADER}
+    assert verdict.severity is Severity.INFO
     harness.advance(2.0)
     for name in DB:
         harness.report_etcd(name, leader_id="id-db-2", term=3)
@@ -213,11 +227,11 @@ def test_quorum_is_not_healthy_until_enough_members_report() -> None:
     harness.report_etcd("db-1")
     verdict = harness.verdict()
     assert (verdict.state, verdict.severity) == ("unknown", Severity.UNKNOWN)
-    assert "reads work through db-1" in verdict.reason
+    assert [harness.voter(name).condition for name in DB] == ["reads", "unheard", "unheard"]
     assert harness.view().margin is None
     harness.report_etcd("db-2")
     harness.report("db-3")
-    assert harness.verdict().state == "at-risk", "db-3 is not proven"
+    assert harness.verdict().state == "at-risk", "db-3 has not reported on its member yet"
     harness.report_etcd("db-3")
     assert harness.verdict().state == "healthy"
 
@@ -237,7 +251,7 @@ def test_members_on_unreachable_hosts_count_as_failed() -> None:
         harness.report_etcd("db-1", links=links("db-2", "db-3", state="down"), **TIMED_OUT)
     verdict = harness.verdict()
     assert verdict.state == "lost"
-    assert any("db-2: its agent is silent and no peer reaches the node" in line for line in verdict.evidence)
+    assert harness.voter("db-2").status is VoterStatus.NODE_DOWN
 
 
 def test_quorum_is_unknown_when_majority_is_silent_but_reachable() -> None:
@@ -253,7 +267,8 @@ def test_stopped_agent_leaves_its_etcd_member_unheard_not_failed() -> None:
     harness.deliver(goodbye("db-3"))
     verdict = harness.verdict()
     assert verdict.state == "at-risk"
-    assert "db-3 unheard" in verdict.reason
+    assert harness.voter("db-3").status is VoterStatus.AGENT_STOPPED
+    assert harness.facts().unheard == ("db-3",)
 
 
 def test_outdated_response_from_frozen_member_does_not_count() -> None:
@@ -261,7 +276,7 @@ def test_outdated_response_from_frozen_member_does_not_count() -> None:
     harness.report_etcd("db-3", age_s=9.0)
     verdict = harness.verdict()
     assert verdict.state == "at-risk"
-    assert any("its last response is 9.0 s old" in line for line in verdict.evidence)
+    assert harness.voter("db-3").status is VoterStatus.STALE
 
 
 def test_etcd_read_not_yet_attempted_is_not_a_failure() -> None:
@@ -292,7 +307,7 @@ def test_removed_etcd_member_does_not_count_towards_quorum() -> None:
     harness.report_etcd("db-3", applied_index=150, **TIMED_OUT)
     view = harness.view()
     assert (view.voters, view.verdict.state) == (2, "at-risk")
-    assert any("db-3: its etcd is not a member" in line for line in view.verdict.evidence)
+    assert describe(Stranger("db-3", None)) in view.verdict.evidence
 
 
 def test_member_without_an_agent_is_listed_by_its_etcd_name() -> None:
@@ -303,7 +318,7 @@ def test_member_without_an_agent_is_listed_by_its_etcd_name() -> None:
     view = harness.view()
     assert (view.voters, view.verdict.state) == (3, "at-risk")
     assert [row.node for row in view.members] == ["db-1", "db-2", "elsewhere"]
-    assert any("elsewhere: no agent" in line for line in view.verdict.evidence)
+    assert harness.voter("elsewhere") == Voter("elsewhere", None, VoterStatus.NO_AGENT)
 
 
 def test_a_member_that_never_answered_is_found_by_its_peer_address() -> None:
@@ -320,7 +335,8 @@ def test_a_member_that_never_answered_is_found_by_its_peer_address() -> None:
     view = harness.view()
     assert [row.node for row in view.members] == ["pi-1", "pi-2", "pi-3"]
     assert view.verdict.state == "at-risk"
-    assert any("pi-3: does not answer: frozen" in line for line in view.verdict.evidence)
+    voter = harness.voter("pi-3")
+    assert (voter.node, voter.status, voter.absence) == ("pi-3", VoterStatus.VACANT, "stuck")
 
 
 @pytest.mark.parametrize("alarm", ["NOSPACE on db-2", "CORRUPT on db-2"])
@@ -329,6 +345,7 @@ def test_etcd_alarm_is_critical_even_with_healthy_quorum(alarm: str) -> None:
     harness.report_etcd("db-1", alarms=(alarm,))
     verdict = harness.verdict()
     assert (verdict.state, verdict.severity) == ("healthy", Severity.CRITICAL)
+    assert (harness.facts().problems, harness.facts().write_alarms) == (("alarm",), (alarm.split()[0],))
     assert alarm in verdict.reason
 
 
@@ -368,7 +385,7 @@ GONE = Etcd(answering=False, absence="gone", reason="127.0.0.1:2379 refused the 
 @pytest.mark.parametrize(
     ("etcd", "severity"),
     [(NOT_QUERIED, Severity.UNKNOWN), (NOT_QUERIED_0_1, Severity.WARNING), (NEVER, Severity.WARNING)],
-    ids=["cannot ask", "release 0.1 cannot ask", "nothing answers there"],
+    ids=["agent cannot query", "agent of release 0.1 cannot query", "endpoint never answered"],
 )
 @pytest.mark.parametrize("size", [1, 3])
 def test_quorum_is_unknown_when_no_agent_ever_reached_its_member(etcd: Etcd, severity: Severity, size: int) -> None:
@@ -381,7 +398,8 @@ def test_quorum_is_unknown_when_no_agent_ever_reached_its_member(etcd: Etcd, sev
         assert (verdict.state, verdict.severity) == ("unknown", severity)
     assert etcd.reason in " ".join(verdict.evidence)
     if etcd is NOT_QUERIED:
-        assert f"cannot be queried: {etcd.reason}" in verdict.reason
+        assert {harness.voter(name).status for name in harness.names} == {VoterStatus.UNASKED}
+        assert etcd.reason in verdict.reason
 
 
 @pytest.mark.parametrize("size", [1, 3])
@@ -425,7 +443,7 @@ def test_member_that_cannot_be_queried_does_not_count_as_failed() -> None:
     harness.report("db-3", etcd=NOT_QUERIED)
     verdict = harness.verdict()
     assert (verdict.state, verdict.severity) == ("unknown", Severity.UNKNOWN)
-    assert verdict.reason.startswith("2 of 3 members serve reads; db-3 cannot be queried: etcd3 cannot be imported")
+    assert [harness.voter(name).status for name in DB] == [VoterStatus.READS, VoterStatus.READS, VoterStatus.UNASKED]
     assert harness.quorum.missing() == frozenset()
     harness = cluster(5)
     harness.report("db-3", etcd=NOT_QUERIED)
@@ -448,7 +466,7 @@ def test_dead_hosts_alone_do_not_prove_lost_quorum() -> None:
         harness.advance(2.0)
         harness.report("db-1", etcd=NOT_QUERIED, links=links("db-2", "db-3", state="down"))
     verdict = harness.verdict()
-    assert any("db-2: its agent is silent and no peer reaches the node" in line for line in verdict.evidence)
+    assert harness.voter("db-2").status is VoterStatus.NODE_DOWN
     assert verdict.state == "unknown"
 
 
@@ -551,7 +569,7 @@ def test_churn_reason_gives_frequency_and_links_too_slow_for_etcd() -> None:
     assert f"4 {wording.LEADER_CHANGES} 5 min (one every 20 s)" in verdict.reason
     assert "db-1--db-3/overlay: RTT 210 ms" in verdict.reason
     assert "db-1--db-2" not in verdict.reason
-    assert "backup" not in verdict.reason, "nothing goes by it"
+    assert "backup" not in verdict.reason, "the backup carries no etcd traffic"
     assert any("heartbeat of 100 ms and election timeout of 1000 ms" in line for line in verdict.evidence)
     assert harness.quorum.findings.blamed == ("db-1--db-3/overlay", "db-2--db-3/overlay")
 
@@ -559,13 +577,15 @@ def test_churn_reason_gives_frequency_and_links_too_slow_for_etcd() -> None:
 def test_churn_is_blamed_on_loss_and_longer_timers_tolerate_latency() -> None:
     harness = cluster(3)
     assert "12% lost" in churn(harness, links=link_builder(harness, "db-3", loss_10s=0.1, loss_60s=0.12)).reason
+    assert harness.quorum.findings.blamed == ("db-1--db-3/overlay", "db-2--db-3/overlay")
     tolerant = QuorumHarness(
         *DB, failover=FailoverConfig(quality=QualityConfig(etcd_heartbeat_s=0.5, etcd_election_s=5.0))
     )
     for name in DB:
         tolerant.report_etcd(name)
     tolerant.verdict()
-    assert "RTT" not in churn(tolerant, links=link_builder(tolerant, "db-3", rtt_s=0.21)).reason
+    assert churn(tolerant, links=link_builder(tolerant, "db-3", rtt_s=0.21)).state == "churning"
+    assert tolerant.quorum.findings.blamed == ()
 
 
 @pytest.mark.parametrize(
@@ -634,14 +654,15 @@ def test_churn_is_blamed_on_slow_disk_or_marked_unexplained() -> None:
     slow = {"db-2": system(disk_io=(DiskIo(device="mmcblk0", await_s=0.4),))}
     verdict = churn(harness, links=link_builder(harness, ""))
     assert verdict.facts.unexplained
-    assert "check etcd's log" in verdict.reason
     for _ in range(3):
         harness.advance(2.0)
         for name in DB:
             fields = {"etcd": member(name, *harness.peers(name), term=6), "system": slow.get(name)}
             harness.report(name, links=link_builder(harness, "")(name), **fields)
         verdict = harness.verdict()
-    assert "db-2: its disk mmcblk0 takes 400 ms per request" in verdict.reason
+    assert not verdict.facts.unexplained
+    assert harness.causes().starved == (StarvedMember("db-2", "disk", 0.4, "mmcblk0"),)
+    assert "mmcblk0" in verdict.reason
 
 
 def test_a_dead_link_between_members_is_not_called_relayed() -> None:
@@ -686,7 +707,8 @@ def test_older_reply_on_metered_path_shows_member_host_is_reachable() -> None:
         link_reports = (link("db-3", "overlay", "down"), link("db-3", "backup", proven_s=9.0))
         harness.report_etcd(name, links=link_reports)
     harness.report_silent_etcd("db-3", "no answer in 2 s")
-    assert "db-3: peers reach its node via backup, but not via overlay" in harness.verdict().evidence
+    [missing] = harness.causes().missing
+    assert (missing.voter.name, missing.reached, missing.unreached) == ("db-3", ("backup",), ("overlay",))
 
 
 @pytest.mark.parametrize(
@@ -717,7 +739,8 @@ def test_persistent_disagreement_about_the_leader_is_a_warning() -> None:
         severities.append(harness.verdict().severity)
     assert severities[0] is Severity.OK
     assert severities[-1] is Severity.WARNING
-    assert "split view: db-5 follows db-5" in harness.verdict().reason
+    assert harness.facts().problems == ("split",)
+    assert describe(Split(2, "db-5", ("db-5",))) in harness.verdict().reason
     for name in harness.names:
         harness.report_etcd(name)
     assert harness.verdict().severity is Severity.OK
@@ -838,7 +861,9 @@ def test_member_that_started_its_own_cluster_is_not_counted(seen_before: bool, n
     assert (view.voters, view.margin, view.verdict.state) == (3, 0, "at-risk")
     assert view.verdict.severity is Severity.CRITICAL
     assert view.leader == "db-1"
-    assert "db-3: its etcd belongs to another cluster (c2)" in view.verdict.reason
+    assert harness.facts().problems == ("stranger",)
+    assert harness.voter("db-3").status is VoterStatus.OTHER_MEMBER
+    assert describe(Stranger("db-3", "c2")) in view.verdict.reason
     assert view.leader_changes_1h == 0
 
 
@@ -868,7 +893,8 @@ def test_new_cluster_id_is_accepted_when_most_nodes_report_it() -> None:
     report_cluster_member(harness, "db-3", "c1", "db-1", "db-2", **TIMED_OUT)
     view = harness.view()
     assert (view.voters, view.verdict.state) == (2, "at-risk")
-    assert "db-3: its etcd belongs to another cluster (c1)" in view.verdict.reason
+    assert harness.facts().problems == ("stranger",)
+    assert describe(Stranger("db-3", "c1")) in view.verdict.reason
 
 
 def test_agents_reporting_no_cluster_id_are_not_treated_as_foreign() -> None:
@@ -891,7 +917,7 @@ def test_maximum_etcd_response_age_follows_the_agent_poll_interval(interval_s: f
     harness.report_etcd("db-3", age_s=interval_s + 1.0, patience_s=interval_s + 6.0)
     assert harness.verdict().severity is Severity.OK
     harness.report_etcd("db-3", age_s=interval_s + 7.0, patience_s=interval_s + 6.0)
-    assert "frozen" in harness.verdict().reason
+    assert harness.voter("db-3").status is VoterStatus.STALE
 
 
 LEADER_CHANGED: dict[str, Any] = {"read_s": None, "read_error": "127.0.0.1:2379: leader changed"}
@@ -930,7 +956,8 @@ def test_expired_certificate_is_named_for_a_member_that_stopped_answering() -> N
     harness.report("db-3", etcd=refused)
     verdict = harness.verdict()
     assert (verdict.state, verdict.severity) == ("at-risk", Severity.CRITICAL)
-    assert "the certificate of db-3 at 10.1.0.3:2380 expired" in verdict.reason
+    assert harness.facts().problems == ("expired",)
+    assert "db-3 at 10.1.0.3:2380" in verdict.reason
 
 
 def test_expiring_certificate_of_an_etcd_learner_is_reported() -> None:
@@ -939,7 +966,9 @@ def test_expiring_certificate_of_an_etcd_learner_is_reported() -> None:
         harness.report(name, etcd=member(name, *(other for other in DB if other != name), learners=("db-4",)))
     expiring = Certificate(where="10.1.0.4:2380", expires_s=5 * DAY)
     harness.report("db-4", etcd=member("db-4", *DB, learner=True, members=(), certificates=(expiring,)))
-    assert "the certificate of db-4 at 10.1.0.4:2380 expires in 5 days" in harness.verdict().reason
+    assert harness.facts().problems == ("expiring",)
+    assert "db-4 at 10.1.0.4:2380" in harness.verdict().reason
+    assert "5 days" in harness.verdict().reason
 
 
 @pytest.mark.parametrize(
@@ -967,9 +996,10 @@ def test_members_on_addresses_that_cannot_fail_over_raise_a_warning(
         harness.report_etcd(name, members=member_list)
     verdict = harness.verdict()
     warning = f"its members use Tailscale addresses, which cannot fail over {stuck}"
-    assert (warning in verdict.reason) is bool(stuck), verdict.reason
-    assert any("at a time with their service addresses" in line for line in verdict.evidence) is bool(stuck)
+    assert harness.facts().problems == (("unmoved",) if stuck else ())
     if stuck:
+        assert warning in verdict.reason
+        assert any("at a time with their service addresses" in line for line in verdict.evidence)
         assert verdict.severity is Severity.WARNING
         for name in names:
             harness.report_etcd(name, members=member_list, **TIMED_OUT)
@@ -1004,6 +1034,7 @@ def test_member_address_reachable_over_one_path_only_is_reported() -> None:
     assert verdict.facts.unmoved == warning
     for name in DB[:2]:
         harness.report_silent_etcd(name)
+    assert harness.facts().unmoved == warning
     assert warning in harness.verdict().reason
 
 
@@ -1024,7 +1055,7 @@ def test_etcd_alarm_or_expiry_appears_in_incident_title_and_explanation(
     harness = cluster(size)
     harness.report_etcd("db-1", **fields)
     trouble = Trouble(harness.verdict(), harness.now)
-    assert named(own_cause(trouble.key), trouble.state, 1, trouble) == title
+    assert describe_cause(own_cause(trouble.key), trouble.state, 1, trouble) == title
     chain = cause_chain(own_cause(trouble.key), [trouble], lambda _: True, lambda _: "now")
     assert chain.startswith(f"etcd: {title.partition(': ')[2]}"), chain
 

@@ -16,7 +16,7 @@ from vagus_protocol.messages import EtcdMember
 @pytest.mark.parametrize(
     ("defaults", "election_s"),
     [(K3S, 5.0), (K3S_NAMES, 5.0), ({"election_s": 10.0}, 10.0), ({"reads_failing_s": 2.0}, 1.0)],
-    ids=["k3s", "k3s with old agents", "etcd-arg", "etcd's defaults"],
+    ids=["k3s", "k3s with old agents", "k3s with a longer election timeout", "etcd's defaults"],
 )
 def test_election_with_a_split_vote_is_not_a_lost_quorum(defaults: dict[str, Any], election_s: float) -> None:
     cluster = EtcdHarness(defaults)
@@ -46,8 +46,11 @@ def test_quorum_is_lost_immediately_when_a_majority_is_stopped() -> None:
     cluster.stop_etcd("ab")
     cluster.set("c", **TIMED_OUT)
     assert cluster.seconds_until_lost(60) == 0.5
-    [notification] = cluster.collect_notifications(6)
-    assert "critical: etcd quorum is lost" in notification
+    assert len(cluster.collect_notifications(6)) == 1
+    assert cluster.notifications[-1].severity is Severity.CRITICAL
+    [incident] = cluster.incidents.open(cluster.now)
+    assert (incident.cause.kind, incident.cause.state) == ("quorum", "lost")
+    assert cluster.notifications[-1].title.endswith(incident.title)
 
 
 @pytest.mark.parametrize(("reported_s", "lost_after_s"), [(None, 22.5), (600.0, 0.5)])

@@ -12,7 +12,8 @@ from msgspec.structs import replace
 from unit.controller.core.detect.quorum.etcd_harness import K3S, NO_LEADER, EtcdHarness
 from unit.controller.core.engine_harness import NODES
 from vagus_controller.core.detect.certificates.facts import ExpiringCertificate, ExpiryStage
-from vagus_controller.core.detect.quorum.facts import EtcdFinding
+from vagus_controller.core.detect.quorum.facts import EtcdFinding, Learner
+from vagus_controller.core.detect.quorum.text import describe
 from vagus_controller.models.records import Severity
 from vagus_protocol.messages import Certificate, Etcd, EtcdMember
 
@@ -133,6 +134,8 @@ def assert_ranked_first(cluster: EtcdHarness, problem: EtcdProblemCase) -> None:
         cluster.summary,
         cluster.notifications[-1],
     )
+    assert verdict.facts.finding_leads is bool(problem.code)
+    assert not problem.code or problem.code in verdict.facts.problems
     assert verdict.reason.startswith(problem.reason)
     assert problem.title in headline.partition(";")[0]
     assert problem.title in notification.title.partition(";")[0]
@@ -203,7 +206,7 @@ def test_etcd_election_does_not_replace_an_existing_warning() -> None:
 
 def test_unresponsive_etcd_learner_is_a_note_not_a_warning() -> None:
     cluster = EtcdHarness({"learners": ("d",)})
-    assert "d is a learner, does not answer: it does not vote" in cluster.engine.quorum_verdict.evidence
+    assert describe(Learner("d", None)) in cluster.engine.quorum_verdict.evidence
     assert cluster.summary[1] is Severity.OK
 
 
@@ -222,6 +225,7 @@ def test_etcd_database_size_is_compared_with_the_configured_quota(
 ) -> None:
     cluster = EtcdHarness({"db_bytes": int(db_gib * GIB), "quota_bytes": quota_gib and quota_gib * GIB})
     assert cluster.summary[1] is (WARNING if expected else Severity.OK)
+    assert cluster.engine.quorum_verdict.facts.problems == (("nearquota",) if expected else ())
     assert expected in cluster.engine.quorum_verdict.reason
 
 

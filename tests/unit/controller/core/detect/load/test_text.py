@@ -1,0 +1,17 @@
+"""Tests the wording of a load spike's reason."""
+
+from __future__ import annotations
+
+from vagus_controller.core.detect.load import text
+from vagus_controller.core.detect.load.facts import SpikeCause
+
+
+def test_spike_reason_lists_its_causes_in_order() -> None:
+    causes = (SpikeCause("process", processes=("k3s",), cores=(3.5,)), SpikeCause("throttled"))
+    assert text.spike(8.0, 0.5, 1, 4.0, causes) == (
+        "8 tasks running or waiting on 1 core (usually 0.5) for 4.0 s: CPU, k3s uses 3.5 cores; the CPU is throttled"
+    )
+
+
+def test_spike_without_a_specific_cause_is_blamed_on_the_cpu() -> None:
+    assert text.describe(SpikeCause("cpu", 0)) == "CPU"

@@ -1,0 +1,91 @@
+"""Tests the wording of the quorum verdict's reason and evidence."""
+
+from __future__ import annotations
+
+import pytest
+
+from vagus_controller.core.detect.quorum import text
+from vagus_controller.core.detect.quorum.facts import (
+    EtcdNote,
+    EtcdTimers,
+    Learner,
+    MissingVoter,
+    QuorumCauses,
+    QuorumOutcome,
+    Split,
+    StarvedMember,
+    Stranger,
+    Tally,
+    Voter,
+    VoterStatus,
+)
+from vagus_protocol.messages import Etcd
+
+READING = (Voter("a", "a", VoterStatus.READS), Voter("b", "b", VoterStatus.READS))
+CHURNING = Tally(QuorumOutcome.CHURNING, 0, "a", (0.0, 20.0, 40.0))
+
+
+def reason(tally: Tally, *voters: Voter, causes: QuorumCauses | None = None) -> str:
+    return text.reason(tally, voters, causes or QuorumCauses(), (), finding_leads=False)
+
+
+@pytest.mark.parametrize(
+    ("status", "report", "expected"),
+    [
+        (VoterStatus.GONE, Etcd(answering=False, reason="connection refused"), "does not answer: connection refused"),
+        (VoterStatus.VACANT, Etcd(answering=False, reason="frozen"), "does not answer: frozen"),
+        (VoterStatus.UNASKED, Etcd(answering=False, reason="no library"), "cannot be queried: no library"),
+        (VoterStatus.STALE, Etcd(answering=True, age_s=9.0), "its last response is 9.0 s old"),
+        (VoterStatus.NODE_DOWN, None, "its agent is silent and no peer reaches the node"),
+        (VoterStatus.NO_AGENT, None, "no agent of this fleet reports it"),
+    ],
+)
+def test_evidence_describes_each_voter(status: VoterStatus, report: Etcd | None, expected: str) -> None:
+    voter = Voter("c", "c", status, report)
+    assert text.evidence([voter], QuorumCauses(), EtcdTimers(0.1, 1.0), (), ()) == (f"c: {expected}",)
+
+
+@pytest.mark.parametrize(
+    ("note", "expected"),
+    [
+        (Stranger("c", None), "c: its etcd is not a member of this cluster, and is ignored"),
+        (Stranger("c", "c2"), "c: its etcd belongs to another cluster (c2), with separate data"),
+        (Split(2, "c", ("c",)), "split view: c follows c at term 2"),
+        (Learner("d", None), "d is a learner, does not answer: it does not vote"),
+    ],
+)
+def test_note_names_the_member(note: EtcdNote, expected: str) -> None:
+    assert text.describe(note) == expected
+
+
+def test_reason_without_a_leader_mentions_an_election() -> None:
+    assert reason(Tally(QuorumOutcome.LEADERLESS, leaderless_s=2.0), Voter("a", "a", VoterStatus.NO_LEADER)) == (
+        "no leader for 2.0 s: an election is running, or quorum is being lost: a without a leader"
+    )
+
+
+def test_reason_lists_members_that_do_not_report() -> None:
+    assert reason(Tally(QuorumOutcome.NO_MARGIN), *READING, Voter("c", "c", VoterStatus.AGENT_STOPPED)) == (
+        "2 of 3 members serve reads: one more failure loses quorum; c unheard"
+    )
+
+
+def test_reason_explains_why_a_member_cannot_be_queried() -> None:
+    unasked = Voter("c", "c", VoterStatus.UNASKED, Etcd(answering=False, reason="no library"))
+    assert reason(Tally(QuorumOutcome.MARGIN_UNKNOWN), *READING, unasked) == (
+        "2 of 3 members serve reads; c cannot be queried: no library"
+    )
+
+
+def test_reason_calls_a_member_with_an_old_response_frozen() -> None:
+    stale = Voter("c", "c", VoterStatus.STALE)
+    causes = QuorumCauses(missing=(MissingVoter(stale, (), (), None),))
+    assert reason(Tally(QuorumOutcome.NO_MARGIN), *READING, stale, causes=causes).endswith(
+        "(c: frozen, or its agent is frozen)"
+    )
+
+
+def test_churn_reason_names_a_slow_disk_or_points_to_the_log() -> None:
+    assert reason(CHURNING, *READING).endswith("do not explain it: check etcd's log")
+    causes = QuorumCauses(starved=(StarvedMember("b", "disk", 0.4, "mmcblk0"),))
+    assert reason(CHURNING, *READING, causes=causes).endswith("b: its disk mmcblk0 takes 400 ms per request")
