@@ -15,6 +15,7 @@ from typing import Final, Literal
 
 from vagus_controller.core.detect.link.text import failure
 from vagus_controller.core.failover.decision import CoolDown, PlanSummary
+from vagus_controller.core.failover.guards_text import describe_plan
 from vagus_controller.core.failover.pauses import Pause
 from vagus_controller.core.failover.pauses_text import stops_plan
 from vagus_controller.core.failover.policy import Decision, FailoverPolicy, Pair
@@ -114,7 +115,7 @@ class Plans:
         """Start an operator's plan, and return the ledger entry of the plan or of its only step."""
         if len(plan.steps) > 1:
             entry = self._outbox.decision(
-                plan.who, "plan", plan_subject(plan), f"{text.describe(plan.summary)}: {plan.reason}", outcome=UNDER_WAY
+                plan.who, "plan", plan_subject(plan), f"{describe_plan(plan.summary)}: {plan.reason}", outcome=UNDER_WAY
             )
             self._plan_entries[plan.id] = entry
             self._start([plan], now)
@@ -177,7 +178,7 @@ class Plans:
             before=remaining.moved,
         )
         self._plan_entries[plan.id] = self._outbox.decision(
-            plan.who, "plan", plan_subject(plan), f"{text.describe(plan.summary)}: {plan.reason}", outcome=UNDER_WAY
+            plan.who, "plan", plan_subject(plan), f"{describe_plan(plan.summary)}: {plan.reason}", outcome=UNDER_WAY
         )
         self._start([plan], now)
         if paused:
@@ -325,7 +326,7 @@ class Plans:
             self._outbox.outcome(entry, message)
         severity = Severity.WARNING if action.stopped else Severity.INFO
         self._outbox.event(
-            "controller", "failover", plan_subject(plan), f"{text.describe(plan.summary)}: {message}", severity
+            "controller", "failover", plan_subject(plan), f"{describe_plan(plan.summary)}: {message}", severity
         )
 
     def _record_decision(self, decision: Decision, who: str, *, outcome: str) -> LedgerEntry:
@@ -383,7 +384,7 @@ def plan_view(run: PlanRun, now: float) -> PlanView:
     return PlanView(
         id=plan.id,
         who=plan.who,
-        what=text.describe(plan.summary),
+        what=describe_plan(plan.summary),
         reason=plan.reason,
         state=state,
         outcome=run.stopped,

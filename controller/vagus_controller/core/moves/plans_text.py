@@ -6,7 +6,6 @@ from collections.abc import Sequence
 from typing import Final, Literal
 
 from vagus_controller.core.failover.decision import Decision, Intent
-from vagus_controller.core.failover.guards_text import describe_plan
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.moves.facts import (
     SkippedStep,
@@ -32,9 +31,6 @@ _SKIP_REASONS: Final = {
     SkipReason.MOVED: "was moved by another decision",
     SkipReason.ON_TRIAL: "is on trial for {path}",
 }
-
-
-describe = describe_plan  # TEMPORARY
 
 
 def outcome(step: Decision, facts: TrialOutcome | None) -> str:

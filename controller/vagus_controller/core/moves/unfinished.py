@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
+from vagus_controller.core.failover.guards_text import describe_plan
 from vagus_controller.core.failover.policy import Decision, DecisionKind, FailoverPolicy, Pair
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.moves import plans_text as text
@@ -43,7 +44,7 @@ def plan_order(run: PlanRun) -> PlanOrder:
     plan = run.plan
     return PlanOrder(
         who=plan.who[:_MAX_TEXT_LENGTH],
-        what=text.describe(plan.summary)[:_MAX_TEXT_LENGTH],
+        what=describe_plan(plan.summary)[:_MAX_TEXT_LENGTH],
         reason=plan.reason[:_MAX_TEXT_LENGTH],
         automatic=plan.automatic,
         force=plan.force,
