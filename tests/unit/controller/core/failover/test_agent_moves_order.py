@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from itertools import permutations
 from typing import Any, NamedTuple
 
@@ -12,12 +12,8 @@ from msgspec.structs import replace
 
 from unit.controller.core.engine_harness import ControllerHarness, MemoryOutbox
 from vagus_controller.config import Channel, NotifyConfig
-from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.engine import TICK_S
-from vagus_controller.core.incidents.lifecycle import Incidents
-from vagus_controller.core.incidents.notifications import NotificationPolicy
 from vagus_controller.history.availability import AvailabilityMeter
-from vagus_controller.models.records import LedgerEntry
 from vagus_lab.offline import messages as build
 from vagus_protocol.messages import Event, Link, LinkState, Observed, Report
 
@@ -25,22 +21,6 @@ Message = Event | Observed | Report
 LEAF = {Event: "event", Observed: "observed", Report: "report"}
 NOTIFY = NotifyConfig(channel=(Channel(name="pager", url="json://127.0.0.1"),))
 PEER = {"a": "b", "b": "a"}
-
-
-class IncidentOutbox(MemoryOutbox):
-    """Passes verdicts and ledger entries on to the incidents, as the daemon does."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.news: list[Verdict] = []
-        self.actions: list[LedgerEntry] = []
-
-    def verdicts(self, verdicts: Iterable[Verdict]) -> None:
-        self.news += verdicts
-
-    def decision(self, *args: Any, **kwargs: Any) -> LedgerEntry:
-        self.actions.append(super().decision(*args, **kwargs))
-        return self.actions[-1]
 
 
 class FailoverRecord(NamedTuple):
@@ -55,8 +35,9 @@ class MessageOrderHarness:
     """A controller that leads a, b and c, and the messages that a and b send when their overlay fails."""
 
     def __init__(self, **settings: Any) -> None:
-        self.outbox = IncidentOutbox()
+        self.outbox = MemoryOutbox()
         self.controller = ControllerHarness(self.outbox, failback_hold_s=60.0, **settings)
+        self.controller.engine.incidents.policy.reconfigure(NOTIFY)
         self.outbox.events.clear()
         self.meter = AvailabilityMeter()
         self.meter.sample(self.controller.engine, self.controller.now)
@@ -94,32 +75,16 @@ class MessageOrderHarness:
     def record(self, seconds: int) -> FailoverRecord:
         """Run the fleet for `seconds`, and return everything that users can see of the failover."""
         controller, engine = self.controller, self.controller.engine
-        incidents = Incidents(
-            engine.fleet,
-            engine.failover,
-            engine.members,
-            lambda last: last + 1,
-            engine.drills.unfit,
-            engine.quorum.missing,
-        )
-        notifier = NotificationPolicy(NOTIFY, engine.failover.windows, lambda _: "", "test", "")
-        moved, sent = 0, []
+        moved = 0
         for _ in range(round(seconds / TICK_S)):
             controller.run(TICK_S)
             moved += self.meter.sample(engine, controller.now).pairs_moved
-            incidents.on_verdicts(self.outbox.news)
-            for entry in self.outbox.actions:
-                incidents.on_action(entry, controller.now)
-            self.outbox.news, self.outbox.actions = [], []
-            sent += notifier.tick(
-                incidents.tick(controller.now, controller.now), controller.now, controller.now, leads=True, epoch=1
-            )
         return FailoverRecord(
             ledger=tuple((entry.action, entry.subject, entry.reason) for entry in self.outbox.ledger.values()),
             assigned=(controller.assignment("b", "a").path, controller.assignment("b", "a").origin),
             events=tuple(sorted(re.sub(r"\d+ ms", "N ms", event) for event in self.outbox.events)),
             pairs_moved=moved,
-            notifications=tuple((notification.what, notification.title) for notification in sent),
+            notifications=tuple((notification.what, notification.title) for notification in self.outbox.notifications),
         )
 
 
