@@ -174,12 +174,6 @@ def _reason_with_evidence(verdict: VerdictView) -> str:
     return "; ".join((verdict.reason, *verdict.evidence[:4]))
 
 
-def print_nodes(console: Console, views: Sequence[NodeView]) -> None:  # TEMPORARY: for test_metrics_sensors.py
-    from vagus_controller.ctl import node_columns
-
-    node_columns.print_nodes(console, views)
-
-
 def print_links(console: Console, pairs: Sequence[PairView], *, skip_urgent: bool = False) -> None:
     """Print the table of links, followed by one line of explanation per problem.
 

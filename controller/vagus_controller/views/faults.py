@@ -69,7 +69,7 @@ def find_faults(
     drafts = [
         *_absent_nodes(engine, links.lost_relays),
         *links.faults(),
-        *_machine_faults(engine),
+        *_machine_faults(engine, now),
         *_settings_faults(engine, at),
     ]
     drafts += _cluster_faults(engine)
@@ -95,6 +95,14 @@ def gone_nodes(engine: Engine) -> set[str]:
         for name, verdict in engine.liveness.verdicts.items()
         if verdict.state in (LivenessState.DOWN, LivenessState.OFFLINE)
     }
+
+
+def is_silent(engine: Engine, name: str, now: float) -> bool:
+    """Return whether the node's last report is older than its silence timeout."""
+    state = engine.fleet.nodes.get(name)
+    return (
+        state is not None and state.report_at is not None and now - state.report_at > engine.fleet.silent_after(state)
+    )
 
 
 def _worst(severities: Iterable[Severity]) -> Severity:
@@ -170,14 +178,16 @@ def _absent_nodes(engine: Engine, lost_relays: Counter[str]) -> Iterator[_FaultD
                 yield fault._replace(scope=scope, targets=targets, pairs=relayed)
 
 
-def _machine_faults(engine: Engine) -> Iterator[_FaultDraft]:
+def _machine_faults(engine: Engine, now: float) -> Iterator[_FaultDraft]:
     gone = gone_nodes(engine)
-    for same in _by_state(
-        verdict for node, verdict in engine.load.verdicts.items() if verdict.severity in _BAD and node not in gone
-    ):
+
+    def current(verdicts: Iterable[Verdict]) -> Iterator[Verdict]:
+        return (each for each in verdicts if each.subject not in gone and not is_silent(engine, each.subject, now))
+
+    for same in _by_state(current(each for each in engine.load.verdicts.values() if each.severity in _BAD)):
         yield _node_fault("load", same, text.load(same))
     for same in _by_state(
-        verdict for verdict in engine.machines.verdicts.values() if verdict.severity is not Severity.OK
+        current(each for each in engine.machines.verdicts.values() if each.severity is not Severity.OK)
     ):
         yield _node_fault("machine", same, text.machine(same))
     drift = {

@@ -8,7 +8,6 @@ from functools import cached_property
 from msgspec.structs import replace
 
 from vagus_controller.core.detect.link.status import UNUSABLE
-from vagus_controller.core.detect.machine.detector import _DEFAULT_LIMIT_C  # TEMPORARY
 from vagus_controller.core.detect.quorum.detector import QuorumDetector
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.engine import Engine
@@ -37,9 +36,8 @@ from vagus_controller.models.views import (
     VerdictView,
     WindowView,
 )
-from vagus_controller.views.faults import find_faults, headline
+from vagus_controller.views.faults import find_faults, headline, is_silent
 from vagus_controller.views.severity import faults_by_node, rate_node, rate_pair
-from vagus_protocol.messages import System
 
 
 class EngineSnapshot:
@@ -112,7 +110,7 @@ class EngineSnapshot:
             view,
             self._faults_by_node.get(name, ()),
             machine.facts.problems if machine is not None else (),
-            silent=(view.report_age_s or 0.0) > engine.fleet.silent_after(engine.fleet.nodes[name]),
+            silent=is_silent(engine, name, self._now),
             blind=engine.observer.state == "blind",
         )
 
@@ -201,16 +199,10 @@ def _node_view(engine: Engine, name: str, now: float) -> NodeView:
         drift=observed.drift if observed is not None else (),
         report=report,
         relaying=_relaying(engine, name, now),
-        temperature_limit_c=_temperature_limit(engine, name, system)
+        temperature_limit_c=engine.machines.temperature_limit(name, system)
         if system is not None and system.temperature_c is not None
         else None,
     )
-
-
-def _temperature_limit(engine: Engine, name: str, system: System) -> float:
-    # TEMPORARY: becomes `MachineDetector.temperature_limit`.
-    limits = engine._thresholds.for_node(name)
-    return limits.get("temperature_c", system.temperature_limit_c or _DEFAULT_LIMIT_C)
 
 
 def _relaying(engine: Engine, name: str, now: float) -> tuple[RelayView, ...]:

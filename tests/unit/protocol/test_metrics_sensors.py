@@ -11,7 +11,7 @@ from rich.console import Console
 from browser.samples import OSAKA, healthy, with_sensors
 from vagus_controller.api.metrics import render_metrics
 from vagus_controller.config import Threshold
-from vagus_controller.ctl import tables
+from vagus_controller.ctl.node_columns import print_nodes
 from vagus_controller.mqtt.home_assistant_messages import retained
 
 FLEET = with_sensors(OSAKA, nvme_temperature=41.87, fan_speed=2940.0)
@@ -38,7 +38,7 @@ def test_home_assistant_sensor_entity_remains_when_its_reading_is_missing() -> N
 def test_vagusctl_shows_sensor_column_only_if_a_node_reports_it() -> None:
     def render_table(fleet) -> str:
         console = Console(file=io.StringIO(), width=200)
-        tables.print_nodes(console, fleet.nodes)
+        print_nodes(console, fleet.nodes)
         return " ".join(console.file.getvalue().split())
 
     assert "58 °C 42 °C 2900 rpm" in render_table(FLEET)

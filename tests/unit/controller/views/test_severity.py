@@ -94,6 +94,18 @@ def test_figures_become_stale_when_a_node_stops_reporting(fault: str, state: str
     assert [(node.name, node.liveness.state) for node in fleet.view().nodes if node.stale] == [("tokyo-1", state)]
 
 
+@pytest.mark.parametrize("fault", ["power_off", "cut_broker"])
+def test_headline_does_not_call_a_silent_node_hot(monkeypatch: pytest.MonkeyPatch, fault: str) -> None:
+    report_everywhere(monkeypatch, temperature_c=85.0)
+    fleet = SimulatedFleet(THREE)
+    fleet.run(50)
+    assert [each.nodes for each in fleet.view().faults if each.kind == "machine"] == [tuple(fleet.agents)]
+    getattr(fleet, fault)("tokyo-1")
+    fleet.run(40)
+    assert [each.nodes for each in fleet.view().faults if each.kind == "machine"] == [("austin-1", "berlin-1")]
+    assert not nodes_of(fleet)["tokyo-1"].hot
+
+
 def test_stopped_node_is_stale_at_once_and_is_not_rated_by_its_last_figures() -> None:
     node = replace(
         samples.troubled().nodes[2],
