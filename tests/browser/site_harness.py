@@ -238,7 +238,7 @@ class SiteHarness:
         self._thread.start()
         deadline = time.monotonic() + DEFAULT_TIMEOUT_S
         while not is_listening(self.port):
-            assert self._thread.is_alive(), "the application ended as it started"
+            assert self._thread.is_alive(), "the application exited during startup"
             assert time.monotonic() < deadline, "the application did not start"
             time.sleep(0.01)
 

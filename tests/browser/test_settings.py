@@ -131,7 +131,7 @@ def test_notification_channel_can_be_added_tested_edited_and_removed(
     expect(row).to_contain_text("critical; at osaka")
     (channel,) = site.settings.config.notify.channel
     assert (channel.severities, channel.sites, channel.quiet) == (("critical",), ("osaka",), ("* 22:00-06:00",))
-    assert len(webhook.received) == 2, "its URL is the same"
+    assert len(webhook.received) == 2, "the channel should have kept its URL"
 
     row.get_by_role("button", name="Remove").click()
     page.get_by_role("dialog").get_by_role("button", name="Remove").click()

@@ -128,7 +128,7 @@ def _read_stream(client: ApiClient, last_id: str, queue: Queue[ServerSentEvent |
 
 
 def _apply_queued(queue: Queue[ServerSentEvent | BaseException], state: WatchState) -> WatchState:
-    """Wait briefly for messages, and return the picture with all queued messages applied."""
+    """Wait briefly for messages, and return the state with all queued messages applied."""
     wait: float | None = _POLL_INTERVAL_S
     while True:
         try:

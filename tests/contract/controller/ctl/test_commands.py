@@ -90,10 +90,10 @@ def test_events_and_why_commands_show_history_of_a_subject(api_server: ApiServer
     assert "another thing" in ctl("events").stdout
     assert "another thing" not in ctl("events", PAIR).stdout
     assert "another thing" not in ctl("events", "-n", "1", PAIR).stdout
-    assert "no two nodes" not in ctl("why", "fleet").stdout, "what is not about pairs says nothing of them"
+    assert "no two nodes" not in ctl("why", "fleet").stdout, "only pairs get a table of links"
     why = ctl("why", PAIR)
     assert why.returncode == 0
-    assert ctl("why", f"{PAIR}\r").returncode == 0, "a script that was saved on Windows"
+    assert ctl("why", f"{PAIR}\r").returncode == 0, "a trailing carriage return should be ignored"
     for expected in ("failover", "6 probes in a row without an answer", "the overlay is down", "backup"):
         assert expected in why.stdout
     for expected in ("overlay proven", "block", "a sees overlay down", "pass", "from both ends"):

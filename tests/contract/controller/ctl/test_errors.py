@@ -82,9 +82,9 @@ HTML = b"Content-Type: text/html\r\nContent-Length: 14\r\n\r\n<html>Hi</html"
         (b"SSH-2.0-OpenSSH_9.2\r\n", 3, "closed the connection during the response"),
         (b"", 3, "closed the connection during the response"),
     ],
-    ids=["page", "bad gateway", "failure", "redirect", "half", "half, closed", "no HTTP", "nothing"],
+    ids=["page", "bad gateway", "failure", "redirect", "truncated", "cut short", "not HTTP", "empty"],
 )
-@pytest.mark.parametrize("arguments", [("status",), ("status", "--json")], ids=["words", "json"])
+@pytest.mark.parametrize("arguments", [("status",), ("status", "--json")], ids=["text", "json"])
 def test_unexpected_http_response_prints_a_one_line_error(
     arguments: tuple[str, ...], response: bytes, code: int, expected: str
 ) -> None:
