@@ -52,7 +52,8 @@ def protect_pods(
 ) -> dict[str, str]:
     """Apply the pod network settings, and return the error message for each setting that failed.
 
-    With `adopt`, existing connections are adopted even if the SNAT table is already correct.
+    Open connections are made to survive a move (see `snat.adopt`) whenever the SNAT table changes. With `adopt`, this
+    also happens if the table is already correct.
     """
     wanted = plan.wanted_changes(config, enabled, networks, ())
     rules = list(plan.snat_rules(config, enabled, networks))
@@ -170,8 +171,9 @@ def _describe_installation(config: Config) -> Iterator[HostChange]:
 
 
 def _keep_out_protocol(config: Config) -> int:
-    """Return the protocol number for the rules that keep Tailscale out of pod networks.
+    """Return the route protocol number that marks the rules that keep Tailscale out of pod networks.
 
-    It differs from `steering.protocol`, because the routing code removes unknown rules that have its number.
+    The number must differ from `steering.protocol`, because the routing code removes any rule with that number that it
+    did not add itself.
     """
     return config.steering.protocol ^ 1

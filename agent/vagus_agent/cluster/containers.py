@@ -57,7 +57,10 @@ def describe_rules(config: Config, masquerades: Sequence[Masquerade]) -> list[st
 
 
 def reconcile(config: Config, masquerades: Sequence[Masquerade], *, adopt: bool) -> None:
-    """Update the table to match `masquerades`. Adopt open connections if the table changes or `adopt` is set."""
+    """Update the table to match `masquerades`.
+
+    If the table changes or `adopt` is set, also make open connections survive a move; see `snat.adopt`.
+    """
     differs = installed_rules() != describe_rules(config, masquerades)
     if differs and not masquerades:
         nft.remove_table(nft.INET, TABLE)

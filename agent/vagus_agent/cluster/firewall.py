@@ -44,7 +44,8 @@ def read() -> TailscaleChains:
     chains = TailscaleChains({}, {})
     for chain in (INPUT, FORWARD):
         for rule in nft.rules(nft.IPV4, _TABLE, chain):
-            # iptables-restore, as Kubernetes' network policies run it, turns the comment into an expression.
+            # Kubernetes' network policy controller rewrites the table with iptables-restore, which moves the rule's
+            # comment into one of its expressions. Look in both places.
             if rule.comment == _COMMENT or _COMMENT.encode() in rule.expressions:
                 names = (
                     value.rstrip(b"\0").decode(errors="replace")

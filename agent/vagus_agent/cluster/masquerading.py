@@ -29,7 +29,7 @@ def masquerades_ipv6(network: Network, all_networks: Iterable[Network]) -> bool:
     try:
         if _has_masquerade_rule(network):
             return True
-        # flannel writes all of its rules with one backend, so finding any of them in nftables excludes iptables-legacy.
+        # flannel writes all of its rules with one backend. If any of them is in nftables, none is in iptables-legacy.
         if nft.rules(_FAMILIES[6], "filter", "FLANNEL-FWD") or nft.rules(_FAMILIES[6], "flannel-ipv6", "forward"):
             return False
         if any(_has_masquerade_rule(other) for other in all_networks if other.version == 4):
@@ -40,7 +40,8 @@ def masquerades_ipv6(network: Network, all_networks: Iterable[Network]) -> bool:
 
 
 def _has_masquerade_rule(network: Network) -> bool:
-    # flannel's masquerade chains: with iptables-nft, before flannel 0.20, and in nftables mode.
+    # The chains in which flannel masquerades: one with iptables-nft, one in releases before 0.20, and one in its
+    # nftables mode.
     chains = ("nat", "FLANNEL-POSTRTG"), ("nat", "POSTROUTING"), (f"flannel-ipv{network.version}", "postrtg")
     rules = (rule for table, chain in chains for rule in nft.rules(_FAMILIES[network.version], table, chain))
     return any(_rule_masquerades(rule, network) for rule in rules)

@@ -55,7 +55,8 @@ class SnatRule(NamedTuple):
 class HostChanges:
     """A set of host changes, either wanted or installed.
 
-    `rebound` holds device names, and `snat` holds the SNAT table's rules as text.
+    `rebound` holds the names of the vxlan devices that are bound to lo, and `snat` holds the SNAT table's rules as
+    text.
     """
 
     admitted: frozenset[Admission] = frozenset()

@@ -81,8 +81,8 @@ def update_owners(
 
     `advertised` maps each peer to the subnets that Tailscale routes to it.
 
-    A known subnet is kept while its source lists nothing, because Tailscale and flannel's device lose their routes
-    exactly when a failover needs them.
+    A known subnet is kept while Tailscale or flannel's device lists no subnets, because both lose their routes exactly
+    when a failover needs them.
     """
     names = {address: peer.name for peer in peers for address in peer.addresses}
     owners = {subnet: owner for subnet, owner in previous.items() if owner.peer in names.values()}
@@ -127,7 +127,7 @@ def backend(pods: FlannelNetwork, owners: SubnetOwners) -> Backend:
 
 
 def routed_by_tailscale(networks: Iterable[FlannelNetwork], owners: SubnetOwners) -> dict[Network, str]:
-    """Map each subnet that Tailscale routes to its peer, in networks where flannel has no tunnel of its own."""
+    """Map each pod subnet to the peer that owns it, for networks that Tailscale routes without a flannel tunnel."""
     return {
         subnet: owner.peer
         for pods in networks

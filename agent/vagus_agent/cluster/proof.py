@@ -10,7 +10,8 @@ from typing import Final, Literal
 # path, which no move can repair.
 PING_INTERVAL_S: Final = 30.0
 _RETRY_S, _DOWN_RETRY_S = 1.0, 5.0
-# The number of consecutive unanswered pings to tolerate. They span longer than a failover or a restart of flannel.
+# The number of consecutive unanswered pings to tolerate. At one retry per second, this outlasts a failover or a restart
+# of flannel.
 _MAX_MISSES: Final = 8
 
 
@@ -18,7 +19,7 @@ _MAX_MISSES: Final = 8
 class PingState:
     # Whether the kernel routes the ping through the interface that pod traffic should use.
     routed: bool = True
-    # The path that carried the pair at the last ping.
+    # The path that the peer's traffic used when the last ping was sent.
     path: str = ""
     sent_at: float = -inf
     replied_at: float | None = None

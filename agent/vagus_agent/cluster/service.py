@@ -29,13 +29,14 @@ log = logging.getLogger("vagus")
 
 # Seconds between periodic checks. flannel changes its file and neighbour entries without a kernel notification.
 _SURVEY_INTERVAL_S: Final = 10.0
-# Seconds to wait after a kernel notification, and the minimum between checks, since pods come and go all day.
+# Seconds to wait after a kernel notification, and the minimum seconds between checks. Without a minimum, every pod that
+# starts or stops would cause a check.
 _SETTLE_S, _PAUSE_S = 0.2, 1.0
 # The minimum seconds between checks of Tailscale's chains. It is short because the backup is blocked as soon as a
 # starting tailscaled adds its drop rule.
 _FIREWALL_PAUSE_S: Final = 0.01
 _PING_TICK_S: Final = 1.0
-# The maximum seconds by which a hung disk can delay the start.
+# The maximum seconds to wait for the saved pod subnets, so that a hung disk cannot block the agent's start.
 _LOAD_TIMEOUT_S: Final = 10.0
 # The multicast group NFNLGRP_NFTABLES from linux/netfilter/nfnetlink.h.
 _NFTABLES_GROUP: Final = 1 << 6
@@ -104,7 +105,7 @@ class ClusterService:
 
     @property
     def kept_out(self) -> list[Network]:
-        """Return the pod networks that Tailscale may not use."""
+        """Return the pod networks through which Tailscale must not send its own packets."""
         return [
             network.network for network in self._networks if plan.effective_settings(self._config).keep_tailscale_out
         ]

@@ -30,8 +30,8 @@ TABLE: Final = "vagus-pods"
 _PREROUTING, _OUTPUT, _POSTROUTING = 0, 3, 4
 _META_MARK, _META_FAMILY, _META_PROTOCOL = 3, 15, 16
 _FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
-# SNAT runs before masquerading (priority 100), because the first translation wins. The guard chains run just after
-# conntrack (-200).
+# SNAT runs before masquerading (priority 100), because the first translation wins. The guard chains, which drop stray
+# packets while `adopt` runs, come just after conntrack (priority -200).
 _SNAT_PRIORITY, _GUARD_PRIORITY = 90, -190
 _GUARDS: Final = {"adopting-in": _PREROUTING, "adopting-out": _OUTPUT}
 _KUBE_MARK: Final = struct.pack("=I", 0x4000)
@@ -100,8 +100,8 @@ _ORIGINAL, _REPLY, _STATUS, _PROTOCOL_INFO, _NAT_SOURCE, _TIMEOUT, _MARK = 1, 2,
 _ID, _NAT_DESTINATION, _ZONE, _STATUS_MASK = 12, 13, 18, 26
 _SOURCE_NAT, _CONFIRMED_AND_ASSURED = 0x10, 0x0E
 _ESTABLISHED: Final = b"\x03"
-# Conntrack's TCP flags and their mask. They permit SACK and accept any window, because the window scale appeared only
-# in the handshake.
+# Conntrack's TCP flags and their mask. They permit SACK and turn off window checks, because a recreated entry has not
+# seen the handshake and so does not know the window scale.
 _LIBERAL: Final = b"\x0a\x0a"
 
 # Read only about 2,000 conntrack entries. A busy proxy has too many to decode them all twice a minute.

@@ -11,7 +11,7 @@ import os
 from math import exp
 from typing import Final
 
-# When the idle share of the CPU falls below this value, tasks may be queuing.
+# If the CPU is idle for less than this share of the time, tasks may be waiting for it.
 _MIN_IDLE_SHARE: Final = 0.1
 _PERIODS_S: Final = (60.0, 300.0, 900.0)
 

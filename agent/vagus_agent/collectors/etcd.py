@@ -61,9 +61,9 @@ _CHANNEL_OPTIONS: Final = (
     # grpc's default backoff grows to 2 minutes, but the next probe must notice a member that has recovered.
     ("grpc.initial_reconnect_backoff_ms", 100),
     ("grpc.max_reconnect_backoff_ms", 500),
-    # Despite its name, this is the connection timeout, and our own deadline must expire first. A member that started
-    # without a quorum accepts connections but stays silent, which must be reported as "no answer" rather than as a
-    # probe error.
+    # Despite its name, this option is grpc's connection timeout. It is long so that the RPC's deadline expires first: a
+    # member that started without a quorum accepts connections but stays silent, and must be reported as "no answer"
+    # rather than as a probe error.
     ("grpc.min_reconnect_backoff_ms", 600_000),
 )
 _REASON_LENGTH: Final = 300
@@ -71,7 +71,8 @@ _REASON_LENGTH: Final = 300
 # about ten times, and membership changes only when an operator changes it.
 _MEMBER_LIST_EVERY: Final = 5
 # A linearizable read involves all members, and the leader's read proves the quorum for everyone. A follower therefore
-# reads only once in `_READ_EVERY` probes, unless one of the last `_DOUBT_PROBES` probes raised doubt.
+# reads only once in `_READ_EVERY` probes, after `_DOUBT_PROBES` probes in a row without an election, a failed read or
+# an unreachable member.
 _READ_EVERY, _DOUBT_PROBES = 5, 15
 # Seconds between certificate checks while one is faulty or unreadable, because an operator may be fixing it.
 _CERTIFICATE_RETRY_S: Final = 60.0
@@ -106,8 +107,8 @@ class EtcdProbe:
     """Polls the local etcd member in a background thread.
 
     `on_change` is called in that thread when `answering`, the leader or the term changes. `addresses` are the node's
-    service addresses, which the member's peer certificate must name. `only_path` is the function from
-    `diagnostics/facts.py`.
+    service addresses, which the member's peer certificate must name. `only_path(host)` returns the path that traffic to
+    a host is tied to, or "" if there is none; see `diagnostics/facts.py`.
     """
 
     def __init__(
@@ -470,7 +471,10 @@ class EtcdProbe:
         )
 
     def _with_paths(self, members: Iterable[EtcdMember], before: Iterable[EtcdMember]) -> tuple[EtcdMember, ...]:
-        """Return the members with `path` filled in. A member keeps its known path while that interface is missing."""
+        """Return the members with `path` set to the path that their traffic is tied to, if any.
+
+        A member keeps its earlier `path` while that path's interface is missing.
+        """
         previous_paths = {(member.id, member.peer_urls): member.path for member in before}
         return tuple(
             msgspec.structs.replace(
@@ -533,8 +537,9 @@ class EtcdProbe:
 def needs_service_address(members: Sequence[EtcdMember], own_id: str, addresses: Sequence[str]) -> bool:
     """Return whether a member that listens on another address needs a service address in its peer certificate.
 
-    It does if it dials a peer from that address, because etcd checks the source address against the certificate. It
-    also does if the members have to move to their service addresses. Members that talk over a LAN need neither.
+    The certificate needs one if the member connects to other members from a service address, because etcd checks the
+    source address against the certificate. It also needs one if a member's address is tied to one path, because the
+    members must then switch to service addresses. Neither applies to members that talk over a LAN.
     """
     if len(members) > 1 and any(member.path for member in members):
         return True

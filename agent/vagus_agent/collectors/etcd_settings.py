@@ -52,7 +52,8 @@ def find(member: str = "", proc: str = "/proc", etc: str = "/etc") -> dict[str, 
                 named.append(settings)
         elif program in ("k3s", "k3s-server") and "server" in re.split("[\0 ]", _read(process / "cmdline")):
             k3s.append(_k3s_settings(process, Path(etc)))
-    # Pods may run other etcd processes on this machine, so the most certain match wins.
+    # Pods may run other etcd processes on this machine. Prefer the process with the member's name, then k3s, then an
+    # etcd without a name.
     best = next(iter(named + k3s + unnamed), {})
     return {key: int(best[key]) for key in _NUMERIC_SETTINGS if _NUMBER.fullmatch(best.get(key, ""))}
 

@@ -17,8 +17,8 @@ from vagus_runtime import threads
 
 T = TypeVar("T")
 
-# Seconds before a call counts as hung. A disk that spins up takes longer, so it delays one report and is missing from
-# that report.
+# Seconds before a call counts as hung. A sleeping disk takes longer than this to spin up, so one report is delayed and
+# lacks that disk's values.
 _TIMEOUT_S: Final = 0.5
 
 

@@ -16,8 +16,8 @@ _X86_SENSORS: Final = ("x86_pkg", "coretemp", "k10temp", "zenpower")
 _CPU_SENSORS: Final = ("cpu", "soc", *_X86_SENSORS)
 # The temperature limit for x86 CPUs, which by design boost until they reach about 95 °C.
 _X86_LIMIT_C: Final = 100.0
-# Seconds between sensor reads. Reading a drive's sensor may wake the drive, and the history keeps only one sample per
-# interval anyway.
+# Seconds between sensor reads. Reading a drive's sensor may wake the drive, and the controller's history would not keep
+# more frequent samples anyway.
 _READ_INTERVAL_S: Final = 10.0
 
 

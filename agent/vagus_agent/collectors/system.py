@@ -126,12 +126,15 @@ class SystemProbe:
         # The sum of all samples of running and blocked tasks since the last report.
         self._active = 0
         self._samples = 0
-        # The times at which to sample before the next report, earliest last.
+        # The times at which to sample before the next report, in descending order, so that the next one can be popped.
         self._sample_times: list[float] = []
         self._top_processes = TopProcesses(proc, self._sample_process)
 
     def schedule_samples(self, due: float, interval: float) -> None:
-        """Spread samples evenly over the `interval` before `due`, when the next `read` takes the last sample."""
+        """Spread the sample times evenly over the `interval` that ends at `due`.
+
+        The `read` at `due` takes the last one.
+        """
         self._sample_times = [due - remaining * interval / _SAMPLES for remaining in range(1, _SAMPLES)]
 
     def sample_if_due(self, now: float) -> None:

@@ -41,7 +41,8 @@ from vagus_protocol.messages import EtcdMember, Link, LinkState, Transport, Unpr
 from vagus_runtime import threads
 
 _CAP_NET_ADMIN: Final = 12
-# Seconds to wait for links whose state is still undecided, as after a start. The agent is asked once per second.
+# Seconds to wait for links that are not yet known to be up or down, as after the agent's start. The doctor asks the
+# agent once per second.
 _SETTLE_S: Final = 10
 
 

@@ -45,7 +45,7 @@ PeerPaths = Sequence[tuple[Peer, PathConfig]]
 
 
 async def read(config: Config, kernel: Kernel, links: PeerPaths) -> HostFacts:
-    """Collect the facts that affect the links in `links`. `kernel` must be open. Raises SteeringError."""
+    """Collect the host state that the checks need for `links`. `kernel` must be open. Raises SteeringError."""
     peers = {peer.name: peer for peer, _ in links}
     devices: dict[str, DeviceState | None] = {}
     for path in config.paths:

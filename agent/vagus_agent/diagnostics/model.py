@@ -1,4 +1,4 @@
-"""Describes the facts that the checks work on: the state of this host, and the status of the running agent."""
+"""Defines the input of the checks: the state of this host, and the status of the running agent."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ class TunnelState:
 
 @dataclass(frozen=True, kw_only=True)
 class AgentStatus:
-    """The facts that only the running agent knows."""
+    """The state that only the running agent knows, such as its links. The doctor gets it over the status socket."""
 
     links: tuple[messages.Link, ...] = ()
     # Maps each path to its failing WireGuard components (device, discovery, relay, route) and their error messages.
@@ -70,7 +70,8 @@ class AgentStatus:
     # A (peer, path, obstacle) entry for each link with TCP ports blocked in either direction.
     blocked: tuple[tuple[str, str, Obstacle], ...] = ()
     port_notes: tuple[Obstacle, ...] = ()
-    # Maps each peer whose route check fails to the path that should carry its traffic.
+    # The peers that do not answer packets sent along the kernel's route, each with the path that should carry its
+    # traffic. See links/route_check.py.
     lost: Mapping[str, str] = field(default_factory=dict)
     pods: tuple[messages.PodNetwork, ...] = ()
     unprotected: tuple[messages.Unprotected, ...] = ()

@@ -30,8 +30,8 @@ _POLL_INTERVAL_S: Final = 2.0
 # After a change to this node's network, wait until it has been quiet for 1 s, so that vagus's own repairs have
 # finished. Wait 10 s at most.
 _SETTLED_S, _MAX_SETTLE_WAIT_S = 1.0, 10.0
-# Network changes trigger a check of links without a known obstacle at most once in this many seconds, because pods come
-# and go all day.
+# The minimum seconds between checks of all links after network changes. Every pod that starts or stops is such a
+# change. Links with a known obstacle are exempt from this limit.
 _FULL_CHECK_INTERVAL_S: Final = 15.0
 _DEAD: Final = (LinkState.UNKNOWN, LinkState.DOWN)
 
@@ -97,7 +97,10 @@ class ObstacleWatch:
         return AgentStatus(links=links, faults=self._faults(), silent=self._silent, lost=self._routes.lost)
 
     def doctor_status(self) -> AgentStatus:
-        """Return the status for the doctor. Also schedule a check, so that the controller soon shows the same."""
+        """Return the status for the doctor.
+
+        Also schedule a check, so that the controller soon shows the same obstacles.
+        """
         self.schedule_check()
         return self.status()
 

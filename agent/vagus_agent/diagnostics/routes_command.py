@@ -69,12 +69,16 @@ def show(config: Config, *, json: bool = False) -> int:
 
 
 def clear(config: Config, overrides_only: bool, *, json: bool = False) -> int:
-    """Remove vagus's routes, rules and `[cluster]` changes, or only the overrides. Return exit code 1 on failure."""
+    """Remove vagus's routes, rules and `[cluster]` changes, or only the override routes, which move peers off their
+    primary path.
+
+    Return exit code 1 on failure.
+    """
     return _with_kernel(config, lambda kernel: _clear(config, kernel, overrides_only, json))
 
 
 async def current_wanted_routes(config: Config, kernel: Kernel) -> layout.WantedRoutes:
-    """Return the routes that should exist, given the current interfaces and the installed overrides."""
+    """Return the routes that should exist, given the current interfaces and the peers that have been moved."""
     interfaces = {path.name: await kernel.interface(path.interface) for path in config.paths}
     indexes = {name: interface.index if interface and interface.up else None for name, interface in interfaces.items()}
     wanted = layout.wanted_routes(config, indexes, installed_overrides(config, (await kernel.routes()).own))

@@ -15,12 +15,12 @@ MIN_CHECK_INTERVAL_S: Final = 30.0
 MAX_CHECK_INTERVAL_S: Final = 600.0
 # The maximum number of links to examine at once, since each costs a few kernel queries.
 MAX_LINKS_PER_CHECK: Final = 50
-# Obstacle codes that explain a dead link. The link's first reply disproves them.
+# Obstacle codes that only explain why a link gets no replies. They are dropped as soon as the link is not down.
 _SILENCE_CODES: Final = frozenset(
     {"endpoint-silent", "own-endpoint-unreached", "relay-silent", "relayed-peer-silent"}
     | {"no-reachable-node", "no-relay", "peer-not-relayable", "behind-vpn"}
 )
-# Obstacle codes that block all packets, so any reply disproves them.
+# Obstacle codes that mean that no packet can pass. They are dropped as soon as the link gets a reply.
 _FATAL_CODES: Final = frozenset(
     {"interface-missing", "interface-down"}
     | {"tailscale-logged-out", "tailscale-not-approved", "tailscale-stopped", "tailscale-key-expired"}
@@ -34,8 +34,9 @@ _PERSISTENT_CODES: Final = frozenset(
 class CheckSchedule:
     """Decides which links to examine for obstacles.
 
-    A link that is unproven, was unproven at its last check, or has an obstacle is examined at most every 30 s. Any
-    other link is examined every 10 minutes. If very many are due, some wait for the next call.
+    A link is examined at most every 30 s if it has an obstacle, or if it is unproven (not known to work) now or was at
+    its last check. Any other link is examined every 10 minutes. If more than `MAX_LINKS_PER_CHECK` are due, the rest
+    wait for the next call.
     """
 
     def __init__(self) -> None:
@@ -64,8 +65,8 @@ class CheckSchedule:
             if previous is not None:
                 checked_at, was_proven = previous
                 quiet = proven and was_proven and key not in obstructed
-                # Recheck at once if the link has come up since. Its obstacle is probably gone, and would otherwise
-                # raise an incident.
+                # Recheck at once if the link has come up since its last check. Its obstacle is probably gone, and
+                # reporting it would raise a false incident.
                 outdated = proven and not was_proven and key in obstructed
                 if not outdated and now - checked_at < (MAX_CHECK_INTERVAL_S if quiet else MIN_CHECK_INTERVAL_S):
                     continue
@@ -81,8 +82,8 @@ def still_applicable(
 ) -> list[Obstacle]:
     """Return the obstacles from an earlier check that still apply to a link that is now in `state`.
 
-    `replied` means that the link has answered since that check. `was_dead` means that it was down or unproven at the
-    time of the check or later.
+    `replied` means that the link has answered since that check. `was_dead` means that the link was down or not known to
+    work at any time from that check on.
     """
     if state is LinkState.DOWN:
         return list(obstacles)

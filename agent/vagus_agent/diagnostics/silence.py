@@ -25,7 +25,7 @@ class SilenceDetector:
         self._received: dict[str, tuple[int, float]] = {}
 
     def mark_silent(self, facts: HostFacts, dead: Iterable[tuple[Peer, PathConfig]], now: float) -> HostFacts:
-        """Return `facts` with the WireGuard peers marked as silent that have sent nothing since an earlier check.
+        """Return `facts` with `silent` set on each WireGuard peer that has sent nothing since an earlier check.
 
         Only the links in `dead`, which are probed but do not answer, are considered.
         """

@@ -10,8 +10,8 @@ _DAY_S = 86400.0
 _MB = 1e6
 # The size in bytes of a probe or echo, including WireGuard's overhead.
 _PROBE_BYTES = 176
-# A report's size in bytes: a base for the machine, plus an amount per link. TLS and TCP add the factor
-# `_OVERHEAD_FACTOR`.
+# A report's size in bytes: a fixed part for the machine, plus an amount per link. The total is multiplied by
+# `_OVERHEAD_FACTOR` to account for TLS and TCP.
 _REPORT_BYTES, _LINK_BYTES = 900, 230
 _OVERHEAD_FACTOR = 1.15
 # The share of a report's size that remains after compression, including the MQTT pings between reports.

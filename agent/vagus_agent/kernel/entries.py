@@ -39,11 +39,11 @@ class Route:
     device: str | None = None
     gateway: str | None = None
     source: str | None = None
-    # The TCP segment size to advertise, or 0 for the default. It is only a hint, so a route without it does not count
-    # as drift.
+    # The TCP segment size to advertise, or 0 for the default. It is only a hint, so it is ignored when routes are
+    # compared.
     mss: int = field(default=0, compare=False)
-    # The route's MTU in bytes, or 0 for the interface's MTU. A different MTU does not count as drift, but `diff`
-    # corrects it.
+    # The route's MTU in bytes, or 0 for the interface's MTU. `diff` corrects a wrong MTU, but the difference is not
+    # reported as a change by another program.
     mtu: int = field(default=0, compare=False)
 
     @property

@@ -38,7 +38,7 @@ class NetlinkMessage(NamedTuple):
 
     @property
     def errno(self) -> int:
-        """Return the error number of a last message, or 0 for success."""
+        """Return the error number in the message that ends a reply, or 0 for success."""
         return -int(struct.unpack_from("=i", self.body)[0])
 
     @property

@@ -26,7 +26,8 @@ class SteeringError(Exception):
     """The kernel rejected or does not support a routing request. The message names the request and the reason."""
 
 
-# After these two events from `Kernel.events`, any table may hold a stray vagus route, so all tables are searched.
+# After either of these events from `Kernel.events`, a vagus route may have appeared in another table, so all tables are
+# searched.
 ROUTE_CHANGED: Final = "a route was changed"
 EVENTS_LOST: Final = "events were lost"
 

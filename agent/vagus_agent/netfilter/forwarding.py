@@ -67,7 +67,7 @@ def _traces(hooks: tuple[Hook, ...], flow: ForwardedFlow, path: FirewallInterfac
 
 def _difference(primary: Trace, backup: Trace) -> FirewallVerdict | None:
     if backup.verdict.action is Action.DROP:
-        # If both paths admit only some ports, we cannot compare the ports and assume that they are the same.
+        # If both paths admit only some ports, the ports cannot be compared, so assume that both admit the same ones.
         if primary.verdict.action is not Action.DROP or (_drops_everything(backup) and not _drops_everything(primary)):
             return backup.verdict
     elif not any(exception.action is Action.DROP and exception.names_interface for exception in primary.exceptions):
@@ -83,7 +83,7 @@ def _difference(primary: Trace, backup: Trace) -> FirewallVerdict | None:
 
 
 def _drops_everything(result: Trace) -> bool:
-    # An exception in another table, or in an earlier base chain, cannot override the drop.
+    # Only an ACCEPT rule in the same table can let some packets avoid the drop. One in another table cannot.
     accepted = any(
         exception.action is Action.ACCEPT and exception.table == result.verdict.table for exception in result.exceptions
     )

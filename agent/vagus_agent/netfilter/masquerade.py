@@ -72,9 +72,9 @@ def find(
 
 
 def _always_masquerades(hooks: tuple[Hook, ...], result: Trace) -> bool:
-    """Return False if an earlier rule may exempt some connections, which must then keep their source address."""
+    """Return whether every connection is masqueraded. If an earlier rule may exempt some, vagus must not add SNAT."""
     verdict = result.verdict
-    # A RETURN in any other chain does not skip the masquerading rule.
+    # Only a RETURN in the masquerading rule's own chain, or in a base chain, skips that rule.
     bypassing = {(verdict.table, verdict.chain), *((hook.table, hook.chain) for hook in hooks)}
     return verdict.action is Action.MASQUERADE and all(
         exception.action is Action.MASQUERADE

@@ -26,7 +26,8 @@ _GET_CHAIN, _GET_SET_ELEMENTS = 4, 13
 _FORWARD, _POSTROUTING = 2, 4
 _FAMILY_NAMES: Final = {nft.INET: "inet", nft.IPV4: "ip", nft.IPV6: "ip6"}
 _OWN_TABLE_PREFIX: Final = "vagus-"
-# Larger sets are usually block lists. Reading one would exceed the agent's memory limit, so it is treated as unknown.
+# Sets larger than this are usually block lists. Reading one would exceed the agent's memory limit, so its contents are
+# treated as unknown.
 _MAX_SET_BYTES: Final = 64 * 1024
 _INTERVAL_END: Final = 1
 
@@ -82,7 +83,7 @@ class _Register(NamedTuple):
         return int.from_bytes(data) << 8 * max(self.size - self.offset - len(data), 0)
 
     def condition(self, length: int, ranges: tuple[Range, ...], negated: bool) -> Condition:
-        # A longer key is a concatenation of several fields.
+        # A value that extends past the end of the field is a concatenation of several fields, which we cannot evaluate.
         if self.offset + length > self.size or self.xor:
             return _UNKNOWN
         return Condition(self.field, self.mask & self.value(b"\xff" * length), ranges, negated)

@@ -114,7 +114,8 @@ class Trace:
     verdict: FirewallVerdict = field(default_factory=lambda: FirewallVerdict(Action.ACCEPT))
     # Verdicts of rules that may match some packets of this kind.
     exceptions: list[FirewallVerdict] = field(default_factory=list)
-    # Address fields whose range some rule matched only in part.
+    # The address fields for which a rule matched only part of the packet's range. The caller can split the range and
+    # trace again.
     splits: set[Field] = field(default_factory=set)
 
 

@@ -76,7 +76,8 @@ def _open_command_for(firewall: Firewall, address: str, outgoing: bool) -> str:
             restriction = "" if firewall.tunnel else f" -{side} {address}"
             return f"ip{suffix}tables -I {direction.upper()}PUT -{direction[0]} {interface}{restriction} -j ACCEPT"
         case _:
-            # ufw refuses to prepend a rule that already exists, and a rule for the whole interface may exist.
+            # ufw refuses to prepend a rule that already exists. A rule for the whole interface may exist already, so a
+            # prepended rule always names the peer's address.
             restriction = (
                 "" if firewall.tunnel and not firewall.explicit else f" {'to' if outgoing else 'from'} {address}"
             )

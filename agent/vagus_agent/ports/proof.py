@@ -39,8 +39,8 @@ REMEMBER_S: Final = 25 * 3600.0
 # Seconds to keep probing a port after its service stopped listening.
 _REMEMBER_CLOSED_S: Final = 600.0
 MAX_PORTS: Final = 32
-# Consecutive failures needed to declare a port blocked. At 15 % loss, 8 SYNs go unanswered by chance once in 4 million
-# tries. At 50 % loss, 24 do so once in 17 million.
+# Consecutive failures needed to declare a port blocked: unanswered SYNs, unanswered SYNs on a lossy link, and refused
+# SYNs. The chance of 8 unanswered SYNs at 15 % loss is 1 in 4 million, and of 24 at 50 % loss 1 in 17 million.
 _UNANSWERED, _UNANSWERED_WITH_LOSS, _REFUSED = 8, 24, 3
 
 
@@ -115,7 +115,8 @@ class _Inquiry:
     syn: Syn
     failures: Counter[SynOutcome] = field(default_factory=Counter)
     others: dict[str, SynOutcome] = field(default_factory=dict)
-    # The inquiry pauses until both links have received a probe reply after this time.
+    # Testing pauses until the tested path and the current path have both had a UDP probe reply after this time, which
+    # shows that they are alive.
     checkpoint: float = -inf
     listening: bool = False
 
@@ -232,8 +233,8 @@ class PortVerifier:
         elif outcome not in (SynOutcome.OPEN, port.blocked.get(syn.path)):
             self._count_failure(inquiry, port, outcome, paths, now)
         if self._inquiry is not None and SynOutcome.RESET not in inquiry.failures and not port.unreachable:
-            # Continue without the usual pause, because SYNs that one path drops count towards no rate limit. A port
-            # that fails on all paths may have hit a rate limit, so it keeps the pause.
+            # Send the next SYN without the usual pause, because dropped SYNs do not count towards the peer's rate
+            # limit. Keep the pause for a port that fails on all paths, since the rate limit may be the cause.
             self._not_before = now
 
     def _compare_paths(self, inquiry: _Inquiry, port: _PortState, paths: PeerPathHealth, now: float) -> None:
@@ -244,7 +245,7 @@ class PortVerifier:
             port.closed_since = min(port.closed_since, now)
             port.blocked = {path: outcome for path, outcome in port.blocked.items() if outcome is not SynOutcome.RESET}
         elif port.blocked:
-            # Withdrawing a "blocked" finding needs as much evidence as making one.
+            # Keep testing. Clearing a "blocked" result takes as many SYNs as reaching it did.
             self._inquiry = inquiry
         else:
             port.unreachable = True

@@ -168,8 +168,8 @@ class PortService:
             except OSError as error:
                 log.debug("cannot list TCP connections: %s", error)
             for name, current in self._carriers().items():
-                # Ignore unanswered connection attempts on the primary path. Its access rules may deny them on purpose,
-                # and a failover must not bypass those rules.
+                # While traffic is on the primary path, ignore unanswered connection attempts. That path's access rules
+                # may deny them on purpose, and a failover must not bypass those rules.
                 attempts = sorted(tried) if current != self._links[name][0].path else []
                 peer = self._peers[name]
                 peer.verifier.set_targets(self._steered_targets(peer, wanted + attempts), current, monotonic())
@@ -228,7 +228,8 @@ class PortService:
     ) -> None:
         """Report blocked ports to the peer, then record and log them.
 
-        The peer comes first because its answer identifies the firewall, which the first notification should name.
+        The peer is told first because its answer identifies its firewall, which the operator's first notification
+        should name.
         """
         name, interface, before = peer.settings.name, self._interface(path), peer.blocks.get(path, [])
         blocked_locally = [target for target, outcome in blocked.items() if outcome is SynOutcome.DENIED]

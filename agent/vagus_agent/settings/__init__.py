@@ -1,1 +1,1 @@
-"""Loads and validates the agent's settings, and applies changes to them. `config.py` has the schema."""
+"""Loads and validates the agent's settings, and applies changes to them. `vagus_agent/config.py` has the schema."""

@@ -56,7 +56,7 @@ _RESERVED_PROTOCOLS = frozenset({*range(5), *range(8, 19), 42, 84, 99, *range(18
 
 
 class AgentKeys(NamedTuple):
-    """This node's two 32-byte keys: `node` verifies its `Desired` messages, and `probe` signs the fleet's probes."""
+    """This node's 32-byte keys: `node` verifies the controller's decisions, and `probe` signs probes."""
 
     node: bytes
     probe: bytes
@@ -173,8 +173,8 @@ def _check_path(path: PathConfig, report_error: ErrorSink) -> None:
     for index, address in enumerate(path.tunnel.addresses if path.tunnel is not None else ()):
         if not any(address in network for network in path.networks):
             report_error(f"tunnel.{element('addresses', index)}", f"{address} is outside this path's networks")
-    # More than 20 probes per second gains nothing, since the burst confirms a failure anyway. The packet's interval
-    # field holds at most 65 s.
+    # More than 20 probes per second gains nothing, because a failure must still be confirmed by a burst of extra
+    # probes. The upper limit exists because the interval field of a probe packet holds at most 65 s.
     within({"idle_interval_s": (0.05, 60)})(path, report_error)
 
 

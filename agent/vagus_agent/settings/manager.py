@@ -1,4 +1,7 @@
-"""Holds the running agent's configuration, and updates it from the file, the roster and the fleet's settings."""
+"""Holds the running agent's configuration.
+
+It is updated from the settings file, the roster (the controller's list of nodes) and the fleet-wide settings.
+"""
 
 from __future__ import annotations
 
@@ -58,7 +61,7 @@ class ConfigManager:
         self._peers_changed = asyncio.Event()
 
     def start(self) -> Config:
-        """Add the dynamic peers that are known at the start, and return the resulting configuration."""
+        """Add the roster's peers and the pod subnets that are known at the start, and return the configuration."""
         self.config = self._add_dynamic_peers(self.config)
         return self.config
 
@@ -128,7 +131,7 @@ class ConfigManager:
             if config == before:
                 return
             await self._switch_to(config)
-        # A change that affects only pod subnets gets no event.
+        # Publish an event only if more than the pod subnets changed.
         if _without_prefixes(config) != _without_prefixes(before):
             self._publish(f"the fleet's roster changed: {_describe_peer_changes(before, config)}", logging.INFO)
 

@@ -12,7 +12,8 @@ from vagus_runtime.reload import ReloadPlan, changed_keys
 
 S = TypeVar("S", bound=Struct)
 
-# The settings that can change at run time. All others were used to open sockets, tables or sessions.
+# The settings that can change at run time. The others need a restart, because sockets, routing tables or broker
+# sessions were set up with them.
 _LIVE_KEYS: Final = frozenset(
     {"site", "peers", "reflex", "orphaned_after_s", "automatic", "on_stop", "report", "checks", "log_level"}
     | {"cluster"}

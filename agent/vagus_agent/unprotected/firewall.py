@@ -80,7 +80,8 @@ class FirewallCheck:
             ip_network(entry.source)
             for version, rules in self._rulesets.items()
             for entry, redirected in snat.translated_connections(version)
-            # kube-proxy masquerades connections to Services. Skip them here; they count among the pod network's risks.
+            # Skip connections to Kubernetes Services, which kube-proxy masquerades. The pod network checks report
+            # those.
             if not (redirected and context.pod_networks) and self._is_unexplained(entry, context, networks, rules)
         )
         return _finding(UnprotectedCode.TRANSLATED, sources)

@@ -17,7 +17,8 @@ from vagus_agent.config import Network
 from vagus_protocol.messages import MAX_UNPROTECTED_ITEMS, Unprotected, UnprotectedCode
 from vagus_protocol.ports import MAX_PREFIXES, TrafficAnswer, TrafficQuery
 
-# Seconds between queries. A peer that restarts forgets its prefixes, so those are repeated more often.
+# Seconds between queries to a peer with prefixes, and to one with only open ports. The first is shorter because a peer
+# learns its prefixes from the queries and forgets them when it restarts.
 _REPEAT_PREFIXES_S, _REPEAT_PORTS_S = 60.0, 300.0
 # An unanswered query is sent at most this many times in a row. Agents of release 0.3 never answer.
 _ATTEMPTS: Final = 3

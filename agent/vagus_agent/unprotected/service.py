@@ -139,7 +139,7 @@ class UnprotectedTraffic:
                 self._send(peer.name, msgspec.json.encode(query))
 
     def _prefixes(self, peer: Peer) -> list[Network]:
-        """Return the peer's prefixes without its pod subnets, which are proven by pings."""
+        """Return the peer's prefixes without its pod subnets, which `cluster/service.py` checks with pings."""
         return [prefix for prefix in peer.prefixes if not any(map(prefix.overlaps, self._pod_networks()))]
 
     def _open_ports(self) -> Mapping[str, frozenset[int]]:

@@ -1,7 +1,8 @@
-"""Implements vagus-upgrade.service, which polls the controller for upgrade orders if the node's owner allows that.
+"""Implements vagus-upgrade.service, which polls the controller for orders (signed upgrade instructions).
 
-A newly installed release stays on trial until a second order confirms it. If no order arrives for `TRIAL_S`, the node
-rolls back by itself. A release that disconnects the node, or an interrupted rollout, therefore needs no operator.
+It polls only if the node's owner allows remote upgrades. A newly installed release stays on trial until a second order
+confirms it. If no order arrives for `TRIAL_S`, the node rolls back by itself. A release that disconnects the node, or
+an interrupted rollout, therefore needs no operator.
 """
 
 from __future__ import annotations
@@ -56,9 +57,9 @@ class OrderPoller:
         self._ordered_at = now
 
     def run(self) -> None:
-        """Poll until another release is active and nothing is pending. systemd then restarts us from that release.
+        """Poll until another release is active and nothing is pending. systemd then restarts this service from it.
 
-        This way, a trial is always supervised by the release that is known to work.
+        Until the new release is confirmed, the old one, which is known to work, keeps running and can roll it back.
         """
         while (busy := self.poll(time.monotonic())) or self._installation.active == __version__:
             time.sleep(_BUSY_S if busy else _IDLE_S)

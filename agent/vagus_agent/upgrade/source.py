@@ -51,8 +51,8 @@ class ReleaseSource:
             self._tls = tls.context(config.mqtt.ca_file)
         except UnusableFile as error:
             raise UpgradeError(f"mqtt.ca_file: {error}") from None
-        # The certificate has only the public name, but a node may connect over the backup. The signature on each answer
-        # authenticates the controller instead.
+        # The controller's certificate has only its public name, but a node may connect to its address on the backup.
+        # The signature on each answer authenticates the controller instead.
         self._tls.check_hostname = False
 
     def query(self, state: State | None = None) -> UpgradeAnswer:

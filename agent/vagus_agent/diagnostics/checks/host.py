@@ -90,8 +90,8 @@ def check_reverse_path(config: Config, peer: Peer, path: PathConfig, facts: Host
     """Yield an obstacle if strict rp_filter drops the peer's packets because the route back uses another path."""
     for address in peer.addresses:
         reason = facts.drops.get((str(address), path.interface))
-        # Without any route back, loose mode drops the packets too. `check_misrouted` or `check_service_addresses`
-        # reports that cause.
+        # If there is no route back at all, even loose rp_filter drops the packets, so strict mode is not to blame.
+        # `check_misrouted` or `check_service_addresses` reports the missing route.
         if reason and not (
             facts.routed_paths.get(str(address)) and facts.lookups.get(str(address), RouteLookup()).error
         ):
@@ -113,7 +113,7 @@ def check_ipv6(config: Config, peer: Peer, facts: HostFacts) -> Iterator[Obstacl
 
 
 def check_conntrack(config: Config, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
-    """Yield an obstacle on each standby path if NAT entries could not be flushed after a move to it."""
+    """Yield an obstacle for a standby path if `flush_conntrack` is on but this host cannot flush NAT entries."""
     if facts.conntrack_error and path != config.paths[0]:
         yield conntrack_obstacle(facts.conntrack_error)
 

@@ -40,7 +40,10 @@ def check_shadowing_rules(config: Config, peer: Peer, facts: HostFacts) -> Itera
 
 
 def check_link_shadowing_rules(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
-    """Yield an obstacle if such a rule routes the traffic away from `path`, unless `check_diverted` names the cause."""
+    """Yield an obstacle if another program's earlier rule routes the peer's traffic away from `path`.
+
+    Yield nothing if `check_diverted` already reports the problem.
+    """
     if not _is_diverted(peer, path, facts):
         yield from _shadowed(config, peer, facts, path.name)
 
@@ -109,7 +112,7 @@ def _is_diverted(peer: Peer, path: PathConfig, facts: HostFacts) -> bool:
 
 
 def check_diverted(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
-    """Yield an obstacle if the path's probes pass but packets on the kernel's route do not.
+    """Yield an obstacle if probes sent directly over the path pass, but packets that follow the kernel's route do not.
 
     See links/route_check.py.
     """
@@ -159,7 +162,7 @@ def check_prefix_overlap(config: Config, peer: Peer, facts: HostFacts) -> Iterat
 
 
 def check_endpoint_captured(config: Config, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
-    """Yield an obstacle if an exit node or accepted subnet routes a backup's endpoint through the overlay."""
+    """Yield an obstacle if a Tailscale exit node or subnet route sends a backup tunnel's packets over the overlay."""
     if tunnel := facts.tunnels.get(path.interface):
         yield from _captured_endpoints(config, path, facts, tunnel.peers)
 
@@ -186,9 +189,9 @@ def _captured_endpoints(
 
 
 def check_network_captured(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
-    """Yield an obstacle if an exit node or accepted subnet captures the path's own network.
+    """Yield an obstacle if a Tailscale exit node or subnet route takes over the path's own address range.
 
-    Brokers in that network are then unreachable.
+    Brokers in that range are then unreachable.
     """
     primary = config.paths[0]
     for address in peer.via.get(path.name, ()):

@@ -14,7 +14,7 @@ from vagus_agent.diagnostics.checks import host, routes, tailscale, wireguard
 from vagus_agent.diagnostics.model import HostFacts
 from vagus_agent.links.obstacle import Obstacle
 
-# The doctor runs one topic at a time. Each topic has its own severity, and its own line for when all is well.
+# The doctor runs the checks one topic at a time. Each topic has its own severity and its own success message.
 Topic = Literal[
     "traffic",
     "interface",
@@ -35,8 +35,9 @@ Topic = Literal[
 class Check(NamedTuple):
     """A check of a path, of a peer, or of a link, which is one path to one peer.
 
-    A row may have a second function for the link, which yields only the obstacles that affect that link. The agent
-    prefers it. `topic` is None if the doctor has a stricter check of its own.
+    A row with a `path` or `peer` function may also have a `link` function, which yields only the obstacles that affect
+    one link. The agent then runs only the `link` function. `topic` is None if the doctor has a stricter check of its
+    own.
     """
 
     topic: Topic | None

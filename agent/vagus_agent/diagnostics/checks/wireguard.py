@@ -69,7 +69,7 @@ def check_allowed_ips(config: Config, peer: Peer, path: PathConfig, facts: HostF
 
 
 def check_endpoint_moved(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
-    """Yield an obstacle if a running peer is silent at its endpoint, which may have a new address.
+    """Yield an obstacle if a peer answers on another path but not at its WireGuard endpoint, which may have changed.
 
     WireGuard resolves a host name only once. A peer that answers on no path is simply down, and gets no obstacle.
     """
@@ -89,12 +89,12 @@ def check_endpoint_moved(config: Config, peer: Peer, path: PathConfig, facts: Ho
 
 
 def check_faults(config: Config, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
-    """Yield the agent's failures to manage the path's WireGuard."""
+    """Yield an obstacle for each error that the agent hit while configuring the path's WireGuard tunnel."""
     return _fault_obstacles(path, facts, facts.agent.faults.get(path.name, {}))
 
 
 def check_link_faults(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
-    """Yield the failures of `check_faults` that affect `peer`."""
+    """Yield the obstacles of `check_faults` that affect `peer`."""
     return _fault_obstacles(
         path, facts, facts.agent.faults.get(path.name, {}).keys() & _needed_parts(config, peer, path, facts)
     )

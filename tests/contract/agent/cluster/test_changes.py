@@ -174,7 +174,10 @@ def test_pod_connections_survive_installation_path_changes_and_removal(harness: 
 
 def test_backup_traffic_bypasses_tailscale_drop_but_not_host_firewall(harness: ClusterHarness) -> None:
     def arrives() -> bool:
-        """Return whether a datagram over wg0 arrives. A second one over tailscale0 ends the wait if it does not."""
+        """Return whether a datagram sent over wg0 arrives.
+
+        A second datagram is sent over tailscale0, so that the receiver does not wait forever if the first is dropped.
+        """
         with harness.node.socket(socket.AF_INET, socket.SOCK_DGRAM) as receiver:
             receiver.bind((OWN[0], 7))
             receiver.settimeout(DEFAULT_TIMEOUT_S)
@@ -267,7 +270,7 @@ def test_tailscale_may_reach_a_pod_by_tcp_but_not_by_udp(harness: ClusterHarness
     assert "Permission denied" in harness.shell(lookup.format("udp"))
 
 
-def test_pod_routing_rule_can_be_copied_ahead_of_vpn_rules(harness: ClusterHarness) -> None:
+def test_rule_that_keeps_tailscale_from_pods_can_be_copied_to_another_priority(harness: ClusterHarness) -> None:
     async def copy() -> bool:
         kernel = Netlink(harness.config.steering)
         await kernel.open()

@@ -364,7 +364,7 @@ def test_read_check_works_when_status_request_is_denied(start_probe: ProbeFactor
 
 
 def test_each_grpc_channel_opens_its_own_connection(single_member: EtcdCluster, start_probe: ProbeFactory) -> None:
-    """A shared connection may be dead, which makes a stopped member look like one that requires TLS."""
+    """If channels shared a connection, a dead one would make a stopped member look like one that requires TLS."""
     for _ in range(2):
         start_probe(single_member.settings()).until(read_works, "a read")
     port = int(single_member.clients[0].rpartition(":")[2])
@@ -615,6 +615,8 @@ def test_peer_certificate_needs_no_service_address_on_a_lan(tmp_path: Path, path
 
 
 @pytest.mark.parametrize(("service_address", "needed"), [("127.0.0.1", True), ("10.118.0.1", False)])
-def test_member_that_dials_from_its_service_address_needs_it(service_address: str, needed: bool) -> None:
+def test_certificate_must_name_the_service_address_if_member_connects_from_it(
+    service_address: str, needed: bool
+) -> None:
     members = [EtcdMember(id=f"{n}", name=f"pi-{n}", peer_urls=(f"https://127.0.0.{n}:2380",)) for n in (2, 3)]
     assert etcd_probe.needs_service_address(members, "2", [service_address]) is needed

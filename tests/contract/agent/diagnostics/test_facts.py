@@ -140,7 +140,7 @@ def test_foreign_rule_with_higher_priority_is_detected(host: Netns) -> None:
     assert obstacle_codes(read_facts(host), OVERLAY) == [], "the foreign rule routes over this path too"
 
 
-def test_missing_routes_are_reported_as_refused(host: Netns) -> None:
+def test_missing_routes_yield_the_route_refused_obstacle(host: Netns) -> None:
     read_facts(host)
     host.ip("route flush table 5180", "route add unreachable 100.64.0.2 table 5180 metric 9999 proto 118")
     assert "route-refused" in obstacle_codes(read_facts(host, steer=False))
@@ -182,7 +182,7 @@ def test_tailscale_cgnat_drop_rule_is_detected_when_active(host: Netns) -> None:
         ("tokyo.example", ""),
     ],
 )
-def test_only_path_names_the_single_path_that_carries_an_address(host: Netns, address: str, path: str) -> None:
+def test_only_path_returns_the_path_that_an_address_is_tied_to(host: Netns, address: str, path: str) -> None:
     host.ip(
         "link add lan0 type veth peer name lan0-far",
         "addr add 10.9.0.1/24 dev lan0",

@@ -42,8 +42,8 @@ def test_damaged_state_file_is_moved_aside_and_reported(tmp_path: Path) -> None:
     assert StateFile(str(tmp_path)).load() == (SelectorState(), "")
 
 
-def test_epoch_and_generation_are_kept_from_newer_state_format(tmp_path: Path) -> None:
-    """After a rollback, the agent still rejects older decisions but accepts the latest one again."""
+def test_state_file_from_a_newer_release_still_yields_the_last_decision_number(tmp_path: Path) -> None:
+    """After a downgrade, the agent still rejects older decisions but accepts the latest one again."""
     newer = b'{"epoch":3,"generation":7,"author":"brain 1f","assignments":{"b":{"path":"backup"}},"moves":[]}'
     (tmp_path / "state.json").write_bytes(newer)
     state, error = StateFile(str(tmp_path)).load()

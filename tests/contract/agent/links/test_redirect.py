@@ -1,4 +1,4 @@
-"""A node that has no roster yet listens for the controller's redirect, and probes once it gets peers."""
+"""Tests that a node without peers still receives the controller's redirect, and starts probing once it has peers."""
 
 from __future__ import annotations
 

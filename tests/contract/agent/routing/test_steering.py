@@ -464,7 +464,7 @@ def test_reconcile_installs_all_routes_and_is_idempotent(host: KernelHost) -> No
     run_on_host(host, work)
 
 
-def test_routes_of_an_earlier_release_get_their_mtu_without_drift(host: KernelHost) -> None:
+def test_mtu_is_added_to_old_routes_without_reporting_an_external_change(host: KernelHost) -> None:
     async def work() -> None:
         await Steering(host.kernel, CONFIG, LOG).reconcile({"berlin": "backup"}, "start")
         steering = Steering(host.kernel, structs.replace(CONFIG, tailscale=TailscaleConfig()), LOG)
@@ -477,7 +477,7 @@ def test_routes_of_an_earlier_release_get_their_mtu_without_drift(host: KernelHo
     run_on_host(host, work)
 
 
-def test_override_moves_only_one_peer_to_backup_and_back(host: KernelHost) -> None:
+def test_one_peer_can_be_moved_to_the_backup_and_back(host: KernelHost) -> None:
     async def work() -> None:
         steering = Steering(host.kernel, CONFIG, LOG)
         await steering.reconcile({}, "start")
@@ -507,7 +507,7 @@ def test_moves_do_not_wait_for_a_busy_event_loop(host: KernelHost) -> None:
     run_on_host(host, work)
 
 
-def test_override_before_first_reconcile_installs_all_routes(host: KernelHost) -> None:
+def test_move_before_the_first_reconcile_installs_all_routes(host: KernelHost) -> None:
     async def work() -> None:
         outcome = await Steering(host.kernel, CONFIG, LOG).override("berlin", "backup")
         assert outcome == SteeringOutcome(True, {"berlin": "backup", "oslo": "overlay"})
@@ -516,7 +516,7 @@ def test_override_before_first_reconcile_installs_all_routes(host: KernelHost) -
     run_on_host(host, work)
 
 
-def test_override_via_missing_interface_fails_and_keeps_primary_route(host: KernelHost) -> None:
+def test_move_to_a_missing_interface_fails_and_keeps_the_primary_route(host: KernelHost) -> None:
     async def work() -> None:
         steering = Steering(host.kernel, CONFIG, LOG)
         await steering.reconcile({}, "start")
@@ -604,7 +604,7 @@ def test_our_leftover_routes_in_other_tables_are_removed_and_reported(host: Kern
     ],
     ids=["path", "gateway", "metric", "path6"],
 )
-def test_unconfigured_override_or_metric_is_removed_and_reported(host: KernelHost, stale: Route) -> None:
+def test_route_with_unconfigured_path_or_metric_is_removed_and_reported(host: KernelHost, stale: Route) -> None:
     host.add_link("nobody0")
 
     async def work() -> None:
@@ -632,7 +632,7 @@ def test_unconfigured_override_or_metric_is_removed_and_reported(host: KernelHos
     run_on_host(host, work)
 
 
-def test_restarted_agent_reads_existing_overrides_from_the_kernel(host: KernelHost) -> None:
+def test_restarted_agent_learns_from_the_kernel_which_peers_were_moved(host: KernelHost) -> None:
     async def work() -> None:
         assert await Steering(host.kernel, CONFIG, LOG).installed_overrides() is None
         await Steering(host.kernel, CONFIG, LOG).reconcile({"berlin": "backup"}, "first life")
@@ -830,7 +830,7 @@ def test_watch_repairs_external_changes_and_reports_them_once(host: KernelHost) 
     run_on_host(host, work)
 
 
-def test_routes_lost_with_a_stopped_tunnels_address_are_not_drift(host: KernelHost) -> None:
+def test_routes_lost_when_a_tunnel_stops_are_not_reported_as_external_changes(host: KernelHost) -> None:
     """`tailscale down` keeps the interface but removes its addresses."""
 
     async def work() -> None:
@@ -849,7 +849,7 @@ def test_routes_lost_with_a_stopped_tunnels_address_are_not_drift(host: KernelHo
 
 
 @pytest.mark.parametrize("address", ["10.99.0.1", "fd99::1"])
-def test_lost_service_address_is_reported_and_routes_return_with_it(host: KernelHost, address: str) -> None:
+def test_lost_service_address_is_reported_and_its_return_restores_the_routes(host: KernelHost, address: str) -> None:
     async def work() -> None:
         steering = Steering(host.kernel, CONFIG, LOG)
         outcomes: list[SteeringOutcome] = []

@@ -73,7 +73,7 @@ def blocks_tailscale(node: SteeredNode) -> bool:
 
 
 @pytest.mark.parametrize("priority", [5180, 900])
-def test_agent_stays_ahead_of_reconnecting_vpn_without_leftover_rules(start_node, priority: int) -> None:
+def test_rule_stays_ahead_of_a_reconnecting_vpn_and_leaves_no_duplicates(start_node, priority: int) -> None:
     node = start_node(priority=priority)
     before = node.ip("rule")
     for _ in range(12):
@@ -92,7 +92,7 @@ def test_agent_stays_ahead_of_reconnecting_vpn_without_leftover_rules(start_node
     assert "proto 118" not in node.ip("rule")
 
 
-def test_backup_stays_closed_to_tailscale_if_vpn_started_first(start_node) -> None:
+def test_tailscale_is_kept_out_of_the_backup_even_if_a_vpn_started_first(start_node) -> None:
     assert blocks_tailscale(start_node(*UP))
 
 
@@ -121,7 +121,9 @@ def test_agent_gives_up_competing_for_rule_priority_after_nine_rounds(start_node
         ({}, "100 prohibit", "unreachable"),
     ],
 )
-def test_rule_that_stays_ahead_is_named_when_traffic_is_lost(start_node, settings, rule: str, device: str) -> None:
+def test_foreign_rule_that_vagus_cannot_precede_is_named_when_traffic_is_lost(
+    start_node, settings, rule: str, device: str
+) -> None:
     node = start_node(**settings)
     assert not node.reconcile_after(f"rule add pref {rule}").changed
     host_facts = node.run(facts.read(node.config, node.kernel, [(PEER, PATH)]))

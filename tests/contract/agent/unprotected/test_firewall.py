@@ -259,7 +259,7 @@ def test_connections_that_the_host_does_not_masquerade_keep_their_source(network
     assert network.connect(network.inner, network.peer, PEER[0])[2] == INNER[0]
 
 
-def test_an_exemption_for_one_peer_is_kept(network):
+def test_peer_exempt_from_masquerading_gets_no_snat(network):
     network.shell(f"iptables -t nat -A POSTROUTING -d {PEER[0]} -j RETURN; {DOCKER}")
     network.check(PROTECTED)
     assert f"ip daddr {OTHER_PEER} snat" in network.shell("nft list table inet vagus-containers")
@@ -267,7 +267,7 @@ def test_an_exemption_for_one_peer_is_kept(network):
 
 
 @pytest.mark.parametrize("action", ["RETURN", "ACCEPT"])
-def test_an_exemption_for_one_port_is_kept(network, action):
+def test_port_exempt_from_masquerading_gets_no_snat(network, action):
     network.shell(f"iptables -t nat -A POSTROUTING -p tcp --dport {PORT} -j {action}; {DOCKER}")
     network.check(PROTECTED)
     assert network.connect(network.inner, network.peer, PEER[0])[2] == INNER[0]
@@ -351,7 +351,7 @@ def test_forwarding_warning_stays_after_tailscale_removes_its_rules(network):
     assert summarize(network.check_prefix()) == [("forwarding-blocked", INNER_NETWORK[0])]
 
 
-def test_containers_that_only_tailscale_lets_out_are_reported(network):
+def test_containers_whose_traffic_is_forwarded_only_to_tailscale_are_reported(network):
     network.shell(f"{DOCKER}; {TAILSCALE}{REPLIES}iptables -P FORWARD DROP")
     assert summarize(network.check(PROTECTED)) == [("forwarding-blocked", INNER_NETWORK[0])]
     network.shell("iptables -A FORWARD -i br0 -j ACCEPT")

@@ -306,7 +306,7 @@ def test_uplink_returns_to_preferred_broker_address_once_reachable(monkeypatch: 
                     assert is_presence(True)(late.wait_for(lambda message: True, "retained presence"))
 
 
-def test_stale_offline_presence_is_corrected_by_republishing() -> None:
+def test_agent_announces_itself_again_if_broker_wrongly_shows_it_offline() -> None:
     with Mosquitto() as broker, MqttRecorder(broker.port) as watcher, UplinkHarness(local_broker(broker.port)) as agent:
         agent.wait_for_session()
         watcher.wait_for(is_presence(True), "birth")
@@ -464,7 +464,7 @@ def test_reports_are_compressed_only_after_broker_accepts_the_topic(protocol, al
         assert report_topics(agent, watcher) == [REPORT, later, later]
 
 
-def test_compression_stays_off_if_its_probe_ended_the_session() -> None:
+def test_compression_stays_off_if_the_session_ended_while_testing_it() -> None:
     with Mosquitto() as broker, UplinkHarness(local_broker(broker.port)) as agent:
         agent.wait_for_session()
         broker.freeze()

@@ -140,7 +140,7 @@ def nodes(internet, tmp_path):
         yield members
 
 
-def test_relay_carries_all_sizes_self_heals_and_works_without_agents(nodes):
+def test_relay_carries_any_packet_size_is_repaired_and_outlives_the_agents(nodes):
     vps, a, b = nodes
     assert a.wireguard.transport("b", "backup") == ("relayed", "vps")
     for size in (1332, 1392, 20_000):

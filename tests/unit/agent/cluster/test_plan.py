@@ -67,7 +67,7 @@ def test_only_peers_pod_subnets_are_learned_from_tailscale_routes() -> None:
     assert learn_owners({}, ROUTED, b=[SUBNET_B, *others], c=[OWN_SUBNET], stranger=[SUBNET_C]) == {SUBNET_B: "b"}
 
 
-def test_pod_subnet_owner_is_remembered_until_contradicted() -> None:
+def test_pod_subnet_keeps_its_owner_until_routes_show_a_change() -> None:
     owners = {SUBNET_B: SubnetOwner("b", "tailscale")}
     assert learn_owners(owners, ROUTED) == {SUBNET_B: "b"}
     assert learn_owners(owners, ROUTED, c=[SUBNET_B]) == {SUBNET_B: "c"}
@@ -76,7 +76,7 @@ def test_pod_subnet_owner_is_remembered_until_contradicted() -> None:
     assert pods.update_owners(owners, [], CONFIG.peers[1:], {}) == {}
 
 
-def test_empty_flannel_device_keeps_subnets_but_missing_entry_removes_one() -> None:
+def test_pod_subnet_is_forgotten_only_if_flannel_still_lists_others() -> None:
     owners = pods.update_owners({}, [VXLAN], CONFIG.peers, {})
     assert learn_owners(owners, dataclasses.replace(VXLAN, device=dataclasses.replace(VXLAN.device, remotes={}))) == {
         SUBNET_B: "b",
@@ -187,7 +187,7 @@ def test_pod_subnet_is_down_only_if_it_answered_before() -> None:
     assert proof_states(proof, 191, 45, routed=False) == ["up", "no-route"]
 
 
-def test_proven_pod_subnet_is_pinged_rarely_and_after_each_move() -> None:
+def test_answering_pod_subnet_is_pinged_rarely_but_at_once_after_a_move() -> None:
     proof = PingState()
     proof_states(proof, 0, 1, answers=True)
     assert not proof.is_due("overlay", PING_INTERVAL_S - 1)

@@ -120,7 +120,7 @@ def test_probe_reads_plausible_metrics_from_the_real_host() -> None:
     assert len(boot_id()) == 36
 
 
-def test_probe_parses_metrics_of_a_pi_at_load_25(host: FakeHost) -> None:
+def test_probe_parses_the_metrics_of_an_overloaded_pi(host: FakeHost) -> None:
     probe = host.make_probe()
     first = probe.read(100.0)
     assert (first.cores, first.load1, first.load5, first.load15) == (4, 25.10, 18.05, 9.50)
@@ -177,7 +177,7 @@ def test_mean_task_count_includes_samples_between_reports(host: FakeHost) -> Non
     assert probe.read(104.0).active_mean == 12.0
 
 
-def test_tasks_are_sampled_four_times_per_report_on_existing_wakeups(host: FakeHost) -> None:
+def test_tasks_are_sampled_four_times_per_report_without_extra_wakeups(host: FakeHost) -> None:
     probe = host.make_probe()
     probe.read(100.0)
     for report in range(3):
@@ -191,7 +191,7 @@ def test_tasks_are_sampled_four_times_per_report_on_existing_wakeups(host: FakeH
         assert probe.read(started_at + 2).active_mean == (5**2 + 10**2 + 15**2 + 20**2) / 4
 
 
-def test_tasks_are_sampled_at_report_time_without_earlier_wakeups(host: FakeHost) -> None:
+def test_tasks_are_sampled_at_report_time_if_no_earlier_sample_was_taken(host: FakeHost) -> None:
     probe = host.make_probe()
     probe.read(100.0)
     probe.schedule_samples(102.0, 2.0)
@@ -420,7 +420,8 @@ def test_container_reports_its_own_load_instead_of_the_hosts(host: FakeHost, mon
     probe.sample(1.0)
     system = probe.read(2.0)
     assert (system.runnable, system.blocked) == (None, None)
-    # The container uses 6% of four cores; the host's 26 tasks and load of 25 are ignored.
+    # The container uses about 6% of four cores. The fake /proc also shows the host's 26 tasks and load average of 25,
+    # which must be ignored.
     assert system.active_mean == pytest.approx(0.25)
     assert system.load1 < 0.3
 

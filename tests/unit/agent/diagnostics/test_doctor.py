@@ -86,7 +86,7 @@ def test_root_cause_of_dead_backup_is_listed_first_with_its_remedy(
     assert remedies_by_code(settings, facts(settings)) == {}
 
 
-def test_obstacle_that_explains_silence_clears_once_the_link_is_up() -> None:
+def test_explanation_for_a_dead_link_is_dropped_once_the_link_is_up() -> None:
     detected = find_for_link(node(PI), PI, BACKUP, facts(node(PI), "pi", devices={"backup": DeviceState(True, 1200)}))
     assert [obstacle.code for obstacle in still_applicable(detected, LinkState.DOWN)] == [
         "no-reachable-node",
@@ -95,14 +95,14 @@ def test_obstacle_that_explains_silence_clears_once_the_link_is_up() -> None:
     assert [obstacle.code for obstacle in still_applicable(detected, LinkState.UP)] == ["small-mtu"]
 
 
-def test_nat_is_not_blamed_if_peer_is_off_or_wireguard_hears_it() -> None:
+def test_nat_is_not_blamed_if_peer_is_off_or_its_wireguard_packets_arrive() -> None:
     settings = node(PI)
     assert remedies_by_code(settings, facts(settings, "pi", answering=frozenset())) == {}
     assert remedies_by_code(settings, facts(settings, "pi", tunnels=facts(settings).tunnels)) == {}
 
 
 @pytest.mark.parametrize("fault", ["discovery", "relay"])
-def test_mesh_fault_that_affects_no_pair_is_not_an_obstacle(fault: str) -> None:
+def test_discovery_or_relay_error_that_affects_no_peer_is_not_an_obstacle(fault: str) -> None:
     settings = node(PI, VPS, backup=REACHABLE)
     assert remedies_by_code(settings, facts(settings, fault=fault)) == {}
 
@@ -149,7 +149,7 @@ def test_doctor_fails_without_an_agent_peers_or_a_standby_path() -> None:
         assert next(doctor.check_standbys(settings, status)).state == "problem"
 
 
-def test_proven_standby_finding_shows_each_paths_transport() -> None:
+def test_doctor_shows_how_each_working_path_reaches_the_peer() -> None:
     relayed = link("pi", "backup", transport="relayed", relayed_by="vps", proven_s=4.0)
     [finding] = doctor.check_standbys(
         node(PI), AgentStatus(links=(link("pi", "overlay", transport="lan", proven_s=1.0), relayed))

@@ -57,7 +57,7 @@ def test_table_lists_every_obstacle_check() -> None:
 
 
 def test_agent_runs_every_row_of_the_table() -> None:
-    # The agent runs one function of each row, and only a link function may stand in for another one.
+    # The agent runs only one function per row, preferring `link`. A row with both `path` and `peer` would lose one.
     assert all((row.path or row.peer or row.link) and not (row.path and row.peer) for row in table.CHECKS)
 
 

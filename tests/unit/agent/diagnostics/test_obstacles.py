@@ -169,7 +169,7 @@ def test_service_address_is_an_obstacle_only_on_another_paths_interface() -> Non
     assert len(find_obstacles(on_the_overlay, BACKUP)) == 1
 
 
-def test_earlier_routing_rule_is_no_obstacle_for_the_path_it_uses() -> None:
+def test_foreign_rule_is_no_obstacle_for_the_path_that_it_routes_to() -> None:
     facts = healthy_facts(CONFIG, lookups={"10.118.0.2": RouteLookup("overlay", "tailscale0", 52)})
     facts = replace(facts, shadowing={4: (Rule(4, 5000, 52),)})
     assert find_obstacles(facts, OVERLAY) == []
@@ -418,7 +418,7 @@ def test_unrouted_address_family_needs_no_allowed_ip() -> None:
     assert find_obstacles(facts, own=("10.118.0.1",)) == []
 
 
-def test_without_via_address_any_wireguard_peer_may_hold_allowed_ip() -> None:
+def test_any_wireguard_peer_may_have_the_allowed_ip_if_via_is_not_set() -> None:
     plain = Peer(name="tokyo", addresses=TOKYO.addresses)
     assert list(check_allowed_ips(CONFIG, plain, BACKUP, healthy_facts(CONFIG))) == []
     lacking = facts_with_peers(TunnelPeer(KEY, "", networks("10.118.0.2/32")))
@@ -581,11 +581,11 @@ def due_times(
 
 
 @pytest.mark.parametrize("state", [LinkState.UNKNOWN, LinkState.DOWN])
-def test_unproven_link_is_checked_after_3_then_every_30_seconds(state: LinkState) -> None:
+def test_dead_link_is_checked_after_3_seconds_and_then_every_30(state: LinkState) -> None:
     assert due_times(CheckSchedule(), make_links(state), 0, 100) == [3, 33, 63, 93]
 
 
-def test_proven_link_is_checked_for_obstacles_every_ten_minutes() -> None:
+def test_working_link_is_checked_for_obstacles_every_ten_minutes() -> None:
     assert due_times(CheckSchedule(), make_links(LinkState.UP), 0, 1300) == [0, 600, 1200]
 
 
@@ -603,14 +603,14 @@ def test_the_obstacle_of_a_link_that_comes_up_is_checked_again_at_once() -> None
     assert due_times(rounds, links, 10, 50, frozenset({("n0", "backup")})) == [10, 40]
 
 
-def test_dying_link_is_checked_at_most_every_30_seconds() -> None:
+def test_link_that_goes_down_is_not_checked_again_within_30_seconds() -> None:
     rounds, links = CheckSchedule(), make_links(LinkState.UP)
     assert due_times(rounds, links, 0, 10) == [0]
     links[0].state, links[0].since = LinkState.DOWN, 10.0
     assert due_times(rounds, links, 10, 50) == [30]
 
 
-def test_proven_link_with_an_obstacle_is_checked_every_30_seconds() -> None:
+def test_working_link_with_an_obstacle_is_checked_every_30_seconds() -> None:
     rounds, links = CheckSchedule(), make_links(LinkState.UP)
     assert due_times(rounds, links, 0, 70, frozenset({("n0", "backup")})) == [0, 30, 60]
     assert due_times(rounds, links, 70, 700) == [660]

@@ -54,7 +54,7 @@ class SelectorHarness:
     kernel_s: float = 0.0
     proof_s: float = 0.1
     now: float = 1000.0
-    # Maps a peer to the error with which the kernel refuses its override. That peer then stays on its primary path.
+    # Maps a peer to the error with which the kernel refuses to move it. That peer then stays on its primary path.
     kernel_errors: dict[str, str] = field(default_factory=dict)
     # `failing_verifications` lists each (peer, path) whose verification fails; `failing_checks` names the failing
     # service checks.
@@ -107,7 +107,10 @@ class SelectorHarness:
     # --- inputs ------------------------------------------------------------------------------------------------------
 
     def assign(self, term: tuple[int, int], *, within_s: float = 10.0, **specs: str | AssignmentSpec) -> None:
-        """Deliver a `Desired` message with one assignment per peer. A plain path name is a confirmed assignment."""
+        """Deliver the controller's decision (a `Desired` message), with one path assignment per peer.
+
+        A plain path name stands for a confirmed assignment, as opposed to a trial.
+        """
         assignments = {}
         for peer, value in specs.items():
             spec = AssignmentSpec(value) if isinstance(value, str) else value
@@ -231,7 +234,7 @@ class SelectorHarness:
 
     @property
     def observed(self) -> Observed:
-        """The last `Observed` message that the agent published."""
+        """The last status (`Observed` message) that the agent published."""
         return self.published[-1]
 
     def verification(self, peer: str) -> Verification:

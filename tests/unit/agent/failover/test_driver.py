@@ -1,4 +1,4 @@
-"""Tests the order in which the driver carries out a real selector's decisions."""
+"""Tests the order in which the driver carries out the decisions of a real `PathSelector`."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from vagus_protocol.messages import Assignment, Desired, LinkState, Observed
 class DriverHarness:
     """A driver whose route writes, verifications, `Observed` messages and saves are recorded in `steps`.
 
-    The harness itself plays the steering and the saver.
+    The harness itself stands in for `Steering` and `StateSaver`.
     """
 
     def __init__(self) -> None:
@@ -79,7 +79,7 @@ class DriverHarness:
         return await self.reconcile(self.overrides | {peer: path}, reason)
 
     async def assign(self, generation: int, *, drill: bool = False, **paths: str) -> bool:
-        """Deliver a `Desired` message, wait for the next `Observed`, and return whether the message was current."""
+        """Deliver a `Desired` message and wait for the next `Observed`. Return False if the message was outdated."""
         assignments = {peer: Assignment(path=path, trial=drill, drill=drill) for peer, path in paths.items()}
         desired = Desired(
             v=1,
@@ -120,7 +120,7 @@ def test_all_peers_move_before_any_move_is_verified_or_reported() -> None:
     assert asyncio.run(scenario()) == expected
 
 
-def test_replayed_message_is_not_treated_as_current() -> None:
+def test_replayed_decision_is_recognized_as_outdated() -> None:
     async def scenario() -> None:
         async with running_driver() as agent:
             assert await agent.assign(2, b="backup")
@@ -130,7 +130,7 @@ def test_replayed_message_is_not_treated_as_current() -> None:
     asyncio.run(scenario())
 
 
-def test_new_configuration_keeps_only_the_overrides_that_it_can_route() -> None:
+def test_new_configuration_undoes_moves_to_paths_that_it_removed() -> None:
     async def scenario() -> None:
         async with running_driver() as agent:
             await agent.assign(1, b="backup", c="lte")

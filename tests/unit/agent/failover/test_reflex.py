@@ -1,4 +1,4 @@
-"""Tests two pure decisions of the agent: which `Desired` messages it accepts, and when it makes a reflex move."""
+"""Tests which of the controller's decisions the agent accepts, and when it moves traffic by itself (a reflex)."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def desired(epoch: int, generation: int, **paths: str) -> Desired:
 
 
 @given(st.tuples(st.integers(0, 5), st.integers(0, 5)), st.tuples(st.integers(0, 5), st.integers(0, 5)))
-def test_agent_accepts_only_a_higher_epoch_and_generation(last: tuple[int, int], new: tuple[int, int]) -> None:
+def test_agent_accepts_only_decisions_newer_than_its_last_one(last: tuple[int, int], new: tuple[int, int]) -> None:
     accepted = AcceptedDesired(*last, {"b": "overlay"})
     result = evaluate(desired(*new, b="backup"), accepted, CONFIG)
     if new > last:
@@ -46,7 +46,10 @@ def test_agent_accepts_only_a_higher_epoch_and_generation(last: tuple[int, int],
 
 
 def test_agent_accepts_only_one_controller_session_per_epoch() -> None:
-    """Two controllers may pick the same epoch if they and the broker lost their state; never mix their orders."""
+    """Two controllers may pick the same epoch if they and the broker lost their state.
+
+    The agent must not mix their decisions.
+    """
     first = evaluate(msgspec.structs.replace(desired(1, 1, b="backup"), session="s1"), AcceptedDesired(), CONFIG)
     assert isinstance(first, AcceptedDesired)
     for session in ("s2", ""):
@@ -127,7 +130,7 @@ def test_agent_without_controller_leaves_dead_path_with_a_reason() -> None:
     ("mode", "orphaned", "acts"),
     [("orphaned", False, False), ("off", True, False), ("always", False, True), ("always", True, True)],
 )
-def test_reflex_mode_decides_when_the_agent_may_move_alone(mode: str, orphaned: bool, acts: bool) -> None:
+def test_reflex_setting_decides_when_the_agent_may_move_by_itself(mode: str, orphaned: bool, acts: bool) -> None:
     assert (decide(mode, orphaned, "b", DEAD, "overlay", None) is not None) is acts  # type: ignore[arg-type]
 
 
@@ -147,18 +150,18 @@ def test_reflex_mode_decides_when_the_agent_may_move_alone(mode: str, orphaned: 
         (link("overlay", DOWN, 5.0),),
     ],
 )
-def test_no_reflex_move_without_proof_of_failure_and_working_standby(links: tuple[LinkMonitor, ...]) -> None:
+def test_agent_moves_by_itself_only_if_path_is_surely_dead_and_standby_works(links: tuple[LinkMonitor, ...]) -> None:
     assert decide("always", True, "b", links, "overlay", None) is None
 
 
-def test_reflex_ends_when_its_path_dies_and_primary_is_up() -> None:
+def test_agent_undoes_its_own_move_when_the_backup_dies_and_primary_is_up() -> None:
     links = (link("overlay", UP), link("backup", DOWN, 5.0))
     step = decide("orphaned", False, "b", links, "overlay", "backup")
     assert step is not None
     assert step.path is None
 
 
-def test_controller_assignment_ends_reflex_unless_assigned_path_is_dead() -> None:
+def test_controller_overrules_the_agents_own_move_unless_its_path_is_dead() -> None:
     alive = {"b": (link("overlay", UP), link("backup", UP))}
     dead = {"b": DEAD}
     assert remaining_moves({"b": "overlay"}, {"b": "backup"}, alive) == {}

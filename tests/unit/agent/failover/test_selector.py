@@ -1,6 +1,6 @@
-"""Tests an agent's path selection in virtual time: accepting assignments, reflex moves and restarts.
+"""Tests an agent's path selection in virtual time: the controller's assignments, the agent's own moves, restarts.
 
-Trials are tested in test_trial.py.
+Trials (moves that are not yet confirmed) are tested in test_trial.py.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ def test_outdated_assignment_is_refused_and_reported() -> None:
     assert len(harness.note_texts(EventKind.REFUSED)) == 2
 
 
-def test_valid_assignment_clears_the_refused_state() -> None:
+def test_valid_assignment_clears_the_report_of_a_refused_one() -> None:
     harness = SelectorHarness()
     harness.selector.on_rejected("a wrong signature", harness.now)
     harness.apply_actions()
@@ -87,7 +87,7 @@ def test_route_change_refused_by_the_kernel_is_reported() -> None:
 # --- without a controller --------------------------------------------------------------------------------------------
 
 
-def test_agent_without_leader_fails_over_after_the_orphan_timeout() -> None:
+def test_agent_without_a_controller_fails_over_by_itself_after_a_timeout() -> None:
     harness = SelectorHarness()
     harness.set_leader(False)
     harness.break_link("b", "overlay")
@@ -100,8 +100,11 @@ def test_agent_without_leader_fails_over_after_the_orphan_timeout() -> None:
     assert wording.ORPHANED in harness.note_texts(EventKind.REFLEX)[0]
 
 
-def test_retained_leader_presence_alone_does_not_prevent_orphaning() -> None:
-    """If leader and broker died together, no last will was published and the retained presence is stale."""
+def test_retained_message_does_not_prove_that_a_controller_is_running() -> None:
+    """If the controller and the broker died together, no last will was published.
+
+    The broker's retained message then still says that the controller is online.
+    """
     harness = SelectorHarness()
     leader = ControllerPresence(v=1, controller="x", session="1", online=True, leader=True)
     harness.selector.on_session(False, harness.now)
@@ -125,14 +128,14 @@ def test_retained_leader_presence_alone_does_not_prevent_orphaning() -> None:
     assert harness.selector.is_orphaned(harness.now), "the leader has not announced itself in the new session"
 
 
-def test_agent_with_leader_and_no_permit_does_not_fail_over() -> None:
+def test_agent_with_a_controller_does_not_fail_over_without_its_permission() -> None:
     harness = SelectorHarness()
     harness.break_link("b", "overlay")
     harness.run(60)
     assert harness.paths["b"] == "overlay"
 
 
-def test_agent_without_broker_is_orphaned_until_a_leader_is_heard() -> None:
+def test_agent_that_lost_its_broker_acts_alone_until_it_hears_a_controller() -> None:
     harness = SelectorHarness()
     harness.selector.on_session(False, harness.now)
     harness.apply_actions()
@@ -143,7 +146,7 @@ def test_agent_without_broker_is_orphaned_until_a_leader_is_heard() -> None:
     assert harness.selector.is_orphaned(harness.now), "a session alone does not prove that a leader runs"
 
 
-def test_reflex_move_ends_when_controller_assigns_the_same_path() -> None:
+def test_agents_own_move_becomes_an_assignment_when_the_controller_agrees() -> None:
     harness = SelectorHarness()
     harness.set_leader(False)
     harness.break_link("b", "overlay")
@@ -156,7 +159,7 @@ def test_reflex_move_ends_when_controller_assigns_the_same_path() -> None:
     assert harness.paths["b"] == "backup"
 
 
-def test_reflex_returns_to_healthy_primary_when_the_backup_dies() -> None:
+def test_agent_returns_to_a_healthy_primary_by_itself_when_the_backup_dies() -> None:
     harness = SelectorHarness()
     harness.set_leader(False)
     harness.break_link("b", "overlay")
@@ -205,7 +208,7 @@ def replay(harness: SelectorHarness, history: list[tuple[object, ...]]) -> None:
 
 
 @given(steps, terms, assignment_specs)
-def test_agent_never_accepts_an_older_epoch_or_generation(
+def test_agent_never_accepts_a_decision_older_than_its_last_one(
     history: list[tuple[object, ...]], term: tuple[int, int], specs: dict[str, AssignmentSpec]
 ) -> None:
     harness = SelectorHarness()
@@ -264,7 +267,7 @@ def test_every_peer_has_one_valid_path_that_is_reported_correctly(history: list[
 
 
 @pytest.mark.parametrize("absence", ["nobody", "offline", "standby"])
-def test_agent_is_orphaned_when_controller_is_absent_offline_or_standby(absence: str) -> None:
+def test_agent_acts_alone_when_the_controller_is_absent_offline_or_standby(absence: str) -> None:
     harness = SelectorHarness()
     harness.set_leader(False, absence=absence)
     harness.run(AGENT_CONFIG.orphaned_after_s)

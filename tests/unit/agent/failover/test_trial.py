@@ -1,4 +1,4 @@
-"""Tests trials on the agent: traffic moves at once, is verified with real packets, and reverts unless confirmed."""
+"""Tests trial moves: traffic moves at once, is verified with real packets, and moves back unless confirmed."""
 
 from __future__ import annotations
 
@@ -140,7 +140,7 @@ def test_trial_of_the_already_confirmed_path_never_reverts() -> None:
     assert not harness.note_texts(EventKind.TRIAL)
 
 
-def test_repeating_a_trial_in_new_generation_keeps_deadline_and_result() -> None:
+def test_trial_repeated_in_a_later_decision_keeps_its_deadline_and_result() -> None:
     harness = SelectorHarness()
     harness.assign((1, 1), b=TRIAL)
     harness.run(6)
@@ -154,7 +154,7 @@ def test_repeating_a_trial_in_new_generation_keeps_deadline_and_result() -> None
     assert harness.paths == {"b": "overlay", "c": "backup"}
 
 
-def test_new_epoch_restarts_a_running_trial() -> None:
+def test_running_trial_restarts_when_a_new_controller_takes_over() -> None:
     harness = SelectorHarness()
     harness.assign((1, 1), b=TRIAL)
     harness.run(6)
@@ -195,7 +195,7 @@ def test_expired_trial_does_not_revert_to_a_dead_path() -> None:
     assert harness.paths["b"] == "backup"
 
 
-def test_expired_trial_kept_as_reflex_survives_a_repeated_assignment() -> None:
+def test_agent_stays_on_path_of_expired_trial_when_the_trial_is_sent_again() -> None:
     harness = SelectorHarness()
     harness.assign((1, 1), b=TRIAL)
     harness.break_link("b", "overlay")
@@ -221,7 +221,7 @@ def test_agent_leaves_dead_trial_path_early_only_without_controller() -> None:
     assert harness.observed.reflex == {}, "the peer is back on its confirmed path"
 
 
-def test_trial_onto_a_dead_path_does_not_end_a_working_reflex() -> None:
+def test_trial_of_a_dead_path_does_not_undo_the_agents_own_move() -> None:
     harness = SelectorHarness()
     harness.set_leader(False)
     harness.break_link("b", "overlay")
@@ -248,7 +248,7 @@ def test_agent_restart_resets_trial_deadline_and_verifies_again() -> None:
     assert harness.paths["b"] == "overlay"
 
 
-def test_failback_trial_survives_agent_restart_without_an_override_route() -> None:
+def test_trial_of_the_primary_path_survives_an_agent_restart() -> None:
     harness = SelectorHarness()
     harness.assign((1, 1), b="backup")
     harness.assign((1, 2), b=AssignmentSpec("overlay", True))

@@ -77,7 +77,7 @@ class ProbeNetwork:
         for at, sender, path, data in self.waiting[node]:
             self.transmit(node, prober.on_datagram(data, sender, path, at, self.now, self.now - at))
         self.waiting[node].clear()
-        # Like links/udp.py, skip the poll if the datagrams changed no deadline and none is due.
+        # Like links/udp.py, skip the poll if the received datagrams moved no deadline and no deadline has passed.
         if not prober.stale and self.now < self.due[node]:
             return
         self.transmit(node, prober.poll(self.now))

@@ -42,7 +42,7 @@ def exchange_probes(network: ProbeNetwork) -> list[tuple[str, bytes]]:
     return [(echo.path, echo.data) for answer in answers for echo in answer]
 
 
-def test_echo_triggers_poll_only_after_all_simultaneous_probes_return() -> None:
+def test_prober_asks_to_be_polled_only_after_the_last_expected_echo() -> None:
     network = healthy_network()
     prober, stale = network.probers["a"], []
     for path, echo in exchange_probes(network):
@@ -51,7 +51,7 @@ def test_echo_triggers_poll_only_after_all_simultaneous_probes_return() -> None:
     assert stale == [False, True]
 
 
-def test_echo_on_a_down_link_triggers_poll_immediately() -> None:
+def test_prober_asks_to_be_polled_at_once_after_an_echo_on_a_down_link() -> None:
     network = healthy_network()
     network.lost = lambda sender, to, path: path == "overlay"
     network.run(5)
@@ -92,7 +92,8 @@ def test_metered_path_comes_up_quickly_then_probes_at_idle_interval(seed: int) -
     network.run(10)
     before = network.sent
     network.run(100)
-    # Each of 2 nodes sends 4 overlay probes per second (every eighth is echoed) and 0.2 backup probes (all echoed).
+    # Each of the 2 nodes sends 4 overlay probes per second (every eighth is echoed) and 0.2 backup probes per second
+    # (all are echoed).
     assert network.sent - before == pytest.approx(2 * (4 * 9 / 8 + 0.2 * 2) * 100, rel=0.02)
     assert network.changes == []
 
@@ -124,7 +125,8 @@ def test_both_ends_detect_silent_link_failure_within_documented_time(seed: int, 
     network.run(1)
     delays = {node: change.at - cut for node, change in network.down_changes()}
     assert set(delays) == {"a", "b"}
-    # The bound is 0.65 × idle interval + timeout + 4 × burst interval + confirm wait, for a 2 ms round trip.
+    # The terms, for a 2 ms round trip: 0.65 × the probe interval, the probe timeout, 4 gaps between the quick follow-up
+    # probes, and the final wait for a late reply.
     assert max(delays.values()) <= 0.1625 + 0.022 + 0.048 + 0.08 + 1e-6
     assert abs(delays["a"] - delays["b"]) < 0.02
     assert network.state("a", "b", "backup") is UP
@@ -179,7 +181,7 @@ def test_degraded_link_recovers_after_packet_loss_stops() -> None:
     assert network.state("a", "b", "overlay") is UP
 
 
-def test_degraded_link_keeps_its_reason_after_being_suspect() -> None:
+def test_degraded_link_keeps_its_reason_after_a_briefly_suspected_failure() -> None:
     network = healthy_network()
     network.lost = lambda sender, to, path: path == "overlay" and network.random.random() < 0.06
     network.run(120)
@@ -204,7 +206,10 @@ def stall_tunnel(network: ProbeNetwork, seconds: float) -> None:
 
 
 def test_probe_rate_stays_bounded_when_all_links_are_unstable() -> None:
-    """Suspect links cause extra probes, which make more links suspect, so idle pairs have a probe budget."""
+    """A link that misses a reply gets extra probes, whose load can make other links miss replies.
+
+    The extra probes of pairs without traffic are therefore limited.
+    """
     nodes = tuple("abcdefghijkl")
     network = healthy_network(nodes=nodes)
     for node in nodes:
@@ -254,7 +259,7 @@ def test_cpu_starved_node_still_detects_dead_path_after_extra_wait(seed: int) ->
     assert reasons["a"].endswith(", waited 400 ms longer because the peer was late")
 
 
-def test_new_link_waits_for_second_handshake_without_extra_starvation_delay() -> None:
+def test_new_link_waits_for_a_handshake_retry_but_no_longer_when_short_of_cpu() -> None:
     """If both ends of a tunnel start a handshake at once, neither succeeds, and both retry after 5.33 s."""
     network = ProbeNetwork(("a", "b"))
     started_at = network.now
@@ -405,9 +410,10 @@ def test_finished_outage_does_not_count_as_packet_loss() -> None:
 def run_verification(
     network: ProbeNetwork, route: str, seconds: float = 5.0, lost: Callable[[str], bool] = lambda path: False
 ) -> tuple[list[VerificationResult], int]:
-    """Let node "a" verify the backup to "b", and return its proofs and the number of unpinned packets sent.
+    """Let node "a" verify the backup to "b", and return the results and the number of verification packets sent.
 
-    `route` is the path over which the kernel sends unpinned packets. `lost` decides whether such a packet is dropped.
+    Verification packets follow the kernel's route, and `route` is the path that it leads over. `lost` decides whether
+    such a packet is dropped.
     """
     prober = network.probers["a"]
     unpinned = 0
@@ -505,7 +511,7 @@ def test_verification_packets_do_not_affect_link_loss_or_state(echoed: bool) -> 
 
 
 def test_verification_echoes_do_not_bring_a_dead_link_up() -> None:
-    """Five replies in a row normally bring a link up, but only replies to packets pinned to that link count."""
+    """Five replies in a row normally bring a link up, but only replies to that link's own probes count."""
     network = healthy_network()
     network.lost = lambda sender, to, path: path == "backup"
     network.run(2)

@@ -75,7 +75,7 @@ def test_idle_pair_detects_dead_path_in_about_ten_seconds(seed: int) -> None:
     assert network.state(NAMES[0], NAMES[1], "overlay") is LinkState.UP
 
 
-def test_failure_on_one_watched_pair_triggers_probes_to_all_peers() -> None:
+def test_failure_to_one_busy_peer_triggers_probes_to_all_peers() -> None:
     network = running_network((NAMES[0], NAMES[1]))
     since = cut(network, NAMES[0], "overlay")
     network.run(1)
@@ -141,7 +141,7 @@ def test_busy_pair_detects_dead_path_within_a_second(seed: int) -> None:
     assert detection_times(network, since, a)[b] < 1.0
 
 
-def test_both_ends_slow_down_when_server_has_no_full_rate_slot() -> None:
+def test_both_ends_probe_slower_when_one_has_too_many_busy_peers() -> None:
     server, worker = NAMES[:2]
     network = running_network(names=(server, worker))
 
@@ -167,14 +167,14 @@ def test_standby_is_probed_at_full_rate_only_if_noticeably_faster(overlay_s, bac
     assert [link.idle_interval for link in network.probers[NAMES[0]].links] == [0.25, 0.25 if compared else 4.0]
 
 
-def test_a_peer_that_left_the_fleet_is_not_watched() -> None:
+def test_peer_that_left_the_fleet_is_no_longer_probed_at_full_rate() -> None:
     watch = PeerRanking()
     watch.update({"n05": 0.0}, ("n06",), NAMES, 0.0)
     watch.update({}, ("n06",), NAMES[:3], 1.0)
     assert not watch.watched
 
 
-def test_all_links_use_full_rate_when_controller_lacks_pacing_support() -> None:
+def test_all_links_are_probed_at_full_rate_under_an_older_controller() -> None:
     network = running_network(names=NAMES[:3])
     for name, prober in network.probers.items():
         prober.set_pace(None, {}, network.now)
@@ -194,7 +194,7 @@ def test_estimated_daily_traffic_of_18_node_fleet_is_in_range() -> None:
     assert 120 < volume.probes_mb(config, config.peers[0], watched=True) < 180
 
 
-def test_raising_the_probe_rate_is_not_counted_as_loop_lag() -> None:
+def test_raising_the_probe_rate_is_not_mistaken_for_a_late_event_loop() -> None:
     network = running_network(names=NAMES[:3])
     for prober in network.probers.values():
         prober.pop_worst_lag()

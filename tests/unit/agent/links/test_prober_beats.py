@@ -1,4 +1,7 @@
-"""Tests beats, which are probes that get no reply. They must save packets without delays or false alarms."""
+"""Tests beats: probes that ask for no reply, because the peer expects them on a schedule.
+
+They must save packets without delaying detection or causing false alarms.
+"""
 
 import random
 import statistics
@@ -51,7 +54,7 @@ def detection_time(seed, rtt_s, senders):
 
 @pytest.mark.parametrize("rtt_s", [0.002, 0.04, 0.16, 0.28])
 @pytest.mark.parametrize(("senders", "tolerance_s"), [("ab", 0.01), ("a", 0.135), ("b", 0.135)])
-def test_beats_detect_cuts_at_most_half_an_interval_later_than_echoes(monkeypatch, rtt_s, senders, tolerance_s):
+def test_one_way_probes_delay_detection_by_at_most_half_an_interval(monkeypatch, rtt_s, senders, tolerance_s):
     assert settled_network(0, rtt_s).beat_senders() == {"a", "b"}
     beats = [detection_time(seed, rtt_s, senders) for seed in range(20)]
     monkeypatch.setattr(pace, "can_use_beats", lambda *_: False)
@@ -69,7 +72,7 @@ def test_agent_of_an_older_release_gets_only_ordinary_probes(monkeypatch):
     )
 
 
-def test_probes_are_answered_when_only_one_end_watches_the_link():
+def test_probes_are_answered_when_only_one_end_probes_at_full_rate():
     network = settled_network()
     set_watchers(network, "a")
     network.run(1)
@@ -88,7 +91,7 @@ def test_changing_the_probe_rate_causes_no_false_alarm(seed):
     assert not network.changes
 
 
-def test_one_lost_beat_makes_link_suspect_and_reenables_replies():
+def test_lost_one_way_probe_makes_link_suspect_and_turns_replies_back_on():
     network = settled_network()
     link = network.probers["a"].links[0]
     if link.beats == pace.BEATS:
@@ -106,7 +109,7 @@ def test_one_lost_beat_makes_link_suspect_and_reenables_replies():
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_packet_loss_during_beats_marks_the_link_degraded(seed):
+def test_loss_of_one_way_probes_marks_the_link_degraded(seed):
     network = settled_network(seed)
     network.lost = lambda sender, to, path: path == "overlay" and network.random.random() < 0.08
     network.run(60)
@@ -114,7 +117,7 @@ def test_packet_loss_during_beats_marks_the_link_degraded(seed):
     assert not network.beat_senders()
 
 
-def test_stalled_agent_reads_queued_beats_before_calling_them_overdue():
+def test_stalled_agent_reads_queued_probes_before_calling_them_overdue():
     network = settled_network()
     network.stalled_until["b"] = network.now + 0.3
     network.run(2)

@@ -1,6 +1,6 @@
-"""Tests the measurement of the traffic gap during a path switch, in virtual time.
+"""Tests the measurement of the gap, the time for which a path switch interrupts traffic, in virtual time.
 
-The measurement uses unpinned packets, which follow the kernel's route like real traffic.
+The measurement's packets are not tied to a path. They follow the kernel's route like real traffic.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ MEASUREMENT_S = 4.0
 
 
 def measure_gap(network: ProbeNetwork, *, silent: tuple[float, float] = (0, 0), switch_s: float = 0.1) -> TrafficGap:
-    """Return the gap that node "a" measures while it moves to the backup.
+    """Return the seconds of interruption that node "a" measures while it moves to the backup.
 
-    The kernel routes over the overlay for the first `switch_s` seconds. Unpinned packets are dropped during the
-    interval `silent`, given in seconds from the start of the measurement.
+    The kernel routes over the overlay for the first `switch_s` seconds. The measurement's packets are dropped during
+    the interval `silent`, given in seconds from the start of the measurement.
     """
     start = network.now
     pinned = network.transmit
@@ -42,22 +42,22 @@ def measure_gap(network: ProbeNetwork, *, silent: tuple[float, float] = (0, 0), 
     return gap
 
 
-def test_path_switch_without_packet_loss_has_zero_gap() -> None:
+def test_path_switch_without_packet_loss_measures_no_interruption() -> None:
     assert measure_gap(healthy_network()) == TrafficGap("b", "backup", 0.0)
 
 
 @pytest.mark.parametrize("silent", [(0.1, 0.35), (0.0, 0.2), (1.0, 1.03), (2.5, 3.0)])
-def test_measured_gap_matches_outage_within_probe_resolution(silent: tuple[float, float]) -> None:
+def test_measured_interruption_matches_the_outage_within_probe_resolution(silent: tuple[float, float]) -> None:
     gap = measure_gap(healthy_network(), silent=silent)
     assert gap.seconds == pytest.approx(silent[1] - silent[0], abs=2 * PROBE_INTERVAL_S + 0.001)
 
 
-def test_gap_spans_whole_measurement_when_no_probe_returns() -> None:
+def test_interruption_spans_the_whole_measurement_when_no_probe_returns() -> None:
     assert measure_gap(healthy_network(), silent=(0, 99)).seconds == pytest.approx(3.0, abs=2 * PROBE_INTERVAL_S)
 
 
 @given(st.floats(0.002, 0.15), st.floats(0.002, 0.15))
-def test_latency_difference_between_paths_is_not_a_gap(overlay: float, backup: float) -> None:
+def test_latency_difference_between_paths_is_not_an_interruption(overlay: float, backup: float) -> None:
     network = healthy_network()
     network.delay = lambda sender, to, path: overlay if path == "overlay" else backup
     # Let the probers learn the usual round-trip time of both paths.
@@ -65,7 +65,7 @@ def test_latency_difference_between_paths_is_not_a_gap(overlay: float, backup: f
     assert measure_gap(network).seconds == 0.0
 
 
-def test_stalled_path_counts_as_gap_even_without_packet_loss() -> None:
+def test_stalled_path_counts_as_an_interruption_even_without_packet_loss() -> None:
     network = healthy_network()
     start = network.now
 
@@ -76,7 +76,7 @@ def test_stalled_path_counts_as_gap_even_without_packet_loss() -> None:
     assert measure_gap(network).seconds == pytest.approx(0.25, abs=2 * PROBE_INTERVAL_S)
 
 
-def test_gap_probes_do_not_affect_link_loss_or_state() -> None:
+def test_measuring_an_interruption_does_not_affect_link_loss_or_state() -> None:
     network = healthy_network()
     measure_gap(network, silent=(0, 99))
     assert network.changes == []
@@ -93,7 +93,7 @@ def assign(harness: SelectorHarness, generation: int, path: str, *, trial: bool,
     )
 
 
-def test_drill_starts_gap_measurement_before_move_and_reports_result() -> None:
+def test_drill_measures_the_interruption_from_before_the_move_and_reports_it() -> None:
     harness = SelectorHarness()
     assign(harness, 1, "backup", trial=True, drill=True)
     assert [(peer, path) for peer, path in harness.selector.pop_measure_requests()] == [("b", "backup")]
@@ -111,7 +111,7 @@ def test_drill_starts_gap_measurement_before_move_and_reports_result() -> None:
     assert harness.verification("b").gap_s is None, "the gap belongs to another move"
 
 
-def test_gap_is_not_measured_for_moves_outside_drills() -> None:
+def test_interruption_is_not_measured_for_moves_outside_drills() -> None:
     harness = SelectorHarness()
     assign(harness, 1, "backup", trial=True)
     assign(harness, 2, "backup", trial=False)

@@ -51,7 +51,8 @@ def test_late_event_loop_does_not_mark_a_working_path_down(seconds: float, nodes
 def test_late_event_loop_still_detects_a_dead_path(seed: int, seconds: float, nodes: str) -> None:
     network = late_network(seed, seconds, *nodes)
     network.lost = lambda sender, to, path: path == "overlay" and {sender, to} == {"a", "b"}
-    # Allow one stall for each step: noticing the cut, two missed probes, five burst probes, and the final wait.
+    # Allow one stall for each step: noticing the cut, two missed probes, five quick follow-up probes, and the final
+    # wait.
     network.run(0.295 + 10 * seconds + min(seconds, 0.5))
     assert network.state("a", "b", "overlay") is network.state("b", "a", "overlay") is DOWN
 
@@ -69,9 +70,10 @@ def test_verification_of_dead_path_ends_despite_late_event_loop() -> None:
 
 @pytest.mark.parametrize("seed", share(range(5)))
 @pytest.mark.parametrize("node", ["a", "b"])
-def test_starvation_ending_mid_burst_is_not_counted_as_loop_lag(seed: int, node: str) -> None:
-    """When a node or its peer stops being starved, the burst's deadline jumps into the past although the loop was not
-    late.
+def test_end_of_cpu_shortage_is_not_mistaken_for_a_late_event_loop(seed: int, node: str) -> None:
+    """Probe deadlines are extended while a node or its peer is short of CPU.
+
+    When the shortage ends, a deadline may jump into the past although the event loop was not late.
     """
     network = late_network(seed, 0.03, "a")
     network.probers[node].set_starved(True)

@@ -56,7 +56,7 @@ class StallingNetwork(ProbeNetwork):
             self.stall_periods[node, direction] = self.now, self.now + seconds
 
     def reflex_moves(self) -> list[str]:
-        """Return the pairs for which an agent would make a reflex move now."""
+        """Return the pairs whose traffic an agent would now move by itself."""
         pairs = []
         for node, prober in self.probers.items():
             for peer in self.nodes:
@@ -134,7 +134,7 @@ def test_stall_that_delays_the_faster_backup_marks_no_link_down() -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_peer_alarm_saves_a_round_trip_on_a_clean_link(seed: int) -> None:
+def test_peers_failure_notice_speeds_up_detection_by_one_round_trip(seed: int) -> None:
     network = stalling_network(seed, one_way_s=0.14)
     network.run(5 + network.random.random())
     measure_detection_s(network)
@@ -270,7 +270,7 @@ def test_temporary_loss_on_all_paths_causes_no_move(seed: int, seconds: float, d
 def test_dead_overlay_is_detected_even_with_a_slow_backup() -> None:
     network = stalling_network(0, backup_extra_s=0.15)
     network.run(10)
-    # Also allow for the backup's round trip and the confirm wait.
+    # Also allow for the backup's round trip (0.3 s) and the final wait for a late reply (0.08 s).
     assert measure_detection_s(network) <= BOUND_S + 0.3 + 0.08
 
 

@@ -84,7 +84,7 @@ def test_round_trip_estimate_resets_when_the_transport_changes(rtt: float) -> No
     assert network.probers["a"].links[1].rtt == pytest.approx(rtt)
 
 
-def test_a_burst_that_one_probe_overtakes_counts_as_reordered_once() -> None:
+def test_probes_overtaken_by_the_same_probe_count_as_one_reordering() -> None:
     link = healthy_network().probers["a"].links[0]
     for seq in (105, 101, 102, 103, 104, 107, 106):
         link.on_peer_probe(late=seq not in (105, 107), seq=seq)
@@ -100,7 +100,7 @@ def test_starting_link_neither_opens_nor_closes_an_incident() -> None:
         assert len(harness.open) == incidents
 
 
-def test_link_failure_at_startup_is_not_blamed_on_late_node() -> None:
+def test_dead_link_at_startup_is_not_blamed_on_a_node_that_reports_late() -> None:
     class LateNode(IncidentHarness):
         def _send_reports(self) -> None:
             self.mute = {"tokyo-1"} if self.now < 104 else set()

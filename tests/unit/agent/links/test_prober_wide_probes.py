@@ -83,7 +83,7 @@ def test_black_hole_on_primary_triggers_a_check_of_the_standby() -> None:
     assert [link.black_hole for link in net.probers["a"].links] == [True, True]
 
 
-def test_wide_probes_are_rare_full_size_and_need_no_extra_wakeups() -> None:
+def test_large_probes_are_rare_full_size_and_need_no_extra_wakeups() -> None:
     net, plain = BlackHoleNetwork(), ProbeNetwork(("a", "b"))
     plain_send_times: list[float] = []
     transmit = plain.transmit
@@ -103,7 +103,7 @@ def test_wide_probes_are_rare_full_size_and_need_no_extra_wakeups() -> None:
     assert len(net.send_times) <= len(plain_send_times) + len(net.wide_sizes)
 
 
-def test_size_independent_loss_is_not_a_black_hole() -> None:
+def test_loss_of_packets_of_all_sizes_is_not_an_mtu_black_hole() -> None:
     net = BlackHoleNetwork(seed=3)
     net.lost = lambda sender, to, path: net.random.random() < 0.1
     samples = []
@@ -113,7 +113,7 @@ def test_size_independent_loss_is_not_a_black_hole() -> None:
     assert sum(lost_s is not None for lost_s in samples) == 0
 
 
-def test_wide_probes_are_not_sent_to_peers_without_support() -> None:
+def test_large_probes_are_not_sent_to_peers_that_do_not_support_them() -> None:
     net = BlackHoleNetwork()
 
     def transmit_as_old_agent(sender: str, sends: list[ProbeDatagram]) -> None:
@@ -158,7 +158,7 @@ def test_repeated_peer_restarts_do_not_count_as_reordering() -> None:
         assert all(link.heard > 0 and link.reordered == 0 for link in prober.links)
 
 
-def test_endpoint_change_triggers_wide_probes_and_resets_their_loss_count() -> None:
+def test_endpoint_change_triggers_large_probes_and_resets_their_loss_count() -> None:
     net = BlackHoleNetwork()
     for name, prober in net.probers.items():
         prober.set_pace((), {"b" if name == "a" else "a": "overlay"}, net.now)

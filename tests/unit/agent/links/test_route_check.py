@@ -16,7 +16,8 @@ from vagus_agent.links.route_check import RouteChecks
 def simulate(passes: Callable[[bool, float], bool], seconds: int, interval_s: float = 0.25) -> tuple[list[float], int]:
     """Return the times at which traffic counts as lost, and the number of probes sent.
 
-    `passes(pinned, now)` decides whether a probe is answered.
+    `passes(pinned, now)` decides whether a probe is answered. `pinned` is True for a probe sent directly over the path,
+    and False for one that follows the kernel's route.
     """
     checks, carriers = RouteChecks(), {"b": LinkMonitor("b", "overlay", interval_s, ProbeConfig(), 0.0, [])}
     now, lost, numbers = 0.0, [], count()
@@ -43,10 +44,10 @@ def test_packet_loss_is_not_mistaken_for_diverted_traffic(loss: float) -> None:
     assert not simulate(lambda *_: rng.random() >= loss, 20_000)[0]
 
 
-def test_repeated_short_gaps_do_not_count_as_diverted_traffic() -> None:
+def test_repeated_short_outages_do_not_count_as_diverted_traffic() -> None:
     assert not simulate(lambda pinned, now: pinned or now % 14 >= 4, 1000)[0]
 
 
 @pytest.mark.parametrize(("interval_s", "probes"), [(0.25, 360), (18.0, 12)])
-def test_route_check_sends_few_probes_per_healthy_hour(interval_s: float, probes: int) -> None:
+def test_route_check_sends_few_probes_per_hour_on_a_healthy_path(interval_s: float, probes: int) -> None:
     assert simulate(lambda *_: True, 3600, interval_s) == ([], probes)

@@ -29,7 +29,7 @@ def test_reconfigure_updates_the_dict_that_other_components_hold() -> None:
     assert all_links(table) == {"c": ["overlay", "backup", "lte"]}
 
 
-def test_primary_path_is_the_carrier_until_the_kernel_reports_another() -> None:
+def test_peer_uses_the_primary_path_until_the_kernel_reports_another() -> None:
     table = LinkTable(AGENT_CONFIG, new_prober().links, lambda: {"c": "lte"})
     assert table.carriers() == {"b": "overlay", "c": "lte"}
 

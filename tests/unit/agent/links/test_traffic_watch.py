@@ -123,7 +123,7 @@ def test_slower_streams_take_longer_to_count_as_traffic(monkeypatch, bytes_per_s
     assert min(active_seconds, default=None) == detected_s
 
 
-def test_member_counts_as_reached_with_healthy_connection_and_path(monkeypatch) -> None:
+def test_etcd_member_is_reached_only_with_a_healthy_connection_and_path(monkeypatch) -> None:
     harness = TrafficHarness(monkeypatch)
     harness.watch.members = frozenset("bc")
     for links in harness.links.values():

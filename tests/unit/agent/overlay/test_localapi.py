@@ -108,7 +108,10 @@ def test_transport_and_relay_name_are_derived_from_peer_endpoint(
 
 
 def test_endpoint_inside_excluded_pod_network_does_not_count_as_direct() -> None:
-    """If it counted as direct, losing it would look like a fallback to DERP: an incident, and no failback."""
+    """If this endpoint counted as direct, losing it would look like a fallback to DERP.
+
+    That would open an incident and prevent a failback.
+    """
     through_pods = status(peer(CurAddr="10.42.2.0:41641", Active=True, LastHandshake=JUST_NOW))
     assert parse_status(through_pods, PEERS, BACKUP, WALL, [ip_network("10.42.0.0/16")])[1]["pi-2"].relay is Relay.DERP
 

@@ -93,7 +93,7 @@ def test_firewall_is_detected_when_added_and_cleared_when_removed(
 
 
 @pytest.mark.parametrize("outcome", FILTERS)
-def test_a_port_filtered_everywhere_counts_against_no_path(pair: PortCheckHarness, outcome: SynOutcome) -> None:
+def test_port_filtered_on_all_paths_marks_no_path_as_blocked(pair: PortCheckHarness, outcome: SynOutcome) -> None:
     pair.filters = dict.fromkeys(PATHS, outcome)
     pair.run(300)
     pair.kill_overlay()
@@ -196,7 +196,7 @@ def test_probes_of_many_ports_stay_within_the_ufw_rate_limit(pair: PortCheckHarn
     assert all(later - at >= 30 for (at, _), (later, _) in zip(pair.sent, pair.sent[3:], strict=False))
 
 
-def test_ports_on_metered_path_are_probed_rarely_and_on_move(pair: PortCheckHarness) -> None:
+def test_ports_on_a_metered_path_are_probed_rarely_and_again_after_a_move(pair: PortCheckHarness) -> None:
     pair.metered, pair.sent = True, []
     pair.run(3000)
     pair.proof.retest("backup")
@@ -204,7 +204,7 @@ def test_ports_on_metered_path_are_probed_rarely_and_on_move(pair: PortCheckHarn
     assert sum(syn.path == "backup" for _, syn in pair.sent) == 11
 
 
-def test_message_embedded_in_a_probe_parses_as_wide_probe() -> None:
+def test_message_between_agents_is_parsed_as_a_large_probe() -> None:
     key = b"k" * 32
     data = probe.enclose(1, 2, b"{}", key)
     packet = probe.unpack(data, key)

@@ -117,7 +117,7 @@ def test_routes_use_own_service_address_of_same_family_as_source() -> None:
     }
 
 
-def test_override_adds_one_route_per_destination_and_removes_none() -> None:
+def test_moving_a_peer_adds_one_route_per_destination_and_removes_none() -> None:
     before = wanted_routes(config(BERLIN, OSLO), UP, {}).routes
     after = wanted_routes(config(BERLIN, OSLO), UP, {"berlin": "backup"}).routes
     assert before < after
@@ -128,7 +128,7 @@ def test_override_adds_one_route_per_destination_and_removes_none() -> None:
     ]
 
 
-def test_assigning_the_primary_path_adds_no_override_route() -> None:
+def test_assigning_the_primary_path_adds_no_route() -> None:
     assert wanted_routes(config(BERLIN), UP, {"berlin": "overlay"}) == wanted_routes(config(BERLIN), UP, {})
 
 
@@ -158,7 +158,7 @@ def test_address_family_without_service_address_is_skipped_and_reported() -> Non
     assert {rule.family for rule in wanted_rules(config(addresses=("10.99.0.1",)), (4, 6))} == {4}
 
 
-def test_override_for_unknown_peer_or_path_adds_no_route() -> None:
+def test_assignment_for_an_unknown_peer_or_path_adds_no_route() -> None:
     layout = wanted_routes(config(OSLO), UP, {"oslo": "backup", "evil": "overlay"})
     assert layout.routes == wanted_routes(config(OSLO), UP, {}).routes
     assert layout.missing == (

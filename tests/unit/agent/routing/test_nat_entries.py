@@ -60,7 +60,7 @@ def test_each_path_change_is_reported_as_a_move_once() -> None:
     assert tracker.update(paths, ()) == {"austin": "overlay"}
 
 
-def test_trial_counts_as_a_move_only_once_confirmed() -> None:
+def test_move_causes_a_nat_flush_only_once_it_is_confirmed() -> None:
     tracker = MoveTracker()
     tracker.update({"austin": "overlay"}, ())
     assert tracker.update({"austin": "backup"}, {"austin"}) == {}

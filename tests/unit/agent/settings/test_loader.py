@@ -260,7 +260,7 @@ def test_config_error_names_key_and_allowed_values(tmp_path: Path, key: str, val
     assert any(expected in line for line in lines), lines
 
 
-def test_unlisted_peer_may_be_referenced_only_with_a_roster(tmp_path: Path) -> None:
+def test_settings_may_name_an_unlisted_peer_only_if_controller_supplies_peers(tmp_path: Path) -> None:
     raw = tomllib.loads(FULL)
     set_key(raw, "mqtt.brokers.0.peer", "oslo")
     set_key(raw, "checks.0.peer", "oslo")

@@ -1,4 +1,4 @@
-"""Tests how the running agent's configuration follows its file, the roster and the fleet's report settings."""
+"""Tests how the running agent's configuration follows its file and the controller's node list and report settings."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ def agent(tmp_path: Path) -> ManagerHarness:
     return ManagerHarness(tmp_path)
 
 
-def test_reload_applies_a_change_and_keeps_the_peers_from_the_roster(agent: ManagerHarness) -> None:
+def test_reload_applies_a_change_and_keeps_the_peers_from_the_controller(agent: ManagerHarness) -> None:
     agent.set_roster(TOKYO)
     agent.reload('site = "Texas"')
     assert agent.manager.config == agent.applied[-1]
@@ -98,7 +98,7 @@ def test_reload_warns_that_new_keys_need_a_restart(agent: ManagerHarness) -> Non
     assert agent.events[0] == ("restart required to apply: the keys in keys_file", logging.WARNING)
 
 
-def test_roster_changes_are_applied_and_described_once(agent: ManagerHarness) -> None:
+def test_changes_to_the_node_list_are_applied_and_described_once(agent: ManagerHarness) -> None:
     moved = replace(TOKYO, addresses=(ip_address("10.99.0.4"),))
     for peers in ((TOKYO,), (TOKYO,), (moved,), ()):
         agent.set_roster(*peers)

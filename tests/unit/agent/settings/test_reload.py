@@ -239,7 +239,7 @@ def test_longer_or_shorter_probe_interval_applies_right_after_reload() -> None:
         assert set(network.states("a").values()) == {LinkState.UP}
 
 
-def test_reloaded_burst_size_applies_to_the_next_burst() -> None:
+def test_reloaded_number_of_confirming_probes_applies_to_the_next_failure() -> None:
     network = ProberNetwork(node_config("a", "b"), node_config("b", "a"))
     network.run(3)
     network.probers["a"].reconfigure(node_config("a", "b", probe=ProbeConfig(burst=3)), network.now, 0.7)
@@ -289,7 +289,7 @@ def test_trial_is_reverted_when_reload_removes_its_path() -> None:
     assert "no longer in the configuration" in harness.verification("b").reason
 
 
-def test_reload_ends_reflex_on_removed_path_and_applies_orphan_timeout() -> None:
+def test_reload_undoes_own_move_to_removed_path_and_applies_new_timeout() -> None:
     harness = SelectorHarness(config=replace(AGENT_CONFIG, reflex="always"))
     harness.break_link("b", "overlay")
     harness.run(3)

@@ -91,7 +91,7 @@ def test_the_largest_messages_fit_into_the_smallest_mtu():
         assert len(msgspec.json.encode(message)) < 1120
 
 
-def test_every_finding_code_has_text_in_doctor_and_controller():
+def test_survival_report_names_unprotected_traffic_when_tailscale_fails():
     settings = config.Config(
         fleet="f", node="a", addresses=(), paths=(), mqtt=config.MqttConfig(brokers=()), keys_file=""
     )

@@ -40,7 +40,7 @@ def test_full_backlog_drops_and_counts_the_oldest_events() -> None:
     assert send_all(backlog, 0.0) == [2, 3, 4]
 
 
-def test_backlog_limits_unacknowledged_events_to_its_window() -> None:
+def test_backlog_limits_the_number_of_unacknowledged_events_in_flight() -> None:
     backlog = Backlog(limit=100, window=2)
     for seq in range(4):
         backlog.add(0.0, event(seq))

@@ -1,4 +1,7 @@
-"""Tests what the agent concludes from the controllers' presence messages."""
+"""Tests what the agent concludes from the controllers' online status messages.
+
+Pacing means probing pairs without traffic less often. The agent does so only if the controller supports it.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ LEADER = ControllerPresence(v=1, controller="x", session="1", online=True, leade
 OLD_LEADER = replace(LEADER, paced=False, expands=False)
 
 
-def test_compression_needs_a_leader_and_the_support_of_every_leader() -> None:
+def test_reports_are_compressed_only_if_every_leading_controller_supports_it() -> None:
     tracker = ControllerTracker()
     assert not tracker.allows_compression()
     tracker.on_presence("x", LEADER, retained=False)
@@ -21,13 +24,13 @@ def test_compression_needs_a_leader_and_the_support_of_every_leader() -> None:
     assert not tracker.allows_compression()
 
 
-def test_retained_presence_proves_no_leader_but_still_disables_pacing() -> None:
+def test_retained_status_of_old_controller_proves_no_leader_but_keeps_full_rate() -> None:
     tracker = ControllerTracker()
     tracker.on_presence("x", OLD_LEADER, retained=True)
     assert (tracker.has_leader(), tracker.allows_pacing()) == (False, False)
 
 
-def test_new_session_forgets_the_leaders_but_keeps_pacing_disabled() -> None:
+def test_reconnecting_forgets_the_leaders_but_keeps_probing_at_full_rate() -> None:
     tracker = ControllerTracker()
     tracker.on_presence("x", OLD_LEADER, retained=False)
     tracker.on_session(None)
@@ -39,7 +42,9 @@ def test_new_session_forgets_the_leaders_but_keeps_pacing_disabled() -> None:
     [None, replace(OLD_LEADER, online=False), replace(OLD_LEADER, leader=False)],
     ids=["deleted", "offline", "standby"],
 )
-def test_pacing_resumes_when_an_old_controller_stops_leading(presence: ControllerPresence | None) -> None:
+def test_idle_probing_slows_down_again_when_an_old_controller_stops_leading(
+    presence: ControllerPresence | None,
+) -> None:
     tracker = ControllerTracker()
     tracker.on_presence("x", OLD_LEADER, retained=False)
     tracker.on_presence("x", presence, retained=False)

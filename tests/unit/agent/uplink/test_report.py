@@ -90,7 +90,7 @@ def probed_link(peer: str, path: str, state: LinkState) -> LinkMonitor:
     return link
 
 
-def test_link_recovery_is_announced_only_if_suspect_state_was_reported() -> None:
+def test_link_recovery_is_announced_only_if_its_suspected_failure_was_reported() -> None:
     """Otherwise the controller would treat the link as suspect until the next report."""
     up, suspect, down = LinkState.UP, LinkState.SUSPECT, LinkState.DOWN
     backup, overlay = probed_link("b", "backup", up), probed_link("b", "overlay", up)

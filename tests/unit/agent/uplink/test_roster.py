@@ -1,7 +1,7 @@
-"""Tests how agents learn their peers from the fleet's roster.
+"""Tests how agents learn their peers from the roster, the controller's list of the fleet's nodes.
 
-An agent accepts only members that its own settings allow, and the controller lists only nodes that signed their own
-card.
+An agent accepts only members that its own settings allow. The controller lists only nodes that have signed their own
+card, the message with their addresses and keys.
 """
 
 from __future__ import annotations
@@ -197,7 +197,7 @@ def test_member_moved_into_the_settings_file_keeps_its_wireguard_peer() -> None:
     ]
 
 
-def test_wireguard_peer_is_adopted_when_settings_file_names_its_key() -> None:
+def test_existing_wireguard_peer_is_managed_when_settings_file_names_its_key() -> None:
     assert peer_changes({KEY_1: PeerState()}, in_file=["berlin"]) == [PeerChange(KEY_1, *BERLIN_WANTED)]
 
 
@@ -252,7 +252,7 @@ def roster_names(outbox: MemoryOutbox, node: str) -> list[str]:
     return [] if published is None else [member.name for member in published.members]
 
 
-def test_roster_lists_and_reaches_every_node_with_a_signed_card() -> None:
+def test_every_node_that_signed_its_addresses_is_listed_and_gets_the_list() -> None:
     harness = ControllerHarness()
     publish_card(harness, "a", signed_card("a"))
     harness.run(1)
@@ -265,7 +265,7 @@ def test_roster_lists_and_reaches_every_node_with_a_signed_card() -> None:
     assert harness.outbox.published.count(topics.roster("test", "a")) == before
 
 
-def test_card_signed_or_sent_by_another_node_is_ignored() -> None:
+def test_addresses_signed_or_sent_by_another_node_are_ignored() -> None:
     harness = ControllerHarness()
     publish_card(harness, "a", signed_card("a"))
     publish_card(harness, "b", signed_card("b", signer="a"))
@@ -299,7 +299,7 @@ def test_offline_node_stays_in_roster_after_leader_change() -> None:
     assert published.epoch == harness.engine.leadership.epoch > epoch
 
 
-def test_controller_raises_its_epoch_above_a_node_with_newer_roster() -> None:
+def test_controller_raises_its_epoch_above_the_one_that_a_node_last_saw() -> None:
     harness = ControllerHarness()
     publish_card(harness, "a", signed_card("a", epoch=40))
     harness.run(1)
