@@ -112,7 +112,8 @@ class HistoryConfig(Section, frozen=True, kw_only=True):
 
 
 class LivenessConfig(Section, frozen=True, kw_only=True):
-    # Number of report intervals without a report after which a node counts as late, and as silent.
+    # A node counts as late after `late_intervals` report intervals without a report, and as silent after
+    # `silent_intervals`.
     late_intervals: float = 2.5
     silent_intervals: float = 5.0
     # If this share of the nodes is silent at once, the controller suspects its own connection instead of the nodes.
@@ -120,8 +121,8 @@ class LivenessConfig(Section, frozen=True, kw_only=True):
 
 
 class LoadConfig(Section, frozen=True, kw_only=True):
-    # Runnable and blocked tasks per core that a node may have above its baseline. Only the excess over this allowance
-    # accumulates as evidence of a load spike.
+    # A node's load is its number of runnable and blocked tasks per core. It may exceed the node's usual load by
+    # `enter_per_core`; anything beyond that adds up over time until it counts as a load spike.
     enter_per_core: float = 1.4
     exit_per_core: float = 0.8
     # Seconds after which a load of twice `enter_per_core` counts as a spike; a higher load counts sooner. Raising this
@@ -144,7 +145,7 @@ class ScopedSection(Section, frozen=True, kw_only=True):
 
 # Unset fields are omitted when encoding, so that a release that lacks a sensor can still read stored thresholds.
 class Threshold(with_limits(ScopedSection), frozen=True, kw_only=True, omit_defaults=True):  # type: ignore[misc, call-arg]
-    """Alert thresholds for nodes and their links. An omitted value is inherited from the wider scope."""
+    """Alert thresholds for nodes and their links. An omitted value is inherited: node from site, site from fleet."""
 
     @property
     def limits(self) -> dict[str, float]:
@@ -153,39 +154,44 @@ class Threshold(with_limits(ScopedSection), frozen=True, kw_only=True, omit_defa
 
 
 class DampingConfig(Section, frozen=True, kw_only=True):
-    # Each move of a pair adds a penalty of 1000, and each failure of its primary path while it waits to fail back adds
-    # 500. Above `suppress`, the pair stays on its path (unless that path is dead) until the penalty decays below
-    # `reuse`. Both values are the ones that routers use (RFC 7196). The half-life is shorter than their 15 minutes,
-    # because only two nodes are affected and the doubling failback hold covers longer periods. A longer half-life keeps
-    # a flapping pair off its primary path for longer after the last flap.
+    # Flap damping, as in BGP. Each move of a pair adds 1000 to the pair's penalty, and each failure of its primary path
+    # while it waits to fail back adds 500. Once the penalty exceeds `suppress`, the pair stays on its current path
+    # (unless that path is dead) until the penalty decays below `reuse`. These two defaults are the ones that routers
+    # use (RFC 7196). The half-life is shorter than the routers' 15 minutes, because a flap affects only two nodes, and
+    # the growing wait before a failback (see `longest_hold_s`) handles slower flapping. Raising the half-life keeps a
+    # pair off its primary path for longer after the last flap.
     suppress: float = 2000.0
     reuse: float = 750.0
     half_life_s: float = 300.0
-    # Maximum number of seconds that a pair stays damped after its last flap.
+    # Maximum number of seconds for which flap damping keeps a pair from moving after its last flap.
     longest_s: float = 3600.0
-    # Upper limit in seconds for the failback hold, which doubles whenever a failback lasts less than this long.
+    # The wait before a failback starts at `failback_hold_s`, and doubles whenever a pair has to leave its primary path
+    # again within `longest_hold_s` seconds of a failback. The wait never exceeds `longest_hold_s`.
     longest_hold_s: float = 3600.0
 
 
 class QualityConfig(Section, frozen=True, kw_only=True):
-    # Whether to move pairs off a path that works but performs badly. By default (`mode`) an operator decides: quality
-    # measurements are noisy, the backup is often metered, and waiting only costs speed. Pairs of etcd members
-    # (`members`) move automatically, because waiting can cost the cluster its leader, and etcd's timers give a clear
-    # limit.
+    # Whether to move pairs off a path that works but performs badly. `members` applies to pairs of etcd members, and
+    # `mode` to all other pairs. Those wait for an operator by default: quality measurements are noisy, the backup is
+    # often metered, and waiting only costs speed. etcd members move automatically, because waiting can cost the cluster
+    # its leader, and etcd's timers define clearly when a path is too slow.
     mode: Literal["off", "recommend", "auto"] = "recommend"
     members: Literal["off", "recommend", "auto"] = "auto"
-    # Seconds for which the path must be degraded, and another path better, before a move. Between etcd members, ten
-    # election timeouts are used if that is shorter.
+    # Seconds for which the current path must be degraded, and another path better, before a pair moves. A pair of etcd
+    # members waits at most ten election timeouts.
     for_s: float = 30.0
-    # Fraction by which another path must be faster, measured as the 99th percentile response time of small messages.
+    # Fraction by which another path must be faster than the current one to count as better. Speed is measured as the
+    # 99th percentile response time of small messages.
     margin: float = 0.3
-    # Packet loss over 60 s at which a path becomes degraded, and recovers. Half of it applies between etcd members.
+    # A path becomes degraded when its packet loss over 60 s reaches `loss_enter`, and recovers at `loss_exit`. Both
+    # limits are halved between etcd members.
     loss_enter: float = 0.05
     loss_exit: float = 0.02
-    # Multiples of the path's usual round-trip time at which it becomes degraded (if also 30 ms slower), and recovers.
+    # A path becomes degraded when its round-trip time is `rtt_enter` times its usual value and at least 30 ms above it.
+    # It recovers at `rtt_exit` times the usual value.
     rtt_enter: float = 2.0
     rtt_exit: float = 1.5
-    # Jitter in seconds at which a path becomes degraded, and recovers.
+    # A path becomes degraded when its jitter reaches `jitter_enter_s` seconds, and recovers at `jitter_exit_s`.
     jitter_enter_s: float = 0.05
     jitter_exit_s: float = 0.03
     # Whether a path counts as degraded when its traffic goes through a relay.
@@ -209,20 +215,20 @@ class Window(Section, frozen=True, kw_only=True):
 
 class FailoverConfig(Section, frozen=True, kw_only=True):
     mode: Literal["auto", "recommend"] = "auto"
-    # Seconds for which the overlay must be proven before traffic fails back. The hold grows after a failback that did
-    # not last.
+    # Seconds for which the primary path must work without interruption before traffic fails back to it. This wait grows
+    # if the path fails again soon after a failback (see `damping.longest_hold_s`).
     failback_hold_s: float = 60.0
-    # A standby path counts as proven only if both ends got a reply within this many seconds.
+    # A standby path counts as proven (known to work) only if both ends got a reply within this many seconds.
     proven_within_s: float = 5.0
     # Seconds to wait for the other end's report after one end reports a link as down.
     confirm_within_s: float = 1.0
     # Maximum number of automatic moves in the whole fleet per `moves_window_s`. Further moves need an operator.
     max_moves: int = 200
     moves_window_s: float = 600.0
-    # Seconds for which etcd's quorum must be lost before member pairs move off impaired overlay links.
+    # Seconds for which etcd's quorum must be lost before pairs of etcd members move off slow or lossy overlay links.
     quorum_lost_for_s: float = 3.0
-    # Whether the controller adopts moves that agents made on their own. If False, it fails them back as soon as the
-    # primary path is proven.
+    # Whether the controller keeps a move that an agent made by itself (a reflex), as if it had ordered that move. If
+    # False, it moves the pair back as soon as the primary path is known to work.
     adopt_reflex: bool = True
     damping: DampingConfig = DampingConfig()
     quality: QualityConfig = QualityConfig()
@@ -333,6 +339,6 @@ class Config(Section, frozen=True, kw_only=True):
     home_assistant: HomeAssistantConfig = HomeAssistantConfig()
     notify: NotifyConfig = NotifyConfig()
     heartbeat: HeartbeatConfig | None = None
-    # None disables the join line, so nodes come only from the settings.
+    # None disables adding nodes with a join line (a one-time command that is run on the new machine).
     join: JoinConfig | None = None
     log_level: Literal["debug", "info", "warning", "error"] = "info"

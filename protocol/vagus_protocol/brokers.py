@@ -40,16 +40,17 @@ STABLE_S: Final = 10.0
 # Seconds between attempts to return to a preferred broker. The wait doubles while the attempts fail.
 RETURN_S: Final = 60.0
 RETURN_CAP_S: Final = 600.0
-# Seconds between a controller's attempts to return from a standby's broker to a preferred broker. Agents follow when
-# they see no controller on their broker.
+# Seconds between a controller's attempts to return from a standby controller's broker to a preferred broker. Once the
+# controller has left, the agents find no controller on the standby's broker and return too.
 RETURN_SOON_S: Final = 3.0
 
 
 class Rotation:
     """Chooses which of `count` brokers to try next. Lower indexes are preferred.
 
-    A round tries every broker once. After a stable session on broker i the order is i+1 … i, otherwise 0 … count-1. In
-    all methods, `now` is in monotonic seconds and `roll` is a fresh random number from 0 to 1.
+    A round tries every broker once, normally in index order. After a stable session ends, the round starts at the
+    following broker and wraps around, so that the broker that was just lost comes last. In all methods, `now` is in
+    monotonic seconds and `roll` is a fresh random number from 0 to 1.
     """
 
     def __init__(self, count: int) -> None:

@@ -11,7 +11,8 @@ from vagus_protocol.messages import Payload
 MAX_PAYLOAD: Final = 64 * 1024
 # The maximum number of links that fit into one report.
 MAX_LINKS: Final = 160
-# The maximum size in bytes of a roster or of a controller's orders, which may list every pair of the fleet.
+# The maximum size in bytes of the two messages that grow with the fleet: `Roster` (all members) and `Orders` (which may
+# list every pair).
 MAX_ORDERS: Final = 1024 * 1024
 
 P = TypeVar("P", bound=Payload)

@@ -43,11 +43,13 @@ class Ping(NamedTuple):
     nonce: int
     # True if this packet is the reply to the ping with the same nonce.
     pong: bool = False
-    # True if the sender uses this endpoint and its previous ping to the endpoint was answered.
+    # True if this ping only keeps a working endpoint alive: the sender already uses the endpoint, and its previous ping
+    # there was answered.
     keepalive: bool = False
     # In a pong, the source address and port of the ping.
     observed: Endpoint | None = None
-    # Endpoints where the sender may be reachable. A ping that includes candidates also requests the receiver's.
+    # Endpoints where the sender may be reachable. Including them in a ping also asks the receiver for its own
+    # candidates.
     candidates: tuple[Endpoint, ...] | None = None
 
 

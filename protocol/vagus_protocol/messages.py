@@ -3,6 +3,9 @@
 Durations are in seconds (suffix `_s`), sizes are in bytes, and shares range from 0 to 1. A missing value is None, never
 0. Messages carry durations instead of timestamps, because a node's wall clock is not trusted. Every payload has a
 version field `v`. Unknown fields are ignored, so consecutive releases are compatible.
+
+A controller's messages are ordered by (epoch, generation), so that receivers can refuse old ones. The epoch rises when
+a controller becomes the leader, and the generation counts changes within an epoch.
 """
 
 from __future__ import annotations
@@ -89,7 +92,8 @@ class Presence(Payload, frozen=True, kw_only=True):
     reason: Text = ""
     # A hash of /etc/machine-id, which two machines share when one's disk was copied from the other's.
     machine: Text = ""
-    # A `Card` signed with the node's key. Only nodes that get their peers from the fleet's roster send it.
+    # The node's addresses and public keys, as a `Card` signed with its key. It is sent only by nodes that learn their
+    # peers from the controller instead of their settings file.
     card: Annotated[str, Meta(max_length=8192)] = ""
     # The peer that runs the broker, or "" if the node's settings name none.
     broker_peer: Text = ""
@@ -141,11 +145,11 @@ class Link(Message, frozen=True, kw_only=True):
     reason: Text = ""
     rtt_s: Seconds | None = None
     jitter_s: Seconds | None = None
-    # The share of idle probes that were lost. For a working link, only probes since it came up count, so a past outage
-    # does not appear as loss.
+    # The share of the regular probes that were lost; the extra probes that confirm a failure do not count. For a
+    # working link, only probes since it came up count, so a past outage does not appear as loss.
     loss_10s: Share | None = None
     loss_60s: Share | None = None
-    # Seconds since the newest reply, which proves that a standby link works.
+    # Seconds since the newest reply to a probe. A recent reply shows that a link works even if it carries no traffic.
     proven_s: Seconds | None = None
     # The link's state as the peer reports it in its probes. None if no probe from the peer has arrived.
     peer_state: LinkState | None = None
@@ -153,7 +157,8 @@ class Link(Message, frozen=True, kw_only=True):
     current: bool = False
     # Describes the local problem that keeps the path from carrying traffic, and its remedy. "" if none is known.
     obstacle: Text = ""
-    # The obstacles as codes (see docs/interfaces.md), the most likely first. Agents of release 0.1 send none.
+    # Codes for the local problems that keep the path from carrying traffic (see docs/interfaces.md), the most likely
+    # first. Agents of release 0.1 send none.
     obstacles: tuple[Text, ...] = ()
     # Probe counters since the agent started: sent to the peer, received from the peer, and received out of order.
     # Comparing the counters of both ends shows which direction loses packets.
@@ -314,7 +319,7 @@ class System(Message, frozen=True, kw_only=True):
     tcp_retransmits: Count | None = None
     tcp_segments: Count | None = None
     temperature_c: Number | None = None
-    # The CPU's temperature limit, set only if the CPU is built to run hotter than a Raspberry Pi's.
+    # The CPU's temperature limit. It is set only for CPUs that are rated for higher temperatures than a Raspberry Pi's.
     temperature_limit_c: Number | None = None
     throttling: Throttling | None = None
     # Sensor readings, keyed by their names in `metrics.SENSORS`. A controller ignores names that it does not know.
@@ -329,8 +334,8 @@ class System(Message, frozen=True, kw_only=True):
 class EtcdMember(Message, frozen=True, kw_only=True):
     """A member of the etcd cluster.
 
-    `path` is set if the reporting node reaches the member's peer address over that one path only. It is "" if failover
-    covers the address, or if the address uses none of the paths.
+    `path` is set if the member's peer address belongs to one particular path, so that etcd's traffic to it cannot fail
+    over. It is "" if vagus can move that traffic, or if the address belongs to none of the paths.
     """
 
     id: Text
@@ -487,18 +492,20 @@ class UnprotectedCode(StrEnum):
     TRANSLATED = "translated"
     # `rule` would drop forwarded traffic of `networks` on `path`.
     FORWARDING_BLOCKED = "forwarding-blocked"
-    # Peers route `networks` to this node, which does not forward packets.
+    # Peers route `networks` to this node, but IP forwarding is turned off on it.
     FORWARDING_OFF = "forwarding-off"
-    # Machines in `networks` may lack a route back: Tailscale translates their traffic, and the backup does not.
+    # Machines in `networks` may lack a route back through this node. Tailscale's NAT hides that, but the backup has no
+    # NAT.
     FORWARDING_RETURN_ROUTE = "forwarding-return-route"
-    # `peer` has not checked its `networks`. Without a peer: this node cannot read its own firewall.
+    # `peer` has not checked whether it would forward `networks` on the backup. If there is no `peer`, this node cannot
+    # read its own firewall to check that.
     FORWARDING_UNCHECKED = "forwarding-unchecked"
     # Tailscale SSH is enabled, either alongside another SSH server or as the only SSH server.
     TAILSCALE_SSH = "tailscale-ssh"
     TAILSCALE_SSH_ONLY = "tailscale-ssh-only"
     # tailscaled serves `ports` itself.
     TAILSCALE_SERVE = "tailscale-serve"
-    # This node has open connections to `ports` of `peer` that end inside the peer's tailscaled.
+    # This node has open connections to `ports` of `peer`, which the peer's tailscaled serves itself.
     TAILSCALE_SESSION = "tailscale-session"
 
 
@@ -552,7 +559,7 @@ class Report(Payload, frozen=True, kw_only=True):
     services: tuple[Service, ...] = ()
     epoch: Count = 0
     generation: Count = 0
-    # The `seq` of the newest event when this report was made. Events with a lower `seq` are older than the report.
+    # The `seq` of the newest event when this report was made. The report supersedes all events up to that number.
     event_seq: Count = 0
     dropped_events: Count = 0
     broker: Text = ""
@@ -617,10 +624,11 @@ Origin = Literal["default", "auto", "operator", "reflex"]
 class Assignment(Message, frozen=True, kw_only=True):
     """The path that the controller assigns for traffic to one peer.
 
-    With `trial`, the agent applies and verifies the path. It reverts to the last confirmed path unless the same path
-    arrives without `trial` within `Desired.confirm_within_s`. `drill` marks a trial as a rehearsal, in which the agent
-    measures the interruption of traffic. `origin` records what caused the assignment, for a controller that takes over.
-    With `permit`, the agent may move from a dead path to a proven one without waiting for the next `Desired` message.
+    With `trial`, the move is provisional: the agent applies and verifies the path, and reverts to the last confirmed
+    path unless the same path arrives without `trial` within `Desired.confirm_within_s`. `drill` marks a trial as a
+    rehearsal, in which the agent measures the interruption of traffic. `origin` records what caused the assignment, for
+    a controller that takes over. With `permit`, the agent may move by itself from a dead path to one that is known to
+    work, without waiting for the next `Desired` message.
     """
 
     path: Name
@@ -643,8 +651,8 @@ class Desired(Payload, frozen=True, kw_only=True):
     """The controller's path assignments for one node. This is the body that gets signed.
 
     `assignments` is keyed by peer; a peer that is not listed uses its primary path. `session` identifies the current
-    run of the controller. `orders` is the generation of the controller's `Orders` at the time of sending, so that a
-    controller that takes over can recognize older orders.
+    run of the controller. `orders` is the generation of the newest `Orders` message at the time of sending. With it, a
+    controller that takes over can tell whether the `Orders` that it found on the broker are out of date.
     """
 
     fleet: Name
@@ -666,14 +674,15 @@ class ObservedState(StrEnum):
 
 
 class Verification(Message, frozen=True, kw_only=True):
-    """The result of the trial with this epoch and generation.
+    """The result of a trial (a provisional move), which `epoch` and `generation` identify.
 
     `verified` means that packets sent over the kernel's own route were answered on `path`. `reverted` means that the
     trial was not confirmed in time, so the peer is back on the last confirmed path. `failed_checks` lists the service
     checks with this peer that passed before the move and fail over the new path.
 
-    `gap_s` is measured in drills, by sending a packet over the kernel's route every 20 ms. It is the longest wait for
-    an answer beyond the usual round trip. 0 means less than 20 ms, and None means not known yet.
+    `gap_s` is how long traffic was interrupted during a drill. The agent sends a packet over the kernel's route every
+    20 ms, and takes the longest wait for an answer beyond the usual round trip. 0 means less than 20 ms, and None means
+    not known yet.
     """
 
     path: Name
@@ -697,7 +706,7 @@ class Observed(Payload, frozen=True, kw_only=True):
     paths: dict[Name, str] = {}
     # Maps each peer that the agent moved on its own to the path that it chose.
     reflex: dict[Name, str] = {}
-    # Maps each peer to the result of its last trial, until another decision replaces the trial.
+    # Maps each peer to the result of the last provisional move (trial), until a newer decision replaces that move.
     verifications: dict[Name, Verification] = {}
     reason: Text = ""
     drift: tuple[Text, ...] = ()
@@ -714,7 +723,8 @@ class ControllerPresence(Payload, frozen=True, kw_only=True):
     epoch: Count = 0
     version: Text = ""
     mode: Text = ""
-    # True if the controller understands `Link.every_s`. Older controllers regard a rarely probed link as unproven.
+    # True if the controller understands `Link.every_s`, so that agents may probe less often. An older controller would
+    # conclude that a rarely probed link is not known to work.
     paced: bool = False
     # True if the controller accepts `Compressed` reports.
     expands: bool = False
@@ -751,9 +761,10 @@ class Member(Message, frozen=True, kw_only=True):
 
 
 class Card(Payload, frozen=True, kw_only=True):
-    """A node's description of itself, signed with its key so that nobody else can reroute its addresses.
+    """A node's addresses and public keys, signed with its own key so that nobody else can reroute those addresses.
 
-    `epoch` is the epoch of the newest roster that the node has accepted, for a controller that has no stored epoch.
+    `epoch` is the epoch of the newest `Roster` that the node has accepted. It tells a controller that has no stored
+    epoch which value it must exceed.
     """
 
     fleet: Name
@@ -771,8 +782,8 @@ class BrokerAddress(Message, frozen=True, kw_only=True):
 class Roster(Payload, frozen=True, kw_only=True):
     """The list of the fleet's members, including the receiving `node`.
 
-    A roster is signed with the key of `node`. Rosters are ordered by (epoch, generation) and have their own generation
-    counter.
+    A roster is signed with the key of `node`. Rosters are ordered by (epoch, generation), where the generation is
+    counted separately from that of `Desired` messages.
     """
 
     fleet: Name
@@ -789,8 +800,8 @@ class Roster(Payload, frozen=True, kw_only=True):
 class Redirect(Payload, frozen=True, kw_only=True):
     """Suggests a broker to a node that cannot reach any. It is sent as a signed datagram to the node's probe port.
 
-    Redirects need no ordering, because TLS authenticates the broker and the node forgets the redirect with the next
-    roster.
+    A redirect has no epoch or generation, because replaying one is harmless: TLS authenticates the broker, and the node
+    forgets the redirect when its next `Roster` arrives.
     """
 
     fleet: Name
@@ -841,8 +852,8 @@ class StepOrder(Struct, frozen=True, array_like=True, gc=False):
 class PlanOrder(Message, frozen=True, kw_only=True):
     """A running plan that moves many pairs.
 
-    `steps` lists the pairs whose move is not known to be complete, including those on trial. It is empty if there were
-    too many to publish. `done` of `count` pairs have moved. `what` describes the plan for people.
+    `steps` lists the pairs that have yet to move or whose move is still being verified. It is empty if there were too
+    many to publish. `done` of `count` pairs have moved. `what` is a human-readable description of the plan.
     """
 
     who: Text
@@ -867,10 +878,10 @@ class DrillOrder(Message, frozen=True, kw_only=True):
 
 
 class Orders(Payload, frozen=True, kw_only=True):
-    """The fleet-wide state that a controller needs when it takes over.
+    """The state that a standby controller needs to take over: pauses, running plan and drill, members and windows.
 
-    The leader signs the orders and publishes them as a retained message. Orders are ordered by (epoch, generation) and
-    have their own generation counter.
+    The leader signs this message and publishes it retained. `Orders` messages are ordered by (epoch, generation), where
+    the generation is counted separately from that of `Desired` messages.
     """
 
     fleet: Name

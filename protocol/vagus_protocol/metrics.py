@@ -16,9 +16,9 @@ from vagus_protocol.messages import Report, System
 class Unit(NamedTuple):
     """The unit of a metric. History stores each value multiplied by `scale`, as an integer.
 
-    The remaining fields are for sensors. `suffix` ends the name of a threshold, and `long` ends the name in Prometheus.
-    `step` is the smallest change that is shown. `highest` is the maximum threshold. `device_class` is the device class
-    in Home Assistant.
+    The remaining fields are for sensors. `suffix` is appended to the threshold's settings key ("c"), and `long` to the
+    Prometheus metric name ("celsius"). `step` is the smallest change that is shown. `highest` is the largest threshold
+    that can be set. `device_class` is the device class in Home Assistant.
     """
 
     symbol: str

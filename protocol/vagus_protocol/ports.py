@@ -1,7 +1,7 @@
 """Queries with which an agent asks a peer about the peer's listening ports and firewall.
 
-Each message is JSON enclosed in a wide (padded) probe, which authenticates it; see `probe.py`. Release 0.2 treats the
-message as padding.
+Each message is JSON, sent in place of the padding of a wide (full-size) probe, whose tag authenticates it; see
+`probe.py`. Release 0.2 treats the message as padding.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ class Query(Struct, frozen=True, kw_only=True, tag="query"):
     id: int
     address: str
     port: Port
-    # All of the receiver's ports that the sender finds blocked on this path. None means that there is no update.
+    # All of the receiver's ports that the sender finds blocked on this path. None leaves the previous list in effect.
     blocked: Annotated[tuple[Port, ...], Meta(max_length=64)] | None = None
 
 
@@ -55,12 +55,12 @@ class Answer(Struct, frozen=True, kw_only=True, tag="answer"):
 
 
 class TrafficQuery(Struct, frozen=True, kw_only=True, tag="traffic-query"):
-    """Names the prefixes that the sender routes to the receiver, so that the receiver checks their forwarding."""
+    """Asks the receiver to check that it forwards `prefixes`, which the sender routes to it."""
 
     prefixes: Annotated[tuple[str, ...], Meta(max_length=MAX_PREFIXES)] = ()
 
 
 class TrafficAnswer(Struct, frozen=True, kw_only=True, tag="traffic-answer"):
-    """Confirms a `TrafficQuery`, and names the sender's TCP ports whose connections end inside tailscaled."""
+    """Acknowledges a `TrafficQuery`, and lists the TCP ports that the answering node's tailscaled serves itself."""
 
     tailscale_ports: Annotated[tuple[Port, ...], Meta(max_length=MAX_PORTS)] = ()

@@ -43,7 +43,8 @@ MAX_PACKET: Final = _HEAD.size + MAX_VIEWS * _VIEW.size + TAG
 # The largest UDP payload that fits into an Ethernet frame, in bytes.
 MAX_WIDE: Final = 1472
 ANSWERS_WIDE: Final = 1
-# A node that supports beats starts its `boot` value with these 24 bits. Before release 0.3, all bits are random.
+# A node shows that it supports beats (probes that get no echo) by starting its `boot` value with these 24 bits. Before
+# release 0.3, all bits of `boot` were random.
 _BEATS_MARKER, _RANDOM_BITS = 0xBEA703, 40
 _STATES: Final = (LinkState.UNKNOWN, LinkState.UP, LinkState.DEGRADED, LinkState.SUSPECT, LinkState.DOWN)
 _CODES: Final = {state: code for code, state in enumerate(_STATES)}
@@ -109,7 +110,10 @@ def pack(packet: Packet, key: bytes, size: int = 0) -> bytes:
 
 
 def enclose(sender: int, receiver: int, message: bytes, key: bytes) -> bytes:
-    """Return a wide probe that carries `message`. The echo to this packet does not match any pending probe."""
+    """Return a wide (full-size) probe that carries `message` instead of padding.
+
+    The peer answers it with an echo, but that echo matches no pending probe and so affects no measurement.
+    """
     body = _HEAD.pack(MAGIC, Kind.WIDE, sender, receiver, 0, 0, 0, 0, 0, 0, 0) + message
     return body + _tag(body, key)
 
@@ -141,8 +145,8 @@ def unpack(data: bytes, key: bytes) -> Packet | Rejected:
     return Packet(_KINDS[kind], sender, receiver, boot, seq, sent_us, hold_us, lag_ms, interval_ms, views)
 
 
-# A node uses the same few keys and views several hundred times per second, so these functions are cached. Each cache is
-# large enough for all values that a node can have.
+# The functions below are cached, because a node calls them several hundred times per second with the same few keys and
+# link states. Each cache is large enough for all the values that occur on one node.
 
 
 @lru_cache(maxsize=4)
@@ -158,7 +162,7 @@ def _tag(body: bytes, key: bytes) -> bytes:
 
 @lru_cache(maxsize=256)
 def _pack_views(views: Views) -> tuple[int, bytes]:
-    """Return the number of views that fit into a packet, and their encoded bytes."""
+    """Encode as many link states as fit into a packet, and return their number and their bytes."""
     views = views[:MAX_VIEWS]
     return len(views), b"".join(_VIEW.pack(path, _CODES[state]) for path, state in views)
 

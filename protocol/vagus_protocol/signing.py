@@ -1,8 +1,8 @@
-"""Derives keys, and signs and verifies `Desired` messages, rosters, cards and a controller's orders.
+"""Derives keys, and signs and verifies the `Desired`, `Roster`, `Card` and `Orders` messages of `messages.py`.
 
 Only controllers hold the fleet key (32 bytes). Each agent gets its own node key and the probe key, both derived from
-the fleet key, so a stolen node cannot sign for another node. The key for orders stays with the controllers. Derivation
-is HMAC-SHA256(fleet key, label), which is a one-block HKDF-Expand (RFC 5869) over an already uniform key.
+the fleet key, so a stolen node cannot sign for another node. The key for `Orders` stays with the controllers.
+Derivation is HMAC-SHA256(fleet key, label), which is a one-block HKDF-Expand (RFC 5869) over an already uniform key.
 
 A signature covers the body's bytes exactly as they were sent, so no canonical encoding is needed.
 """
@@ -81,12 +81,12 @@ def open_sealed(payload: bytes, key: bytes, fleet: str, node: str) -> Desired | 
 
 
 def seal_orders(orders: Orders, key: bytes) -> bytes:
-    """Return `orders` as a signed payload. `key` comes from `orders_key`."""
+    """Sign the state that the leader publishes for standby controllers. `key` comes from `orders_key`."""
     return _seal(orders, key, _ORDERS)
 
 
 def open_orders(payload: bytes, key: bytes, fleet: str) -> Orders | Rejected:
-    """Return the orders in `payload` if a controller of this fleet signed them, otherwise `Rejected`."""
+    """Return the `Orders` message in `payload` if a controller of this fleet signed it, otherwise `Rejected`."""
     orders = _open(payload, Orders, key, _ORDERS, MAX_ORDERS, "the fleet's key")
     if isinstance(orders, Orders) and orders.fleet != fleet:
         return Rejected(f"Orders: signed for {orders.fleet}, this is {fleet}")
@@ -94,12 +94,12 @@ def open_orders(payload: bytes, key: bytes, fleet: str) -> Orders | Rejected:
 
 
 def seal_card(card: Card, key: bytes) -> str:
-    """Return `card` signed with the node's own `key`, as text for `Presence.card`."""
+    """Sign a node's card (its addresses and public keys) with its own `key`, as text for `Presence.card`."""
     return _seal(card, key, _CARD).decode()
 
 
 def open_card(text: str, key: bytes, fleet: str, node: str) -> Card | Rejected:
-    """Return the card in `text` if `node` signed it, otherwise `Rejected`."""
+    """Return the `Card` message in `text` if `node` signed it, otherwise `Rejected`."""
     card = _open(text.encode(), Card, key, _CARD, MAX_PAYLOAD, "that node's key")
     if isinstance(card, Card) and (card.fleet, card.member.name) != (fleet, node):
         return Rejected(f"Card: signed for {card.fleet}/{card.member.name}, expected {fleet}/{node}")
@@ -107,12 +107,12 @@ def open_card(text: str, key: bytes, fleet: str, node: str) -> Card | Rejected:
 
 
 def seal_roster(roster: Roster, key: bytes) -> bytes:
-    """Return `roster` as a signed payload. `key` is the key of the receiving node."""
+    """Sign a roster (the list of fleet members) with `key`, the key of the receiving node."""
     return _seal(roster, key, _ROSTER)
 
 
 def open_roster(payload: bytes, key: bytes, fleet: str, node: str) -> Roster | Rejected:
-    """Return the roster in `payload` if it was signed for this node with `key`, otherwise `Rejected`."""
+    """Return the `Roster` message in `payload` if it was signed for this node with `key`, otherwise `Rejected`."""
     roster = _open(payload, Roster, key, _ROSTER, MAX_ORDERS, "this node's key")
     if isinstance(roster, Roster) and (roster.fleet, roster.node) != (fleet, node):
         return Rejected(f"Roster: signed for {roster.fleet}/{roster.node}, this is {fleet}/{node}")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from ipaddress import ip_network
 from typing import Final
 
-# As written in settings files and messages.
+# Tailscale's IPv4 and IPv6 ranges as text, for settings files and messages.
 TAILSCALE_NETWORKS: Final = ("100.64.0.0/10", "fd7a:115c:a1e0::/48")
 # The same networks, parsed for membership tests.
 TAILSCALE_RANGES: Final = tuple(map(ip_network, TAILSCALE_NETWORKS))

@@ -46,7 +46,7 @@ def node(fleet: str, name: str, leaf: NodeLeaf) -> str:
 
 
 def roster(fleet: str, name: str) -> str:
-    """Return the topic of a node's roster, which only that node reads."""
+    """Return the topic on which one node receives its roster (the list of fleet members)."""
     return f"{ROOT}/{fleet}/nodes/{name}/roster"
 
 

@@ -19,7 +19,8 @@ from msgspec import Meta, Struct
 from vagus_protocol.codec import Rejected
 
 PATH: Final = "upgrade"
-# Seconds without an order after which a node rolls back a release that is on trial.
+# A newly installed release is on trial until the controller orders the node to keep it. The node rolls it back after
+# this many seconds without an order.
 TRIAL_S: Final = 300.0
 MAX_TEXT: Final = 1000
 

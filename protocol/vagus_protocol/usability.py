@@ -11,8 +11,9 @@ from vagus_protocol.messages import LinkState
 # The link states in which a node receives replies to its probes.
 ALIVE: Final = (LinkState.UP, LinkState.DEGRADED)
 
-# Loss limits for detecting an MTU black hole. On a lossy link, a few large probes in a row may be lost by chance, but
-# not all of them for a minute.
+# Lost large probes indicate an MTU black hole only if overall packet loss is at most `_SOME_LOSS`, because on a lossy
+# link a few in a row may be lost by chance. Once all of them have been lost for `_LONG_S`, chance is unlikely, and the
+# limit rises to `_HEAVY_LOSS`.
 _SOME_LOSS, _HEAVY_LOSS = 0.1, 0.5
 _LONG_S: Final = 60.0
 
@@ -24,7 +25,7 @@ class Usability(IntEnum):
     """
 
     DEAD = 0
-    # There is no recent reply. Traffic neither leaves the path nor moves to it.
+    # There is no recent reply, but the link is not known to be dead. Traffic neither leaves the path nor moves to it.
     UNPROVEN = 1
     # Only probes pass, because the kernel routes traffic elsewhere whichever path is chosen.
     DIVERTED = 2

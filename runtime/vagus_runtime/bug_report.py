@@ -28,7 +28,7 @@ _MAX_OUTPUT: Final = 1 << 20
 _JOURNAL_LINES: Final = 2000
 # The minimum length of a secret that is redacted. Shorter values would match ordinary words.
 _MIN_SECRET_LENGTH: Final = 4
-# Error messages quote this many characters of a value.
+# Error messages cut a quoted value to this many characters, so that prefix of a secret is redacted too.
 _QUOTED_LENGTH: Final = 60
 _PRIVATE_KEY: Final = re.compile(r"(?s)-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(?:-----END [A-Z ]*PRIVATE KEY-----|\Z)")
 _PATTERNS: Final = (
@@ -61,8 +61,8 @@ def write(
     list_units = ["systemctl", "list-units", "--all", "--no-pager", "vagus*"]
     all_commands = [*machine, *commands, list_units, *([*journal, unit] for unit in units)]
     try:
-        # Create a temporary file first, so that an unwritable directory fails at once. The report gets its name only
-        # when it is complete.
+        # Create a throwaway file first, so that an unwritable directory fails before the slow commands run. `target`
+        # itself appears only when the report is complete.
         with tempfile.TemporaryFile(dir=target.parent):
             sections = [f"### {settings}\n{printable}\n"]
         for number, command in enumerate(all_commands, 1):
@@ -112,8 +112,8 @@ def _printable_settings(file: Path, schema: type, secrets: set[str]) -> str:
     for path in re.findall(r"""_file\s*=\s*["'](/[^"'\n]+)""", content):
         secrets.update(_secrets_in(Path(path)))
     for _, value in hidden:
-        # Do not redact a value that is printed anyway. A misspelt key may repeat a name without which the logs are
-        # useless.
+        # Do not redact a value that the printed settings show anyway. The value of a misspelt key is hidden, but it may
+        # be a name, such as the node's, without which the logs would be useless.
         if f'"{value}"' not in printable:
             forms = (value, str(Path(value)), json.dumps(value, ensure_ascii=False)[1:-1], *value.splitlines())
             secrets.update(*((form.strip(), form[:_QUOTED_LENGTH].strip()) for form in forms))
@@ -130,9 +130,10 @@ def _possible_secrets(content: str, schema: type) -> Iterator[tuple[str, str]]:
 
 
 def _without_quoted_settings(journal: str) -> str:
-    """Remove the values from logged errors about settings.
+    """Remove the values that settings errors in the journal quote.
 
-    Releases before 0.4 logged them. The file may have been corrected since, so they cannot be recognized by value.
+    Releases before 0.4 logged such values, which may be secrets. They are found by the form of the message, because the
+    settings file may no longer contain them.
     """
 
     def redact_file(match: re.Match[str]) -> str:

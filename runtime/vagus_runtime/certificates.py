@@ -20,8 +20,8 @@ from typing import Any, Final, Literal, NamedTuple, Protocol
 from vagus_runtime import names, threads, tls
 from vagus_runtime.text import UnusableFile
 
-# A certificate expires "soon" within this many seconds. This is a day more than the controller's warning period, so
-# that no warning is late.
+# A certificate expires "soon" within this many seconds. The controller warns 14 days before expiry; the extra day
+# ensures that it hears of the certificate in time.
 EXPIRES_SOON_S: Final = 15 * 86_400.0
 CHECK_INTERVAL_S: Final = 3600.0
 # The minimum number of seconds between two checks, however often sessions start and end.
@@ -127,7 +127,8 @@ class CertificateMonitor:
         served = [
             expiry for host, port in self._servers for expiry in server_expiries(host, port, self._files, _TIMEOUT_S)
         ]
-        # Several addresses may belong to one server, so keep the previous results only while no address answers.
+        # Keep the previous results only if no address answered. Several addresses may lead to the same server, so an
+        # old result for one of them could show a certificate that has since been renewed.
         self._server_expiries = served or self._server_expiries
         return list(dict.fromkeys((*self._server_expiries, *client_expiries(self._files))))
 
@@ -137,7 +138,7 @@ def _fetch_chain(host: str, port: int, files: TlsFiles, timeout_s: float) -> lis
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     if files.cert_file:
-        # The client certificate is loaded only to keep a refused handshake out of the server's log.
+        # The check works without the client certificate, but the server would then log a refused handshake.
         with (
             suppress(OSError, UnusableFile),
             tls.pem(files.cert_file) as certificate,

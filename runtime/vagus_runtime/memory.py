@@ -12,9 +12,9 @@ from typing import Final
 _M_MMAP_THRESHOLD: Final = -3
 _M_ARENA_MAX: Final = -8
 _MMAP_THRESHOLD_BYTES: Final = 64 * 1024
-# Garbage collector thresholds, as in `gc.set_threshold`. With these values, all unfrozen objects are scanned after
-# about 1,000 new objects, which takes a millisecond. Python's defaults (700, 10, 10) suit programs with many old
-# objects, and let garbage pile up so that the process grows.
+# Garbage collector thresholds, as in `gc.set_threshold`. With these values, a full collection (of all objects that
+# `gc.freeze` has not exempted) runs after about 1,000 new objects, and takes a millisecond. Python's defaults (700, 10,
+# 10) suit programs with many old objects, and let garbage pile up so that the process grows.
 _THRESHOLDS: Final = (250, 3, 1)
 
 

@@ -1,7 +1,8 @@
 """Opens an MQTT connection: TCP, TLS and login, with error messages that name the setting to check.
 
-Each program subclasses `MqttConnection` and runs its own session loop. The agent's loop has its own thread, so that a
-blocking broker cannot delay probes. The controller's loop is the event loop, which saves a hop before a failover.
+Each program subclasses `MqttConnection` and runs its own session loop. The agent runs it in a separate thread, so that
+a blocking broker cannot delay probes. The controller runs it in the event loop, so that no handoff between threads
+delays a failover.
 """
 
 from __future__ import annotations

@@ -19,22 +19,24 @@ class RateLimiter:
         self._logged: dict[str, dict[str, float]] = {}
 
     def admit(self, subject: str, text: str, now: float) -> str | None:
-        """Return None if the warning should be suppressed, and otherwise the text to add to it.
+        """Return None if the warning should be suppressed, and otherwise a suffix to append to it.
 
-        That text is `notice` for the warning that reaches the subject's limit, and "" for all others.
+        The suffix is the limiter's `notice` for the last warning before further ones about `subject` are suppressed,
+        and "" for all others.
         """
         recent = {message: at for message, at in self._logged.get(subject, {}).items() if now - at < _WINDOW_S}
         if text in recent or len(recent) >= _MAX_PER_SUBJECT:
             return None
         recent[text] = now
-        # Forget idle subjects, because a sender may choose the subject too.
+        # Forget subjects without recent warnings. The subject may come from untrusted input too, so the dict could
+        # otherwise grow without limit.
         self._logged = {name: times for name, times in self._logged.items() if now - max(times.values()) < _WINDOW_S}
         self._logged[subject] = recent
         return self._notice if len(recent) == _MAX_PER_SUBJECT else ""
 
 
 class LogRateLimiter:
-    """Limits lines that describe a state: a line is due at once if its text has changed, otherwise every `every_s`."""
+    """Limits repeated log lines: a line is logged at once if its text has changed, and otherwise every `every_s`."""
 
     def __init__(self, every_s: float = 60.0) -> None:
         self._every_s = every_s

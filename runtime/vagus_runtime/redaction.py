@@ -25,7 +25,8 @@ HARMLESS_TEXT: Final = frozenset(
         *("at", "quiet", "schedule", "reason", "title", "claim", "scopes", "operators", "viewers"),
     }
 )
-# URL schemes that have a host name after the slashes. The schemes of notification services put a token there.
+# URL schemes that have a host name after the slashes, which is safe to print. Other schemes, such as those of
+# notification services, may have a secret token there.
 _HOST_SCHEMES: Final = frozenset({"http", "https", "mqtt", "mqtts", "tcp", "udp", "ssl", "ws", "wss", "ftp"})
 # Matches a short word, a number with a unit, or a mistyped IP address.
 _NEAR_MISS: Final = re.compile(
@@ -35,7 +36,7 @@ _FILE_NAME: Final = re.compile(r"[\w./~-]{1,60}\.(pem|crt|key|toml|yaml|txt)")
 _PLAIN_PATH: Final = re.compile(r"(/[a-z._-]{1,30}){2,}")
 _MAX_KEY_LENGTH: Final = 32
 _MAX_DIGITS_IN_KEY: Final = 4
-# Python refuses to convert much longer numbers to text.
+# Integers with more bits than this are not printed, because Python refuses to convert very long integers to text.
 _MAX_NUMBER_BITS: Final = 4096
 
 

@@ -25,7 +25,7 @@ class ReloadPlan(NamedTuple, Generic[S]):
 def changed_keys(old: S, new: S, *, nested: bool = False) -> list[str]:
     """Return the keys whose values differ, in the order of the schema.
 
-    With `nested`, a table that both sides have is replaced by the dotted names of its changed keys.
+    With `nested`, a change inside a table is reported by its dotted name ("http.port") instead of the table's name.
     """
     changed = []
     for field in fields(old):

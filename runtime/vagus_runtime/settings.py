@@ -209,7 +209,8 @@ def format_value(value: object) -> str:
 
 def _format_if_harmless(kind: Any, name: str, value: object) -> str:
     """Show the value of the key `name`, or a placeholder if it may be a secret."""
-    # `format_value` prints neither the content of tables and lists nor the secret parts of a URL.
+    # These values are safe to pass on, because `format_value` omits the content of tables and lists, and the secret
+    # parts of a URL.
     if isinstance(value, Mapping | list) or redaction.is_harmless(kind, name, value):
         return format_value(value)
     if isinstance(value, str):

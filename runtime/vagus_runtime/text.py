@@ -23,7 +23,8 @@ from vagus_runtime.service_user import permission_hint
 MAX_BYTES: Final = 1 << 20
 # The size limit for certificate files. A complete system CA bundle is about 250 KB.
 MAX_BUNDLE_BYTES: Final = 8 << 20
-# Seconds to wait for a pipe's writer to appear and to finish. A program that writes a secret may first prompt the user.
+# Seconds to wait for a program to open a pipe for writing, and then for it to finish. The second limit is long, because
+# a program that supplies a secret may first prompt the user.
 _WRITER_TIMEOUT_S: Final = 1.0
 _PIPE_TIMEOUT_S: Final = 20.0
 

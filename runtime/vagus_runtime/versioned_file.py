@@ -1,6 +1,7 @@
 """Reads the versioned files (mode 0600) that the controller keeps outside its database: accounts, sessions, settings.
 
-After a rollback, files written by the newer release are left untouched, and this release keeps its own next to them.
+After a rollback, files written by the newer release are left untouched, and this release uses separate files in the
+same directory.
 """
 
 from __future__ import annotations

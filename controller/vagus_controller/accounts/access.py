@@ -48,7 +48,8 @@ _ROLLBACK_HINT: Final = (
 class Identity(Struct, frozen=True, kw_only=True):
     """The authenticated caller of a request.
 
-    `actor` is the name recorded in the ledger. `session_key` is the session's key, or "" for a bearer token.
+    `actor` is the name that the ledger (the audit log) records for the caller's actions. `session_key` identifies the
+    browser session, and is "" for a bearer token.
     """
 
     name: str
@@ -60,14 +61,17 @@ class Identity(Struct, frozen=True, kw_only=True):
 
 
 class SignInSecrets(Struct, frozen=True, kw_only=True):
-    """The session secret and the device secret that a browser stores as cookies after signing in."""
+    """The two secrets that a browser stores as cookies after signing in.
+
+    One identifies the session. The other marks the browser as a known device, which has its own sign-in rate limit.
+    """
 
     session: str
     device: str = ""
 
 
 class WrongCredentials(Exception):
-    """The username or the password is wrong. The optional message explains why a former user may be missing."""
+    """The username or the password is wrong. The message, if any, explains why an existing user may not be found."""
 
 
 class TooManyAttempts(Exception):
@@ -77,7 +81,7 @@ class TooManyAttempts(Exception):
 
 
 class AccountAudit(Protocol):
-    """A callback that writes a ledger entry."""
+    """A callback that records an account event in the ledger (the audit log)."""
 
     def __call__(self, who: str, action: str, subject: str, reason: str, *, outcome: str = "done") -> object: ...
 
@@ -116,7 +120,7 @@ class AccessManager:
 
     @property
     def notes(self) -> list[str]:
-        """Return a warning if a rollback has hidden the users that a newer release stored."""
+        """Return a warning if a newer release wrote the accounts file, so that this release cannot use its users."""
         if self._file.newer_path is None:
             return []
         return [
@@ -245,7 +249,8 @@ class AccessManager:
     def on_clock_jump(self, offset_s: float, since: float = math.inf) -> None:
         """Adjust timestamps after the clock jumped by `offset_s` seconds.
 
-        Sessions keep their age. So do tokens that were created at or after `since`, while the clock was wrong.
+        All sessions are shifted, so that they keep their age. Users and tokens are shifted only if they were created at
+        or after `since`, the time from which the clock was wrong.
         """
         self._sessions.shift_times(offset_s)
         self._save_requested.set()
@@ -358,7 +363,7 @@ class AccessManager:
         return secret
 
     def discard_session(self, secret: str) -> None:
-        """End a session without a ledger entry, because its browser is replacing it with a new one."""
+        """End a session that its browser is replacing with a new one. This is not recorded as a sign-out."""
         self._sessions.end(digest(secret))
 
     def sign_out(self, secret: str) -> None:
@@ -398,7 +403,7 @@ class AccessManager:
             cached = self._accounts
             self._set_accounts(new)
             self._accounts_error = ""
-        # First record any changes by another process that had not been noticed yet.
+        # Another process may have changed the file since we last read it. Record its changes before ours.
         self._audit_changes(_CONSOLE_ACTOR, cached, old)
         self._audit_changes(actor, old, new)
 

@@ -19,7 +19,8 @@ Origin = Literal["password", "oidc", "file"]
 """How somebody came in: by a user's password, by OpenID Connect, by `http.token_file`."""
 
 FIRST_USER: Final = "operator"
-# Owner of tokens that were created with `http.token_file`. It cannot clash with a username, which starts with a letter.
+# The owner of API tokens that a client created while authenticated with the token in `http.token_file`. No user can
+# have this name, because usernames start with a letter.
 FILE_OWNER: Final = "-"
 MIN_PASSWORD_LENGTH: Final = 10
 MAX_PASSWORD_LENGTH: Final = 200
@@ -48,8 +49,8 @@ class Token(Struct, frozen=True, kw_only=True):
     role: Role
     owner: str
     origin: Origin
-    # Hash of the `[http.oidc]` settings under which an OpenID user created the token. The token is valid only while
-    # they stay the same.
+    # For a token that an OpenID user created: the hash of the `[http.oidc]` settings at that time. Changing those
+    # settings invalidates the token.
     policy: str = ""
     digest: str
     made_at: float
@@ -188,7 +189,7 @@ def shift_times(accounts: Accounts, offset_s: float, since: float) -> Accounts:
 
 
 def describe_changes(old: Accounts, new: Accounts) -> list[tuple[str, str]]:
-    """Describe how the users differ between two books, as (username, description) pairs."""
+    """Describe how the users differ between `old` and `new`, as (username, description) pairs."""
     descriptions = []
     before = {user.name: user for user in old.users}
     for user in new.users:

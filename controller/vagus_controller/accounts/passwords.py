@@ -1,6 +1,7 @@
 """Hashes and verifies passwords with argon2, outside the event loop.
 
-One thread serves browsers that have signed in before. All other clients queue for a second thread.
+Browsers that have signed in before get a thread of their own, so that a flood of guesses cannot delay them. All other
+clients queue for a second thread.
 """
 
 from __future__ import annotations
@@ -14,8 +15,8 @@ import argon2
 
 from vagus_runtime.text import normalize_typography, trimmed
 
-# OWASP's argon2 parameters for a server with other work: 19 MiB and one core. A hash takes about 30 ms on a PC and 150
-# ms on a Pi 4.
+# The argon2 parameters that OWASP recommends: 19 MiB of memory and one core, which leaves room for the controller's
+# other work. One hash takes about 30 ms on a PC and 150 ms on a Pi 4.
 _HASHER: Final = argon2.PasswordHasher(time_cost=2, memory_cost=19_456, parallelism=1)
 # Dummy hash for unknown users, so that checking their password takes as long as for a real user.
 _DUMMY_HASH: Final = (
@@ -34,7 +35,8 @@ def hash_password(password: str) -> str:
 
 
 def verify_password(password: str, password_hash: str) -> bool:
-    # Also try the password exactly as typed, because release 0.1 hashed it without cleaning it up.
+    # Also try the password exactly as typed, because release 0.1 hashed passwords without trimming them or replacing
+    # typographic quotes.
     return any(
         _matches_hash(candidate, password_hash)
         for candidate in dict.fromkeys((normalize_typography(trimmed(password)), password))

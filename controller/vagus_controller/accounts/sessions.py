@@ -28,7 +28,8 @@ class BrowserSession(Struct, kw_only=True):
 
     user: str
     origin: Origin
-    # The user's password `serial`, or the hash of the `[http.oidc]` settings. The session ends when that value changes.
+    # The user's password `serial` at sign-in or, for an OpenID user, the hash of the `[http.oidc]` settings at sign-in.
+    # The session ends when the current value differs.
     under: str
     role: Role
     made_at: float
@@ -131,7 +132,10 @@ class SessionStore:
 
 
 def _evict_oldest(table: dict[str, T], max_total: int, max_per_user: int, key: str) -> None:
-    """Evict the least recently used entries over the limits: first those of the user who owns `key`, then anyone's."""
+    """Evict the least recently used entries until the limits hold.
+
+    The per-user limit is applied first, to the user who owns `key`, and then the total limit.
+    """
     user_keys = [candidate for candidate in table if table[candidate].user == table[key].user]
     for keys, limit in ((user_keys, max_per_user), ([*table], max_total)):
         for _ in range(len(keys) - limit):

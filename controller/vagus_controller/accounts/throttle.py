@@ -75,7 +75,7 @@ class SignInThrottle:
 
 
 class FailedSignIns:
-    """Summarises failed sign-ins for the ledger.
+    """Summarises failed sign-ins, so that password guessing cannot flood the ledger (the audit log).
 
     The first failure is recorded at once. After that, there is at most one entry a minute, with a count.
     """

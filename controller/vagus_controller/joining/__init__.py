@@ -1,1 +1,1 @@
-"""Enrols nodes that are added with a join line, and provisions their secrets."""
+"""Adds nodes with a join line (a one-time command that is run on the new machine), and provisions their secrets."""

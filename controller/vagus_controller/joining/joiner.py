@@ -1,4 +1,7 @@
-"""Adds and removes nodes while the controller runs, serving both the API and the machines that join."""
+"""Adds and removes nodes while the controller runs, serving both the API and the machines that join.
+
+A machine joins by running a join line: a one-time shell command that contains a secret.
+"""
 
 from __future__ import annotations
 
@@ -25,8 +28,8 @@ from vagus_install import bundle, names
 from vagus_protocol.signing import broker_password
 
 _PIN: Final = re.compile(r"sha256//[A-Za-z0-9+/]{43}=")
-# Delays after which the registry is written again. systemd misses a change to the file that happens while it is still
-# creating the broker users for the previous change.
+# Seconds after a change at which the registry file is written again. systemd watches that file to create the nodes'
+# broker users, but misses a write that happens while it is still handling the previous one.
 _REWRITE_DELAYS_S: Final = (5.0, 30.0)
 _SCRIPT: Final = """\
 # Makes this machine a node of a vagus fleet. Nothing runs before all of this has arrived.
@@ -57,8 +60,9 @@ class Claim(Struct, frozen=True, kw_only=True):
 class JoinProgress(NamedTuple):
     """The progress of a joining node.
 
-    `heard` is true once it reports and is a member. `others` counts the other members, and `peers` those that are its
-    peers. `paths` counts its paths to these peers, and `proven` those that are proven.
+    `heard` is true once the node reports and is a member of the fleet. `others` counts the other members, and `peers`
+    those with which the node already shares a path. `paths` counts the node's paths to these peers, and `proven` the
+    paths that are known to carry traffic.
     """
 
     heard: bool = False
@@ -79,7 +83,8 @@ class FleetHooks(NamedTuple):
 class Joiner:
     """Creates and redeems join lines, and keeps the registry of joined nodes.
 
-    `audit(who, action, node, reason)` writes a ledger entry. Without [join] in the settings, every request is refused.
+    `audit(who, action, node, reason)` writes to the ledger (the audit log). Without [join] in the settings, every
+    request is refused.
     """
 
     def __init__(
@@ -252,8 +257,8 @@ class Joiner:
             endpoint=endpoints.guess(join, client, claim.addresses, is_local=is_local, port=port),
             current_addresses=claim.addresses,
             ipv6=claim.ipv6,
-            # Mark the node as `is_local` only if this controller runs the first broker, which is the one that nodes
-            # reach over the backup network.
+            # Nodes expect the first broker at the first address of the backup network. A node on the controller's
+            # machine gets that address only if this controller runs the first broker.
             is_local=is_local and join.brokers[:1] in ((), (join.address,)),
             keep_addresses=claim.tailscale_addresses if join.keep_addresses else None,
         )

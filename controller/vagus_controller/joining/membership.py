@@ -55,7 +55,7 @@ class FleetMembership:
         self._restart()
 
     def absent_nodes(self) -> dict[str, tuple[str, ...]]:
-        """Return the nodes that are not reporting, with their service addresses."""
+        """Return the service addresses of each node that is not reporting."""
         all_nodes = {node.name: node.addresses for node in self._joiner.joining().nodes}
         all_nodes |= {member.name: member.addresses for member in self._engine.rosters.members}
         nodes, now = self._engine.fleet.nodes, monotonic()
@@ -64,7 +64,10 @@ class FleetMembership:
 
 
 def fleet_hooks(engine: Callable[[], Engine], snapshot: Callable[[], EngineSnapshot]) -> FleetHooks:
-    """Return the joiner's queries about the fleet. `engine` is a function because the joiner is created first."""
+    """Return the callbacks through which the `Joiner` queries the fleet.
+
+    `engine` is a function that returns the engine, because the engine is created after the `Joiner`.
+    """
     return FleetHooks(
         lambda: known_names(engine()),
         lambda: _used_addresses(engine()),
@@ -93,6 +96,6 @@ def _join_progress(engine: Engine, take_snapshot: Callable[[], EngineSnapshot], 
     snapshot = take_snapshot()
     pairs = [snapshot.pair(pair) for pair in engine.fleet.pairs_of(node)]
     paths = [path for pair in pairs for path in pair.paths]
-    # A pair has no paths yet while only the other node lists it.
+    # Count only pairs that have paths. A pair has none until both nodes list each other as peers.
     peers = sum(bool(pair.paths) for pair in pairs)
     return JoinProgress(True, len(members) - 1, peers, len(paths), sum(path.proven for path in paths))

@@ -112,7 +112,8 @@ def _new_addresses(config: Config, broker: Path) -> Sequence[str]:
     join, certificate = config.join, _read_text(broker / "certificate.pem")
     if join is None or not _needs_certificate(certificate, join.address, broker):
         return ()
-    # Include the first address of each backup network, which the controller's machine gets when it becomes a node.
+    # Include the first address of each backup network. The controller's machine gets that address when it becomes a
+    # node, and other nodes then reach the broker there.
     return (
         *authority.certificate_hosts(certificate),
         join.address,

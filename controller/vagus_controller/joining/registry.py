@@ -26,7 +26,8 @@ from vagus_controller.models.records import Refused
 
 VERSION: Final = 1
 LINE_LIFETIME_S: Final = 3600.0
-# Maximum number of invalid join lines that are remembered, so that an error can explain why a line stopped working.
+# Maximum number of expired or replaced join lines that are remembered, so that an error can explain why a line stopped
+# working.
 _MAX_ENDED_LINES: Final = 100
 _MAX_RETIRED: Final = 1000
 
@@ -39,8 +40,9 @@ class JoinLine(Struct, frozen=True, kw_only=True):
     """A join line: the one-time command that adds a machine to the fleet.
 
     `secret` is the SHA-256 of the line's secret. `claimant` is the SHA-256 of the key of the machine that used the
-    line, or "" while it is unused. `ends_at` is a Unix timestamp. `asked` names the settings that were given with the
-    line, for a node that already has settings.
+    line, or "" while it is unused. `ends_at` is when the line expires, as a Unix timestamp. `asked` names the options
+    ("site", "endpoint") that the operator gave when inviting an existing node again; they replace the values in that
+    node's agent.toml.
     """
 
     secret: str
@@ -52,8 +54,9 @@ class JoinLine(Struct, frozen=True, kw_only=True):
 class RegistryEntry(Struct, frozen=True, kw_only=True):
     """A node that was invited with a join line, or has joined with one.
 
-    `endpoint` is the host:port of its WireGuard, or "" if unknown. `addresses` are its service addresses and `inner`
-    its addresses in the backup network; both are assigned when it joins.
+    `endpoint` is the host:port at which other nodes reach its WireGuard, or "" if unknown. `addresses` are its service
+    addresses (the ones that applications use, whichever path carries the traffic), and `inner` its addresses in the
+    backup network. Both are assigned when the node joins.
     """
 
     name: str
@@ -73,8 +76,9 @@ class RegistryEntry(Struct, frozen=True, kw_only=True):
 class Registry(Struct, frozen=True, kw_only=True):
     """All nodes that were added with join lines.
 
-    `over` maps the hashed secrets of invalid lines to the reason. `removed` lists removed nodes, whose remaining
-    messages are ignored. `retired` lists the addresses of removed nodes, which their machines may still advertise.
+    `over` maps the hashed secret of each line that no longer works to the reason why. `removed` names the removed
+    nodes, so that messages that they still send are ignored. `retired` lists the addresses of removed nodes, which
+    their machines may still advertise.
     """
 
     v: int = VERSION
@@ -205,7 +209,8 @@ def claim(
             inner=entry.inner or _allocate_addresses(networks[1], used, 1 if is_local else 2),
         )
     elif not entry.addresses:
-        # Host number 1 is reserved for the controller's machine. A removed machine may get its old addresses back.
+        # The first address of each network is reserved for the controller's machine. The addresses of removed nodes are
+        # avoided, unless this machine is the one that still has them.
         retired = () if is_local else [item for item in registry.retired if item not in current_addresses]
         addresses = _allocate_addresses((*networks[0], *networks[1]), used, 1 if is_local else 2, retired)
         entry = replace(entry, addresses=addresses[: len(networks[0])], inner=addresses[len(networks[0]) :])
@@ -235,10 +240,10 @@ def _pick_own_addresses(texts: Sequence[str], networks: Sequence[str], in_use: C
 def _allocate_addresses(
     networks: Sequence[str], in_use: Collection[str], first: int, retired: Collection[str] = ()
 ) -> tuple[str, ...]:
-    """Return a free address in each network, all with the same host number.
+    """Return a free address in each network, all with the same host number (such as 10.99.0.7 and 10.88.0.7).
 
-    Host number 1 belongs to the controller's machine, because all nodes expect the broker there. `retired` addresses
-    are used only when no others are left.
+    Host number 1 belongs to the controller's machine, because all nodes expect the broker there. `retired` addresses,
+    those of removed nodes, are used only when no others are left.
     """
     parsed = [ip_network(network) for network in networks]
     for number in range(first, min(network.num_addresses for network in parsed) - 1):

@@ -70,9 +70,10 @@ def agent_toml(
 
 
 def tunnel_port(*, flannel_wireguard: bool, used_ports: Collection[int] = ()) -> int:
-    """Return the WireGuard listen port for a node with an endpoint.
+    """Return the WireGuard listen port for a node that is reachable at a public endpoint.
 
-    flannel's wireguard-native backend occupies ports 51820 and 51821.
+    This is the default port, unless another program uses it or flannel's wireguard-native backend occupies ports 51820
+    and 51821.
     """
     return _free_port(51822, used_ports) if flannel_wireguard or TUNNEL_PORT in used_ports else TUNNEL_PORT
 

@@ -148,7 +148,8 @@ def _copy_databases(config: Config, work_dir: Path, echo: Printer) -> dict[str, 
                 target.execute("pragma journal_mode = off")
                 address = f"file:{quote(str(database))}?mode=ro"
                 with as_owner_of(database.parent), closing(sqlite3.connect(address, uri=True, timeout=30)) as source:
-                    # A read fails if the database is locked, whereas `source.backup` would wait forever.
+                    # Start with a read, which fails if the database is locked. `source.backup` would wait for the lock
+                    # forever.
                     source.execute("begin")
                     source.execute("select count(*) from sqlite_master").fetchall()
                     source.backup(target)

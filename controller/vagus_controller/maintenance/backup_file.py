@@ -56,7 +56,8 @@ class Manifest(_ManifestHeader, frozen=True, kw_only=True):
     """The table of contents of a backup.
 
     `settings` is the path of controller.toml. `standby` means that the backup was made for a standby controller and has
-    no history. `written` and `ansible` are copied from the installer's record of the machine.
+    no history. `written` (the digests of the files that the installer wrote) and `ansible` (the services that Ansible
+    manages) are copied from the machine's install record.
     """
 
     made_at: str

@@ -236,7 +236,8 @@ def _distribute_keys(
     def to_node(name: str) -> None:
         shell, file = nodes[name].shell, shlex.quote(nodes[name].roster_file)
         shell.run("tar -x -m -C / && sync -f /etc/vagus", (settings.parent / f"nodes/{name}.tar").read_bytes())
-        # Re-sign the saved roster with the new key, so that the agent keeps its peers and routes across the restart.
+        # Re-sign the agent's saved roster (its list of fleet members) with the new key, so that the agent keeps its
+        # peers and routes across the restart.
         roster = open_roster(shell.run(f"cat {file} 2>/dev/null || true"), node_key(old_key, name), config.fleet, name)
         if isinstance(roster, Roster):
             shell.run(f"runuser -u vagus-agent -- tee {file} >/dev/null", seal_roster(roster, node_key(new_key, name)))

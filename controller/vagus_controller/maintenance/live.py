@@ -27,7 +27,7 @@ def fetch_fleet(config: Config) -> FleetView:
 
 
 def request_rejoin_line(config: Config, node: str, endpoint: str) -> str:
-    """Request a join line with which a new machine replaces `node`. Raises `Refused` on failure."""
+    """Request the join command with which a new machine takes the place of `node`. Raises `Refused` on failure."""
     try:
         return decode(
             _client(config).request("POST", "/joining", {"name": node, "again": True, "endpoint": endpoint}), LineView

@@ -72,7 +72,7 @@ def restore(file: Path, address: str, release: Path, echo: Printer, *, force: bo
             InstallRun(LocalSystem()).add_user(user)
         machine.stop("vagus-provision.path", "vagus-provision.service", CONTROLLER, BROKER)
         if foreign:
-            # Drop the broker's retained messages, which are signed with another key.
+            # Drop the broker's retained messages, which belong to the controller that this restore replaces.
             machine.BROKER_DATABASE.unlink(missing_ok=True)
         unpack(stream, plan)
     echo("3/4  Starting broker and controller")
@@ -116,7 +116,7 @@ def plan_restore(stream: IO[bytes], file: Path, address: str) -> RestorePlan:
 
 
 def check_existing_controller(plan: RestorePlan, *, force: bool) -> bool:
-    """Return whether this machine already is a controller with another fleet, key or name than the backup.
+    """Return whether this machine already runs a controller whose fleet, key or name differs from the backup's.
 
     Without `force`, such a mismatch raises `Refused`.
     """
@@ -249,7 +249,10 @@ def _start_services(plan: RestorePlan, release: Path, echo: Printer) -> None:
 
 
 def _rejoin(plan: RestorePlan, echo: Printer) -> None:
-    """Join this machine as the node that ran on the lost controller machine, which usually relayed for the others."""
+    """If the old controller's machine was also a node, join this machine to the fleet in that node's place.
+
+    That node usually relayed backup traffic for the others.
+    """
     if plan.config.join is None or (plan.settings.parent / "agent.toml").exists():
         return
     for entry in registry_file.read(plan.config.http.accounts).nodes:

@@ -53,7 +53,7 @@ address = "{address}"
 
 
 class FleetOptions(NamedTuple):
-    """Options for a new fleet whose nodes are added with the join line.
+    """Options for a new fleet whose nodes are added by running a join command on each.
 
     `address` is where nodes reach this machine. With `keep_addresses`, nodes keep their Tailscale addresses. If
     `backup_network` is "", the first network that is free on this machine is used.

@@ -1,7 +1,7 @@
 """`vagus-controller standby`: adds or removes a second controller with its own broker.
 
-`join.brokers` lists the controllers' addresses, in the same order on each controller. Nodes receive the list with their
-roster, and all use the first broker that answers.
+`join.brokers` lists the controllers' addresses, in the same order on each controller. Nodes receive these addresses
+together with the list of fleet members, and all use the first broker that answers.
 """
 
 from __future__ import annotations

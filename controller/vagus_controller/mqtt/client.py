@@ -1,4 +1,4 @@
-"""Runs the paho MQTT client inside the event loop, so no thread sits between a report and the decision on it.
+"""Runs the paho MQTT client inside the event loop, so that a report is acted on without a handoff between threads.
 
 Connecting (DNS, TCP, TLS, CONNECT, CONNACK) blocks, so it runs on a short-lived thread. The event loop's reader and
 writer callbacks then drive the connected client. Nothing is queued while disconnected: after `on_session(True, …)` the
@@ -133,10 +133,10 @@ class BrokerSession:
 
     `on_message(topic, payload, retained)` receives each message; its exceptions are logged and do not end the session.
     `on_session(connected, reason)` reports each connect and disconnect. `on_failed(text)` is called for every failed
-    attempt, and `on_refused(text)` also for each one that only an operator can fix.
+    connection attempt. `on_refused(text)` is called as well if only an operator can fix the cause.
 
-    Set `return_soon` if the brokers are separate servers: the fleet is then split until all clients are back on the
-    first one.
+    With `return_soon`, the session retries a preferred broker every few seconds. Set it if the brokers are separate
+    servers, because clients on different servers do not see each other's messages.
     """
 
     def __init__(
@@ -298,8 +298,8 @@ class BrokerSession:
                 target, attempt = preferred, asyncio.create_task(self._try_preferred(preferred))
                 self._preferred_attempt = attempt
             if attempt is not None and (ended or attempt.done()):
-                # If the session ends during the attempt, the new connection may have displaced it (same broker,
-                # different address), so wait for the result.
+                # If the session ends while we are trying a preferred broker, wait for that attempt. The two addresses
+                # may belong to one broker, which closes the old session when the new one logs in.
                 successor, attempt = await attempt, None
                 if successor is not None:
                     self._detach(client)

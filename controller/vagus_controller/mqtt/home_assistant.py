@@ -16,7 +16,8 @@ from vagus_controller.mqtt import home_assistant_messages
 
 log = logging.getLogger("vagus.assistant")
 
-# Maximum number of messages published per round, so that other work is not delayed. The rest waits a round.
+# Maximum number of messages that one call to `sync` publishes, so that other work is not delayed. Later calls publish
+# the rest.
 _MAX_MESSAGES_PER_ROUND: Final = 200
 
 
@@ -28,7 +29,7 @@ class HomeAssistant:
         self._settings = settings
         self._publish = publish
         self._retained: dict[str, bytes] = {}
-        # The messages published in the last round, and whether the broker rejected all of them.
+        # The messages that the last `sync` published, and whether the broker rejected all of them.
         self._published: dict[str, bytes] = {}
         self._refused = False
 
@@ -36,8 +37,8 @@ class HomeAssistant:
     def idle(self) -> bool:
         """Return whether there is nothing to publish.
 
-        That is the case if the integration is disabled and cleaned up, or if the broker rejected this session's
-        messages.
+        That is the case if the integration is disabled and its retained messages have been deleted, or if the broker
+        has rejected our messages in this MQTT session.
         """
         return self._refused or not (self._settings.enabled or self._retained)
 

@@ -38,7 +38,10 @@ def owns_topic(fleet: str, prefix: str, topic: str) -> bool:
 
 
 def retained(view: FleetView, prefix: str, retained_topics: Container[str] = ()) -> dict[str, bytes]:
-    """Return the payload to retain for each Home Assistant topic. `retained_topics` are already retained."""
+    """Return the payload that each Home Assistant topic should have.
+
+    `retained_topics` are the topics for which the broker already holds a message.
+    """
     return {topic: msgspec.json.encode(payload) for topic, payload in _messages(view, prefix, retained_topics)}
 
 
@@ -163,7 +166,8 @@ def _node_state(node: NodeView) -> dict[str, Any]:
 def _pair_state(pair: PairView) -> dict[str, Any]:
     """Return a pair's state for Home Assistant.
 
-    `path` is the path that both kernels use, or the assigned path while they disagree.
+    `path` is the path over which both nodes actually route the traffic. While they disagree, it is the path that the
+    controller assigned.
     """
     path = pair.observed[0] if pair.observed[0] == pair.observed[1] and pair.observed[0] else pair.assigned
     return {"path": path, "status": pair.status, "reason": pair.reason}

@@ -116,7 +116,8 @@ def add_window(window: Window, file_config: Config) -> SettingsChange:
             raise Refused(
                 f"limit of {_MAX_WINDOWS} windows reached: remove some, or use one window for a site or the fleet"
             )
-        # Windows adopted from another leader keep that leader's IDs, which may exceed our version number.
+        # A new window's ID is normally the number of the new settings version. Windows copied from another controller
+        # keep their IDs, which may be higher, so skip past those.
         window_id = max(number, max(current.windows, default=0) + 1)
         return replace(current, windows=current.windows | {window_id: window})
 
@@ -124,7 +125,7 @@ def add_window(window: Window, file_config: Config) -> SettingsChange:
 
 
 def as_orders(windows: dict[int, Window]) -> tuple[WindowOrder, ...]:
-    """Convert maintenance windows to the form in which they are handed over to the next leader."""
+    """Convert maintenance windows to the messages that the leader publishes for the standby controllers."""
     return tuple(
         WindowOrder(id=key, at=window.at, reason=window.reason, scope=window.scope, target=window.target)
         for key, window in windows.items()

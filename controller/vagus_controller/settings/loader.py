@@ -68,7 +68,8 @@ _POSTGRESQL_DRIVERS = ("postgresql", "postgresql+psycopg")
 # OIDC issuers that are allowed without TLS, so that tests can run a local provider.
 _LOCAL_ISSUERS = (("http", "127.0.0.1"), ("http", "localhost"))
 _MAX_PREFIX_LENGTH = 200
-# Maximum number and length of the entries in `[report]` lists, because they are sent along with every decision.
+# Maximum number and length of the entries in `[report]` lists. They must stay small, because every message that assigns
+# paths to a node repeats them.
 _MAX_REPORT_ENTRIES, _MAX_REPORT_ENTRY_LENGTH = 32, 200
 _THRESHOLD_RANGES = {each.key: (each.lowest, each.highest) for each in LIMITS}
 # Minimum number of heartbeat intervals per election timeout; etcd refuses to start with fewer.
@@ -95,9 +96,9 @@ def load(path: Path, *, files: bool = False, reader: str = "") -> Config:
 
 
 def canonical_window(window: Window) -> Window:
-    """Return a valid window with its hours in canonical form.
+    """Return a valid maintenance window with its hours rewritten in canonical form.
 
-    Older releases, on a standby controller or after a rollback, can read only that form.
+    Older releases can read only that form, and one may run on a standby controller or after a rollback.
     """
     return replace(window, at=parse_hours(window.at).canonical)
 
@@ -292,15 +293,16 @@ def _has_driver() -> bool:
 
 
 def _check_history(history: HistoryConfig, report_error: ErrorSink) -> None:
-    # Hourly values are computed from minute values, and those from raw samples. The minimums keep each level long
-    # enough to compute the next.
+    # Hourly values are computed from per-minute values, and those from raw samples. The lower bounds keep each
+    # resolution for long enough to compute the next coarser one from it.
     within({"raw_hours": (0.5, 168), "minute_days": (0.25, 366), "hour_days": (1, 36_500), "max_mb": (10, 1e6)})(
         history, report_error
     )
 
 
 def _check_liveness(liveness: LivenessConfig, report_error: ErrorSink) -> None:
-    # With one interval or less, a punctual node would count as late. A `blind_share` of 0 would block every action.
+    # With a limit of one interval or less, a punctual node would count as late. With a `blind_share` of 0, the
+    # controller would always suspect its own connection, and so never act.
     within({"late_intervals": (1.1, 1000), "silent_intervals": (1.1, 1000), "blind_share": (0.01, 1)})(
         liveness, report_error
     )
@@ -362,8 +364,8 @@ def _check_damping(damping: DampingConfig, report_error: ErrorSink) -> None:
 
 
 def _check_quality(quality: QualityConfig, report_error: ErrorSink) -> None:
-    # Below 5 s, a short burst would count as poor quality. A margin of 0 would move pairs back and forth between
-    # equally good paths.
+    # With `for_s` below 5 s, a brief disturbance would count as poor quality. A `margin` of 0 would move pairs back and
+    # forth between equally good paths.
     within(
         {
             "for_s": (5, 3600),
@@ -493,7 +495,8 @@ def _check_home_assistant(section: HomeAssistantConfig, report_error: ErrorSink)
 
 def _check_report(report: ReportConfig, report_error: ErrorSink) -> None:
     if report.interval_s is not None:
-        # The interval is capped because an agent applies a shorter one only after the current one has elapsed.
+        # Limit the interval, because an agent finishes its current interval before it applies a new one. A very long
+        # interval would take as long to undo.
         within({"interval_s": (0.5, 300)})(report, report_error)
     checks.check_reported(report.mounts or (), report.processes or (), report_error)
     for key in ("mounts", "processes"):

@@ -9,8 +9,8 @@ from msgspec.structs import replace
 from vagus_controller.config import Config
 from vagus_runtime.reload import ReloadPlan, changed_keys
 
-# Settings that a reload applies at once. All others were used to open sessions, sockets and databases.
-# `failover.quality` also needs a restart, because measurements that were collected over minutes depend on it.
+# Settings that a reload applies at once. All others need a restart, because sessions, sockets and databases were opened
+# with them. So does `failover.quality`, although `failover` is listed: minutes of collected measurements depend on it.
 _RELOADABLE: Final = frozenset(
     {"liveness", "load", "thresholds", "failover", "drill", "report", "notify", "heartbeat", "log_level"}
 )

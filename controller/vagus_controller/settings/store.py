@@ -58,7 +58,7 @@ WithUrl = TypeVar("WithUrl", Channel, HeartbeatConfig)
 
 
 class SettingsAudit(Protocol):
-    """A callback that records an action in the ledger."""
+    """A callback that records a settings change in the ledger (the audit log)."""
 
     def __call__(self, who: str, action: str, subject: str, reason: str) -> object: ...
 
@@ -111,7 +111,7 @@ class SettingsStore:
 
     @property
     def notes(self) -> list[str]:
-        """A notice of where settings are stored after a rollback to an older release; otherwise empty."""
+        """A notice that names the file in use, if `settings.json` was written by a newer release; otherwise empty."""
         if self._path.name == SETTINGS_FILE:
             return []
         newer = self._path.with_name(SETTINGS_FILE)
@@ -235,7 +235,8 @@ class SettingsStore:
             )
 
     async def _store_url(self, name: str, table: WithUrl) -> WithUrl:
-        # notify/sender.py recognizes these URL files by their names, and forbids the URLs in them to open local files.
+        # Keep this file name format. notify/sender.py uses it to recognize URLs that were set through the API, and does
+        # not let those URLs open local files.
         file = self._urls_directory / f"{name}-{secrets.token_hex(4)}"
         try:
             self._urls_directory.mkdir(mode=0o700, exist_ok=True)
@@ -289,7 +290,8 @@ class SettingsStore:
 
     async def follow(self, controller: str, orders: tuple[WindowOrder, ...]) -> None:
         """Adopt the maintenance windows of `controller`, the current or most recent leader."""
-        # Ignore the orders from our own previous run: they may be older than the settings that it saved to disk.
+        # Ignore the windows that this controller itself published before a restart, if it has settings on disk. Those
+        # settings may be newer.
         if orders == self.window_orders or (controller == self.file_config.name and self._versions.kept):
             return
         try:

@@ -1,6 +1,6 @@
 """Decides whether a rollout may start, and whether the fleet is healthy after an upgrade.
 
-The input is a `ApiSnapshot`, a snapshot of the controller's REST API: {"fleet": GET /fleet, "plans": GET /plans,
+The input is an `ApiSnapshot`, a snapshot of the controller's REST API: {"fleet": GET /fleet, "plans": GET /plans,
 "drills": GET /drills}. This module does no I/O and takes the time as an argument. Problems are returned as text; [] and
 "" mean that there are none.
 
@@ -17,7 +17,8 @@ ApiSnapshot = dict[str, Any]
 
 # Empty baseline for when no snapshot was taken before the upgrade. With it, only the upgraded nodes are checked.
 EMPTY_BASELINE: ApiSnapshot = {"sessions": {}, "versions": {}, "there": [], "incidents": None, "pairs": {}}
-# Values of `vagus_rollout_force` that are rejected because they give no reason, and values that mean "not forced".
+# The Ansible variable `vagus_rollout_force` must state why a rollout is forced. The first values below give no reason
+# and are rejected; the others mean "not forced".
 _NO_REASON = ("true", "yes", "y", "on", "1", "force")
 _NOT_FORCED = ("", "false", "no", "n", "off", "0", "none", "null")
 
@@ -44,7 +45,7 @@ def upgrade_order(nodes: list[str], canary: str, last: list[str]) -> list[str]:
 
 
 def observer_problem(snapshot: ApiSnapshot) -> str:
-    """Return why the controller cannot assess the fleet, or "" if it can. Forcing does not override this."""
+    """Return why the controller cannot assess the fleet, or "" if it can. This blocks even a forced rollout."""
     observer = snapshot["fleet"]["observer"]
     if observer["state"] != "connected":
         return f"the controller lost contact with the fleet: {observer['reason']}"
@@ -110,10 +111,11 @@ def make_baseline(snapshot: ApiSnapshot) -> dict[str, Any]:
 def troubles(
     baseline: dict[str, Any], snapshot: ApiSnapshot, versions: dict[str, str], controller: str = ""
 ) -> list[str]:
-    """Return everything that is unhealthy after an upgrade, or worse than in the baseline `baseline`.
+    """Return the problems after an upgrade: upgraded nodes that are unhealthy, and anything worse than in `baseline`.
 
-    Each node in `versions` must report its given version ("" accepts any), and from a new session if its version
-    changed. `controller` is the version that the controller must run, or "" for any.
+    `versions` maps each upgraded node to the version that it must report ("" accepts any). If that version differs from
+    the baseline's, the report must come from the restarted agent. `controller` is the version that the controller must
+    run, or "" for any.
     """
     problems = [observer_problem(snapshot)] if observer_problem(snapshot) else []
     fleet = snapshot["fleet"]
@@ -137,7 +139,8 @@ def troubles(
             )
     problems += _worse_pairs(baseline["pairs"], {pair["name"]: pair for pair in fleet["pairs"]})
     for incident in fleet["incidents"]:
-        # Ignore an incident without current troubles: it stays open only to avoid an immediate repeat notification.
+        # Ignore an incident whose problems have all ended. It stays open for a while only so that a recurrence sends no
+        # second notification.
         if baseline["incidents"] is not None and incident["id"] not in baseline["incidents"] and incident["troubles"]:
             problems.append(f"incident {incident['id']} has opened: {incident['title']}")
     return problems
@@ -187,10 +190,11 @@ def _session_id(node: dict[str, Any]) -> str:
 
 @dataclass
 class HealthWatch:
-    """Tracks snapshots until the fleet has been healthy for `steady_s`, or is unhealthy `timeout_s` after `started_at`.
+    """Decides from successive snapshots whether the fleet is healthy after an upgrade.
 
-    Times are monotonic seconds. An unexpected restart of a node resets the healthy period, because a crashing agent
-    looks healthy for a moment after each start.
+    The fleet passes once it has been healthy for `steady_s`, and fails if it is unhealthy `timeout_s` after
+    `started_at`. Times are monotonic seconds. An unexpected restart of a node resets the healthy period, because a
+    crashing agent looks healthy for a moment after each start.
     """
 
     baseline: dict[str, Any]

@@ -1,6 +1,7 @@
 """Offers the release to nodes, and passes upgrade orders to nodes that poll for them (`vagus_protocol/upgrades.py`).
 
-Nothing is stored on disk. An order expires unless its sender repeats it, so no order outlives its rollout.
+An order tells one node to upgrade, to keep its new release, or to roll back. Nothing is stored on disk. An order
+expires unless `vagusctl upgrade` keeps repeating it, so an interrupted rollout leaves no order behind.
 """
 
 from __future__ import annotations
@@ -104,7 +105,7 @@ class Upgrades:
         return UpgradesView(version=offer.version, nodes=nodes, complete_in_s=max(self._complete_at - now, 0.0))
 
     def order(self, node: str, order: Order, who: str, now: float) -> None:
-        """Give or renew an order for a node. Raises `Refused` if the node does not poll for orders."""
+        """Give or renew an upgrade order for a node. Raises `Refused` if the node does not accept remote upgrades."""
         if node not in self._states:
             raise Refused(f"{node} does not ask for orders: `vagus-agent upgrade --allow-remote` on it allows them")
         if order != self._pending_order(node, now):

@@ -97,7 +97,7 @@ def test_ca_expiry_considers_only_the_servers_own_chain(tmp_path: Path) -> None:
             assert (ca.role, ca.where, round(ca.left_s / DAY_S)) == ("ca", where, days)
 
 
-def test_broker_certificate_expiry_notifies_before_during_and_after_outage(tmp_path: Path) -> None:
+def test_expiring_broker_certificate_is_announced_before_during_and_after_the_outage(tmp_path: Path) -> None:
     ca, webhook = issue_certificate(tmp_path, "ca", 900, ca=True), WebhookReceiver()
     issue_certificate(tmp_path, "broker", 3, "ca")
 

@@ -56,7 +56,8 @@ def fast_checks(monkeypatch: pytest.MonkeyPatch) -> None:
 def run_saver(path: Path, scenario: Callable[[StateSaver, Callable[[str], None]], None]) -> None:
     """Run a `StateSaver` on `path` and call `scenario(saver, wait)` in a thread.
 
-    `wait(cause)` blocks until the saver reports trouble with that cause, or no trouble if the cause is "".
+    `wait(cause)` blocks until the saver reports that it cannot write for that cause. `wait("")` blocks until it reports
+    no problem.
     """
 
     async def main() -> None:
@@ -236,7 +237,8 @@ def test_hanging_disk_blocks_only_a_limited_number_of_readers(
         sd_card.set_frozen(False)
     for reader in readers:
         reader.join(DEFAULT_TIMEOUT_S)
-    # The writer hung too, and the store reads nothing from disk until that thread has finished its turn.
+    # The store's writer thread hung too. Wait until it has recovered, because the store reads nothing from disk until
+    # then.
     until(lambda: not store.problem, lambda: store.problem)
     assert len(sd_card.call_inside(lambda: store.events(HistoryQuery(10)))) == 1
     store.stop()

@@ -45,7 +45,7 @@ def test_brokers_are_tried_in_order() -> None:
     assert rotation.current == 1
 
 
-def test_silent_broker_is_replaced_within_5_s_despite_second_dead_broker() -> None:
+def test_silent_broker_is_replaced_within_5_s_even_if_the_next_one_is_dead() -> None:
     rotation, silence = Rotation(3), BrokerWatchdog(100.0)
     connect_to_any(rotation, 100.0 - 2 * STABLE_S, {0})
     cut_at = 100.0
@@ -73,7 +73,7 @@ def test_after_disconnect_the_next_broker_is_tried_first() -> None:
     assert tried == [2, 0, 1]
 
 
-def test_reconnect_is_immediate_with_a_hint_and_jittered_otherwise() -> None:
+def test_reconnect_is_immediate_if_the_path_is_known_down_and_otherwise_randomly_delayed() -> None:
     for hinted, roll, wait in ((True, 1.0, 0.0), (False, 1.0, SPREAD_S), (False, 0.0, 0.0)):
         rotation = Rotation(2)
         connect_to_any(rotation, 0.0, {0})
@@ -99,7 +99,7 @@ def test_retries_back_off_with_jitter_when_no_broker_works() -> None:
     assert max(waits[1]) <= BACKOFF_CAP_S
 
 
-def test_a_refusing_broker_waits_longer_and_does_not_hold_up_the_others() -> None:
+def test_broker_that_refuses_the_login_is_retried_slowly_without_delaying_the_others() -> None:
     rotation = Rotation(2)
     rotation.on_failed(0.0, 0, 1.0, refused=True)
     assert rotation.next(0.0) == (1, 0.0)

@@ -1,4 +1,7 @@
-"""Tests discovery pings and relay aliases, whose formats must stay compatible between releases."""
+"""Tests WireGuard endpoint discovery: its pings, and the alias addresses at which nodes are reached through a relay.
+
+Both formats must stay compatible between releases.
+"""
 
 from __future__ import annotations
 
@@ -45,13 +48,13 @@ def test_malformed_ping_with_a_valid_signature_is_dropped(rest):
 def test_ping_counter_is_ignored_by_older_releases(ping, counter):
     data = pack(ping, *TO, counter)
     assert len(data) <= MAX_PACKET
-    # `unpack` reads what release 0.3 reads.
+    # Like release 0.3, `unpack` skips the counter, so the ping must come out unchanged.
     assert unpack(data, *TO) == ping
     assert read_counter(data) == (counter if ping.candidates is None else None)
     assert read_counter(pack(ping, *TO)) is None
 
 
-def test_ping_wire_format_and_relay_aliases_do_not_change():
+def test_ping_bytes_and_addresses_of_relayed_peers_never_change():
     ping = Ping(1, 2, pong=True, observed=Endpoint(ip_address("192.0.2.1"), 51820), candidates=())
     assert pack(ping, *TO).hex() == "766764310d0000000000000001000000000000000204c0000201ca6c346ebbe9ce7ab691d7b342a1"
     assert pack(Ping(1, 2, pong=True), *TO, 3)[4:-12].hex() == f"11{1:016x}{2:016x}10{3:032x}0000"
@@ -68,7 +71,7 @@ def test_ping_wire_format_and_relay_aliases_do_not_change():
         ("oslo", lambda now: 0, True, []),
     ],
 )
-def test_one_end_resets_reachable_peer_without_a_wireguard_handshake(peer, handshake, answers, times):
+def test_only_one_end_resets_a_peer_that_answers_pings_but_has_no_wireguard_handshake(peer, handshake, answers, times):
     endpoint, mesh, resets = Endpoint(ip_address("192.0.2.1"), 51820), Mesh("tokyo", "backup", KEY, 0, {}), []
     mesh.configure(MeshHost(51820), [MeshMember(peer, None, 51820, (endpoint,))], 0.0)
     for now in range(250):
@@ -82,7 +85,7 @@ def test_one_end_resets_reachable_peer_without_a_wireguard_handshake(peer, hands
     assert resets == times
 
 
-def test_peer_endpoint_changes_only_after_two_fresh_pongs_from_it():
+def test_peer_endpoint_changes_only_after_two_distinct_replies_from_the_new_endpoint():
     endpoint, other_endpoint = (Endpoint(ip_address(f"192.0.2.{last}"), 51820) for last in (1, 2))
     mesh = Mesh("tokyo", "backup", KEY, 0, {})
     mesh.configure(MeshHost(51820), [MeshMember("oslo", None, 51820, (endpoint,))], 0.0)

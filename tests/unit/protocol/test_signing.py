@@ -40,12 +40,12 @@ def rejection_reason(payload: bytes, fleet: str = "home", node: str = "tokyo") -
 
 
 @given(messages(Desired), keys)
-def test_signed_desired_message_round_trips(desired: Desired, key: bytes) -> None:
+def test_signed_path_assignments_round_trip(desired: Desired, key: bytes) -> None:
     assert open_sealed(seal(desired, key), key, desired.fleet, desired.node) == desired
 
 
 @given(messages(Desired), keys, keys)
-def test_desired_message_signed_with_another_key_is_rejected(desired: Desired, key: bytes, other: bytes) -> None:
+def test_path_assignments_signed_with_another_key_are_rejected(desired: Desired, key: bytes, other: bytes) -> None:
     assume(key != other)
     assert isinstance(open_sealed(seal(desired, key), other, desired.fleet, desired.node), Rejected)
 
@@ -130,18 +130,18 @@ def test_parsing_any_text_returns_a_key_or_a_format_error(text: str) -> None:
 
 
 @given(messages(Orders), keys)
-def test_signed_orders_message_round_trips(orders: Orders, key: bytes) -> None:
+def test_signed_handover_state_round_trips(orders: Orders, key: bytes) -> None:
     assert open_orders(seal_orders(orders, key), key, orders.fleet) == orders
 
 
 @given(messages(Orders), keys, keys)
-def test_orders_with_another_key_or_fleet_are_rejected(orders: Orders, key: bytes, other: bytes) -> None:
+def test_handover_state_for_another_key_or_fleet_is_rejected(orders: Orders, key: bytes, other: bytes) -> None:
     assume(key != other)
     assert isinstance(open_orders(seal_orders(orders, key), other, orders.fleet), Rejected)
     assert isinstance(open_orders(seal_orders(orders, key), key, orders.fleet + "x"), Rejected)
 
 
-def test_node_key_or_desired_signature_cannot_forge_orders() -> None:
+def test_handover_state_cannot_be_forged_with_a_node_key_or_another_message_type() -> None:
     orders = Orders(v=1, fleet="home", controller="brain", epoch=3, generation=7)
     assert len({orders_key(FLEET_KEY), node_key(FLEET_KEY, "tokyo"), probe_key(FLEET_KEY)}) == 3
     key = orders_key(FLEET_KEY)

@@ -86,7 +86,7 @@ def test_controller_subscribes_to_all_node_topics_with_reports_at_qos_0() -> Non
     assert [name for name, qos in subscriptions.items() if qos == 0] == ["vagus/1/home/nodes/+/report"]
 
 
-def test_agent_subscribes_only_to_its_desired_and_controller_topics() -> None:
+def test_agent_subscribes_only_to_its_own_assignments_and_to_controller_presence() -> None:
     assert topics.agent_subscriptions("home", "tokyo") == (
         ("vagus/1/home/nodes/tokyo/desired", 1),
         ("vagus/1/home/controllers/+", 1),

@@ -1,4 +1,7 @@
-"""Tests that policy, commands, drills, reflex and web page agree about a path that passes only probes."""
+"""Tests that controller and agent treat a path alike when it passes probes but not the pair's real traffic.
+
+This covers automatic moves by either of them, operator commands, drills and the web page.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +39,7 @@ def agent_link(path, condition):
 
 
 @pytest.mark.parametrize(("overlay", "backup"), list(itertools.product(REPORTS, repeat=2)))
-def test_controller_and_reflex_take_the_more_usable_path_and_stay_there(overlay, backup):
+def test_controller_and_agent_both_choose_the_more_usable_path_and_stay_there(overlay, backup):
     moves = list(REPORTS).index(backup) > list(REPORTS).index(overlay)
     harness = PolicyHarness()
     harness.link_fields = {"overlay": REPORTS[overlay], "backup": REPORTS[backup]}
@@ -51,7 +54,7 @@ def test_controller_and_reflex_take_the_more_usable_path_and_stay_there(overlay,
 
 
 @pytest.mark.parametrize("defect", DEFECTS)
-def test_the_hold_before_failback_starts_when_the_defect_ends(defect):
+def test_wait_before_failback_starts_when_the_primary_path_is_usable_again(defect):
     harness = PolicyHarness()
     harness.link_fields["overlay"] = REPORTS[defect]
     harness.run(100)
@@ -61,7 +64,7 @@ def test_the_hold_before_failback_starts_when_the_defect_ends(defect):
 
 
 @pytest.mark.parametrize(("defect", "path"), [("black-hole", "overlay"), ("blocked", "backup")])
-def test_an_operator_can_hold_a_pair_on_blocked_ports_but_not_on_a_black_hole(defect, path):
+def test_operators_choice_of_path_survives_blocked_ports_but_not_loss_of_large_packets(defect, path):
     harness = PolicyHarness()
     harness.failover.record(
         Decision(kind="switchover", pair=PAIR, path="backup", origin="operator", reason=""), harness.now
@@ -72,7 +75,7 @@ def test_an_operator_can_hold_a_pair_on_blocked_ports_but_not_on_a_black_hole(de
 
 
 @pytest.mark.parametrize(("duration_s", "path"), [(3, "overlay"), (6, "backup")])
-def test_a_path_that_only_one_end_calls_down_is_left_when_that_lasts(duration_s, path):
+def test_pair_leaves_a_path_that_only_one_end_keeps_reporting_as_down(duration_s, path):
     harness = PolicyHarness()
     for _ in range(duration_s):
         harness.now += 1
@@ -93,7 +96,7 @@ def fleet_where_a_reports(path, **fields):
 
 
 @pytest.mark.parametrize("defect", DEFECTS)
-def test_a_defective_standby_is_a_warning_and_refuses_switchovers_and_drills(defect):
+def test_unusable_standby_path_causes_a_warning_and_blocks_manual_moves_and_drills(defect):
     harness, view = fleet_where_a_reports("backup", obstacle="the remedy", **REPORTS[defect])
     backup = view.pair(PAIR).paths[1]
     assert (backup.verdict.state, backup.proven, backup.unusable) == (defect, False, True)
@@ -104,7 +107,7 @@ def test_a_defective_standby_is_a_warning_and_refuses_switchovers_and_drills(def
         Commands(harness.engine).drill(DrillRequest(scope="pair", target="a--b"), harness.now, who="ops")
 
 
-def test_diverted_traffic_is_critical_and_no_path_is_proven_or_tried():
+def test_traffic_routed_to_a_foreign_interface_is_critical_and_causes_no_move():
     harness, view = fleet_where_a_reports("overlay", diverted_to="vpn0")
     pair = view.pair(PAIR)
     assert [(path.verdict.state, path.proven) for path in pair.paths] == [("diverted", False), ("up", False)]

@@ -20,13 +20,13 @@ def test_same_warning_is_admitted_once_a_minute_per_subject() -> None:
     assert limiter.admit("b", "bad", 60.0) == ""
 
 
-def test_tenth_distinct_warning_gets_the_notice_and_later_ones_are_suppressed() -> None:
+def test_tenth_distinct_warning_announces_that_later_ones_are_suppressed() -> None:
     limiter = RateLimiter("notice")
     assert [limiter.admit("a", str(number), 0.0) for number in range(11)] == [*[""] * 9, "notice", None]
     assert limiter.admit("a", "10", 60.0) == ""
 
 
-def test_idle_subjects_are_forgotten() -> None:
+def test_subjects_without_recent_warnings_are_forgotten() -> None:
     limiter = RateLimiter()
     for minute in range(100):
         limiter.admit(str(minute), "bad", 60.0 * minute)

@@ -67,7 +67,7 @@ def collect_output(program: str, file: Path) -> str:
 
 
 @pytest.mark.parametrize("program", PROGRAMS)
-def test_no_key_of_the_schema_reveals_a_secret(program: str, tmp_path: Path) -> None:
+def test_secret_in_any_setting_is_never_printed(program: str, tmp_path: Path) -> None:
     file, base, leaks = tmp_path / "settings.toml", example(program), []
     keys = list(walk_keys(PROGRAMS[program][0], base))
     assert len(keys) > 80
@@ -105,7 +105,7 @@ def test_unknown_tables_and_syntax_errors_reveal_no_secret(program: str, text: s
 
 
 @pytest.mark.parametrize("command", ["check-config", "run"])
-def test_url_in_url_file_is_one_error_with_place_and_remedy(
+def test_url_given_instead_of_a_file_name_gives_one_error_that_explains_the_fix(
     command: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     file = tmp_path / "controller.toml"
@@ -121,7 +121,10 @@ def test_url_in_url_file_is_one_error_with_place_and_remedy(
 
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_bug_report_hides_only_urls_and_keys_of_the_example(program: str) -> None:
-    """This fails for a new text setting until it is in HARMLESS_TEXT, or is named here as a possible secret."""
+    """This test fails when a text setting is added.
+
+    Add the new key to HARMLESS_TEXT, or to `secret` below if its value may be a secret.
+    """
     schema, secret = PROGRAMS[program][0], {"url", "http", "issuer", "client_id", "key"}
     text_keys = {key for key, kind in redaction.leaves(schema) if kind is str and not redaction.is_file_key(key)}
     assert text_keys - redaction.HARMLESS_TEXT <= secret

@@ -577,7 +577,7 @@ def test_corrupt_accounts_file_is_preserved_and_token_still_works(tmp_path: Path
 def test_accounts_from_newer_release_are_preserved_and_operator_can_sign_in(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Simulate a rollback, a restart and then the next upgrade."""
+    """Simulate a rollback to an older release, a restart, and then another upgrade to the newer release."""
     with ApiServer(tmp_path / "vagus.db") as api_server, httpx.Client(base_url=api_server.url) as client:
         signed_in(client)
     files = [tmp_path / name for name in ("accounts.json", "sessions.json")]

@@ -75,7 +75,7 @@ def broker(run_provision: ProvisionRunner, tmp_path: Path) -> Iterator[int]:
             time.sleep(0.02)
         yield port
         run.terminate()
-    # Routine saves must not be logged, because every log line wears the SD card.
+    # Mosquitto must not log its periodic database saves, because every log line wears the SD card.
     assert "Saving in-memory database" not in (tmp_path / "log").read_text()
 
 

@@ -88,7 +88,7 @@ async def broker_session(
 
 
 @pytest.mark.parametrize("protocol", ["5", "3.1.1"])
-def test_all_retained_messages_arrive_before_the_barrier_returns(protocol: Literal["5", "3.1.1"]) -> None:
+def test_barrier_waits_until_all_retained_messages_have_arrived(protocol: Literal["5", "3.1.1"]) -> None:
     async def run() -> None:
         async with broker_session(local_broker(broker.port), protocol=protocol) as (session, recorder):
             await asyncio.wait_for(session.barrier(), DEFAULT_TIMEOUT_S)
@@ -108,7 +108,7 @@ def test_all_retained_messages_arrive_before_the_barrier_returns(protocol: Liter
 
 
 @pytest.mark.parametrize("protocol", ["5", "3.1.1"])
-def test_maximum_size_orders_are_retained_for_the_next_leader(
+def test_largest_handover_message_is_retained_for_the_next_leader(
     protocol: Literal["5", "3.1.1"],
 ) -> None:
     orders = b"x" * MAX_ORDERS
@@ -266,7 +266,8 @@ def test_session_returns_to_preferred_address_of_the_same_broker(monkeypatch: py
             with TcpRelay(first, broker.ports[0]):
                 await recorder.until(lambda: session.broker == f"127.0.0.1:{first}", "return")
                 await asyncio.wait_for(session.barrier(), DEFAULT_TIMEOUT_S)
-                # The broker published the replaced session's last will, and the new presence has overwritten it.
+                # The broker published the old session's last will, and the new session's "online" message then replaced
+                # it.
                 with MqttRecorder(broker.port, PRESENCE) as late:
                     assert late.wait_for(lambda message: True, "presence").payload == b"presence"
                 assert all(connected for connected, _ in recorder.sessions)

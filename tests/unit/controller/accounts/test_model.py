@@ -92,7 +92,7 @@ def test_successful_logins_are_never_throttled() -> None:
         throttle.refund_attempt("ines", "a", "", now / 10)
 
 
-def test_own_login_does_not_refill_guesses_for_another_account() -> None:
+def test_successful_login_does_not_reset_the_limit_on_guessing_other_accounts() -> None:
     """An attacker with an account cannot reset the address's limit by signing in between guesses."""
     throttle, tried = SignInThrottle(), 0
     for now in range(3600):
@@ -102,7 +102,7 @@ def test_own_login_does_not_refill_guesses_for_another_account() -> None:
     assert tried == pytest.approx(ADDRESS_LIMIT[0] + 3600 / ADDRESS_LIMIT[1], abs=1)
 
 
-def test_login_attempts_count_before_they_are_answered() -> None:
+def test_login_attempts_are_counted_before_their_passwords_are_checked() -> None:
     """A thousand attempts arrive at once, before any of them has been checked."""
     throttle = SignInThrottle()
     assert sum(throttle.count_attempt("ines", "a", "", 0.0) == 0 for _ in range(1000)) == ADDRESS_LIMIT[0]
@@ -170,7 +170,7 @@ def test_session_survives_the_clock_going_back() -> None:
     assert sessions.find("a", 1e9 + HOUR) is not None
 
 
-def test_expired_sessions_are_swept() -> None:
+def test_expired_sessions_are_removed() -> None:
     sessions = SessionStore(DAY, 7 * DAY)
     sessions.add("old", session())
     sessions.add("new", session(at=DAY))

@@ -158,7 +158,9 @@ JOIN = JoinConfig(
 
 
 @pytest.mark.parametrize("tailscale", [True, False])
-def test_joined_node_settings_are_valid_and_prefer_broker_via_backup(tmp_path: Path, tailscale: bool) -> None:
+def test_joined_node_gets_valid_settings_that_reach_the_broker_over_the_backup_first(
+    tmp_path: Path, tailscale: bool
+) -> None:
     current, austin = claim(registry_with_invitations("austin", "tokyo"), "austin", "m1", here=True)
     _, tokyo = claim(current, "tokyo", "m2")
     tokyo = replace(tokyo, site='A "quoted" \\ site', endpoint="[2001:db8::5]:51820")
@@ -221,7 +223,7 @@ def test_a_machine_without_a_tailscale_address_of_its_own_is_refused(addresses: 
         claim_keeping_addresses(current, "tokyo", *addresses)
 
 
-def test_cluster_management_is_enabled_only_with_tailscale_addresses(tmp_path: Path) -> None:
+def test_cluster_settings_are_turned_on_only_if_nodes_keep_tailscale_addresses(tmp_path: Path) -> None:
     _, tokyo = claim_keeping_addresses(registry_with_invitations("tokyo"), "tokyo", "100.70.0.7")
     tokyo = replace(tokyo, endpoint="203.0.113.7:51822")
     for join, expected in ((JOIN_KEEPING_ADDRESSES, ALL_ENABLED), (JOIN, ClusterConfig())):
@@ -287,12 +289,12 @@ def test_reinvited_node_gets_the_endpoint_from_the_invitation() -> None:
     assert claim(reinvited, "newer", "m2")[1].endpoint == "a.example:51820"
 
 
-def test_join_claim_without_a_machine_key_is_refused() -> None:
+def test_join_request_without_a_machine_key_is_refused() -> None:
     with pytest.raises(Refused, match="must name the machine's key"):
         claim(registry_with_invitations("tokyo"), "tokyo", "")
 
 
-def test_removed_node_addresses_are_reused_only_by_owner_or_when_exhausted() -> None:
+def test_addresses_of_a_removed_node_go_to_another_machine_only_if_none_are_free() -> None:
     joined, tokyo = claim(registry_with_invitations("tokyo", "lima"), "tokyo", "m1")
     removed = registry.remove(joined, "tokyo")
     assert claim(removed, "lima", "m2")[1].addresses[0] == "10.99.0.3"

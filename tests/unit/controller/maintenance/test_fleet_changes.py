@@ -138,11 +138,12 @@ def test_all_nodes_try_the_fleets_brokers_in_one_order(configured: str, fleet: s
     result = fleet_settings.merge_brokers(mqtt, roster)
     assert [broker.host for broker in result] == expected.split()
     assert all(broker.tls for broker in result)
-    # Without the fleet's CA, ignore the roster's brokers: the system CAs would accept anyone's broker.
+    # Without the fleet's CA, a node must ignore the brokers that the controller lists: the system CAs would accept
+    # anyone's broker.
     assert fleet_settings.merge_brokers(replace(mqtt, ca_file=""), roster) == mqtt.brokers
 
 
-def test_redirect_is_valid_only_for_the_node_it_was_signed_for() -> None:
+def test_broker_redirect_is_valid_only_for_the_node_it_was_signed_for() -> None:
     redirect = Redirect(v=1, fleet="home", node="tokyo", broker=BrokerAddress(host="new.example.org", port=8883))
     datagram = seal_redirect(redirect, b"k" * 32)
     assert open_redirect(datagram, b"k" * 32, "home", "tokyo") == redirect
@@ -160,6 +161,6 @@ def test_bug_report_redaction_removes_secrets_and_keeps_other_text(secret: str) 
 
 
 @pytest.mark.parametrize(("session", "host"), [("dallas:8883", "dallas"), ("127.0.0.1:8883", "paris")])
-def test_a_standby_sends_nodes_to_the_broker_that_it_uses(session: str, host: str) -> None:
+def test_standby_controller_redirects_nodes_to_the_broker_it_is_connected_to(session: str, host: str) -> None:
     join = JoinConfig(address="paris", brokers=("dallas", "paris"), service_networks=(), backup_networks=())
     assert advertised_broker(join, session) == BrokerAddress(host=host, port=8883)

@@ -86,7 +86,7 @@ def test_large_fleet_publishes_no_pair_entities() -> None:
         ("vagus/1/home/nodes/assistant/report", False),
     ],
 )
-def test_controller_claims_only_its_own_fleets_home_assistant_topics(topic: str, owned: bool) -> None:
+def test_controller_manages_only_the_home_assistant_topics_of_its_own_fleet(topic: str, owned: bool) -> None:
     assert owns_topic("home", PREFIX, topic) is owned
 
 
@@ -169,7 +169,9 @@ def test_large_fleet_is_published_in_batches_of_at_most_200() -> None:
     assert rounds > 1
 
 
-def test_rejected_publishes_log_acl_hint_and_stop_until_reconnect(caplog: pytest.LogCaptureFixture) -> None:
+def test_if_broker_rejects_messages_a_hint_is_logged_and_publishing_waits_for_reconnect(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     broker, view = RetainingBroker(), samples.troubled()
     broker.closed = True
     integration = connect_integration(broker)

@@ -72,7 +72,7 @@ def test_reload_reports_applied_and_deferred_settings_separately() -> None:
     assert plan(RUNNING, loaded) == (replace(RUNNING, load=loaded.load), ("load.exit_for_s",), ("http.port",))
 
 
-def test_shorter_failback_hold_applies_to_an_already_waiting_pair() -> None:
+def test_reloading_a_shorter_failback_wait_affects_a_pair_that_is_already_waiting() -> None:
     harness = PolicyHarness(failback_hold_s=60.0)
     harness.report_both(DOWN)
     assert [decision.path for decision in harness.decide() if decision.moves] == ["backup"]
@@ -136,7 +136,7 @@ def test_reloaded_timeout_for_the_other_ends_report_takes_effect() -> None:
     assert state(1.0) != "up"
 
 
-def test_reloaded_blind_share_changes_when_controller_distrusts_itself() -> None:
+def test_reload_changes_how_many_silent_nodes_make_controller_suspect_its_own_connection() -> None:
     def observer(blind_share: float) -> str:
         harness = ControllerHarness()
         harness.engine.reconfigure(replace(harness.config, liveness=config.LivenessConfig(blind_share=blind_share)))

@@ -153,7 +153,7 @@ def test_channel_url_file_is_kept_while_any_version_needs_it(tmp_path: Path) -> 
     assert not file.exists()
 
 
-def test_standby_follows_leader_windows_and_refuses_own_changes(tmp_path: Path) -> None:
+def test_standby_copies_the_leaders_maintenance_windows_and_refuses_to_edit_them(tmp_path: Path) -> None:
     leader_dir, standby_dir = tmp_path / "a", tmp_path / "b"
     for directory in (leader_dir, standby_dir):
         directory.mkdir()
@@ -177,7 +177,7 @@ def test_standby_follows_leader_windows_and_refuses_own_changes(tmp_path: Path) 
     assert add_window(make_settings_store(standby_dir), SUNDAY) == 3
 
 
-def test_own_retained_windows_are_used_only_if_disk_is_empty(tmp_path: Path) -> None:
+def test_controller_restores_its_windows_from_the_broker_only_if_it_has_none_saved(tmp_path: Path) -> None:
     store = make_settings_store(tmp_path)
     orders = (WindowOrder(id=1, at=SUNDAY.at, reason=SUNDAY.reason),)
     asyncio.run(store.follow(FILE_CONFIG.name, orders))
@@ -187,7 +187,7 @@ def test_own_retained_windows_are_used_only_if_disk_is_empty(tmp_path: Path) -> 
     assert store.config.failover.windows == ()
 
 
-def test_threshold_site_names_ignore_case_and_duplicates_warn() -> None:
+def test_site_names_in_thresholds_ignore_case_and_a_duplicate_causes_a_warning() -> None:
     both = tuple(
         Threshold(scope="site", target=name, disk_used=used) for name, used in (("tokyo", 0.8), ("TOKYO ", 0.9))
     )

@@ -1,5 +1,6 @@
-"""Tests whether a rollout may begin and whether an upgraded batch is healthy, using API responses from the real
-controller core.
+"""Tests whether a rollout may begin, and whether a batch of upgraded nodes is healthy.
+
+The API responses come from the real controller core.
 """
 
 from __future__ import annotations
@@ -55,7 +56,11 @@ def test_a_batch_that_came_back_on_the_new_version_is_healthy(fleet: RolloutHarn
 
 
 def test_agent_restart_causes_no_failover(fleet: RolloutHarness) -> None:
-    """A rollout needs no pause: the agent announces its stop, all its paths go silent together, and it returns."""
+    """A rollout need not pause failover.
+
+    The agent announces that it is stopping, and all its paths go silent together, so the controller has no reason to
+    move traffic.
+    """
     before = fleet.api_snapshot
     fleet.stop("a")
     fleet.cut("overlay", "a--b", "a--c")
@@ -115,7 +120,7 @@ def test_unknown_node_fails_the_health_check(fleet: RolloutHarness) -> None:
     assert troubles(fleet, rollout.make_baseline(fleet.api_snapshot), "z") == ["z is not known to the controller"]
 
 
-def test_health_check_lists_dead_active_links_and_lost_standbys(fleet: RolloutHarness) -> None:
+def test_health_check_reports_dead_links_on_both_active_and_standby_paths(fleet: RolloutHarness) -> None:
     """The upgraded agent runs and reports, but its links are down."""
     before = rollout.make_baseline(fleet.api_snapshot)
     for path in ("overlay", "backup"):
@@ -127,7 +132,7 @@ def test_health_check_lists_dead_active_links_and_lost_standbys(fleet: RolloutHa
     assert f"a--c {wording.STANDBY_LOST}: backup is down: a sees backup down" in "; ".join(problems)
 
 
-def test_health_check_reports_lost_standby_outside_the_batch(fleet: RolloutHarness) -> None:
+def test_health_check_reports_a_failed_standby_path_between_nodes_that_were_not_upgraded(fleet: RolloutHarness) -> None:
     before = rollout.make_baseline(fleet.api_snapshot)
     fleet.upgrade("a")
     fleet.cut("backup", "b--c")
@@ -136,7 +141,7 @@ def test_health_check_reports_lost_standby_outside_the_batch(fleet: RolloutHarne
     assert problem.startswith(f"b--c {wording.STANDBY_LOST}: backup is down")
 
 
-def test_health_check_ignores_standby_that_was_already_down(fleet: RolloutHarness) -> None:
+def test_health_check_ignores_a_standby_path_that_was_already_down(fleet: RolloutHarness) -> None:
     fleet.cut("backup", "a--b")
     fleet.run(3)
     before = rollout.make_baseline(fleet.api_snapshot)
@@ -166,7 +171,7 @@ def test_health_check_reports_kernel_route_that_differs_from_assignment(fleet: R
     assert rollout.troubles(before, snapshot, {"a": NEW}) == ["a sends a--b via none of its paths, not via overlay"]
 
 
-def test_health_check_reports_offline_node_outside_the_batch(fleet: RolloutHarness) -> None:
+def test_health_check_reports_an_offline_node_that_was_not_upgraded(fleet: RolloutHarness) -> None:
     before = rollout.make_baseline(fleet.api_snapshot)
     fleet.upgrade("a")
     fleet.stop("c")
@@ -313,7 +318,7 @@ def test_failover_blocks_the_rollout_until_failback(fleet: RolloutHarness) -> No
     assert rollout.blockers(fleet.api_snapshot, ["c"]) == []
 
 
-def test_manual_switchover_does_not_block_the_rollout(fleet: RolloutHarness) -> None:
+def test_move_by_an_operator_does_not_block_the_rollout(fleet: RolloutHarness) -> None:
     fleet.commands.switchover("a--b", "backup", fleet.now, who="ann", reason="work")
     fleet.run(5)
     assert fleet.pair("a--b").status == "held"

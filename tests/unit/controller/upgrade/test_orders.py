@@ -1,5 +1,6 @@
-"""Tests `vagusctl upgrade`, the controller's upgrade orders and the nodes' followers together, against the real
-controller core in virtual time.
+"""Tests remote upgrades end to end: `vagusctl upgrade`, the controller, and the node code that polls for orders.
+
+The real controller core runs in virtual time.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ KEY, OFFER = b"k" * 32, OfferedRelease(NEW, "ab")
 
 
 class InlineExecutor:
-    """Replaces the follower's thread pool and runs each job immediately."""
+    """Replaces the thread pool in which a node carries out upgrade orders, and runs each job immediately."""
 
     def __init__(self, _workers):
         pass
@@ -150,7 +151,7 @@ def test_a_node_that_fails_is_rolled_back_and_the_rollout_stops(harness, fault):
 
 def test_node_that_disallows_remote_upgrades_is_skipped_and_named(harness):
     del harness.followers["b"]
-    # After the restart, the controller has not heard from the other nodes either.
+    # A restarted controller has heard from no node yet, and must still tell b from the nodes that accept upgrades.
     harness.restart_controller()
     with pytest.raises(CtlError, match=r"left out.*: b\."):
         harness.run()
@@ -170,7 +171,7 @@ def test_upgrade_during_open_incident_needs_a_recorded_reason(harness):
 
 
 @pytest.mark.parametrize(("resumed", "versions"), [(True, [NEW] * 3), (False, [NEW, OLD, OLD])])
-def test_an_interrupted_rollout_continues_or_its_node_rolls_back(harness, resumed, versions):
+def test_interrupted_rollout_can_be_resumed_and_otherwise_the_current_node_rolls_back(harness, resumed, versions):
     harness.interrupt = lambda: harness.nodes["b"].on_trial
     with pytest.raises(KeyboardInterrupt):
         harness.run()
