@@ -11,8 +11,8 @@ from pathlib import Path
 from vagus_protocol import __version__
 from vagus_runtime import lazy
 
-# Libraries import these modules, but the agent never uses them. Deferring them saves 3 MB, or 4 MB with etcd (measured
-# by bench/footprint).
+# Libraries import these modules, but the agent never uses them. Loading them only on first use saves 3 MB of memory, or
+# 4 MB with etcd (measured by bench/footprint).
 lazy.postpone(
     "urllib.request",  # paho imports it for proxies; it pulls in http and email
     "pyroute2.netlink.rtnl.tcmsg.sched_",  # pyroute2's traffic control modules
@@ -219,7 +219,7 @@ def _check_config(path: Path, *, files: bool) -> int:
         from vagus_agent.collectors import etcd
 
         if import_error := etcd.import_error():
-            # This is only a note, because the agent still runs and reports etcd as unknown.
+            # Do not fail the check: without the etcd library, the agent still runs and reports etcd as unknown.
             sys.stderr.write(f"vagus-agent: note: etcd: this node's member cannot be monitored: {import_error}\n")
     return 0
 

@@ -12,12 +12,16 @@ from vagus_runtime.config import BrokerSettings, MqttSettings, Section
 Address = IPv4Address | IPv6Address
 Network = IPv4Network | IPv6Network
 
-# A node behind NAT must send the first packet, and send again before its router's mapping expires.
+# The default seconds between WireGuard keepalives. A node behind NAT must send again before its router's mapping
+# expires.
 KEEPALIVE_S = 25
 
 
 class TunnelConfig(Section, frozen=True, kw_only=True):
-    """A WireGuard interface that `vagus-agent tunnel up` creates, with peers from the roster and `peers.tunnels`."""
+    """A WireGuard interface that `vagus-agent tunnel up` creates.
+
+    Its peers come from `peers.tunnels` and from the roster (the controller's list of all nodes).
+    """
 
     # This node's tunnel addresses, which must lie inside the path's networks.
     addresses: tuple[Address, ...]
@@ -37,16 +41,17 @@ class PathConfig(Section, frozen=True, kw_only=True):
 
     name: str
     interface: str
-    # Seconds between idle probes. A failure is detected within one interval plus the confirmation burst. Halving the
-    # interval doubles the probe traffic.
+    # Seconds between routine probes while the link is healthy. A failure is detected within one interval plus a quick
+    # burst of probes that confirms it. Halving the interval doubles the probe traffic.
     idle_interval_s: float = 0.25
-    # Set this for LTE and similar links. It makes reports less frequent, and idle probes too unless `idle_interval_s`
-    # is set.
+    # Set this if data on the path costs money, as on LTE. Reports are then sent less often, and so are probes unless
+    # `idle_interval_s` is set.
     metered: bool = False
-    # The path's own networks. If an overlay endpoint lies inside another path's networks, the overlay is running on top
-    # of that path ("riding the backup").
+    # The networks that the path's addresses come from. If the overlay reaches a peer at an address in the backup's
+    # networks, it runs on top of the backup, and both would fail together.
     networks: tuple[Network, ...] = ()
-    # The host:port where other nodes reach this node's WireGuard, published in the roster. Empty behind NAT.
+    # The host:port where other nodes reach this node's WireGuard. The controller passes it on to them. Leave it empty
+    # on a node behind NAT.
     endpoint: str = ""
     # The WireGuard interface to create, or None if another tool creates the path's interface.
     tunnel: TunnelConfig | None = None
@@ -69,7 +74,8 @@ class PeerTunnel(Section, frozen=True, kw_only=True):
 
 class Peer(Section, frozen=True, kw_only=True):
     name: str
-    # The peer's service addresses (/32, /128).
+    # The peer's service addresses: the single IPs (/32, /128) that applications use, whichever path carries the
+    # traffic.
     addresses: tuple[Address, ...]
     # Prefixes behind the peer, such as a site's LAN. They use the same path as the peer's service addresses.
     prefixes: tuple[Network, ...] = ()
@@ -99,23 +105,24 @@ class MqttConfig(MqttSettings, frozen=True, kw_only=True):
 
 class ProbeConfig(Section, frozen=True, kw_only=True):
     port: int = 5180
-    # As in RFC 6298, timeout = srtt + max(floor, 4 × rttvar), limited by the cap. The floor can be low, because a first
-    # missed probe only starts the confirmation burst.
+    # A probe's timeout is the smoothed round trip + max(`timeout_floor_s`, 4 × its variation), as in RFC 6298, and at
+    # most `timeout_cap_s`. The floor can be low, because one missed probe only starts a burst of further probes.
     timeout_floor_s: float = 0.02
     timeout_cap_s: float = 1.0
-    # The number of probes in the confirmation burst. The link is down if all are lost, so the chance of a false alarm
-    # is about loss ** burst at each end.
+    # The number of probes sent in quick succession after a missed probe. The link is down if all are lost, so the
+    # chance of a false alarm is about (loss rate) ** `burst` at each end.
     burst: int = 5
     burst_interval_s: float = 0.008
     # The minimum wait for a reply to the last burst probe. Raising it tolerates larger jumps in RTT, and delays
     # detection by the same amount.
     confirm_floor_s: float = 0.08
-    # Seconds between probes on a path without traffic. The two ends alternate, so a failure is detected in about half
+    # Seconds between probes to a peer without traffic. The two ends take turns, so a failure is detected in about half
     # this time, or at once when traffic begins.
     quiet_interval_s: float = 18.0
     # The number of consecutive successful probes that bring a down link back up.
     up_after: int = 5
-    # An up link becomes degraded when its loss over 60 s reaches the first value, and recovers below the second.
+    # A link becomes degraded when it has lost `degraded_enter_loss` of its probes over 60 s, and recovers at
+    # `degraded_exit_loss`.
     degraded_enter_loss: float = 0.04
     degraded_exit_loss: float = 0.015
 
@@ -144,10 +151,11 @@ class ClusterConfig(Section, frozen=True, kw_only=True):
     admit_backup: bool = False
     # Bind flannel's vxlan device to lo. If it is bound to tailscale0, it is deleted whenever tailscaled stops.
     rebind_vxlan: bool = False
-    # Add an nftables table that gives pods' connections to peers this node's service address on every path.
+    # Add an nftables table that sets the source of pods' connections to peers to this node's service address, so that
+    # they survive a change of path.
     snat_pods: bool = False
-    # Add an nftables table that gives all other masqueraded connections to peers, such as those from Docker containers,
-    # this node's service address.
+    # Add an nftables table that sets the source of all other masqueraded connections to peers, such as those from
+    # Docker containers, to this node's service address.
     snat_containers: bool = False
     # Add a routing rule that keeps Tailscale's own packets out of the pod network.
     keep_tailscale_out: bool = False
@@ -199,7 +207,7 @@ class CheckConfig(Section, frozen=True, kw_only=True):
 
 
 class RosterConfig(Section, frozen=True, kw_only=True):
-    """Settings for accepting peers from the controller's roster, in addition to the peers in this file."""
+    """Limits which nodes from the roster (the controller's list of all nodes) are added to the configured peers."""
 
     # A peer from the roster is accepted only if all of its service addresses lie inside these networks.
     networks: tuple[Network, ...]
@@ -223,12 +231,13 @@ class Config(Section, frozen=True, kw_only=True):
     site: str = ""
     peers: tuple[Peer, ...] = ()
     state_dir: str = "/var/lib/vagus-agent"
-    # When the agent may move a peer's traffic on its own: only without a controller ("orphaned"), always, or never.
+    # When the agent may move a peer's traffic on its own: only while no controller is reachable ("orphaned"), always,
+    # or never.
     reflex: Literal["orphaned", "always", "off"] = "orphaned"
-    # Seconds without any broker or leading controller before the agent counts as orphaned.
+    # Seconds without a broker or a leading controller after which `reflex = "orphaned"` lets the agent act alone.
     orphaned_after_s: float = 5.0
-    # Whether the controller may move this node's pairs automatically. Even if False, it carries out operators'
-    # commands, and it adopts and fails back moves that an agent made on its own.
+    # Whether the controller may move this node's traffic automatically. Even if False, the controller carries out
+    # operators' commands, and takes over a move that an agent made on its own and later returns it to the primary path.
     automatic: bool = True
     # Whether a clean stop keeps or removes the routes that move peers off their primary path.
     on_stop: Literal["keep", "clear"] = "keep"
@@ -240,7 +249,8 @@ class Config(Section, frozen=True, kw_only=True):
     tailscale: TailscaleConfig | None = None
     kubernetes: KubernetesConfig = KubernetesConfig()
     checks: tuple[CheckConfig, ...] = ()
-    # None means that the node uses only the peers in this file, and does not appear in other nodes' rosters.
+    # None means that the node uses only the peers in its settings file, and that the controller does not announce it to
+    # other nodes.
     roster: RosterConfig | None = None
     log_level: Literal["debug", "info", "warning", "error"] = "info"
 

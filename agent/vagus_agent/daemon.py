@@ -8,7 +8,7 @@
 Many components call each other. A callback that refers to a component created later is wrapped in a lambda.
 """
 
-# These lambdas delay the attribute lookup, so they cannot be inlined.
+# Ruff would inline the lambdas in this file, but they refer to components that do not exist yet.
 # ruff: noqa: PLW0108
 
 from __future__ import annotations
@@ -146,7 +146,7 @@ class Agent:
         try:
             await self._failover.start()
             self._health.on_restored(restored)
-            # Do this before the first probe, because it takes 0.1 s on a small machine.
+            # Freezing blocks for 0.1 s on a small machine, so do it before the first probe is in flight.
             memory.freeze_objects()
             await self._pacer.poll()
             self._sockets.open()
@@ -251,7 +251,7 @@ class Agent:
         self._unprotected.reconfigure(config)
         self._reporter.reconfigure(config)
         self._reporter.publish_presence()
-        # This sends probes at once, which can call back into any of the components above.
+        # Reconfigure the sockets last. They send probes at once, which can call back into any component above.
         self._sockets.reconfigure(config)
         self._failover.on_outcome(outcome)
 

@@ -1,1 +1,1 @@
-"""Selects each peer's path: the controller's decisions, trials, reflex moves and the saved state."""
+"""Selects each peer's path: applies and verifies the controller's decisions, fails over alone, and saves the state."""

@@ -1,6 +1,6 @@
 """Feeds events to the `PathSelector`, and carries out its decisions: routes, verifications, messages and saved state.
 
-The selector makes every decision. Its module describes the order in which a driver must handle its outputs.
+The selector makes every decision. `selector.py` describes the order in which its outputs must be handled.
 """
 
 from __future__ import annotations
@@ -95,7 +95,7 @@ class FailoverDriver:
     async def install_routes(self, config: Config) -> SteeringOutcome:
         """Install the routes for a new `config`. Each peer stays on its path if `config` still offers that path.
 
-        Reconfigure all components next, and then pass the result to `on_outcome`.
+        The caller must then reconfigure all components, and finally pass the returned outcome to `on_outcome`.
         """
         paths_by_peer = {peer.name: config.paths_to(peer) for peer in config.peers}
         valid_overrides = {
@@ -113,7 +113,7 @@ class FailoverDriver:
             self._timer.cancel()
 
     async def stop(self) -> None:
-        """Remove or keep the overrides according to `on_stop`, and save the state one last time."""
+        """Remove or keep the routes of moved peers according to `on_stop`, and save the state one last time."""
         overrides = self._selector.moved
         if overrides and self._config.on_stop == "clear":
             with suppress(SteeringError):
@@ -144,7 +144,7 @@ class FailoverDriver:
                 self.on_outcome(replace(outcome, drift=drift))
 
     async def run_route_checks(self) -> None:
-        """Check regularly that normally routed packets reach each peer whose current path answers probes."""
+        """Check regularly that packets routed like application traffic reach each peer whose current path is alive."""
         while True:
             # If the kernel uses none of vagus's paths for a peer, check the path that it should use.
             paths = self._selector.overrides | {peer: path for peer, path in self._selector.paths.items() if path}

@@ -1,4 +1,7 @@
-"""Decides whether to accept a `Desired` message, so that replays and former leaders cannot change routes."""
+"""Decides whether to accept a `Desired` message, in which the controller assigns a path to each peer.
+
+Replayed messages and those from former leaders are refused, so that they cannot change routes.
+"""
 
 from __future__ import annotations
 
@@ -13,8 +16,8 @@ from vagus_protocol.messages import Desired
 class AcceptedDesired:
     """The newest `Desired` message that the agent has accepted.
 
-    `assignments` maps each peer to its last confirmed path, and `trials` maps each peer on trial to the path being
-    tried. `author` identifies the controller and session that sent the message.
+    `assignments` maps each peer to its last confirmed path. `trials` maps each peer whose move is not confirmed yet to
+    the path being tried. `author` identifies the controller and session that sent the message.
     """
 
     epoch: int = 0
@@ -67,7 +70,7 @@ def evaluate(desired: Desired, last: AcceptedDesired, config: Config) -> Accepte
             return Refusal(f"peer {peer!r} is not in this node's configuration")
         if path not in offered[peer]:
             return Refusal(f"path {path!r} to {peer} is not configured here; available: {', '.join(offered[peer])}")
-    # Keep the previously confirmed path of each peer on trial, so that the trial can revert to it.
+    # For each peer whose move is not confirmed yet, keep the previous path, so that the move can be rolled back.
     confirmed |= {peer: path for peer, path in last.assignments.items() if peer in trials}
     return AcceptedDesired(desired.epoch, desired.generation, confirmed, trials, author)
 

@@ -1,4 +1,4 @@
-"""Decides when the agent moves a peer's traffic on its own (a reflex), and when it releases the peer again.
+"""Decides when the agent moves a peer's traffic on its own (a reflex), and when it returns to the assigned path.
 
 The agent leaves a link if its own probes find the link down, the peer does not report it as up, and another path has
 answered since the failure began. The reply on the other path shows that the path died and not the peer. The peer sees
@@ -7,8 +7,9 @@ the same and moves too. The agent does not move if the peer disagrees, or has ju
 The agent also leaves a link that answers but drops large packets or new connections. Only the sender can detect that,
 so the peer is not consulted, and moves only if its own direction is affected too.
 
-While a controller leads, the agent acts only with that controller's permit, and only to move active traffic from a dead
-path to a proven one. Quiet pairs lose nothing by waiting, and would delay the others when a whole overlay fails.
+While a controller leads, the agent acts only if that controller has given permission in advance (a permit), and only to
+move active traffic from a dead path to a proven one. Pairs without traffic lose nothing by waiting for the controller,
+and moving them too would delay the others when a whole overlay fails.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ ReflexMode = Literal["orphaned", "always", "off"]
 
 @dataclass(frozen=True, slots=True)
 class ReflexMove:
-    """A reflex move. A `path` of None releases the peer, so that it uses its assigned path again."""
+    """A move that the agent makes on its own. A `path` of None returns the peer to its assigned path."""
 
     peer: str
     path: str | None
@@ -45,9 +46,10 @@ def decide(
 ) -> ReflexMove | None:
     """Return the move that the agent should make on its own for `peer`, or None.
 
-    `links` are the peer's links in path order. `assigned` is the path that the controller or the configuration gives
-    it. `held` is the path that an earlier reflex chose, if any. `permitted` is whether the controller has given its
-    permit.
+    `orphaned` means that no leading controller is reachable. `links` are the peer's links in order of preference.
+    `assigned` is the path that the controller or the configuration gives the peer. `held` is the path to which the
+    agent has already moved the peer on its own, if any. `permitted` is whether the controller allows the agent to leave
+    a dead path without asking.
     """
     by_path = {link.path: link for link in links}
     current = by_path.get(held or assigned)
@@ -76,11 +78,11 @@ def decide(
 
 
 def _is_urgent(link: LinkMonitor) -> bool:
-    """Return whether the link is certainly dead and in use.
+    """Return whether the link is certainly dead and carries traffic.
 
-    A link that is down here is certainly dead if the peer also reports it down, or if it was flawless before. On a
-    lossy link, the peer's suspicion is too common to count. The link is in use if either end has seen traffic, since
-    one end notices new traffic before the other.
+    A link that this node finds down is certainly dead if the peer also reports it down, or if it had lost or delayed no
+    probe in the minute before. It is not enough that the peer suspects the link, which happens often on a lossy one.
+    Traffic seen by either end counts, since one end notices new traffic before the other.
     """
     certain = link.state is LinkState.DOWN and (link.peer_state is LinkState.DOWN or link.was_flawless)
     return certain and (link.in_use or link.peer_every_s <= BUSY_S)
@@ -99,9 +101,9 @@ def describe_failure(link: LinkMonitor) -> str:
 def remaining_moves(
     accepted: Mapping[str, str], held: Mapping[str, str], links: Mapping[str, Sequence[LinkMonitor]]
 ) -> dict[str, str]:
-    """Return the reflex moves in `held` that remain in effect after the controller's `accepted` assignments.
+    """Return which of the agent's own moves (`held`) remain after the controller's `accepted` assignments.
 
-    An assignment ends a reflex move, unless it would put traffic on an unusable link while the reflex's link is better.
+    An assignment replaces the agent's move, unless the assigned link is unusable and the agent's choice is better.
     """
     remaining = {}
     for peer, path in held.items():

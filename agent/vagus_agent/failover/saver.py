@@ -21,8 +21,8 @@ from vagus_agent.failover.state_file import StateFile
 from vagus_protocol.messages import Unwritten
 from vagus_runtime import threads
 
-# Seconds between read-only disk checks, and between test writes. Only a write proves that writing works, and 20 KB at
-# this rate does not wear out an SD card.
+# Seconds between disk checks that write nothing, and between test writes. Only a write proves that writing works, and
+# one write of about 20 KB every ten minutes does not wear out an SD card.
 _CHECK_INTERVAL_S: Final = 15.0
 _TEST_WRITE_INTERVAL_S: Final = 600.0
 # A write that takes more seconds than this counts as hung.
@@ -85,7 +85,7 @@ class StateSaver:
             await asyncio.wait_for(threads.run("save", partial(self._file.save, self._state())), _FINAL_SAVE_TIMEOUT_S)
 
     def _save(self, state: SelectorState, due: bool) -> bool:
-        """Write the state if a write is due or the disk is suspect, and return whether it was written.
+        """Write the state if that is `due` or the disk may be failing, and return whether it was written.
 
         Runs in a thread.
         """
@@ -96,6 +96,6 @@ class StateSaver:
 
 
 def describe_cause(cause: str) -> str:
-    """Return a readable description of an `Unwritten.cause`."""
+    """Return a readable description of why the state cannot be saved. `cause` comes from `Unwritten.cause`."""
     number = getattr(errno, cause, None)
     return os.strerror(number) if isinstance(number, int) else "its disk is not responding"

@@ -1,4 +1,7 @@
-"""An agent's path selection: accepts the controller's decisions, runs trials, and fails over by reflex.
+"""Decides which path the agent uses for each peer.
+
+The selector accepts the controller's decisions, runs trials (moves that are rolled back unless the controller confirms
+them), and makes reflex moves (failovers that the agent decides on by itself).
 
 A driver (`FailoverDriver`, or a simulation in virtual time) feeds in events:
 
@@ -20,8 +23,8 @@ After each event, the driver handles these outputs in order:
     pop_observed()          the message to publish; None if unchanged, or while routes still have to be written
     pop_state()             the state to save; None if unchanged
 
-Invariant: a peer uses the path that this agent's reflex holds it on, otherwise the path of its running trial, otherwise
-its last confirmed path, otherwise its primary path. A restart moves no traffic.
+Invariant: a peer uses the path of this agent's reflex move, otherwise the path of its running trial, otherwise its last
+confirmed path, otherwise its primary path. A restart moves no traffic.
 """
 
 from __future__ import annotations
@@ -48,10 +51,10 @@ from vagus_runtime.rate_limit import RateLimiter
 
 
 class SelectorState(Struct, frozen=True):
-    """The state that survives a restart: the last accepted `Desired` message and the agent's own moves.
+    """The state that survives a restart: the controller's last accepted decisions and the agent's own moves.
 
-    `assignments` maps each peer to its last confirmed path. `trials` holds the trials of that message. `reflex` maps
-    each peer that the agent moved on its own to its path.
+    `assignments` maps each peer to its last confirmed path. `trials` holds the moves that are not confirmed yet.
+    `reflex` maps each peer that the agent moved on its own to the path that it chose.
     """
 
     epoch: int = 0
@@ -95,7 +98,7 @@ class PathSelector:
         self._session = session
         self._accepted = fencing.AcceptedDesired()
         self._trials: dict[str, Trial] = {}
-        # Maps each peer that this agent moved by reflex to the path that it chose.
+        # Maps each peer that this agent moved on its own to the path that the agent chose.
         self._reflex_paths: dict[str, str] = {}
         self._permits: set[str] = set()
         self._reasons: dict[str, str] = {}
@@ -140,7 +143,7 @@ class PathSelector:
 
     @property
     def term(self) -> tuple[int, int]:
-        """Return the epoch and generation of the last accepted `Desired` message."""
+        """Return the (epoch, generation) of the last accepted decisions. These numbers order the decisions."""
         return self._accepted.term
 
     @property
@@ -228,8 +231,8 @@ class PathSelector:
     def restore(self, state: SelectorState, installed: Mapping[str, str] | None, now: float) -> None:
         """Adopt the kernel's current routes, so that a restart moves no traffic.
 
-        `installed` holds the overrides found in the kernel. It is None if the kernel has no vagus routes, as after a
-        reboot, and then the saved `state` decides.
+        `installed` maps each peer that the kernel routes off its primary path to the path in use. It is None if the
+        kernel has no vagus routes, as after a reboot, and then the saved `state` decides.
         """
         on_trial = {peer: saved.path for peer, saved in state.trials.items()}
         self._accepted = fencing.AcceptedDesired(
@@ -244,8 +247,8 @@ class PathSelector:
         else:
             self._reflex_paths = {}
             for peer in self._links:
-                # Without an override in the kernel, a peer is on its primary path. That may be a saved reflex move, or
-                # no decision at all.
+                # A peer that is not in `installed` is on its primary path. That counts as the agent's own move only if
+                # the saved state says so.
                 current_path = installed.get(peer, self._primary_path(peer))
                 trial = self._trials.get(peer)
                 if trial is not None and trial.running and current_path != trial.path:
@@ -282,10 +285,11 @@ class PathSelector:
     def on_controller(
         self, controller: str, presence: ControllerPresence | None, now: float, *, retained: bool = False
     ) -> None:
-        """Record a controller's presence message. `presence` is None if the message was cleared.
+        """Record a controller's presence (its online status). `presence` is None if the message was cleared.
 
-        A `retained` message does not prove that a leader is alive: it may have died together with the broker, so that
-        no last will was published. A live leader announces itself to new agents, and gets `orphaned_after_s` to do so.
+        A `retained` message does not prove that a leader is alive: the leader may have died together with the broker,
+        so that no last will was published. A live leader announces itself to new agents, and gets `orphaned_after_s` to
+        do so.
         """
         leads = presence is not None and presence.online and presence.leader
         if leads and retained and not self._leaders.get(controller):
@@ -295,13 +299,14 @@ class PathSelector:
         self._on_leader_change(now)
 
     def on_desired(self, message: Desired, now: float) -> None:
-        """Process a `Desired` message whose signature has been verified."""
+        """Process the controller's path assignments. The caller has verified the message's signature."""
         verdict = fencing.evaluate(message, self._accepted, self._config)
         if isinstance(verdict, fencing.Refusal):
             self._refuse(message.epoch, message.generation, verdict.reason, now)
             return
         self._refusal = None
-        # Permits are not saved to disk, because the same `Desired` message delivers them again after a restart.
+        # The peers that the controller allows this agent to move off a dead path. They are not saved to disk, because
+        # the broker delivers the same message again after a restart.
         self._permits = {peer for peer, assignment in message.assignments.items() if assignment.permit}
         if verdict is self._accepted:
             return
@@ -316,7 +321,8 @@ class PathSelector:
             for peer, trial in self._trials.items()
             if verdict.trials.get(peer) == trial.path and trial.epoch == message.epoch
         }
-        # A repeated trial is not a new assignment, so it does not end a reflex move, even one that the trial caused.
+        # A trial that the message merely repeats is not a new assignment. It must not undo a move that the agent made
+        # on its own, even if the agent made that move because of the trial.
         new_paths = {
             peer: path for peer, path in {**verdict.assignments, **verdict.trials}.items() if peer not in repeated
         }
@@ -385,9 +391,9 @@ class PathSelector:
             trial.gap_s = gap.seconds
 
     def on_checks(self, peer: str, path: str, failed: tuple[str, ...]) -> None:
-        """Record the service checks of `peer` over `path`.
+        """Record the result of the service checks of `peer` over `path`.
 
-        `failed` lists those that passed before the move but fail now.
+        `failed` names the checks that passed before the move but fail now.
         """
         trial = self._trials.get(peer)
         if trial is None or not trial.started or trial.checked or trial.path != path:
@@ -428,7 +434,7 @@ class PathSelector:
         )
 
     def _expire_trial(self, peer: str, trial: Trial) -> None:
-        """Revert an unconfirmed trial, unless the confirmed path is unusable and the trial's path is better."""
+        """Roll back a move that was not confirmed in time, unless the old path is unusable and the new one better."""
         self._dirty = True
         confirmed_path = self._confirmed_path(peer)
         if trial.path == confirmed_path:
@@ -466,7 +472,7 @@ class PathSelector:
         self._evaluate_reflexes(now)
 
     def _evaluate_reflexes(self, now: float) -> None:
-        """Evaluate the reflex for every peer, and apply its moves."""
+        """Decide for every peer whether the agent should move its traffic on its own, and apply those moves."""
         self._was_orphaned = self.is_orphaned(now)
         for peer, links in self._links.items():
             assigned = self._assigned_path(peer)
@@ -476,7 +482,8 @@ class PathSelector:
                 continue
             trial = self._trials.get(peer)
             if trial is not None and trial.running:
-                # The trial's path has failed. Revert the trial, so that the confirmed path is the assigned one again.
+                # The path being tried has failed. Roll back first, so that the move is compared with the last confirmed
+                # path.
                 trial.revert(move.reason)
             if move.path is None or move.path == self._assigned_path(peer):
                 self._reflex_paths.pop(peer, None)
@@ -497,7 +504,7 @@ class PathSelector:
     # --- helpers -----------------------------------------------------------------------------------------------------
 
     def _assigned_path(self, peer: str) -> str:
-        """Return the path that the controller has assigned to `peer`, ignoring any reflex move."""
+        """Return the path that the controller has assigned to `peer`, ignoring the agent's own moves."""
         trial = self._trials.get(peer)
         return trial.path if trial is not None and trial.running else self._confirmed_path(peer)
 

@@ -1,4 +1,4 @@
-"""Stores the agent's state and roster on disk, so that they survive a restart."""
+"""Stores the agent's state and the roster (the controller's list of all nodes), so that they survive a restart."""
 
 from __future__ import annotations
 
@@ -38,7 +38,8 @@ class StateFile:
     def load(self) -> tuple[SelectorState, str]:
         """Return the saved state and an error message, which is "" on success.
 
-        A damaged file is moved aside rather than overwritten, and its epoch and generation are recovered if possible.
+        A damaged file is moved aside rather than overwritten. If possible, the numbers of the last accepted decision
+        (epoch and generation) are recovered from it.
         """
         try:
             data, _ = text.read(self._path)
@@ -102,10 +103,10 @@ class RosterFile:
 
 
 def _salvage(data: bytes) -> SelectorState:
-    """Recover the epoch and generation from a state file that cannot be fully decoded, as after a rollback.
+    """Recover the last decision's epoch and generation from a file that cannot be fully decoded, as after a downgrade.
 
-    This keeps the agent refusing older decisions. The generation is lowered by one, so that the last decision is
-    accepted again and restores the assignments.
+    With these numbers, the agent still refuses older decisions. The generation is lowered by one, so that the last
+    decision is accepted again and restores the assignments.
     """
     try:
         term = from_json(data, _Term)

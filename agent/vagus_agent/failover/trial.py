@@ -30,10 +30,10 @@ class SavedTrial(Struct, frozen=True, omit_defaults=True):
 
 @dataclass(slots=True)
 class Trial:
-    """The state of one trial.
+    """The state of one move that the controller has not confirmed yet.
 
-    `epoch` and `generation` identify the `Desired` message that started it. It waits `within_s` seconds for its
-    confirmation, until `deadline`.
+    `epoch` and `generation` identify the controller's decision that started the move. The agent waits `within_s`
+    seconds for the confirmation, until `deadline`.
     """
 
     path: str
@@ -50,12 +50,12 @@ class Trial:
     started: bool = False
     proof: str = ""
     checked: bool = False
-    # The interruption of traffic in seconds, measured only in a drill.
+    # For how many seconds the move interrupted traffic. This is measured only in a drill (a rehearsed failover).
     gap_s: float | None = None
 
     @classmethod
     def from_saved(cls, saved: SavedTrial, now: float) -> Trial:
-        """Restore a saved trial after a restart. A running trial gets its full time again and is verified again."""
+        """Restore a saved trial after a restart. If it was running, its timeout and its verification start over."""
         trial = cls(saved.path, saved.epoch, saved.generation, saved.within_s, now + saved.within_s)
         if not saved.running:
             trial.running, trial.state, trial.reason = False, saved.state, saved.reason

@@ -1,21 +1,25 @@
 """The state machine of one link (one peer over one path), driven by probe results.
 
   unknown ─streak─► up ⇄ degraded            a burst of probes decides: any reply restores the link,
-     │              │ miss, alarm, step      and no reply makes it `down`
+     │              │ miss, alarm            and no reply makes it `down`
      └─burst lost   ▼
          ▼       suspect ─burst lost─► down ─streak─► up
+
+*Idle* probes are the routine ones. After a missed probe, a *burst* of probes follows in quick succession, and this node
+sends the peer an *alarm* over the other paths, which starts the peer's burst. *Wide* probes have the full packet size.
 
 A burst counts as lost only if another path to the peer answered in the meantime. If all paths go silent together, no
 single path is at fault: a radio or a busy machine is delaying all packets, or the peer is gone. The link then stays
 `suspect`, and goes down after `_SILENCE_S`. As soon as the peer answers on any path, the link becomes suspect again and
 is tested anew.
 
-A flawless link (no probe lost or delayed in the last minute) can be declared down without waiting for a full round
-trip. If the peer's alarm arrives on time over another path, the peer's burst is under way, and it is enough that this
-burst does not arrive (see `expect_burst`).
+A *flawless* link (no probe lost or delayed in the last minute) can be declared down without waiting for a full round
+trip. An alarm that arrives without delay shows that the peer has sent its burst, so the link is down if none of those
+probes arrives (see `expect_burst`).
 
-A link that has never answered may still be starting: its tunnel needs an endpoint and a handshake, and the peer needs
-its agent and the roster. It stays `unknown` for `_STARTUP_S`, unless a failover is waiting for the verdict.
+A link that has never answered may still be starting: its tunnel needs an endpoint and a handshake, and the peer's agent
+must be running and know this node. The link stays `unknown` for `_STARTUP_S`, or less if a failover depends on its
+state.
 """
 
 from __future__ import annotations
@@ -75,42 +79,42 @@ _INITIAL_TIMEOUT_S: Final = 1.0
 # Seconds before a link that has never answered may be declared down. If both ends of a WireGuard tunnel start a
 # handshake at once, both may fail, and they retry after 5 s (REKEY_TIMEOUT) plus up to a third of a second.
 _FIRST_WAIT_S: Final = 5.5
-# Seconds to wait for a peer's first reply on any path, and then again for its standby paths. This allows two retries
-# each of the handshake with a relay and of the handshake through it. A standby that never works is reported this much
-# later.
+# Seconds to wait for a peer's first reply on any path, and then again for its standby paths. A relayed tunnel needs two
+# WireGuard handshakes, one with the relay and one through it, and this allows two retries of each. The cost is that a
+# standby that never works is reported only after this time.
 _STARTUP_S: Final = 25.0
 # With a new peer, one end delays its first probe by this many seconds, so that the first handshakes do not collide.
 _STAGGER_S: Final = 0.6
 # The number of replies that bring an unknown link up. One stray echo is not enough proof.
 _FIRST_STREAK: Final = 2
 # The maximum seconds until a link's first probe, and until the next probe of a link that answers but is not up yet.
-# They apply even if idle probes are rare, so a metered path is known soon after a start and does not stay down for
-# minutes after an outage.
+# These limits apply even if routine probes are rare, so that a metered path's state is known soon after a start and the
+# path does not stay down for minutes after an outage.
 FIRST_PROBE_WITHIN_S: Final = 1.0
 _REPROBE_WITHIN_S: Final = 0.25
-# The jitter estimate decays per probe, not with time. On a rarely probed link, one stall (or the probes that a relay
-# held during an outage) would block the failback for minutes. A link with more jitter than this is therefore probed
-# every 2 s for 32 probes, and then once every 20 s.
+# The jitter estimate decays per probe, not with time. On a rarely probed link, a few delayed replies would keep it
+# high, and so block the return to this path, for minutes. A link with more than `_JITTER_S` of jitter is therefore
+# probed every `_SETTLE_S`, for up to `_SETTLE_PROBES` probes, and after that once every `_SETTLE_COST_S`.
 _JITTER_S: Final = 0.025
 _SETTLE_S, _SETTLE_PROBES, _SETTLE_COST_S = 2.0, 32, 20.0
 # Seconds for which all paths to a peer may be silent together before they count as down. Wi-Fi can delay packets by up
 # to 2 s.
 _SILENCE_S: Final = 3.0
-# A reply that arrives this many seconds later than usual counts as held up. Anything less is ordinary jitter.
+# A reply that arrives this many seconds later than usual counts as delayed. Anything less is ordinary jitter.
 DELAYED_S: Final = 0.1
 # The minimum number of probes needed to judge packet loss.
 _MIN_LOSS_SAMPLES: Final = 50
 _WINDOW_S: Final = 60
-# A node's links share `_SLOTS` send times per idle interval, at most `_SLOT_S` apart. A probe keeps its slot while that
-# is within `_SLOT_TOLERANCE` slots of the ideal time. `_SLOT_TOLERANCE` is a little over half, so that a probe does not
-# oscillate between two slots.
+# To save wake-ups, a node's links send at shared times: `_SLOTS` per probe interval, at most `_SLOT_S` apart. A probe
+# keeps its slot while that is within `_SLOT_TOLERANCE` slots of the ideal time. The tolerance is a little over half a
+# slot, so that a probe does not oscillate between two slots.
 _SLOTS: Final = 4
 _SLOT_S: Final = 1.0
 _SLOT_TOLERANCE: Final = 0.6
-# A wide (full-size) probe accompanies the first idle probe after a link comes up, and then every `_WIDE_EVERY`-th one.
-# An unanswered wide probe is repeated after `_WIDE_RETRY_S`, until `_WIDE_LOSS_THRESHOLD` consecutive losses rule out
-# chance. (20% packet loss causes such a run once an hour, and is reported as loss.) After that it is retried every
-# `_WIDE_SLOW_RETRY_S`, since an operator may be fixing the problem.
+# A wide (full-size) probe accompanies the first routine probe after a link comes up, and then every `_WIDE_EVERY`-th
+# one. An unanswered wide probe is repeated after `_WIDE_RETRY_S`, until `_WIDE_LOSS_THRESHOLD` consecutive losses rule
+# out chance. (On a link with 20% packet loss, that happens by chance once an hour, and is reported as ordinary loss.)
+# After that the probe is retried every `_WIDE_SLOW_RETRY_S`, since an operator may be fixing the problem.
 _WIDE_EVERY: Final = 50
 _WIDE_RETRY_S: Final = 1.0
 _WIDE_LOSS_THRESHOLD: Final = 5
@@ -204,14 +208,14 @@ class LinkMonitor:
         self.peer = peer
         self.path = path
         self.idle_interval = idle_interval
-        # The probe interval that each end wants (see links/pace.py). None means that this end wants the current
-        # interval, or that the peer has not reported one.
+        # The probe interval that this node and the peer would like (see links/pace.py). `wants_s` is None if the
+        # current interval is fine, and `peer_wants_s` is None until the peer has reported one.
         self.wants_s: float | None = None
         self.peer_wants_s: float | None = None
         # Seconds between the peer's own probes.
         self.peer_every_s = inf
-        # When the peer expects this node's next probe, and how many consecutive probes were beats (probes without an
-        # echo).
+        # The time by which this node has told the peer to expect its next probe, and how many probes in a row were
+        # beats (probes that ask for no echo).
         self.promised_at = inf
         self.beats = 0
         self.state = UNKNOWN
@@ -231,17 +235,17 @@ class LinkMonitor:
         self.carries = False
         # True unless the pair is known to have no traffic.
         self.in_use = True
-        # The send time of the first probe that the peer answered on another path.
+        # When the first probe that the peer answered on another path was sent. The peer has been running since then.
         self._peer_seen: float | None = None
-        # The number of failed WireGuard handshakes that a failover waits for.
+        # How many failed WireGuard handshakes to wait out before a link that has never answered causes a failover.
         self._handshakes = 1
-        # How the tunnel reaches the peer. `_relearn_from` is the time when that changed, until the new round trip has
-        # been measured.
+        # How the tunnel reaches the peer, and through which relay. After a change, `_relearn_from` holds the time of
+        # the change until the new round trip has been measured.
         self._transport = ("", "")
         self._relearn_from = inf
         # True if the peer's last probe arrived out of order.
         self._overtaken = False
-        # True if the next burst probe has already been charged to the node's burst budget.
+        # True if the next burst probe has already been counted against the node's rate limit for such probes.
         self.burst_budget_charged = False
         self._settings = settings
         self._previous_state = UP
@@ -252,13 +256,13 @@ class LinkMonitor:
         self._burst_left = 0
         self._burst_started_at = start
         self._burst_deadline: float | None = None
-        # The time from which an unanswered burst counts as lost. It is set once another path answers a probe sent
-        # during the burst.
+        # The earliest time at which an unanswered burst makes the link down. It is None until another path answers a
+        # probe sent during the burst, which shows that the peer is alive.
         self._counts_from: float | None = None
-        # The time by which the peer's burst should have arrived.
+        # The time by which the peer's burst probes should have arrived; see `expect_burst`.
         self._overdue_at = inf
-        # When the peer's newest probe arrived, when it was sent (by the peer's clock), the difference between the two,
-        # and whether that difference matches the previous probe's.
+        # When the peer's newest probe arrived, when it was sent (by the peer's clock), and the difference between the
+        # two. `on_time` is True if that difference is about the same as for the previous probe.
         self.heard_at = self._peer_sent = -inf
         self._transit = inf
         self.on_time = False
@@ -267,28 +271,28 @@ class LinkMonitor:
         self._sendable = True
         self._up_since = start
         self._flawed_at = -inf
-        # The value of `is_flawless` when the link last became suspect.
+        # True if no probe had been lost or delayed in the minute before the link last became suspect.
         self.was_flawless = False
         # Counts of probes sent to the peer, received from it, and received out of order. `heard_seq` is the sequence
         # number of the newest one received.
         self.sent = self.heard = self.reordered = 0
         self.heard_seq: int | None = None
-        # The number of beats included in `sent` and `heard`.
+        # How many of the probes in `sent` and `heard` were beats, which get no echo.
         self._all_beats = 0
-        # When the next wide probe is due, and how many consecutive wide probes were lost.
+        # When the next full-size probe is due, and how many of them were lost in a row.
         self.wide_due = start
         self.wide_lost = 0
-        # The tunnel's endpoint, the time when it came into use, and how many of the lost wide probes were sent to it.
+        # The tunnel's endpoint, the time when it came into use, and how many of the lost full-size probes went to it.
         self._endpoint: object = None
         self._endpoint_since = -inf
         self.wide_lost_at_endpoint = 0
-        # The total bytes of all wide probes so far, in both directions.
+        # The total bytes of all full-size probes so far, in both directions.
         self.wide_bytes = 0
         self.wide_since = self.wide_sent_at = start
         self.black_hole = False
         # The peer's TCP ports that the pair uses but that new connections cannot reach over this path.
         self.blocked_ports: tuple[int, ...] = ()
-        # Maps each second to [probes, lost]. Only idle probes count, because bursts would bias the loss rate.
+        # Maps each second to [probes, lost]. Only routine probes count, because bursts would bias the loss rate.
         self._buckets: dict[int, list[int]] = {}
 
     def mark_new(self, now: float, *, second: bool) -> None:
@@ -312,7 +316,7 @@ class LinkMonitor:
     def poll(self, now: float, early: float = 0.0) -> bool:
         """Return whether a probe should be sent now, and end a burst whose time is up.
 
-        An idle probe may be sent up to `early` seconds ahead of schedule.
+        A routine probe may be sent up to `early` seconds ahead of schedule.
         """
         if self._burst_deadline is not None and not self._burst_left and now >= self._verdict_at:
             overdue = now >= self._overdue_at
@@ -331,7 +335,7 @@ class LinkMonitor:
                 )
                 self._apply(LinkSignal.LOST, now, unanswered + detail)
         if now < (self.next_send if self._burst_left else self.next_send - early):
-            # Send anyway if the peer was promised a probe by now and the schedule has changed since.
+            # No probe is scheduled yet. Send one anyway if the last probe told the peer to expect the next by now.
             return now >= self.promised_at - early
         self.last_sent = now
         if self._burst_left:
@@ -339,7 +343,8 @@ class LinkMonitor:
             self.next_send = now + self._settings.burst_interval_s if self._burst_left else self._next_idle(now)
             self._burst_deadline = max(self._first_overdue, now + self._last_wait - self._head_start)
         else:
-            # Keep the probe schedule's phase, unless this probe is badly late.
+            # Count from the scheduled time rather than from now, so that the schedule does not drift, unless this probe
+            # is over half an interval late.
             self.next_send = max(self.next_send + self.idle_interval, now + self.idle_interval / 2)
         if self.state is UNKNOWN:
             self.next_send = min(self.next_send, now + FIRST_PROBE_WITHIN_S)
@@ -347,7 +352,7 @@ class LinkMonitor:
 
     @property
     def _verdict_at(self) -> float:
-        """Return the time at which an unanswered burst is judged."""
+        """Return the time at which the link goes down if no probe of the current burst is answered."""
         assert self._burst_deadline is not None
         deadline = self._burst_deadline
         if self.state is SUSPECT:
@@ -366,8 +371,8 @@ class LinkMonitor:
     def reported_state(self) -> LinkState:
         """Return the link state to report to the peer.
 
-        A suspicion that came from the peer is not reported back. It would alarm the peer in turn, endlessly if a round
-        trip takes longer than a burst.
+        If the link is suspect only because the peer said so, report its previous state. Otherwise the two ends would
+        keep alarming each other, endlessly if a round trip takes longer than a burst.
         """
         return self._previous_state if self.state is SUSPECT and self._alarmed else self.state
 
@@ -382,7 +387,7 @@ class LinkMonitor:
 
     @property
     def wants_burst_probe(self) -> bool:
-        """Return whether the next probe is part of a burst."""
+        """Return whether the next probe is part of a burst (the quick series of probes that confirms a failure)."""
         return self._burst_left > 0
 
     @property
@@ -406,8 +411,8 @@ class LinkMonitor:
     def _confirm_wait(self) -> float:
         """Return the seconds to wait for a reply to a burst's first probe, not counting `_lag_allowance`.
 
-        The wait is 2.5 round trips. Together with the probe that was missed this makes nearly four, so that a jump in
-        RTT is not mistaken for an outage.
+        The wait is 2.5 round trips. Together with the timeout of the missed probe that started the burst, this makes
+        nearly four round trips, so that a jump in RTT is not mistaken for an outage.
         """
         if self.rtt is None:
             return _FIRST_WAIT_S
@@ -421,7 +426,10 @@ class LinkMonitor:
 
     @property
     def _first_overdue(self) -> float:
-        """Return when the burst's first probes are overdue. On a flawless link, the usual timeout is enough."""
+        """Return when the replies to the burst's first probes are overdue.
+
+        If the link had lost or delayed no probe recently, that is at the latest when the third probe times out.
+        """
         if self.state is not SUSPECT or not self.was_flawless:
             return self._confirm_deadline
         return min(self._confirm_deadline, self._burst_started_at + 2 * self._settings.burst_interval_s + self.timeout)
@@ -430,8 +438,8 @@ class LinkMonitor:
     def _last_wait(self) -> float:
         """Return the seconds to wait after a burst's last probe.
 
-        Any reply ends the burst, so the usual timeout is enough for the last probe. On a flawless link, it is enough
-        that the third probe has timed out.
+        The earlier probes have had longer to be answered, so the usual timeout is enough. If the link had lost or
+        delayed no probe recently, wait only until the third probe has timed out.
         """
         settings, flawless = self._settings, self.state is SUSPECT and self.was_flawless
         usual = self.timeout - (max(settings.burst - 3, 0) * settings.burst_interval_s if flawless else 0.0)
@@ -439,7 +447,7 @@ class LinkMonitor:
 
     @property
     def _head_start(self) -> float:
-        """Return how many seconds earlier the peer that raised the alarm began its burst.
+        """Return by how many seconds the peer's burst began before this node's, if the peer saw the failure first.
 
         Both bursts should end together, because a path counts as dead only when both ends agree.
         """
@@ -447,10 +455,10 @@ class LinkMonitor:
 
     @property
     def _lag_allowance(self) -> float:
-        """Return the extra seconds to wait for the last burst probe: the current lag of the slower end.
+        """Return the extra seconds to wait for a burst's last reply: how late the slower end is currently running.
 
-        Using the current lag covers a stall in the middle of the burst, while an event loop that is always late cannot
-        postpone the verdict forever.
+        The current value also covers a stall that began during the burst. It is added only once, so an event loop that
+        is always late cannot postpone the decision forever.
         """
         return 0.0 if self.rtt is None else max(self.own_lag, self.peer_lag)
 
@@ -463,8 +471,8 @@ class LinkMonitor:
     def retune(self, idle_interval: float, settings: ProbeConfig, now: float, *, odd: bool = False) -> None:
         """Apply a new probe interval and settings, keeping the link's state and any running burst.
 
-        When the interval grows, the `odd` end sends its next probe after half an interval, so that the two ends
-        alternate from the start.
+        `odd` is True at exactly one end of the link. When the interval grows, that end sends its next probe after half
+        an interval, so that the two ends take turns from the start.
         """
         self._settings = settings
         if idle_interval == self.idle_interval:
@@ -479,10 +487,10 @@ class LinkMonitor:
         self._settle(now)
 
     def next_midpoint(self, heard_at: float) -> float:
-        """Return when to send the next idle probe: about midway between the peer's probes.
+        """Return when to send the next routine probe: about midway between two of the peer's probes.
 
-        Alternating probes test the link twice as often at no extra cost. The time is rounded to one of the slots that
-        all links share, because a wake-up costs more than a probe.
+        Taking turns tests the link twice as often at no extra cost. The time is rounded to one of the send times that
+        all links share, because waking up the process costs more CPU than sending a probe.
         """
         # The peer sent its probe half a round trip before it arrived here.
         midway = heard_at + (self.idle_interval - (self.rtt or 0.0)) / 2 % self.idle_interval
@@ -492,9 +500,9 @@ class LinkMonitor:
         return self._phase + round((midway - self._phase) / slot) * slot
 
     def align(self, moment: float, now: float) -> None:
-        """Schedule the next idle probe for `moment`, unless that is over 1.5 intervals after the last probe.
+        """Schedule the next routine probe for `moment`, unless that is over 1.5 intervals after the last probe.
 
-        The limit keeps a peer that sends bursts from postponing this node's probes indefinitely.
+        Without the limit, a peer that sends many probes in a row could postpone this node's probes indefinitely.
         """
         settled = self._burst_deadline is None and self.state is not UNKNOWN and not self._settling
         if settled and now < moment <= self.last_sent + 1.5 * self.idle_interval:
@@ -546,13 +554,14 @@ class LinkMonitor:
         return True
 
     def on_timeout(self, now: float, *, idle: bool = True, alarm: bool = False, promised: bool = False) -> bool:
-        """Record that a probe timed out, or that a probe that the peer `promised` is overdue.
+        """Record that a probe timed out or, with `promised`, that a probe that the peer had announced is overdue.
 
-        Return whether the peer should be notified at once, because this node has now confirmed the peer's alarm.
+        Return True if this confirms a failure that so far only the peer had seen. The peer should then be notified at
+        once.
 
-        On a long path, burst probes may time out after another reply has ended the burst. They do not start a new
-        burst, or each burst on a lossy link would cause several more. A missed probe that carried another link's
-        `alarm` does start one.
+        On a path with a long round trip, burst probes may time out after another reply has ended the burst. They do not
+        start a new burst, or each burst on a lossy link would cause several more. A missed probe that reported another
+        link's failure to the peer (`alarm`) does start one.
         """
         self._streak = 0
         if idle and self.state is SUSPECT and self._alarmed and self.was_flawless:
@@ -568,7 +577,7 @@ class LinkMonitor:
     def on_other_path_reply(self, other: LinkMonitor, sent: float, now: float) -> bool:
         """Record that another path to the peer answered a probe that was sent at the time `sent`.
 
-        Return whether this changes the time at which this link is judged.
+        Return whether this changes the time at which this link would be declared down.
         """
         if self.state is UNKNOWN and self._peer_seen is None:
             self._peer_seen = sent
@@ -579,7 +588,7 @@ class LinkMonitor:
         elif self.state is not SUSPECT or self._counts_from is not None or sent < self._burst_started_at:
             return False
         elif sent > self._burst_started_at + self._settings.burst * self._settings.burst_interval_s:
-            # The whole burst may have fallen into the silence on all paths, so start a new one.
+            # All paths may have been silent for the whole burst, so its loss proves nothing. Start a new one.
             self._start_burst(now)
         # If the other path's packets were delayed, allow this path's replies to be a little later too.
         if self._is_outlived_by(other, now) and other.rtt is not None:
@@ -590,21 +599,24 @@ class LinkMonitor:
         return True
 
     def on_beat_sent(self, now: float) -> None:
-        """Count a sent beat as delivered.
+        """Count a sent beat (a probe that asks for no echo) as delivered.
 
-        If it were lost, the peer would raise an alarm, and all probes would then get echoes for a while.
+        If it were lost, the peer would report the link as suspect, and all probes would then get echoes for a while.
         """
         self._count_probe(now, lost=False)
         self._all_beats += 1
 
     def on_beat_received(self, now: float) -> None:
-        """Count a received beat as a reply, because the peer sends beats only while it misses no probes."""
+        """Count a beat (a probe that asks for no echo) from the peer as a reply.
+
+        The peer sends beats only while it receives all of this node's probes.
+        """
         self._all_beats += 1
         if self.state is UP:
             self.last_reply = now
 
     def on_lost(self, sent: float) -> None:
-        """Record that an idle probe was never answered."""
+        """Record that a routine probe was never answered."""
         self._count_probe(sent, lost=True)
         if self.state is not DOWN and sent >= self._up_since:
             self._flawed_at = max(self._flawed_at, sent)
@@ -615,15 +627,15 @@ class LinkMonitor:
             self._suspect(LinkSignal.ALARM, now, "the peer had no reply")
 
     def expect_burst(self, other: LinkMonitor, now: float) -> None:
-        """Set a deadline for the peer's burst on this link, after the peer's alarm has arrived over `other`.
+        """Set a deadline for the peer's burst probes on this link, after the peer reported a failure over `other`.
 
-        The alarm was sent together with the burst's first probe. The burst gets the time that the peer allows for it,
-        minus the return trip.
+        The peer sent that report together with its first burst probe. The deadline is as long as the peer itself waits
+        for replies, minus the time that the report and the replies spend in transit.
         """
         if self.state is not SUSPECT or self.rtt is None or other.rtt is None:
             return
-        # The last condition means that everything received on this link left the peer before this node sent the packet
-        # that the peer is missing.
+        # The last condition rules out one-way loss: nothing has arrived on this link that the peer sent after this node
+        # had sent the packet that the peer is missing.
         if self._is_outlived_by(other, now) and other.on_time and self._peer_sent < other._peer_sent - self.rtt / 2:
             burst_duration = (self._settings.burst - 1) * self._settings.burst_interval_s + self._last_wait
             self._overdue_at = min(self._overdue_at, now + burst_duration - min(other.rtt, self.rtt))
@@ -658,11 +670,11 @@ class LinkMonitor:
         return 2 * (self.sent + self.heard) - self._all_beats
 
     def is_flawless(self, now: float) -> bool:
-        """Return whether no probe was lost or held up in the last minute, not counting outages."""
+        """Return whether no probe was lost or delayed in the last minute, not counting outages."""
         return now - self._flawed_at >= _WINDOW_S
 
     def loss(self, now: float, window: int) -> float | None:
-        """Return the share of idle probes lost in the last `window` seconds, or None if there were no probes.
+        """Return the share of routine probes lost in the last `window` seconds, or None if there were no probes.
 
         For a working link, only probes since it came up count.
         """
@@ -672,7 +684,10 @@ class LinkMonitor:
     # --- peer probes, wide probes and usability ----------------------------------------------------------------------
 
     def record_transit(self, sent: float, arrived: float) -> None:
-        """Record the transit time of a probe from the peer that is not a replay. `sent` is on the peer's clock."""
+        """Record how long a probe from the peer took to arrive. `sent` is on the peer's clock.
+
+        The caller must have ruled out that the probe is a replay.
+        """
         transit, self._transit = self._transit, arrived - sent
         self.on_time = abs(self._transit - transit) < self._settings.timeout_floor_s
         self.heard_at, self._peer_sent = arrived, sent
@@ -693,10 +708,10 @@ class LinkMonitor:
         self._overtaken = late
 
     def on_wide_sent(self, now: float, *, previous_lost: bool) -> None:
-        """Record that a wide probe is being sent.
+        """Record that a full-size probe is being sent.
 
-        `previous_lost` means that the previous wide probe was never answered. That loss counts only if a small probe
-        has been answered since.
+        `previous_lost` means that the previous full-size probe was never answered. That loss counts only if a small
+        probe has been answered since.
         """
         if previous_lost and self.last_reply is not None and self.last_reply >= self.wide_sent_at:
             if not self.wide_lost:
@@ -720,7 +735,7 @@ class LinkMonitor:
             self.wide_due = now + _WIDE_EVERY * self.idle_interval
 
     def set_endpoint(self, endpoint: object, now: float) -> bool:
-        """Record the tunnel's endpoint and return whether it changed. A new endpoint gets a wide probe at once."""
+        """Record the tunnel's endpoint and return whether it changed. A new one gets a full-size probe at once."""
         if endpoint == self._endpoint:
             return False
         self._endpoint, self._endpoint_since, self.wide_lost_at_endpoint = endpoint, now, 0
@@ -730,13 +745,13 @@ class LinkMonitor:
         return True
 
     def lost_by_size(self, now: float) -> int:
-        """Return how many wide probes in a row the endpoint lost, or 0 if ordinary packet loss could explain that."""
+        """Return how many full-size probes to the current endpoint were lost in a row, or 0 if that may be chance."""
         if self.wide_lost_at_endpoint and (self.black_hole or not self.loss(now, _WINDOW_S)):
             return self.wide_lost_at_endpoint
         return 0
 
     def probe_wide_soon(self, now: float) -> None:
-        """Send a wide probe at once unless one was sent recently, because an old result is about to matter."""
+        """Send a full-size probe at once, unless one was sent recently. Call this when a fresh result is needed."""
         if self.state in ALIVE and now - self.wide_sent_at >= _WIDE_RECENT_S and not self.wide_lost:
             self.wide_due = now
             self.probe_soon(now)
@@ -750,13 +765,13 @@ class LinkMonitor:
         return best_possible if self.state in ALIVE or best_possible.unusable else Usability.UNPROVEN
 
     def can_replace(self, other: LinkMonitor) -> bool:
-        """Return whether `other` is unusable while this link answers and rates higher."""
+        """Return whether `other` is unusable, while this link answers and has a higher `usability`."""
         return other.usability.unusable and self.state in ALIVE and self.usability > other.usability
 
     def large_lost_s(self, now: float) -> float | None:
-        """Return for how many seconds wide probes have been lost while small ones pass.
+        """Return for how many seconds full-size probes have been lost while small ones pass.
 
-        Return None unless enough wide probes were lost to rule out chance.
+        Return None unless enough of them were lost to rule out chance.
         """
         if self.wide_lost < _WIDE_LOSS_THRESHOLD or self.state not in (UP, DEGRADED, SUSPECT):
             return None
@@ -772,7 +787,7 @@ class LinkMonitor:
             self._settle_paid_at = max(self._settle_paid_at, now) + _SETTLE_COST_S
 
     def _is_outlived_by(self, other: LinkMonitor, now: float) -> bool:
-        """Return whether both links were flawless when this one became suspect, and `other` has stayed up since."""
+        """Return whether only this link has failed: neither link was losing or delaying probes, and `other` is up."""
         return self.was_flawless and other.is_flawless(now) and other.state is UP and other.since < self.since
 
     def _lag_allowance_text(self) -> str:
@@ -818,9 +833,9 @@ class LinkMonitor:
         self._burst_left, self._burst_deadline, self._overdue_at = 0, None, inf
 
     def _next_idle(self, now: float) -> float:
-        """Return the last time within one interval from `now` that matches this link's phase.
+        """Return the latest time on this link's original schedule that is at most one interval after `now`.
 
-        Links that keep their initial phase send together, so the node wakes up less often.
+        Links that keep their original schedule send together, so the node wakes up less often.
         """
         return self._phase + (now + self.idle_interval - self._phase) // self.idle_interval * self.idle_interval
 

@@ -1,4 +1,4 @@
-"""Defines the obstacle, which the host, port, pod and traffic checks all use to report a problem and its remedy."""
+"""Defines `Obstacle`, with which the host, port, pod and traffic checks report a problem and its remedy."""
 
 from __future__ import annotations
 

@@ -29,25 +29,25 @@ from vagus_protocol.messages import LinkState
 
 # The maximum number of pairs that one node probes at full rate.
 MAX_WATCHED: Final = 4
-# A pair replaces a watched pair when it carries this many times as much traffic.
+# To take the place of a pair that is probed at full rate, a pair needs this many times as much traffic.
 _DISPLACE_FACTOR: Final = 2.0
-# Seconds between probes of a busy pair. With both ends alternating, a failure is detected within a second, even on a
-# distant link.
+# Seconds between probes of a pair that has traffic but is not among the top `MAX_WATCHED`. The two ends take turns, so
+# a failure is detected within a second, even on a link with a long round trip.
 BUSY_S: Final = 0.5
 STANDBY_S: Final = 4.0
-# A watched pair's standby is probed at full rate for its first `_WARMUP_PROBES` probes, and while the current path
-# loses packets or is slower by both the factor `_SLOWER_FACTOR` and `_SLOWER_S` seconds. Its measurements may then
-# decide which path is better. On a LAN, the factor alone would be noise.
+# The standby path of a top-ranked pair is probed at full rate for its first `_WARMUP_PROBES` probes, and whenever it
+# may be the better path: while the current path loses packets, or is both `_SLOWER_FACTOR` times and `_SLOWER_S`
+# seconds slower. The factor alone would react to noise on a LAN.
 _WARMUP_PROBES: Final = 32
 _SLOWER_FACTOR, _SLOWER_S = 1.5, 0.01
-# A quiet pair's standby is probed this many times less often than its current path.
+# For a pair without traffic, the standby path's probe interval is this many times that of the current path.
 QUIET_STANDBY_FACTOR: Final = 3
 # The longest probe interval in seconds. The packet's interval field holds 16 bits of milliseconds.
 _MAX_INTERVAL_S: Final = 60.0
 # A pair counts as in use for this many seconds after its last traffic.
 _IN_USE_S: Final = 60.0
-# The number of beats (probes without an echo) after each answered probe, once a link has been up for `_BEATS_AFTER_S`
-# without a suspicion. Only answered probes measure round trip and loss.
+# The number of beats (probes that ask for no echo) after each ordinary probe, once a link has been up for
+# `_BEATS_AFTER_S` without a missed probe. Ordinary probes are still needed to measure round trip and loss.
 BEATS: Final = 7
 _BEATS_AFTER_S: Final = 10.0
 
@@ -76,9 +76,9 @@ def is_busy_at_peer(carrier: LinkMonitor, base_s: float, quiet_s: float) -> bool
 
 
 def can_use_beats(link: LinkMonitor, now: float) -> bool:
-    """Return whether the link may use beats instead of answered probes.
+    """Return whether the link may use beats (probes that ask for no echo).
 
-    Each direction is monitored by its receiver, so the peer must probe at the same rate as this node.
+    Without echoes, only the receiver notices a failure, so the peer must probe at the same rate as this node.
     """
     return (
         link.idle_interval <= BUSY_S

@@ -27,7 +27,7 @@ class ManagedTunnels(Protocol):
 
 
 class ProbePacer:
-    """Probes the peers that have traffic often, and the others rarely.
+    """Probes peers with traffic frequently, and other peers rarely.
 
     `transport(link)` returns how the link's tunnel reaches the peer, and through which relay. `is_allowed()` returns
     whether probe intervals may vary. `on_tailscale_surge` is called when Tailscale carries new traffic, because only

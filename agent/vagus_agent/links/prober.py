@@ -1,14 +1,14 @@
 """Schedules the probes for all of a node's links and interprets the replies. It uses no sockets.
 
-The two ends' idle probes alternate (see `LinkMonitor.next_midpoint`), so one of them meets a silent failure within
-about half an idle interval, or at worst 0.65 of it because a node's probes share time slots. After its timeout, that
-end suspects the link and notifies the other end over every other path. The other end starts its own burst at once, and
-both bursts end together. The detection time is:
+The two ends of a link take turns to probe it (see `LinkMonitor.next_midpoint`), so one of them probes a failed link
+within about half a probe interval. The worst case is 0.65 intervals, because send times are rounded to slots. When that
+probe times out, its sender starts a burst (a quick series of probes) and notifies the other end over every other path.
+The other end starts its own burst at once, and both bursts end together. The detection time is:
 
-    worst = 0.65 × idle + timeout + (burst - 1) × burst_interval + confirm floor
+    worst = 0.65 × idle_interval_s + timeout + (burst - 1) × burst_interval_s + confirm_floor_s
 
-With the defaults, that is 295 ms on a short path. On a long path, the timeout replaces the floor. A link that has lost
-or delayed a probe in the last minute waits 2.5 round trips from the start of the burst.
+With the defaults, that is 295 ms if the round trip is short. If it is long, the timeout replaces `confirm_floor_s`. A
+link that has lost or delayed a probe in the last minute waits 2.5 round trips from the start of the burst.
 """
 
 from __future__ import annotations
@@ -46,39 +46,42 @@ from vagus_protocol.usability import ALIVE
 # Event loop lag below this many seconds is ordinary scheduling delay.
 _ORDINARY_LAG_S: Final = 0.01
 _NO_LAG_S: Final = 0.001
-# Idle probes that are due within this many seconds are sent early with the others, because a wake-up costs more than a
-# probe.
+# Routine probes that are due within this many seconds are sent early with the others, because waking up the process
+# costs more CPU than sending a probe.
 _COALESCE_S: Final = 0.002
-# The half-life in seconds of the remembered event loop lag.
+# Timeouts stay longer for a while after the event loop was late. The extension halves every this many seconds.
 _LAG_HALF_LIFE_S: Final = 2.0
 # The maximum seconds by which lag may extend a timeout, so that a peer that claims to be slow cannot hide a dead path.
 _LAG_CAP_S: Final = 0.5
-# The lag to assume on a CPU-starved machine, where the tunnel daemons wait for the CPU too. At load 25 on two cores, a
-# tunnel daemon was silent for 0.46 s while the agent's own loop was only 0.03 s late (docs/decisions/0003).
+# The lag to assume on a CPU-starved machine. Tunnel daemons wait for the CPU too, and can be far later than the agent:
+# in a test with a load average of 25 on two cores, one was silent for 0.46 s while the agent's event loop was only 0.03
+# s late (docs/decisions/0003).
 _STARVED_LAG_S: Final = 0.4
 _STARVED_PSI: Final = 0.7
-# PSI averages over 10 s and reacts slowly, so with this many runnable tasks per core the lower `_QUEUED_PSI` is
-# enough. Without PSI, the mean since the last report must be this high too, because tasks that wake up together finish
-# in a moment.
+# With this many runnable tasks per core, a CPU pressure (PSI) of `_QUEUED_PSI` counts as starved instead of
+# `_STARVED_PSI`, because PSI averages over 10 s and reacts slowly. On a kernel without PSI, the mean task count since
+# the last report must be this high too, because tasks that wake up together finish in a moment.
 _STARVED_PER_CORE: Final = 6
 _QUEUED_PSI: Final = 0.3
-# After this many lost wide probes, also send one on the links that may share the cause or take over the traffic.
+# After this many lost full-size probes, also send one to the other peers on this path, which may have the same problem,
+# and over this peer's other paths, which may have to take over.
 _WIDE_LOSSES_BEFORE_SPREAD: Final = 3
 # An IPv4 header is this many bytes shorter than an IPv6 header.
 _IPV4_EXTRA_BYTES: Final = 20
 _STALL_WINDOW_S: Final = 60.0
-# The budget for burst probes to peers that are not watched: an initial allowance, and a refill rate per second. The
-# allowance covers all peers of a node in a fleet of 18 whose overlay fails. Without a limit, bursts on every link would
-# make a fleet-wide CPU overload worse.
+# The rate limit for probes that confirm a failure, except to peers that are probed at full rate: an initial allowance,
+# and a refill rate per second. The allowance covers 18 peers with 5 probes each, as when the overlay fails. Without a
+# limit, such probes on every link would make a fleet-wide CPU overload worse.
 _BURST_PROBES, _BURST_PROBES_PER_S = 90, 20
 # Seconds after which an unanswered probe is forgotten and counted as lost.
 _FORGET_S: Final = 3.0
 _LOSS_CHECK_S: Final = 2.0
-# A verification sends this many probes, spread over the first half of `_VERIFY_S`, so that neither packet loss nor a
+# Verifying a move sends this many probes, spread over the first half of `_VERIFY_S`, so that neither packet loss nor a
 # brief tunnel stall decides the result.
 _VERIFY_PROBES: Final = 5
 _VERIFY_S: Final = 1.0
-# A verification allows for this many times the lag, because a packet waits for both agents and both tunnels.
+# On a machine that is running late, a verification waits this many times the lag longer, because a packet is held up by
+# both agents and both tunnels.
 _VERIFY_LAGS: Final = 4
 # To measure a move's interruption of traffic, send a probe every `_GAP_PROBE_INTERVAL_S` (the resolution) for
 # `_GAP_DURATION_S`. Then wait for the last replies, within the bounds of `_GAP_WAIT_S`.
@@ -88,7 +91,7 @@ _GAP_WAIT_S: Final = (0.5, 1.0)
 
 
 def is_cpu_starved(system: System) -> bool:
-    """Return whether tasks are queuing for the CPU, judged by the runnable count and by PSI if available."""
+    """Return whether tasks are queuing for the CPU, judged by their number and by CPU pressure (PSI) if available."""
     many = _STARVED_PER_CORE * system.cores
     queued = (system.runnable or 0) >= many
     if system.psi_cpu is None:
@@ -97,7 +100,7 @@ def is_cpu_starved(system: System) -> bool:
 
 
 class _Outstanding(Struct):
-    """An expected packet: the echo to a probe, or a probe that the peer has `promised`."""
+    """An expected packet: the echo to a probe or, with `promised`, a probe that the peer has announced."""
 
     link: LinkMonitor
     sent: float
@@ -112,13 +115,16 @@ class _Outstanding(Struct):
 
 
 class ProbeDatagram(Struct, frozen=True):
-    """A datagram to send to `peer` over `path`. If it is not `pinned`, the kernel routes it like traffic."""
+    """A datagram to send to `peer` over `path`.
+
+    A `pinned` datagram is forced through the path's interface. Any other is routed like application traffic.
+    """
 
     peer: str
     path: str
     data: bytes
     pinned: bool = True
-    # The IP version (4 or 6) of a datagram that is not pinned. 0 means the version that probes normally use.
+    # The IP version (4 or 6) of a datagram that the kernel routes. 0 means the version that probes normally use.
     family: int = 0
 
 
@@ -139,7 +145,7 @@ class _RunningVerification(Struct):
     next_send: float
     interval: float
     until: float
-    # The latest time to which this node's own stalls may postpone `until`.
+    # `until` is postponed when this node's event loop is late, but never beyond this time.
     latest: float
     remaining: int = msgspec.field(name="left", default=_VERIFY_PROBES)
     # Maps each probe's sequence number to its send time, in seconds and in microseconds.
@@ -198,7 +204,8 @@ class _ProbedPeer(Struct):
     name: str
     hash: int
     links: dict[str, LinkMonitor]
-    # The peer's boot id is learned only from echoes. An echo answers a fresh probe, so it cannot be a replay.
+    # The random id of the peer's agent process. It is learned only from echoes, which answer a fresh probe and so
+    # cannot be replays.
     boot: int | None = None
     last_seq: int | None = None
     views: Views = ()
@@ -215,7 +222,10 @@ class Prober:
     """
 
     def __init__(self, config: Config, key: bytes, boot: int, now: float, phase: float) -> None:
-        """`boot` is 64 random bits that identify this process. `phase` (0 to 1) spreads the nodes' idle probes."""
+        """`boot` is 64 random bits that identify this process.
+
+        `phase` (0 to 1) delays the first probes by that share of an interval, so that nodes do not all probe at once.
+        """
         self.changes: list[LinkChange] = []
         self.proofs: list[VerificationResult] = []
         self.gaps: list[TrafficGap] = []
@@ -234,15 +244,16 @@ class Prober:
         self._settings = config.probe
         self._peers: dict[str, _ProbedPeer] = {}
         self._by_hash: dict[int, _ProbedPeer] = {}
-        # Expected echoes are keyed by the probe's sequence number, and the peer's promised probes by their link.
+        # The expected packets. An echo's key is its probe's sequence number, and the key of a probe that the peer has
+        # announced is its link.
         self._outstanding: dict[int | LinkMonitor, _Outstanding] = {}
         self._verifications: dict[str, _RunningVerification] = {}
         self._measurements: dict[str, _GapMeasurement] = {}
-        # Maps each path to the payload size that fills an IPv6 packet. Probes to `ipv4_peers` need more to reach the
-        # same size.
+        # Maps each path to the payload size that fills an IPv6 packet. Probes to `ipv4_peers` need a larger payload to
+        # reach the same packet size, because the IPv4 header is shorter.
         self.wide_bytes: dict[str, int] = {}
         self.ipv4_peers: Collection[str] = ()
-        # Maps each (peer, path) to the wide probe that is in flight.
+        # Maps each (peer, path) to the sequence number and send time of the full-size probe that is in flight.
         self._wide: dict[tuple[str, str], tuple[int, int]] = {}
         self._seq = 0
         self._lag = 0.0
@@ -252,7 +263,7 @@ class Prober:
         self._due = now
         self._loss_check = now + _LOSS_CHECK_S
         self._watched: Collection[str] | None = None
-        # The time until which the burst budget is used up.
+        # The state of the `_BURST_PROBES` rate limit: the time at which its allowance is full again.
         self._bursts_until = now
         # Maps each path to its configured `idle_interval_s`.
         self._base_intervals = {path.name: path.idle_interval_s for path in config.paths}
@@ -267,8 +278,8 @@ class Prober:
         """Add a peer and its links. `previous` is the peer's previous entry, whose state is carried over."""
         entry = _ProbedPeer(peer.name, name_hash(peer.name), {})
         if previous is not None:
-            # Do not carry over the peer's views. They must be processed again for links that this node has only just
-            # added.
+            # Forget the link states that the peer has reported, so that its next packet also applies them to newly
+            # added links.
             entry.boot, entry.last_seq, entry.answers_wide = previous.boot, previous.last_seq, previous.answers_wide
         for path in paths:
             link = previous.links.get(path.name) if previous is not None else None
@@ -306,7 +317,10 @@ class Prober:
         self.stale = True
 
     def mark_new(self, links: Sequence[LinkMonitor], now: float) -> None:
-        """Mark `links` as new, rather than merely unknown after a restart. Call this before their first probe."""
+        """Give `links` more time for their first handshake, because their peers are new to this node.
+
+        Call this before their first probe. Links that are unknown only because the agent restarted do not need it.
+        """
         for link in links:
             link.mark_new(now, second=self._own_hash > self._peers[link.peer].hash)
 
@@ -319,8 +333,9 @@ class Prober:
     ) -> None:
         """Set the probe interval of each link; see links/pace.py.
 
-        `watched` and `busy` are peer names. If `watched` is None, all links are probed at full rate, as they are before
-        the first call. `carriers` maps each peer to its current path.
+        `watched` names the peers to probe at full rate, and `busy` the other peers with traffic. If `watched` is None,
+        all links are probed at full rate, as they are before the first call. `carriers` maps each peer to its current
+        path.
         """
         self._watched = watched
         for link in self.links:
@@ -361,7 +376,7 @@ class Prober:
 
     @property
     def awaits_echoes(self) -> bool:
-        """Return whether echoes are expected, so that `poll` could mistake an unread echo for a lost one."""
+        """Return whether echoes are expected. If so, read the sockets before `poll`, or they could count as lost."""
         return bool(self._outstanding or self._verifications or self._measurements)
 
     @property
@@ -431,7 +446,7 @@ class Prober:
         return sends
 
     def _within_burst_budget(self, link: LinkMonitor, now: float) -> bool:
-        """Return whether the burst budget lets the link send now. If not, reschedule its probe for its turn."""
+        """Return whether the rate limit for burst probes lets the link send now. If not, postpone its probe."""
         if self._watched is None or link.peer in self._watched or not link.wants_burst_probe or now < link.next_send:
             return True
         if link.burst_budget_charged:
@@ -461,8 +476,8 @@ class Prober:
         )
 
     def _track_lag(self, now: float) -> None:
-        # When remembered lag decays, the end of a burst may move into the past. That is not lag, since no timer was set
-        # for that time.
+        # As `_lag` decays, timeouts shrink, and a deadline may move into the past. The event loop is not late for such
+        # a deadline, since no timer was set for it.
         late = now - max(self._due, self.deadline)
         self._lag *= 0.5 ** ((now - self._lag_at) / _LAG_HALF_LIFE_S)
         self._lag_at = now
@@ -589,7 +604,7 @@ class Prober:
     def on_foreign_datagram(self, data: bytes, source_peer: str | None) -> list[ProbeDatagram]:
         """Process a datagram that arrived on an interface that belongs to no path.
 
-        Only a route check is answered, because it shows that the peer's traffic does arrive.
+        Only the peer's route checks are answered, because their arrival shows that its traffic gets here by some route.
         """
         packet, peer = unpack(data, self._key), self._peers.get(source_peer or "")
         if (
@@ -603,7 +618,7 @@ class Prober:
         return [self._echo(peer, path, packet, 0.0) for path, link in peer.links.items() if link.state in ALIVE][:1]
 
     def on_unroutable(self, peer: str, reason: str) -> None:
-        """Record that the kernel refused to route an unpinned packet to `peer`, for the reason `reason`."""
+        """Record why the kernel refused to route a probe to `peer` like application traffic."""
         if peer in self._verifications:
             self._verifications[peer].error = reason
 
@@ -630,7 +645,8 @@ class Prober:
             return [self._echo(peer, path, packet, hold)]
         if packet.kind is not Kind.ECHO:
             sends = [self._echo(peer, path, packet, hold)] if packet.kind is Kind.PROBE else []
-            # Sequence numbers can be ordered only within the known run of the peer's agent.
+            # Sequence numbers restart with the peer's agent, so compare them only if the packet is from the process
+            # that we know.
             same_boot = packet.boot == peer.boot
             if packet.interval_ms:
                 # This is a scheduled probe. Probes that follow the kernel's route have an interval of 0.
@@ -656,7 +672,8 @@ class Prober:
                         alarmed.expect_burst(peer.links[path], arrived)
             return sends
         self._on_echo(peer, path, packet, arrived, now)
-        # While other probes that were sent at the same time are outstanding, `due` is still valid for them.
+        # Avoid recomputing the deadline after an ordinary echo while other echoes are still expected. Their probes were
+        # sent at the same time, so `due` still applies.
         settled = self._outstanding and peer.links[path].state in ALIVE and not (self.changes or self.proofs)
         self.stale |= not settled
         return []
@@ -769,7 +786,7 @@ class Prober:
         )
 
     def _apply_peer_views(self, peer: _ProbedPeer, packet: Packet, now: float) -> Sequence[LinkMonitor]:
-        """Record the peer's view of every link, and start a burst on each link that it reports as failing.
+        """Record the link states that the peer reports, and start a burst of probes on each link that it finds failing.
 
         Return the links that the peer has just begun to suspect.
         """
@@ -792,7 +809,10 @@ class Prober:
         return alarmed
 
     def _align(self, peer: _ProbedPeer, interval_ms: int, heard: float, now: float) -> None:
-        """Schedule all probes to the peer midway between the peer's own. Only the end with the higher hash does so."""
+        """Schedule all probes to the peer midway between the peer's own.
+
+        Only the end whose name has the higher hash adjusts, so that the two ends do not chase each other.
+        """
         same_rate = [link for link in peer.links.values() if interval_ms == round(link.idle_interval * 1000)]
         if same_rate and self._own_hash > peer.hash:
             moment = same_rate[0].next_midpoint(heard)
@@ -804,8 +824,9 @@ class Prober:
     def _scheduled_probe(self, link: LinkMonitor, now: float) -> ProbeDatagram:
         if not (pace.can_use_beats(link, now) and supports_beats(self._peers[link.peer].boot)):
             return self._probe(link, now)
-        # Send a beat only if it was promised, because the peer cannot notice the loss of any other. The peer must be
-        # promising its probes too; otherwise this node needs the echoes to detect a failure.
+        # Send a beat (a probe that asks for no echo) only if the peer was told when to expect it, because the peer
+        # could not notice its loss otherwise. The peer must be announcing its probes too, or this node would need the
+        # echoes to detect a failure.
         beat = link.promised_at < inf and link in self._outstanding and link.beats < pace.BEATS
         return self._probe(link, now, promise=True, beat=beat)
 
@@ -828,7 +849,7 @@ class Prober:
     def _wide_probe(self, link: LinkMonitor, now: float) -> list[ProbeDatagram]:
         """Return a full-size probe to send along with an ordinary probe.
 
-        Sending them together avoids an extra wake-up. A lost wide probe does not count towards the link's loss.
+        Sending them together avoids an extra wake-up. A lost full-size probe does not count towards the link's loss.
         """
         size, key = self.wide_bytes.get(link.path, 0), (link.peer, link.path)
         if not size or not self._peers[link.peer].answers_wide:
@@ -880,7 +901,7 @@ class Prober:
                 other.probe_soon(now)
 
     def _notify_peer(self, link: LinkMonitor, now: float) -> list[ProbeDatagram]:
-        """Return a probe for every other path to the peer, to report this link's state and prove those paths."""
+        """Return a probe for every other path to the peer, to report this link's state and test those paths."""
         others = self._peers[link.peer].links.values()
         return [self._probe(other, now, alarm=True) for other in others if other is not link]
 

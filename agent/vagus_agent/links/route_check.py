@@ -1,9 +1,9 @@
 """Checks periodically that packets reach each peer over the kernel's own route.
 
-A link's probes are pinned to its interface, so they bypass routing rules that capture ordinary traffic. An unpinned
-probe is therefore sent now and then. While it goes unanswered, more follow, each with a pinned twin. Only answered
-twins count against the route. Loss, a stall or a dead path affect both probes alike, so chance gives a wrong result at
-most once in 2 ** `_TWINS` checks.
+A link's probes are *pinned*: forced through its interface. They therefore bypass routing rules that capture ordinary
+traffic, so an unpinned probe is sent now and then. While it goes unanswered, more follow, each together with a pinned
+probe (its *twin*). The route counts as broken after `_TWINS` twins, but no unpinned probe, were answered. Loss, a stall
+or a dead path affect both probes alike, so chance gives a wrong result at most once in 2 ** `_TWINS` checks.
 """
 
 from __future__ import annotations
@@ -40,10 +40,11 @@ class _RouteCheckState:
     family: int = 0
     sent_at: float = -inf
     path: str = ""
-    # The attempts and the answered pinned twins since an unpinned probe was last answered.
+    # Since a normally routed probe was last answered: how many more were sent, and how many of the probes sent with
+    # them directly through the path's interface were answered.
     attempts: int = 0
     twins: int = 0
-    # Maps the (seq, sent_us) of each unanswered probe to whether it was pinned.
+    # Maps the (seq, sent_us) of each unanswered probe to whether it was forced through the path's interface.
     waiting: dict[tuple[int, int], bool] = field(default_factory=dict)
 
     @property
@@ -82,7 +83,8 @@ class RouteChecks:
             route = self._routes[peer]
             route.path = link.path
             if now >= route.due(link):
-                # Send the unpinned probe first, because a full queue drops the later packet.
+                # Send the normally routed probe first. A full queue drops the later packet, which must not make the
+                # route look broken.
                 yield RouteProbe(link, False, route.family)
                 if route.attempts and not route.lost:
                     yield RouteProbe(link, True)

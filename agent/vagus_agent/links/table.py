@@ -16,7 +16,8 @@ class LinkTable:
         self, config: Config, links: Sequence[LinkMonitor], current_paths: Callable[[], Mapping[str, str]]
     ) -> None:
         self.all = links
-        # Each peer's links in path order. The dict is updated in place, because other components keep a reference.
+        # Each peer's links in order of preference. The dict is updated in place, because other components keep a
+        # reference.
         self.by_peer: dict[str, list[LinkMonitor]] = {}
         self._current_paths = current_paths
         self.reconfigure(config)

@@ -24,14 +24,15 @@ from vagus_runtime import threads
 
 log = logging.getLogger("vagus")
 
-# The size in bytes of a probe or echo, as a tunnel counts it for a peer and (at least) as an interface counts it.
+# The bytes that one probe or echo adds to a tunnel's per-peer counter, and the minimum that it adds to the interface's
+# counter.
 _PROBE_BYTES, _INNER_PROBE_BYTES = 160, 100
 # A peer has traffic if it exchanges this many bytes within about `_WINDOW_S` seconds. That is more than port probes,
 # keepalives and handshakes produce.
 _MIN_BYTES: Final = 4_000
 _WINDOW_S: Final = 8.0
-# Tailscale's per-peer counters are normally polled rarely. If the interface's bytes per second exceed
-# (1 + _SUDDEN) × their recent peak + _SUDDEN_BYTES, the counters are polled at once and then every second for
+# Tailscale's per-peer counters are normally polled rarely. If the interface's bytes per second exceed (1 +
+# `_SURGE_SHARE`) × their recent peak + `_SURGE_BYTES`, the counters are polled at once and then every second for
 # `_FAST_POLL_S`, because a rate needs more than one sample.
 _SURGE_BYTES: Final = 1_000
 _SURGE_SHARE: Final = 0.25

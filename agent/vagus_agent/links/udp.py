@@ -1,7 +1,7 @@
 """The UDP sockets that send and receive probes.
 
-Probes are pinned to a path by interface index, and replies leave through the interface that the probe arrived on. Only
-the probes of verifications and route checks are unpinned: they are routed like normal traffic.
+Probes are *pinned*: forced through their path's interface. Replies leave through the interface that the probe arrived
+on. Only the probes of verifications and route checks are unpinned, and so routed like normal traffic.
 
 There is one socket per address family, bound to the node's service address, so probes meet the same addresses, routes,
 filters and AllowedIPs as real traffic. Kernel receive timestamps (SO_TIMESTAMPNS) keep a slow event loop from looking
@@ -85,13 +85,14 @@ class ProbeSockets:
         self._now = now
         # Called with the peer, the path and the authenticated message that the peer sent with `enclose`.
         self.on_enclosed: Callable[[str, str, bytes], None] | None = None
-        # Called with each JSON datagram (probes are never JSON). Returns True if it was a controller's redirect.
+        # Called with each JSON datagram (probes are never JSON). Returns True if the datagram was a redirect, in which
+        # a controller tells this node which broker to use.
         self.on_redirect: Callable[[bytes], bool] = lambda _: False
         self._sockets: dict[int, socket.socket] = {}
         # A send-only IPv6 socket for each path, bound to the path's interface.
         self._bound_sockets: dict[str, socket.socket] = {}
         self._targets: dict[str, tuple[socket.socket, tuple[str, int], bytes]] = {}
-        # For each (peer, path): the socket, the destination, and the control message that pins a packet to the path.
+        # For each (peer, path): the socket, the destination, and the control message that selects the path's interface.
         self._send_params: dict[tuple[str, str], tuple[socket.socket, tuple[str, int], tuple[int, int, bytes]]] = {}
         self._peer_of: dict[str, str] = {}
         self._interface_of = {path.name: path.interface for path in config.paths}
@@ -102,7 +103,8 @@ class ProbeSockets:
 
     def open(self) -> None:
         """Bind the sockets and start probing. Raises OSError if a service address is not on this machine."""
-        # A node that waits for a roster listens even without peers, because it may need a redirect to get the roster.
+        # A node that gets its peers from the controller listens even while it has none, because the controller may have
+        # to send the broker's address to this port.
         if not self._config.peers and self._config.roster is None:
             return
         for address in self._config.addresses:
@@ -224,7 +226,8 @@ class ProbeSockets:
         if self._now() < self._due:
             self._drain(version, sock)
             if not self._prober.stale:
-                # Most datagrams are probes from peers. They have been answered, and no timer needs updating.
+                # The usual case: the datagrams were probes from peers. They have been answered, and no timer needs
+                # updating.
                 return
         else:
             self._drain_all()
@@ -307,7 +310,7 @@ class ProbeSockets:
                     self._transmit(alarm)
 
     def _transmit(self, datagram: ProbeDatagram) -> tuple[str, bool] | None:
-        """Send one datagram pinned to its path.
+        """Send one datagram through its path's interface.
 
         If the kernel refuses, return the reason and whether WireGuard merely lacks the peer's key or endpoint.
         Otherwise return None.

@@ -1,4 +1,4 @@
-"""Finds the firewall rules that drop the CGNAT range in the output of iptables-save and nft."""
+"""Finds the rules that drop Tailscale's range (CGNAT, 100.64.0.0/10) in the output of iptables-save and nft."""
 
 from __future__ import annotations
 
@@ -24,9 +24,10 @@ def is_cgnat_relevant(line: str) -> bool:
 
 
 def active_drop_rules(lines: Iterable[str]) -> tuple[str, ...]:
-    """Return the rules in one tool's output that drop the CGNAT range, and the exceptions before Tailscale's drop.
+    """Return the rules in the output of iptables-save or nft that drop the CGNAT range.
 
-    Tailscale's chain counts only if some rule jumps to it, which is not the case with --netfilter-mode=nodivert.
+    The result includes the rules in Tailscale's chain that let some of that range pass before the drop. That chain
+    counts only if some rule jumps to it, which is not the case with --netfilter-mode=nodivert.
     """
     in_chain: list[str] = []
     others: list[str] = []

@@ -46,7 +46,7 @@ class _PeerStatus(Struct, rename="pascal"):
     # The node's own endpoints. Tailscale sets this only for the local node.
     addrs: list[str] | None = None
     cur_addr: str = ""
-    # The peer's home DERP region, whether in use or not.
+    # The peer's home region among Tailscale's relays (DERP). It is set even if the peer is reached directly.
     relay: str = ""
     peer_relay: str = ""
     last_handshake: str = ""

@@ -1,4 +1,4 @@
-"""Limits the packet size on the paths that stand by for Tailscale."""
+"""Limits the packet size on Tailscale's backup paths."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ TAILSCALE_MTU: Final = 1280
 
 
 def route_mtus(config: Config) -> dict[str, int]:
-    """Return the route MTU of each path that has one.
+    """Return the MTU to set on each path's routes, for the paths that need a limit.
 
-    A standby for Tailscale never needs to carry larger packets than Tailscale does. Limiting it to that size leaves
-    room for the tunnel's headers on PPPoE, DS-Lite and LTE lines, without any need for ICMP.
+    A backup for Tailscale never needs to carry larger packets than Tailscale does. Limiting it to that size leaves room
+    for the tunnel's headers on PPPoE, DS-Lite and LTE lines, without relying on path MTU discovery.
     """
     tailscale = config.tailscale.path if config.tailscale is not None else ""
     for index, path in enumerate(config.paths if config.steering.enabled else ()):

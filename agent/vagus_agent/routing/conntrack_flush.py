@@ -42,7 +42,7 @@ class ConntrackFlush:
             paths, self._pending = self._pending, {}
             try:
                 flushed = await threads.run("conntrack", partial(self._flush, paths))
-            except Exception as error:  # no library error may stop the agent from moving traffic
+            except Exception as error:  # an error in the conntrack library must not stop the agent
                 reason = str(error) if isinstance(error, ConntrackError) else repr(error)
                 self._warn(f"stale NAT entries cannot be flushed: {reason}")
                 continue

@@ -182,10 +182,11 @@ def internet_address(config: Config, family: int) -> str | None:
 
 
 def rules_ahead_of_vpn(own: Rule, others: Iterable[Rule], internet_table: int) -> frozenset[Rule]:
-    """Return copies of vagus's rule and the keep-out rules, placed just before the rules of a full-tunnel VPN.
+    """Return copies of vagus's rules, placed just before the rules of a full-tunnel VPN.
 
-    `others` are other programs' rules of the same family. `internet_table` is the table that resolves the
-    `internet_address` address. A rule for specific destinations is a deliberate choice, and keeps its precedence.
+    The rules that keep Tailscale's packets out of a network are copied too. `others` are other programs' rules of the
+    same family. `internet_table` is the table in which the kernel finds the route to `internet_address`. Another
+    program's rule for specific destinations is a deliberate choice, and keeps its precedence.
 
     wg-quick inserts its rules before the first rule that it finds. The copies are removed when the VPN stops, so a
     reconnect finds the same rules as the first start and the priorities do not keep dropping.
@@ -208,8 +209,8 @@ def rules_ahead_of_vpn(own: Rule, others: Iterable[Rule], internet_table: int) -
 
 
 def _catches_all(rule: Rule) -> bool:
-    # Lookups reach the main table in the end anyway, so an answer from it does not show that the rule's condition
-    # matched.
+    # Every lookup ends in the main table anyway, so a route from that table does not show that this rule matched. A
+    # rule for the main table therefore counts only if it has no selector at all.
     conditional = rule.selector if rule.table == MAIN_TABLE else rule.destination and not rule.inverted
     return not conditional and (not rule.mark or rule.inverted)
 

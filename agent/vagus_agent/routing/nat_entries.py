@@ -45,8 +45,8 @@ class MoveTracker:
     def update(self, paths: Mapping[str, str], on_trial: Container[str]) -> dict[str, str]:
         """Return the new path of each peer that has moved since the last call.
 
-        `paths` holds the path that the kernel reports for each peer, or "" if that is not a vagus path. A peer on trial
-        may still revert, so it counts as moved only once the trial is confirmed.
+        `paths` holds the path that the kernel reports for each peer, or "" if that is not a vagus path. A move counts
+        only once the controller has confirmed it, because until then it may be rolled back.
         """
         moved: dict[str, str] = {}
         for peer, path in paths.items():

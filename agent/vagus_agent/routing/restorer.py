@@ -27,14 +27,15 @@ from vagus_runtime.settings import ConfigError
 
 log = logging.getLogger("vagus")
 
-# Seconds to wait after the kernel's first notification. The wait doubles while another program keeps undoing the
-# repairs.
+# Seconds between the kernel's first notification of a change and the repair. The wait doubles while another program
+# keeps undoing the repairs.
 _SETTLE_S: Final = 0.2
 # Seconds between periodic checks. They retry failed repairs and catch changes to WireGuard's settings, which send no
 # notification.
 _INTERVAL_S: Final = 10.0
-# A systemd unit counts as running until its ExecStop has finished, so an address may be restored by mistake during the
-# stop. If the unit has stopped within this many seconds of a restore, the address is removed again.
+# The systemd unit that adds a service address counts as running until its ExecStop has finished, so the address may be
+# restored by mistake during the stop. If the unit has stopped within this many seconds of a restore, the address is
+# removed again.
 _UNDO_S: Final = 2 * _INTERVAL_S
 _DEVICE_TIMEOUT_S: Final = 1.0
 

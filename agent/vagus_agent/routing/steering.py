@@ -1,4 +1,4 @@
-"""Keeps the kernel's routes and rules in line with the configuration and the requested path overrides."""
+"""Keeps the kernel's routes and rules in line with the configuration and the path requested for each peer."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ _MAX_OVERTAKES, _OVERTAKE_WINDOW_S = 8, 3600.0
 class Steering:
     """Installs and repairs this node's routes and rules.
 
-    A lock serializes all writes. `reconcile`, `override` and `watch` report failures in an `SteeringOutcome` instead of
+    A lock serializes all writes. `reconcile`, `override` and `watch` report failures in a `SteeringOutcome` instead of
     raising SteeringError.
     """
 
@@ -152,9 +152,9 @@ class Steering:
             return self._last
 
     async def clear(self, overrides_only: bool) -> list[str]:
-        """Remove the overrides, or all our routes and rules, and return what was removed.
+        """Remove the routes that move peers off their primary path, or all our routes and rules.
 
-        Stop `watch` first, or it will restore them.
+        Return what was removed. Stop `watch` first, or it will restore them.
         """
         async with self._lock:
             self._overrides = {}
@@ -168,9 +168,9 @@ class Steering:
     ) -> None:
         """Repair the routes after each netlink event and every `recheck_s`, forever. Waits for the first `reconcile`.
 
-        `on_outcome` is called only if there is drift or if the paths or failures changed. `on_interfaces` is called at
-        the start and whenever the interfaces change. `on_event` is called when another program changes an interface,
-        address, rule or route.
+        `on_outcome` is called only if another program changed our routes or rules, or if the paths or failures changed.
+        `on_interfaces` is called at the start and whenever the interfaces change. `on_event` is called when another
+        program changes an interface, address, rule or route.
         """
         wakeup = asyncio.Event()
         listener = asyncio.create_task(self._listen(wakeup, on_event))
@@ -211,7 +211,10 @@ class Steering:
     async def _reconcile(
         self, overrides: dict[str, str], reason: str, changed: bool = False, earlier_drift: list[str] | None = None
     ) -> SteeringOutcome:
-        """Reconcile while the lock is held. On a retry, `earlier_drift` is the drift that the first attempt found."""
+        """Reconcile while the lock is held.
+
+        On a retry, `earlier_drift` lists the changes by other programs that the first attempt found.
+        """
         self._overrides, previous_devices = overrides, self._devices
         drift = earlier_drift or []
         missing: tuple[str, ...] = ()
@@ -288,7 +291,7 @@ class Steering:
         return rules
 
     async def _vpn_moved(self) -> bool:
-        """Return whether a VPN changed its routing since our last read. A VPN starts in several steps."""
+        """Return whether a VPN changed its routing since our last read, as it does several times while it starts."""
         return await rules_ahead(self._kernel, self._config, await self._kernel.rules()) != self._rules_ahead
 
     async def _follow_vpn(self, rules: frozenset[Rule]) -> list[str]:
@@ -337,7 +340,7 @@ class Steering:
         return messages
 
     def _wanted_routes(self, overrides: Mapping[str, str], config: Config | None = None) -> WantedRoutes:
-        """Return the routes to install, omitting unsupported families and conflicts with other protocols' routes."""
+        """Return the routes to install, omitting unsupported IP versions and conflicts with other programs' routes."""
         if not self._config.steering.enabled:
             return WantedRoutes(frozenset())
         wanted = layout.wanted_routes(config or self._config, self.interfaces, overrides)
@@ -465,7 +468,7 @@ class Steering:
         return path, []
 
     def _log_outcome(self, outcome: SteeringOutcome, reason: str) -> None:
-        """Log drift, new failures and path changes."""
+        """Log changes made by other programs, new failures and path changes."""
         for line in outcome.drift:
             self._log.warning("drift: %s", line)
         for line in outcome.missing:
@@ -494,7 +497,7 @@ async def _apply_to_rules(call: Callable[[Rule], Awaitable[None]], rules: Iterab
 
 
 def installed_overrides(config: Config, own: Iterable[Route]) -> dict[str, str]:
-    """Return the path of each peer that has an override route in `own`."""
+    """Return the path of each peer that our routes (`own`) move off its primary path."""
     overrides: dict[str, str] = {}
     for peer in config.peers:
         prefixes = {str(destination) for destination in layout.destinations(peer)}
@@ -536,9 +539,9 @@ def shadowing_rules(config: Config, rules: Collection[Rule], family: int) -> lis
 
 
 async def clear(kernel: Kernel, config: Config, overrides_only: bool) -> list[str]:
-    """Remove the overrides, or all our rules and routes, and return what was removed.
+    """Remove the routes that move peers off their primary path, or all our rules and routes.
 
-    This works without saved state or a running agent.
+    Return what was removed. This works without saved state or a running agent.
     """
     removed: list[str] = []
     if not overrides_only:

@@ -1,1 +1,1 @@
-"""The agent's MQTT session: reports and events going out, and the roster coming in."""
+"""The agent's MQTT session: reports and events go out, and decisions and the list of nodes come in."""

@@ -20,7 +20,8 @@ class Backlog:
     """
 
     def __init__(self, limit: int, window: int = 16) -> None:
-        # `window` stays below mosquitto's max_inflight_messages (20), which presence and observed messages also use.
+        # Keep `window` below mosquitto's max_inflight_messages (20), because the agent's other QoS 1 messages count
+        # towards that limit too.
         self.dropped = 0
         self._limit = max(limit, 1)
         self._window = window

@@ -4,10 +4,11 @@ The thread owns every socket and paho object. The event loop only fills bounded 
 the newest retained payloads and the event backlog) and wakes the thread. Incoming messages reach the loop through
 `call_soon_threadsafe`.
 
-Every new session sends presence, observed, the subscriptions and then the backlog, so a broker that has lost its data
-knows the node again. A replaced session is closed without DISCONNECT, so the old broker publishes the last will. If the
-old and the new broker are the same, the takeover publishes the will before the new presence. The agent subscribes to
-its own presence, and announces itself again if an "offline" message still arrives last.
+Every new session sends `presence` (the node is online), `observed` (the paths in use), the subscriptions and then the
+backlog, so a broker that has lost its data knows the node again. A replaced session is closed without DISCONNECT, so
+the old broker publishes the last will. If the new session is with the same broker, that broker publishes the will
+before the new presence. The agent subscribes to its own presence, and announces itself again if an "offline" message
+still arrives last.
 
 `vagus_protocol.brokers` decides which broker to use, when to abandon it and when to return to a preferred one.
 """
@@ -47,10 +48,11 @@ log = logging.getLogger(__name__)
 # On a clean stop, wait `GOODBYE_S` for the broker to acknowledge the goodbye message. `stop` returns within `STOP_S`.
 GOODBYE_S: Final = 1.0
 STOP_S: Final = 2.0
-# The minimum seconds between re-announcements when a different presence message appears under this node's name.
+# The agent announces itself again when it sees a presence message under its name that is not its current one, such as
+# an old last will. This is the minimum number of seconds between those announcements.
 REANNOUNCE_S: Final = 1.0
-# The MQTT 5 reason code for a message without subscribers. Such events are kept, and are sent again every
-# `UNHEARD_RETRY_S` or as soon as a controller appears. MQTT 3.1.1 has no such code, so the events are lost there.
+# The MQTT 5 reason code for a message without subscribers. An event that gets this code is kept, and is sent again
+# every `UNHEARD_RETRY_S` or as soon as a controller appears. MQTT 3.1.1 has no such code, so the event is lost there.
 NO_SUBSCRIBERS: Final = 0x10
 UNHEARD_RETRY_S: Final = 2.0
 # A broker's address may be inside the backup network, where the MTU of vagus's routes does not apply. This segment size
@@ -76,8 +78,8 @@ class _UplinkConnection(MqttConnection):
 
     def __init__(self, protocol: str, client_id: str) -> None:
         super().__init__(protocol, client_id)
-        # `compresses` is whether the broker accepts compressed reports, or None while unknown. `test_mid` is the id of
-        # the test message that finds out.
+        # `compresses` is whether the broker accepts compressed reports, or None while unknown. To find out, the agent
+        # publishes a test message, whose id is `test_mid`.
         self.compresses: bool | None = None if protocol == "5" else False
         self.test_mid: int | None = None
 
@@ -228,7 +230,7 @@ class Uplink:
         self._wake_thread()
 
     def publish_retained(self, leaf: topics.NodeLeaf, payload: bytes) -> None:
-        """Publish a retained presence or observed message. The newest one is published again in every new session."""
+        """Publish a retained message: the node's online status or its paths. Each new session repeats the newest."""
         with self._lock:
             self._retained[leaf] = payload
             self._unsent.add(leaf)
@@ -295,7 +297,8 @@ class Uplink:
         if self._return_thread is not None:
             if current is not None or self._return_thread.is_alive():
                 return True
-            # This background attempt outlived its session, and its result refers to an index in the old list.
+            # The background attempt to reach a preferred broker finished after its session had ended. Discard the
+            # result, because it refers to an index in the old broker list.
             if self._return_result is not None and self._return_result[1] is not None:
                 self._return_result[1].close()
             self._return_result = self._return_thread = None
@@ -354,8 +357,8 @@ class Uplink:
             self._reports.clear()
             self._down_paths.clear()
         self._announce_at = self._unheard_until = None
-        # Publish presence and observed before subscribing, so that the retained presence that comes back is the current
-        # one.
+        # Publish the retained messages before subscribing. The agent subscribes to its own presence, and would
+        # otherwise receive an outdated one.
         self._flush(client)
         client.subscribe(self._subscriptions)
         log.info("mqtt: session with broker %s", session.name)
@@ -389,8 +392,8 @@ class Uplink:
                 self._requeue_events()
                 return handover
         if self._return_thread is not None:
-            # The background attempt may have reached the same broker by another address and taken this session over. If
-            # so, it becomes the next session.
+            # The session may have ended because the background attempt to reach a preferred broker reached the same
+            # broker by another address. If so, continue with that connection.
             self._return_thread.join(2 * CONNECT_S)
             if handover := self._poll_preferred_broker():
                 self._requeue_events()
@@ -440,7 +443,8 @@ class Uplink:
     def _send_report(self, client: _UplinkConnection, payload: bytes, compress: bool) -> None:
         """Publish a report, compressed if that is requested and allowed.
 
-        An ACL from before release 0.3 would silently drop compressed reports, so a test message checks the topic first.
+        A broker ACL from before release 0.3 does not allow the topic for compressed reports and would silently drop
+        them, so a test message checks that topic first.
         """
         if compress and client.compresses:
             client.publish(self._compressed, compression.compress(payload), qos=0)

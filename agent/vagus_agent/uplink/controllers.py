@@ -7,7 +7,7 @@ from vagus_protocol.messages import ControllerPresence
 
 
 class ControllerTracker:
-    """Remembers what the controllers' presence messages say. `session` is None while no broker is connected."""
+    """Remembers what the controllers announce about themselves. `session` is None while no broker is connected."""
 
     def __init__(self) -> None:
         self.session: BrokerSession | None = None
@@ -45,5 +45,5 @@ class ControllerTracker:
         return set(self._leaders.values()) == {True}
 
     def allows_pacing(self) -> bool:
-        """Return whether probe intervals may vary. An old leader would regard a rarely probed link as unproven."""
+        """Return whether probe intervals may vary. A leader of release 0.1 would distrust a rarely probed link."""
         return not self._unpaced

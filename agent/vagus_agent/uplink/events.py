@@ -49,7 +49,10 @@ class EventPublisher:
         )
 
     def publish_link(self, link: LinkMonitor, siblings: Sequence[Link]) -> None:
-        """Publish a link's new state with all links to the same peer. Send first, because a failover waits for it."""
+        """Publish a link's new state together with the states of all links to the same peer.
+
+        The event is sent before it is logged, because a failover may be waiting for it.
+        """
         self.seq += 1
         self._send(report.link_event(self._config, self._session, self.seq, link, siblings))
         log.info("%s to %s: %s (%s)", link.path, link.peer, link.state, link.reason)

@@ -23,7 +23,7 @@ log = logging.getLogger("vagus")
 
 
 class UplinkInbox:
-    """Handles the MQTT client's callbacks, and the redirects that arrive on the probe port.
+    """Handles the MQTT client's callbacks, and redirects (datagrams in which a controller names a broker to use).
 
     `key` is this node's key. `on_session_change` is called when a session starts or ends. This class has no
     `reconfigure`, because it uses only settings that need a restart.
@@ -51,11 +51,11 @@ class UplinkInbox:
         self._events = events
         self._set_brokers = set_brokers
         self._on_session_change = on_session_change
-        # The brokers that redirects have named, as an ordered set.
+        # The brokers that controllers have told this node to use, as an ordered set.
         self._redirects: dict[BrokerAddress, None] = {}
 
     def update_brokers(self, *redirects: BrokerAddress) -> None:
-        """Give the MQTT client the brokers from the settings file, the roster and `redirects`."""
+        """Give the MQTT client the brokers from the settings file, from the controller's roster and in `redirects`."""
         self._set_brokers(fleet.merge_brokers(self._config.mqtt, self._membership.roster, *redirects))
 
     def on_desired(self, payload: bytes) -> None:
@@ -65,17 +65,21 @@ class UplinkInbox:
         if isinstance(message, Rejected):
             self._failover.on_rejected(message.reason)
         else:
-            # The driver skips the callback for a replayed message, so that its report settings are ignored.
+            # The message also carries report settings. They are applied in a callback, which the driver skips if the
+            # message is an old one.
             self._failover.on_desired(message, partial(self._settings.set_fleet_report, message.report))
 
     def on_redirect(self, datagram: bytes) -> bool:
-        """Follow a controller's redirect if there is no session. Return whether `datagram` is a valid redirect."""
+        """Try the broker that a controller names in `datagram`, unless a broker is already connected.
+
+        Return whether `datagram` is a valid redirect.
+        """
         redirect = open_redirect(datagram, self._key, self._config.fleet, self._config.node)
         if isinstance(redirect, Rejected):
             return False
         if self._controllers.session is None and self._config.roster is not None:
-            # Keep all redirects rather than replacing the last one. Each new broker list restarts the search, beginning
-            # with brokers that may be gone.
+            # Add to the earlier redirects rather than replacing them. Otherwise alternating redirects would keep
+            # changing the broker list, and each change restarts the search with brokers that may be gone.
             self._redirects[redirect.broker] = None
             self.update_brokers(*self._redirects)
         return True

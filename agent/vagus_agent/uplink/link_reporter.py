@@ -1,4 +1,4 @@
-"""Describes links for reports and for the doctor, and publishes their state changes as events."""
+"""Describes links for reports and for the `doctor` command, and publishes their state changes as events."""
 
 from __future__ import annotations
 
@@ -19,10 +19,11 @@ from vagus_protocol.messages import Link, LinkState
 
 
 class LinkReporter:
-    """Combines a link's probe results with what the selector and the tunnels know about it.
+    """Combines a link's probe results with what the path selector and the tunnels know about the link.
 
-    `obstacles(link)` returns the link's known obstacles. `on_down` receives the peer and path of each link that goes
-    down. `on_published` is called with the current time after the events for a batch of changes have been published.
+    `obstacles(link)` returns the known problems that keep traffic off the link. `on_down` receives the peer and path of
+    each link that goes down. `on_published` is called with the current time after the events for a batch of changes
+    have been published.
     """
 
     def __init__(

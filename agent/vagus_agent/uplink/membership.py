@@ -1,4 +1,8 @@
-"""Manages this node's membership of the fleet: the card that it publishes and the roster that it receives."""
+"""Manages this node's membership of the fleet.
+
+The node publishes its *card* (its signed addresses and keys), and receives the *roster* (the controller's list of all
+nodes), from which it learns its peers.
+"""
 
 from __future__ import annotations
 
@@ -103,7 +107,7 @@ class Membership:
         return seal_card(Card(v=1, fleet=self._config.fleet, member=self._member, epoch=epoch), self._key)
 
     async def run(self, on_card: Callable[[], None]) -> None:
-        """Save new rosters and watch this node's addresses. Call `on_card` when the node's card changes."""
+        """Save new rosters, and call `on_card` when the addresses or keys that this node publishes have changed."""
         while True:
             if self._unsaved:
                 payload, self._unsaved = self._unsaved, b""

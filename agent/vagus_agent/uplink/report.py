@@ -29,15 +29,15 @@ from vagus_protocol.messages import (
     System,
 )
 
-# The budget for reports in bytes per second. Reports grow with the fleet, so beyond about 3 kB they are sent less
-# often.
+# The average rate in bytes per second that reports may use. Reports grow with the fleet, so above about 3 kB they are
+# sent less often than the default interval.
 _BYTES_PER_S: Final = 1500
 # A node with more links than this sends shortened and compressed reports.
 FEW_LINKS: Final = 8
-# A load change counts as significant if it reaches all three: this many tasks, tasks per core, and share of the
+# A load change counts as significant if it is at least this many tasks, this many tasks per core, and this share of the
 # previous load. Reports then go out at full rate for `_FULL_RATE_S`, as they do after a change in etcd, so that the
-# controller gets a series to judge. The values lie below the default start of a load spike (4.5 tasks, 1.4 per core),
-# and above the one or two tasks by which an idle machine varies.
+# controller has enough samples to detect a spike. The values lie below the default threshold for a load spike (4.5
+# tasks, 1.4 per core), and above the one or two tasks by which an idle machine varies.
 _SIGNIFICANT_TASKS, _SIGNIFICANT_PER_CORE, _SIGNIFICANT_SHARE = 3.0, 0.75, 0.5
 _FULL_RATE_S: Final = 30.0
 # The budget for extra reports about load changes: an allowance in bytes, and its refill rate in bytes per second.
@@ -104,7 +104,8 @@ def describe_link(
 ) -> messages.Link:
     """Convert a link to its message form.
 
-    `current` is the path that now carries the peer's traffic, and `obstacles` lists the link's obstacles.
+    `current` is the path that now carries the peer's traffic, and `obstacles` lists the known problems that keep
+    traffic off this link.
     """
     connection = relays.get((link.peer, link.path)) or TailscaleConnection()
     diverted_to = next((obstacle.diverted_to for obstacle in obstacles if obstacle.diverted_to), "")
@@ -157,7 +158,7 @@ def encode_report(report: Report) -> bytes:
 
 
 def with_nodes(payload: bytes, nodes: messages.Kubernetes) -> bytes:
-    """Return a report's `payload` with the cluster's Nodes added, or unchanged if they do not fit."""
+    """Return a report's `payload` with the Kubernetes Nodes added, or unchanged if they do not fit."""
     longer = b'%b,"kubernetes":%b}' % (payload[:-1], msgspec.json.encode(nodes))
     return longer if len(longer) <= MAX_PAYLOAD else payload
 
@@ -209,7 +210,7 @@ def report_interval(base_s: float, size: int) -> float:
 class ReportSchedule:
     """Decides when a report is due.
 
-    Each report states the maximum time until the next, so the controller does not mistake a pause for silence.
+    Each report states the maximum time until the next, so the controller does not mistake a pause for a failure.
     """
 
     def __init__(self) -> None:
@@ -232,7 +233,7 @@ class ReportSchedule:
             self._load_full_rate_until = now + _FULL_RATE_S
         if _quorum_fields(etcd) != _quorum_fields(self._etcd):
             self._etcd_full_rate_until = now + _FULL_RATE_S
-        # An early report commits the agent to another early one, so the budget must cover two reports.
+        # A report at full rate announces that the next one follows just as soon, so the budget must cover two reports.
         full_rate = now < self._etcd_full_rate_until or (
             now < self._load_full_rate_until and self._budget_bytes >= 2 * self._bytes
         )
@@ -257,7 +258,7 @@ def _quorum_fields(etcd: Etcd | None) -> tuple[object, ...] | None:
 
 
 class LinkEventFilter:
-    """Decides which link state changes are published as events. A suspicion that clears by itself is not."""
+    """Decides which link state changes are published as events. A link that is only briefly suspect causes none."""
 
     def __init__(self) -> None:
         self._published: dict[tuple[str, str], LinkState] = {}

@@ -1,4 +1,4 @@
-"""Runs the report loop, and publishes this node's presence. `report.py` has the pure parts."""
+"""Runs the report loop, and publishes this node's online status. `report.py` has the parts that do no I/O."""
 
 from __future__ import annotations
 
@@ -192,7 +192,7 @@ class Reporter:
 def base_interval_s(config: Config, configured_s: float, session: BrokerSession | None) -> float:
     """Return the report interval, which is longer than `configured_s` while reports travel over a metered path.
 
-    Each report states its interval, so the controller does not mistake the longer gap for silence.
+    Each report states its interval, so the controller does not mistake the longer pause for a failure.
     """
     carrier = session.broker.path if session is not None else ""
     metered = any(path.metered and path.name == carrier for path in config.paths)

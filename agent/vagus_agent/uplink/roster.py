@@ -1,8 +1,8 @@
-"""Decides which members of the fleet's roster this node accepts as peers.
+"""Decides which nodes from the roster (the controller's list of all nodes) this node accepts as peers.
 
-The controller lists the members, but the node's own file limits where traffic may go. A member is accepted only if all
-of its service addresses lie inside `[roster] networks`, and its addresses on a path are used only if they lie inside
-that path's networks. The file's own `[[peers]]` and this node's addresses take precedence over the roster.
+The node's own settings file limits where traffic may go. A member of the roster is accepted only if all of its service
+addresses lie inside `[roster] networks`, and its addresses on a path are used only if they lie inside that path's
+networks. The file's own `[[peers]]` and this node's addresses take precedence over the roster.
 """
 
 from __future__ import annotations
@@ -96,9 +96,10 @@ def own_member(
 
 
 def with_known_tunnels(member: Member, previous: Member | None) -> Member:
-    """Return `member` with the tunnels from `previous` whose interface is currently missing.
+    """Return `member`, this node's description, keeping the tunnels from `previous` whose interface is now missing.
 
-    Otherwise all other nodes would remove this WireGuard peer, and would need a controller to get it back.
+    Otherwise all other nodes would remove this node from their WireGuard peers, and would need a controller to get it
+    back.
     """
     if previous is None:
         return member

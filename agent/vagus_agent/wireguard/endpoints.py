@@ -18,11 +18,11 @@ from vagus_protocol.messages import Transport
 LocalAddress = IPv4Interface | IPv6Interface
 
 _ALIASES: Final = IPv4Network("240.0.0.0/4")
-# The number of alias networks. Each relay gets one /16, from 240.0.0.0 up to 254.255.0.0.
+# The number of networks in 240.0.0.0/4 that relays can use. Each relay gets one /16, from 240.0.0.0 up to 254.255.0.0.
 _ALIAS_NETWORKS: Final = 15 * 256
 _PRIVATE: Final = tuple(map(ip_network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7")))
-# Name prefixes of overlay and pod network interfaces. Traffic through them depends on the network that the backup has
-# to replace.
+# Name prefixes of overlay and pod network interfaces. The backup must not run through them, or it would fail together
+# with the overlay.
 _OVERLAY_PREFIXES: Final = ("tailscale", "cni", "flannel", "cali", "cilium", "kube-", "tunl", "vxlan.", "weave")
 # Name prefixes of interfaces whose addresses cannot be reached from the LAN.
 _INTERNAL_PREFIXES: Final = ("lo", "docker", "podman", "virbr", "lxcbr", "lxdbr", "wg", "tun", "zt", "nebula")
@@ -43,7 +43,7 @@ class Rank(IntEnum):
 
 
 class Aliases(NamedTuple):
-    """One relay's mapping from tunnel addresses (`members`) to aliases (`network`)."""
+    """Maps tunnel addresses (`members`) to the addresses under which one relay forwards to them (`network`)."""
 
     members: IPv4Network
     network: IPv4Network
@@ -55,7 +55,10 @@ class Aliases(NamedTuple):
 
 
 def aliases(relay: IPv4Address) -> Aliases:
-    """Return a relay's alias mapping. It depends only on the tunnel address, so all nodes and releases agree on it."""
+    """Return the address mapping of the relay with this tunnel address.
+
+    The mapping is computed from that address alone, so all nodes and releases agree on it.
+    """
     base = int(_ALIASES.network_address) + (int(relay) % _ALIAS_NETWORKS << 16)
     return Aliases(IPv4Network((relay, 16), strict=False), IPv4Network((base, 16)))
 
@@ -113,8 +116,8 @@ def local_addresses(
 ) -> list[LocalAddress]:
     """Return the local addresses that peers may try as endpoints.
 
-    The list is empty if the tunnel is metered or is one of several, because each such tunnel must stay on its own
-    uplink.
+    The list is empty if the tunnel is metered or the node has several tunnels. Each such tunnel must stay on its own
+    internet connection, and a local address could lead it onto another.
     """
     if path.metered or sum(other.tunnel is not None or other.endpoint != "" for other in config.paths) > 1:
         return []

@@ -52,7 +52,10 @@ def _up(config: Config, echo: Callable[[str], None]) -> None:
 
 
 def _down(config: Config, echo: Callable[[str], None]) -> None:
-    """Remove the interfaces, their keep-out rules and the relay. Anything that is already gone is ignored."""
+    """Remove the interfaces, the relay, and the rules that keep Tailscale out of the tunnels.
+
+    Anything that is already gone is ignored.
+    """
     for path, tunnel in _tunnels(config):
         with locked(path.interface):
             for address in _addresses(path, tunnel):
@@ -80,7 +83,10 @@ def locked(interface: str) -> Iterator[None]:
 
 
 def was_deleted(path: PathConfig, tunnel: TunnelConfig) -> bool:
-    """Return whether something other than `tunnel down` deleted the interface, leaving its keep-out rules behind."""
+    """Return whether something other than `tunnel down` deleted the interface.
+
+    `tunnel down` would also have removed the rules that keep Tailscale out of the tunnel.
+    """
     return interfaces.read_link(path.interface) is None and any(
         interfaces.has_keep_out(a.network) for a in _addresses(path, tunnel)
     )
@@ -109,13 +115,14 @@ def repairs(path: PathConfig, tunnel: TunnelConfig) -> Iterator[Repair]:
         yield Repair(f"MTU {tunnel.mtu} of {name}", partial(interfaces.set_mtu, link.ifindex, tunnel.mtu))
     present = interfaces.addresses(link.ifindex)
     for address in _addresses(path, tunnel):
-        # Add the keep-out rule before the address. Otherwise Tailscale would start using the tunnel, and both networks
-        # would fail together.
+        # Add the rule that keeps Tailscale out of the tunnel before adding the address. Otherwise Tailscale would start
+        # using the tunnel, and both networks would fail together.
         if not interfaces.has_keep_out(address.network):
             yield Repair(
                 f"rule {KEEP_OUT_PRIORITY} to {address.network}", partial(interfaces.add_keep_out, address.network)
             )
-        # IPv6 cannot have one address with two prefix lengths.
+        # An IPv6 address that exists with another prefix length counts as present, because the kernel would refuse to
+        # add it again.
         if not any(
             existing == address or (existing.version == 6 and existing.ip == address.ip) for existing in present
         ):

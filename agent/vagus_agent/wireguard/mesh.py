@@ -1,17 +1,17 @@
 """Chooses the endpoint of each WireGuard peer: LAN, IPv6, direct through both routers, or a relay.
 
-The device is the source of truth, because WireGuard itself moves a peer's endpoint to wherever the last packet came
-from. Discovery pings are sent from WireGuard's own port, so they meet the same NAT mappings and firewalls without
-affecting the traffic.
+The WireGuard device is the source of truth, because WireGuard itself moves a peer's endpoint to wherever the last
+packet came from. Discovery pings are sent from WireGuard's own port, so they meet the same NAT mappings and firewalls
+without affecting the traffic. *Candidates* are the endpoints at which a node may be reachable.
 
 Invariants:
 
   1. An endpoint that may carry traffic is replaced only by one that has just answered two pings.
-  2. Two relays are never reached through each other, which would encapsulate a packet forever. A pair with a
-     relay at one end is never relayed on a guess. Its pings only pass through a relay that has been direct
-     for longer than a pong stays valid.
-  3. Only a fresh ping (`replay.py`) changes our view of a peer, and we send our candidates only to the
-     endpoint in use.
+  2. Two relays are never reached through each other, which would encapsulate a packet forever. If either end
+     of a pair is a relay, the pair is therefore relayed only after a pong, never on a guess. Pings to a relay
+     pass only through another relay that we have reached directly for longer than a pong stays valid.
+  3. Only a ping that is not a replay (`replay.py`) changes our view of a peer, and we send our candidates
+     only to the endpoint in use.
 
 The endpoint in use moves through these states:
 
@@ -48,29 +48,31 @@ _IDLE_S, _BUSY_S = 20.0, 1.0
 _BACKOFF_FACTOR: Final = 1.15
 # The number of unanswered pings after which an endpoint has failed, and the minimum seconds between those pings.
 _MAX_MISSES, _RETRY_S = 3, 0.3
-# After `_MISSES_WITHOUT_RELAY` unanswered pings, relays evidently do not help, so public candidates are tried outside a
-# discovery round. After `_MISSES_OFF`, an idle peer is probably powered off and is pinged only every `_OFF_S` seconds.
+# After `_MISSES_WITHOUT_RELAY` unanswered pings, relays evidently do not help, so the peer's public addresses are
+# pinged without waiting for a discovery round. After `_MISSES_OFF`, an idle peer is probably powered off and is pinged
+# only every `_OFF_S` seconds.
 _MISSES_WITHOUT_RELAY, _MISSES_OFF, _OFF_S = 8, 30, 10.0
 _PONG_WITHIN_S: Final = 5.0
-# Seconds between discovery rounds; the last value repeats. A router that tracks unsolicited packets frees their port
-# after 30 s of silence.
+# Seconds between attempts to find a better endpoint; the last value repeats. A failed attempt can block the port in the
+# peer's router, which frees it after 30 s of silence, so most pauses are longer than that.
 _ROUNDS_S: Final = (3.0, 8.0, 35.0, 35.0, 35.0, 35.0, 70.0, 130.0, 300.0)
 # The TTL of the packet that opens our own router's NAT, for each round. The packet must expire before it reaches the
 # peer's router, which might otherwise reassign the port. TTLs 3 and 4 get through double NAT.
 _TTLS: Final = (2, 2, 2, 2, 3, 4)
 _PUNCHES: Final = 2
-# A direct endpoint that fails within this many seconds does not restart discovery, because each failure interrupts
-# traffic.
+# If a direct endpoint fails within this many seconds of coming into use, the search for a new one keeps its long pauses
+# instead of starting over, because each such failure interrupts traffic.
 _STABLE_S: Final = 60.0
-# A peer counts as stalled after this many seconds and unanswered sends. WireGuard acknowledges within 10 s, starts a
-# new handshake after 15 s, and retries it after 5 s.
+# A peer counts as stalled when WireGuard has received nothing from it for `_STALLED_S` seconds, despite sending in at
+# least `_MIN_STALLS` polls. That leaves time for WireGuard's own recovery: it expects a reply within 10 s, starts a new
+# handshake after 15 s, and retries that after 5 s.
 _STALLED_S, _MIN_STALLS = 25.0, 3
 _KEEPALIVE_BYTES: Final = 32
 # An endpoint that answers pings but passes no WireGuard traffic, as behind a protocol filter, is avoided for
-# `_BLOCKED_S`. This needs `_BLOCKING_STALLS` stalls in a row, which rules out packet loss.
+# `_BLOCKED_S`. To rule out packet loss, WireGuard must have sent without a reply in `_BLOCKING_STALLS` polls in a row.
 _BLOCKED_S, _BLOCKING_STALLS = 3600.0, 10
-# WireGuard's keys expire `_SESSION_S` after a handshake. The pause between peer resets doubles from `_RESET_S` up to
-# `_RESET_MAX_S`.
+# WireGuard's keys expire `_SESSION_S` after a handshake. A peer without valid keys is removed and added again, with
+# pauses that double from `_RESET_S` up to `_RESET_MAX_S`.
 _SESSION_S, _RESET_S, _RESET_MAX_S = 180.0, 2.0, 300.0
 _MAX_RELAYS: Final = 3
 # Full-size probes lost in a row before relayed packets are fragmented, and before a pair gives up IPv6.
@@ -86,7 +88,8 @@ class MeshMember(NamedTuple):
     """The settings of one peer.
 
     `inner` is its tunnel address. `port` is its listen port, or 0 if it takes no part in discovery and relaying.
-    `configured` holds the resolved addresses of its configured endpoint. `aliases` is set if the peer is a relay.
+    `configured` holds the resolved addresses of its configured endpoint. If the peer is a relay, `aliases` gives the
+    addresses under which it forwards to other nodes.
     """
 
     name: str
@@ -98,7 +101,10 @@ class MeshMember(NamedTuple):
 
 
 class MeshHost(NamedTuple):
-    """This node's listen port, its addresses outside the tunnel, the forbidden networks, and whether it relays."""
+    """This node's settings: listen port, addresses outside the tunnel, and whether it is a relay.
+
+    `forbidden` lists the networks in which no endpoint may lie.
+    """
 
     port: int
     local: tuple[LocalAddress, ...] = ()
@@ -144,7 +150,7 @@ class _MeshPeer:
     # True if the peer's IPv6 endpoint has lost full-size packets.
     avoids_ipv6: bool = False
     pings: PingWindow = field(default_factory=PingWindow)
-    # True if the peer's pongs have no replay counter, as in release 0.3.
+    # True if the peer's pongs lack the counter that reveals replayed pings, as in release 0.3.
     lacks_counter: bool = False
     # When we last pinged the source of a ping that may be a replay.
     challenged_at: float = -inf
@@ -380,7 +386,7 @@ class Mesh:
 
     def _on_ping(self, peer: _MeshPeer, ping: Ping, source: Endpoint, local: Address | None, now: float) -> None:
         if ping.candidates is not None:
-            # Delay our hole punching until our pong has made the peer open its router.
+            # Ping the peer's endpoints only after our pong has reached the peer and made it open its router's NAT.
             self._on_candidates(peer, ping.candidates, now, punch_at=now + peer.rtt + _RETRY_S)
         wants_candidates = ping.candidates is not None and source == peer.current
         self._pong(peer, ping, source, local, self._own_candidates() if wants_candidates else None)
@@ -416,7 +422,8 @@ class Mesh:
             peer.round_repeated = False
             self._on_candidates(peer, pong.candidates, now, punch_at=now)
         elif sent.requests_candidates:
-            # The peer could not rule out a replay. It is asking for our counter now, so try once more.
+            # The peer withheld its endpoints because our ping could have been a replay. It is pinging us now to rule
+            # that out, so repeat the request once.
             peer.round_repeated = not peer.round_repeated
             if peer.round_repeated:
                 peer.next_round = min(peer.next_round, now + _BUSY_S)
@@ -444,8 +451,8 @@ class Mesh:
     def _is_better(self, peer: _MeshPeer, candidate: Endpoint, rtt: float) -> bool:
         if peer.current is None or peer.failed or self._rank(candidate) < self._rank(peer.current):
             return True
-        # Only the node with the smaller name chooses among relays, and the other follows. Otherwise their measurements
-        # could disagree forever.
+        # Only the node whose name sorts first chooses among relays, and the other follows. If both chose, their
+        # measurements could disagree forever.
         return (
             peer.relayed and self._node < peer.member.name and rtt < peer.rtt - max(_NEARER_SHARE * peer.rtt, _NEARER_S)
         )
@@ -480,7 +487,7 @@ class Mesh:
         elif state.sent > peer.sent + _KEEPALIVE_BYTES:
             peer.stalls = 1 if peer.stalled_since == inf else peer.stalls + 1
             peer.stalled_since = min(peer.stalled_since, now)
-            # Ignore the first stall, because the reply may still be on its way.
+            # One poll without a reply means nothing, because the reply may still be on its way.
             if peer.stalls > 1 and not peer.unanswered:
                 peer.ping_soon(now)
         peer.sent, peer.received = state.sent, state.received
@@ -502,10 +509,14 @@ class Mesh:
             peer.handshake = peer.sent = peer.received = 0
 
     def _unstall(self, peer: _MeshPeer, now: float) -> None:
-        """Try another endpoint for a stalled peer. No WireGuard traffic gets through, so a wrong guess loses none."""
+        """Try another endpoint for a peer that WireGuard cannot reach.
+
+        A wrong guess costs nothing, as no traffic flows.
+        """
         if peer.current is not None and peer.member.port and not peer.failed:
             if peer.relayed:
-                # The relay stalls too, so the direct endpoints were not the cause. Unblock them.
+                # WireGuard gets no replies through the relay either, so the direct endpoints were not the cause. Allow
+                # them again.
                 peer.blocked_until.clear()
             elif peer.stalls >= _BLOCKING_STALLS and self._relayed_candidates(peer):
                 peer.blocked_until = {
@@ -539,7 +550,10 @@ class Mesh:
             self._ping(peer, peer.member.configured, now)
 
     def _count_round(self, peer: _MeshPeer, now: float) -> None:
-        """Count a discovery round and schedule the next. Both ends count each round, so they pause together."""
+        """Count an attempt to find a better endpoint, and schedule the next.
+
+        Both ends count each attempt, whichever of them started it, so that their pauses coincide.
+        """
         if not peer.rounds or now - peer.round_at >= 2.0:
             peer.rounds += 1
         pause = _ROUNDS_S[min(peer.rounds, len(_ROUNDS_S)) - 1]
@@ -557,7 +571,8 @@ class Mesh:
     def _public_endpoints(self) -> list[Endpoint]:
         """Return our public endpoints, as seen by peers that have a configured endpoint.
 
-        Two are enough, because a NAT that uses a different port for each peer cannot be punched anyway.
+        Two are enough. More would mean that our NAT uses a different port for each peer, and hole punching cannot work
+        then anyway.
         """
         seen = (peer.observed for peer in sorted(self._peers.values(), key=lambda peer: peer.failed))
         # A publicly reachable peer on our own LAN does not see our public address, but it shares that address.
@@ -607,7 +622,8 @@ class Mesh:
     def _fallbacks(self, peer: _MeshPeer) -> list[Endpoint]:
         direct = [*self._direct_candidates(peer), *filter(None, [peer.last_direct])]
         if peer.unanswered < _MISSES_WITHOUT_RELAY:
-            # Outside a discovery round, a packet to the peer's router could occupy the port that the peer needs.
+            # Skip the peer's public NAT addresses for now. Unless the peer has just opened its router, a packet to that
+            # router could occupy the port that the peer needs.
             direct = [
                 candidate
                 for candidate in direct
@@ -624,8 +640,8 @@ class Mesh:
     def _nearest_relays(self, peer: _MeshPeer) -> list[_MeshPeer]:
         """Return the nearest relays that we reach directly.
 
-        The first relay by name is always included, so that both ends have one in common and open their firewalls for
-        it.
+        The working relay whose name sorts first is always included, so that both ends have a relay in common and open
+        their firewalls for it.
         """
         usable = [
             relay for relay in self._relays() if relay is not peer and relay.current is not None and not relay.relayed

@@ -50,8 +50,8 @@ def owned_keys(
         tunnel = peer.tunnels.get(path.name)
         if tunnel is None:
             if peer.name in in_file:
-                # An operator who moves a peer from the roster into the settings file also takes over its WireGuard
-                # entry.
+                # This peer is in the settings file without a tunnel entry, so the operator manages its WireGuard entry,
+                # even if the agent created that entry earlier.
                 manual.update(map(ip_network, peer.addresses))
         elif peer.name in in_file or tunnel.key not in installed:
             named.add(tunnel.key)

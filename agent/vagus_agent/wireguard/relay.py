@@ -1,5 +1,7 @@
 """Implements the relay in the kernel: an nftables table on the tunnel's ingress hook, and a route on other nodes.
 
+A node's *alias* is the address under which the relay forwards packets to it (see `endpoints.py`). A packet
+
     from A to alias(B)   becomes   from alias(A) to B,   and goes back into the tunnel
 
 The payload is A's WireGuard packet for B, and the tunnel authenticates A. The hook runs before routing and before the
@@ -104,7 +106,7 @@ FRAGMENT_MTU: Final = 1200
 
 
 def add_route(interface: str, aliases: Network, source: IPv4Address, mtu: int = 0) -> bool:
-    """Add or update the route to a relay's alias network, and return whether it was missing.
+    """Add or update the route to the addresses that a relay forwards, and return whether the route was missing.
 
     The route goes into the main table, because WireGuard's marked packets skip vagus's table. If `mtu` is 0, the route
     uses the interface's MTU.

@@ -10,24 +10,24 @@ from enum import Enum, auto
 from math import inf
 from typing import Final
 
-# No run sends this many pings. A nonce that is further from the count belongs to another run.
+# No agent process sends this many pings, so a nonce that is further from the peer's counter is from another process.
 _RUN_LENGTH: Final = 2**40
 # Pings that take different routes can overtake each other by this many seconds.
 _REORDER_S: Final = 5.0
 # The peer's counter expires after this many seconds of silence, so that an intercepted ping cannot be delivered later.
-# Directly connected peers hear each other every 23 s.
+# Directly connected peers hear each other at least every 23 s (`_IDLE_S` × `_BACKOFF_FACTOR` in mesh.py).
 _EXPIRY_S: Final = 60.0
 
 
 class Freshness(Enum):
     FRESH = auto()
     REPLAYED = auto()
-    # The ping is old, or one of the two agents has restarted, or the peer has been silent.
+    # The ping may or may not be a replay: it is old, one of the two agents has restarted, or the peer has been silent.
     UNKNOWN = auto()
 
 
 class PingWindow:
-    """Tracks the nonces that one peer has used in its current run."""
+    """Tracks the nonces that one peer has used since its agent started."""
 
     def __init__(self) -> None:
         # All nonces up to `_floor` count as used. Used nonces above it are stored with their arrival time.

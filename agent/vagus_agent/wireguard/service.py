@@ -78,14 +78,15 @@ class WireGuardService:
             reconciler.survey_now()
 
     def set_traffic(self, carriers: Mapping[str, str]) -> None:
-        """Record which paths are busy. `carriers` maps each peer that has traffic to its current path."""
+        """Record which peers use each path. `carriers` maps each peer that has traffic to its current path."""
         for path, reconciler in self._paths.items():
             reconciler.busy = {peer for peer, carrier in carriers.items() if carrier == path}
 
     def fit_packets(self, links: Sequence[LinkMonitor], now: float) -> bool:
-        """Schedule a full-size probe for each new endpoint, and fragment or avoid IPv6 where such probes are lost.
+        """Schedule a full-size probe for each new endpoint, and react where such probes are lost.
 
-        Return whether any link now needs to be probed sooner.
+        The reaction is to fragment relayed packets, or to avoid IPv6. Return whether any link now needs to be probed
+        sooner.
         """
         changed = False
         for link in links:
@@ -115,7 +116,7 @@ class WireGuardService:
 
 
 class _TunnelFiles:
-    """Persists, for each interface, the keys of the peers that the agent owns and each peer's last direct endpoint."""
+    """Saves, for each interface, the keys of the peers that the agent manages and each peer's last direct endpoint."""
 
     def __init__(self, directory: str) -> None:
         self.owned: dict[str, list[str]] = {}
@@ -147,7 +148,7 @@ class _TunnelFiles:
 
 
 class _RelayTable:
-    """Keeps this node's relay table installed and reads its counters. The methods block."""
+    """Keeps the nftables table that makes this node a relay installed, and reads its counters. The methods block."""
 
     def __init__(self, path: PathConfig) -> None:
         self.carried: tuple[Relayed, ...] = ()
@@ -228,7 +229,8 @@ class _EndpointResolver:
             # Retry at the next opportunity, because at boot DNS may become available within seconds.
             self._resolved[endpoint], self._resolved_at[endpoint] = (), -inf
             return
-        # Keep the best address of each IP version. IPv4 comes first, because firewalls are more often open for it.
+        # Keep the resolver's first address of each IP version. IPv4 comes first, because firewalls are more often open
+        # for it.
         best = {address.version: Endpoint(address, int(port)) for address in reversed([*addresses])}
         self._resolved[endpoint] = tuple(best[version] for version in sorted(best))
         self._on_change()
@@ -257,8 +259,8 @@ class _Reconciler:
         self._resolver = _EndpointResolver(self.survey_now)
         self._device: WireGuardDevice | None = None
         self._sockets: PingSockets | None = None
-        # Results of the last survey. `_members` has the managed peers and their networks, by key. `_unmanaged` has the
-        # transport of every other peer, by name.
+        # Results of the last `_survey`. `_members` maps the key of each peer that the agent manages to its settings and
+        # allowed IPs. `_unmanaged` maps the name of every other peer to how it is reached.
         self._members: dict[str, tuple[MeshMember, frozenset[Network]]] = {}
         self._unmanaged: dict[str, Transport] = {}
         self._overlay_sources: frozenset[Address] = frozenset()
@@ -297,7 +299,8 @@ class _Reconciler:
         try:
             while True:
                 self._wake.clear()
-                # Alternate reads and writes, so that the mesh never sees an endpoint from before its last move.
+                # Read and write in strict turns. Otherwise a read could return an endpoint that `Mesh` has already
+                # replaced, which would look as if the peer had moved back.
                 with self._recording_fault("device"):
                     await self._write(await self._read(tasks) if monotonic() >= self._next_read else [])
                 await _wait_for_event(self._wake, self._next_read - monotonic())
@@ -323,7 +326,7 @@ class _Reconciler:
             self.relay.carried = ()
             return []
         if (index := socket.if_nametoindex(interface)) != self._index:
-            # The interface is new, so missing peers and routes must not be reported as drift.
+            # The interface is new, so its missing peers and routes must not be reported as removed by another program.
             self._index, self._routes, self._present, before = index, set(), set(), None
         idle = self._mesh.all_answering and not self.faults and not peers.offers_relay(self._path)
         due = monotonic() - self._surveyed_at >= (_IDLE_SURVEY_INTERVAL_S if idle else _SURVEY_INTERVAL_S)
@@ -353,8 +356,8 @@ class _Reconciler:
             return
         by_key, removals = {change.key: change for change in changes}, []
         for key, (member, _) in self._members.items():
-            # Reset peers only on our own interface. On another, a peer may have settings that we cannot restore, such
-            # as a preshared key.
+            # Remove and re-add peers only on an interface that vagus created. On any other, a peer may have settings
+            # that we cannot restore, such as a preshared key.
             if member.name in resets and self._path.tunnel is not None and key in self._device.peers:
                 removals.append(PeerChange(key, remove=True))
                 by_key[key] = PeerChange(key, self._device.peers[key].allowed, KEEPALIVE_S)
@@ -482,7 +485,7 @@ class _Reconciler:
             return
         for send in sends:
             source = send.source or source_for(send.to.address, self._sockets.mark)
-            # Send to a relay alias only through the tunnel, and to any other address only outside all tunnels.
+            # Packets for a relay to forward must go through the tunnel, and all other packets outside every tunnel.
             if source is not None and (source in self._overlay_sources) == endpoints.is_alias(send.to.address):
                 self._sockets.send(send.data, source, send.to, send.ttl)
         if self._timer is not None:
