@@ -312,7 +312,7 @@ PURE_MODULES = (
         AGENT, "config settings.fleet settings.reload settings.wireguard_key kernel.entries collectors.clock_jumps"
     ),
     *within(f"{AGENT}.overlay", "checks ranges mtu firewall_text"),
-    *within(f"{AGENT}.links", "link prober pace route_check obstacle"),
+    *within(f"{AGENT}.links", "link prober pace route_check obstacle table"),
     *within(f"{AGENT}.wireguard", "endpoints peers mesh replay"),
     *within(f"{AGENT}.routing", "layout nat_entries"),
     *within(f"{AGENT}.netfilter", "trace masquerade forwarding"),
@@ -388,7 +388,6 @@ WALL_CLOCK_EXEMPTIONS = {
     "vagus_agent.overlay.localapi": "Tailscale reports key expiry as a date",
     "vagus_controller.clock.timekeeper": "it checks the wall clock, and provides the time of day to other modules",
     "vagus_controller.history.event_log": "timestamps of stored rows",
-    "vagus_controller.history.incident_service": "timestamps of stored rows, and quiet hours",
     "vagus_controller.notify.dispatcher": "display",
     "vagus_controller.history.store": "retention by age must work across restarts",
     "vagus_controller.history.journals": "row numbers must keep growing across restarts",
