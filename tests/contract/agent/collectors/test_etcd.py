@@ -373,7 +373,8 @@ def test_each_grpc_channel_opens_its_own_connection(single_member: EtcdCluster, 
 
 def test_doctor_reports_whether_the_etcd_member_answers(single_member: EtcdCluster) -> None:
     [finding] = doctor.check_etcd(AGENT_CONFIG, single_member.settings())
-    assert (finding.state, finding.text) == ("ok", f"its member at {single_member.clients[0]} answers and serves reads")
+    assert (finding.state, finding.subject, finding.remedy) == ("ok", "etcd", "")
+    assert single_member.clients[0] in finding.text.split()
     single_member.stop()
     [finding] = doctor.check_etcd(AGENT_CONFIG, single_member.settings())
     assert finding.state == "note"

@@ -265,9 +265,9 @@ def test_doctor_reports_whether_nat_entries_can_be_flushed(net: NatNetwork) -> N
     def findings(config: Config) -> list[tuple[str, str]]:
         with net.router.inside():
             results = asyncio.run(doctor.run_checks(config))
-        return [(finding.state, finding.text) for finding in results if finding.subject == "conntrack"]
+        return [(finding.state, finding.code) for finding in results if finding.subject == "conntrack"]
 
-    assert findings(CONFIG) == [("ok", "NAT entries can be flushed after a move")]
+    assert findings(CONFIG) == [("ok", "")]
     assert findings(msgspec.structs.replace(CONFIG, steering=SteeringConfig())) == [], "flush_conntrack is off"
 
 

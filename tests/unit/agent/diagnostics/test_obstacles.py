@@ -184,10 +184,9 @@ def test_other_rules_are_not_blamed_while_vagus_rule_is_missing() -> None:
 
 
 def test_other_kernel_rejections_are_not_blamed_on_rp_filter() -> None:
-    [obstacle] = find_obstacles(
-        healthy_facts(CONFIG, drops={("10.118.0.2", "wg0"): "cannot accept 10.118.0.2: No route to host"})
-    )
-    assert obstacle.text == "cannot accept 10.118.0.2: No route to host"
+    rejection = "cannot accept 10.118.0.2: No route to host"
+    [obstacle] = find_obstacles(healthy_facts(CONFIG, drops={("10.118.0.2", "wg0"): rejection}))
+    assert obstacle.text == rejection
     assert "rp_filter" not in obstacle.remedy
 
 
@@ -382,10 +381,12 @@ def test_remedy_adds_all_missing_allowed_ips_in_one_command() -> None:
         TunnelPeer(OTHER_KEY, "", networks("10.60.0.3/32", "fd76::2/128")),
     )
     [obstacle] = find_obstacles(facts)
+    assert obstacle.code == "allowed-ips"
     assert "10.118.0.2/32 of tokyo is in no WireGuard peer's AllowedIPs on wg0" in obstacle.text
     assert f"assign fd76::2/128 of tokyo to WireGuard peer {OTHER_KEY}" in obstacle.text
     assert obstacle.remedy.startswith(f"wg set wg0 peer {KEY} allowed-ips 10.60.0.2/32,10.118.0.2/32,fd76::2/128 (")
     [both] = find_obstacles(facts_with_peers(TunnelPeer(KEY, "", networks("10.60.0.2/32"))))
+    assert both.code == "allowed-ips"
     assert "10.118.0.2/32 and fd76::2/128 of tokyo are in no WireGuard peer's AllowedIPs on wg0" in both.text
 
 
@@ -395,6 +396,7 @@ def test_allowed_ip_assigned_to_the_wrong_peer_is_reported() -> None:
         TunnelPeer(OTHER_KEY, "", networks("10.118.0.2/32")),
     )
     [obstacle] = find_obstacles(facts)
+    assert obstacle.code == "allowed-ips"
     assert obstacle.text == f"AllowedIPs on wg0 assign 10.118.0.2/32 of tokyo to WireGuard peer {OTHER_KEY}"
     assert KEY in obstacle.remedy
 

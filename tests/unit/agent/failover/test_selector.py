@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 import wording
 from seed_share import examples
 from unit.agent.failover.selector_harness import AGENT_CONFIG, AssignmentSpec, SelectorHarness
+from vagus_agent.failover.selector import SelectorEvent
 from vagus_protocol.messages import ControllerPresence, EventKind, LinkState, ObservedState
 
 UP, DOWN, SUSPECT = LinkState.UP, LinkState.DOWN, LinkState.SUSPECT
@@ -70,18 +71,20 @@ def test_valid_assignment_clears_the_report_of_a_refused_one() -> None:
 
 def test_route_change_refused_by_the_kernel_is_reported() -> None:
     harness = SelectorHarness()
-    harness.kernel_errors["b"] = "the kernel has no wg0"
+
+    def node_wide_events() -> list[SelectorEvent]:
+        return [note for note in harness.notes if note.kind is EventKind.STEERING and not note.peer]
+
+    error = "the kernel has no wg0"
+    harness.kernel_errors["b"] = error
     harness.assign((1, 1), b="backup")
     assert harness.observed.state is ObservedState.FAILED
-    assert harness.observed.reason == "the kernel has no wg0"
+    assert harness.observed.reason == error
     assert harness.observed.paths["b"] == "overlay"
-    assert "the kernel has no wg0" in harness.note_texts(EventKind.STEERING)
-    levels = {note.text: note.level for note in harness.notes if note.kind is EventKind.STEERING}
-    assert levels["the kernel has no wg0"] == "error"
+    assert node_wide_events() == [SelectorEvent(EventKind.STEERING, error, "error")]
     harness.kernel_errors.clear()
     harness.assign((1, 2), b="overlay")
-    levels = {note.text: note.level for note in harness.notes if note.kind is EventKind.STEERING}
-    assert levels["routes and rules are correct again"] == "info"
+    assert [event.level for event in node_wide_events()] == ["error", "info"], "the recovery is reported once"
 
 
 # --- without a controller --------------------------------------------------------------------------------------------

@@ -58,7 +58,9 @@ def test_unconfirmed_trial_reverts_and_is_not_retried_on_redelivery() -> None:
     assert harness.paths["b"] == "overlay"
     assert harness.verification("b").state == "reverted"
     assert harness.verification("b").reason == "not confirmed within 3 s"
-    assert harness.note_texts(EventKind.TRIAL) == ["b rolls back from backup to overlay: not confirmed within 3 s"]
+    [event] = [note for note in harness.notes if note.kind is EventKind.TRIAL]
+    assert (event.peer, event.level) == ("b", "warning")
+    assert event.text == "b rolls back from backup to overlay: not confirmed within 3 s"
     assert (harness.observed.epoch, harness.observed.generation) == (1, 2)
     assert harness.observed.reflex == {}
     harness.assign((1, 2), within_s=3.0, b=TRIAL)

@@ -542,6 +542,8 @@ class RidingBackupHarness(ControllerHarness):
 def test_summary_calls_pairs_unprotected_when_tailscale_uses_the_backup() -> None:
     harness = RidingBackupHarness()
     head = EngineSnapshot(harness.engine, harness.now).head
+    [fault] = head.faults
+    assert (fault.kind, fault.scope, fault.path, fault.pairs) == ("link", "fleet", "overlay", 3)
     assert head.summary == "Tailscale uses the backup network for the whole fleet; 3 pairs are not protected"
     assert head.severity is Severity.WARNING
 
