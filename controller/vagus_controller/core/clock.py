@@ -21,8 +21,8 @@ from msgspec import Struct
 
 # 2025-01-01 as a Unix timestamp. A clock that shows an earlier time was never set.
 MIN_VALID_TIME: Final = 1_735_689_600.0
-# Longest plausible downtime of a controller (ten years). Raising it accepts more wrong clocks; lowering it rejects more
-# correct ones.
+# Longest plausible downtime of a controller (ten years). A clock that is further ahead of the saved time is treated as
+# wrong.
 MAX_AHEAD_S: Final = 10 * 365.25 * 86_400
 # Seconds by which the clock may lag behind the saved time after a boot. `fake-hwclock` saves the time only hourly.
 _MAX_BEHIND_S: Final = 3_600.0
@@ -35,8 +35,9 @@ _TRUST_AFTER_S: Final = 86_400.0
 class ClockState(Struct, frozen=True, kw_only=True):
     """The clock state that is saved for the next run.
 
-    The estimated time was `at` when the wall clock showed `shown` and the boot clock of boot `boot` showed `now`. Data
-    written since the boot-clock time `sure_at`, or from the row IDs `rows` on, shifts if the clock is corrected.
+    `at` is the estimated time, `shown` the wall clock and `now` the boot clock, all read at the same moment. `boot`
+    identifies the machine's boot. If the clock is corrected later, the data written after the boot-clock time `sure_at`
+    is shifted; in the database, that data starts at the row IDs in `rows`.
     """
 
     at: float
@@ -53,9 +54,10 @@ class ClockState(Struct, frozen=True, kw_only=True):
 class ClockChange(NamedTuple):
     """A change in the state of the machine's clock.
 
-    `kind` is "wrong" (the clock is ignored), "right" (it is correct again) or "jumped" (it is followed). `off_s` is,
-    respectively, how far it is ahead of the estimate, how far it was ahead, or how far it jumped. `by_s` is how far the
-    estimated time moves. `rows` is True if the rows written since the clock was last trusted must move too.
+    `kind` is "wrong" if the clock is now ignored, "right" if it is correct again, or "jumped" if it jumped and the
+    estimate follows it. `off_s` is the size of the jump, or else how far the wrong clock is or was ahead of the
+    estimate. `by_s` is how far the estimated time moves. `rows` is True if the timestamps of the database rows written
+    since the clock was last trusted must move too.
     """
 
     kind: Literal["wrong", "right", "jumped"]
@@ -68,8 +70,8 @@ class Clock:
     """Tracks the estimated time of day.
 
     In all methods, `wall` is the machine's wall clock and `now` its boot clock. The estimate is the boot clock plus
-    `offset`. `gap_s` is the difference between the time at startup and the last saved time, if a reboot makes it
-    impossible to verify that downtime.
+    `offset`. After a reboot, `gap_s` is the apparent downtime: the time at startup minus the last saved time. The boot
+    clock cannot confirm that value.
     """
 
     def __init__(self, wall: float, now: float, boot: str = "", saved: ClockState | None = None) -> None:

@@ -1,4 +1,5 @@
-"""Detectors that find trouble with nodes, links, disks and etcd members, and load spikes.
+"""Detectors for load spikes and for problems with nodes, links, disks and etcd members.
 
-Each detector turns reports into verdicts, which `verdict.py` defines.
+Each detector turns the agents' reports into verdicts. A verdict is the current state of one node, one link or the etcd
+quorum, with its severity and reason (see `verdict.py`).
 """

@@ -14,7 +14,8 @@ from vagus_protocol.messages import Relay
 VerdictKind = Literal["liveness", "controller", "link", "quorum", "load", "machine", "store", "stuck", "certificate"]
 # Severities, ordered from best to worst.
 RANK: Final = (Severity.OK, Severity.INFO, Severity.UNKNOWN, Severity.WARNING, Severity.CRITICAL)
-# A state that stays unknown for this long becomes a warning: by default no channel receives "unknown".
+# Seconds after which an unknown state becomes a warning. By default, no notification channel receives the severity
+# "unknown", so the state would otherwise go unnoticed.
 UNKNOWN_S: Final = 60.0
 
 
@@ -49,7 +50,7 @@ class LinkFacts(Facts, frozen=True, gc=False, kw_only=True):
     step: tuple[float, float] | None = None
     # True if the link is unproven and its agents are still waiting for the first reply.
     starting: bool = False
-    # For a primary path that is not healthy: the ends whose traffic is not known to survive a move completely.
+    # The nodes of the pair that may lose some traffic in a move. Only set for a primary path that is not healthy.
     unproven_ends: tuple[str, ...] = ()
 
 
@@ -68,9 +69,9 @@ class QuorumFacts(Facts, frozen=True, gc=False, kw_only=True):
     """Facts about the etcd quorum.
 
     `leader_changes` counts recent elections while the leader keeps changing, and `unexplained` is true if no known
-    fault causes them. `stopped`, `stuck` and `unheard` list member names. `unmoved` is a sentence about members whose
-    addresses cannot fail over. `alone` is true if all problems concern etcd's own data, certificates or addresses, so
-    that no node, link or load spike explains them.
+    fault causes them. `stopped`, `stuck` and `unheard` name the members that are not running, that hang, and whose
+    state is not known. `unmoved` is a sentence about members whose addresses cannot fail over. `alone` is true if all
+    problems concern etcd's own data, certificates or addresses, so that no node, link or load spike explains them.
     """
 
     leader_changes: int = 0
@@ -174,7 +175,7 @@ class Hysteresis:
         return self.active
 
     def reset(self) -> None:
-        """Discard the evidence gathered so far. Call this after a gap in the samples."""
+        """Discard the evidence gathered so far. Call this when samples have been missing for a while."""
         self._evidence_s = 0.0
         self._sampled_at = None
         self._was_present = False

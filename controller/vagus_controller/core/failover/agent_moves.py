@@ -1,8 +1,10 @@
 """Matches the moves that agents make by themselves with the outages that caused them.
 
-An agent announces a move in its `Observed`, and the outage in a link event and in its reports. These arrive in any
-order: the agent sends `Observed` first, and events queue behind unacknowledged ones. The policy uses this module so
-that the order does not decide whether the ledger records a failover or an adoption.
+An agent announces a move in its `Observed` message, and the outage in a link event and in its reports. These arrive in
+any order: the agent sends `Observed` first, and events queue behind unacknowledged ones.
+
+The ledger records a move that followed an outage as a failover, and any other move that the controller accepts as an
+adoption. This module makes that choice independent of the order of the messages.
 """
 
 from __future__ import annotations
@@ -13,8 +15,9 @@ from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.pair import ordered
 from vagus_protocol.messages import Observed
 
-# A report that arrives within this many seconds of a move may have been written before it, and link events may still
-# be queued. Raising it delays the adoption of a move for which no outage is ever reported.
+# A report that arrives within this many seconds of a move may have been written before the move, and link events may
+# still be queued. With a higher value, the controller takes longer to accept a move for which no outage is ever
+# reported.
 _IN_FLIGHT_S: Final = 2.0
 # An outage that was reported up to this many seconds before a move counts as its cause.
 _CAUSE_WITHIN_S: Final = 10.0

@@ -34,7 +34,7 @@ _MAX_DOUBLINGS: Final = 60.0
 class SavedDamping(Struct, frozen=True, kw_only=True):
     """A pair's damping state in the form that is saved.
 
-    `home_s` is the number of seconds since its automatic failback, or None while it is off the primary path.
+    `home_s` is the number of seconds since the pair's automatic failback, or None while it is off the primary path.
     """
 
     penalty: float = 0.0
@@ -175,8 +175,8 @@ class FlapDamper:
     def _is_expired(self, state: _PairPenalty, now: float) -> bool:
         if self._decayed(state, now) >= _MIN_PENALTY:
             return False
-        # Off the primary path, the doubled hold time still applies. On it, the state matters only while another
-        # failover would double the hold time.
+        # While the pair is off the primary path, keep the state if it holds a doubled hold time. After a failback, keep
+        # it for as long as another failover would double the hold time.
         if state.failback_at is None:
             return not state.doublings
         return now - state.failback_at >= self._settings.longest_hold_s

@@ -1,4 +1,4 @@
-"""Data types of the failover policy: intents, decisions, and the situation in which decisions are made."""
+"""Data types of the failover policy: each pair's assigned path, the decisions, and the inputs to those decisions."""
 
 from __future__ import annotations
 
@@ -19,8 +19,9 @@ DecisionKind = Literal["failover", "failback", "switchover", "adopt", "revert", 
 class Intent(Struct, frozen=True, kw_only=True):
     """The path that the controller assigns to both ends of a pair.
 
-    `since` is a monotonic time. While the move is on trial, `trial_from` and `trial_from_origin` hold the previous path
-    and its origin. `drill` is true if the move is only a rehearsal.
+    `origin` says who chose the path, and `since` is a monotonic time. While the move is on trial (both ends are still
+    verifying it), `trial_from` and `trial_from_origin` hold the previous path and its origin. `drill` is true if the
+    move is only a rehearsal.
     """
 
     path: str
@@ -56,7 +57,7 @@ class Candidate(NamedTuple):
 
     @property
     def proven(self) -> bool:
-        """Whether the link is proven and not backing off after a failed trial.
+        """Whether the link is proven, and the path is not waiting for a retry after a failed trial.
 
         The web page shows this value. Every move requires it, except a move off an unusable path.
         """
@@ -79,8 +80,8 @@ FailbackBlocker = Literal["unproven", "unhealthy", "impaired"]
 class Decision(Struct, frozen=True, kw_only=True):
     """The failover policy's decision for one pair.
 
-    The kinds "hold" and "recommend" change nothing; all others make `path` the pair's intent. `was` is the path that
-    the pair leaves.
+    The kinds "hold" (the move must wait) and "recommend" (it needs an operator's approval) change nothing. All other
+    kinds assign `path` to the pair. `was` is the path that the pair leaves.
     """
 
     kind: DecisionKind
@@ -94,9 +95,10 @@ class Decision(Struct, frozen=True, kw_only=True):
     automatic: bool = False
     # A short reason why the move is waiting; "" if the pair moves.
     brief: str = ""
-    # The name of the guard that blocks the move.
+    # The name of the check in `guards.py` that blocks the move.
     guard: str = ""
-    # True if the move skips the canary stage, because the current path is unusable or an agent has already moved.
+    # True if the move starts at once, instead of waiting until one pair (the canary) has moved successfully. That is
+    # the case if the current path is unusable or an agent has already moved.
     urgent: bool = False
     # True if the move is only for quality: the current path works, but another path is better.
     degraded: bool = False

@@ -74,7 +74,7 @@ GuardFacts = (
 
 
 class Guard(NamedTuple):
-    """The result of one guard. `facts` holds what the guard found, if anything."""
+    """The result of one check. `facts` holds the details that explain the result, if there are any."""
 
     name: GuardName
     blocks: bool = False
@@ -84,9 +84,9 @@ class Guard(NamedTuple):
 class GuardContext(Struct, frozen=True, kw_only=True):
     """The inputs to the guards.
 
-    `moves` counts the automatic moves in the rate-limit window, including those that are approved but not started.
-    `degraded` counts the pairs that moved, or wanted to, only for quality in that window. `alone(pair)` returns whether
-    an agent moved the pair to its current path on its own.
+    `moves` counts the automatic moves in the last `moves_window_s` seconds, including those that are approved but not
+    started. `degraded` counts the pairs for which, in the same period, a move off a working but impaired path was made
+    or proposed. `alone(pair)` returns whether an agent moved the pair to its current path without the controller.
     """
 
     settings: config.FailoverConfig
@@ -142,7 +142,7 @@ def _check_controller(context: GuardContext) -> Guard:
 
 
 def is_held(context: GuardContext, node: str) -> bool:
-    """Return whether an opt-out, a pause or a maintenance window keeps the node's pairs from moving."""
+    """Return whether the node's pairs may not move because of its own setting, a pause or a maintenance window."""
     return bool(_has_opted_out(context, node) or context.situation.paused(node) or _covering_window(context, node))
 
 

@@ -1,4 +1,4 @@
-"""Text that explains why a failover guard allows or blocks a move."""
+"""Text that explains why each check in `guards.py` allows or blocks a move."""
 
 from __future__ import annotations
 

@@ -41,7 +41,7 @@ class Pause(msgspec.Struct, frozen=True):
         return self.scope == "fleet" or self.target == node
 
     def matches(self, order: PauseOrder) -> bool:
-        """Return whether `order` has the same scope, target and author as this pause."""
+        """Return whether the published pause `order` has the same scope, target and author as this pause."""
         return (self.scope, self.target, self.who) == (order.scope, order.target, order.who)
 
     def view(self, now: float) -> PauseView:

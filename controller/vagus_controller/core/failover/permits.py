@@ -1,7 +1,7 @@
-"""Permits, which let both ends of a pair leave a dead path without waiting for the controller.
+"""Permits: the controller's advance permission for the agents of a pair to leave a dead path by themselves.
 
-A pair has a permit whenever no guard would block its urgent move. The controller's own loss of contact does not
-withdraw permits, because the agents act on their own measurements.
+A pair has a permit whenever no check in `guards.py` would block such a move. Permits stay valid when the controller
+loses contact with the fleet, because the agents act on their own measurements.
 """
 
 from __future__ import annotations
@@ -13,15 +13,15 @@ from vagus_controller.core.fleet.fleet import Pair
 
 
 class Permits(NamedTuple):
-    """The current permits.
+    """The pairs whose agents may currently leave a dead path by themselves.
 
-    If `granted` is true, every pair has a permit, except the pairs in `backing_off` and those with a node in `held`.
+    If `granted` is true, that is every pair except those in `backing_off` and those with a node in `held`.
     """
 
     granted: bool = False
     held: frozenset[str] = frozenset()
     backing_off: frozenset[Pair] = frozenset()
-    # True if the failover mode is "auto", even while the limit on moves withdraws the permits.
+    # True if the failover mode is "auto". Unlike `granted`, this does not depend on the limit on automatic moves.
     automatic: bool = False
 
     def covers(self, pair: Pair) -> bool:
@@ -36,7 +36,7 @@ def grant(context: GuardContext, backing_off: frozenset[Pair]) -> Permits:
     """Compute the current permits. `backing_off` holds the pairs with a path that recently failed a trial."""
     if context.settings.mode != "auto":
         return Permits()
-    # All pairs may use their permits at once, so the limit on moves must have room for all of them.
+    # All pairs may fail over at the same moment, so the limit on automatic moves must have room for all of them.
     granted = context.moves + len(context.fleet.pairs()) <= move_limit(context)
     held = frozenset(node for node in context.fleet.nodes if is_held(context, node))
     return Permits(granted, held, backing_off, automatic=True)

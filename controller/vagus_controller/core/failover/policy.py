@@ -66,8 +66,8 @@ from vagus_protocol.usability import Usability
 
 __all__ = ["Decision", "DecisionKind", "FailoverPolicy", "Intent", "Pair", "PolicyState", "Situation"]
 
-# Limits on the pairs that `due` returns per call, since each takes about 20 µs to evaluate. The second limit is for
-# healthy pairs, which are sampled in turn to learn their baselines.
+# Limits on the number of pairs that `due` returns per call, since each takes about 20 µs to evaluate. `_MAX_SAMPLED`
+# applies to healthy pairs, which are checked in turn to learn their usual round-trip times.
 _MAX_RECHECKED: Final = 1000
 _MAX_SAMPLED: Final = 100
 
@@ -77,7 +77,7 @@ Paths = dict[str, Candidate]
 
 
 class PolicyState(Struct, frozen=True, kw_only=True):
-    """The policy state, other than intents, that is saved across restarts.
+    """The policy's state that is saved across restarts, apart from the assigned paths.
 
     `damped` holds (node, node, damping state) per pair. `moves_s` holds the ages of recent automatic moves in seconds.
     """
@@ -100,9 +100,10 @@ class FailoverPolicy:
         self.damping = FlapDamper(settings.damping, settings.failback_hold_s)
         self.quality = QualityTracker(settings.quality, links)
         self.windows = Windows(settings.windows)
-        # The last time that each pair moved, or wanted to move, only for better quality.
+        # For each pair, the last time that a move off a working but impaired path was made or proposed.
         self._degraded: dict[Pair, float] = {}
-        # The last hold or recommendation reported for each pair, so that the ledger records it only once.
+        # The last decision reported for each pair whose move is blocked or needs approval, so that the ledger records
+        # it only once.
         self._waiting: dict[Pair, Decision] = {}
         # The pairs that `follow` found off their primary path.
         self._adopted: dict[Pair, Decision] = {}
@@ -112,13 +113,13 @@ class FailoverPolicy:
         self._topology = 0
 
     def reconfigure(self, settings: config.FailoverConfig) -> None:
-        """Apply new settings and keep all intents and counters."""
+        """Apply new settings and keep all assigned paths and counters."""
         self.settings = settings
         self.damping.reconfigure(settings.damping, settings.failback_hold_s)
         self.windows.reconfigure(settings.windows)
 
     def intent(self, fleet: Fleet, pair: Pair) -> Intent:
-        """Return the pair's intent, which is the primary path if no decision was ever made."""
+        """Return the path assigned to the pair, which is the primary path if no decision was ever made."""
         intent = self.intents.get(pair)
         if intent is not None:
             return intent
@@ -135,12 +136,12 @@ class FailoverPolicy:
         }
 
     def is_trying(self, pair: Pair, path: str) -> bool:
-        """Return whether the pair is in a trial of `path`."""
+        """Return whether the pair is moving to `path` and its ends are still verifying that move."""
         intent = self.intents.get(pair)
         return intent is not None and intent.trial_from != "" and intent.path == path
 
     def waiting(self, pair: Pair) -> Decision | None:
-        """Return the hold or recommendation for a pair whose move is waiting, or None."""
+        """Return the decision for a pair whose move is blocked or needs approval, or None."""
         return self._waiting.get(pair)
 
     def stuck(self) -> list[Pair]:
@@ -154,8 +155,8 @@ class FailoverPolicy:
     def due(self, fleet: Fleet) -> list[Pair]:
         """Return the pairs to evaluate even though no new report has arrived.
 
-        These are the pairs that have an intent, a waiting move or an abnormal path, plus a sample of the others. In a
-        large fleet, successive calls return them in batches.
+        These are the pairs that have an entry in `intents`, a waiting move or a path with a problem, plus a sample of
+        the others. In a large fleet, successive calls return them in batches.
         """
         queue = self._recheck_queue or list(
             dict.fromkeys((*self.intents, *self._waiting, *sorted(self.quality.impaired_pairs)))
@@ -187,7 +188,8 @@ class FailoverPolicy:
     def evaluate(self, fleet: Fleet, situation: Situation, now: float, pairs: Iterable[Pair]) -> list[Decision]:
         """Return the decisions for `pairs`.
 
-        Each hold or recommendation is returned only once. The caller must call `record` when it starts a move.
+        A decision that a move is blocked or needs approval is returned only once. The caller must call `record` when it
+        starts a move.
         """
         self._prune_old(now)
         if self._topology != fleet.topology:
@@ -212,21 +214,21 @@ class FailoverPolicy:
                 continue
             previous = self._waiting.get(proposal.pair)
             self._waiting[proposal.pair] = decision
-            # Report once per obstacle, not every time that a number in the reason changes.
+            # Report a waiting move once per cause, not every time that a number in the reason changes.
             if previous is None or _hold_key(previous) != _hold_key(decision):
                 decisions.append(decision)
         return decisions
 
     def renew_permits(self, fleet: Fleet, situation: Situation, now: float) -> bool:
-        """Recompute the permits and return whether they changed."""
+        """Recompute which pairs may fail over without the controller, and return whether that changed."""
         self._prune_old(now)
         previous, self.permits = self.permits, grant(self.context(fleet, situation, now), self.trials.backing_off(now))
         return self.permits != previous
 
     def record(self, decision: Decision, now: float) -> None:
-        """Make the decision's path the pair's intent and start its trial.
+        """Assign the decision's path to the pair and start its trial, in which both ends verify the path.
 
-        If there is no previous path to leave (`was` is ""), the intent takes effect without a trial.
+        If there is no previous path to leave (`was` is ""), the assignment takes effect without a trial.
         """
         previous = self.intents.get(decision.pair)
         self._set_intent(
@@ -294,13 +296,13 @@ class FailoverPolicy:
     # --- following another controller --------------------------------------------------------------------------------
 
     def stand_by(self) -> None:
-        """Drop all waiting holds and recommendations, because another controller now decides."""
+        """Forget the moves that are blocked or need approval, because another controller now decides."""
         self._waiting.clear()
 
     def follow(self, fleet: Fleet, now: float, inherited: Collection[Pair] = ()) -> None:
-        """Set the intents to the paths that the nodes' kernels actually use.
+        """Set each pair's assigned path to the one that the nodes' kernels actually use.
 
-        The pairs in `inherited` are skipped, because their intents are already known from assignments.
+        The pairs in `inherited` are skipped, because their paths are already known from the previous leader's messages.
         """
         for pair in fleet.pairs():
             if pair in inherited:
@@ -330,7 +332,7 @@ class FailoverPolicy:
                 self._adopted.pop(pair, None)
 
     def pop_adopted(self) -> list[Decision]:
-        """Return and clear the decisions that `follow` adopted, so that this controller can record them as leader."""
+        """Return and clear the decisions that `follow` made, so that this controller can record them once it leads."""
         found, self._adopted = list(self._adopted.values()), {}
         return found
 
@@ -368,7 +370,8 @@ class FailoverPolicy:
             if blocker is None:
                 good_since.setdefault(path, now)
             elif links[path].is_only_suspect or (blocker == "impaired" and not self.quality.troubles(pair, path)):
-                # Such problems are usually brief. Keep the hold timer running, but do not fail back meanwhile.
+                # Such problems are usually brief, so do not restart the wait before a failback. The pair still does not
+                # fail back while they last.
                 continue
             elif good_since.pop(path, None) is not None and path == better_paths[0] and links[path].unusable:
                 self.damping.on_primary_failed(pair, now)
@@ -378,7 +381,7 @@ class FailoverPolicy:
     def propose(self, fleet: Fleet, situation: Situation, pair: Pair, paths: Paths, now: float) -> Decision | None:
         """Return the move that the pair should make if no guard blocks it, or None.
 
-        The result is a hold if the pair must move but no other path is suitable.
+        If the pair must move but no other path is suitable, return a "hold" decision.
         """
         intent, current = self.intent(fleet, pair), self._in_use(fleet, pair, paths, now).link
         reflex = self._propose_for_reflex(fleet, situation, paths, current, intent, now)
@@ -388,12 +391,14 @@ class FailoverPolicy:
         elif _must_leave(current, intent):
             proposal = _propose_escape(paths, current, intent)
             if not proposal.moves and not current.dead and current.path != next(iter(paths)):
-                # The pair has already failed over to its last resort. The link's own verdict raises the alarm.
+                # The pair has already failed over, and no other path is better. Do not report it as stuck, because the
+                # link's own verdict already raises an alert.
                 proposal = reflex if reflex is not None and reflex.moves else None
         elif without_quorum := self._quorum_loss(situation, paths, current, now):
             proposal = replace(_propose_escape(paths, current, intent, without_quorum), quorumless=True)
         else:
-            # Check for a due failback first, because the same move made for quality might need approval.
+            # Check for a due failback first. The same move could also be proposed for better quality, but might then
+            # need an operator's approval.
             proposal = (
                 reflex
                 or self._propose_failback(paths, current, intent, now)
@@ -426,9 +431,10 @@ class FailoverPolicy:
     def _propose_for_reflex(
         self, fleet: Fleet, situation: Situation, paths: Paths, current: LinkStatus, intent: Intent, now: float
     ) -> Decision | None:
-        """Adopt or revert a move that an agent made on its own.
+        """Propose to keep ("adopt") or undo ("revert") a move that an agent made by itself.
 
-        A move under a permit is treated as an ordinary failover that happened slightly early.
+        If the controller had permitted the move in advance, it counts as an ordinary failover that happened slightly
+        early.
         """
         pair = current.pair
         ordinary = self.permits.would_fail_over(pair)
@@ -457,9 +463,9 @@ class FailoverPolicy:
         return None
 
     def _propose_better_path(self, paths: Paths, current: LinkStatus, intent: Intent) -> Decision | None:
-        """Return a move from an impaired path to one that is better by the margin, or None.
+        """Return a move from an impaired path to one that is better by the configured margin, or None.
 
-        An operator's switchover is never overridden.
+        A path that an operator chose is never left for this reason.
         """
         troubles = self.quality.troubles(current.pair, current.path)
         if not troubles or intent.origin == "operator":
@@ -522,7 +528,7 @@ class FailoverPolicy:
         )
 
     def _was_moved_by_agent(self, fleet: Fleet, pair: Pair) -> bool:
-        """Return whether an agent moved the pair to its current path on its own, adopted or not."""
+        """Return whether an agent moved the pair to its current path, whether or not the controller accepted that."""
         intent = self.intents.get(pair)
         if intent is not None and "reflex" in (intent.origin, intent.trial_from_origin):
             return True
@@ -539,7 +545,7 @@ class FailoverPolicy:
         )
 
     def _apply_guards(self, proposal: Decision, context: GuardContext) -> Decision:
-        """Run the guards and return `proposal`, or the hold or recommendation that replaces it."""
+        """Return `proposal` if every guard allows it, or else a decision that it is blocked or needs approval."""
         if proposal.kind == "hold":
             return proposal
         approval = approval_setting(context, proposal.pair, proposal)
@@ -555,7 +561,7 @@ class FailoverPolicy:
     # --- moves by an operator ----------------------------------------------------------------------------------------
 
     def limitation(self, fleet: Fleet, pair: Pair, path: str, now: float) -> Candidate | None:
-        """Check a move to `path`. Return the target if it cannot replace the current path, else None."""
+        """Return the candidate for `path` if the pair may not move there, or None if it may."""
         paths = self.candidates(fleet, pair, now)
         target = paths.get(path) or Candidate(self.links.status(fleet, pair, path, now), None)
         return None if target.can_replace(self._in_use(fleet, pair, paths, now).link) else target
@@ -599,8 +605,8 @@ def _make_hold(pair: Pair, intent: Intent, reason: str, brief: str) -> Decision:
 def _must_leave(link: LinkStatus, intent: Intent) -> bool:
     """Return whether the pair must leave the link because it is unusable.
 
-    There are two exceptions: no move helps diverted traffic, and an operator may keep a pair on a path that blocks some
-    ports.
+    There are two exceptions. If the traffic is diverted to another interface, no move helps. And an operator may keep a
+    pair on a path that blocks some ports.
     """
     tolerated = link.usability is Usability.BLOCKED and intent.origin == "operator"
     return link.unusable and link.usability is not Usability.DIVERTED and not tolerated
@@ -609,7 +615,7 @@ def _must_leave(link: LinkStatus, intent: Intent) -> bool:
 def _propose_escape(
     paths: Paths, current: LinkStatus, intent: Intent, without_quorum: NoQuorum | None = None
 ) -> Decision:
-    """Return a move to the most usable path that can replace the current one, or a hold if there is none."""
+    """Return a move to the most usable path that can replace the current one, or a "hold" decision if none can."""
     others = [candidate for candidate in paths.values() if candidate.link is not current]
     if without_quorum is not None:
         others = [

@@ -1,4 +1,4 @@
-"""The reasons that the failover policy records: (reason, evidence) for a move, (reason, brief) for a hold."""
+"""The reasons that the failover policy records: (reason, evidence) for a move, (reason, brief) for a blocked one."""
 
 from __future__ import annotations
 

@@ -2,8 +2,9 @@
 
 The impairment must have lasted for a while, and another path must have been better for just as long.
 
-Tailscale's relay counts as an impairment if the pair had a direct connection before. If it never had one, the relay
-counts only compared with a path that is not relayed, and never leads to a request for approval.
+Using Tailscale's relay counts as an impairment if the pair had a direct connection before. For a pair that was always
+relayed, it counts only in comparison with a path that is not relayed, and an operator is never asked to approve a move
+because of it.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from vagus_controller.core.detect.link.status import LinkStatus
 from vagus_controller.core.detect.verdict import Hysteresis
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 
-# The longest time, in election timeouts, that a link between etcd members must be impaired before its pair moves.
+# Upper limit, in election timeouts, on how long a link between etcd members stays impaired before the pair moves.
 _MAX_DWELL_ELECTIONS: Final = 10.0
 # Samples that are further apart than this give no information about the time between them.
 _MAX_STEP_S: Final = 60.0
@@ -35,7 +36,7 @@ class _PathQuality:
         # `kinds` lists the path's current impairments, and `trouble` tracks whether they have lasted long enough.
         self.kinds: tuple[Impairment, ...] = ()
         self.trouble: Hysteresis | None = None
-        # `better` tracks whether this path has been better by the margin than the path named in `compared_to`.
+        # `better` tracks whether this path has been better than the path `compared_to` by the configured margin.
         self.better: Hysteresis | None = None
         self.compared_to = ""
 
@@ -103,7 +104,7 @@ class QualityTracker:
         return () if state is None else state.kinds
 
     def has_been_better(self, pair: Pair, path: str, than: str) -> bool:
-        """Return whether `path` has been better than the path `than` by the margin for long enough."""
+        """Return whether `path` has been better than the path `than`, by the configured margin and for long enough."""
         candidate = self._paths.get((pair, path))
         lasted = (
             candidate is not None
@@ -139,7 +140,8 @@ class QualityTracker:
     def _relay_counts(self, fleet: Fleet, pair: Pair, path: str, current: str, members: bool) -> bool:
         if not self._settings.relayed or fleet.rtt_baseline(pair, path).lost_direct:
             return self._settings.relayed
-        # The relay counts only if the pair uses a path that is not relayed, or may move to one without approval.
+        # This link has always been relayed. That counts as an impairment only if the pair uses a path that is not
+        # relayed, or may move to one without approval.
         others = fleet.paths_of(pair) if path == current and self.mode(members) == "auto" else [current]
         return any(
             fleet.rtt_baseline(pair, other).connection.transport != "relayed" for other in others if other != path

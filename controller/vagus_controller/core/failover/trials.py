@@ -1,4 +1,4 @@
-"""Tracks failed trials and the backoff before a path may be tried again.
+"""Tracks failed trials (moves that the ends could not verify), and the backoff before a path is tried again.
 
 The backoff starts at 10 s and doubles with each further failure. It is capped at one minute while the pair's current
 path is dead.
@@ -49,7 +49,7 @@ class Trials:
         self._failed.pop((pair, path), None)
 
     def backing_off(self, now: float) -> frozenset[Pair]:
-        """Return the pairs with a path that they may not try yet, even to leave a dead path."""
+        """Return the pairs that may not yet retry one of their paths, even if their current path is dead."""
         return frozenset(pair for (pair, _), failed in self._failed.items() if now < failed.retry_at(dead=True))
 
     def last_failure(self, pair: Pair, path: str, now: float, *, dead: bool) -> FailedTrial | None:

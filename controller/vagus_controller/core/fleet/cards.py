@@ -1,6 +1,7 @@
 """Validates a node's card (its signed addresses and keys) and normalises it, so that equal values compare equal.
 
-Agents of release 0.2 do not validate rosters, so malformed data must never get into a roster.
+The cards of all nodes form the roster, the member list that the controller sends to every agent. Agents of release 0.2
+do not validate the roster, so malformed data must never get into it.
 """
 
 from __future__ import annotations
@@ -24,7 +25,8 @@ from vagus_protocol.messages import Card, Member, Tunnel
 
 Address = IPv4Address | IPv6Address
 
-# Size limit for one card, because every roster holds all cards and is limited too. A typical card has 300 bytes.
+# Size limit for one card, because the member list holds all cards and has a size limit too. A typical card has 300
+# bytes.
 _MAX_BYTES: Final = 8192
 _ENDPOINT: Final = re.compile(r"(?:\[(?P<ipv6>[^\]]*:[^\]]*)\]|(?P<host>[^:]+)):(?P<port>[0-9]{1,5})")
 _HOST_NAME: Final = re.compile(r"[a-z0-9_.-]{1,253}")

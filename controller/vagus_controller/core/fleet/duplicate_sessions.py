@@ -18,9 +18,9 @@ from typing import Final
 # restarts after `_WITHIN_S` without a message from the replaced session.
 _MIN_ALTERNATIONS: Final = 3
 _WITHIN_S: Final = 60.0
-# A duplicate is over once the second agent has been silent this long; an agent waits at most 5 s between reconnects.
-# The time grows to twice the gap between its turns, because each agent may be on a different broker and only
-# occasionally retry a preferred one.
+# A duplicate is over once the second agent has been silent for `_MIN_TIMEOUT_S`, which is well above the 5 s that an
+# agent waits at most between reconnects. If the agent appears less often, the timeout grows to twice the time between
+# its appearances: the two agents may be on different brokers, and collide only when one retries its preferred broker.
 _MIN_TIMEOUT_S: Final = 20.0
 _MAX_TIMEOUT_S: Final = 100.0
 _TIMEOUT_INTERVALS: Final = 4.0

@@ -1,4 +1,4 @@
-"""Data types for fleet events that go into the history, and for errors in a node's card."""
+"""Data types for fleet events that go into the history, and for errors in a node's card (its addresses and keys)."""
 
 from __future__ import annotations
 

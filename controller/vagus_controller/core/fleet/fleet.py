@@ -65,7 +65,7 @@ class Fleet:
     """The latest known state of every node. Methods that handle a message return the notices for the history."""
 
     def __init__(self, config: Config, removed: Collection[str] = ()) -> None:
-        """`removed` names nodes that left the fleet but may still appear in other nodes' messages."""
+        """Create an empty fleet. `removed` names nodes that have left but may still appear in other nodes' messages."""
         self.config = config
         self._removed = frozenset(removed)
         self.connected = False
@@ -125,7 +125,7 @@ class Fleet:
             self._mark_dirty(name)
 
     def on_sleep(self, slept_s: float, now: float) -> None:
-        """Treat a controller stall like a new broker session, because the next messages were queued during it."""
+        """Treat a pause of the controller process like a reconnect, because the next messages were queued meanwhile."""
         if self.connected:
             self.session_at, self.session_reason = now, text.after_stall(slept_s)
 
@@ -145,7 +145,7 @@ class Fleet:
         return self._on_unusual_report(report, now, payload)
 
     def _on_unusual_report(self, report: Report, now: float, payload: bytes) -> tuple[Notice, ...]:
-        """Handle a report that is first in its session, follows a gap, is out of order or changes a link's state."""
+        """Handle a report that starts a session, follows missing reports, is out of order or changes a link's state."""
         notices: list[Notice] = []
         state = self._admit(report.node, now, notices)
         if state is None:
@@ -238,8 +238,9 @@ class Fleet:
         if state is None:
             return tuple(notices)
         last = state.observed
-        # A late message from a replaced session never has a higher epoch and generation. If this one does, it comes
-        # from the real agent, and the newer session came from someone else using its name.
+        # Accept a message from a replaced session if its (epoch, generation) is higher than the last one's. A message
+        # that is merely late never is, so the old session must be the real agent and the newer one is only using its
+        # name.
         newer = last is None or (observed.epoch, observed.generation) > (last.epoch, last.generation)
         if newer or observed.session not in state._old_sessions:
             state.observed = observed
@@ -313,7 +314,7 @@ class Fleet:
         return max((interval for interval in intervals if interval is not None), default=None)
 
     def proven_age(self, node: str, peer: str, path: str, now: float) -> float | None:
-        """Return the seconds since `node` last had a reply from `peer` over `path`, or None if no reply is known."""
+        """Return the seconds since `node` last got a reply from `peer` over `path`, or None if no reply is known."""
         seen = self.link(node, peer, path)
         if seen is None or seen.link.proven_s is None:
             return None
@@ -350,7 +351,7 @@ class Fleet:
         return sorted(self._watchers.get(node, ()))
 
     def fresh_watchers(self, node: str, now: float) -> list[NodeState]:
-        """Return the nodes that list `node` as a peer and have a fresh report."""
+        """Return the nodes that list `node` as a peer and are reporting on time."""
         watchers = (self._nodes.get(name) for name in self.watchers(node))
         return [state for state in watchers if state is not None and self.is_fresh(state, now)]
 
@@ -437,7 +438,7 @@ class Fleet:
                     Notice("reboot", state.name, Reboot(clean), Severity.INFO if clean else Severity.WARNING)
                 )
                 if not clean and away_s <= self.silent_after(state):
-                    # Flag only quick reboots. After a longer absence the node was already reported as silent.
+                    # Flag only quick reboots. A node that was away for longer has already been reported as silent.
                     state.rebooted_at, state.away_s = now, away_s
             state._old_boots = (*state._old_boots, state.boot_id)[-_MAX_OLD_SESSIONS:]
             state.boot_id = boot_id
@@ -515,7 +516,8 @@ class Fleet:
         Two agents on the same machine also share a boot ID, so they do not count as clones.
         """
         for machine in {before.machine if before is not None else "", after.machine} - {""}:
-            # `_machines` may lack this ID: a duplicate session's presence is accepted later without passing here.
+            # `_machines` may lack this ID, because a presence that was set aside as a duplicate's can become current
+            # later without a call to this method.
             names = self._machines.setdefault(machine, set())
             if machine == after.machine:
                 names.add(after.node)

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import Final
 
-# A tick that is later than this means that the controller is overloaded. Each second of delay adds 1 to the timeout
-# multiplier, up to a total of 3. The added amount halves every `_HALF_LIFE_S`.
+# A tick that is more than this many seconds late means that the controller is overloaded. Each second of delay adds 1
+# to the timeout multiplier, up to a total of 3. The added amount halves every `_HALF_LIFE_S`.
 _LATE_S: Final = 0.5
 _MAX_EXTRA: Final = 2.0
 _HALF_LIFE_S: Final = 10.0

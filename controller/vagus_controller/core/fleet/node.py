@@ -15,7 +15,8 @@ DEFAULT_INTERVAL_S: Final = 2.0
 # 1e9 never.
 _MIN_INTERVAL_S: Final = 0.2
 _MAX_INTERVAL_S: Final = 300.0
-# The sequence number before a session's first report. It is -2 so that adding 1 gives no valid number.
+# The sequence number before a session's first report. It is -2 rather than -1, so that report 0 does not look like the
+# next report of a known session.
 NO_SEQ: Final = -2
 
 
@@ -95,7 +96,7 @@ class NodeState:
         # The latest report as received. `_report` caches the decoded form on first use.
         self.payload = b""
         self._report: Report | None = None
-        # The latest report that changed more than measurements.
+        # The latest report that differed from the one before it in more than its measurements.
         self._reference: Report | None = None
         # Seconds between the node's reports.
         self.interval_s = DEFAULT_INTERVAL_S

@@ -16,11 +16,13 @@ AGENT: Final = "vagus-agent"
 # This prefix keeps the name of a service check apart from a process of the same name.
 SERVICE: Final = "service:"
 
-# By default the slowest probe, a service check, notices a stop after 12 s.
+# A stop and an OOM kill within this many seconds count as related. This leaves room for the slowest probe, a service
+# check, which by default notices a stop after 12 s.
 _SIMULTANEOUS_S: Final = 30.0
 # Kills that are closer together than this belong to one episode, which ends this long after the last kill.
 _EPISODE_S: Final = 300.0
-# After a longer gap between two reports, it is impossible to tell whether an OOM kill was recent.
+# If two reports are more than this many seconds apart, it is impossible to tell whether an OOM kill between them was
+# recent.
 _MAX_GAP_S: Final = 900.0
 
 
@@ -96,7 +98,7 @@ class OomHistory:
                 self.kills, self.victims = 0, {}
             self.kills += new
             self._killed_at = now
-        # A report that arrives out of order has a lower count.
+        # Never lower the counter, because a report that arrives out of order has an older count.
         self._counter = max(counter, self._counter or 0)
 
     def _track_programs(self, report: Report, system: System, now: float) -> None:

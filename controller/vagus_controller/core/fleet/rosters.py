@@ -1,8 +1,8 @@
 """Tracks the fleet's members and builds the roster (the signed member list) for each node.
 
-A node becomes a member by sending a card: its addresses, signed with its own key. The members are part of the standing
-orders (`orders.py`), which only controllers can sign. An offline node therefore stays a member when the leader changes,
-and an address stays with the node that claimed it first.
+A node becomes a member by sending a card: its addresses, signed with its own key. The members are part of the state
+that each leading controller signs and publishes for its successor (`leader/orders.py`). An offline node therefore stays
+a member when the leader changes, and an address stays with the node that claimed it first.
 """
 
 from __future__ import annotations
@@ -52,7 +52,8 @@ class Rosters:
             (each, cards.validate(each)) for each in members if not self._expected or each.name in self._expected
         ]
         self.members, self._faults = (), []
-        # If two cards spell the same address differently, the canonical spelling came from a real agent and wins.
+        # If two members claim the same address in different spellings, admit the one with the canonical spelling first.
+        # Real agents always use that spelling.
         checked.sort(key=lambda each: _claims(each[0]) != _claims(each[1].member or each[0]))
         for member, result in checked:
             self._admit(member.name, result)
@@ -88,7 +89,7 @@ class Rosters:
         return seal_roster(final_roster, self._key(name))
 
     def start_epoch(self) -> None:
-        """Start a new epoch, in which every node must be sent its roster again."""
+        """Start a new epoch (leadership term), in which every node must be sent its roster again."""
         self._generation = 0
         self.sent.clear()
 

@@ -21,8 +21,9 @@ _LEARN_S: Final = 120.0
 _MAX_STEP_S: Final = 60.0
 # Minimum rise in round-trip time that counts. Doubling from 2 ms to 4 ms harms nobody.
 MIN_EXCESS_S: Final = 0.03
-# After this time a relay counts as the pair's normal connection. A higher value keeps incidents open for pairs that
-# work. A lower one may close them before etcd's leader changes, counted over five minutes, are traced to the relay.
+# Seconds after which a relay counts as the pair's normal connection. A higher value keeps incidents open for pairs that
+# work. With a lower one, the incident could close before the relay is identified as the cause of etcd leader changes,
+# which are counted over five minutes.
 FALLBACK_S: Final = 300.0
 
 

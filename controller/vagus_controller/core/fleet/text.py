@@ -1,4 +1,4 @@
-"""Text for history entries about nodes and broker sessions, and for errors in the cards that nodes publish."""
+"""Text for history entries about nodes and broker sessions, and for errors in a node's addresses and keys."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 """Leader election and handover between controllers.
 
-A new leader learns about unfinished work from the nodes' assignments (`predecessor.py`) and from the standing orders
-that the broker retains (`orders.py`).
+A new leader learns about unfinished work from two kinds of retained messages: the paths that its predecessor assigned
+to the nodes (`predecessor.py`), and the predecessor's pauses, plans and drills (`orders.py`).
 """

@@ -21,7 +21,8 @@ class RoleCause(Enum):
 class RoleReason(NamedTuple):
     """The reason for a controller's current role.
 
-    `who` is the other controller or the node involved. `theirs` and `ours` are epochs.
+    `who` is the other controller or the node involved. `theirs` is the epoch (leadership term) that it reported, and
+    `ours` is this controller's.
     """
 
     why: RoleCause

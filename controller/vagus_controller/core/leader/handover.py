@@ -1,7 +1,7 @@
 """Hands pauses, the running plan or drill, and the member list from one leader to the next.
 
-`orders.py` describes the model. The leader publishes its local state as standing orders. Any other controller updates
-its local state from the newest orders.
+The leader publishes this state in one retained message, called the standing orders (see `orders.py`). Every other
+controller updates its own state from the newest orders.
 
 A new leader continues the rest of a plan unless a pause covers it, and aborts a drill. It reports any work that cannot
 continue.
@@ -39,7 +39,7 @@ class InheritedWork(Struct, frozen=True, kw_only=True):
     drill: DrillOrder | None = None
 
     def pairs_on_trial(self, failover: FailoverPolicy) -> Collection[Pair]:
-        """Return the plan's pairs that are currently on trial."""
+        """Return the plan's pairs whose move is still being verified."""
         steps = self.plan.steps if self.plan is not None else ()
         return {(step.a, step.b) for step in steps if failover.is_trying((step.a, step.b), step.path)}
 
@@ -48,9 +48,10 @@ _NO_WORK = InheritedWork()
 
 
 class Handover:
-    """Keeps this controller's state and the standing orders in sync.
+    """Keeps this controller's state and the published handover state (the standing orders) in sync.
 
-    `invalidate_old_orders()` sends a node a new `Desired` message, which marks all earlier orders as outdated.
+    `invalidate_old_orders()` sends a node a new `Desired` message. That message names the current orders, so that a
+    later leader can recognise all earlier ones as outdated.
     """
 
     def __init__(
@@ -72,7 +73,7 @@ class Handover:
         self._rosters = rosters
         self._outbox = outbox
         self._invalidate_old_orders = invalidate_old_orders
-        # The inherited work until it is taken over; None if all local state belongs to this term.
+        # The previous leader's unfinished work, or None once this controller has taken it over.
         self._inherited: InheritedWork | None = None
         # `windows` is set by the owner of the maintenance windows. `_inherited_windows` holds the previous leader's
         # windows until `pop_windows` is called.
@@ -81,17 +82,18 @@ class Handover:
         # Newer orders from another controller that arrived while this one was leading.
         self._newer: Orders | None = None
         self._overwritten = False
-        # True if something in the published orders has ended and no node has been sent a `Desired` message since.
+        # True if a published pause, window, plan or drill has ended, and the orders that still contain it have not been
+        # invalidated yet.
         self._ended = False
 
     # --- publishing orders -------------------------------------------------------------------------------------------
 
     def orders(self, now: float) -> Orders:
-        """Return the current standing orders, for saving to disk."""
+        """Return the current handover state, for saving to disk."""
         return self._order_log.orders(self._content, now)
 
     def publish_orders(self, now: float) -> None:
-        """Publish the standing orders for the next leader if they have changed or need a refresh."""
+        """Publish the handover state for the next leader if it has changed or needs a refresh."""
         if not self._leadership.leads:
             return
         previous, content = self._order_log.published, self._content
@@ -103,7 +105,7 @@ class Handover:
         self._outbox.publish(topics.orders(self._order_log.fleet, self._order_log.controller), self._order_log.payload)
 
     def tick(self, now: float) -> None:
-        """Keep the published orders up to date. Call this only while leading."""
+        """Keep the published handover state up to date. Call this only while leading."""
         if self._overwritten:
             self._overwritten = False
             self.send_orders()
@@ -114,7 +116,7 @@ class Handover:
 
     @property
     def generation(self) -> int:
-        """The generation of the newest standing orders."""
+        """The generation (version number) of the newest handover state."""
         return self._order_log.term[1]
 
     @property
@@ -131,7 +133,7 @@ class Handover:
     # --- receiving orders --------------------------------------------------------------------------------------------
 
     def on_orders(self, controller: str, payload: bytes, now: float) -> None:
-        """Handle standing orders from the broker.
+        """Handle handover state that arrives from the broker.
 
         The newest orders win. If this controller's retained orders were overwritten, `tick` publishes them again.
         """

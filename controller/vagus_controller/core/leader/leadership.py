@@ -1,14 +1,15 @@
 """Leader election: decides which controller leads, and under which epoch.
 
 An epoch is a leadership term and also the fencing token: an agent accepts a `Desired` message only if its (epoch,
-generation) is greater than the last one that it accepted. The sources of truth are the controllers' retained presences,
-the retained `Desired` messages, and the epochs that agents report as accepted.
+generation) is greater than the last one that it accepted. The sources of truth are the controllers' retained presence
+messages, the retained `Desired` messages, and the epochs that agents report as accepted.
 
 A controller leads under an epoch greater than any that it has seen. If it sees another leader with a greater epoch, it
 stands by until that leader is gone. If two leaders have the same epoch, the greater session ID wins.
 
 A retained presence with this controller's name and another session comes from its own previous run, and causes no wait.
-A live presence with the same name comes from a misconfigured twin, which is treated like any other controller.
+A live presence with the same name comes from a twin: a second controller that was given that name by mistake. A twin is
+treated like any other controller.
 """
 
 from __future__ import annotations
@@ -20,10 +21,10 @@ from vagus_controller.core.leader import text
 from vagus_controller.core.leader.facts import RoleCause, RoleReason
 from vagus_protocol.messages import ControllerPresence
 
-# Epochs grow by one per term, so a larger value in an unsigned message is an error or an attack. Outbidding it could
-# exhaust the number range, after which agents would accept no more assignments.
+# Epochs grow by one per change of leader, so a larger value in an unsigned message is an error or an attack. Choosing
+# an epoch above it could exhaust the number range, after which agents would accept no more assignments.
 MAX_PLAUSIBLE_EPOCH = 2**62
-# Seconds that a leader must be gone before a standby takes over. It is longer than a broker restart.
+# Seconds that a leader must be gone before a standby takes over. This is longer than a broker takes to restart.
 TAKEOVER_S = 5.0
 
 
@@ -72,7 +73,7 @@ class Leadership:
             self.record_epoch(epoch)
 
     def new_session(self) -> None:
-        """Distrust earlier presences after a reconnect, because a restarted broker may retain a dead leader's."""
+        """Distrust earlier presence messages after a reconnect: a restarted broker may show a dead leader as online."""
         self._fresh.clear()
 
     def on_presence(self, presence: ControllerPresence, *, fresh: bool = True) -> RoleChange | None:
@@ -96,9 +97,9 @@ class Leadership:
         return None
 
     def demote_twin(self) -> None:
-        """Assume that a controller with the same name does not lead until it says so again.
+        """Assume that another controller with this controller's name does not lead, until it says so again.
 
-        The twin has just been notified that this controller is running, and will answer if it leads.
+        That controller has just been told that this one is running, and will answer if it leads.
         """
         twin = self._others.get(self.name)
         if twin is not None:

@@ -5,15 +5,15 @@ They hold the pauses, the maintenance windows set on the web page, the running p
 The leader publishes one retained message, signed with a key that only controllers have. Someone who controls the broker
 can withhold it, or replay an old one to a controller that has not seen a newer one, but cannot forge one. All orders,
 from any controller or from disk, are ranked by (epoch, generation), and the newest win. Each `Desired` message names
-the orders under which it was sent, and a node gets a new one whenever something in the orders ends. That exposes older
-orders as outdated, and they are ignored.
+the orders that were current when it was sent, and a new `Desired` message is sent whenever something in the orders
+ends. A controller can therefore recognise older orders as outdated, and ignores them.
 
 Orders are published before the actions that they describe: a plan's next stage before its trials, and a plan's stop
 before its rollback. A controller that dies between two messages therefore leaves either a plan that can continue, or no
 plan.
 
 A pause is published as its remaining time, and republished every `REFRESH_S`. A new controller may therefore keep a
-pause up to that much too long, but never ends it early.
+pause up to `REFRESH_S` too long, but never ends it early.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _NEVER: Final = float("-inf")
 
 
 class OrdersContent(NamedTuple):
-    """The content of the standing orders."""
+    """The state that a leader hands over to its successor."""
 
     pauses: tuple[Pause, ...] = ()
     plan: PlanOrder | None = None
@@ -51,10 +51,10 @@ class OrdersContent(NamedTuple):
 
 
 class OrderLog:
-    """Tracks the newest standing orders that this controller has published or received.
+    """Tracks the newest handover state (standing orders) that this controller has published or received.
 
-    `is_own` is true if this run published them. `published` and `payload` hold the last orders that it published;
-    `payload` is b"" until the first ones of an epoch.
+    `is_own` is true if this run of the controller published the newest orders. `published` and `payload` hold the last
+    orders that this run published; `payload` is b"" until the first ones of an epoch.
     """
 
     def __init__(self, fleet: str, controller: str, session: str, fleet_key: bytes) -> None:

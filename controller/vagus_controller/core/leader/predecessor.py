@@ -1,8 +1,9 @@
-"""Recovers the previous leader's intents from its retained, signed `Desired` messages.
+"""Recovers the paths that the previous leader assigned, from its retained and signed `Desired` messages.
 
-These messages contain more than the agents report: who chose a path, and whether it is on trial. A pair that an agent
-has since moved on its own is not inherited, because the agent's report is newer. A message that is older than the one
-its node has accepted is ignored too: it was replayed, by mistake or in an attack, or the broker lost the newest one.
+These messages contain more than the agents report: who chose a path, and whether the move is still being verified. A
+pair that an agent has since moved on its own is not inherited, because the agent's report is newer. A message that is
+older than the one its node has accepted is ignored too: it was replayed, by mistake or in an attack, or the broker lost
+the newest one.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ class Predecessor:
 
     @property
     def orders(self) -> Term:
-        """The (epoch, generation) of the newest standing orders that any `Desired` message refers to."""
+        """The (epoch, generation) of the newest handover state (`orders.py`) that any `Desired` message refers to."""
         return max(((desired.epoch, desired.orders) for desired in self._desired.values()), default=(0, 0))
 
     def clear(self) -> None:
@@ -35,7 +36,7 @@ class Predecessor:
         self._desired.clear()
 
     def inherit(self, fleet: Fleet, failover: FailoverPolicy, now: float) -> set[Pair]:
-        """Set the intents from the predecessor's assignments, and return the pairs that were inherited."""
+        """Take over the paths that the previous leader assigned, and return the pairs concerned."""
         newest: dict[Pair, tuple[Term, Assignment]] = {}
         for node, desired in self._desired.items():
             if _is_outdated(fleet, desired):
@@ -60,9 +61,9 @@ class Predecessor:
 
 
 def _intent_from(assignment: Assignment, previous: Intent | None, paths: list[str], now: float) -> Intent | None:
-    """Return the intent that an assignment implies, or None for the default: the primary path without a decision."""
+    """Convert an assignment to an `Intent`. Return None if the pair is simply on its primary path by default."""
     is_primary = assignment.path == paths[0]
-    # Controllers of older releases do not send the origin.
+    # Controllers of older releases do not send the origin (who chose the path), so assume an automatic move.
     origin: Origin = "auto" if assignment.origin == "default" and not is_primary else assignment.origin
     same = previous is not None and previous.path == assignment.path
     if not assignment.trial:
@@ -76,7 +77,8 @@ def _intent_from(assignment: Assignment, previous: Intent | None, paths: list[st
         )
     if previous is not None and same and previous.trial_from:
         return previous
-    # A drill always starts from the primary path, and its way back is a trial of that same path.
+    # Work out the path to return to if the trial fails. For a drill that is always the primary path, even while the
+    # drill is moving back to it.
     source = Intent(
         path=paths[0]
         if assignment.drill

@@ -19,7 +19,8 @@ Term = tuple[int, int]
 class SentDesired(NamedTuple):
     """The latest `Desired` message sent to a node.
 
-    `assignments` maps each peer to (path, origin, trial, permit). `term` is the message's (epoch, generation).
+    `assignments` maps each peer to four values: the path, who chose it, whether the move is still on trial, and whether
+    the agent may fail over by itself. `term` is the message's (epoch, generation).
     """
 
     payload: bytes
@@ -38,8 +39,8 @@ class Assignments:
         self._generation = 0
         self.sent: dict[str, SentDesired] = {}
         self._report: ReportSettings | None = None
-        # The nodes that were sent report settings. They need a message when those are removed, even if they have no
-        # peers.
+        # The nodes that were sent settings for their reports. When those settings are removed, these nodes need a new
+        # message even if they have no peers.
         self.reporting: set[str] = set()
 
     def set_report(self, report: ReportConfig) -> bool:
@@ -48,17 +49,17 @@ class Assignments:
         return self._report != previous
 
     def start_epoch(self) -> None:
-        """Start a new epoch, in which every node must be sent its assignments again."""
+        """Start a new epoch (leadership term), in which every node must be sent its assignments again."""
         self._generation = 0
         self.sent.clear()
 
     def renew(
         self, node: str, fleet: Fleet, failover: FailoverPolicy, epoch: int, orders: int = 0, *, force: bool = False
     ) -> tuple[SentDesired, bool] | None:
-        """Build the node's `Desired` message from the intents of its pairs.
+        """Build the node's `Desired` message from the paths assigned to its pairs.
 
         Return the message and whether it is new, or None if there is nothing to send. `orders` is the generation of the
-        standing orders. `force` forces a new message even if nothing changed.
+        published handover state (`leader/orders.py`). `force` forces a new message even if nothing changed.
         """
         state = fleet.nodes.get(node)
         if state is None or state.presence is None:

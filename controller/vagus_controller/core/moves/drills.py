@@ -1,12 +1,12 @@
 """Drills: verified rehearsals of a pair's failover and failback.
 
-A drill handles one pair at a time, in two legs. "Out" is a trial of the standby, which both ends verify and then watch.
-"Back" is a trial of the primary path. Both legs measure the gap in traffic. Only the way back is confirmed, so if the
-controller dies during a drill, the agents return on their own. Any sign of trouble ends the drill and sends the pair
-back at once, unless its primary path has died in the meantime.
+A drill handles one pair at a time, in two legs. "Out" moves the pair to the standby, which both ends verify and then
+watch. "Back" moves it to the primary path again. Both legs measure how long traffic is interrupted. Only the way back
+is confirmed, so if the controller dies during a drill, the agents return on their own. Any problem ends the drill and
+sends the pair back at once, unless its primary path has died in the meantime.
 
-An operator's request calls `start`, and the clock calls `tick`. `watch` is called whenever something may have
-changed, and `Plans` calls `on_action` for every action in a drill's plan.
+An operator's request calls `start`, and the clock calls `tick`. `watch` is called whenever something may have changed,
+and `Plans` calls `on_action` for every action in a drill's plan.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ PairState = Literal["waits", "out", "back", "ok", "aborted", "skipped", "not beg
 
 @dataclass(slots=True)
 class _PairProgress:
-    """The progress of one pair in a drill. `origin` is the origin of the pair's intent before the drill."""
+    """The progress of one pair in a drill. `origin` says who had chosen the pair's path before the drill."""
 
     path: str = ""
     primary: str = ""
@@ -63,11 +63,11 @@ class _PairProgress:
     gap_s: float | None = None
     gap_back_s: float | None = None
     entry: LedgerEntry | None = None
-    # True if the standby failed its trial.
+    # True if the ends could not verify the standby path.
     unfit: bool = False
     # A problem seen on the primary path while the pair's traffic was on the standby.
     primary_problem: LinkStatus | None = None
-    # The connections inside tailscaled that were open when the pair moved.
+    # The open connections that tailscaled itself handled (such as Tailscale SSH) when the pair moved.
     sessions: Sequence[UnprotectedAt] = ()
 
 
@@ -262,7 +262,7 @@ class Drills:
     # --- aborting a drill --------------------------------------------------------------------------------------------
 
     def watch(self, now: float) -> None:
-        """Abort the running drill at the first sign of trouble."""
+        """Abort the running drill as soon as a problem appears."""
         drill = self._running
         pair = drill.current if drill is not None else None
         if drill is None or pair is None or self._plans.executor.on_trial(pair) is None:
@@ -275,8 +275,8 @@ class Drills:
             return
         standby_problem = self._failing_link(pair, (progress.path,), now)
         if primary_problem and not standby_problem and not primary_problem.unusable:
-            # The primary path may be dying, so wait before sending traffic back. The trial's time limit bounds this
-            # wait.
+            # The primary path may be about to fail, so do not send traffic back yet. The trial's timeout ends this wait
+            # at the latest.
             progress.primary_problem = primary_problem
             return
         problem = primary_problem or progress.primary_problem or standby_problem or self._fleet_problem(now, pair)
@@ -307,7 +307,7 @@ class Drills:
         )
 
     def revert_inherited(self, order: DrillOrder | None, now: float) -> None:
-        """At the start of a new term, roll back every pair that any controller left in a drill.
+        """On becoming leader, roll back every pair that any controller left in the middle of a drill.
 
         `order` is the drill that the previous leader published, if any. It is recorded as aborted.
         """
@@ -382,7 +382,8 @@ class Drills:
             was=progress.primary,
         )
         executor = self._plans.executor
-        # The way back is urgent, because traffic returns to the primary path whatever the checks say.
+        # Mark the way back as urgent, which skips the preflight checks: traffic must return to the primary path in any
+        # case.
         plan = MovePlan(
             id=executor.new_id(), who=drill.who, reason=drill.reason, stages=((step,),), urgent=True, drill="back"
         )

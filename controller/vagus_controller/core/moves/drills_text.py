@@ -94,7 +94,7 @@ def way_out(path: str, reason: str) -> tuple[str, str]:
 def leg(action: SendBack | Confirm | RollBack) -> str:
     """Describe how a drill's move to the standby, or its move back, ended.
 
-    The caller appends the text for a successful move back to the text for the first move.
+    The text for a successful move back is written to be appended to the text for the move to the standby.
     """
     step, back = action.step, action.plan.drill == "back"
     match action:

@@ -65,7 +65,7 @@ class SkipReason(Enum):
 
 
 class SkippedStep(NamedTuple):
-    """A step of an inherited plan that has become impossible."""
+    """A move in a previous leader's plan that is no longer possible."""
 
     pair: Pair
     reason: SkipReason
@@ -98,7 +98,7 @@ class OnePath(NamedTuple):
 
 
 class OpenSessions(NamedTuple):
-    """Connections that end inside tailscaled. A scheduled drill must not reset them."""
+    """Open connections that tailscaled itself handles. A move resets them, so scheduled drills skip the pair."""
 
     sessions: list[UnprotectedAt]
 

@@ -1,7 +1,7 @@
-"""Carries out plans by turning the executor's actions into intents, `Desired` messages and ledger entries.
+"""Carries out plans by turning the executor's actions into assigned paths, `Desired` messages and ledger entries.
 
-Every step runs in this order: update the intents; publish the standing orders if a multi-pair plan continues or ends;
-send one `Desired` message to each affected node; write the ledger.
+Every step runs in this order: update the policy's assigned paths; publish the state for the next leader if a multi-pair
+plan continues or ends; send one `Desired` message to each affected node; write the ledger.
 
 Trials and rollbacks are published in the same call that causes them. Confirmations are batched in `flush`, because
 agents wait several seconds for them and there may be thousands at once.
@@ -51,7 +51,8 @@ class Plans:
     """Starts plans and applies their actions.
 
     `publish_desired(node)` publishes the node's `Desired` message if it changed, and returns its (epoch, generation),
-    or None if it cannot be sent. `publish_orders(now)` publishes the standing orders if they changed.
+    or None if it cannot be sent. `publish_orders(now)` publishes the state for the next leader (`leader/orders.py`) if
+    it changed.
     """
 
     def __init__(
@@ -68,7 +69,8 @@ class Plans:
         self._publish_desired = publish_desired
         self._publish_orders = publish_orders
         self._outbox = outbox
-        # Callback for each action of a drill, which writes its own ledger entries. It returns the follow-up actions.
+        # Called for each action of a drill, because drills write their own ledger entries. It returns the follow-up
+        # actions.
         self.on_drill: Callable[[Action, float], list[Action]] = lambda _action, _now: []
         # pair on trial → its ledger entry
         self._entries: dict[Pair, LedgerEntry] = {}
@@ -80,7 +82,7 @@ class Plans:
         self._failure_streak = 0
         self._cooldown_until = 0.0
         self._cooldown_reason = ""
-        # Inherited plans that this controller recorded but did not continue.
+        # The previous leader's plans that this controller recorded but did not continue.
         self._inherited: deque[PlanView] = deque(maxlen=_MAX_INHERITED)
 
     def busy(self, now: float) -> PlanSummary | CoolDown | None:
@@ -98,7 +100,8 @@ class Plans:
     def apply_decisions(self, decisions: list[Decision], now: float) -> None:
         """Carry out the failover policy's decisions.
 
-        Each urgent move starts at once in its own plan. The other moves share one plan that starts with a canary pair.
+        Each urgent move starts at once in its own plan. The other moves share one plan, which first tests the move on a
+        single pair (the canary).
         """
         moves = [decision for decision in decisions if decision.moves]
         plans = [self._plan(((move,),), urgent=True) for move in moves if move.urgent]
@@ -142,7 +145,7 @@ class Plans:
                 self._apply(self.executor.fail(pair, f"{step.path} {failure(tried)[0]}", now), now)
 
     def resume(self, trials: Iterable[Decision], now: float) -> None:
-        """Resume the trials from an earlier epoch, each pair in its own plan."""
+        """Resume the trials that a previous leader or run started, each pair in its own plan."""
         plans = [self._plan(((trial,),), urgent=True, resumed=True) for trial in trials]
         if plans:
             self._start(plans, now)
@@ -224,7 +227,8 @@ class Plans:
     def _start(self, plans: list[MovePlan], now: float) -> None:
         unconfirmed = [step.pair for plan in plans for step in plan.steps if step.pair in self._unsent]
         for node in sorted({node for pair in unconfirmed for node in pair}):
-            # Send the pending confirmation first, or the agent would roll the new trial back to the wrong path.
+            # First send the confirmation of the previous move. Otherwise, if the new trial failed, the agent would roll
+            # back to the path from before that move.
             self._publish_desired(node)
         self._apply([action for plan in plans for action in self.executor.start(plan, now)], now)
 
@@ -312,7 +316,8 @@ class Plans:
         if not failed:
             self._failure_streak = self._failure_streak if action.stopped else 0
             return
-        # Without a cool-down, each remaining pair would in turn become the canary of a new plan.
+        # Without a cool-down, a new plan would start at once and try the failing move on the next pair, and so on
+        # through all of them.
         self._failure_streak += 1
         self._cooldown_until = now + retry_s(self._failure_streak)
         self._cooldown_reason = action.stopped

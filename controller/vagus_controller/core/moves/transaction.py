@@ -40,18 +40,20 @@ from vagus_controller.core.moves.facts import (
 )
 from vagus_protocol.messages import Observed, ObservedState
 
-# Trial timeout in seconds. It is shorter than the agents' own, so that they learn the result before they give up.
+# Trial timeout in seconds. It is shorter than the agents' own timeout, so that they learn the result before they give
+# up.
 TRIAL_TIMEOUT_S: Final = 5.0
-# Trial timeout when the old path is dead and neither end has answered. It outlasts the agents' own timeout.
+# Trial timeout when the old path is dead and neither end has answered. It is longer than the agents' own timeout.
 MAX_TRIAL_S: Final = 12.0
-# A drill stays on the standby for `HOLD_S` after verification, which is longer than the agents measure.
-# `MAX_DRILL_S` caps the whole leg, so that the agents are sent back before they roll back on their own.
+# A drill stays on the standby for `HOLD_S` after verification, so that the agents can finish measuring the interruption
+# of traffic. `MAX_DRILL_S` limits the total time on the standby, so that the agents are sent back before they roll back
+# on their own.
 HOLD_S: Final = 5.0
 MAX_DRILL_S: Final = 8.0
 # The number of finished plans to keep. Urgent plans are counted separately, because a major outage creates hundreds.
 _MAX_FINISHED_PLANS: Final = 30
-# Seconds that an inherited plan waits for its preflight checks to pass. After a takeover, the nodes must first report
-# and the controller must confirm its own connection.
+# Seconds that a plan from a previous leader waits for its preflight checks to pass. After a takeover, the nodes must
+# first report and the controller must confirm its own connection.
 RESUME_TIMEOUT_S: Final = 30.0
 
 StepState = Literal["waits", "on trial", "confirmed", "rolled back", "refused", "not begun", "taken out"]
@@ -105,7 +107,8 @@ class Try(Struct, frozen=True):
 class Confirm(Struct, frozen=True):
     """Action: confirm the step.
 
-    `outcome` describes the result. For a drill, `gap_s` is the longest traffic gap that either end measured.
+    `outcome` describes the result. For a drill, `gap_s` is the longest interruption of traffic that either end
+    measured.
     """
 
     plan: MovePlan
@@ -115,7 +118,7 @@ class Confirm(Struct, frozen=True):
 
 
 class SendBack(Struct, frozen=True):
-    """Action: return the pair to its original path after a drill's outward leg succeeded."""
+    """Action: return the pair to its original path after a drill's move to the standby succeeded."""
 
     plan: MovePlan
     step: Decision
@@ -163,15 +166,15 @@ class Checks(Protocol):
         """Return whether the path that the step leaves is dead."""
 
     def silent(self, node: str, now: float) -> bool:
-        """Return whether the node has no fresh report, so that a trial should not wait for its answer."""
+        """Return whether the node has stopped reporting, so that a trial should not wait for its answer."""
 
 
 @dataclass(slots=True)
 class _TrialEnd:
     """The status of one end of a trial.
 
-    `awaited` is true if the trial expects this end to answer. `term` is the (epoch, generation) from which its answers
-    count, or None if the trial could not be sent to it.
+    `awaited` is true if the trial expects this end to answer. `term` is the (epoch, generation) of the message that
+    started the trial at this end, or None if it could not be sent. Answers to older messages are ignored.
     """
 
     node: str
@@ -241,7 +244,7 @@ class _Trial:
 
     @property
     def gap_s(self) -> float | None:
-        """The longest traffic gap that either end measured, or None if an end has no measurement."""
+        """The longest interruption of traffic that either end measured, or None if an end has no measurement."""
         gaps = [end.gap_s for end in self.ends]
         return None if None in gaps else max(gap for gap in gaps if gap is not None)
 

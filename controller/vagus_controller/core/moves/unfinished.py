@@ -1,6 +1,6 @@
 """Reconstructs the open trials and remaining plan steps that a previous leader or run left behind.
 
-The sources are the plan's standing order and the nodes' assignments.
+The sources are the plan as that leader published it (`leader/orders.py`) and the paths that it assigned to the nodes.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from vagus_controller.core.moves.facts import SkippedStep, SkipReason
 from vagus_controller.core.moves.transaction import PlanRun
 from vagus_protocol.messages import Origin, PlanOrder, StepOrder
 
-# Maximum length of a text field in the standing orders.
+# Maximum length of a text field in a plan that is published for the next leader.
 _MAX_TEXT_LENGTH: Final = 1000
 _KIND_BY_ORIGIN: Final[dict[Origin, DecisionKind]] = {
     "default": "failback",
@@ -59,7 +59,7 @@ def plan_order(run: PlanRun) -> PlanOrder:
 
 
 def open_trials(failover: FailoverPolicy) -> list[Decision]:
-    """Return a step for each intent that is on trial, so that its trial can be resumed."""
+    """Return a step for each move that was still being verified, so that its trial can be resumed."""
     return [
         Decision(
             kind=_KIND_BY_ORIGIN[intent.origin],
@@ -79,7 +79,10 @@ def open_trials(failover: FailoverPolicy) -> list[Decision]:
 def remaining_work(
     order: PlanOrder, fleet: Fleet, failover: FailoverPolicy, is_claimed: Callable[[Pair], bool]
 ) -> Unfinished:
-    """Work out what remains of an inherited plan. `is_claimed(pair)` returns whether another plan has it on trial."""
+    """Work out what remains of a previous leader's plan.
+
+    `is_claimed(pair)` returns whether another plan is already moving the pair.
+    """
     on_trial, waiting, skipped, moved = [], [], [], order.done
     for step_order in order.steps:
         pair = (step_order.a, step_order.b)

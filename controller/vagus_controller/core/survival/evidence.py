@@ -1,4 +1,4 @@
-"""Converts the core's current state into the plain data from which `survival.py` predicts the effect of failures."""
+"""Converts the core's current state into the plain data from which `prediction.py` predicts the effect of failures."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def gather(engine: Engine, now: float, broker: str) -> prediction.Evidence:
     pairs = [pair for pair in fleet.pairs() if all(name in fleet.nodes for name in pair)]
     pods = {name: _pod_links(state) for name, state in fleet.nodes.items()}
     broker_node = _broker_node(fleet)
-    # Ansible names a controller after its host.
+    # Ansible names a controller "<host>-controller", so the name reveals the node that it runs on.
     controller_hosts = [name.removesuffix("-controller") for name in engine.leadership.running]
     controllers = [name if name in fleet.nodes else "" for name in controller_hosts]
     if _is_loopback(_host(broker)):
@@ -133,7 +133,7 @@ def _members(engine: Engine, now: float) -> Iterator[prediction.MemberEvidence]:
 
 
 def _only_path(engine: Engine, name: str) -> str:
-    """Return the only path that carries the peer address of the node's etcd member, or "" if it is not tied to one."""
+    """Return the only path over which the node's etcd member can be reached, or "" if it is not tied to one."""
     fleet, voters = engine.fleet, engine.quorum.findings.voters
     views = {voter.name: voter.etcd for voter in voters if voter.etcd is not None}
     if name not in views or len(voters) < 2:
@@ -156,8 +156,8 @@ def _service_addresses(fleet: Fleet, name: str) -> set[str]:
 def _broker_node(fleet: Fleet) -> str:
     """Return the node that hosts the broker, or "" if none is found.
 
-    Prefer the node whose agent connects over loopback, then the one that agents name as the broker's peer, then the one
-    whose address they connect to.
+    Prefer a node whose agent reaches the broker over loopback, then a node that an agent names in `broker_peer`, then a
+    node whose address the agents connect to.
     """
     broker_hosts = {name: _host(state.report.broker) for name, state in fleet.nodes.items() if state.report is not None}
     candidates = [name for name, host in broker_hosts.items() if _is_loopback(host)]

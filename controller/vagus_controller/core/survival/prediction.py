@@ -23,7 +23,8 @@ from vagus_protocol.messages import Unprotected
 Answer = Literal["yes", "partly", "no", "unknown"]
 PodState = Literal["up", "down", "unknown"]
 
-# Pod risks that cut pods off when the primary path fails. `RESETS_PODS` only resets their connections to other nodes.
+# The risk codes (`PodNetwork.risks`) with which a node's pods are cut off when the primary path fails. With
+# `RESETS_PODS`, the pods only lose their open connections to other nodes.
 _CUT_PODS: Final = ("pods-not-steered", "pods-not-routed", "vxlan-bound")
 RESETS_PODS: Final = "pods-masqueraded"
 
@@ -209,7 +210,8 @@ def predict(evidence: Evidence, failure: Failure) -> Prediction:
     pairs = {pair: connection for pair, connection in evidence.pairs.items() if after.down.isdisjoint(pair)}
     lost = {pair: loss for pair in pairs if (loss := after.loss(pair))}
     if len(after.moves) > evidence.moves_left:
-        # The limit would stop some of these moves, and their order is unpredictable, so count them all as lost.
+        # The limit on automatic moves would block some of these moves, and there is no telling which, so count all
+        # these pairs as lost.
         lost |= dict.fromkeys(after.moves, Loss(LossCause.LIMIT))
     with_pods = [
         pair for pair, connection in pairs.items() if connection.pods is not None or after.loses_node_address(pair)
@@ -237,7 +239,7 @@ def predict(evidence: Evidence, failure: Failure) -> Prediction:
 class _FleetAfterFailure:
     """The state of the fleet after a failure.
 
-    As a side effect, `loss` collects in `moves` the pairs that depend on a controller to move them.
+    Each call of `loss` also adds the pair to `moves` if the pair needs a controller to move it.
     """
 
     def __init__(self, evidence: Evidence, failure: Failure) -> None:
@@ -325,7 +327,7 @@ class _FleetAfterFailure:
         return self._fails(primary) and any(risk in self._evidence.nodes[name].pod_risks for name in pair)
 
     def unprotected(self, pairs: Iterable[Pair]) -> dict[UnprotectedAt, tuple[Pair, ...]]:
-        """Return the unprotected traffic that a failing primary path would cut, with the affected pairs."""
+        """Return the traffic that would not survive the move off a failing primary path, with the affected pairs."""
         affected: dict[UnprotectedAt, list[Pair]] = {}
         for pair in pairs:
             if self._fails(self._evidence.pairs[pair].links[0].path):

@@ -1,7 +1,7 @@
 """Produces one fleet-wide verdict on MQTT certificates that have expired or will expire soon.
 
 The controller and each agent check the certificates that they use. An expired certificate stops its node from
-reporting, so a silent node's last report still counts. etcd's certificates belong to the quorum's verdict instead.
+reporting, so a silent node's last report still counts. etcd's certificates are checked by the quorum detector instead.
 """
 
 from __future__ import annotations

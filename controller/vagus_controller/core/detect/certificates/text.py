@@ -12,7 +12,7 @@ from vagus_controller.models.phrases import count
 VALID: Final = "no MQTT certificate expires soon"
 
 _DAY_S: Final = 86_400.0
-# Maps (service, role) to text templates for the certificate's name and its remedy.
+# Maps (service, role) to two text templates: the name of the certificate, and how to renew it.
 _CERTIFICATES: Final = {
     ("broker", "server"): (
         "the certificate of the MQTT broker at {where}",

@@ -1,6 +1,7 @@
 """Compares the Node status that Kubernetes reports with what the probes measure. A fleet has one cluster.
 
-A broken pod network is reported even while no agent can read the Nodes, because it may have cut off the API server.
+A broken pod network is reported even while no agent can read the Nodes, because the same fault may be what makes the
+API server unreachable.
 """
 
 from __future__ import annotations
@@ -17,8 +18,8 @@ from vagus_controller.core.fleet.fleet import Fleet
 from vagus_protocol.messages import KUBERNETES_REPEAT_S, Kubernetes, KubernetesNode, PodNetwork, Report
 
 _INTERVAL_S: Final = 2.0
-# Seconds for which a difference must last, because a failover takes a moment. Some kinds wait longer, because an added
-# or removed Node is noticed only at the agent's next poll.
+# Seconds for which Kubernetes and vagus must disagree before that is reported, so that a failover has time to finish.
+# The kinds in `_LONG_HOLD_S` wait longer, because an agent notices an added or removed Node only at its next poll.
 _HOLD_S: Final = 4.0
 _LONG_HOLD_S: Final = {
     DifferenceKind.STALE_ROUTE: 30.0,
@@ -37,8 +38,8 @@ class _ClusterReport(NamedTuple):
 class KubernetesDetector:
     """Tracks the Kubernetes Nodes and where their status differs from vagus's view.
 
-    `nodes` holds the Nodes last read, keyed by their agent's name, or by their own if they have no agent. When no agent
-    can read them, they are kept, `current` is False, and `errors` holds each agent's error.
+    `nodes` holds the Nodes last read, keyed by their agent's name, or by the Node's name if it has no agent. While no
+    agent can read the Nodes, the last list is kept, `current` is False, and `errors` holds each agent's error.
     """
 
     def __init__(self) -> None:
@@ -119,7 +120,8 @@ class KubernetesDetector:
             routed.update(*(network.other_subnets for network in networks))
             missing = {link.peer for link in links if link.state == "no-route"}
             if nodes and name in ready and any(network.backend in ("vxlan", "wireguard") for network in networks):
-                # Also detect routes that were lost before the agent ever saw them.
+                # An agent cannot miss a route that it never saw, so also expect a route to the pods of every Ready
+                # peer.
                 peers = {peer for pair in fleet.pairs_of(name) for peer in pair if peer != name} & ready
                 missing |= {
                     peer for peer in peers if nodes[peer].pod_networks and routed.isdisjoint(nodes[peer].pod_networks)
@@ -164,7 +166,7 @@ def _key_by_agent(fleet: Fleet, nodes: Iterable[KubernetesNode]) -> dict[str, Ku
 
 
 def _cut_pairs(fleet: Fleet, links: LinkDetector, now: float) -> dict[str, list[str]]:
-    """Map each node to the peers that it cannot reach over the path in use, although both are reporting."""
+    """Map each node to the peers that it cannot reach over the path in use, although both nodes are reporting."""
     unreachable: dict[str, list[str]] = {}
     for pair in links.dead():
         reporting = all(name in fleet.nodes and fleet.is_fresh(fleet.nodes[name], now) for name in pair)

@@ -48,8 +48,8 @@ _DOWN: Final = (
     "{node} is Ready in Kubernetes, but no node can reach it",
     "Check its power and internet connection. Kubernetes needs about a minute to notice, and keeps sending it traffic.",
 )
-# Node labels for the disagreements that the fleet's headline shows. `UNREACHABLE` is omitted, because the headline
-# already reports unreachable nodes.
+# The label that the fleet's headline gives a node for each kind of disagreement. `UNREACHABLE` is omitted, because the
+# headline already reports unreachable nodes.
 LABEL: Final = {
     DifferenceKind.PODS_UNREACHABLE: "Pods cut off",
     DifferenceKind.MISSING_ROUTE: "Pods cut off",

@@ -1,7 +1,8 @@
 """Maintains the status and the verdict of every link.
 
-Most links are up at both ends most of the time. Such a pair is re-evaluated when an end reports a change or goes
-silent, and otherwise only sampled. All other pairs are checked on every evaluation, or in turns if there are many.
+Most pairs have all their links up most of the time. Such a pair is re-evaluated when an end reports a change or goes
+silent; otherwise its measurements are checked only now and then (`_sample`). All other pairs are checked on every
+evaluation, or in turns if there are many.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from vagus_controller.models.records import Severity
 from vagus_protocol.messages import LinkState
 
 _HINDERED: Final = (Condition.UNPROVEN, Condition.RIDING_BACKUP)
-# Seconds within which an agent reports a new link as up or down.
+# Seconds that the agents get to report a new link as up or down.
 _STARTUP_S: Final = 60.0
 # Maximum number of changed pairs, and of unhealthy pairs, checked per evaluation; each takes about 20 µs. Thousands of
 # nodes may change at once, and that must not block the event loop.
@@ -40,8 +41,8 @@ Key = tuple[Pair, str]
 class _LinkCache:
     """The cached state of one link.
 
-    `healthy` is True if both ends last saw the link up, with no obstacle. `measured_at` holds the arrival times of the
-    last classified reports.
+    `healthy` is True if both ends last saw the link up and reported no obstacle (a problem that keeps the path from
+    carrying traffic). `measured_at` holds the arrival times of the reports whose measurements were last classified.
     """
 
     __slots__ = ("connection", "evaluator", "healthy", "hindered", "measured_at", "verdict")
@@ -58,7 +59,8 @@ class LinkDetector:
     """Evaluates all links of the fleet.
 
     `verdicts` has one entry per pair and path. `checked` lists the pairs that the last `evaluate` checked, and
-    `updates` the verdicts that changed. The owner must keep etcd's `members` and `timers` up to date.
+    `updates` the verdicts that changed. The caller must keep the attributes `members` and `timers`, which describe the
+    etcd cluster, up to date.
     """
 
     def __init__(self, config: Config, thresholds: Thresholds = NO_THRESHOLDS) -> None:
@@ -93,7 +95,7 @@ class LinkDetector:
         return evaluator.evaluate(fleet, self._settings, now)
 
     def measure(self, fleet: Fleet, pair: Pair, path: str, now: float) -> Ends:
-        """Classify the link's newest measurements now, out of turn, and return both ends' reports."""
+        """Classify the link's newest measurements without waiting for `evaluate`, and return both ends' reports."""
         cache = self._cache.get((pair, path))
         if cache is None:
             cache = self._cache[pair, path] = _LinkCache(
@@ -116,7 +118,8 @@ class LinkDetector:
     def hindered(self) -> list[Pair]:
         """Return the pairs that have a hindered path, sorted.
 
-        A path is hindered if it is unproven, runs over the backup, or has a defect or an obstacle.
+        A path is hindered if it is unproven, if its packets travel through the backup, or if an agent reports a problem
+        that affects real traffic on it.
         """
         return sorted(self._hindered)
 
@@ -184,7 +187,8 @@ class LinkDetector:
             self._hindered.add(pair)
         else:
             self._hindered.discard(pair)
-        # Keep checking a pair with a silent end: a late event can keep that end's state valid for a while longer.
+        # Keep checking a pair with a silent end. A link event from that end may be newer than its last report, so the
+        # link's state can expire later than the report.
         if not healthy or not self._silent.isdisjoint(pair):
             self._unhealthy[pair] = None
         else:
@@ -216,8 +220,8 @@ class LinkDetector:
 
 def _build_verdict(fleet: Fleet, link: LinkStatus, cache: _LinkCache) -> Verdict:
     healthy, obstructed, was_healthy = link.severity is Severity.OK, link.has_obstacle, cache.healthy
-    # Keep checking a link that loses large probes. It can become a black hole through measurements alone, which do not
-    # mark the pair as changed.
+    # Keep checking a link that loses large probes, because it may turn into a black hole that drops all large packets.
+    # That shows only in the measurements, which do not mark the pair as changed.
     suspicious = obstructed or any(end is not None and end.link.large_lost_s is not None for end in link.ends)
     cache.healthy = healthy and link.states == (LinkState.UP, LinkState.UP) and not suspicious
     cache.hindered = link.condition in _HINDERED or link.defect is not None or (healthy and obstructed)

@@ -30,8 +30,8 @@ _PROOF_PROBE_INTERVALS: Final = 2.5
 # Extra age allowed for a reply, in report intervals. A reply is at least as old as its report, and large fleets report
 # rarely.
 _PROOF_REPORT_INTERVALS: Final = 1.5
-# Thresholds at which a node counts as too busy to answer promptly: agent lag in seconds, runnable tasks per core, and
-# CPU pressure.
+# Thresholds at which a node counts as too busy to answer probes promptly: the seconds by which its agent runs late, the
+# runnable tasks per core, and the kernel's CPU pressure (PSI).
 _OVERLOAD_LAG_S: Final = 0.1
 _OVERLOAD_TASKS_PER_CORE: Final = 3.0
 _OVERLOAD_CPU_PRESSURE: Final = 0.6
@@ -83,7 +83,10 @@ def missing_proof(
 
 
 def _proves_both_ends(seen: LinkSeen | None, now: float, within_s: float) -> bool:
-    """Return whether this end's report also proves the link for the other end, which cannot reach the broker."""
+    """Return whether this end's report shows that the link works at both ends.
+
+    Probes carry their sender's view of the link, so one end can speak for a peer that cannot reach the broker.
+    """
     if seen is None or seen.link.proven_s is None:
         return False
     return seen.link.state in ALIVE and seen.link.peer_state in ALIVE and seen.link.proven_s + now - seen.at < within_s
@@ -102,9 +105,10 @@ def _explain_absence(fleet: Fleet, pair: Pair, path: str, index: int, now: float
 
 
 def worst_defect(fleet: Fleet, pair: Pair, ends: Ends) -> Defect | None:
-    """Return the worst defect that either end reports for the link, or None.
+    """Return the worst fault that stops real traffic on the link, according to either end, or None.
 
-    An end reports diverted traffic only on the path in use, but the diversion affects its other paths too.
+    If a node's traffic is diverted to another interface, its agent reports that only for the path in use. The fault
+    applies to the pair's other paths too.
     """
     defects = []
     for index, seen in enumerate(ends):

@@ -49,13 +49,15 @@ from vagus_protocol.usability import ALIVE, Usability
 _DIRECT_CLAIM_S: Final = 15.0
 # Seconds after an outage during which relaying is normal: Tailscale uses its relay until it finds a direct route again.
 _RELAY_GRACE_S: Final = 60.0
-# An impairment that is older than this many seconds when a node becomes busy is not blamed on that node's load.
+# An impairment is blamed on a busy node only during its first `_EXCUSED_S` seconds. If the node becomes busy later, its
+# load cannot be the cause.
 _EXCUSED_S: Final = 30.0
 _EXCUSABLE: Final = (Condition.DEGRADED, Condition.SLOW, Condition.ONE_WAY_LOSS)
-# If an end loses this share of its own probes, the other end may have lost its whole confirmation burst by chance.
+# An agent confirms an outage with a quick burst of probes. If the other end loses this share of its own probes, the
+# link is so lossy that the whole burst may have been lost by chance.
 _LOSSY_SHARE: Final = 0.1
-# Seconds after which one end's report alone makes a link dead, provided that it reaches the peer over another path. An
-# end that lost a burst by chance needs more than a second to report the link as up again.
+# Seconds after which one end's report alone makes a link dead, provided that this end reaches the peer over another
+# path. The wait lets an end that lost a few probes by chance report the link as up again, which takes over a second.
 _ONE_SIDED_S: Final = 3.0
 _DEFECT_CONDITIONS: Final = {
     Usability.DIVERTED: Condition.DIVERTED,
@@ -138,7 +140,7 @@ class LinkEvaluator:
         self._one_sided_since = min(self._one_sided_since, now) if one_sided else math.inf
 
     def _is_only_path_down(self, fleet: Fleet, ends: Ends, outage: Outage) -> bool:
-        """Return whether the end still reports this link as down, while it reaches the peer over another path."""
+        """Return whether the end that saw the outage still reports it, but reaches the peer over another path."""
         local = ends[outage.end]
         if local is None or local.link.state is not LinkState.DOWN:
             return False

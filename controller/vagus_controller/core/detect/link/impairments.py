@@ -41,8 +41,8 @@ _REORDER_THRESHOLDS: Final = (0.05, 0.02)
 # The share of reordered probes is averaged over about this many probes, so one late probe on a rarely probed link does
 # not count.
 _REORDER_WINDOW_PROBES: Final = 40.0
-# Seconds for which reordering is ignored after a tunnel switches connections. A faster connection overtakes packets in
-# flight, and both ends need this long to report that.
+# Seconds for which reordering is ignored after a tunnel switches connections, as from a relay to a direct one. Packets
+# on the faster connection overtake those in flight, and both ends need this long to report those packets.
 _SWITCH_GRACE_S: Final = 20.0
 _EXIT_SHARE: Final = 0.8
 _SLOW_FOR_S: Final = 15.0
@@ -81,7 +81,7 @@ class Excess(NamedTuple):
 
 
 class LinkMetrics(NamedTuple):
-    # Time of the newest report that these figures are based on.
+    # Time of the newest report that these measurements are based on.
     at: float = -math.inf
     reading: Reading | None = None
     impairments: tuple[Impairment, ...] = ()
@@ -218,8 +218,8 @@ class Classifier:
 
     def _classify(self, reading: Reading, etcd_limit_s: float | None) -> tuple[Impairment, ...]:
         settings, previous = self._settings, self.figures.impairments
-        # Between etcd members, half the usual loss is enough. Loss that has stopped is ignored, even if the 60 s
-        # average still shows it.
+        # Double the loss between etcd members, which halves the loss threshold for them. Ignore loss that has stopped,
+        # even if the 60 s average still shows it.
         loss = reading.loss_60s * (1 if etcd_limit_s is None else 2) if reading.loss_10s else 0.0
         limit_s = math.inf if etcd_limit_s is None else etcd_limit_s
         impairments = []

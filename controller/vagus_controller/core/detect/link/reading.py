@@ -18,8 +18,8 @@ from vagus_protocol.messages import Link
 _MIN_RTO_S: Final = 0.2
 _DEVIATIONS: Final = 4.0
 _UNANSWERED_SHARE: Final = 0.01
-# A difference in loss within this many standard deviations counts as chance. The bar is high because many paths are
-# compared for years.
+# A difference in loss within this many standard deviations counts as chance. The value is high because many paths are
+# compared continuously for years, so even rare coincidences would cause moves.
 _CHANCE_DEVIATIONS: Final = 3.0
 
 

@@ -109,7 +109,10 @@ class MissingProof(NamedTuple):
 
 
 class Defect(NamedTuple):
-    """A fault that stops real traffic although probes get through. The end with index `end` reported it in `seen`."""
+    """A fault that stops real traffic although probes get through.
+
+    `end` is the index of the end that reported the fault, and `seen` is that end's report.
+    """
 
     usability: Usability
     end: int
@@ -117,7 +120,7 @@ class Defect(NamedTuple):
 
 
 class Overload(NamedTuple):
-    """A node that is too busy to answer probes in time. `lag_s` is its agent's lag, or None if that is negligible."""
+    """A node that is too busy to answer probes in time. `lag_s` is how late its agent runs, or None if negligible."""
 
     node: str
     load: float
@@ -165,7 +168,8 @@ class LinkStatus(Struct, frozen=True, gc=False, kw_only=True):
     def is_failing(self) -> bool:
         """Return whether the link shows any sign of failure, even an unconfirmed one.
 
-        The `suspect` state does not count, because on a busy machine most suspicions pass.
+        The `suspect` state, in which an agent is still verifying a failure, does not count, because on a busy machine
+        it is usually a false alarm.
         """
         return self.unusable or any(end is None or end.link.state is LinkState.DOWN for end in self.ends)
 
@@ -184,6 +188,7 @@ class LinkStatus(Struct, frozen=True, gc=False, kw_only=True):
     def can_replace(self, other: LinkStatus) -> bool:
         """Return whether traffic may move from `other` to this link.
 
-        This link must be proven, or at least answer probes and be in better shape than an unusable `other`.
+        This link must be proven. If `other` is unusable, it is enough that this link answers probes and is in better
+        shape.
         """
         return self.proven or (other.unusable and not self.missing and self.usability > other.usability)

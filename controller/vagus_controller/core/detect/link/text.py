@@ -82,7 +82,7 @@ def evidence(link: LinkStatus) -> tuple[str, ...]:
 
 
 def unproven(link: LinkStatus) -> str:
-    """Explain why the link is not proven, starting with any obstacle that an agent reported."""
+    """Explain why the link is not proven, starting with any cause that an agent has diagnosed."""
     reasons = [_missing(link, proof) for proof in link.missing]
     if link.defect is not None:
         reasons.append(_defect(link, link.defect)[0])

@@ -49,21 +49,21 @@ from vagus_controller.models.records import Severity
 from vagus_protocol.messages import LinkState
 from vagus_protocol.usability import ALIVE
 
-# A silent node counts as alive if a peer got a reply from it within this many seconds plus two probe intervals, which
-# are long on a metered path.
+# A silent node counts as alive if a peer got a reply from it within this many seconds plus two probe intervals. The
+# intervals are added because a metered path is probed rarely.
 _REACHED_WITHIN_S: Final = 5.0
 # Nodes that went silent within this many report intervals of each other count as going silent together.
 _SIMULTANEOUS_INTERVALS: Final = 2.0
-# Once this many sites cannot reach a silent node, its timeout is at the minimum: the time after which a node is late.
+# Once this many sites cannot reach a silent node, the node is declared down as soon as its report is late.
 _MAX_WITNESSES: Final = 3
-# Report intervals to wait after a new boot, or after a report from the previous boot, before reporting a reboot. Two
-# agents with the same name reveal themselves in that time by reporting alternately.
+# Number of report intervals to wait before reporting a reboot, counted from the new boot or from the last report with
+# the previous boot ID. If the cause is really two agents with the same name, they report alternately during this time.
 _REBOOT_INTERVALS: Final = 3.5
 _REBOOTED_S: Final = 20.0
 # Seconds before an offline node becomes a warning. An upgrade or a reboot brings an agent back within this time.
 _OFFLINE_S: Final = 120.0
-# Seconds before a node that was never seen becomes a warning. A new controller runs for minutes before its nodes have
-# agents.
+# Seconds before a node that was never seen becomes a warning. During installation, the controller runs for minutes
+# before the agents are set up.
 _INSTALL_S: Final = 900.0
 
 _SEVERITY: Final = {
@@ -121,7 +121,7 @@ def _is_stale(witness: NodeState, seen: LinkSeen, missed_at: float | None, now: 
 
 
 def reply_age(witness: NodeState, seen: LinkSeen, now: float) -> float | None:
-    """Return the age in seconds of the witness's newest reply on a link, or None if there is no recent one."""
+    """Return the seconds since the node `witness` last got a reply on a link, or None if that was not recently."""
     if seen.link.proven_s is None:
         return None
     age = seen.link.proven_s + (now - seen.at)
@@ -137,7 +137,8 @@ def _silence_timeout(fleet: Fleet, state: NodeState, now: float) -> float:
     """
     min_s, max_s = fleet.late_after(state) * fleet.timeout_factor, fleet.silent_after(state) * fleet.timeout_factor
     if state.lost_connection:
-        # After a last will, a late node counts as silent at once. The last will alone does not prove that it is down.
+        # The broker has published the node's last will, so use the shortest timeout. The will alone does not prove that
+        # the node is down.
         return min_s
     sites = set()
     for witness in fleet.fresh_watchers(state.name, now):
@@ -149,7 +150,7 @@ def _silence_timeout(fleet: Fleet, state: NodeState, now: float) -> float:
         if any(link in ALIVE for link in links):
             return max_s
         if links and all(link in UNANSWERED for link in links):
-            # Count each site only once, because witnesses at the same site may share a fault.
+            # Count each site only once, because peers at the same site may share a fault.
             sites.add(witness.site or witness.name)
     share = math.log(len(sites) + 1) / math.log(_MAX_WITNESSES + 1)
     return max(min_s, max_s - (max_s - min_s) * min(share, 1.0))
@@ -168,7 +169,7 @@ class LivenessDetector:
         self.verdicts: dict[str, Verdict] = {}
         self.updates: list[Verdict] = []
         self.expired: Mapping[str | None, ExpiringCertificate] = {}
-        # The time since which each node has not been fresh.
+        # For each node that is not reporting on time, the time at which that began.
         self._not_fresh: dict[str, float] = {}
         # Nodes whose machine has just rebooted.
         self._booted: set[str] = set()
@@ -237,8 +238,8 @@ class LivenessDetector:
         else:
             status, detail = _classify_overdue(fleet, state, contact, now)
         reason, evidence = text.describe(status, detail, contact)
-        # Include offline nodes: an agent that restarts with an expired certificate cannot reconnect to withdraw its
-        # goodbye.
+        # Include offline nodes: an agent that restarts with an expired certificate cannot reconnect, so its shutdown
+        # message stays its last one.
         expired = self.expired.get(name)
         if expired is not None and status in (LivenessState.CUT_OFF, LivenessState.UNKNOWN, LivenessState.OFFLINE):
             reason += f"; {certificates.with_remedy(expired)}"
@@ -253,7 +254,7 @@ class LivenessDetector:
     def _should_warn(self, state: NodeState, status: LivenessState, contact: Verdict, now: float) -> bool:
         """Return whether the node has been offline or unknown for long enough to warn.
 
-        An agent restart that produces no report does not reset the time.
+        An agent that restarts but sends no report does not restart this wait.
         """
         since = max(self._not_fresh.get(state.name, now), state.report_at or 0.0, state.first_seen or 0.0)
         if status is LivenessState.OFFLINE:
@@ -268,7 +269,8 @@ class LivenessDetector:
     def controller(self, fleet: Fleet, now: float) -> Verdict:
         """Return the verdict on the controller's own contact with the fleet.
 
-        Its state is "connected", "settling" (connected too recently to miss any node) or "blind".
+        The state is "connected", "settling" (connected too recently to expect a report from every node) or "blind" (the
+        broker is unreachable, or too many nodes went silent at once).
         """
         if self._controller is None or self._controller_at != now:
             contact = self._check_contact(fleet, now)
@@ -309,9 +311,9 @@ class LivenessDetector:
     def _find_mass_silence(self, fleet: Fleet, now: float) -> tuple[list[str], int] | None:
         """Detect that too many nodes went silent together, which points to the controller's own connection.
 
-        Return the largest such group and the number of nodes that were reporting before, or None. Nodes count as soon
-        as they are late, provided that one of them has timed out. Otherwise the first ones would be declared down
-        seconds before the rest went silent.
+        Return the largest such group and the number of nodes that were reporting before, or None. Once one node of the
+        group has timed out, the others count even if they are only late. Otherwise the first nodes would be declared
+        down seconds before the rest timed out.
         """
         silent = []
         for state in fleet.overdue(now):
@@ -337,7 +339,7 @@ class LivenessDetector:
         if not any(_has_timed_out(fleet, fleet.nodes[name], now) for name in names):
             return None
         if len(names) == 2 and all(check_peers(fleet, name, now)[0] is False for name in names):
-            # Two of three nodes can really fail together, so believe a remaining peer that confirms it.
+            # Two of three nodes can really fail together, so believe the remaining node if it cannot reach either.
             return None
         return names, reporting + len(silent) - best[0]
 
@@ -359,7 +361,7 @@ def _is_online(state: NodeState) -> bool:
 
 
 def _waited_since(fleet: Fleet, state: NodeState) -> float:
-    """Return when the wait for the node's next report began: at its last message, or at the broker connect."""
+    """Return when the wait for the node's next report began: at its last message or the last broker connect."""
     return max(_last_seen_at(state), fleet.session_at or 0.0)
 
 
@@ -380,7 +382,7 @@ def _classify_reporting(fleet: Fleet, state: NodeState, now: float) -> tuple[Liv
 
 
 def _classify_overdue(fleet: Fleet, state: NodeState, contact: Verdict, now: float) -> tuple[LivenessState, Overdue]:
-    """Return the state of a node whose report is overdue and that has not sent a goodbye."""
+    """Return the state of a node whose report is overdue and whose agent has not announced a shutdown."""
     silent_s = None if state.report_at is None else now - state.report_at
     overdue, timeout_s = Overdue(silent_s, state.interval_s), _silence_timeout(fleet, state, now)
     if state.started_at is not None and now - state.started_at <= timeout_s:

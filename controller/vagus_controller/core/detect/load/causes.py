@@ -1,7 +1,8 @@
 """Finds the causes of a load spike from the other data in a report, the most likely root cause first.
 
-No check requires PSI, which Raspberry Pi kernels disable by default. Conditions that began after the spike are listed
-last: a processor that is throttled because the spike heated it is a consequence, not a cause.
+No check requires the kernel's pressure statistics (PSI), which Raspberry Pi kernels disable by default. Conditions that
+began after the spike are listed last: a processor that is throttled because the spike heated it is a consequence, not a
+cause.
 """
 
 from __future__ import annotations
@@ -13,14 +14,15 @@ from vagus_controller.core.detect.load.facts import SpikeCause
 from vagus_controller.core.fleet.connection import RELAYED
 from vagus_protocol.messages import Link, LinkState, Process, Report, System
 
-# Thresholds as fractions: of time for I/O wait, disk activity, memory pressure and steal, and of total memory for
-# `_MIN_MEMORY_AVAILABLE`.
+# Thresholds as fractions. `_MIN_MEMORY_AVAILABLE` is a fraction of total memory; those for I/O wait, disk activity,
+# memory pressure and CPU steal are fractions of time.
 _IO_SHARE: Final = 0.2
 _DISK_BUSY: Final = 0.9
 _MEMORY_PRESSURE: Final = 0.1
 _MIN_MEMORY_AVAILABLE: Final = 0.05
 _STEAL_SHARE: Final = 0.1
-# A process is blamed if it uses at least `_PROCESS_CORES` cores, and `_PROCESS_EXTRA_CORES` cores more than usual.
+# A process is blamed if it uses at least `_PROCESS_CORES` cores, and that is at least `_PROCESS_EXTRA_CORES` cores more
+# than it usually uses.
 _PROCESS_CORES: Final = 0.5
 _PROCESS_EXTRA_CORES: Final = 0.3
 # Thresholds for a TCP retransmission storm: segments per second, and their share of all segments sent.
@@ -81,14 +83,15 @@ def find_causes(report: Report, system: System, context: SpikeContext) -> list[S
 def is_benign(report: Report, system: System, context: SpikeContext, election_s: float) -> bool:
     """Return whether a load spike is harmless.
 
-    It is if tasks only wait for CPU, no link is degraded, and etcd answers reads within its election timeout.
+    A spike is harmless if tasks only wait for CPU, no link is degraded, and etcd answers reads within its election
+    timeout.
     """
     etcd = report.etcd
     if etcd is not None and (etcd.fault == "late" or etcd.read_error or (etcd.read_s or 0.0) >= election_s):
         return False
     if any(each.state is LinkState.DEGRADED for each in report.links):
         return False
-    # Ignore `hung`: load1 lags behind a draining run queue, and the difference looks like blocked tasks.
+    # Ignore `hung`. When the load drops, load1 lags behind, and the difference looks like blocked tasks.
     return all(
         each.kind in ("cpu", "process", "steal") for each in find_causes(report, system, context._replace(hung=0.0))
     )

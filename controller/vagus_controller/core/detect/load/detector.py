@@ -37,20 +37,22 @@ from vagus_protocol.messages import Report, System
 
 # Upper limit for the load signal, which keeps the arithmetic finite for absurd reports.
 _MAX_LEVEL: Final = 1e6
-# Minimum core count used to normalise load, because three tasks at once are harmless even on a single core. With the
-# default thresholds, about 4.5 tasks are then tolerated on any machine.
+# Load per core is computed as if every machine had at least this many cores, because three tasks at once are harmless
+# even on a single core. With the default thresholds, even the smallest machine then tolerates about 4.5 tasks.
 _MIN_CORES: Final = 3.2
-# Machines with up to this many cores get no extra allowance for builds, because it would hide the smallest spikes.
+# Only machines with more cores than this get a higher threshold for parallel builds. On smaller machines, that
+# threshold would hide the smallest real spikes.
 _PI_CORES: Final = 4
 # Everything starts at once after boot, so `_BOOT_TASKS_PER_CORE` tasks per core are ignored. The allowance falls to
 # zero over `_BOOT_S` seconds.
 _BOOT_TASKS_PER_CORE: Final = 7.0
 _BOOT_S: Final = 180.0
-# A gap of more than this many report intervals discards the collected evidence, because the load during it is unknown.
+# If reports pause for more than this many intervals, the evidence for a spike is discarded, because the load during the
+# pause is unknown.
 _GAP_INTERVALS: Final = 5.0
 # The text of a "normal" verdict is updated only when the load per core has changed by this much.
 _TEXT_UPDATE_STEP: Final = 0.25
-# Throttling that began within this many seconds after a spike may have been there before it.
+# Throttling that is first reported within this many seconds of a spike's start may have begun before the spike.
 _SIMULTANEOUS_S: Final = 6.0
 # Maximum number of seconds for which load1 still shows tasks that have ended.
 _LOAD1_LAG_S: Final = 12.0
@@ -223,7 +225,7 @@ class LoadDetector:
         return self._set_verdict(node, self._evaluate(node, report, now))
 
     def on_presence(self, state: NodeState | None, now: float) -> None:
-        """End a node's spike when its agent says goodbye; without further reports, the spike would last forever."""
+        """End a node's spike when its agent shuts down; without further reports, the spike would last forever."""
         series = self._series.get(state.name) if state is not None and state.stopped_cleanly else None
         if state is not None and series is not None and series.surge.active:
             self._set_verdict(state.name, self._mark_unknown(series, state.name, "stopped", now))
@@ -332,7 +334,7 @@ class LoadDetector:
         benign = (
             (queued > 0.0 or level > settings.enter_per_core)
             and not surge.active
-            # Apply a threshold that an operator has set exactly, without allowances for harmless load.
+            # If an operator has set the threshold, apply it exactly and make no exception for harmless load.
             and self._thresholds.for_node(node).get("load_per_core") is None
             and causes.is_benign(report, system, _context(series, system, now), self._election_s(report))
         )
@@ -345,8 +347,8 @@ class LoadDetector:
         level, usual = _per_core(surge, system)
         found = causes.find_causes(report, system, _context(series, system, started_at))
         known_kinds = {cause.kind for cause in self.causes.get(node, found)}
-        # The end of any spike looks like plain CPU load or, in load1, like blocked tasks. Accept these as a new cause
-        # only if they persist.
+        # While a spike fades, it looks like plain CPU load or, in load1, like blocked tasks. Accept either as a new
+        # cause only if it persists.
         doubtful = all(cause.kind in ("cpu", "blocked", "io") and cause.kind not in known_kinds for cause in found)
         ending = surge.level <= surge.usual + self._settings(node).exit_per_core
         if ending or not doubtful:
@@ -393,7 +395,7 @@ def _level(tasks: float, system: System) -> float:
 
 
 def _per_core(surge: Surge, system: System) -> tuple[float, float]:
-    """Return the current and the usual load per real core, undoing the `_MIN_CORES` normalisation."""
+    """Return the current and the usual load divided by the real number of cores, even if that is below `_MIN_CORES`."""
     scale = max(system.cores, _MIN_CORES) / system.cores
     return surge.level * scale, surge.usual * scale
 

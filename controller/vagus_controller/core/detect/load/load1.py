@@ -70,8 +70,8 @@ class Load1:
             if since < _SMOOTH_S:
                 covered_s, decay = since, math.exp(-since / _SMOOTH_TAU_S)
             else:
-                # Count only the updates since the last sample. An earlier update that left load1 unchanged had a
-                # different task count, so its time is dropped.
+                # Count only the kernel updates since the last sample. Any earlier update left load1 unchanged, so it
+                # had a different task count and must not be attributed to the new one.
                 updates = max(1, round(gap / UPDATE_S))
                 covered_s, decay = updates * UPDATE_S, _DECAY if updates == 1 else _DECAY**updates
             tasks = max(0.0, (load1 - previous * decay) / (1.0 - decay))

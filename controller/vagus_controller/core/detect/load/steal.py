@@ -13,8 +13,8 @@ from typing import Final
 
 from vagus_protocol.messages import System
 
-# An episode is a period with at least this share of CPU steal. It ends after a gap of `_DRAIN_S`, in which the queue
-# drains.
+# A steal episode is a period with at least this share of CPU steal. It ends after `_DRAIN_S` with less steal, which
+# gives the run queue time to drain.
 _MIN_STEAL_SHARE: Final = 0.25
 _DRAIN_S: Final = 60.0
 _MAX_EPISODE_S: Final = 900.0
@@ -40,7 +40,7 @@ class Steal:
         """Process a sample, and return the number of tasks that routine CPU steal explains."""
         self.episodes *= max(0.0, 1.0 - step / _FORGET_TAU_S)
         steal, drained = system.cpu_steal or 0.0, now - self._last_seen_at > _DRAIN_S
-        # Shrink the allowance as the queue drains, so that it cannot hide new load.
+        # Lower the number of ignored tasks as the run queue drains, so that it cannot hide new load.
         self._queue = 0.0 if drained else min(self._queue, tasks)
         if steal >= _MIN_STEAL_SHARE:
             if drained:

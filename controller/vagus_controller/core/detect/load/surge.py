@@ -22,24 +22,26 @@ from vagus_controller.core.detect.verdict import Hysteresis
 
 # Time constant of the baseline average in seconds. With a higher value, new work counts as a surge for longer.
 _USUAL_TAU_S: Final = 900.0
-# Upper limit of the baseline in tasks per core. A machine that is always this busy is overloaded, even if that is
-# usual.
+# Upper limit of the baseline in tasks per core. A machine that is always this busy is overloaded, and must not learn
+# that load as normal.
 _MAX_USUAL: Final = 3.0
 # After this many seconds, a surge may be the node's new normal, so the baseline starts to learn it.
 _LEARN_AFTER_S: Final = 900.0
 _MINUTES: Final = 60
 _MINUTE_S: Final = 60.0
-# An hourly job is measured as a minute's load above the load this many minutes earlier, so lasting work is not mistaken
-# for a job.
+# The load of an hourly job is measured against the load this many minutes earlier, so that lasting work is not mistaken
+# for such a job.
 _JOB_LOOKBACK_MINUTES: Final = 3
-# Hourly decay factor for the remembered load of each minute. Jobs vary in length, so the longest recent run is kept.
+# Each hour, the extra load remembered for each minute is multiplied by this factor. The decay is slow because jobs vary
+# in length, and the longest recent run should still count as usual.
 _HOURLY_DECAY: Final = 0.96
-# Load above the plain average for this many seconds is a surge, because no hourly job is expected to last that long.
+# Load that stays high for this many seconds is a surge even at the time of an hourly job, because such jobs are
+# expected to be shorter.
 _MAX_JOB_S: Final = 100.0
 # Largest fraction of the threshold that one sample can add, so that a surge needs at least two reports.
 _SAMPLE_SHARE: Final = 0.6
-# Builds deliberately run up to 1.5 jobs per core on top of the usual work. Such load is ignored while the total stays
-# below this multiple of the allowance. Larger spikes are detected just as quickly.
+# Parallel builds deliberately run up to 1.5 jobs per core on top of the usual work. Harmless load is therefore ignored
+# while the total stays below this multiple of `enter_per_core`. Detection of higher load is not delayed.
 _BUILD_FACTOR: Final = 1.35
 
 
@@ -68,7 +70,7 @@ class Surge:
     )  # fmt: skip
 
     def __init__(self, settings: LoadConfig, average: float) -> None:
-        """`average` is the node's known or estimated baseline, in tasks per core."""
+        """Start from the baseline `average`, a known or estimated load in tasks per core."""
         self.active = False
         self.level = self.usual = self.average = min(average, _MAX_USUAL)
         self.started_at: float | None = None

@@ -38,19 +38,20 @@ from vagus_protocol.metrics import MEMORY_USED, SENSORS, memory_used
 _CLEAR_AFTER_S: Final = 60.0
 # Seconds for which undervoltage must last to be reported. A brief dip is only a disk spinning up.
 _MIN_UNDERVOLTAGE_S: Final = 10.0
-# Seconds after which heat becomes a warning, because any long job heats a Pi but lasting heat means poor cooling. This
-# must be shorter than `_CHURN_S` in `incidents/lifecycle.py`, the time that incidents wait after a restart.
+# Seconds after which heat becomes a warning. Any long job heats a Pi, but lasting heat means poor cooling. This must be
+# shorter than `_CHURN_S` in `incidents/lifecycle.py`, or a controller restart would close the incident before the heat
+# is reported again.
 _HOT_S: Final = 240.0
 # Minimum number of network stalls per minute that rules out chance.
 _MIN_STALLS: Final = 4
-# A disk counts as full until its usage is this far below the threshold.
+# A disk that was reported as full stays so until its usage is this fraction below the threshold.
 _CLEAR_MARGIN: Final = 0.02
 _WARM_S: Final = 60.0
-# Seconds for which memory use must stay above its threshold. The finding ends after `_CLEAR_AFTER_S` at `_CLEAR_MARGIN`
-# below it.
+# Seconds for which memory use must stay above its threshold to be reported. The finding ends once the use has been
+# `_CLEAR_MARGIN` below the threshold for `_CLEAR_AFTER_S`.
 _LOW_MEMORY_S: Final = 30.0
-# Temperature limit in °C if none is configured. A Raspberry Pi's firmware throttles from here on, and a Pi 5 does not
-# report that.
+# Temperature limit in °C if none is configured. A Raspberry Pi's firmware starts to throttle at this temperature, but a
+# Pi 5 does not report the throttling.
 _DEFAULT_LIMIT_C: Final = 80.0
 
 _Finding = tuple[str, Severity, MachineProblem]
@@ -79,7 +80,7 @@ class MachineDetector:
         return updates
 
     def temperature_limit(self, node: str, system: System) -> float:
-        """Return the temperature in °C from which the node is hot: its threshold, or else its hardware's limit."""
+        """Return the temperature in °C at which the node counts as hot: the configured or else the hardware's limit."""
         return self._thresholds.for_node(node).get("temperature_c", system.temperature_limit_c or _DEFAULT_LIMIT_C)
 
     def on_report(self, node: str, report: Report, now: float) -> None:
@@ -107,7 +108,8 @@ class MachineDetector:
             self._on_wifi.discard(node)
         stalls = self._attribute_stalls(node, report)
         stalling_s = self._track_symptom(node, "stalls", bool(stalls), clear_after_s, now)
-        # If both ends of a pair are equally suspect, wait: reports from other peers may soon show which one stalls.
+        # If the stalls could be either node's fault, wait: reports from other peers may soon show which node causes
+        # them.
         tied = all(self._rank(node)[:2] == self._rank(peer)[:2] for peer in stalls)
         if stalls and stalling_s is not None and (not tied or stalling_s >= _CLEAR_AFTER_S):
             severity = Severity.WARNING if stalling_s >= _HOT_S else Severity.INFO
@@ -169,7 +171,7 @@ class MachineDetector:
             )
 
     def _attribute_stalls(self, node: str, report: Report) -> dict[str, Stalls]:
-        """Record a report's network stalls, and return by peer those attributed to this node instead of the peer."""
+        """Record a report's network stalls, and return those that are blamed on this node, keyed by peer."""
         if not report.stalls and not self._stall_reports:
             return {}
         reported = {entry.peer: entry for entry in report.stalls if entry.count >= _MIN_STALLS}
@@ -191,7 +193,7 @@ class MachineDetector:
         return node in self._on_wifi, len(self._stalls_by_peer(node)), node
 
     def on_presence(self, state: NodeState | None, now: float) -> None:
-        """Clear a node's findings when its agent says goodbye; without further reports, they would last forever."""
+        """Clear a node's findings when its agent shuts down; without further reports, they would last forever."""
         if state is not None and state.stopped_cleanly and state.name in self.verdicts:
             self._stall_reports.pop(state.name, None)
             self._low_memory.pop(state.name, None)

@@ -124,15 +124,15 @@ class QuorumDetector:
         self._reported_timers: list[EtcdTimers] = []
         # When the reads of each member were first seen to fail.
         self._reads_failing_since: dict[str, float] = {}
-        # Maps a member ID to the only path that carries its peer address.
+        # Maps a member ID to a path, for members whose peer address is reachable over that path only.
         self._path_of: dict[str, str] = {}
         self._cluster = ""
         self._node_of: dict[str, str] = {}
         self._membership_log = members.MembershipLog()
         self._certificates = members.MemberCertificates()
         self._quota = QuotaMonitor()
-        # Maps each node to the agent session in which its member last answered. Release 0.1 agents do not track this
-        # themselves.
+        # Maps each node to the session (agent run) in which its etcd member last answered. Agents of release 0.1 do not
+        # report whether their member has ever answered.
         self._answered: dict[str, str] = {}
         self._member_nodes: frozenset[str] = frozenset()
         self._leadership: tuple[str, int] | None = None
@@ -157,7 +157,7 @@ class QuorumDetector:
 
     @property
     def election_timers(self) -> EtcdTimers:
-        """Return the timers from which every deadline for an election is derived."""
+        """Return the etcd timers from which this detector derives how long an election may take."""
         return members.slowest_timers(self._quality, self._membership, self._reported_timers)
 
     def missing(self) -> frozenset[str]:
@@ -262,7 +262,8 @@ class QuorumDetector:
                 # are forgotten.
                 self._map_members_to_nodes(nodes)
                 self._membership_log.observe(self._membership, self._name, now)
-        # A member that is not answering does not report its ID, so keep its known node for as long as it is listed.
+        # A member that is not answering does not report its ID, so remember which node it runs on for as long as it is
+        # in the member list.
         listed = {member.id for member in self._membership}
         self._node_of = {member: node for member, node in self._node_of.items() if member in listed}
         # Merge the paths from all reports, because members on the same LAN report no path for each other.
@@ -333,7 +334,8 @@ class QuorumDetector:
             if voter.etcd is not None and voter.condition == "failing":
                 since = self._reads_failing_since[voter.name] = previous.get(voter.name, now)
                 reported_s = voter.etcd.reads_failing_s
-                # An older agent reports no duration, but with short timers one timeout is already too long.
+                # Older agents do not report how long reads have failed. If etcd's timers are short, a single read that
+                # timed out has already lasted longer than an election.
                 too_long = reported_s is None and timers.read_outlasts_election
                 waits = not too_long and max(now - since, reported_s or 0.0) < timers.election_limit_s
             adjusted.append(voter._replace(status=VoterStatus.READS_WAIT) if waits else voter)
@@ -390,8 +392,8 @@ class QuorumDetector:
         alarms = {alarm for voter in voters if voter.etcd is not None for alarm in voter.etcd.alarms}
         findings: list[EtcdFinding] = [Alarm(finding) for finding in sorted(alarms)]
         findings += [finding for finding in strangers if finding.cluster is not None]
-        # Report a split only if it lasts: the members' reports arrive up to two seconds apart, so they may briefly
-        # disagree.
+        # Report members that follow different leaders only if that lasts. Their reports arrive up to two seconds apart,
+        # so they may briefly disagree.
         if self._split_since is not None and now - self._split_since >= self.election_timers.split_limit_s:
             findings.append(split[-1])
         unmoved = members.find_pinned_addresses(fleet, self._membership, self._path_of)
@@ -460,8 +462,8 @@ class QuorumDetector:
         leaderless_since, self._leaderless_since = self._leaderless_since, None
         if not counts["reads"]:
             if not any(voter.etcd is not None or voter.status is VoterStatus.GONE for voter in voters):
-                # No member is reporting, so the state is unknown. Reports that hosts are dead may come from a peer that
-                # is cut off itself.
+                # No member is reporting, so the state is unknown. A peer that reports their hosts as dead may be cut
+                # off itself.
                 return Tally(QuorumOutcome.NONE_HEARD)
             # A member that accepts connections but never answers has started without a quorum.
             hanging = sum(voter.status is VoterStatus.VACANT and voter.absence == "stuck" for voter in voters)
@@ -538,7 +540,7 @@ def _last_etcd_report(state: NodeState) -> Etcd | None:
 
 
 def _fresh_etcd_report(fleet: Fleet, state: NodeState, now: float) -> Etcd | None:
-    """Return the node's report on its etcd member, or None if the node's reports are late."""
+    """Return the node's report on its etcd member, or None if the node is not reporting on time."""
     return _last_etcd_report(state) if fleet.is_fresh(state, now) else None
 
 

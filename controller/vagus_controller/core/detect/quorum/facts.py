@@ -131,7 +131,7 @@ class Voter(NamedTuple):
 
     @property
     def excused(self) -> bool:
-        """Whether the member may be healthy, and only the controller or agent is to blame for the missing data."""
+        """Whether the member's state is unknown only because its agent cannot query it or a report is still awaited."""
         return self.status in (VoterStatus.UNASKED, VoterStatus.AWAITED)
 
     @property
@@ -263,7 +263,7 @@ class Stranger(NamedTuple):
 
 
 class Split(NamedTuple):
-    """A group of etcd members that follow the same leader while the cluster has several leaders."""
+    """A group of etcd members that follow the same leader, while other members follow a different one."""
 
     term: int
     leader: str
@@ -271,9 +271,9 @@ class Split(NamedTuple):
 
 
 class Unmoved(NamedTuple):
-    """etcd peer addresses that cannot fail over, because only `paths` carry them.
+    """etcd peer addresses that cannot fail over, because they are reachable only over `paths`.
 
-    Empty `paths` means that they are Tailscale's own addresses.
+    If `paths` is empty, they are Tailscale's own addresses.
     """
 
     addresses: tuple[str, ...]

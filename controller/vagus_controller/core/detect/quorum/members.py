@@ -254,10 +254,10 @@ def find_pinned_addresses(fleet: Fleet, listed: Sequence[EtcdMember], paths: Map
 
 
 def needs_service_address(fleet: Fleet, listed: Sequence[EtcdMember], finding: Unnamed) -> bool:
-    """Return whether a member's certificate must include the node's service address.
+    """Return whether a member's certificate must include the node's service address (the address that vagus moves).
 
-    Call this only if all members' addresses can fail over. Agents before release 0.4 report the address as missing even
-    if the members communicate only over a LAN.
+    Call this only if all members' addresses can fail over. The check is needed because agents before release 0.4 report
+    the address as missing even if the members communicate only over a LAN.
     """
     used = {address for member in listed for address in peer_hosts(member)}
     if not used or not _is_address(finding.where.rpartition(":")[0].strip("[]")):
@@ -290,7 +290,7 @@ class MemberCertificates:
     """Remembers the certificates that each etcd member's agent last read.
 
     An agent that starts while its member is down does not know the peer port, so it cannot read the certificate that
-    may be the cause. Known server certificates are therefore kept until the member answers again.
+    may have caused the failure. Known server certificates are therefore kept until the member answers again.
     """
 
     def __init__(self) -> None:

@@ -12,8 +12,8 @@ _DEFAULT_QUOTA_BYTES: Final = 2 * 2**30
 # Fractions of etcd's quota at which the warning starts and clears.
 _WARN_RATIO: Final = 0.8
 _CLEAR_RATIO: Final = 0.75
-# etcd exceeds its quota only slightly, so a database above this multiple of the default proves that the quota was
-# raised.
+# If the agent found no quota, etcd's default is assumed. A database larger than this multiple of the default proves
+# that assumption wrong, because etcd exceeds its quota only slightly.
 _MAX_OVERSHOOT_RATIO: Final = 1.05
 
 
@@ -22,7 +22,10 @@ class QuotaMonitor:
         self._near_quota: dict[str, NearQuota] = {}
 
     def check(self, members: Mapping[str, Etcd | None]) -> list[NearQuota]:
-        """Return a finding for the fullest member, if it is close to its quota. A silent member keeps its finding."""
+        """Return a finding for the member with the fullest database, if that is close to its quota.
+
+        For a member that reports no size, the previous finding still applies.
+        """
         previous, self._near_quota = self._near_quota, {}
         for node, etcd in members.items():
             if etcd is None or etcd.db_bytes is None:

@@ -120,7 +120,7 @@ def evidence(
     lines = [f"{voter.name}: {_status(voter)}" for voter in voters]
     lines += [f"{_blamed(link)}; {limits}" for link in causes.blamed]
     lines += [*_machines(causes), *map(describe, notes)]
-    # The remedies come first, so that a long list does not cut them off.
+    # Put the remedies first, so that they survive when the list is truncated.
     return limit_lines([*map(with_remedy, findings), *lines], 24)
 
 

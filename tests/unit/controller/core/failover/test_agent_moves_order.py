@@ -1,4 +1,4 @@
-"""Tests that a failover by permit is recorded the same way, in whichever order the messages of its two ends arrive."""
+"""Tests that a failover made by the agents is recorded the same way, in whichever order their messages arrive."""
 
 from __future__ import annotations
 
@@ -163,7 +163,7 @@ def test_move_is_a_failover_even_if_link_events_arrive_late() -> None:
     assert harness.actions() == ["failover"]
 
 
-def test_a_move_is_adopted_once_a_later_report_shows_no_outage() -> None:
+def test_agent_move_is_accepted_once_a_later_report_shows_no_outage() -> None:
     harness = MessageOrderHarness()
     harness.deliver([harness.moved("a")])
     harness.controller.run(1.5, answering=False)
@@ -181,7 +181,7 @@ def test_outage_long_before_a_move_is_not_its_cause() -> None:
     assert harness.actions() == ["adopt"]
 
 
-def test_move_is_adopted_when_the_node_goes_silent_afterwards() -> None:
+def test_agent_move_is_accepted_when_the_node_goes_silent_afterwards() -> None:
     harness = MessageOrderHarness()
     harness.deliver([harness.moved("a")])
     for _ in range(11):

@@ -93,7 +93,7 @@ def test_a_damped_pair_leaves_a_dead_path_at_once() -> None:
         assert (decision.urgent, decision.path, harness.path) == (True, path, path)
 
 
-def test_failback_hold_doubles_after_short_lived_failbacks_and_later_resets() -> None:
+def test_wait_before_failback_doubles_after_short_lived_failbacks_then_resets() -> None:
     harness = PolicyHarness(failback_hold_s=10.0, damping=config.DampingConfig(half_life_s=1.0))
     for hold in (10, 20, 40, 80, 160, 320, 640, 1280, 2560, 3600, 3600):
         harness.run(5, DOWN)
@@ -105,7 +105,7 @@ def test_failback_hold_doubles_after_short_lived_failbacks_and_later_resets() ->
     assert [decision.kind for decision in moves(harness.run(12, UP))] == ["failback"]
 
 
-def test_rolled_back_failback_does_not_double_the_hold() -> None:
+def test_rolled_back_failback_does_not_double_the_wait() -> None:
     harness = PolicyHarness(failback_hold_s=10.0, damping=config.DampingConfig(half_life_s=1.0))
     harness.run(5, DOWN)
     harness.run(10)
@@ -120,7 +120,7 @@ def test_rolled_back_failback_does_not_double_the_hold() -> None:
     assert [decision.kind for decision in moves(harness.run(12))] == ["failback"]
 
 
-def test_primary_failure_adds_a_penalty_only_after_it_had_recovered() -> None:
+def test_primary_path_adds_a_penalty_only_if_it_recovers_and_fails_again() -> None:
     harness = PolicyHarness(failback_hold_s=60.0)
     harness.run(1, DOWN)
     before = harness.failover.damping.penalty(PAIR, harness.now)
@@ -220,7 +220,7 @@ def test_moves_respect_the_limit_and_are_urgent_only_from_dead_paths(
 @settings(max_examples=examples(15))
 @given(st.lists(st.tuples(st.integers(1, 10), st.integers(1, 300)), min_size=1, max_size=8))
 def test_damping_limits_moves_per_hour_for_any_flapping_pattern(cycles: list[tuple[int, int]]) -> None:
-    """The failback hold and its doubling are turned off, so that only damping limits the moves."""
+    """The wait before a failback and its doubling are turned off, so that only damping limits the moves."""
     harness = PolicyHarness(failback_hold_s=0.0, max_moves=100_000, damping=config.DampingConfig(longest_hold_s=0.0))
     move_times: list[float] = []
     started_at = harness.now

@@ -1,4 +1,4 @@
-"""Tests when the controller grants and withdraws failover permits, and how an agent uses them."""
+"""Tests permits: the controller's advance permission for agents to leave a dead path by themselves."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def permits(harness: ControllerHarness) -> set[str]:
     }
 
 
-def test_pause_withdraws_permits_immediately_until_it_ends() -> None:
+def test_agents_may_not_fail_over_by_themselves_during_a_pause() -> None:
     harness = ControllerHarness()
     assert permits(harness) == ALL
     harness.commands.pause("node", "a", harness.now, who="operator", reason="new disk", for_s=60)
@@ -38,7 +38,7 @@ def test_pause_withdraws_permits_immediately_until_it_ends() -> None:
     assert permits(harness) == ALL
 
 
-def test_maintenance_window_withdraws_permits_until_it_ends() -> None:
+def test_agents_may_not_fail_over_by_themselves_in_a_maintenance_window() -> None:
     harness = ControllerHarness(windows=(Window(at="sun 02:00-04:00", scope="node", target="a", reason="new disk"),))
     harness.engine.tick(harness.now, SUNDAY_3_AM)
     assert permits(harness) == WITHOUT_A
@@ -46,20 +46,20 @@ def test_maintenance_window_withdraws_permits_until_it_ends() -> None:
     assert permits(harness) == ALL
 
 
-def test_node_with_automatic_off_removes_permits_at_both_ends() -> None:
+def test_neither_end_may_fail_over_if_one_has_automatic_moves_off() -> None:
     harness = ControllerHarness()
     harness.receive("a", "presence", build.presence("a", "b", "c", automatic=False))
     assert permits(harness) == WITHOUT_A
 
 
 @pytest.mark.parametrize("settings", [{"mode": "recommend"}, {"max_moves": 2}])
-def test_no_permits_in_recommend_mode_or_above_the_move_limit(settings) -> None:
+def test_agents_may_not_fail_over_in_recommend_mode_or_above_the_move_limit(settings) -> None:
     harness = ControllerHarness()
     harness.engine.reconfigure(replace(harness.config, failover=replace(harness.config.failover, **settings)))
     assert not permits(harness)
 
 
-def test_pair_has_no_permit_during_trial_or_after_failed_trial() -> None:
+def test_agents_may_not_fail_over_while_a_move_is_verified_or_after_it_failed() -> None:
     harness = ControllerHarness()
     harness.trial_response["a"] = "failed"
     harness.plan("operator", pairs=("a--b",), path="backup")
@@ -71,7 +71,7 @@ def test_pair_has_no_permit_during_trial_or_after_failed_trial() -> None:
     assert permits(harness) == ALL
 
 
-def test_agents_early_move_is_recorded_as_a_failover() -> None:
+def test_move_made_before_the_controller_decides_is_recorded_as_a_failover() -> None:
     harness = ControllerHarness()
     desired = harness.desired("a")
     harness.cut("overlay", "a--b")
@@ -96,7 +96,7 @@ def test_agents_early_move_is_recorded_as_a_failover() -> None:
         ({"automatic": False}, PERMIT, "overlay"),
     ],
 )
-def test_agent_with_a_controller_needs_permit_to_leave_dead_path(settings, assignment, path) -> None:
+def test_agent_with_a_controller_needs_permission_to_leave_a_dead_path(settings, assignment, path) -> None:
     harness = SelectorHarness(replace(AGENT_CONFIG, **settings))
     harness.set_leader(True)
     harness.assign((1, 1), b=assignment)
@@ -106,7 +106,7 @@ def test_agent_with_a_controller_needs_permit_to_leave_dead_path(settings, assig
     assert harness.paths == {"b": path, "c": "overlay"}
 
 
-def test_idle_pair_uses_its_permit_only_once_it_has_traffic() -> None:
+def test_idle_pair_fails_over_by_itself_only_once_it_has_traffic() -> None:
     harness = SelectorHarness()
     harness.assign((1, 1), b=PERMIT)
     harness.link("b", "overlay").in_use = False
@@ -118,7 +118,7 @@ def test_idle_pair_uses_its_permit_only_once_it_has_traffic() -> None:
     assert harness.paths["b"] == "backup"
 
 
-def test_traffic_seen_only_by_the_peer_activates_the_permit() -> None:
+def test_agent_fails_over_by_itself_if_only_its_peer_sees_traffic() -> None:
     harness = SelectorHarness()
     harness.assign((1, 1), b=PERMIT)
     link = harness.link("b", "overlay")
@@ -128,7 +128,7 @@ def test_traffic_seen_only_by_the_peer_activates_the_permit() -> None:
     assert harness.paths["b"] == "backup"
 
 
-def test_a_withdrawn_permit_cannot_be_replayed() -> None:
+def test_withdrawn_permission_to_fail_over_cannot_be_replayed() -> None:
     harness = SelectorHarness()
     harness.set_leader(True)
     harness.assign((1, 2), b="overlay")
@@ -138,7 +138,7 @@ def test_a_withdrawn_permit_cannot_be_replayed() -> None:
     assert harness.paths["b"] == "overlay"
 
 
-def test_permit_works_after_agent_restart_and_broker_disconnect() -> None:
+def test_permission_to_fail_over_survives_agent_restart_and_broker_disconnect() -> None:
     harness = SelectorHarness()
     harness.assign((1, 1), b=PERMIT)
     harness.restart()
@@ -159,7 +159,7 @@ def test_permit_works_after_agent_restart_and_broker_disconnect() -> None:
         (LinkState.DOWN, True, (2380,), "overlay"),
     ],
 )
-def test_permitted_move_needs_peer_confirmation_and_proven_standby(peer, flawless, blocked, path) -> None:
+def test_agent_fails_over_only_if_its_peer_agrees_and_the_standby_is_proven(peer, flawless, blocked, path) -> None:
     harness = SelectorHarness()
     harness.set_leader(True)
     harness.assign((1, 1), b=PERMIT)

@@ -82,7 +82,9 @@ def test_stale_proof_of_the_backup_blocks_failover() -> None:
 @pytest.mark.parametrize(
     ("field", "value", "guard"), [("controller", BLIND, "controller"), ("paused", "works", "pause")]
 )
-def test_blind_controller_or_pause_blocks_failover(field: str, value: object, guard: str) -> None:
+def test_no_failover_during_a_pause_or_when_the_controller_has_no_contact(
+    field: str, value: object, guard: str
+) -> None:
     harness = PolicyHarness()
     setattr(harness, field, value)
     harness.report_both(DOWN)
@@ -121,7 +123,7 @@ def test_default_move_limit_grows_with_the_fleet_size(nodes: int, configured: in
     assert "investigate first" in describe(limit(expected))
 
 
-def test_failback_waits_for_an_uninterrupted_hold_time() -> None:
+def test_failback_waits_until_the_primary_stays_healthy_for_the_hold_time() -> None:
     harness = PolicyHarness(failback_hold_s=10.0)
     harness.report_both(DOWN)
     harness.decide()
@@ -141,7 +143,7 @@ def test_failback_waits_for_an_uninterrupted_hold_time() -> None:
     assert (decision.kind, decision.path, decision.origin) == ("failback", "overlay", "default")
 
 
-def test_false_suspicion_delays_failback_without_restarting_the_hold() -> None:
+def test_briefly_suspect_link_delays_failback_without_restarting_the_wait() -> None:
     harness = PolicyHarness(failback_hold_s=10.0)
     harness.report_both(DOWN)
     harness.decide()
@@ -181,7 +183,7 @@ def test_operator_switchover_stays_until_its_path_dies() -> None:
     assert [(decision.kind, decision.path) for decision in harness.decide()] == [("failback", "overlay")]
 
 
-def test_reflex_move_is_adopted_or_reverted_as_configured() -> None:
+def test_move_made_by_an_agent_is_kept_or_reverted_as_configured() -> None:
     for adopt, kind, path in ((True, "adopt", "backup"), (False, "revert", "overlay")):
         harness = PolicyHarness(adopt_reflex=adopt)
         harness.report_both()
@@ -307,7 +309,7 @@ def test_two_leaders_with_same_name_and_epoch_resolve_to_one() -> None:
     assert (first.leads, second.leads) == (False, True)
 
 
-def test_standby_takes_over_if_retained_leader_does_not_respond() -> None:
+def test_standby_takes_over_if_leader_known_from_retained_message_is_silent() -> None:
     leadership = Leadership("d", "s2")
     leadership.on_presence(presence("c", "s1", 8), fresh=False)
     assert leadership.tick(0.0, True) is None
@@ -385,7 +387,7 @@ def test_new_leader_records_nothing_for_a_pair_back_on_primary() -> None:
     assert harness.path == "overlay"
 
 
-def test_new_leader_ignores_reflex_move_when_adoption_is_off() -> None:
+def test_new_leader_ignores_an_agents_own_move_if_configured_to() -> None:
     harness = PolicyHarness(adopt_reflex=False)
     _observe_path(harness, "a", "backup", by_reflex=True)
     harness.failover.follow(harness.fleet, harness.now)
@@ -393,7 +395,7 @@ def test_new_leader_ignores_reflex_move_when_adoption_is_off() -> None:
     assert harness.path == "overlay"
 
 
-def test_leader_ignores_absurd_epoch_claims_but_outbids_plausible_ones() -> None:
+def test_leader_ignores_absurd_epochs_but_exceeds_plausible_ones() -> None:
     leadership = Leadership("c", "s")
     leadership.record_untrusted_epoch(2**63 - 1)
     change = leadership.tick(0.0, True)
@@ -477,7 +479,7 @@ def test_successful_trial_resets_the_retry_delay() -> None:
     assert harness.decision_kinds() == ["failover"]
 
 
-def test_rollback_to_an_operators_path_keeps_the_operator_origin() -> None:
+def test_path_chosen_by_an_operator_stays_marked_so_after_a_rollback() -> None:
     harness = PolicyHarness()
     harness.report_both()
     switch = Decision(kind="switchover", pair=PAIR, path="backup", origin="operator", reason="works", was="overlay")

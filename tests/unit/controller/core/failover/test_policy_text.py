@@ -1,4 +1,4 @@
-"""Tests the wording for moves that a guard blocks."""
+"""Tests the wording for moves that are blocked by a pause, a limit or a node's setting."""
 
 from __future__ import annotations
 
@@ -31,6 +31,8 @@ PROPOSAL = Decision(kind="failover", pair=("a", "b"), path="backup", origin="aut
     ],
     ids=["opt-out", "pause", "move limit", "degraded share"],
 )
-def test_blocked_move_explains_the_guard_and_the_need(name: GuardName, facts: GuardFacts, expected: str) -> None:
+def test_blocked_move_says_what_blocks_it_and_why_it_is_needed(
+    name: GuardName, facts: GuardFacts, expected: str
+) -> None:
     reason, _ = policy_text.blocked(PROPOSAL, Guard(name, blocks=True, facts=facts))
     assert reason == f"failover to backup blocked: {expected}; needed because overlay is dead"

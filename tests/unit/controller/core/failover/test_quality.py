@@ -119,7 +119,7 @@ def test_no_quality_move_to_an_unproven_backup() -> None:
     assert kinds(harness.run(120)) == []
 
 
-def test_quality_move_is_only_recommended_once_by_default() -> None:
+def test_by_default_leaving_a_degraded_path_is_recommended_once_and_not_done() -> None:
     harness = harness_with_baseline(QualityConfig())
     harness.link_fields["overlay"] |= DEGRADATIONS["loses"]
     decisions = harness.run(120)
@@ -141,7 +141,7 @@ def test_failback_from_degraded_backup_needs_no_operator_approval() -> None:
 
 
 @pytest.mark.parametrize(("duration_s", "failback_after_s"), [(10, 60), (50, 110)])
-def test_only_trouble_that_lasts_restarts_the_hold_before_failback(duration_s: int, failback_after_s: int) -> None:
+def test_only_lasting_degradation_restarts_the_wait_before_failback(duration_s: int, failback_after_s: int) -> None:
     harness = harness_with_baseline(QualityConfig(for_s=30.0), failback_hold_s=60.0)
     harness.run(5, overlay=DOWN)
     harness.run(2)
@@ -214,7 +214,7 @@ def test_etcd_members_tolerate_only_half_the_packet_loss() -> None:
 
 
 def test_loss_difference_needs_enough_probes_before_a_move() -> None:
-    """A loss difference of 4.6 points is significant after a minute of probes, but not after half a minute."""
+    """Loss of 5.6% against 1% is a significant difference after a minute of probes, but not after half a minute."""
     harness = PolicyHarness(quality=AUTO)
     harness.link_fields = {
         "overlay": HEALTHY_OVERLAY | {"loss_10s": 0.05, "loss_60s": 0.056},
@@ -239,7 +239,7 @@ def test_absurdly_small_probe_interval_does_not_crash_evaluation() -> None:
 
 
 def test_equal_random_loss_on_both_paths_never_causes_a_move() -> None:
-    """Two etcd members lose 5% each way on both paths for two hours, so their loss windows differ by chance."""
+    """Both paths between two etcd members lose 5% each way for two hours, so their measured loss differs by chance."""
     harness = harness_with_baseline()
     harness.members = frozenset(PAIR)
     rng = random.Random(1)
@@ -407,7 +407,7 @@ def test_quality_moves_are_limited_and_only_target_working_paths(
                     assert (overlay_state, backup_state)[decision.path == "backup"] is UP
                     if not decision.urgent:
                         non_urgent_moves.append(harness.now)
-    # The sequence lasts less than an hour; test_damping.py explains this bound.
+    # The sequence lasts less than an hour, in which flap damping allows at most 21 moves (see test_damping.py).
     assert len(non_urgent_moves) <= 21
 
 

@@ -1,4 +1,4 @@
-"""Tests maintenance windows and the other guards that block automatic moves."""
+"""Tests maintenance windows and the other conditions that block automatic moves."""
 
 from __future__ import annotations
 
@@ -172,7 +172,7 @@ def test_failover_is_held_for_a_node_with_automatic_moves_off(node: str) -> None
 
 @pytest.mark.parametrize("mover", PAIR)
 @pytest.mark.parametrize("node", PAIR)
-def test_reflex_move_is_adopted_and_failed_back_despite_opt_out(node: str, mover: str) -> None:
+def test_agents_own_move_is_kept_and_failed_back_with_automatic_moves_off(node: str, mover: str) -> None:
     harness = PolicyHarness(failback_hold_s=60.0)
     harness.announce(node, automatic=False)
     harness.report_both(DOWN)
@@ -197,7 +197,7 @@ def test_reflex_move_is_adopted_and_failed_back_despite_opt_out(node: str, mover
         harness.report_both()
         kinds += [decision.kind for decision in harness.decide()]
     assert kinds == ["failback"]
-    # After the failback, the opt-out blocks automatic moves again.
+    # After the failback, the node's `automatic=False` blocks automatic moves again.
     harness.report_both(DOWN)
     (hold,) = harness.proposals()
     assert hold.guard == "opt-out"
@@ -215,7 +215,7 @@ STATES = st.sampled_from([UP, DOWN, DEGRADED, SUSPECT, LinkState.UNKNOWN])
     st.booleans(),
     st.booleans(),
 )
-def test_pause_blindness_window_and_opt_out_each_block_automatic_moves(
+def test_pause_lost_contact_window_and_node_setting_each_block_automatic_moves(
     steps: list[tuple[str, LinkState, LinkState, LinkState | None, int]], blocker: str, quorum_lost: bool, reflex: bool
 ) -> None:
     quality = QualityConfig(mode="auto", members="auto", for_s=5.0)

@@ -199,7 +199,7 @@ def test_a_relay_whose_tunnel_dies_is_one_incident(sites: dict[str, tuple[str, .
     assert harness.open_codes == ["link vps/backup down"]
 
 
-def test_a_relay_is_not_blamed_for_a_node_behind_it() -> None:
+def test_relay_is_not_blamed_when_only_one_relayed_node_is_unreachable() -> None:
     harness = RelayHarness()
     harness.cut("backup", "lima-1")
     harness.run(20)
@@ -239,7 +239,7 @@ def test_without_quorum_members_leave_derp_only_for_a_better_path(backup: dict[s
 
 
 @pytest.mark.parametrize("mode", ["auto", "recommend"])
-def test_derp_is_no_reason_to_move_to_a_relayed_backup_or_stay_there(mode: Any) -> None:
+def test_pair_on_derp_neither_moves_to_nor_stays_on_a_relayed_backup(mode: Any) -> None:
     harness = PolicyHarness(quality=QualityConfig(mode=mode), failback_hold_s=10.0)
     harness.link_fields = {"overlay": DERP, "backup": VIA_VPS | {"rtt_s": 0.08}}
     assert not harness.run(200)

@@ -1,6 +1,6 @@
 """Tests two agents with the same name, which keep disconnecting each other from the broker.
 
-The controller must report the duplicate once, before any follow-on fault, and still recognize a real reboot.
+The controller must report the duplicate once, before any fault that results from it, and still recognize a real reboot.
 """
 
 from __future__ import annotations

@@ -38,7 +38,7 @@ def test_report_is_accepted_without_a_presence_message() -> None:
     assert harness.fleet.paths_of(("austin-1", "tokyo-1")) == ["overlay"]
 
 
-def test_proven_age_grows_between_reports() -> None:
+def test_age_of_the_last_reply_grows_between_reports() -> None:
     harness = FleetHarness("a", "b")
     harness.report("a", links=(link("b", proven_s=0.5),))
     harness.advance(1.5)
@@ -234,7 +234,7 @@ def test_presence_is_restored_when_original_session_becomes_active_again() -> No
     assert harness.fleet.nodes["a"].offers("b") == PATHS
 
 
-def test_machine_id_is_tracked_through_presence_accepted_late() -> None:
+def test_machine_id_can_change_after_a_duplicate_agent_goes_silent() -> None:
     harness = FleetHarness("a")
     harness.deliver(report("a", 1))
     harness.deliver(presence("a", session="twin", machine="beef"))

@@ -1,4 +1,4 @@
-"""Tests how the controller validates a card, in which a node publishes its addresses and keys for the roster.
+"""Tests how the controller validates the addresses and keys that a node publishes for the member list (roster).
 
 Only well-formed parts are passed on, and addresses and keys are compared by value.
 """
@@ -30,7 +30,7 @@ TOKYO, ANNA = member("tokyo", 2), member("anna", 3)
 
 
 def settle_roster(other: Member, inherited: bool) -> tuple[tuple[Member, ...], list[str]]:
-    """Add `other` to a roster that has tokyo, and return the members and the nodes that caused a warning."""
+    """Add `other` to a fleet with the node tokyo. Return the members and the nodes that caused a warning."""
     rosters = Rosters("home", (), lambda _node: KEY)
     rosters.adopt((other, TOKYO) if inherited else (TOKYO,))
     if not inherited:

@@ -90,7 +90,7 @@ class HandoverHarness(ControllerHarness):
         self.answer()
 
     def check_canary(self) -> None:
-        """Check, after each publish, that only the canary pair is assigned the backup until its move is verified."""
+        """Check after each publish that no other pair moves to the backup until the first pair's move is verified."""
         on_backup = {name for name in PAIRS if self.is_assigned(name, "backup")}
         assert len(on_backup) <= 1 or self.verified or self.dead, on_backup
 
@@ -460,7 +460,7 @@ def test_pause_with_forged_signature_does_not_block_failover(controller_name: st
     assert harness.pair("a--b").assigned == "backup"
 
 
-def test_orders_published_under_another_controllers_topic_are_rejected() -> None:
+def test_handover_state_published_under_another_controllers_topic_is_rejected() -> None:
     harness = HandoverHarness()
     harness.pause()
     payload = harness.outbox.retained.pop(ORDERS)
@@ -487,10 +487,10 @@ def test_replayed_old_pause_is_ignored_and_overwritten() -> None:
         assert harness.orders().pauses == ()
 
 
-def test_orders_from_an_outdated_epoch_are_rejected_with_a_warning() -> None:
-    """Another controller has led in between, but its orders are missing.
+def test_handover_state_from_an_earlier_leader_is_rejected_with_a_warning() -> None:
+    """Another controller has led in between, but the state that it should have handed over is missing.
 
-    This happens if that controller ran an older release, or if someone with broker access deleted them.
+    This happens if that controller ran an older release, or if someone with broker access deleted the message.
     """
     harness = HandoverHarness()
     harness.pause()
@@ -643,7 +643,7 @@ def test_drill_is_aborted_and_reported_when_controller_stops(takeover: str, afte
     assert harness.orders().drill is None
 
 
-def test_plan_with_15_000_pairs_fits_in_orders_message() -> None:
+def test_plan_with_15_000_pairs_fits_in_the_handover_message() -> None:
     steps = tuple(
         StepOrder(f"amsterdam-{n % 200:03}", f"singapore-{n // 200:03}", "backup", "operator") for n in range(15_000)
     )

@@ -85,7 +85,7 @@ def test_leader_republishes_presence_and_warns_about_duplicate_controller() -> N
     assert harness.engine.leadership.leads
 
 
-def test_replayed_own_presence_is_corrected_and_does_not_block_takeover() -> None:
+def test_controller_corrects_a_replay_of_its_old_presence_and_still_takes_over() -> None:
     outbox = WarningOutbox()
     harness = ControllerHarness(outbox)
     own, other = topics.controller("test", harness.config.name), topics.controller("test", "other")
@@ -105,8 +105,8 @@ def test_replayed_own_presence_is_corrected_and_does_not_block_takeover() -> Non
     assert harness.engine.leadership.leads
 
 
-def test_standby_rate_limits_presence_when_duplicate_controller_leads() -> None:
-    """The leading duplicate answers every presence message, so the standby sends at most one every ten seconds."""
+def test_standby_announces_itself_rarely_while_a_leader_has_the_same_name() -> None:
+    """That leader answers every presence message, so the standby sends at most one every ten seconds."""
     harness = ControllerHarness()
     topic = topics.controller("test", harness.config.name)
     twin = ControllerPresence(v=1, controller=harness.config.name, session="s9", online=True, leader=True, epoch=50)
@@ -148,7 +148,7 @@ def test_controller_without_saved_state_ignores_replayed_desired_messages() -> N
 # --- Agents that lost their saved state ------------------------------------------------------------------------------
 
 
-def test_agent_with_lost_or_stale_state_raises_fencing_event() -> None:
+def test_agent_with_lost_or_outdated_saved_state_is_reported() -> None:
     harness = ControllerHarness()
     term = harness.desired("a").epoch, harness.desired("a").generation
     harness.receive("a", "observed", observed(harness, "a", session="one"))
@@ -162,7 +162,7 @@ def test_agent_with_lost_or_stale_state_raises_fencing_event() -> None:
     assert older.startswith("fencing a: its saved state is older")
 
 
-def test_reflex_move_is_adopted_only_from_the_current_epoch() -> None:
+def test_agents_own_move_is_accepted_only_if_it_follows_the_current_leader() -> None:
     harness = ControllerHarness()
     harness.run(1)
     desired = harness.desired("a")

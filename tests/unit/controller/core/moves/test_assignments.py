@@ -87,7 +87,7 @@ def predecessor_with(*entries: tuple[str, int, Assignment]) -> Predecessor:
 
 
 @pytest.mark.parametrize("origin", ["operator", "reflex", "auto"])
-def test_new_leader_inherits_the_origin_of_each_move(origin: Origin) -> None:
+def test_new_leader_learns_who_chose_each_path(origin: Origin) -> None:
     harness = PolicyHarness()
     assignment = Assignment(path="backup", origin=origin, reason="r")
     assert predecessor_with(("a", 1, assignment), ("b", 2, assignment)).inherit(
@@ -121,7 +121,7 @@ def test_inherited_failback_replaces_an_older_saved_move() -> None:
     assert harness.failover.intent(harness.fleet, PAIR) == Intent(path="overlay")
 
 
-def test_inherited_assignment_does_not_override_a_later_reflex_move() -> None:
+def test_inherited_assignment_does_not_override_a_later_move_by_an_agent() -> None:
     harness = PolicyHarness()
     harness.fleet.on_observed(
         build.observed("a", session="s", paths={"b": "backup"}, reflex={"b": "backup"}), harness.now

@@ -23,7 +23,7 @@ SUNDAY = datetime(2026, 11, 22, 3, 59, 30, tzinfo=UTC).timestamp()
 
 
 class DrillHarness(ControllerHarness):
-    """A `ControllerHarness` whose agents report a traffic gap of `gap_s` seconds with every drill verification."""
+    """A `ControllerHarness` whose agents report that each move of a drill interrupted traffic for `gap_s` seconds."""
 
     def __init__(self, **failover: Any) -> None:
         self.gap_s: float | None = 0.04
@@ -75,7 +75,7 @@ def harness() -> DrillHarness:
     return drill_harness
 
 
-def test_drill_moves_to_backup_and_back_and_records_the_gaps(harness: DrillHarness) -> None:
+def test_drill_moves_to_backup_and_back_and_records_the_interruptions(harness: DrillHarness) -> None:
     harness.drill()
     for end, peer in (AB, AB[::-1]):
         assignment = harness.assignment(end, peer)
@@ -122,7 +122,7 @@ def test_drill_never_confirms_the_backup_path(harness: DrillHarness) -> None:
     assert confirmed == {"overlay"}
 
 
-def test_drill_succeeds_when_agents_cannot_measure_the_gap(harness: DrillHarness) -> None:
+def test_drill_succeeds_when_agents_cannot_measure_the_interruption(harness: DrillHarness) -> None:
     harness.gap_s = None
     harness.drill()
     for _ in range(40):

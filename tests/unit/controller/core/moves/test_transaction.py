@@ -185,7 +185,7 @@ def test_move_off_dead_path_waits_longer_for_first_response() -> None:
 
 
 def test_trial_failing_at_both_ends_rolls_back_even_to_dead_path() -> None:
-    """Neither path works, and the rollback blocks the failed path for a while so that another can be tried."""
+    """Neither path works. The rollback blocks the failed path for a while, so that a third path can be tried."""
     harness = ExecutorHarness(dead_paths={(AB, "overlay")})
     harness.start((step(),), urgent=True)
     assert harness.report_result("a", AB, "failed") == []

@@ -143,7 +143,7 @@ def test_survival_requires_move_limit_to_cover_all_pairs(max_moves: int, survivi
     assert SurvivalHarness(max_moves=max_moves).run().scenario("overlay").pairs.left == surviving
 
 
-def test_agent_reaching_broker_via_tailscale_needs_reflex_to_survive() -> None:
+def test_agent_that_reaches_the_broker_via_tailscale_must_fail_over_by_itself() -> None:
     harness = SurvivalHarness()
     harness.presences["a2"] = {"reflex": "off"}
     assert risks(harness.run(), "overlay") == {}
@@ -214,7 +214,7 @@ def test_k3s_labels_name_the_members_where_no_agent_monitors_etcd() -> None:
     assert [harness.run().scenario(name).quorum_kept for name in "abc"] == [False, True, True]
 
 
-def test_only_api_server_is_lost_with_its_site() -> None:
+def test_losing_the_site_of_the_only_api_server_is_reported() -> None:
     harness = SurvivalHarness()
     harness.members = ()
     harness.nodes = {name: harness.node(name, control_plane=name == "a1") for name in SITES}

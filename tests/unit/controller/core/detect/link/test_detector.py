@@ -44,7 +44,7 @@ class LinkVerdictHarness(FleetHarness):
         return self.links.status(self.fleet, pair, "overlay", self.now)
 
     def proof_gaps(self, pair: tuple[str, str] = PAIR) -> dict[str, ProofGap]:
-        """Return why each end that does not prove the overlay fails to do so."""
+        """Return the reasons why the overlay link is not proven, one for each end that lacks proof."""
         return {pair[missing.end]: missing.gap for missing in self.status(pair).missing}
 
     def proven(self, pair: tuple[str, str] = PAIR) -> tuple[bool, str]:
@@ -150,7 +150,7 @@ def test_link_with_one_down_and_one_suspect_end_is_down() -> None:
 
 
 def test_outdated_up_state_does_not_make_a_link_one_way() -> None:
-    """An idle pair is probed only every 18 s, so the end that reports "up" may not have noticed the failure yet."""
+    """The end that reports "up" may not have noticed the failure yet, because an idle pair is rarely probed."""
     harness = LinkVerdictHarness()
     for seconds in (0.0, 2.0, 4.0):
         harness.report_both(overlay_link(B, "up", proven_s=10.0 + seconds), overlay_link(A, "down", since_s=seconds))
@@ -420,7 +420,7 @@ def test_outdated_obstacle_from_silent_node_is_not_reported() -> None:
     assert DROP not in harness.verdict().reason
 
 
-def test_unproven_pair_is_listed_as_hindered_until_it_is_removed() -> None:
+def test_unproven_pair_is_listed_as_having_a_problem_until_it_is_removed() -> None:
     harness = LinkVerdictHarness()
     harness.report_both(overlay_link(B, "up"), overlay_link(A, "unknown"))
     harness.verdict()

@@ -62,13 +62,13 @@ def apply_step(harness: FleetHarness, step: MessageStep, events: int) -> None:
                 for other in links(*others)
             )
             harness.seq[step.node] += 1
-            # Like a real agent's report, this one covers all earlier events.
+            # Like a real agent's report, this one includes the effect of all earlier link events.
             message = report(step.node, harness.seq[step.node], links=all_links, event_seq=events)
             harness.fleet.on_report(message, harness.now, encode(message))
         case "again":
             harness.report(step.node, event_seq=events)
         case "event" if step.peer != step.node:
-            # The event cannot be older than the last report, because that report covers all earlier events.
+            # The event cannot be older than the last report, because that report already includes all earlier events.
             reported_at = harness.fleet.nodes[step.node].report_at
             age_s = min(step.pause_s, harness.now - (harness.now if reported_at is None else reported_at))
             harness.deliver(event(step.node, step.peer, changed_link, seq=events, age_s=age_s))

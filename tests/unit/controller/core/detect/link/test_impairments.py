@@ -105,7 +105,7 @@ def test_symmetric_loss_is_reported_as_degraded(harness: ImpairedLinkHarness) ->
 def test_one_way_loss_is_detected_quickly_without_false_positives(
     reverse_loss: float, max_detections: int, min_detections: int
 ) -> None:
-    """Each probe is lost independently. Detection must precede the notification, about 12 s after the start."""
+    """Probes are lost at random. The direction must be known within about 12 s, when the notification is sent."""
     detections = in_time = 0
     for seed in range(40):
         harness, rng, states = ImpairedLinkHarness(), random.Random(seed), set[str]()
@@ -121,10 +121,10 @@ def test_one_way_loss_is_detected_quickly_without_false_positives(
 
 
 @pytest.mark.parametrize(("loses_now", "state"), [(0.5, "degraded"), (0.0, "one-way")])
-def test_lost_burst_is_one_way_only_if_other_end_loses_nothing(
+def test_outage_at_one_end_is_one_way_only_if_the_other_end_loses_nothing(
     harness: ImpairedLinkHarness, loses_now: float, state: str
 ) -> None:
-    """The other end is degraded in both cases, by either current loss or loss from a minute ago."""
+    """The other end reports "degraded" in both cases: once for current loss, once for loss that has stopped."""
     harness.run_for(10, loss_out=0.3, loss_back=0.3, state="degraded", reason="15 of 40 lost")
     harness.link_overrides[A] = {"state": "down", "reason": f"5 of 5 {wording.BURST_LOST}", "since_s": 4.0}
     verdict = harness.run_for(

@@ -175,7 +175,7 @@ def test_configured_node_that_never_reported_is_unknown() -> None:
 # --- The controller's own connection ---------------------------------------------------------------------------------
 
 
-def test_without_broker_session_controller_is_blind_and_nodes_unknown() -> None:
+def test_node_states_are_unknown_while_the_broker_is_disconnected() -> None:
     harness = LivenessHarness(*NODES)
     harness.run(6.0)
     assert harness.observer() == "connected"
@@ -187,14 +187,14 @@ def test_without_broker_session_controller_is_blind_and_nodes_unknown() -> None:
     assert {harness.state(name) for name in NODES} == {"unknown"}
 
 
-def test_controller_that_never_reached_the_broker_is_blind() -> None:
+def test_controller_that_never_reached_the_broker_reports_no_contact() -> None:
     harness = FleetHarness()
     fresh = LivenessDetector(harness.config)
     harness.fleet.session_at = None
     assert fresh.controller(harness.fleet, 5.0).state == "blind"
 
 
-def test_controller_settles_for_one_report_interval_after_connecting() -> None:
+def test_controller_waits_one_report_interval_after_connecting() -> None:
     harness = LivenessHarness(*NODES)
     harness.advance(1.9)
     assert harness.observer() == "settling"
@@ -202,7 +202,7 @@ def test_controller_settles_for_one_report_interval_after_connecting() -> None:
     assert harness.observer() == "connected"
 
 
-def test_controller_is_blind_when_most_nodes_go_silent_at_once() -> None:
+def test_controller_suspects_itself_when_most_nodes_go_silent_at_once() -> None:
     harness = LivenessHarness(*NODES)
     harness.run(6.0)
     harness.run(11.0, "a", "b", links=links("c", "d", "e", state="down"))
@@ -214,7 +214,7 @@ def test_controller_is_blind_when_most_nodes_go_silent_at_once() -> None:
     assert harness.observer() == "connected"
 
 
-def test_controller_is_blind_despite_last_wills_from_most_nodes() -> None:
+def test_controller_suspects_itself_despite_last_wills_from_most_nodes() -> None:
     """When the broker loses its own uplink, it publishes the last will of every remote node."""
     harness = LivenessHarness(*NODES)
     harness.run(6.0)
@@ -232,7 +232,7 @@ def test_silent_minority_is_down_and_controller_stays_connected() -> None:
     assert [harness.state(name) for name in "de"] == ["node down"] * 2
 
 
-def test_controller_is_not_blind_when_nodes_die_one_by_one() -> None:
+def test_controller_does_not_suspect_itself_when_nodes_die_one_by_one() -> None:
     harness = LivenessHarness(*NODES)
     harness.run(6.0)
     for alive in (("a", "b", "c", "d"), ("a", "b", "c"), ("a", "b"), ("a",)):
@@ -242,7 +242,7 @@ def test_controller_is_not_blind_when_nodes_die_one_by_one() -> None:
         assert {harness.state(name) for name in dead} == {"node down"}
 
 
-def test_controller_is_not_blind_when_its_only_node_goes_silent() -> None:
+def test_controller_does_not_suspect_itself_when_its_only_node_goes_silent() -> None:
     harness = LivenessHarness("a")
     harness.run(6.0)
     harness.advance(60.0)
@@ -250,7 +250,7 @@ def test_controller_is_not_blind_when_its_only_node_goes_silent() -> None:
     assert harness.state("a") == "unknown"
 
 
-def test_controller_is_not_blind_when_both_nodes_die_separately() -> None:
+def test_controller_does_not_suspect_itself_when_both_nodes_die_separately() -> None:
     harness = LivenessHarness("a", "b")
     harness.run(6.0)
     harness.run(20.0, "a")
@@ -258,14 +258,14 @@ def test_controller_is_not_blind_when_both_nodes_die_separately() -> None:
     assert harness.observer() == "connected"
 
 
-def test_controller_is_blind_when_both_nodes_go_silent_together() -> None:
+def test_controller_suspects_itself_when_both_nodes_go_silent_together() -> None:
     harness = LivenessHarness("a", "b")
     harness.run(6.0)
     harness.advance(12.0)
     assert harness.observer() == "blind"
 
 
-def test_nodes_dead_before_reconnect_do_not_make_controller_blind() -> None:
+def test_controller_does_not_suspect_itself_for_nodes_dead_before_reconnect() -> None:
     harness = LivenessHarness("a", "b", "c")
     harness.run(6.0)
     harness.run(60.0, "a", "b")
@@ -299,7 +299,7 @@ def test_nodes_are_unknown_after_reconnect_until_they_report() -> None:
         max_size=40,
     )
 )
-def test_blind_controller_marks_no_node_down_and_since_is_stable(
+def test_no_node_is_declared_down_without_contact_and_start_times_are_stable(
     steps: list[tuple[str, str, float]],
 ) -> None:
     harness = LivenessHarness(*NODES[:3])
@@ -394,7 +394,7 @@ def harness_with_sites(sites: str) -> LivenessHarness:
     return harness
 
 
-def test_witnesses_at_more_sites_shorten_the_node_down_timeout() -> None:
+def test_node_is_declared_down_sooner_when_more_sites_cannot_reach_it() -> None:
     alone = seconds_until_down(harness_with_sites("abcde"), {"a": "down"})
     two = seconds_until_down(harness_with_sites("abcde"), {"a": "down", "b": "down"})
     three = seconds_until_down(harness_with_sites("abcde"), {"a": "down", "b": "down", "c": "down"})

@@ -19,7 +19,7 @@ from vagus_lab.offline.messages import config, goodbye, link, presence, report
 from vagus_protocol.messages import DiskIo, Pressure, Process, Relay, Throttling
 
 
-def test_load_25_on_a_pi_is_detected_within_seconds() -> None:
+def test_heavy_load_on_a_pi_is_detected_within_seconds() -> None:
     machine = LoadHarness()
     assert set(machine.run(60.0, runnable=1)) == {"normal"}
     started = machine.now
@@ -78,7 +78,7 @@ def test_two_second_load_peak_each_hour_is_not_a_spike() -> None:
     assert set(states) == {"normal"}
 
 
-def test_single_core_spikes_at_eight_tasks_but_not_three() -> None:
+def test_eight_tasks_on_one_core_are_a_spike_but_three_are_not() -> None:
     machine = LoadHarness()
     assert set(machine.run(600.0, cores=1, runnable=0, load1=0.5, load5=0.5, load15=0.5)) == {"normal"}
     assert set(machine.run(60.0, cores=1, runnable=3)) == {"normal"}
@@ -110,7 +110,7 @@ def test_moderate_spike_at_controller_start_is_found_from_load_averages() -> Non
     assert set(steady.run(3600.0, runnable=8, load1=8.0, load15=7.5)) == {"normal"}
 
 
-def test_spike_ending_at_controller_start_does_not_hide_the_next() -> None:
+def test_spike_that_ends_as_the_controller_starts_does_not_hide_the_next_one() -> None:
     machine = LoadHarness()
     machine.run(60.0, runnable=1, load1=30.0, load15=8.0)
     machine.run(600.0, runnable=1, load1=1.0, load15=6.0)
@@ -119,7 +119,7 @@ def test_spike_ending_at_controller_start_does_not_hide_the_next() -> None:
 
 
 def test_agents_sharing_a_kernel_do_not_cause_a_false_spike() -> None:
-    """Four agents on two cores sample at the same moment, so they count each other although load1 stays low."""
+    """Four agents on one machine sample at the same moment, so each sees the others as running tasks."""
     machine = LoadHarness()
     metrics = {"cores": 2, "load15": 1.0, "runnable": 3}
     machine.run(24.0, **metrics, active_mean=9.0, load1=3.0)
@@ -137,7 +137,7 @@ def test_spike_with_fluctuating_task_count_is_detected() -> None:
 
 
 def test_spike_threshold_is_raised_after_boot_and_decays() -> None:
-    """A boot storm of 20 tasks is ignored; a higher or longer load is reported within three minutes."""
+    """The load of 20 tasks that follows a boot is ignored; a higher or longer load is reported within three minutes."""
 
     def booted(tasks: int, duration_s: int) -> tuple[list[str], LoadHarness]:
         machine = LoadHarness()
@@ -401,7 +401,7 @@ def test_small_share_of_retransmissions_is_not_a_spike_cause() -> None:
 def test_mean_task_count_is_preferred_over_the_instant_count() -> None:
     machine = LoadHarness()
     machine.run(60.0, active_mean=1.0)
-    # The instant count is taken when many timers fire, so it overstates the load; only steep rises rely on it.
+    # `runnable` is sampled at a moment when many timers fire, so it overstates the load.
     assert set(machine.run(60.0, runnable=9, active_mean=1.5)) == {"normal"}
     assert machine.run(10.0, runnable=9, active_mean=1.5)[-1] == "normal"
     assert machine.run(10.0, runnable=1, active_mean=25.0)[-1] == "spike"
@@ -482,7 +482,7 @@ def test_process_is_blamed_only_for_cpu_use_above_its_baseline() -> None:
     machine = LoadHarness()
 
     def watched(cpu: float) -> tuple[Process, ...]:
-        """Return k3s and three idle processes with new names each time, which must not grow the detector."""
+        """Return k3s and three idle processes. Their names change on every call, to check that memory stays bounded."""
         names = ("k3s", f"job-{machine.seq}", f"more-{machine.seq}", f"most-{machine.seq}")
         return tuple(Process(name=name, count=1, cpu=cpu * (name == "k3s"), rss_bytes=1) for name in names)
 

@@ -54,7 +54,7 @@ def test_parallel_build_is_a_spike_only_if_harmful_or_excessive(extra_metrics: d
 
 
 def test_load_spike_keeps_its_cause_while_it_decays() -> None:
-    """Each new cause triggers a notification, so the decay of a spike must not look like another cause."""
+    """Each new cause triggers a notification, so a fading spike must not appear to have a different cause."""
     machine = LoadHarness()
     machine.run(60)
     machine.run(120, runnable=25, load1=25.0, cpu_steal=0.6)

@@ -70,7 +70,7 @@ def test_load_step_is_detected_at_the_next_kernel_update() -> None:
     assert {count for _, count in seen} == {1, 25}
 
 
-def test_load_lasting_under_three_updates_is_not_sustained() -> None:
+def test_load_shorter_than_three_kernel_updates_does_not_count_as_lasting() -> None:
     kernel, load1 = LoadAverageModel(1), Load1()
     tasks = [1] * 3 + [9] * 2 + [1] * 5
     minimums = []

@@ -82,7 +82,7 @@ def test_ordinary_job_after_an_idle_day_is_not_a_surge() -> None:
     assert node.run(0.25 + 8 / 4, 28.0) is not None
 
 
-def test_one_surge_does_not_excuse_the_same_time_next_day() -> None:
+def test_one_surge_does_not_hide_another_at_the_same_time_next_day() -> None:
     node = SurgeHarness()
     node.run(0.25, 7 * 3600.0)
     assert node.run(6.0, 1800.0) is not None
@@ -109,7 +109,7 @@ def test_moderate_lasting_load_becomes_baseline_within_an_hour() -> None:
     assert node.surge.average == pytest.approx(1.25, abs=0.1)
 
 
-def test_excused_load_neither_triggers_a_surge_nor_raises_baseline() -> None:
+def test_ignored_load_neither_triggers_a_surge_nor_raises_the_baseline() -> None:
     excused, other = SurgeHarness(), SurgeHarness()
     for node, excuse in ((excused, 4.0), (other, 0.0)):
         for _ in range(60):
@@ -147,7 +147,7 @@ def test_surge_ends_within_a_minute_after_load_drops(
     assert node.run(before, 600.0, noise=noise, seed=seed) is None
 
 
-def test_surge_with_slightly_raised_load_ends_within_an_hour() -> None:
+def test_surge_ends_within_an_hour_if_load_stays_slightly_raised() -> None:
     node = SurgeHarness()
     node.run(0.25, 3600.0)
     assert node.run(4.0, 60.0) is not None

@@ -262,7 +262,7 @@ def test_quorum_is_unknown_when_majority_is_silent_but_reachable() -> None:
     assert harness.verdict().state == "unknown"
 
 
-def test_stopped_agent_leaves_its_etcd_member_unheard_not_failed() -> None:
+def test_etcd_member_does_not_count_as_failed_when_its_agent_stops() -> None:
     harness = cluster(3)
     harness.deliver(goodbye("db-3"))
     verdict = harness.verdict()
@@ -562,7 +562,7 @@ def link_builder(harness: QuorumHarness, slow: str, **overrides: Any) -> Any:
     return build_links
 
 
-def test_churn_reason_gives_frequency_and_links_too_slow_for_etcd() -> None:
+def test_reason_for_frequent_elections_gives_their_rate_and_the_slow_links() -> None:
     harness = cluster(3)
     verdict = churn(harness, links=link_builder(harness, "db-3", rtt_s=0.21))
     assert verdict.state == "churning"
@@ -574,7 +574,7 @@ def test_churn_reason_gives_frequency_and_links_too_slow_for_etcd() -> None:
     assert harness.quorum.findings.blamed == ("db-1--db-3/overlay", "db-2--db-3/overlay")
 
 
-def test_churn_is_blamed_on_loss_and_longer_timers_tolerate_latency() -> None:
+def test_frequent_elections_are_blamed_on_loss_or_latency_beyond_the_timers() -> None:
     harness = cluster(3)
     assert "12% lost" in churn(harness, links=link_builder(harness, "db-3", loss_10s=0.1, loss_60s=0.12)).reason
     assert harness.quorum.findings.blamed == ("db-1--db-3/overlay", "db-2--db-3/overlay")
@@ -649,7 +649,7 @@ def test_etcd_timers_are_read_from_its_command_line(
     assert etcd_timers.read(str(tmp_path)) == timers
 
 
-def test_churn_is_blamed_on_slow_disk_or_marked_unexplained() -> None:
+def test_frequent_elections_are_blamed_on_a_slow_disk_or_marked_unexplained() -> None:
     harness = cluster(3)
     slow = {"db-2": system(disk_io=(DiskIo(device="mmcblk0", await_s=0.4),))}
     verdict = churn(harness, links=link_builder(harness, ""))

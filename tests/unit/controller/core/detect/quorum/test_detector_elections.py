@@ -63,7 +63,7 @@ def test_endless_election_counts_as_lost_quorum_after_the_deadline(
     assert cluster.seconds_until_lost(60) == lost_after_s
 
 
-def test_slowest_members_timers_set_the_election_deadline() -> None:
+def test_member_with_the_slowest_timers_sets_the_election_deadline() -> None:
     cluster = EtcdHarness(K3S)
     cluster.set("a", **NO_LEADER)
     cluster.set("bc", election_s=10.0, **NO_LEADER)
@@ -75,7 +75,7 @@ def test_k3s_is_still_recognized_while_an_unnamed_member_joins() -> None:
     assert cluster.engine.quorum.election_timers == (0.5, 5.0)
 
 
-def test_deposed_etcd_leader_gets_time_to_step_down_before_split_warning() -> None:
+def test_replaced_etcd_leader_gets_time_to_step_down_before_a_warning() -> None:
     cluster = EtcdHarness(K3S)
     cluster.set("bc", leader_id="id-b", term=3)
     cluster.run(20)
@@ -84,7 +84,7 @@ def test_deposed_etcd_leader_gets_time_to_step_down_before_split_warning() -> No
     assert cluster.engine.quorum_verdict.facts.problems == ("split",)
 
 
-def test_summary_reports_leader_kept_only_after_an_election_is_ruled_out() -> None:
+def test_summary_says_etcd_kept_its_leader_only_once_that_is_certain() -> None:
     cluster = EtcdHarness(K3S)
     cluster.cut("overlay", "a--b")
     cut_at = cluster.now

@@ -48,7 +48,7 @@ def churn(cluster: EtcdHarness) -> None:
 
 
 def unknown(fields: dict[str, Any]) -> FaultStep:
-    """Return a step after which only a's agent can query its etcd member, which reports `fields`."""
+    """Return a test step after which only node a's agent can query its etcd member. That member reports `fields`."""
 
     def apply(cluster: EtcdHarness) -> None:
         change("bc", answering=False, absence="unasked", reason="no certificate")(cluster)
