@@ -76,21 +76,23 @@ class UpgradeAnswer(Struct, frozen=True, kw_only=True):
 
 
 M = TypeVar("M", Status, UpgradeAnswer)
+# The signature covers these names, so they are part of the wire format and must not change.
+_WIRE_NAMES: Final[dict[type, str]] = {Status: "Status", UpgradeAnswer: "Answer"}
 
 
 def seal(message: Status | UpgradeAnswer, key: bytes) -> bytes:
     body = msgspec.json.encode(message)
-    return _signature(key, type(message).__name__, body) + b"\n" + body
+    return _signature(key, _WIRE_NAMES[type(message)], body) + b"\n" + body
 
 
 def open_sealed(payload: bytes, kind: type[M], key: bytes) -> M | Rejected:
     signature, _, body = payload.partition(b"\n")
-    if not hmac.compare_digest(signature, _signature(key, kind.__name__, body)):
+    if not hmac.compare_digest(signature, _signature(key, _WIRE_NAMES[kind], body)):
         return Rejected("the signature does not match the node's key")
     try:
         return msgspec.json.decode(body, type=kind)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        return Rejected(f"{kind.__name__}: {str(error)[:300]}")
+        return Rejected(f"{_WIRE_NAMES[kind]}: {str(error)[:300]}")
 
 
 def download_token(key: bytes) -> str:
