@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+import wording
 from vagus_agent.config import Config, Peer, ReportConfig
 from vagus_agent.settings.loader import load, load_keys
 from vagus_agent.settings.manager import ConfigManager
@@ -95,7 +96,7 @@ def test_reload_warns_that_new_keys_need_a_restart(agent: ManagerHarness) -> Non
     agent.write_keys("3")
     agent.reload()
     assert agent.applied == []
-    assert agent.events[0] == ("restart required to apply: the keys in keys_file", logging.WARNING)
+    assert agent.events[0] == (f"{wording.NEEDS_RESTART}: the keys in keys_file", logging.WARNING)
 
 
 def test_changes_to_the_node_list_are_applied_and_described_once(agent: ManagerHarness) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+import wording
 from vagus_controller.core.detect.link import text
 from vagus_controller.core.detect.link.detector import LinkDetector
 from vagus_controller.core.detect.link.status import Confirmation, LinkStatus, MissingProof, Outage, ProofGap
@@ -46,7 +47,7 @@ PROOF_GAPS = {
 @pytest.mark.parametrize("confirmation", Confirmation)
 def test_outage_reason_ends_with_the_view_of_the_other_end(status: LinkStatus, confirmation: Confirmation) -> None:
     reason, _ = text.describe(replace(status, outage=Outage(0, confirmation)))
-    assert reason.startswith("a sees it down for ")
+    assert reason.startswith(f"a {wording.SEES_DOWN} for ")
     assert reason.endswith(f"; {CONFIRMATIONS[confirmation]}")
 
 
