@@ -7,11 +7,10 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from sim.inbox import NotificationInbox
-from vagus_controller.core.detect.verdict import RANK
 from vagus_controller.core.incidents.incident import Incident
 from vagus_controller.core.incidents.lifecycle import MAX_HOLD_S, MAX_SETTLE_S
 from vagus_controller.core.incidents.scopes import IncidentCause, Key, parse_link
-from vagus_controller.models.records import CauseView, IncidentView, Severity
+from vagus_controller.models.records import SEVERITY_ORDER, CauseView, IncidentView, Severity
 
 if TYPE_CHECKING:
     from sim.controller import SimController
@@ -119,7 +118,9 @@ class IncidentChecks:
             self._fail("alarm-with-cause", f"{controller.name} notifies without an incident: {notification.title}")
         if before is not None:
             worst, was_over = before
-            worse = notification.quorum_lost or RANK.index(notification.severity) > RANK.index(worst)
+            worse = notification.quorum_lost or SEVERITY_ORDER.index(notification.severity) > SEVERITY_ORDER.index(
+                worst
+            )
             if notification.what == "worse" and self._unnotified[key]:
                 worse = True
                 self._unnotified[key] -= 1
@@ -140,7 +141,7 @@ class IncidentChecks:
             if notification.what in ("back", "update"):
                 worst = notification.severity
             elif not over:
-                worst = max(worst, notification.severity, key=RANK.index)
+                worst = max(worst, notification.severity, key=SEVERITY_ORDER.index)
             self._notified[key] = (worst, over)
         else:
             self._notified[key] = (notification.severity, over)

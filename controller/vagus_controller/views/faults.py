@@ -15,10 +15,10 @@ from vagus_controller.core.detect.kubernetes import text as kubernetes
 from vagus_controller.core.detect.link.status import DEAD, UNUSABLE, Condition
 from vagus_controller.core.detect.link.text import obstacles
 from vagus_controller.core.detect.liveness.facts import LivenessState
-from vagus_controller.core.detect.verdict import RANK, LinkFacts, QuorumFacts, Verdict
+from vagus_controller.core.detect.verdict import LinkFacts, QuorumFacts, Verdict
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.fleet.fleet import Pair
-from vagus_controller.models.records import FaultScope, IncidentBrief, Severity
+from vagus_controller.models.records import SEVERITY_ORDER, FaultScope, IncidentBrief, Severity
 from vagus_controller.models.views import FaultKind, FaultView
 from vagus_controller.views import faults_text as text
 from vagus_controller.views.grouping import Group, Grouping, pair_by_pair
@@ -106,11 +106,11 @@ def is_silent(engine: Engine, name: str, now: float) -> bool:
 
 
 def _worst(severities: Iterable[Severity]) -> Severity:
-    return max(severities, key=RANK.index)
+    return max(severities, key=SEVERITY_ORDER.index)
 
 
 def _worst_first(drafts: list[_FaultDraft]) -> list[_FaultDraft]:
-    return sorted(drafts, key=lambda draft: -RANK.index(draft.severity))
+    return sorted(drafts, key=lambda draft: -SEVERITY_ORDER.index(draft.severity))
 
 
 def _view(fault: _FaultDraft, now: float) -> FaultView:
@@ -136,7 +136,7 @@ def _view(fault: _FaultDraft, now: float) -> FaultView:
 
 def _by_state(verdicts: Iterable[Verdict]) -> Iterable[list[Verdict]]:
     same = defaultdict(list)
-    for verdict in sorted(verdicts, key=lambda each: (-RANK.index(each.severity), each.subject)):
+    for verdict in sorted(verdicts, key=lambda each: (-SEVERITY_ORDER.index(each.severity), each.subject)):
         same[verdict.state].append(verdict)
     return same.values()
 

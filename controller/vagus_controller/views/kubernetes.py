@@ -5,9 +5,8 @@ from __future__ import annotations
 from typing import Final, Literal
 
 from vagus_controller.core.detect.kubernetes import text
-from vagus_controller.core.detect.verdict import RANK
 from vagus_controller.core.engine import Engine
-from vagus_controller.models.records import Severity
+from vagus_controller.models.records import SEVERITY_ORDER, Severity
 from vagus_controller.models.survival import KubernetesNodeView, KubernetesView, RiskView
 
 _STATUS: Final[dict[bool | None, Literal["Ready", "NotReady", "Unknown"]]] = {
@@ -23,7 +22,7 @@ def kubernetes_view(engine: Engine) -> KubernetesView:
     errors = tuple(f"{name}: {error}" for name, error in cluster.errors.items())
     if cluster.current:
         summary = text.summary(sum(each.status == "Ready" for each in nodes), len(nodes), cluster.differences)
-        severity = max((each.severity for each in nodes), key=RANK.index, default=Severity.OK)
+        severity = max((each.severity for each in nodes), key=SEVERITY_ORDER.index, default=Severity.OK)
     elif nodes or errors:
         summary, severity = text.unreadable(len(nodes)), Severity.WARNING
     else:
@@ -48,6 +47,6 @@ def _node(engine: Engine, name: str) -> KubernetesNodeView:
         seen=text.seen(liveness),
         addresses=node.addresses,
         pod_networks=node.pod_networks,
-        severity=max((plain, *(each.severity for each in differences)), key=RANK.index),
+        severity=max((plain, *(each.severity for each in differences)), key=SEVERITY_ORDER.index),
         differences=differences,
     )

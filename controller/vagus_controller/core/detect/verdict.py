@@ -12,8 +12,6 @@ from vagus_protocol.messages import Relay
 # "stuck" marks a pair that must fail over and cannot, or that failed its last drill. It comes from the failover policy,
 # not from a detector.
 VerdictKind = Literal["liveness", "controller", "link", "quorum", "load", "machine", "store", "stuck", "certificate"]
-# Severities, ordered from best to worst.
-RANK: Final = (Severity.OK, Severity.INFO, Severity.UNKNOWN, Severity.WARNING, Severity.CRITICAL)
 # Seconds after which an unknown state becomes a warning. By default, no notification channel receives the severity
 # "unknown", so the state would otherwise go unnoticed.
 UNKNOWN_S: Final = 60.0

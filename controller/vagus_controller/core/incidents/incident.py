@@ -10,7 +10,7 @@ from typing import Any, Final, Literal, TypeVar
 import msgspec
 
 from vagus_controller.core.detect.link.status import condition_rank
-from vagus_controller.core.detect.verdict import RANK, QuorumFacts
+from vagus_controller.core.detect.verdict import QuorumFacts
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.oom import TAILSCALE
 from vagus_controller.core.incidents import incident_text as text
@@ -18,7 +18,15 @@ from vagus_controller.core.incidents import spikes
 from vagus_controller.core.incidents import timeline_text as timeline
 from vagus_controller.core.incidents.report import IncidentEvent, IncidentFault, IncidentReport
 from vagus_controller.core.incidents.scopes import IncidentCause, Key, Trouble, grade, own_cause, parse_link
-from vagus_controller.models.records import IncidentBrief, IncidentStep, IncidentView, NoteView, Severity, TroubleView
+from vagus_controller.models.records import (
+    SEVERITY_ORDER,
+    IncidentBrief,
+    IncidentStep,
+    IncidentView,
+    NoteView,
+    Severity,
+    TroubleView,
+)
 
 # Maximum length of a timeline. A longer one keeps its first `_FIRST_STEPS` entries and its newest entries.
 _MAX_STEPS: Final = 200
@@ -230,18 +238,20 @@ class Incident:
                 self.record.title = self.record.peak_title = self._title(troubles, whole=True)
                 self.record.why = text.cause_chain(self.cause, troubles, self.is_cause, self._format_time)
             if self.record.id:
-                self.record.worst = max(self.record.worst, self.severity, key=RANK.index)
+                self.record.worst = max(self.record.worst, self.severity, key=SEVERITY_ORDER.index)
             if self.is_open:
                 self.record.peak_title = self.record.peak_title or self.record.title
                 self.record.title, self.record.doubts = text.recovered(self.cause, self.record.called), ()
             return
         self._choose_title_state(active)
         stopped = self.cause.kind == "liveness" and any(trouble.state == "offline" for trouble in active)
-        self.severity = max((_severity(trouble, self.in_use, stopped=stopped) for trouble in active), key=RANK.index)
+        self.severity = max(
+            (_severity(trouble, self.in_use, stopped=stopped) for trouble in active), key=SEVERITY_ORDER.index
+        )
         self.causes = sum(map(self.is_cause, active))
         if self.record.id:
             record = self.record
-            record.worst = max(record.worst, self.severity, key=RANK.index)
+            record.worst = max(record.worst, self.severity, key=SEVERITY_ORDER.index)
             if not record.title or any(trouble.verdict is not None for trouble in self.troubles.values()):
                 record.title = self._title(active)
             if not record.why or all(trouble.verdict is not None for trouble in active):
@@ -250,9 +260,9 @@ class Incident:
                 record.doubts = text.doubts(fleet, self.cause, active, self.is_cause)
                 if killed := self._tailscale_killed_on(fleet):
                     record.why, record.doubts = text.after_tailscale_oom(killed, record.why), ()
-            causes = [RANK.index(trouble.severity) for trouble in active if self.is_cause(trouble)]
+            causes = [SEVERITY_ORDER.index(trouble.severity) for trouble in active if self.is_cause(trouble)]
             lost = self.lost_quorum() is not None
-            height = (RANK.index(self.severity) + lost, max(causes, default=0), len(active))
+            height = (SEVERITY_ORDER.index(self.severity) + lost, max(causes, default=0), len(active))
             # Troubles left after the cause has ended may be worse, but must not replace the cause as the peak.
             replaces = self.cause.kind == "machine" or record.called == "node down"
             renamed = replaces and height[:2] == record.peak[:2] and record.called != record.peak_called
@@ -297,8 +307,10 @@ class Incident:
         """
         record, causes = self.record, [trouble for trouble in active if self.is_cause(trouble)]
         if causes:
-            worst = max(causes, key=lambda trouble: (RANK.index(trouble.severity), condition_rank(trouble.state)))
-            escalation = RANK.index(worst.severity) - RANK.index(record.called_as)
+            worst = max(
+                causes, key=lambda trouble: (SEVERITY_ORDER.index(trouble.severity), condition_rank(trouble.state))
+            )
+            escalation = SEVERITY_ORDER.index(worst.severity) - SEVERITY_ORDER.index(record.called_as)
             lost = worst.severity is Severity.CRITICAL and condition_rank(worst.state) > condition_rank(record.called)
             outdated = all(trouble.grade != grade(trouble.key[0], record.called) for trouble in causes)
             if not (record.id and record.called) or outdated or escalation > 0 or (escalation == 0 and lost):
@@ -318,7 +330,7 @@ class Incident:
         self.record.called, self.record.called_as, self.record.most = own.called, own.called_as, own.most
         if own.cause != other.cause:
             self.record.peak = (0, 0, 0)
-        self.record.worst = max(own.worst, self.record.worst, key=RANK.index)
+        self.record.worst = max(own.worst, self.record.worst, key=SEVERITY_ORDER.index)
         other.record = msgspec.structs.replace(other.record, id=0)
         self.opened = min(self.opened, other.opened)
         self.moved |= other.moved
@@ -366,12 +378,14 @@ class Incident:
 
     def is_worse_than_resolved(self) -> bool:
         return bool(self.active_troubles()) and (
-            self.joined or RANK.index(self._max_severity()) > RANK.index(self.record.resolved_as)
+            self.joined or SEVERITY_ORDER.index(self._max_severity()) > SEVERITY_ORDER.index(self.record.resolved_as)
         )
 
     def _max_severity(self) -> Severity:
         """Return the highest severity of the active troubles, whether or not they affect traffic."""
-        return max((trouble.severity for trouble in self.active_troubles()), key=RANK.index, default=Severity.OK)
+        return max(
+            (trouble.severity for trouble in self.active_troubles()), key=SEVERITY_ORDER.index, default=Severity.OK
+        )
 
     # --- timeline ----------------------------------------------------------------------------------------------------
 
@@ -408,7 +422,7 @@ class Incident:
             first = steps[0]
             if len(steps) > _MAX_UNGROUPED_STEPS:
                 text = timeline.grouped(topic, steps)
-                worst = max((step.severity for step in steps), key=RANK.index)
+                worst = max((step.severity for step in steps), key=SEVERITY_ORDER.index)
                 steps = [msgspec.structs.replace(first, subject=self.cause.subject, text=text, severity=worst)]
             self.record.timeline += steps
         self._steps.clear()
@@ -490,7 +504,7 @@ class Incident:
         )
 
     def _sort_key(self, trouble: Trouble) -> tuple[bool, bool, int]:
-        return (trouble.ended_at is not None, not self.is_cause(trouble), -RANK.index(trouble.severity))
+        return (trouble.ended_at is not None, not self.is_cause(trouble), -SEVERITY_ORDER.index(trouble.severity))
 
     def _trouble_view(self, trouble: Trouble, now: float) -> TroubleView:
         return TroubleView(

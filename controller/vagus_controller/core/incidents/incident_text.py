@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Final
 
 from vagus_controller.core.detect.quorum.text import OOM_KILLED, WRITES_REFUSED
-from vagus_controller.core.detect.verdict import RANK, ControllerFacts, Facts, LinkFacts, LoadFacts, QuorumFacts
+from vagus_controller.core.detect.verdict import ControllerFacts, Facts, LinkFacts, LoadFacts, QuorumFacts
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.incidents.scopes import (
     CERTIFICATES,
@@ -26,7 +26,7 @@ from vagus_controller.core.incidents.scopes import (
     parse_link,
 )
 from vagus_controller.models.phrases import count, format_ms, join_limited
-from vagus_controller.models.records import Severity
+from vagus_controller.models.records import SEVERITY_ORDER, Severity
 from vagus_protocol.messages import Relay
 
 _ARROW: Final = " → "
@@ -96,7 +96,7 @@ def title(
     elif quorum is not None:
         text += _refused_writes(quorum.facts)
     elif not whole and not active_causes:
-        worst = max(active, key=lambda trouble: RANK.index(trouble.severity))
+        worst = max(active, key=lambda trouble: SEVERITY_ORDER.index(trouble.severity))
         more = f" and {len(active) - 1} more" if len(active) > 1 else ""
         text += f"; remaining: {describe_cause(own_cause(worst.key), worst.state, 1, worst)}{more}"
     stuck = sum(trouble.key[0] == "stuck" and trouble.state == "stuck" for trouble in active)

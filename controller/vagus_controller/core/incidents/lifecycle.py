@@ -24,7 +24,7 @@ from typing import Final
 
 import msgspec
 
-from vagus_controller.core.detect.verdict import RANK, Facts, QuorumFacts, Verdict
+from vagus_controller.core.detect.verdict import Facts, QuorumFacts, Verdict
 from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.incidents import spikes, timeline_text
@@ -32,7 +32,7 @@ from vagus_controller.core.incidents.correlation import Correlation
 from vagus_controller.core.incidents.incident import Incident, IncidentRecord, IncidentState
 from vagus_controller.core.incidents.report import Ending, IncidentEvent, IncidentReport, ResponseCounts
 from vagus_controller.core.incidents.scopes import IncidentCause, Key, Trouble, classify_verdict, parse_link
-from vagus_controller.models.records import IncidentBrief, IncidentView, LedgerEntry, Refused, Severity
+from vagus_controller.models.records import SEVERITY_ORDER, IncidentBrief, IncidentView, LedgerEntry, Refused, Severity
 from vagus_protocol.json_text import from_json
 from vagus_protocol.metrics import SENSORS
 
@@ -615,7 +615,7 @@ class Incidents:
 
     def _sorted_open(self) -> list[Incident]:
         shown = [incident for incident in self._correlation.live.values() if incident.is_open]
-        return sorted(shown, key=lambda each: (-RANK.index(each.severity), -each.record.id))
+        return sorted(shown, key=lambda each: (-SEVERITY_ORDER.index(each.severity), -each.record.id))
 
     # --- saving and restoring state ----------------------------------------------------------------------------------
 

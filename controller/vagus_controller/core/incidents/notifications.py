@@ -34,7 +34,7 @@ import msgspec
 from msgspec import Struct
 
 from vagus_controller import config
-from vagus_controller.core.detect.verdict import RANK, QuorumFacts
+from vagus_controller.core.detect.verdict import QuorumFacts
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.core.failover.windows_text import quiet_hours
 from vagus_controller.core.incidents import notifications_text as text
@@ -44,7 +44,7 @@ from vagus_controller.core.incidents.scopes import SIMULTANEOUS_S, grade
 from vagus_controller.core.incidents.spikes import KnownSpike, Spikes
 from vagus_controller.core.incidents.suppression import DueNotification, affected_nodes, suppression_reason
 from vagus_controller.models.names import same_name
-from vagus_controller.models.records import CauseView, Severity
+from vagus_controller.models.records import SEVERITY_ORDER, CauseView, Severity
 
 # After a takeover, notifications younger than this are sent again, because the old leader may have died before sending
 # them. A duplicate is better than a lost notification.
@@ -182,7 +182,8 @@ class NotificationPolicy:
         notifications = list({(each.channel, each.incident): each for each in notifications}.values())
         # Send the most serious notification first, in case the recipient reads only one.
         return sorted(
-            notifications, key=lambda each: (each.what == "over", not each.quorum_lost, -RANK.index(each.severity))
+            notifications,
+            key=lambda each: (each.what == "over", not each.quorum_lost, -SEVERITY_ORDER.index(each.severity)),
         )
 
     def on_dropped(self, notification: Notification, now: float) -> None:
@@ -335,7 +336,7 @@ class NotificationPolicy:
             return False
         slow = min(_RECOVERY_DELAY_S * 2.0 ** min(sent.updates, 10), MAX_HOLD_S)
         waits = dict.fromkeys(sent.faults.keys() - self._active_faults.keys(), slow)
-        if RANK.index(view.severity) < RANK.index(sent.severity):
+        if SEVERITY_ORDER.index(view.severity) < SEVERITY_ORDER.index(sent.severity):
             waits[_MILDER] = slow
         for key, fault in view.faults.items():
             sent_grade = sent.faults.get(key)
@@ -365,7 +366,7 @@ class NotificationPolicy:
                 for loss in lost
                 if loss == _QUORUM or "--" in loss or _loss_key(channel, loss) not in self._loss_seen_at
             ]
-        more_severe = RANK.index(view.severity) > RANK.index(sent.severity)
+        more_severe = SEVERITY_ORDER.index(view.severity) > SEVERITY_ORDER.index(sent.severity)
         if not (lost or more_severe):
             self._worse_since.pop((channel, view.id), None)
             return None

@@ -26,10 +26,10 @@ from vagus_controller.core.detect.machine.facts import (
     Undervoltage,
 )
 from vagus_controller.core.detect.thresholds import NO_THRESHOLDS, Thresholds
-from vagus_controller.core.detect.verdict import RANK, UNKNOWN_S, Facts, Hysteresis, Verdict, next_verdict
+from vagus_controller.core.detect.verdict import UNKNOWN_S, Facts, Hysteresis, Verdict, next_verdict
 from vagus_controller.core.fleet.node import NodeState
 from vagus_controller.core.fleet.oom import SERVICE, OomHistory
-from vagus_controller.models.records import Severity
+from vagus_controller.models.records import SEVERITY_ORDER, Severity
 from vagus_protocol.messages import Report, Stalls, System
 from vagus_protocol.metrics import MEMORY_USED, SENSORS, memory_used
 
@@ -218,7 +218,7 @@ class MachineDetector:
     def _update_verdict(self, node: str, findings: list[_Finding], now: float) -> None:
         """Update the node's machine verdict. The first finding determines its state."""
         state = findings[0][0] if findings else "well"
-        severity = max((finding[1] for finding in findings), key=RANK.index, default=Severity.OK)
+        severity = max((finding[1] for finding in findings), key=SEVERITY_ORDER.index, default=Severity.OK)
         reason = text.describe(finding[2] for finding in findings)
         remedy = next(
             (text.oom_remedy(node, finding[2]) for finding in findings if isinstance(finding[2], OutOfMemory)), ""

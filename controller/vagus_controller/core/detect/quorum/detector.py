@@ -59,11 +59,11 @@ from vagus_controller.core.detect.quorum.facts import (
     VoterStatus,
 )
 from vagus_controller.core.detect.quorum.quota import QuotaMonitor
-from vagus_controller.core.detect.verdict import RANK, UNKNOWN_S, QuorumFacts, Verdict, next_verdict
+from vagus_controller.core.detect.verdict import UNKNOWN_S, QuorumFacts, Verdict, next_verdict
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.node import NodeState
 from vagus_controller.core.fleet.oom import ETCD
-from vagus_controller.models.records import Severity
+from vagus_controller.models.records import SEVERITY_ORDER, Severity
 from vagus_protocol.messages import Etcd, EtcdMember
 
 _CHURN_CHANGES: Final = 3
@@ -188,7 +188,7 @@ class QuorumDetector:
         strangers, split = self._find_strangers(reports), self._find_split(voters, now)
         findings = ranking.rank_findings(self._collect_findings(fleet, voters, split, strangers, now))
         facts = _build_facts(tally, voters, causes, findings, severity, self.election_timers)
-        severity = max((severity, *map(members.finding_severity, findings)), key=RANK.index)
+        severity = max((severity, *map(members.finding_severity, findings)), key=SEVERITY_ORDER.index)
         leader, term = self._leadership if self._leadership is not None else ("", None)
         self.findings = QuorumFindings(
             voters=tuple(voters),

@@ -21,8 +21,7 @@ from vagus_controller.core.detect.quorum.facts import (
     Unmoved,
     Unnamed,
 )
-from vagus_controller.core.detect.verdict import RANK
-from vagus_controller.models.records import Severity
+from vagus_controller.models.records import SEVERITY_ORDER, Severity
 
 # Incidents are stored with these codes, so they must never change.
 _CODES: Final[dict[type | ExpiryStage, str]] = {
@@ -52,13 +51,13 @@ def rank_findings(findings: Iterable[EtcdFinding]) -> list[EtcdFinding]:
 
     def rank(finding: EtcdFinding) -> tuple[int, int]:
         name = finding.kind if isinstance(finding, Alarm) and finding.refuses_writes else finding_code(finding)
-        return -RANK.index(members.finding_severity(finding)), _ORDER.index(name)
+        return -SEVERITY_ORDER.index(members.finding_severity(finding)), _ORDER.index(name)
 
     return sorted(findings, key=rank)
 
 
 def leading_finding(state_severity: Severity, findings: Sequence[EtcdFinding]) -> EtcdFinding | None:
     """Return the first of the ranked findings if it is more serious than the state of the quorum."""
-    if findings and RANK.index(members.finding_severity(findings[0])) > RANK.index(state_severity):
+    if findings and SEVERITY_ORDER.index(members.finding_severity(findings[0])) > SEVERITY_ORDER.index(state_severity):
         return findings[0]
     return None
