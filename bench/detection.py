@@ -244,7 +244,8 @@ def run_node(job: tuple[str, int], seed: int, days: float, only: str = "") -> di
     node = load_traces.generate_trace(job[0], seed, job[1], days)
     results = {}
     for name, counts in VAGUS_VARIANTS.items():
-        # Only containers lack task counts, so one kind of machine is enough to show the effect of using load1 alone.
+        # Nodes lack task counts only in containers. That is rare, so the variant that uses only the one-minute load
+        # average runs on just one kind of machine.
         if only in ("", name) and (counts or job[0] == next(iter(MACHINES))):
             channel = NotificationPipeline()
             alerts = run_detector(node, counts=counts, channel=channel)

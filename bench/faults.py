@@ -136,7 +136,7 @@ def _start_clone(lab: Lab) -> None:
     settings = lab.agent_settings(lab["pi2"])
     settings["addresses"] = lab.agent_settings(lab["pi3"])["addresses"]
     settings["peers"] = [peer for peer in settings["peers"] if peer["name"] != "pi3"]
-    # Keep the clone clear of pi3's own agent and routes, as it would be on a separate machine.
+    # Give the clone its own routing table and rules, so that it does not interfere with pi3's real agent.
     steering = {"enabled": False, "table": 5181, "priority": 5181, "protocol": 119}
     settings |= {"state_dir": "/run/clone", "probe": {"port": 5199}, "steering": steering}
     target = lab["pi3"].directory / "clone.toml"
@@ -591,7 +591,7 @@ def _run_scenario(lab: Lab, scenario: Scenario) -> Result:
                 )
             time.sleep(_LISTEN_S)
         else:
-            # Wait longer than 30 s, because vagus treats a relapse within that time as the same outage.
+            # Wait longer than 30 s, because vagus treats a fault that recurs within 30 s as the same outage.
             time.sleep(_RECOVERY_WAIT_S)
         titles = _new_alert_titles(lab, before)
         all_titles += titles
@@ -680,7 +680,7 @@ def _incidents(lab: Lab) -> list[dict[str, Any]]:
 
 
 def _first_bad_verdict(lab: Lab, at: float) -> tuple[str, float | None]:
-    """Return the first unhealthy verdict after the fault at time `at`, and its delay in seconds."""
+    """Return the first unhealthy state that the controller reported after time `at`, and its delay in seconds."""
     try:
         events = lab.api("/api/v1/events?limit=1000")
     except OSError:

@@ -151,7 +151,8 @@ def measure_cuts(
 ) -> dict[str, list[float]]:
     """Measure the interruption for pairs of etcd members, and for a busy server's pairs with workers.
 
-    Each pair is cut only once, to avoid flap damping. The server has more busy pairs than it probes at full rate.
+    Each pair is cut only once, to avoid flap damping. An agent probes only its four busiest pairs at full rate, so
+    extra streams take up those four places, and the measured worker pairs are probed more slowly.
     """
     rng = random.Random()
 

@@ -110,7 +110,7 @@ def generate_rows(number: int, seed: int, now: int) -> Iterator[tuple[Level, Chu
 
 
 def _last_row_end(level: Level, now: int) -> int:
-    """Return the end time of the level's newest complete row."""
+    """Return the end time of the newest complete row at the resolution `level`."""
     return now // level.row_s * level.row_s
 
 

@@ -1,14 +1,14 @@
-"""The backup network of the reference fleet: a VPS and Pis behind home routers, with Tailscale and shipped settings.
+"""Measure the backup network of the reference fleet: a VPS and Pis behind home routers, with real Tailscale.
 
-  start     5 nodes: time until every pair has a proven backup; direct pairs beside Tailscale's
-  idle      a router reboots or gets a new address while the backup is idle
+  start     5 nodes: time until every pair has a proven backup, and how many are direct compared with Tailscale
+  idle      recovery when a router reboots or gets a new address while the backup is idle
   busy      the same while the backup carries traffic
   upgrade   packets lost and reordered while a relayed pair tries a dead direct path, and while it becomes direct
-  relay     throughput of the relay beside Nebula's, and the relay's own probes under that load
-  large     as start, with 18 nodes
-  upkeep    bytes a day that keep the paths of one of 18 nodes open
+  relay     throughput of the relay compared with Nebula's, and the delay of the relay's own probes under that load
+  large     like start, with 18 nodes
+  upkeep    bytes per day that keep the paths of one of 18 nodes open
 
-All of them take about 12 minutes.
+The fleet uses the default settings. Running all scenarios takes about 12 minutes.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ REBOOTS = {"reboot": ("a", False), "new address": ("a", True), "new address, car
 IDLE_TARGET_S = 30.0
 # A gap in a stream that is longer than this many seconds counts as an interruption.
 GAP_S = 0.3
-# An nft expression that matches discovery pings by their first four bytes.
+# An nft expression that matches the pings with which agents look for direct paths, by their first four bytes.
 PING = f"@th,64,32 0x{b'vgd1'.hex()}"
 # Bytes of overhead around a relayed packet: IPv4, UDP and WireGuard headers, plus the average padding.
 RELAY_OVERHEAD_BYTES = 68
@@ -289,7 +289,8 @@ def measure_relay(lab: ReferenceLab, results: Results) -> None:
     nebula = start_nebula(lab)
     until_settled(lab, "backup")
     speeds: dict[str, list[float]] = {"vagus": [], "Nebula": []}
-    # An open connection makes the relay probe b1 at full rate, through the loaded tunnel.
+    # The relay probes b1 at full rate only while they exchange traffic, so keep a connection open. Those probes share
+    # the tunnel with the load.
     with TcpStream(lab, "b1", "vps"), LabMqttClient(lab, "controller", topics.node(FLEET, "vps", "report")) as wire:
         time.sleep(6)
         captured = {"idle": wire.received[-2:], "loaded": []}
@@ -314,7 +315,7 @@ def measure_relay(lab: ReferenceLab, results: Results) -> None:
             f"the relay's own probes, {name}",
             "at most {late_ms:.0f} ms late, round trip {rtt_ms:.1f} ms, {loss:.0%} lost",
             "on time",
-            # The agent does not report a lag below 10 ms.
+            # The agent does not report how late it runs if that is below 10 ms, so use 10 ms as the minimum.
             late_ms=max(10.0, *(1000 * item.lag_s for item in reports)),
             rtt_ms=1000 * statistics.median(link.rtt_s or 0.0 for link in links),
             loss=max(link.loss_10s or 0.0 for link in links),

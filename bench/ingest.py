@@ -444,7 +444,7 @@ class ControllerProcess:
         )
 
     def wait_until_healthy(self, nodes: int) -> None:
-        """Wait until the controller has finished settling after its connect, and reports every link as up."""
+        """Wait until the controller's start-up grace period has ended and it reports every link as up."""
         wanted = {'vagus_controller_state{state="connected"} 1.0'}
         wanted |= {f'vagus_links{{path="{path}",state="up"}} {2.0 * nodes}' for path in ("overlay", "backup")}
         deadline = time.monotonic() + _READY_S
@@ -476,7 +476,7 @@ class ControllerProcess:
 
 
 class DesiredListener:
-    """Subscribes to the `Desired` messages for all nodes, and records when each arrives."""
+    """Subscribes to the controller's path assignments (`Desired` messages) and records when each arrives."""
 
     def __init__(self, port: int) -> None:
         self._arrived_at: dict[str, float] = {}

@@ -344,7 +344,7 @@ def _load_averages(active: Array, restarts: set[int]) -> list[Array]:
 
 
 def other_metrics(spike: Spike | None, episode: Episode | None, cores: int) -> dict[str, Any]:
-    """Return a report's other metrics, matching the current spike or episode, for a machine without PSI."""
+    """Return a report's other metrics, matching the current spike or episode. Pressure (PSI) figures are left out."""
     metrics: dict[str, Any] = {
         "cpu_user": 0.15, "cpu_system": 0.04, "cpu_iowait": 0.01, "cpu_steal": 0.0, "cpu_idle": 0.8,
         "device": "mmcblk0", "disk_busy": 0.03, "await_s": 0.004, "memory_left": 0.5, "retransmits": 0.3,

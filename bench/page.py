@@ -38,7 +38,7 @@ from vagus_controller.api.stream import LINGER_S
 from vagus_lab.chromium import chromium
 
 REPORT_EVERY_S: Final = 5.0
-# Seconds between requests; longer than the time for which simultaneous clients share one cached snapshot.
+# Seconds between requests. The controller briefly reuses a fleet snapshot, and this is long enough to get a new one.
 _REQUEST_GAP_S: Final = 2.3
 # Seconds of idleness after which the controller has dropped its cached snapshot.
 _CACHE_EXPIRY_S: Final = LINGER_S + 1.0

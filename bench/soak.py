@@ -1,11 +1,11 @@
 """Inject random faults for an hour, and check for avoidable traffic gaps and for memory growth in the daemons.
 
 A fault starts every 5 to 30 s and is repaired automatically. The lab knows what it broke, so it knows which paths
-worked for each pair at each moment. A gap counts only while some path had worked long enough for both ends to prove it.
-There are three kinds of gap:
+worked for each pair at each moment. A gap (an interruption of a pair's traffic) counts only while some path had worked
+long enough for both ends to prove it. There are three kinds of gap:
 
   led        the controller, the broker and both agents were running
-  alone      the controller or the broker was down, so only the agents' reflex could act
+  alone      the controller or the broker was down, so the agents had to move the traffic by themselves
   headless   one of the pair's agents was dead or frozen; nothing can help, so these are shown but not judged
 
 Agents and the controller are killed only in the first quarter of the run, because frequent restarts would hide memory
@@ -115,7 +115,7 @@ def main() -> None:
 
 
 def _controller_history(lab: Lab, at: float) -> list[str]:
-    """Return the controller's events and ledger entries within 15 s of the Unix time `at`, to explain a long gap."""
+    """Return the controller's events and decisions within 15 s of the Unix time `at`, to explain a long gap."""
     lines = []
     for resource in ("events", "ledger"):
         query = f"since={at - 15:.3f}&until={at + 15:.3f}&limit=200"

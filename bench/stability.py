@@ -1,7 +1,7 @@
 """Count automatic moves under disturbances that should not cause any.
 
-The disturbances are 5 % random loss each way on both paths, a CPU hog at load 25 on one node, and two broker restarts.
-For comparison, the output shows how often a single end reported a link as down, and roughly how many single probes were
+The disturbances are 5 % random loss each way on both paths, 25 busy processes on one node, and two broker restarts. For
+comparison, the output shows how often a single end reported a link as down, and roughly how many single probes were
 missed. Simpler failover rules would have acted on those.
 """
 

@@ -23,7 +23,7 @@ from vagus_demo.networks import Networks
 from vagus_protocol import signing
 
 NODES: Final = ("austin", "berlin", "tokyo")
-# Seconds to wait for the fleet to start or fail over. This is enough for a machine with a load average of 25.
+# Seconds to wait for the fleet to start or fail over. This is generous, so that it also suits a very busy machine.
 TIMEOUT_S: Final = 60.0
 _PDEATHSIG: Final = 1  # PR_SET_PDEATHSIG from linux/prctl.h
 _libc = ctypes.CDLL(None)

@@ -20,7 +20,7 @@ def restore(run: InstallRun, agent_settings: settings.Table) -> list[str]:
     system = run.system
     routes = _managed_routes(record.read(system.path(ETC)), agent_settings)
     state = survey.tailscale(system) if routes else None
-    # After `tailscale down` or a logout, a changed preference would make the user's next `tailscale up` fail.
+    # Change nothing after `tailscale down` or a logout, because the user's next `tailscale up` would then fail.
     if state is None or not state.up:
         return []
     command = outside.restore_command(state, routes)

@@ -72,9 +72,10 @@ def issue_server_certificate(ca: Mapping[str, str], hosts: Iterable[str], key: s
 
 
 def pinned_pem(ca: Mapping[str, str], host: str, old: str = "") -> str:
-    """Return one PEM file with a certificate, its key, and the public key pin that join lines use.
+    """Return one PEM file with a certificate, its key, and the hash of its public key (the pin).
 
-    The key from the `old` file is reused, so the pin stays the same.
+    Join lines contain the pin to verify the controller. The key from the `old` file is reused, so the pin stays the
+    same.
     """
     old_key = re.search(r"-----BEGIN ([A-Z ]*PRIVATE KEY)-----.*?-----END \1-----\n", old, re.DOTALL)
     issued = issue_server_certificate(ca, [host], old_key[0] if old_key else "")

@@ -54,9 +54,10 @@ def has_plain_etcd(port: int = 2379) -> bool:
 
 
 def kubeadm_drop_in_action(system: LocalSystem, installed: InstallRecord) -> Literal["keep", "remove", "restore"]:
-    """Decide whether to keep, remove or restore the kubeadm.conf drop-in, which only users install.
+    """Decide whether to keep, remove or restore the agent's systemd drop-in kubeadm.conf.
 
-    A customized drop-in is always kept.
+    Users install that file themselves. It is removed while the kubeadm cluster is gone and restored when the cluster
+    returns. A customized drop-in is always kept.
     """
     text = system.read(KUBEADM_DROP_IN)
     if system.path(_SCHEDULER_CONF).exists():

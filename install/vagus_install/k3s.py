@@ -46,8 +46,8 @@ def find(system: LocalSystem) -> K3s | None:
         return None
     role = _role(launchers[0]) if launchers else roles[0]
     install = K3s(data_dir, server=role == "server")
-    # A k3s agent node gets the kubeconfig drop-in only if the user installed it, because one node listing the Nodes is
-    # enough.
+    # On a k3s worker, vagus gets Kubernetes credentials only if the user installed the drop-in. The servers already
+    # report the cluster's Nodes.
     if not install.server and not system.path(K3S_DROP_IN).exists():
         return install
     if missing := _missing_path(system, f"{data_dir}/{role}"):

@@ -1,4 +1,4 @@
-"""The script behind the join line. It runs on a new node with the system's Python.
+"""The script behind the join line, the one-line command that adds a node. It runs with the system's Python.
 
 It downloads the release from the controller, installs it and generates the machine's WireGuard key. Only then does it
 use up the join token, so the same command can be run again after an earlier failure.

@@ -87,7 +87,7 @@ class BrokerSpec(NamedTuple):
 
 
 class LocalEtcd(NamedTuple):
-    """An etcd member on this machine. `ca`, `cert` and `key` are PEM text, or empty without TLS."""
+    """An etcd member on this machine. `ca`, `cert` and `key` are PEM text, or empty if it does not use TLS."""
 
     source: Literal["k3s", "kubeadm", "debian", "port"]
     endpoint: str = "127.0.0.1:2379"
@@ -136,8 +136,8 @@ class HostFacts(NamedTuple):
 class PlannedFile(NamedTuple):
     """A file to install, or a directory if `content` is None.
 
-    `existing` says what to do if the file exists with other content: "edits" replaces it unless the user has edited it.
-    `restart` and `reload` name the unit to restart or reload when the file changes.
+    `existing` says what to do if the file exists with other content: "replace" it, "keep" it, or, with "edits", replace
+    it unless the user has edited it. `restart` and `reload` name the unit to restart or reload when the file changes.
     """
 
     path: str

@@ -150,8 +150,8 @@ def _k3s_files(k3s: K3s | None, shipped: ShippedFiles) -> list[PlannedFile]:
     if k3s is not None and k3s.credentials:
         credentials = k3s.credentials
         drop_in = shipped["k3s.conf"].replace(K3S_DATA, k3s.data_dir.replace("%", "%%"))
-    # Each change restarts the agent, because systemd passes credentials only at startup. The agent may also have
-    # started while they were missing.
+    # Restart the agent when any of these files changes, because systemd passes credentials only at startup. That
+    # includes the problem file: the agent may have started while the credentials were missing.
     return [
         PlannedFile(K3S_DIGEST, credentials, 0o640, AGENT, secret=True, restart=AGENT),
         PlannedFile(K3S_DROP_IN, drop_in, existing="edits", restart=AGENT),
@@ -170,7 +170,8 @@ def controller_plan(controller: ControllerSpec, shipped: ShippedFiles, facts: Ho
     ]
     units = [CONTROLLER]
     if controller.joins:
-        # Never replace an existing join certificate, because join lines contain its public key pin.
+        # Never replace the certificate for joining, because join lines already handed out contain its public key's
+        # hash.
         pinned = _secret_file(CONTROLLER, "", controller.join_certificate)
         files.append(pinned._replace(path=controller.join_certificate_file, existing="keep"))
         files += [_unit_file(f"vagus-provision.{kind}", shipped) for kind in ("service", "path")]

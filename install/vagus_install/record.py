@@ -37,7 +37,8 @@ class InstallRecord:
     etcd_by_port: bool = False
     # The Tailscale routes that setup or Ansible advertised. vagus-discover restores them if they are withdrawn.
     advertised: list[str] = field(default_factory=list)
-    # vagus-discover removed the user's kubeadm.conf because the cluster was gone, and restores it with the cluster.
+    # True if vagus-discover removed the user's kubeadm.conf because the cluster was gone. The file is restored when the
+    # cluster returns.
     kubeadm_drop_in_removed: bool = False
 
 

@@ -32,7 +32,8 @@ def agent_tables(
 ) -> dict[str, Any]:
     """Return the content of agent.toml as a dict.
 
-    `roster` lists the networks of the peers that the controller supplies, or is None if it supplies none.
+    If the agent gets its list of peers from the controller, `roster` lists the networks that those peers are in.
+    Otherwise it is None.
     """
     files = {"password_file": f"{ETC}/agent/mqtt-password", "ca_file": f"{ETC}/ca.pem"}
     host_changes = dict.fromkeys(_CLUSTER_KEYS * cluster + ("snat_containers",) * containers, True)
@@ -51,7 +52,11 @@ def agent_tables(
 
 
 def broker_entry(host: object, port: int, peer: str = "", path: str = BACKUP) -> Table:
-    """Return a broker entry. If `host` is an address on `path`, `peer` names the node on the broker's machine."""
+    """Return an entry for the agent's list of brokers.
+
+    If the broker is reached through a tunnel, `path` names that tunnel's path and `peer` the node on the broker's
+    machine.
+    """
     return {"host": str(host), "port": port, "tls": True, **({"peer": peer, "path": path} if peer else {})}
 
 

@@ -2,8 +2,8 @@
 
 scripts/demo runs this file. Without root, or with --local, it runs `vagus-demo`, which needs no Debian packages.
 
-The exit status depends on facts only. Durations are printed as measurements, and every wait is a bound for something
-that never happens, so a busy machine makes the demo slower but does not make it fail.
+The exit status depends on what happened, not on how long it took. Durations are only printed, and the timeouts are
+generous, so a busy machine makes the demo slower but does not make it fail.
 """
 
 from __future__ import annotations
@@ -43,13 +43,13 @@ HOSTS = (
     HostSpec("tokyo-pi", "tokyo", frozenset({"etcd"})),
 )
 HOMES = {"austin": RouterSpec(), "berlin": RouterSpec(), "tokyo": CARRIER_GRADE}
-# Expected number of pairs for each backup transport: the best result that these routers allow.
+# Expected number of pairs whose backup runs over the LAN, directly or by relay: the best that these routers allow.
 TRANSPORTS = {"lan": 1, "direct": 6, "relayed": 3}
 PAIRS = sum(TRANSPORTS.values())
 STREAM = ("austin-pi", "tokyo-pi")
 # Seconds before failback. This is shorter than the default of 60 s, so that the viewer need not wait.
 FAILBACK_HOLD_S = 6.0
-# All hosts share one kernel, so each counts the other hosts' daemons as its own load.
+# Load per core that counts as a spike. It is raised, because all hosts share one kernel and see each other's load.
 SPIKE_PER_CORE = 4.0
 CONTROLLER = {
     # The default flap damping would keep a pair on its backup for minutes after a second cut.
@@ -307,7 +307,7 @@ def _spike_reason(lab: Lab, name: str, tasks: float) -> str:
 
 
 def _failovers(lab: Lab) -> dict[str, str]:
-    """Return the reason for each pair's latest failover in the ledger."""
+    """Return the reason that the controller recorded for each pair's latest failover."""
     entries = sorted(lab.api("/api/v1/ledger?limit=500"), key=lambda entry: entry["at"])
     return {entry["subject"]: entry["reason"] for entry in entries if entry["action"] == "failover"}
 

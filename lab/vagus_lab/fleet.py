@@ -37,8 +37,8 @@ REPORT_S = 2.0
 ORPHANED_AFTER_S = 5.0
 # Disable load alerts, because all hosts share one kernel and each sees the whole machine's load.
 SHARED_KERNEL: Settings = {"load": {"enter_per_core": 1000.0}}
-# Tests inject many faults in a row, so the default flap damping would keep a pair on its backup for an hour.
-# test_defaults.py covers the default hold time and damping.
+# Fail back quickly. Tests inject many faults in a row, so the default flap damping would keep a pair on its backup for
+# an hour. test_defaults.py covers the default hold time and damping.
 FAILBACK_HOLD_S = 1.0
 CONTROLLER: Settings = {
     **SHARED_KERNEL,
@@ -56,8 +56,8 @@ until = partial(polling.until, every_s=0.15, ignoring=(urllib.error.URLError, Co
 def start_operation(lab: Lab, resource: str, body: object) -> None:
     """POST `body` to /api/v1/`resource`, retrying while the controller refuses it.
 
-    On a busy machine, a standby path is occasionally unproven. If the controller dies before it responds, this returns,
-    and the caller can check what had started.
+    The controller may refuse because, on a busy machine, a standby path is briefly unproven now and then. If the
+    controller dies before it responds, this function returns, and the caller can check whether the operation started.
     """
     refusals: list[str] = []
 
@@ -84,7 +84,7 @@ def assert_holds(condition: Callable[[], object], seconds: float, message: str) 
 
 
 def trigger_handshakes(lab: Lab) -> None:
-    """Trigger the WireGuard handshake of every tunnel. Experiments use this; tests start without it."""
+    """Send a packet through every tunnel to trigger its WireGuard handshake. Meant for manual experiments."""
     hosts = list(lab.hosts.values())
     for index, host in enumerate(hosts[:-1], 1):
         peers = [address for peer in hosts[index:] for address in (peer.overlay, peer.backup)]
@@ -102,7 +102,8 @@ def running_fleet(
 ) -> Iterator[Lab]:
     """Run a lab with broker, agents and controller, and yield it once the fleet is healthy.
 
-    With `cgnat`, nodes use their 100.x addresses and Tailscale's CGNAT drop rule is disabled.
+    With `cgnat`, nodes use their Tailscale addresses as service addresses, and Tailscale's firewall rule that drops
+    100.64.0.0/10 on other interfaces is disabled.
     """
     with Lab(specs, cgnat=cgnat, agent=agent, controller=merge(CONTROLLER, controller or {})) as lab:
         if cgnat:
@@ -141,7 +142,7 @@ def pair(lab: Lab, a: str, b: str) -> Any:
 
 
 def verdict(lab: Lab, a: str, b: str, path: PathName) -> Any:
-    """Return the controller's verdict on one path of a pair."""
+    """Return the controller's verdict (state, severity and reason) on one path of a pair."""
     return next(entry["verdict"] for entry in pair(lab, a, b)["paths"] if entry["path"] == path)
 
 
@@ -156,7 +157,7 @@ def post_expecting_error(lab: Lab, path: str, body: object) -> tuple[int, str]:
 
 
 class HistorySince:
-    """Gives access to the ledger entries and events recorded after this object was created."""
+    """Gives access to the controller's events and ledger (its record of decisions) since this object was created."""
 
     def __init__(self, lab: Lab) -> None:
         self._lab = lab
@@ -304,7 +305,7 @@ def failback(lab: Lab, a: str, b: str) -> None:
 
 
 def heal(lab: Lab) -> None:
-    """Restore both networks, fail back held pairs, and wait until the fleet is healthy."""
+    """Restore both networks, fail back the pairs that an operator moved, and wait until the fleet is healthy."""
     lab.restore("overlay")
     lab.restore("backup")
     for entry in fleet(lab)["pairs"]:
@@ -433,7 +434,7 @@ def open_desired(lab: Lab, name: str, payload: bytes) -> Desired:
 def rogue_desired(
     lab: Lab, name: str, term: tuple[int, int], assignments: Mapping[str, str], *, key: bytes | None = None
 ) -> bytes:
-    """Return a signed `Desired` message from a rogue controller named "mallory".
+    """Return signed path assignments (a `Desired` message) from a rogue controller named "mallory".
 
     `key` is the fleet key that it signs with, and defaults to the real one.
     """

@@ -11,8 +11,8 @@ from typing import Final, TypeVar
 T = TypeVar("T")
 Description = str | Callable[[], object]
 
-# Default timeout in seconds, generous enough for a busy machine. It only ends waits that would never succeed, and is
-# not a performance requirement.
+# Default timeout in seconds, generous enough for a busy machine. It only keeps a failing test from hanging, and is not
+# a performance requirement.
 DEFAULT_TIMEOUT_S: Final = 120.0
 
 

@@ -59,7 +59,7 @@ DEFAULT_ROOT = "/opt/vagus"
 # The directory for links to the programs. It is on the PATH of every shell and of sudo.
 BIN_DIR = "/usr/local/bin"
 RECORD = "vagus-release.json"
-# For each installable part, the modules that must import successfully before a release counts as complete.
+# For each installable part (agent, controller, …), the modules that must import before a release counts as complete.
 PARTS = {
     "agent": "vagus_agent.daemon, pyroute2",
     "etcd": "etcd3",
@@ -375,7 +375,7 @@ class Tree:
         wheels: dict[str, str],
         newer: dict[str, Any] | None = None,
     ) -> None:
-        """Mark a release as complete. `newer` has the wheel hashes for each newer Python that it is prepared for."""
+        """Mark a release as complete. `newer` has the hashes of the wheels installed for each newer Python."""
         serials = [other["serial"] for other in map(self.record, self.present()) if other is not None]
         before = self.record(version)
         record = {
@@ -694,7 +694,8 @@ class ServiceManager:
             self._restart("vagus-tunnel", "restart" if tunnel == "failed" else "reload")
         if agent:
             self._restart("vagus-agent")
-        # Restart vagus-upgrade only if it has failed. A running instance may be our caller, and restarts itself.
+        # Restart vagus-upgrade (the remote upgrade service) only if it has failed. If it is running, it may be our
+        # caller, and it restarts itself.
         if self._state("vagus-upgrade")[0] == "failed":
             self._systemctl("restart", "vagus-upgrade")
 

@@ -1,4 +1,4 @@
-"""A fleet of two booted hosts that join with join lines: austin, a VPS with the controller, and tokyo, in a home."""
+"""Two booted hosts set up with the one-line installer: austin, a VPS with the controller, and tokyo, in a home."""
 
 from __future__ import annotations
 

@@ -173,7 +173,7 @@ def test_uninstall_leaves_nothing_behind_on_any_host(fleet):
     fleet.run_on("dallas", "vagus-controller uninstall --yes; rm vagus-backup.tar.gz .ssh/known_hosts*")
     for name in ("tokyo", "berlin", "dallas"):
         prefs = json.loads(fleet.run_on(name, "tailscale debug prefs"))
-        # RouteAll stays on for tokyo, because release 0.2 did not record that it enabled the setting.
+        # Tailscale still accepts routes (RouteAll) on tokyo, because release 0.2 did not record that it enabled that.
         assert (prefs["AdvertiseRoutes"], prefs["RouteAll"]) == (None, name == "tokyo")
         left = left_behind(fleet.before[name], fleet.hosts[name].snapshot())
         assert [line for line in left if not line.startswith("files: /var/lib/tailscale/prefs.json ")] == []

@@ -102,7 +102,7 @@ def test_rollout_api_rolls_node_back_and_forward(fleet):
 
 
 def test_release_that_fails_health_check_is_rolled_back(fleet, tmp_path):
-    # Keep austin healthy as a node: its agent is not restarted, so it keeps running the previous release.
+    # austin offers the broken release but stays healthy itself, because its agent is not restarted.
     source = other_version.copy_source(tmp_path / "source", BAD, BREAK_PROBES)
     fleet.send_release(source, tmp_path / "dist", fleet.run_on("austin", "python3 -V")[7:11])
     fleet.run_on("austin", f"cd vagus-{BAD} && ./install-release --release . --parts agent --activate")

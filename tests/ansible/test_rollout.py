@@ -1,6 +1,6 @@
-"""Tests rollout.yml: a good release reaches all nodes, and a broken one stops at the canary and is rolled back.
+"""Tests rollout.yml: a good release reaches all nodes, and a broken one is rolled back after the first node.
 
-The tests share one fleet and run in order, but each can also run alone.
+That first node is called the canary. The tests share one fleet and run in order, but each can also run alone.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ from vagus_lab.polling import until
 from vagus_protocol import __version__
 
 OLD, NEW = __version__, "9.3.0"
-# A batch must be healthy for 4 s within a minute. The minute is needed because the incident that a crash opens closes
-# only 30 s after recovery.
+# Each batch of nodes has 60 s to become healthy and stay so for 4 s. It needs that long because the incident for a
+# crash closes only 30 s after recovery.
 ROLLOUT_TIMEOUTS = {"vagus_rollout_steady_s": 4, "vagus_rollout_timeout_s": 60}
 DAEMON, PROBE = "agent/vagus_agent/daemon.py", "protocol/vagus_protocol/probe.py"
 # A source change that adds a setting which only the newer release knows.

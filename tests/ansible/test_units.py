@@ -231,7 +231,7 @@ def test_watchdog_restarts_frozen_agent_without_losing_packets(fleet: Hosts) -> 
     wait_until_healthy(tokyo)
     fleet.cut("overlay", "tokyo", "vps")
     try:
-        # Wait for the failover to the backup, so that the restarted agent has a route to adopt.
+        # Wait for the failover to the backup, so that the restarted agent has an existing route to take over.
         until(tokyo, lambda: "on another path: vps" in status(tokyo))
         until(vps, lambda: "on another path: tokyo" in status(vps))
         before, routes = unit_property(tokyo, "MainPID"), tokyo.run(["ip", "route", "show", "table", "5180"]).stdout

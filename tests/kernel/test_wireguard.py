@@ -95,7 +95,7 @@ def test_doctor_gets_transports_from_the_sandboxed_agent(fleet: KernelFleet) -> 
     polling.until(reports_transports, lambda: fleet.doctor("a1"), VM_TIMEOUT_S)
 
 
-def test_confined_agents_find_a_blocked_port_and_name_the_firewall(fleet: KernelFleet) -> None:
+def test_sandboxed_agents_find_a_blocked_port_and_name_the_firewall(fleet: KernelFleet) -> None:
     until_connected(fleet, "a1", "a2", "lan")
     fleet.run("a2", "nft add rule inet firewall input iifname tailscale0 tcp dport 7001 accept")
     serve = "import socket; s = socket.create_server(('', 7001)); s.accept()[0].recv(1); s.accept()"
@@ -115,10 +115,10 @@ def test_full_size_and_fragmented_packets_pass_the_relay(fleet: KernelFleet, net
         assert fleet.can_ping("b", "c", options, network), options
 
 
-def test_relayed_packets_are_fragmented_for_a_narrow_line(fleet: KernelFleet) -> None:
+def test_relayed_packets_are_fragmented_on_a_line_with_small_mtu(fleet: KernelFleet) -> None:
     narrow = "chain in { type filter hook ingress device wan0 priority 0; meta length > 1400 drop; }"
     fleet.run("router-c", f"nft 'table netdev line {{ {narrow}; }}'")
-    # A starting agent sends its full-size probes at once.
+    # Restart the agent, because it tests full-size packets right after it starts.
     fleet.systemctl("restart", "vagus-agent", "b")
     until(fleet, lambda: "mtu 1200" in fleet.run("b", "ip route show dev wg-vagus"))
     # The unfragmented reply passes, because only the direction towards c has the small MTU.

@@ -1,4 +1,4 @@
-"""Compares the controller's survival forecast with real traffic after the failure has happened."""
+"""Compares the controller's forecast of what would survive a failure with real traffic after that failure."""
 
 from __future__ import annotations
 

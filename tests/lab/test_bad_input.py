@@ -161,8 +161,8 @@ def test_garbage_from_a_node_is_rejected_with_few_warnings(lab: Lab) -> None:
             garbage += [b"x" * (MAX_PAYLOAD + 1), valid[leaf] + b" " * 2 * MAX_PAYLOAD, b"[" * 60_000]
             garbage.append(valid[leaf].replace(b'"pi1"', b'"pi2"', 1))
             for item in garbage:
-                # Do not retain it, or the next controller would receive the garbage instead of the agent's real
-                # message.
+                # Publish without the retain flag, or the next controller would receive the garbage instead of the
+                # agent's real message.
                 client.publish(topics.node(FLEET, "pi1", leaf), item)
     until(lambda: since.events("refused", subject="pi1"), "the payload is reported as refused")
     stability.check()
@@ -208,7 +208,8 @@ def test_fleet_recovers_from_messages_with_nonsensical_values(lab: Lab) -> None:
                 client.publish(topics.node(FLEET, "pi1", leaf), json.dumps(message).encode())
     for process in (lab.process("vps", "controller"), *(lab.process(name, "agent") for name in lab.hosts)):
         assert process.alive, process.tail()
-    # The controller trusts a fake session until it has been silent for five report intervals.
+    # The garbage may have announced a made-up run of the agent. The controller believes in that run until it has been
+    # silent for five report intervals.
     time.sleep(6 * REPORT_S)
     until_healthy(lab)
     stability.check()
@@ -248,7 +249,7 @@ def test_garbage_on_the_probe_port_is_reported_once(lab: Lab) -> None:
 
 
 def assert_refused(lab: Lab, payload: bytes, text: str) -> None:
-    """Publish a `Desired` message to pi1, and assert that it is refused with `text` and changes nothing."""
+    """Publish path assignments to pi1, and assert that they are refused with `text` and change nothing."""
     stability, since = StabilityCheck(lab), HistorySince(lab)
     before = node(lab, "pi1")
     with LabMqttClient(lab) as client:
@@ -260,7 +261,8 @@ def assert_refused(lab: Lab, payload: bytes, text: str) -> None:
     assert_holds(lambda: kernel_uses(lab, "pi1", "pi2", "overlay"), 1.0, "the agent applied the refused message")
     stability.check()
     after = node(lab, "pi1")
-    # The leader raises its epoch when it sees another controller use the same one.
+    # Decisions are ordered by (epoch, generation). The generation must be unchanged, unless the leader raised its epoch
+    # because it saw another controller use the same one.
     assert after["epoch"] > before["epoch"] or after["generation"] == before["generation"]
 
 
@@ -298,7 +300,7 @@ def observed(lab: Lab) -> Any:
 
 
 def desired_from_leader(lab: Lab, ahead: int, assignments: dict[str, str]) -> bytes:
-    """Return a validly signed `Desired` message for pi1 that is `ahead` generations past the leader's."""
+    """Return validly signed assignments for pi1, with a sequence number (generation) `ahead` of the leader's."""
     current = open_desired(lab, "pi1", retained(lab, "desired")["pi1"])
     entries = {peer: Assignment(path=path, reason="madness") for peer, path in assignments.items()}
     forged = msgspec.structs.replace(current, generation=current.generation + ahead, assignments=entries)
@@ -309,7 +311,7 @@ def test_forged_or_impossible_assignments_are_refused(lab: Lab) -> None:
     epoch, generation = term_of(lab)
     later = (epoch, generation + 1000)
     assert_refused(lab, rogue_desired(lab, "pi1", later, {"pi2": "backup"}, key=b"m" * 32), "signature does not match")
-    # The agent does not repeat a warning within a minute, so for this message signed for another node, check only that
+    # This message is signed for another node. The agent does not repeat a warning within a minute, so check only that
     # nothing changes.
     with LabMqttClient(lab) as client:
         client.publish(desired_topic("pi1"), rogue_desired(lab, "pi2", later, {"pi1": "backup"}))

@@ -102,7 +102,7 @@ def sites(lab: Lab) -> tuple[ControllerSite, ControllerSite]:
     (vps.host.directory / "SHA256SUMS").touch()
     lab.write_controller()
     shutil.copytree(vps.folder, new.folder)
-    # The backup looks for the CA in this folder.
+    # The controller's backup command looks for the CA in this folder.
     shutil.copytree(broker, vps.folder / "broker")
     vps.write()
     vps.start()
@@ -157,7 +157,7 @@ def test_nodes_find_a_controller_that_was_restored_at_another_address(
     until_rosters_name(lab, new)
     assert all(len(roster(lab, node)["members"]) == 2 for node in NODES)
     assert roster(lab, "pi1")["former_brokers"] == [vps.address]
-    # Simulate a node that missed a key change: it knows only the old broker address and has no peers.
+    # Simulate a node that missed a key change and so has no valid list of peers. It knows only the old broker address.
     lab.process("pi1", "agent").stop()
     (lab["pi1"].directory / "agent-state/roster.json").unlink()
     lab.start_agents("pi1", settings={"mqtt": {"brokers": [{"host": vps.address, "port": MQTT_TLS_PORT, "tls": True}]}})
@@ -165,7 +165,7 @@ def test_nodes_find_a_controller_that_was_restored_at_another_address(
     new.crash()
 
 
-def test_standby_takes_over_and_its_node_list_changes_sync_back(
+def test_standby_takes_over_and_first_controller_learns_its_node_changes(
     lab: Lab, sites: tuple[ControllerSite, ControllerSite]
 ) -> None:
     # The nodes know only the new address by now, and the old machine becomes the standby.

@@ -1,7 +1,8 @@
 """Tests a cluster whose service addresses are its Tailscale 100.x addresses, copied to lo.
 
-Each obstacle must be reported with a remedy and must prevent failover to the blocked path. The tests run the remedies
-that the controller suggests.
+An obstacle is a host setting that blocks traffic on a path. One is Tailscale's "CGNAT drop rule", which drops
+100.64.0.0/10 on other interfaces. Each obstacle must be reported with a remedy and must prevent failover to the blocked
+path. The tests run the remedies that the controller suggests.
 """
 
 from __future__ import annotations
@@ -140,7 +141,7 @@ def test_connections_survive_tailscale_stop_kill_or_logout(
             assert stream.connections() == 1
 
 
-def test_cgnat_drop_rule_outlives_killed_but_not_stopped_tailscaled(lab: Lab) -> None:
+def test_tailscale_drop_rule_remains_after_kill_but_not_after_clean_stop(lab: Lab) -> None:
     """Only pi1 has the drop rule. It blocks pi1's backup after a kill, and a clean stop removes it."""
     lab.set_cgnat_drop(True, "pi1")
     try:
@@ -175,7 +176,7 @@ def test_missing_allowed_ip_is_reported_and_its_remedy_works(lab: Lab) -> None:
     until(lambda: not unproven(lab, *PAIR), lambda: unproven(lab, *PAIR))
 
 
-def test_obstacle_that_probes_miss_is_a_warning_on_proven_path(lab: Lab) -> None:
+def test_blocked_ipv6_causes_a_warning_but_the_path_stays_proven(lab: Lab) -> None:
     """Probes use IPv4, so the path stays proven although a failover would lose IPv6 traffic."""
     key = lab["pi2"].key["backup"].public
     inner = f"{lab['pi2'].backup}/32,{lab['pi2'].backup6}/128"

@@ -105,7 +105,7 @@ def test_leftovers_of_an_earlier_configuration_are_removed_at_startup(lab: Lab) 
     until_settled(lab, "backup", [PAIR])
     assert kernel_uses(lab, "pi1", "pi2", "backup")
     lab.process("pi1", "agent").kill()
-    # Add leftover routes for a removed peer and for an override via an unconfigured path.
+    # Add two leftover routes: one to a removed peer, and one that moves a peer to a path that is not configured.
     ip(
         lab,
         "pi1",

@@ -1,4 +1,4 @@
-"""Tests drills on a real fleet: they measure the gap in traffic and leave nothing behind."""
+"""Tests drills (rehearsed failovers) on a real fleet: they measure the interruption and leave nothing behind."""
 
 from __future__ import annotations
 

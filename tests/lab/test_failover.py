@@ -172,7 +172,7 @@ def test_manual_switchover_stays_until_manual_failback(lab: Lab) -> None:
         entry = lab.api("/api/v1/switchover", method="POST", body=body)
         assert (entry["action"], entry["subject"]) == ("switchover", name)
         until_settled(lab, "backup", [PAIR])
-        # An operator's switchover stays in effect although the overlay is healthy.
+        # A move that an operator ordered stays in effect although the overlay is healthy.
         assert_holds(
             lambda: both_ends_use(lab, "backup", [PAIR]), FAILBACK_HOLD_S + 1.5, "the pair failed back automatically"
         )

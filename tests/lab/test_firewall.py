@@ -27,7 +27,7 @@ def test_a_backup_behind_ufw_is_not_proven() -> None:
     with Lab(SPECS, controller=SHARED_KERNEL) as lab:
         config_dir = lab["pi1"].directory / "ufw"
         rules = "ufw logging off; ufw allow in on tailscale0; ufw allow 5180,41641,51820/udp; ufw --force enable"
-        # iptables cannot share its table with the lab's copy of Tailscale's rules.
+        # Delete the lab's copy of Tailscale's rules first, because ufw's iptables needs the same nftables table.
         script = f"cp -a /etc/ufw {config_dir}; mount --bind {config_dir} /etc/ufw; nft delete table ip filter; {rules}"
         lab["pi1"].run(["sh", "-ec", script], timeout_s=120)
         lab.start_broker()

@@ -58,7 +58,7 @@ def test_backup_survives_successive_failures_as_forecast() -> None:
 
         lab.kill_host("vps")
         assert_traffic_flows(streams[:2], etcd, ("a1", "b1"))
-        # After this wait, the agents have given up on the relay.
+        # Watch for 3 s, which is long enough for the agents to notice that the relay on the VPS is gone.
         assert_holds(lambda: lab.transports()[DIRECT] == "direct", 3.0, "a direct pair lost its path without the VPS")
         assert_traffic_flows(streams[:2], etcd, ("a1", "b1"))
         assert_forecast_holds(lab, without_vps, etcd)

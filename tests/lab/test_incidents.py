@@ -1,6 +1,6 @@
 """Tests that a real fleet opens one incident per cause and notifies a real webhook, even across a controller crash.
 
-An incident is resolved half a minute after its last trouble ends, and one test waits for that.
+An incident is resolved half a minute after its last problem ends, and one test waits for that.
 """
 
 from __future__ import annotations

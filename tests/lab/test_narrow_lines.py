@@ -55,7 +55,7 @@ def test_backup_is_proven_only_if_it_carries_full_size_packets() -> None:
             until(lambda name=name: not failing_addresses(lab, name), lambda: describe_state(lab))
         assert lab.transports()["pi-lte", "pi-pppoe"] == "relayed"
 
-        # A full-size packet needs 1340 bytes on this line, so vagus must detect an MTU of one byte less.
+        # A full-size packet is 1340 bytes long on this line. Allow one byte less, which vagus must detect.
         drop(lab, "lte", "wan0", "meta length > 1339")
         until(
             lambda: pair(lab, "pi-lte", "vps")["paths"][1]["verdict"]["state"] == "black-hole",

@@ -62,7 +62,7 @@ def until_no_finding(lab: HomesLab) -> None:
     until(lambda: all(link["state"] == "up" and not link.get("obstacles") for link in links(lab)), lambda: links(lab))
 
 
-def test_traffic_bypasses_full_tunnel_vpn_and_diversion_is_critical(home: HomesLab) -> None:
+def test_traffic_bypasses_a_vpn_and_is_reported_when_the_vpn_captures_it(home: HomesLab) -> None:
     own, provider = tunnel_keys(2)
     conf, peer = home["pi1"].directory / "vpn0.conf", home["pi2"]
     services.write_private(

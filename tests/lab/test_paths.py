@@ -178,7 +178,7 @@ def until_healthy(lab: Lab) -> None:
             and all(entry["observed"] == ["overlay", "overlay"] for entry in view["pairs"])
         )
 
-    # This can be slow: a metered path that was down needs five idle probes to be up again.
+    # This can be slow: a metered path is probed rarely, and needs five answered probes to count as up again.
     until(is_healthy, lambda: describe_state(lab))
 
 

@@ -35,7 +35,7 @@ def shared() -> Iterator[Lab]:
         yield lab
 
 
-def test_quorum_verdict_follows_members_and_relayed_pair_moves_on_quorum_loss(lab: Lab) -> None:
+def test_lost_quorum_is_reported_and_moves_a_relayed_pair_to_backup(lab: Lab) -> None:
     def until_quorum(state: str, reason_part: str = "") -> None:
         until(
             lambda: (current := fleet(lab)["quorum"]["verdict"])["state"] == state and reason_part in current["reason"],
@@ -69,7 +69,7 @@ def test_etcd_members_leave_relayed_overlay_and_fail_back_once_direct(
     lab: Lab,
 ) -> None:
     """This test must run last in the module, because the controller keeps the changed settings."""
-    # Restart the agents, because they count a lost probe against the link for a minute.
+    # Restart the agents to clear their statistics, in which a lost probe lowers the link's quality for a minute.
     restart_agents(lab, *PAIR)
     lab.kill_controller()
     lab.start_controller(settings={"failover": {"quality": {"members": "auto", "for_s": 5.0}}})

@@ -1,4 +1,8 @@
-"""Tests the moves that agents make on their own: without a controller, without a broker, or with a permit."""
+"""Tests reflexes, the moves that agents make by themselves.
+
+An agent may make one if it has lost its controller (it is "orphaned"), or if the controller gave it permission in
+advance (a "permit"). The controller later adopts the move as its own decision.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +37,7 @@ def until_kernels_use(lab: Lab, path: str) -> None:
     until(lambda: both_ends_use(lab, path, pairs(lab)), f"all kernels on {path}")  # type: ignore[arg-type]
 
 
-def test_orphaned_agents_fail_over_then_controller_adopts_and_fails_back(lab: Lab) -> None:
+def test_agents_fail_over_alone_and_restarted_controller_fails_back(lab: Lab) -> None:
     since = HistorySince(lab)
     names = {pair_name(*item) for item in pairs(lab)}
     with TcpStream(lab, *PAIR) as tcp, UdpStream(lab, *PAIR, interval_s=0.02) as udp:
@@ -92,11 +96,13 @@ def test_agents_fail_over_while_the_broker_is_down(lab: Lab) -> None:
     until_kernels_use(lab, "backup")
     lab.start_broker()
     until_settled(lab, "backup")
-    # The controller kept running, so it may have learned of the dead overlay before it learned of the reflex.
+    # The controller kept running, so it either adopted the agents' move or, if it heard of the dead overlay first,
+    # ordered the failover itself.
     assert {action for action, _ in since.moves()} <= {"adopt", "failover"}
 
     def reporters() -> set[str]:
-        # An idle pair may detect the cut only after its agents have become orphaned, so accept both reasons.
+        # A busy pair moves with the controller's advance permission. An idle pair may detect the cut only after its
+        # agents have noticed that the controller is unreachable. Accept both reasons.
         return {
             item["source"]
             for reason in (wording.PERMITTED, wording.ORPHANED)
@@ -111,7 +117,7 @@ def test_agents_fail_over_while_the_broker_is_down(lab: Lab) -> None:
     until_settled(lab, "overlay")
 
 
-def test_pair_with_permit_fails_over_while_broker_is_frozen(lab: Lab) -> None:
+def test_pair_with_advance_permission_fails_over_while_broker_is_frozen(lab: Lab) -> None:
     since, broker = HistorySince(lab), lab.process("vps", "mosquitto")
     with TcpStream(lab, *PAIR) as tcp:
         broker.freeze()
@@ -128,7 +134,7 @@ def test_pair_with_permit_fails_over_while_broker_is_frozen(lab: Lab) -> None:
     until_settled(lab, "overlay")
 
 
-def test_orphaned_pair_returns_to_assigned_path_when_reflex_path_dies(lab: Lab) -> None:
+def test_pair_without_controller_returns_to_overlay_when_backup_dies(lab: Lab) -> None:
     lab.kill_controller()
     lab.cut("overlay", *PAIR)
     until(lambda: both_ends_use(lab, "backup", [PAIR]), "the reflex moves the pair")
@@ -139,7 +145,7 @@ def test_orphaned_pair_returns_to_assigned_path_when_reflex_path_dies(lab: Lab) 
     lab.start_controller()
 
 
-def test_reflex_always_moves_during_pause_and_is_adopted_afterwards(lab: Lab) -> None:
+def test_agents_set_to_always_move_fail_over_despite_a_pause(lab: Lab) -> None:
     restart_agents(lab, settings={"reflex": "always"})
     try:
         until_healthy(lab)

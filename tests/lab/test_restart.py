@@ -58,15 +58,15 @@ def database_files(lab: Lab) -> list[Path]:
 
 
 def epochs(lab: Lab) -> set[int]:
-    """Return the epochs of the `Desired` messages retained on the broker."""
+    """Return the epoch (the leader's term number) of each assignment message that the broker retains."""
     return {open_desired(lab, name, payload).epoch for name, payload in retained(lab, "desired").items()}
 
 
 # --- the controller ------------------------------------------------------------------------------------------------
 
 
-def test_controller_killed_mid_failover_finishes_it_with_higher_epoch(lab: Lab) -> None:
-    # Turn the reflex off, so that only the restarted controller can finish the failover.
+def test_controller_killed_during_failover_finishes_it_after_restart(lab: Lab) -> None:
+    # Stop the agents from moving traffic by themselves, so that only the restarted controller can finish the failover.
     restart_agents(lab, settings={"reflex": "off"})
     try:
         for keeps_its_database in [False, True]:
@@ -88,7 +88,7 @@ def test_controller_killed_mid_failover_finishes_it_with_higher_epoch(lab: Lab) 
 
 
 def _kill_controller_on_first_desired(lab: Lab) -> None:
-    """Cut the overlay, and kill the controller as soon as it publishes a new `Desired` message."""
+    """Cut the overlay, and kill the controller as soon as it publishes a new path assignment."""
     fired = threading.Event()
 
     def on_message(message: ReceivedMessage) -> None:
@@ -124,7 +124,7 @@ def leaders(lab: Lab) -> list[str]:
     """Return the names of the online controllers that claim to be the leader."""
     with LabMqttClient(lab, "controller", f"{topics.ROOT}/{FLEET}/controllers/+") as client:
         time.sleep(0.3)
-        # Keep only each controller's last message, because a leader republishes its presence when a client joins.
+        # Keep only each controller's last message, because a leader announces itself again when a client joins.
         presences = {message.topic: decode(message.payload, ControllerPresence) for message in client.received}.values()
     return [
         presence.controller
@@ -204,7 +204,7 @@ def settled(lab: Lab, path: str, nodes: tuple[str, str]) -> bool:
 
 
 @pytest.mark.parametrize("keeps_its_state", [False, True])
-def test_agent_killed_on_backup_adopts_installed_routes_after_restart(lab: Lab, keeps_its_state: bool) -> None:
+def test_agent_killed_on_backup_keeps_its_routes_after_restart(lab: Lab, keeps_its_state: bool) -> None:
     lab.cut("overlay", *PAIR)
     until_settled(lab, "backup", [PAIR])
     since = HistorySince(lab)
@@ -231,7 +231,7 @@ def test_agent_killed_on_backup_adopts_installed_routes_after_restart(lab: Lab, 
     assert not since.events("drift", subject="pi1")
 
 
-def test_stopping_agent_keeps_override_unless_on_stop_is_clear(lab: Lab) -> None:
+def test_stopped_agent_leaves_traffic_on_backup_unless_configured_to_clear(lab: Lab) -> None:
     name = pair_name(*PAIR)
     body = {"pair": name, "path": "backup", "reason": "a test"}
     lab.api("/api/v1/switchover", method="POST", body=body)

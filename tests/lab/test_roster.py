@@ -1,4 +1,4 @@
-"""Tests that nodes without configured peers discover each other through the controller's signed roster."""
+"""Tests that nodes without configured peers find each other through the roster, the controller's signed node list."""
 
 from __future__ import annotations
 

@@ -203,7 +203,7 @@ def assert_uses_device(host: SteeringHost, device: str, connection: TcpConnectio
 
 
 @FAMILIES
-def test_route_override_moves_live_connection_and_keeps_source_address(
+def test_moving_a_route_keeps_the_connection_and_its_source_address(
     hosts: tuple[SteeringHost, SteeringHost], family: int
 ) -> None:
     host1, host2 = hosts

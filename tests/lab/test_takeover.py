@@ -1,6 +1,7 @@
 """Tests a controller crash in the middle of an operator's command.
 
-The next leader must finish a plan, keep a pause and abort a drill, and report each outcome.
+The next leader must finish a fleet-wide move, keep a pause and abort a drill (a rehearsed failover), and report each
+outcome.
 """
 
 from __future__ import annotations
@@ -55,7 +56,7 @@ def fleet_of_four() -> Iterator[Lab]:
 
 
 def on_trial(lab: Lab, desireds: dict[str, bytes], path: str) -> set[str]:
-    """Return the pairs that the given `Desired` messages put on trial for `path`."""
+    """Return the pairs that the given assignment messages tell to try `path`, pending confirmation."""
     names = set()
     for node, payload in desireds.items():
         assignments = open_desired(lab, node, payload).assignments.items()
@@ -66,9 +67,9 @@ def on_trial(lab: Lab, desireds: dict[str, bytes], path: str) -> set[str]:
 
 
 def kill_on_trial(lab: Lab, many: bool, start: Callable[[], object]) -> bool:
-    """Call `start`, then kill the controller as soon as it puts pairs on trial for the backup.
+    """Call `start`, then kill the controller as soon as it tells pairs to try the backup.
 
-    The kill comes at the canary pair, or at the second pair if `many` is true. Return whether it happened in time.
+    The kill comes at the first pair, or at the second pair if `many` is true. Return whether it happened in time.
     """
     fired = threading.Event()
     desireds: dict[str, bytes] = {}

@@ -1,4 +1,7 @@
-"""Tests how real agents verify, confirm and roll back trials. The test plays the role of the controller."""
+"""Tests trials with real agents. The test plays the role of the controller.
+
+A trial is a provisional move: both ends verify the new path, and roll back unless the controller confirms it.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +43,7 @@ add rule ip web in iifname {INTERFACE["backup"]} tcp dport {PORT} drop
 
 @pytest.fixture(scope="module")
 def shared() -> Iterator[Lab]:
-    # No controller runs, so turn the reflex off. Otherwise it could make the moves that the tests expect from trials.
+    # No controller runs, so the agents would move traffic by themselves. Turn that off, so that only trials move it.
     with Lab(THREE_HOSTS, agent={"reflex": "off"}) as lab:
         lab.start_broker()
         lab.start_agents()
@@ -56,7 +59,7 @@ class FakeLeader:
         self.term = (int(time.monotonic() * 1000), 0)
 
     def assign(self, path: PathName, *, trial: bool, within_s: float = WITHIN_S) -> tuple[int, int]:
-        """Assign `path` to both ends, and return the (epoch, generation) of the assignment."""
+        """Assign `path` to both ends, and return the assignment's sequence numbers, (epoch, generation)."""
         self.term = (self.term[0], self.term[1] + 1)
         with LabMqttClient(self._lab) as client:
             for name, peer in (PAIR, PAIR[::-1]):
@@ -75,7 +78,7 @@ class FakeLeader:
         return self.term
 
     def observed(self, name: str) -> Observed:
-        """Wait for the node's retained `Observed` message and return it."""
+        """Wait for the node's retained `Observed` message, which says what paths it uses, and return it."""
         payload = until(lambda: retained(self._lab, "observed").get(name), f"an Observed message from {name}")
         message = decode(payload, Observed)
         assert isinstance(message, Observed)

@@ -31,7 +31,7 @@ def test_nodes_of_old_and_new_release_discover_each_other_and_fail_over(tmp_path
 
         lab.cut_tailscale()
         until_settled(lab, "backup")
-        # Both homes have to find the new endpoint by discovery pings.
+        # After the address change, the nodes in both homes must find a direct path to each other again.
         lab.router("a").reboot(new_address=True)
         rebooted = time.monotonic()
         until(

@@ -50,7 +50,10 @@ def test_tailscale_and_backup_are_both_proven(lab: TailscaleLab) -> None:
 
 
 def test_tailscale_tunnels_through_the_backup_unless_a_rule_prohibits_it(lab: TailscaleLab) -> None:
-    """Without rule 5190, Tailscale moves onto the backup within a minute. The doctor's commands move it off again."""
+    """The routing rule with priority 5190 keeps Tailscale's own packets out of the backup tunnel.
+
+    Without it, Tailscale moves onto the backup within a minute. The doctor's commands move it off again.
+    """
     for host in lab.hosts.values():
         host.run(["sh", "-ec", "ip rule del priority 5190; ip -6 rule del priority 5190"])
     until(lambda: rides_backup(lab), lambda: str(lab.direct_addresses()), TAILSCALE_TIMEOUT_S)
@@ -67,7 +70,7 @@ def test_tailscale_tunnels_through_the_backup_unless_a_rule_prohibits_it(lab: Ta
 
 
 def assert_reason_reported(lab: TailscaleLab, text: str) -> None:
-    """Wait until the overlay verdicts of pi1's pairs contain `text`, and assert that pi1's doctor prints them too."""
+    """Wait until the controller gives `text` as the reason for pi1's overlay links. The doctor must agree."""
 
     def reasons() -> list[str]:
         return [verdict(lab, *pair, "overlay")["reason"] for pair in pairs(lab) if "pi1" in pair]
@@ -83,7 +86,9 @@ def assert_reason_reported(lab: TailscaleLab, text: str) -> None:
         ("set --accept-routes=false", "Tailscale ignores the routes to other nodes", "set --accept-routes"),
     ],
 )
-def test_verdict_and_doctor_explain_why_tailscale_drops_a_node(lab: TailscaleLab, off: str, text: str, on: str) -> None:
+def test_controller_and_doctor_explain_why_tailscale_drops_a_node(
+    lab: TailscaleLab, off: str, text: str, on: str
+) -> None:
     until(lambda: proven(lab), lambda: str(lab.direct_addresses()), TAILSCALE_TIMEOUT_S)
     since = HistorySince(lab)
     lab.tailscale(lab["pi1"], *off.split())

@@ -141,7 +141,7 @@ class ActionModule(ActionBase):  # type: ignore[misc]
             groups, vars_by_host, variables.declared_variables(), SourceIndex(self._variable_sources())
         )
         problems += self._check_inventory_files(task_vars)
-        # Ansible computes a play's batches before it loads any host variables.
+        # Ansible splits a play into batches before it loads any host variables, so the batch sizes must come from -e.
         if any(
             _BATCHES_VARIABLE in host_vars for host_vars in vars_by_host.values()
         ) and _BATCHES_VARIABLE not in load_extra_vars(self._loader):

@@ -1,4 +1,4 @@
-"""Formats the result of a drill, given an entry from GET /drills. Does no I/O."""
+"""Formats the result of a drill (a rehearsed failover), given an entry from GET /drills. Does no I/O."""
 
 from __future__ import annotations
 

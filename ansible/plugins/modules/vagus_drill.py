@@ -1,5 +1,5 @@
 #!/usr/bin/python
-"""Runs a failover drill through the controller's REST API and reports the result."""
+"""Runs a drill (a rehearsed failover and failback) through the controller's REST API and reports the result."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 #!/usr/bin/python
-"""Asks a controller, on its own host, whether a rollout can continue."""
+"""Asks the controller whether a rollout (an upgrade of the nodes in batches) can continue. Runs on its host."""
 
 from __future__ import annotations
 

@@ -65,7 +65,8 @@ class InventoryNode:
     def port(self) -> int:
         """Return WireGuard's listen port.
 
-        Behind NAT, the default port is derived from the node's backup address, as for nodes added with a join line.
+        A node behind NAT derives its default port from its backup address, so that nodes in one home use different
+        ports. The one-line installer does the same.
         """
         if self.host["backup_endpoint"] or "vagus_backup_port" in self.host.explicit or not self.backup:
             return int(self.host["backup_port"])

@@ -1,4 +1,7 @@
-"""Handles nodes that were added with a join line instead of a playbook, as recorded on the controller's host."""
+"""Handles nodes that were added with a join line (the one-line install command) instead of a playbook.
+
+The controller records those nodes in a registry on its host.
+"""
 
 from __future__ import annotations
 

@@ -13,7 +13,7 @@ from vagus_install import authority, mosquitto
 from vagus_inventory import secrets, settings
 from vagus_inventory.fleet import InventoryFleet, InventoryHost
 
-# A release 0.2 controller recognises by this header that it does not manage all of the broker's users.
+# This header tells a controller of release 0.2 that Ansible also manages users of the broker.
 _ACL_HEADER: Final = "# Written by Ansible (role vagus_broker).\n"
 
 
@@ -80,7 +80,7 @@ def host_plan(
             plan["controller"]["join"] = {
                 "release": files["release"],
                 "certificate_file": files["certificate_file"],
-                # Every run generates a different certificate; the host keeps the first one it gets.
+                # Every run generates a different certificate, but the installer never replaces an existing one.
                 "certificate": authority.pinned_pem(fleet_secrets["ca"], controller_settings["join"]["address"]),
             }
             enrolled = {entry.name for entry in joined if entry.joined_at is not None}
@@ -106,7 +106,7 @@ def host_plan(
 
 
 def _release_parts(fleet: InventoryFleet, host: InventoryHost) -> list[str]:
-    """Return the parts of the release that the host needs."""
+    """Return the parts of the release, such as "agent" or "controller", that the host needs."""
     parts = []
     if fleet.node_on(host.name) is not None:
         parts += ["agent", *(["etcd"] if "etcd" in host["agent_settings"] or host["discover"] else [])]

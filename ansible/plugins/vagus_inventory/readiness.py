@@ -22,8 +22,9 @@ def silent_nodes(nodes: Sequence[Mapping[str, Any]], wanted: Sequence[str]) -> l
 def rotation_blockers(fleet: Mapping[str, Any], plans: Sequence[Mapping[str, Any]]) -> list[str]:
     """Return the reasons why the fleet key should not be rotated now.
 
-    `fleet` and `plans` are the responses of GET /fleet and GET /plans. Retained pauses, plans and assignments are
-    signed with the old key, so they would be rejected after a rotation.
+    `fleet` and `plans` are the responses of GET /fleet and GET /plans. The broker retains the controller's decisions
+    (pauses, running plans and path assignments). They are signed with the old key, so they would be rejected after a
+    rotation.
     """
     blockers = silent_nodes(fleet["nodes"], [node["name"] for node in fleet["nodes"]])
     blockers += [f"a pause is active ({pause['reason']}) and would be lost" for pause in fleet["pauses"]]

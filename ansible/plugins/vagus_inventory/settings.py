@@ -115,8 +115,8 @@ def controller_settings(fleet: InventoryFleet, host: InventoryHost) -> dict[str,
     if fleet.join is not None and host in fleet.brokers:
         settings["join"] = {"backup_networks": fleet.shared("backup_networks"), "broker_port": host["broker_port"]}
     elif fleet.join is not None:
-        # This controller accepts any node: it cannot know which nodes join between playbook runs, and it may become
-        # their leader later.
+        # Let this controller accept any node. Nodes can join through the other controller between playbook runs, and
+        # this one may have to take over later.
         overrides.pop("join", None)
         settings["nodes"] = []
     return deep_merge(settings, overrides)

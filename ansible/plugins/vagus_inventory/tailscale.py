@@ -54,7 +54,8 @@ def required_changes(
     if not prefs.get("RouteAll") and not all(in_tailscale_range(ip_network(text)) for text in (*addresses, *others)):
         arguments.append("--accept-routes=true")
         missing.append("it does not accept the routes that other nodes advertise")
-    # The node's capabilities show whether the attribute that disables Tailscale's CGNAT drop rule is set.
+    # Tailscale's firewall drops 100.64.0.0/10 on other interfaces, unless a node attribute turns that rule off. The
+    # attribute appears among the node's capabilities.
     drop_disabled = admits_backup or _NO_CGNAT_DROP_ATTRIBUTE in ((status.get("Self") or {}).get("CapMap") or {})
     dropping = not drop_disabled and prefs.get("NetfilterMode", _NETFILTER_ON) == _NETFILTER_ON
     if dropping and any(network.version == 4 and in_tailscale_range(network) for network in wanted):

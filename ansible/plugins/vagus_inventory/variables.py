@@ -25,7 +25,8 @@ _PYTHON_TYPES: Final[Mapping[str, Any]] = {
     "list": list,
     "dict": Mapping,
 }
-# The Python type to convert each Ansible type to. The two settings tables are looked up by variable name instead.
+# Maps each Ansible type to the Python type to convert it to. The agent's and the controller's settings have their own
+# classes, so those two entries are keyed by variable name.
 _TARGET_TYPES: Final[Mapping[str, Any]] = {
     "str": str,
     "path": str,

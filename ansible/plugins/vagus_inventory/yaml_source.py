@@ -40,7 +40,7 @@ class SourceIndex:
         for_key = {match.text for match in matches if match.key == key}
         if for_key or isinstance(value, bool):
             return for_key
-        # A template may have copied the value from another key.
+        # Nothing was written under `key`. A template may have copied the value from another key, so use all matches.
         return {match.text for match in matches}
 
 

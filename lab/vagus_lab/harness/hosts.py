@@ -217,7 +217,8 @@ def tunnel_script(
     if path == "overlay":
         batch += [f"route add {peer.overlay} dev {device} table 52" for peer in peers]
         batch += [f"-6 route add {peer.overlay6} dev {device} table 52" for peer in peers if ipv6]
-    # Add the same rule as the Ansible role. Ignore errors, because the rule already exists when a tunnel restarts.
+    # Keep Tailscale's own packets out of the backup tunnel, as on a real node. Ignore errors, because the rule already
+    # exists when a tunnel restarts.
     keep_out = [
         f"ip {family} rule add priority 5190 fwmark 0x80000/0xff0000 to {network} prohibit 2>/dev/null || true"
         for family, network in zip(("-4", "-6"), NETWORKS[path], strict=True)

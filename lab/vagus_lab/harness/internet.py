@@ -73,7 +73,7 @@ class Internet(Namespace):
         self.run(["sh", "-ec", _SETUP], input=_NFT)
 
     def guard(self, ipv4: str, ipv6: str) -> None:
-        """Also count and drop unencrypted packets to the networks `ipv4` (IPv4) and `ipv6` (IPv6)."""
+        """Count and drop packets that leave a host unencrypted for the additional networks `ipv4` and `ipv6`."""
         lines = (
             f"add rule bridge lab prerouting ip daddr {ipv4} goto leaked",
             f"add rule bridge lab prerouting ip6 daddr {ipv6} goto leaked",

@@ -346,7 +346,7 @@ class Lab:
                 self._relayed.update(pairs)
             else:
                 self._relayed.difference_update(pairs)
-                for a, b in pairs:  # Stop first: a late packet would make a peer roam back to the relay.
+                for a, b in pairs:  # Stop the relay first, or a late packet would point a peer back to it.
                     self.internet.stop_relay(self[a], self[b])
             scripts: dict[str, list[str]] = {}
             for host, peer in ((self[a], self[b]) for x, y in pairs for a, b in ((x, y), (y, x))):

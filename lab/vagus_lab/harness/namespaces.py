@@ -338,7 +338,7 @@ class Namespace:
 
 
 def set_cpu_weight(cgroup: Path, factor: int) -> None:
-    """Set the cgroup's CPU weight to `factor` times the default, which is the share of one terminal session."""
+    """Set the cgroup's CPU weight to `factor` times the kernel's default weight."""
     for name, default in (("cpu.shares", 1024), ("cpu.weight", 100)):
         if (cgroup / name).exists():
             (cgroup / name).write_text(str(default * factor))

@@ -41,7 +41,7 @@ class RouterSpec:
 
     # If true, the NAT picks a random public port for each destination.
     hard: bool = False
-    # If true, an unsolicited packet creates a conntrack entry, so LAN hosts cannot use that public port.
+    # If true, an unsolicited packet from outside occupies its public port, so LAN hosts cannot use that port.
     tracks_unsolicited: bool = False
     ipv6: bool = False
     # If true, the home is behind two NATs in a row, and the other fields describe the outer NAT.

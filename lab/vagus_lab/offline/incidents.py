@@ -227,7 +227,7 @@ class IncidentHarness:
         return verdict
 
     def decide(self) -> None:
-        """Run the failover policy, and confirm every move immediately without a trial."""
+        """Run the failover policy, and confirm every move immediately, without the usual test by both ends."""
         situation = Situation(
             controller=self.liveness.controller(self.fleet, self.now),
             quorum=self.quorum._verdict or next(iter(self.verdicts.values())),
@@ -292,7 +292,7 @@ class IncidentHarness:
         return self.open[0]
 
     def bad_verdicts(self) -> set[tuple[str, str]]:
-        """Return the (kind, subject) of every current verdict that the incident logic judges as bad."""
+        """Return the (kind, subject) of every node, link or quorum whose current state counts as a problem."""
         return {key for key, verdict in self.verdicts.items() if classify_verdict(verdict) == "bad"}
 
     def severities(self) -> dict[int, Severity]:

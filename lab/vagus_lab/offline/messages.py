@@ -119,7 +119,7 @@ def member(node: str, *others: str, learners: tuple[str, ...] = (), **changes: A
 
 
 class FleetHarness:
-    """A fully meshed fleet that connects at 100 s. `now` advances only when the test advances it."""
+    """A fully meshed fleet on a virtual clock. `now` starts at 100 s and advances only when the test advances it."""
 
     def __init__(self, *names: str, **settings: Any) -> None:
         self.config = config(**settings)

@@ -39,7 +39,7 @@ class NotificationHarness:
         self.leads = True
         self.epoch = 1
         self.sent: list[Notification] = []
-        # A wording-independent summary of each notification in `sent`: its type and its `incident_code` incident.
+        # A summary of each notification in `sent` that does not depend on wording: its type and its `incident_code`.
         self.sent_codes: list[str] = []
         self.notifier = self.new_notifier()
 
@@ -65,7 +65,7 @@ class NotificationHarness:
         return self.sent[before:]
 
     def skip(self, seconds: float) -> list[Notification]:
-        """Let time pass in long steps, while every verdict stays as it is."""
+        """Advance the clock in long steps, while the state of every node and link stays the same."""
         before = len(self.sent)
         for _ in range(round(seconds / 10.0)):
             self.incident_harness.fleet_harness.advance(10.0)
@@ -93,7 +93,7 @@ class NotificationHarness:
 
 
 class VerdictFeedHarness(NotificationHarness):
-    """A `NotificationHarness` that takes verdicts from the test instead of the detectors, so that days pass quickly."""
+    """A `NotificationHarness` in which the test sets node and link states directly, so that days pass quickly."""
 
     run = NotificationHarness.skip
 

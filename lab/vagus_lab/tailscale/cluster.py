@@ -150,7 +150,8 @@ class ClusterLab(ReferenceLab):
         host.run(["sh", "-ec", f"mkdir -p /run/flannel; rm -f {file}"])
         argv = [self._flannel, json.dumps(config), f"10.{KINDS[kind]}.{host.number}.0/24", "tailscale0", leases, file]
         flannel = host.spawn([str(argument) for argument in argv], name=f"flannel-{kind}")
-        # Each flannel empties the chains of these names when it starts, and fills them in the background.
+        # flannel empties these chains when it starts, and fills them in the background. Wait for that and then rename
+        # them, so that the host's next flannel does not wipe them.
         chains = (("nat", "FLANNEL-POSTRTG", "MASQUERADE"), ("filter", "FLANNEL-FWD", "accept"))
         filled = [f"nft list chain ip {table} {chain} | grep -qi {rule}" for table, chain, rule in chains]
         ready = " && ".join((f"test -e {file}", *filled))

@@ -27,8 +27,8 @@ GO: Final = "1.26.8"
 # Tailscale is built without these features, so that it contacts no cloud metadata service, captive portal check or log
 # server.
 _OMITTED_FEATURES: Final = ("cloud", "captiveportal", "clientupdate", "portmapper", "logtail", "netlog", "aws", "kube")
-# The underlay uses public documentation addresses (RFC 5737), as between real homes. This matters because Tailscale
-# prefers private addresses, such as the backup's.
+# The simulated internet uses addresses that look public (RFC 5737), like those of real homes. This matters because
+# Tailscale prefers private addresses, such as the backup's, to public ones.
 _INTERNET: Final = "198.51.100.254"
 
 

@@ -86,8 +86,8 @@ class ReferenceLab(HomesLab, TailscaleLab):
     def hide_pressure(self) -> None:
         """Hide /proc/pressure from the hosts. Benchmarks call this before the agents start.
 
-        Raspberry Pi OS has no PSI, and here every host would report the pressure of the whole lab. The run queue still
-        shows a load of 25.
+        Raspberry Pi OS has no pressure figures (PSI), and here every host would report those of the whole lab. The
+        hosts still see the whole lab's number of runnable tasks.
         """
         for host in self.hosts.values():
             host.run(["sh", "-c", "[ ! -d /proc/pressure ] || mount -t tmpfs none /proc/pressure"])
@@ -143,7 +143,7 @@ class ReferenceLab(HomesLab, TailscaleLab):
         return "direct" if direct else "relayed"
 
     def detours(self) -> dict[tuple[str, str], str]:
-        """Return the entries of `transports` that are worse than the routers allow."""
+        """Return the entries of `transports` that are worse than the routers allow, such as a needless relay."""
         return {
             ends: transport for ends, transport in self.transports().items() if transport != self.best_transport(*ends)
         }

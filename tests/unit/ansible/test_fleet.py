@@ -464,7 +464,7 @@ def _joined(*entries: RegistryEntry) -> list[RegistryEntry]:
     return joined.joined_nodes({"vps": hosts.parse_facts({"stdout": f"machine=x86_64\njoined={registry_json}"})})
 
 
-def test_playbook_keeps_joined_nodes_in_broker_passwords_and_roster(tmp_path: Any) -> None:
+def test_playbook_keeps_passwords_and_peers_of_nodes_outside_the_inventory(tmp_path: Any) -> None:
     fleet = valid_fleet({"vps": {"vagus_controller_settings": JOIN}})
     assert inventory_settings.validate(fleet) == []
     stored = _secrets(fleet)
@@ -477,7 +477,7 @@ def test_playbook_keeps_joined_nodes_in_broker_passwords_and_roster(tmp_path: An
     config = load(tmp_path / "agent.toml")
     assert config.roster is not None
     assert config.paths[1].endpoint == "203.0.113.7:51820"
-    # A second controller may have to lead nodes that are not in the inventory, so its node list stays empty.
+    # A standby controller may have to take over nodes that are not in the inventory, so it gets no fixed node list.
     other = valid_fleet(
         {name: {"vagus_controller_settings": JOIN} for name in ("vps", "tokyo")}, vagus_controllers=["vps", "tokyo"]
     )

@@ -48,7 +48,7 @@ def test_node_behind_nat_gets_tunnel_settings_for_peers_and_relay() -> None:
     assert interface_addresses(backup_path("tokyo")) == ["10.88.0.1/24", "fd88::1/64"]
 
 
-def test_the_tunnel_carries_backup_addresses_of_a_family_without_service_addresses() -> None:
+def test_tunnel_carries_ipv4_even_if_service_addresses_are_ipv6_only() -> None:
     changes = {name: {"vagus_service_addresses": [f"fd99::{n}"]} for n, name in enumerate(NODES, 1)}
     vps = tomllib.loads(plan_for("tokyo", changes)["node"]["toml"])["peers"][0]
     assert vps["via"] == {"backup": ["10.88.0.4", "fd88::4"]}

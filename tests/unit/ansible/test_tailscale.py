@@ -79,7 +79,7 @@ def test_tailscale_firewall_conflict_is_reported_without_changing_its_mode() -> 
     assert tailscale.required_changes(GOOD_PREFS | {"NetfilterMode": 1}, RUNNING, ["100.64.0.1/32"], []) == NO_CHANGES
 
 
-def test_only_shipped_inventory_uses_tailscale_addresses_and_manages_cluster() -> None:
+def test_shipped_inventory_uses_tailscale_addresses_and_enables_cluster_support() -> None:
     shipped, problems = fleet.read_inventory(*load_example(SHIPPED), DECLARED_VARIABLES)
     assert problems + settings.validate(shipped) == []
     for node in shipped.nodes:

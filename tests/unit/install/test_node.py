@@ -51,7 +51,7 @@ def machine(tmp_path, monkeypatch):
 
 
 def join(machine, described=None, *requested, yes=True):
-    """Run the join line's steps that follow its claim, and return the notes on what the user still has to do."""
+    """Run the installer's steps after it has redeemed the join token, and return the manual steps left for the user."""
     line.PARAMETERS["asked"] = requested
     run = InstallRun(machine)
     line.create_key(run)

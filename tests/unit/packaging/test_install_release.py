@@ -603,7 +603,7 @@ def test_a_release_whose_service_fails_is_rolled_back(
     assert systemd.calls.count("restart vagus-agent") == 2
 
 
-def test_the_offered_release_follows_upgrade_and_rollback(tmp_path: Path) -> None:
+def test_release_offered_to_nodes_changes_with_upgrade_and_rollback(tmp_path: Path) -> None:
     offer = install_release.OfferedRelease(tmp_path / "offered")
     first, second = (Release(make_release(tmp_path / version, version)) for version in ("1.0", "2.0"))
     assert [offer.put(first), offer.put(second), offer.put(second), offer.switch_to("2.0")] == [
