@@ -69,9 +69,10 @@ from vagus_runtime.sdnotify import Notifier
 log = logging.getLogger("vagus")
 
 HOME_ASSISTANT_INTERVAL_S: Final = 5.0
-# Seconds between updates of systemd's status line. Building that line examines every pair that is in trouble.
+# Seconds between updates of systemd's status line. It is not updated on every tick, because building it examines every
+# faulty pair.
 _STATUS_INTERVAL_S: Final = 2.0
-# Seconds to keep running after a node is removed, so that all clients learn of the removal before the restart.
+# Removing a node restarts the controller. It first waits this many seconds, so that all clients learn of the removal.
 _RESTART_DELAY_S: Final = 3.0
 
 
@@ -314,7 +315,7 @@ class Controller:
         return access
 
     async def _serve(self, accounts: asyncio.Future[AccessManager]) -> None:
-        """Serve the web page and API once the accounts are loaded. A hanging disk delays them, but not failover."""
+        """Serve the web page and API once the accounts are loaded. A hanging disk can delay this, but not failover."""
         if not accounts.done():
             log.error("%s: the disk is not responding; nobody can sign in until it recovers", self.config.http.accounts)
         access = await accounts

@@ -49,7 +49,7 @@ class AgentObserver(Protocol):
     def agent_ended(self, agent: SimAgent) -> None: ...
 
     def steered(self, agent: SimAgent) -> None:
-        """Check the member's routes, which may have changed."""
+        """Check the agent's routes, which may have changed."""
 
 
 class SimAgent:
@@ -77,9 +77,9 @@ class SimAgent:
         self.selector: PathSelector | None = None
         # Seconds that a route change takes in the kernel.
         self.steering_s = 0.002
-        # Seconds that an event waits in the uplink's backlog.
+        # Seconds that an event is queued before the agent sends it to the broker.
         self.event_delay_s = 0.0
-        # The time since which the agent has been running with a kernel that accepts its writes.
+        # The time since which the agent has been able to change routes: it is running, and its kernel accepts writes.
         self.able_since = 0.0
         # The (peer, path) combinations over which the peer's service does not answer.
         self.deaf_services: set[tuple[str, str]] = set()
@@ -180,13 +180,13 @@ class SimAgent:
 
     @property
     def busy(self) -> bool:
-        """Whether a trial or a route change is in progress."""
+        """Whether the agent is changing a route or still verifying a move."""
         trials = self.selector is not None and any(trial.running for trial in self.selector.state.trials.values())
         return trials or self._steer_due or self._recheck_due
 
     @property
     def orphaned(self) -> bool:
-        """Whether the agent believes that no controller leads it."""
+        """Whether the agent believes that no controller is leading the fleet."""
         return self.selector is None or self.selector.is_orphaned(self.process.now)
 
     @property
@@ -263,7 +263,7 @@ class SimAgent:
     # --- events ------------------------------------------------------------------------------------------------------
 
     def on_changes(self, changes: Sequence[LinkChange]) -> None:
-        """Handle link changes. An empty list means that only a peer's view of a link changed."""
+        """Handle changes to the links. The list is empty if only the link state reported by a peer has changed."""
         assert self.selector is not None
         now = self.process.now
         self._link_model.refresh(self.name)
@@ -317,7 +317,7 @@ class SimAgent:
         return any(link.usability is Usability.DEAD for link in self._links[peer])
 
     def _run_actions(self) -> None:
-        """Carry out the actions that `PathSelector` has queued. Call this after every call into it."""
+        """Carry out the actions that `PathSelector` has queued. Call this after each use of the selector."""
         selector = self.selector
         assert selector is not None
         if not self._steer_due and selector.overrides != self._steering.overrides:

@@ -133,7 +133,7 @@ class SimBroker:
         self.retained: dict[str, bytes] = {}
         # An earlier snapshot of the retained messages, to simulate a restore from backup.
         self.image: dict[str, bytes] = {}
-        # Every `Desired`, `Observed` and controller presence message published so far, for the replay fault.
+        # Every `Desired`, `Observed` and controller presence message published so far, so that a fault can replay one.
         self.history: list[tuple[str, bytes]] = []
         self.cut: set[str] = set()
         self.delay: dict[str, float] = {}

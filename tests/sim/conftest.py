@@ -1,6 +1,7 @@
 """Command-line options of the simulation, as in `scripts/test sim -- --schedules 1000000 --jobs 2`.
 
-Without `--schedules` and `--seed`, each run covers one sixth of the first 6,000 seeds.
+A schedule is a random list of timed faults, generated from a seed. Without `--schedules` and `--seed`, each run covers
+one sixth of the first 6,000 seeds.
 """
 
 from __future__ import annotations

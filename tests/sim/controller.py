@@ -33,7 +33,7 @@ class ControllerObserver(Protocol):
     def controller_published(self, controller: SimController, topic: str, payload: bytes) -> None: ...
 
     def adopted(self, controller: SimController, subject: str) -> None:
-        """Record that the controller wrote an adoption of the pair `subject` to its ledger."""
+        """Record that the controller accepted a move that an agent of the pair `subject` had made by itself."""
 
     def command_requested(self, lasts_s: float) -> None:
         """Record an operator command, which may cause moves for the next `lasts_s` seconds."""
@@ -49,7 +49,10 @@ class ControllerObserver(Protocol):
 
 
 class SimDisk(NamedTuple):
-    """A controller's saved state. `incident_id` lags one save behind, because the real store writes its rows later."""
+    """A controller's saved state.
+
+    `incident_id` lags one save behind, because the real store writes incident rows later than the state.
+    """
 
     engine: bytes = b""
     incidents: bytes = b""
@@ -89,11 +92,12 @@ class SimController:
         self._notify_rng = random.Random(name)
         # Crashes the controller just before a chosen publish or disk write.
         self.output_fuse = Fuse(self)
-        # The operator's pauses on this controller: the target ("fleet" or a node) and the end in engine time.
+        # The operator's pauses on this controller, as the target ("fleet" or a node) and the virtual time at which it
+        # ends.
         self._pauses: list[tuple[str, float]] = []
         # The requester of the latest drill: the operator or the drill schedule.
         self.drilled_by = ""
-        # The wall clock's offset from engine time: its current value, and its value at the last tick.
+        # The wall clock's offset from virtual time: its current value, and its value at the last tick.
         self._wall_ahead = self._wall_read = settings.MOMENTS["right"]
         self._observer = observer
         self._scheduler, self._broker, self._rng, self._trace = scheduler, broker, rng, trace
@@ -176,7 +180,7 @@ class SimController:
         return any(target in ("fleet", node) and self._scheduler.now < until - 0.1 for target, until in self._pauses)
 
     def lost_pauses(self) -> None:
-        """Forget the pauses, because the controller has reported that they have ended."""
+        """Forget the operator's pauses, because the controller has reported that they have ended."""
         self._pauses.clear()
 
     @property
@@ -215,7 +219,8 @@ class SimController:
         self.engine.on_session(False, reason, self.process.now)
 
     def subscribed(self) -> None:
-        # Publish the controller's presence. Its echo arrives after all retained messages and so marks their end.
+        # Publish the controller's presence message. The broker echoes it after all retained messages, so the echo shows
+        # that they have all arrived.
         assert self.engine is not None
         self.engine.announce()
 
@@ -337,7 +342,7 @@ class SimController:
             self.engine.incidents.save(now)
 
     def advance_incidents(self, by_s: float) -> None:
-        """Run only the incidents, `by_s` seconds in the future, and deliver their notifications at once."""
+        """Run only the incident tracking, as if `by_s` seconds had passed, and deliver its notifications at once."""
         assert self.engine is not None
         now, wall = (clock + by_s for clock in self.clocks)
         leadership = self.engine.leadership

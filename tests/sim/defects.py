@@ -16,8 +16,9 @@ if TYPE_CHECKING:
     from sim.world import World
     from vagus_protocol.messages import Desired
 
-# Seconds allowed for leaving an unusable path. The controller's limit covers a link that only one end reports as down.
-# The kernels' limit also covers a trial that gets no answer.
+# Seconds allowed for leaving an unusable path. `_DECIDED_S` is for the controller's decision, and allows for a link
+# that only one end reports as down. `_MOVED_S` is for the kernels' routes, and also allows for a move whose
+# verification times out.
 _DECIDED_S, _MOVED_S = 5.0, 18.0
 
 
@@ -44,7 +45,8 @@ class UsabilityChecks:
 
     def __init__(self, world: World, fail: Callable[[str, str], None]) -> None:
         self._world, self._fail = world, fail
-        # Maps (controller, pair, node or "the assignment", path) to the time since which that unusable path is in use.
+        # When each use of an unusable path began. The key is (controller, pair, user, path), where the user is a node's
+        # name for its kernel route, or "the assignment" for the controller's decision.
         self._since: dict[tuple[str, str, str, str], float] = {}
 
     def desired_published(self, controller: SimController, desired: Desired) -> None:
@@ -54,7 +56,7 @@ class UsabilityChecks:
             trial = run.trials.get(pair) if run is not None else None
             if trial is None or trial.started_at != controller.process.now or run.plan.force or run.plan.resumed:
                 continue
-            # An adoption only records an agent's move, so it sends no traffic to the unusable path.
+            # An "adopt" step only records a move that an agent has already made, so it moves no traffic.
             if trial.step.kind != "adopt" and _should_avoid(_view(controller, pair), assignment.path):
                 self._fail(
                     "no-unusable-path", f"{controller.name} moves {pair} to {assignment.path}: {assignment.reason}"
@@ -76,8 +78,8 @@ class UsabilityChecks:
             if verdict.severity is Severity.CRITICAL
         }
         for pair in combinations(world.schedule.nodes, 2):
-            # Also count pauses inherited from another controller. They are extended by the time in which no controller
-            # ran.
+            # Also count pauses inherited from another controller. These can end later than the operator asked, because
+            # they do not count down while no controller runs.
             paused = any(
                 controller.paused(node) or controller.engine.pauses.covering(controller.engine.fleet, node)
                 for node in pair

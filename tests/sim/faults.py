@@ -38,10 +38,10 @@ class Faults:
     # --- faults in the middle of a move ------------------------------------------------------------------------------
 
     def ambush(self, delay: float, kind: str, *args: object) -> None:
-        """Inject the fault `kind` `delay` seconds after a controller next publishes a trial."""
+        """Inject the fault `kind` in the middle of the next move, `delay` seconds after a controller publishes it."""
         self._ambushes.append((delay, kind, args))
 
-    # --- wires -------------------------------------------------------------------------------------------
+    # --- network links -----------------------------------------------------------------------------------------------
 
     def _change_both_ways(self, a: str, b: str, path: str, **changes: object) -> None:
         self.network.change((a, b, path), **changes)
@@ -155,8 +155,8 @@ class Faults:
             parsed = topics.parse(topic)
             sender = self.controllers.get(parsed.controller) if isinstance(parsed, topics.ControllerTopic) else None
             if sender is not None and not sender.is_synced:
-                # A message on a controller's topic is trusted until that controller corrects it. Skip the replay,
-                # because this controller cannot do so now.
+                # A replayed controller message is believed until that controller publishes a correction. This
+                # controller is down or disconnected and could not correct it, so skip the replay.
                 return
             self.trace("fault", f"replays on {topic}")
             self.broker.inject(topic, payload)

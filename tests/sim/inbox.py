@@ -22,7 +22,7 @@ class Belief(NamedTuple):
 class NotificationInbox:
     """Tracks the faults that a reader of all notifications believes to be ongoing.
 
-    `is_real_fault(controller, key, state)` returns whether a trouble corresponds to a real fault.
+    `is_real_fault(controller, key, state)` returns whether a reported problem corresponds to a real fault.
     """
 
     def __init__(self, world: World, is_real_fault: Callable[[SimController, Key, str], bool]) -> None:
@@ -37,7 +37,7 @@ class NotificationInbox:
         self._beliefs |= {fault: Belief(grade, notification) for fault, grade in notification.faults.items()}
 
     def undetected(self) -> str:
-        """Return a dead link that the leader has not detected yet, or "". The fleet is not stable until then."""
+        """Return a dead link that the leader has not detected yet, or "". The fleet is not stable while one exists."""
         for controller in self._world.controllers.values():
             if controller.is_active_leader and controller.engine is not None:
                 for link in self._dead_links():
@@ -46,7 +46,10 @@ class NotificationInbox:
         return ""
 
     def violations(self) -> Iterator[str]:
-        """Yield every outdated notification and every dead link without one. Call this once the fleet is stable."""
+        """Yield every outdated notification, and every dead link that nobody was told about.
+
+        Call this once the fleet is stable.
+        """
         leader = next(
             (controller for controller in self._world.controllers.values() if controller.is_active_leader), None
         )

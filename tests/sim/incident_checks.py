@@ -19,12 +19,13 @@ if TYPE_CHECKING:
 
 Pair = tuple[str, str]
 
-# Maximum seconds between the end of a fault and the opening of its incident. An incident may wait to settle, and a
-# detector may use past data.
+# Maximum seconds between the end of a fault and the opening of its incident. The controller delays an incident to
+# collect related problems, and a detector may still be using data from before the repair.
 _RECENT_S: Final = MAX_SETTLE_S + 15.0
 # Seconds for which lost probes keep a link "degraded" and late probes keep it "reordering": a minute, plus slack.
 _MINUTE_S: Final = 65.0
-# Times at which incidents and notifications are still advanced, in seconds after the simulated fleet has stopped.
+# After a run ends, incidents and notifications are still updated at these times (in seconds), so that delayed
+# notifications are sent.
 _DRAIN_TIMES_S: Final = (*range(5, 50, 5), *range(50, round(MAX_HOLD_S) + 200, 25))
 _AGENT_FAULTS: Final = ("agent_freezes", "agent_thaws")
 _ETCD_FAULTS: Final = ("etcd_stops", "etcd_starts")
@@ -42,10 +43,12 @@ class IncidentChecks:
         self._disturbed: dict[tuple[str, ...], float] = {}
         # The agents that have started at least once.
         self._agents: set[str] = set()
-        # Maps (controller, disk generation, incident) to the notified severity and whether the resolution was notified.
+        # Maps (controller, disk generation, incident) to the severity that was last sent, and whether the recovery was
+        # sent. The disk generation counts how often the controller's disk was lost or restored.
         self._notified: dict[tuple[str, int, int], tuple[Severity, bool]] = {}
         self._known: set[tuple[str, int, int]] = set()
-        # For the same keys: the incident's critical troubles, and the number of additions to them not yet notified.
+        # With the same keys as `_notified`: the incident's critical problems, and how many new ones have not been sent
+        # yet.
         self._critical: dict[tuple[str, int, int], set[tuple[str, str]]] = {}
         self._unnotified: Counter[tuple[str, int, int]] = Counter()
         self._inbox = NotificationInbox(world, self._is_real_fault)
@@ -58,14 +61,14 @@ class IncidentChecks:
         self._disturbed[part] = self._world.scheduler.now
 
     def agent_changed(self, node: str) -> None:
-        """Record that an agent started or stopped. Its first start does not justify an alert about its links."""
+        """Record that an agent started or stopped. Its first start is not a fault that may cause an alert."""
         self._mark_disturbed("agent", node)
         if node in self._agents:
             self._mark_disturbed("agent again", node)
         self._agents.add(node)
 
     def drill_requested(self) -> None:
-        """Record that a drill was requested."""
+        """Record that a drill was requested, which justifies later incidents about failed drills."""
         self._mark_disturbed("drill")
 
     def fault(self, kind: str, args: tuple[object, ...]) -> None:
@@ -149,7 +152,7 @@ class IncidentChecks:
     # --- periodic checks ---------------------------------------------------------------------------------------------
 
     def check(self, controller: SimController) -> None:
-        """Check that each cause has one open incident and each trouble is in one incident. Runs twice a second."""
+        """Check that each cause has one open incident and each problem is in one incident. Runs twice a second."""
         if controller.engine is None:
             return
         incident_by_trouble: dict[Key, Incident] = {}
@@ -164,11 +167,11 @@ class IncidentChecks:
                 self._fail("one-incident", f"{controller.name} has two open incidents for {incident.cause}")
 
     def lingering(self) -> str:
-        """Describe a stale trouble or an undetected dead link in a controller, or return "" if there is none."""
+        """Describe a repaired fault that a controller still reports, or a dead link that it has missed; "" if none."""
         return self._stale() or self._inbox.undetected()
 
     def _stale(self) -> str:
-        """Describe a trouble that a controller still reports although its fault has ended, or return ""."""
+        """Describe a problem that a controller still reports although its fault has ended, or return ""."""
         for controller in self._world.controllers.values():
             if controller.engine is None or not controller.is_synced:
                 continue
@@ -219,11 +222,12 @@ class IncidentChecks:
         return any(network.impaired(*pair, candidate) for candidate in network.paths if path in ("", candidate))
 
     def _is_real_fault(self, controller: SimController, key: Key, state: str) -> bool:
-        """Return whether the trouble `key` in `state` corresponds to a real fault right now."""
+        """Return whether the reported problem `key` in `state` corresponds to a real fault right now."""
         kind, subject = key
         world = self._world
         if state == "unfit":
-            # A pair stays "unfit" until it passes a drill, so any earlier drill justifies this state.
+            # "unfit" means that the pair failed its last drill. It lasts until a drill passes, so any earlier drill
+            # justifies this state.
             return ("drill",) in self._disturbed
         if kind in ("link", "stuck"):
             pair, path = parse_link(subject)

@@ -1,9 +1,9 @@
-"""The invariants that must hold in every schedule. `DESCRIPTIONS` describes each; a violation ends the run.
+"""The invariants that must hold in every simulated run. `DESCRIPTIONS` describes each; a violation ends the run.
 
 They are checked after every event that can break them: an agent accepting a message, a controller publishing, a write
 to a kernel. Time-dependent invariants are checked every half second, and recovery is checked at the end.
 
-The checks never trust the product's own state where the simulation knows the truth: which wires carry packets, which
+The checks never trust the product's own state where the simulation knows the truth: which links carry packets, which
 path a kernel uses, and which program published what.
 """
 
@@ -70,7 +70,8 @@ DESCRIPTIONS: Final = {
 }
 # Extra seconds allowed for a kernel write, and for state that the agent checks only when it reports.
 _SLACK_S: Final = 0.5
-# Seconds after a move within which an adoption cannot be explained by a lost link event.
+# When an agent moves with the controller's permission, the controller must record a failover. It may record the move as
+# the agent's own ("adopt") only after this many seconds, when the agent's link event was probably lost.
 _IN_FLIGHT_S: Final = 1.0
 _BASE_MOVES: Final = 4
 _MOVES_PER_FAULT: Final = 1
@@ -86,7 +87,7 @@ class Violation(Exception):
 
 @dataclass
 class _AcceptedTrial:
-    """A trial that a node accepted. `since` is the time at which its timeout started."""
+    """A move that a node has accepted but that is not confirmed yet. Its timeout started at `since`."""
 
     path: str
     epoch: int
@@ -114,9 +115,11 @@ class Invariants:
         self._records: dict[str, _AgentRecord] = {}
         # Maps each signed payload to (controller, its run number, the addressed node).
         self._authors: dict[bytes, tuple[str, int, str]] = {}
-        # Maps (node, epoch, generation, controller and session) to the peers for which the node has a permit.
+        # Maps (node, epoch, generation, controller and session) to the peers for which that message gave the node a
+        # permit: the permission to leave a dead path by itself.
         self._permits: dict[tuple[str, int, int, str], set[str]] = {}
-        # Maps (node, peer) to the time, epoch and granting controller of the node's last move by permit.
+        # Maps (node, peer) to the node's last move with such a permission: its time, and the epoch and controller that
+        # granted it.
         self._permitted_moves: dict[tuple[str, str], tuple[float, int, str]] = {}
         self._move_checks = MoveChecks(world, self.fail, lambda node: self._record_of(world.agents[node]).confirmed)
         self._incident_checks = IncidentChecks(world, self.fail)
@@ -152,7 +155,7 @@ class Invariants:
         self._incident_checks.drill_requested()
 
     def published(self, sender: str, topic: str, payload: bytes) -> None:
-        """Keep a message that the broker accepted, so that the replay fault can publish it again."""
+        """Keep a message that the broker accepted, so that a later fault can replay it."""
         if topic.endswith(("/desired", "/observed")) or "/controllers/" in topic:
             self._world.broker.history.append((topic, payload))
 
@@ -176,8 +179,8 @@ class Invariants:
         permitted = peer in self._permits.get((agent.name, *record.term, record.leader), ())
         if agent.config.reflex != "always" and not agent.orphaned and not permitted:
             self.fail("permit-needed", f"{agent.name} moves {peer} without a permit, in term {record.term}")
-        # A permit covers only a move off a dead path. With `reflex = "always"`, an agent also leaves a path that merely
-        # blocks a port, and the controller may adopt that move.
+        # The controller's permission covers only a move off a dead path. With `reflex = "always"`, an agent also leaves
+        # a path that merely blocks a port, and the controller may record that as the agent's own move.
         if permitted and agent.has_dead_link(peer):
             self._permitted_moves[agent.name, peer] = (self._world.scheduler.now, record.term[0], record.leader)
 
@@ -271,7 +274,7 @@ class Invariants:
     # --- time-dependent checks ---------------------------------------------------------------------------------------
 
     def check(self) -> None:
-        """Run the deadline checks that are due. The engine calls this after every event."""
+        """Run the deadline checks that are due. The scheduler calls this after every event."""
         if self._world.scheduler.now >= self._next_due:
             self._next_due = float("inf")
             for agent in self._world.agents.values():
@@ -279,7 +282,7 @@ class Invariants:
             self._next_due = min(self._next_due, self._path_checks.check())
 
     def check_periodic(self) -> None:
-        """Run the periodic checks. The world calls this twice a second."""
+        """Run the checks that no event triggers. `World` calls this twice a second."""
         for controller in self._world.controllers.values():
             self._move_checks.check_running_drill(controller)
             self._move_checks.check_permits(controller)
@@ -373,7 +376,7 @@ class Invariants:
         return [name for name, record in records if leaders and (record.term[0], record.leader) not in leaders]
 
     def _agents_misjudging_leader(self) -> list[str]:
-        """Return the agents that are wrong about whether any controller leads them."""
+        """Return the agents that are wrong about whether a controller is leading the fleet."""
         led = not self._world.abandoned
         return [agent.name for agent in self._world.agents.values() if agent.orphaned == led]
 

@@ -77,7 +77,7 @@ class SimKernel(FakeKernel):
     # --- inspecting routes -------------------------------------------------------------------------------------------
 
     def path_to(self, peer: str) -> str:
-        """Return the path of an unmarked packet to the peer's service address, or "" if no vagus route applies."""
+        """Return the path of ordinary traffic to the peer's service address, or "" if no vagus route applies."""
         peer_config = next(candidate for candidate in self._config.peers if candidate.name == peer)
         route = run(self.lookup(str(peer_config.addresses[0]), str(self._config.addresses[0])))
         if route.table != self._config.steering.table:

@@ -1,7 +1,8 @@
 """Two models that produce each simulated node's link states.
 
-`CoarseLinks` draws the time of each state change from the prober's timing bounds, instead of simulating twenty packets
-a second per link. `ProbedLinks` runs every node's real prober over the simulated wires.
+`CoarseLinks` is the fast one. It does not simulate twenty probes a second per link, but picks a random time for each
+state change within the real prober's timing limits. `ProbedLinks` runs every node's real prober over the simulated
+network.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ class LinkOwner(Protocol):
     def config(self) -> Config: ...
 
     def on_changes(self, changes: Sequence[LinkChange]) -> None:
-        """Handle link changes. An empty list means that only a peer's view of a link changed."""
+        """Handle changes to the links. The list is empty if only the link state reported by a peer has changed."""
 
     def on_proof(self, proof: VerificationResult) -> None: ...
 
@@ -43,12 +44,12 @@ class LinkOwner(Protocol):
         """Map each peer to the path that the kernel currently routes over, or "" if there is none."""
 
 
-# At or above this round-trip loss, no burst of probes gets through and the link is dead.
+# At or above this round-trip packet loss, too few probes get through and the link counts as dead.
 _DEAD_LOSS = 0.9
 # Below this loss a link is up, and above it degraded. Above `_FLAPPING_LOSS` the link also goes down now and then.
 _DEGRADED_LOSS = 0.04
 _FLAPPING_LOSS = 0.35
-# Seconds that the real prober takes to measure the traffic gap of a move.
+# Seconds that the real prober takes to measure how long a move interrupted traffic.
 _MEASURE_S = 3.6
 # The real prober verifies a path with this many probes, sent in the first half of `_VERIFY_S` seconds.
 _VERIFY_PROBES = 5
@@ -74,14 +75,14 @@ class LinkModel(Protocol):
         """Verify that the node's packets to `peer` use `path` and are answered. Report one `VerificationResult`."""
 
     def measure(self, node: str, peer: str, path: str) -> None:
-        """Measure the traffic gap of a move that starts now, then report one `TrafficGap`.
+        """Measure how long a move that starts now interrupts traffic, then report one `TrafficGap`.
 
         A later measurement for the same peer replaces this one.
         """
 
 
 class _CoarseLink(LinkMonitor):
-    """A link that reports its current loss, where a real link averages over a minute."""
+    """A link that reports its current packet loss. A real link reports the average over a minute."""
 
     on_lost = 0.0
 
@@ -97,10 +98,10 @@ class CoarseLinks:
         # Maps each node to its own links.
         self._links_of: dict[str, list[tuple[Key, _CoarseLink]]] = {}
         self._owners: dict[str, LinkOwner] = {}
-        # Maps (node, peer) to the number of the running verification and the error that it has seen so far.
+        # Maps (node, peer) to the serial number of the running path verification and any error found so far.
         self._verifying: dict[tuple[str, str], tuple[int, str]] = {}
         self._verifications = 0
-        # Maps (node, peer) to the number of the running gap measurement.
+        # Maps (node, peer) to the serial number of the running measurement of a traffic interruption.
         self._measuring: dict[tuple[str, str], int] = {}
         # The state that each link is heading for, and a counter that lets a newer transition cancel a scheduled one.
         self._target: dict[Key, LinkState] = {}
@@ -161,7 +162,7 @@ class CoarseLinks:
         self._evaluate((b, a, path))
 
     def _evaluate(self, key: Key) -> None:
-        """Choose the link's next state from the condition of its wires, and schedule the transition."""
+        """Choose the link's next state from the simulated network's condition, and schedule the transition."""
         link = self._links.get(key)
         if link is None:
             return
@@ -239,7 +240,7 @@ class CoarseLinks:
         self._owners[node].on_changes([change])
 
     def _learn(self, node: str, peer: str) -> None:
-        """Let `node` learn the peer's view of their links, if any path carries the peer's packets."""
+        """Tell `node` which state the peer reports for their links, if any path carries the peer's packets."""
         peer_process, process = self._processes.get(peer), self._processes.get(node)
         if peer_process is None or process is None or not peer_process.awake or not process.awake:
             return
@@ -310,9 +311,9 @@ def has_traffic(a: str, b: str, period: int) -> bool:
 
 
 def is_crowded(node: str, period: int) -> bool:
-    """Return whether a node has more important peers to watch in period `period`, like a server in a busy fleet.
+    """Return whether the node probes its active peers at a reduced rate during period number `period`.
 
-    This is true in about one period in four.
+    A real server in a busy fleet does so when other peers are more important. This is true in about one period in four.
     """
     return zlib.crc32(f"crowded {node} {period}".encode()) % 4 == 0
 
@@ -325,7 +326,7 @@ class ProbedLinks:
         # Maps each node to its received but unread datagrams: (time, sender, path, data).
         self._inbox: dict[str, list[tuple[float, str, str, bytes]]] = {}
         self._poll_at: dict[str, float] = {}
-        # Arrival time of the latest packet on each wire.
+        # Arrival time of the latest packet in each direction of each link.
         self._arrives_at: dict[Key, float] = {}
 
     def start(self, owner: LinkOwner) -> Mapping[str, Sequence[LinkMonitor]]:
@@ -343,7 +344,7 @@ class ProbedLinks:
         return links_by_peer
 
     def _poll_traffic(self, node: str) -> None:
-        """Set the prober's pace according to which peers have traffic, as the real agent does."""
+        """Tell the prober which peers have traffic, as the real agent does, so that it probes them more often."""
         if node not in self._probers:
             return
         owner = self._owners[node]
@@ -383,7 +384,7 @@ class ProbedLinks:
             process.after(max(due - self._scheduler.now, 0.0), self._timer, node, due)
 
     def _timer(self, node: str, due: float) -> None:
-        # Ignore this timer if an earlier one has replaced it.
+        # Ignore this timer if it was replaced by one with an earlier deadline.
         if self._poll_at[node] == due:
             self._poll_at[node] = math.inf
             self._poll(node)

@@ -16,11 +16,13 @@ Pair = tuple[str, str]
 
 # Seconds after a fault during which it still justifies a move.
 _CAUSE_S: Final = 12.0
-# Seconds within which a controller that hears the etcd members must know that quorum is lost.
+# Seconds within which a controller that receives the etcd members' reports must know that quorum is lost.
 _QUORUM_KNOWN_S: Final = 8.0
-# Seconds that a controller has to withdraw a permit or stop a drill: two ticks, plus slack.
+# Seconds that a controller has to stop a drill, or to withdraw its permission for agents to fail over by themselves:
+# two ticks, plus slack.
 _INTERRUPTED_S: Final = 1.2
-# Faults whose arguments name agents, and which those agents' peers notice on their links.
+# Faults that affect agents, and that their peers see as link failures. "rest" is the repair of all nodes at the end of
+# a run.
 _AGENT_FAULTS: Final = ("agent_freezes", "agent_thaws", "rest")
 
 
@@ -38,13 +40,13 @@ class MoveChecks:
         self.manual_until = -1.0
         # Maps (controller, run number, node) to the assignments that the controller last published for that node.
         self._published: dict[tuple[str, int, str], Mapping[str, Assignment]] = {}
-        # The time of the last change of each (pair, path)'s wires, and of each node's agent.
+        # When the network of each (pair, path) last changed, and when each node's agent last changed.
         self._wires_at: dict[tuple[Pair, str], float] = {}
         self._agents_at: dict[str, float] = {}
-        # Maps each controller to the time since which it has run a drill despite a pause or another pair off its
-        # primary path.
+        # Maps each controller to the time since which its drill should have stopped, because of a pause or because
+        # another pair left its primary path.
         self._disturbed_since: dict[str, float] = {}
-        # Maps each controller to the time since which it should have withdrawn a permit.
+        # Maps each controller to the time since which it should have withdrawn a permission to fail over.
         self._overdue_since: dict[str, float] = {}
         world.network.watchers.append(self._wire_changed)
 
@@ -74,7 +76,7 @@ class MoveChecks:
         world, path = self._world, assignment.path
         confirmed = self._confirmed(node).get(peer, settings.PATHS[0])
         if old.trial and (not assignment.trial or path == confirmed):
-            return  # This is the rollback of a trial, not a new move.
+            return  # This rolls back an unconfirmed move; it is not a new move.
         description = f"{controller.name} moves {node} → {peer} from {old.path} to {path} ({assignment.reason})"
         pair = _pair(node, peer)
         if assignment.drill:
@@ -102,7 +104,8 @@ class MoveChecks:
             return "a pause"
         if any(map(controller.in_window, pair)):
             return "a maintenance window"
-        # Even for an opted-out node, the controller may adopt an agent's reflex move and fail it back.
+        # A node can opt out of automatic moves. If an agent moved by itself (a "reflex"), the controller may still
+        # record that move and later move the pair back.
         if (
             schedule.opted_out in pair
             and "reflex" not in (old.origin, assignment.origin)
@@ -114,7 +117,7 @@ class MoveChecks:
         return ""
 
     def _is_on_reflex_path(self, pair: Pair) -> bool:
-        """Return whether either end of the pair is on a path that its agent chose by reflex."""
+        """Return whether either end of the pair is on a path that its agent chose without the controller."""
         agents = self._world.agents
         selectors = ((agents[node].selector, peer) for node, peer in (pair, pair[::-1]))
         return any(selector is not None and peer in selector.observed.reflex for selector, peer in selectors)
@@ -144,7 +147,10 @@ class MoveChecks:
             self._fail("drill-only-when-healthy", f"{description}, without quorum for {self._now - lost_since:.1f} s")
 
     def check_permits(self, controller: SimController) -> None:
-        """Fail if the controller is late in withdrawing a permit that it may not grant."""
+        """Fail if the controller is late in withdrawing its permission for agents to fail over by themselves.
+
+        It must withdraw the permission during a pause or maintenance window, and unless the failover mode is "auto".
+        """
         schedule = self._world.schedule
         held = {node for node in schedule.nodes if controller.paused(node) or controller.in_window(node)}
         overdue = [

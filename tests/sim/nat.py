@@ -1,7 +1,7 @@
 """Simulates homes behind NAT routers in virtual time, with the real `Mesh` on every node.
 
-Routers and host firewalls are modelled on Linux connection tracking. The WireGuard model roams and keeps traffic
-counters, but has no handshake.
+Routers and host firewalls are modelled on Linux connection tracking. The WireGuard model follows a peer to a new
+address and keeps traffic counters, but has no handshake.
 """
 
 from __future__ import annotations
@@ -27,9 +27,10 @@ FLOW_S = 30.0
 class SiteSpec:
     """Describes a site and its router.
 
-    `hard` picks a random port for each destination. With `tracks`, an unsolicited packet occupies its public port.
-    `hops` is the number of NATs in a row, 0 for a VPS. `forwards` forwards the first node's port. `delay` is the
-    one-way delay to the internet, in seconds.
+    With `hard`, the router picks a random public port for each destination. With `tracks`, an unsolicited incoming
+    packet creates a NAT entry that blocks the public port it was sent to. With `forwards`, the router forwards a port
+    to the first node. `hops` is the number of NATs in a row, 0 for a VPS. `delay` is the one-way delay to the internet,
+    in seconds.
     """
 
     nodes: int = 1
@@ -55,7 +56,8 @@ class Datagram(NamedTuple):
 class Sealed(NamedTuple):
     """A WireGuard packet.
 
-    `inner` is a datagram to or from a relay alias, the send time of a traffic packet, or None for a keepalive.
+    `inner` is its content: a datagram that a relay forwards between two other nodes, the send time of a test traffic
+    packet, or None for a keepalive.
     """
 
     sender: str
@@ -64,7 +66,7 @@ class Sealed(NamedTuple):
 
 
 class OlderMesh(Mesh):
-    """Behaves like release 0.3, which treats every ping as fresh and sends pongs without a counter."""
+    """Behaves like release 0.3, which does not detect replayed pings and sends pongs without a counter."""
 
     def configure(self, host, members, now):
         super().configure(host, members, now)

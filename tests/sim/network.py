@@ -25,7 +25,8 @@ class WireCondition:
     duplicate: float = 0.0
     # True if the overlay carries this wire through a relay.
     relayed: bool = False
-    # The defect is "black-hole" or "blocked". "" means that it was repaired, and None that there never was one.
+    # A fault that small probes do not reveal: "black-hole" (large packets are lost) or "blocked" (a port is closed). ""
+    # means that it was repaired, and None that there never was one.
     defect: str | None = None
 
     @property

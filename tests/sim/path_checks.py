@@ -11,15 +11,15 @@ if TYPE_CHECKING:
 
 Pair = tuple[str, str]
 
-# Seconds that a pair may stay on a dead path: ten to detect it on an idle link, five for a new leader to learn the
-# fleet's state, and five for a failed trial.
+# Seconds that a pair may stay on a dead path: ten to detect the failure on an idle link, five for a new leader to learn
+# the fleet's state, and five for one move that fails.
 _MAX_DEAD_S: Final = 20.0
-# Above this round-trip loss, a path is not reliably proven and does not count as an alternative.
+# Above this round-trip loss, a path may fail the agents' tests, so it does not count as an alternative.
 _MAX_USABLE_LOSS: Final = 0.3
 # A node whose kernel writes take more seconds than this may miss deadlines, so its pairs are not checked.
 _SLOW_S: Final = 0.5
-# Grace period in seconds after an agent restarts. It restarts the timeout of a saved trial, so the other end's trial
-# may expire first.
+# Grace period in seconds after an agent restarts. A restarted agent begins the timeout of an unconfirmed move again, so
+# its peer may roll the move back earlier.
 _TRIAL_S: Final = 10.0
 # Seconds for which the ends of a pair may use different paths: one probe interval, plus the delivery of a message to an
 # agent that may still have to connect.
@@ -33,7 +33,7 @@ class PathChecks:
         self._world, self._fail = world, fail
         # Maps each pair to the time since which its ends have used different paths.
         self._disagree_since: dict[Pair, float] = {}
-        # Maps each pair on a dead path to when that began, and to the paths that have worked ever since.
+        # For each pair on a dead path: when the path died, and which other paths have worked ever since.
         self._dead: dict[Pair, tuple[float, frozenset[str]]] = {}
 
     # --- ends on different paths -------------------------------------------------------------------------------------

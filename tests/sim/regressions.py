@@ -1,4 +1,4 @@
-"""Schedules that once violated an invariant, each keyed by a description of the bug."""
+"""Fault schedules that once violated an invariant, each keyed by a description of the bug."""
 
 from __future__ import annotations
 

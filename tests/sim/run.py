@@ -69,7 +69,7 @@ def run_seeds(
 
 
 def shrink(seed: int, invariant: str, probed: bool | None = None) -> tuple[int, ...]:
-    """Shrink a failing schedule, and return the numbers of the faults needed to violate `invariant`."""
+    """Remove faults from a failing schedule, and return the numbers of those needed to violate `invariant`."""
     fault_numbers = list(schedules.draw(seed, probed=probed).fault_numbers)
     step = max(len(fault_numbers) // 2, 1)
     while True:

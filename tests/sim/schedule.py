@@ -33,8 +33,9 @@ class FaultSchedule:
     names the node whose configuration forbids automatic moves, or is "".
 
     `without` is (node, peer, path): the node lacks that path to the peer, although the peer has it. `twins` gives all
-    controllers the same name. `fencing` limits the faults to controllers, replayed messages and old disks. `adopts`
-    makes controllers adopt the moves that agents made on their own.
+    controllers the same name. `fencing` tests that agents reject outdated decisions, by using only controller faults,
+    replayed messages and disks restored from old copies. `adopts` makes controllers keep the moves that agents made on
+    their own.
     """
 
     seed: int
@@ -44,7 +45,7 @@ class FaultSchedule:
     reflex: str
     end_state: str
     faults: tuple[ScheduledFault, ...]
-    # The indexes of `faults` among all faults that the seed draws.
+    # The position of each of `faults` in the seed's full list. After shrinking, `faults` is only a subset of that list.
     fault_numbers: tuple[int, ...]
     drawn: int
     etcd: bool = False
@@ -63,7 +64,7 @@ class FaultSchedule:
 
     @property
     def event_delay_s(self) -> float:
-        """How long agents queue their events. In a tenth of the schedules, `Observed` and reports overtake them."""
+        """Seconds that agents delay their events. A tenth of the schedules let later messages arrive first."""
         return 0.05 if self.seed % 10 == 5 else 0.0
 
     @property
@@ -97,7 +98,7 @@ def draw(seed: int, *, probed: bool | None = None, only: tuple[int, ...] | None 
     etcd = rng.random() < (0.6 if len(nodes) == 3 else 0.25)
     mode = "recommend" if rng.random() < 0.1 else "auto"
     opted_out = rng.choice(nodes) if rng.random() < 0.07 else ""
-    # The fleet's shape uses a separate random generator, so that it does not change the other draws.
+    # Draw the fleet's size and options from a separate random generator, so that they do not affect the other draws.
     shape = random.Random(f"shape {seed}")
     if shape.random() < 0.08 and not with_probers:
         nodes = settings.NODES[: shape.choice((4, 5))]
@@ -170,7 +171,7 @@ def _draw_one(
     pair = "--".join(sorted((node, other)))
     kind = rng.choice(kinds)
     if kind == "ambush":
-        # An ambush injects another fault in the middle of the next move.
+        # An "ambush" injects a second fault in the middle of the next move.
         hit, *undone = _draw_one(rng, nodes, controllers, paths, kinds, at)
         delay = rng.choice((0.0, 0.01, 0.03, 0.1, 1.0)) * rng.uniform(0.5, 1.5)
         inner = hit.args[1:] if hit.kind == "ambush" else (hit.kind, *hit.args)

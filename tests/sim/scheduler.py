@@ -30,7 +30,7 @@ class Scheduler:
 
     def __init__(self) -> None:
         self.now = 0.0
-        # The engine calls this hook after every event.
+        # `run` calls this hook after every event.
         self.after_each: Callable[[], None] = lambda: None
         self.events = 0
         self._queue: list[tuple[float, int, Call, tuple[Any, ...]]] = []
@@ -88,9 +88,9 @@ class SimProcess:
         self.running = False
         self.frozen = False
         self._run_id = 0
-        # The engine time of the latest restart, or -inf if the process has never restarted.
+        # The virtual time of the latest restart, or -inf if the process has never restarted.
         self.restarted_at = -inf
-        # The offset of this process's monotonic clock from engine time. It changes at every reboot and is unrelated to
+        # The offset of this process's monotonic clock from virtual time. It changes at every reboot and is unrelated to
         # other processes' offsets.
         self.clock_offset = 0.0
         self._waiting: list[tuple[Call, tuple[Any, ...]]] = []

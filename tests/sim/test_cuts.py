@@ -1,7 +1,8 @@
-"""Measures in virtual time how long traffic stops after a silent cut, even if machines stall during the failover.
+"""Measures in virtual time how long traffic stops when a link silently dies, even if machines stall meanwhile.
 
-The limit is the detection bound of `links/prober.py` plus the time to deliver and apply the decision. A stall adds
-twice its length, because a stalled agent cannot know how far behind the tunnel daemon is.
+The limit is the maximum detection time of `links/prober.py` plus the time to deliver and apply the decision. A stall
+raises the limit by twice the stall's length, because after a stall an agent must also give the tunnel daemon time to
+catch up.
 """
 
 from __future__ import annotations
@@ -20,7 +21,8 @@ from sim.schedule import FaultSchedule
 from sim.world import World
 
 _FLEETS: Final = 20
-# Seconds allowed for a failover: detection with default settings, plus broker, controller and kernels.
+# Seconds allowed for a failover: 0.295 to detect the failure with default settings, and 0.055 for the broker, the
+# controller and the kernels.
 _BOUND_S: Final = 0.295 + 0.055
 _A, _B = settings.NODES[:2]
 _OVERLAY, _BACKUP = settings.PATHS
@@ -76,7 +78,7 @@ def _failover_s(seed: int, reflex: str, stalled: tuple[str, ...], lasts_s: float
 @pytest.mark.parametrize("reflex", ["off", "always"])
 @pytest.mark.parametrize("lasts_s", [0.05, 0.17, 0.3])
 @pytest.mark.parametrize("stalled", _STALLS, ids="+".join)
-def test_failover_after_silent_cut_meets_time_bound_despite_stalls(
+def test_failover_from_silently_dead_link_is_fast_enough_despite_stalls(
     stalled: tuple[str, ...], lasts_s: float, reflex: str
 ) -> None:
     seeds = sixth(range(round(1000 * lasts_s), round(1000 * lasts_s) + _FLEETS))

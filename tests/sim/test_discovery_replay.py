@@ -63,7 +63,7 @@ def test_discovery_packets_replayed_by_a_stranger_get_no_answer(sender_class, re
 
 
 @pytest.mark.parametrize("restarted", [(), ("v1",), ("a1",), ("v1", "a1")])
-def test_replay_from_peers_own_address_reveals_no_candidate_addresses(restarted):
+def test_packets_replayed_from_the_peers_own_address_reveal_no_addresses(restarted):
     fleet, packets = record_packets()
     restart(fleet, restarted)
     fleet.run(30)
@@ -72,7 +72,7 @@ def test_replay_from_peers_own_address_reveals_no_candidate_addresses(restarted)
 
 
 @pytest.mark.parametrize("sender_class", [Mesh, OlderMesh])
-def test_replay_for_offline_peer_is_answered_only_after_restart_without_addresses(sender_class):
+def test_replayed_pings_of_offline_peer_are_ignored_and_reveal_no_addresses_after_restart(sender_class):
     fleet, packets = record_packets(sender_class)
     fleet.nodes["a1"].power_off()
     fleet.run(100)
@@ -98,7 +98,7 @@ def test_an_intercepted_ping_cannot_be_delivered_later():
     assert replay(fleet.nodes["v1"].mesh, [withheld], STRANGER, fleet.now) == []
 
 
-def test_fresh_pings_from_new_address_are_answered_once_without_candidate_addresses():
+def test_each_ping_from_a_new_address_is_answered_once_and_reveals_no_addresses():
     fleet, _ = record_packets()
     mesh = fleet.nodes["v1"].mesh
     for ahead in (2, 1, 2, 1):

@@ -30,13 +30,13 @@ from vagus_protocol.messages import Desired, LinkState
 
 Patch = Callable[[pytest.MonkeyPatch], None]
 
-# The number of seeds within which a mutant must be detected. Drill mutants search four times as many, but only
-# schedules with a drill and more than two nodes.
+# A mutant must be detected within this many seeds. A mutant in the drill code gets four times as many, because only
+# schedules with a drill and more than two nodes are run for it.
 _SEEDS = 1500
 
 
 def _accepts_any_epoch(patch: pytest.MonkeyPatch) -> None:
-    """Break fencing, so that an agent accepts a message regardless of its epoch and generation."""
+    """Make an agent accept outdated decisions, by ignoring the epoch and generation numbers that order them."""
     original = fencing.evaluate
 
     def mutant(message: Desired, last: fencing.AcceptedDesired, config: Any) -> Any:
@@ -107,7 +107,7 @@ def _stays_on_a_black_hole(patch: pytest.MonkeyPatch) -> None:
 
 
 def _fails_back_to_a_black_hole(patch: pytest.MonkeyPatch) -> None:
-    """Treat replies to small probes as enough proof to fail back."""
+    """Fail back as soon as small probes are answered, even if the path drops full-size packets."""
     patch.setattr(
         policy.FailoverPolicy,
         "failback_blocker",
@@ -199,7 +199,7 @@ def _never_interrupts_drills(patch: pytest.MonkeyPatch) -> None:
 
 
 def _confirms_a_drill(patch: pytest.MonkeyPatch) -> None:
-    """Confirm a drill's successful trial like an ordinary move, instead of moving back."""
+    """Keep a pair on the backup after a successful drill, as after an ordinary move, instead of moving it back."""
     patch.setattr(transaction.Executor, "_succeed", lambda self, run, trial, text, _: self._confirm(run, trial, text))
 
 
@@ -218,7 +218,7 @@ def _inherits_a_drill_as_a_move(patch: pytest.MonkeyPatch) -> None:
 
 
 def _undoes_reflex_unchecked(patch: pytest.MonkeyPatch) -> None:
-    """Make an agent undo its reflex move without checking that the assigned path works."""
+    """Make an agent that left a path by itself return to it without checking that the path works."""
     decide = reflex.decide
 
     def mutant(mode: Any, orphaned: bool, peer: str, links: Any, assigned: str, held: str | None, permit: bool) -> Any:
@@ -279,7 +279,7 @@ def _never_resolves_incidents(patch: pytest.MonkeyPatch) -> None:
 
 
 def _keeps_trouble_in_two_incidents(patch: pytest.MonkeyPatch) -> None:
-    """Leave a trouble in its old incident too when an incident with a wider cause absorbs it."""
+    """Leave a problem in its old incident too when an incident with a wider cause takes it over."""
     move = correlation.Correlation._move
 
     def mutant(
@@ -373,7 +373,7 @@ MUTANTS: tuple[tuple[str, Patch, int], ...] = (
 )
 
 
-def test_every_invariant_has_its_mutant() -> None:
+def test_every_invariant_has_a_deliberate_bug_that_violates_it() -> None:
     assert {invariant for invariant, *_ in MUTANTS} == DESCRIPTIONS.keys()
 
 
@@ -387,7 +387,7 @@ def _candidates(invariant: str) -> Sequence[int]:
 @pytest.mark.parametrize(
     ("invariant", "mutant", "seed"), [pytest.param(*each, id=f"{each[0]}-{each[1].__name__}") for each in MUTANTS]
 )
-def test_simulation_detects_each_mutant(
+def test_simulation_detects_each_deliberate_bug(
     invariant: str,
     mutant: Patch,
     seed: int,

@@ -26,9 +26,9 @@ def settled_fleet(seed=0, older=(), **kinds):
 
 
 def suboptimal_pairs(fleet):
-    """Return the pairs that do not use the best transport that their routers allow.
+    """Return the pairs that do not use the best kind of connection that their routers allow.
 
-    Behind a double NAT that tracks unsolicited packets, both a direct and a relayed connection are accepted.
+    Behind two NATs in a row that create entries for unsolicited packets, both direct and relayed count as best.
     """
     pairs = {}
     for a, b in combinations(fleet.nodes.values(), 2):
@@ -98,7 +98,7 @@ def test_discovery_works_with_release_0_3(seed, older):
     run_random_schedule(seed, older)
 
 
-def test_reference_fleet_connects_and_then_sends_few_discovery_pings():
+def test_fleet_of_18_nodes_connects_and_then_sends_few_discovery_pings():
     fleet = settled_fleet(
         v=VPS, a=SiteSpec(5), b=SiteSpec(4, ipv6=True), c=replace(CARRIER_GRADE, nodes=4), d=SiteSpec(4, tracks=True)
     )
@@ -106,8 +106,8 @@ def test_reference_fleet_connects_and_then_sends_few_discovery_pings():
     fleet.run(400)
     fleet.pings = 0
     fleet.run(300)
-    # One ping and pong every 20 s make 30 packets per pair. The rest allows for discovery rounds and queries to the
-    # VPS.
+    # The 18 nodes form 153 pairs. One ping and pong every 20 s make 30 packets per pair in 300 s. The limit of 50 also
+    # allows for searches for direct routes and for queries to the VPS.
     assert fleet.pings / 153 < 50
 
 
@@ -125,7 +125,7 @@ def test_traffic_resumes_within_5_s_after_router_reboot(site, pair, down_s, new_
 
 
 @pytest.mark.parametrize("wires", [{("a", "b")}, {("b", "a")}, {("a", "b"), ("b", "a")}])
-def test_pair_relays_while_direct_endpoint_is_silent_and_returns_without_loss(wires):
+def test_pair_uses_relay_while_direct_route_is_down_and_returns_without_loss(wires):
     fleet = settled_fleet()
     fleet.stream("a1", "b1", every_s=0.02)
     fleet.run(2)
@@ -139,12 +139,13 @@ def test_pair_relays_while_direct_endpoint_is_silent_and_returns_without_loss(wi
     assert not fleet.lost(cut + 5)
 
 
-def test_long_relayed_pair_goes_direct_in_next_discovery_round():
+def test_pair_relayed_for_a_long_time_still_finds_a_direct_route():
     fleet = NatFleet(0, v=VPS, a=SiteSpec(), b=SiteSpec())
     fleet.blocked = {("a", "b"), ("b", "a")}
     for step in range(132):
         fleet.run(9)
-        # This traffic stands in for the link's probes, which make discovery pings unnecessary.
+        # Send traffic between all pairs. It stands in for the agents' link probes, which make discovery pings
+        # unnecessary.
         fleet.dead_pairs()
         if step == 100:
             assert fleet.transport("a1", "b1") == "v1"

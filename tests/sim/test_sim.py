@@ -20,7 +20,8 @@ from sim.regressions import REGRESSIONS
 from sim.world import World
 
 _SCHEDULES: Final = 6_000
-# The number of seeds to replay. Each one is another chance to catch a real clock or unseeded randomness.
+# The number of seeds that are run twice and compared. Each is another chance to catch code that uses a real clock or
+# unseeded randomness.
 _REPLAYED: Final = 5
 
 

@@ -20,14 +20,15 @@ from sim.scheduler import Scheduler
 
 # Seconds after the last fault by which the fleet must have recovered. docs/architecture.md derives the value.
 BOUND_S = 30.0
-# Extra seconds to wait for quorum. A path's lost probes count against it for a minute, and etcd members do not move to
-# it during that time, even without quorum.
+# Extra seconds to wait for quorum. A path's packet loss is averaged over a minute, so a repaired path looks lossy for
+# that long, and etcd members are not moved to it even if they have no quorum.
 _MINUTE_S = 65.0
 # Seconds for which the fleet must stay healthy before a run ends early.
 _STABLE_S = 3.0
 _IMAGE_EVERY_S = 4.0
 _STEERING_S = 0.002
-# In a "left on trial" schedule, the controllers crash after this many seconds if no trial has started by then.
+# Some schedules end by crashing the controllers in the middle of a move. If no move has started after this many
+# seconds, the controllers crash anyway.
 _ABANDONED_S = 15.0
 
 
@@ -180,8 +181,8 @@ class World(Faults):
                     controller.crash()
             self.scheduler.after(0.5, self.broker_starts, "kept")
         elif end_state == "left on trial":
-            # Crash the controllers during the next trial, so that it is never confirmed. Operator switchovers make sure
-            # that a trial starts.
+            # Crash the controllers during the next move, so that it is never confirmed. Operator switchovers make sure
+            # that a move starts.
             self.ambush(self.rng.choice((0.0, 0.005, 0.02, 0.1)), "_abandon")
             for wait in (0.1, 4.0, 8.0, 12.0):
                 path = self.rng.choice(self.schedule.paths)

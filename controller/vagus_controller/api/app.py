@@ -47,8 +47,8 @@ from vagus_runtime import extras
 from vagus_runtime.settings import ConfigError
 
 _MAX_CONNECTIONS: Final = 300
-# The limit is high because cookies ignore ports: a browser also sends those of every other program on this host, up to
-# 180 of 4 kB each.
+# The limit is high because cookies are not separated by port. A browser also sends the cookies of every other web
+# server on this host, and may hold up to 180 cookies of 4 kB each.
 _MAX_HEADER_BYTES: Final = 800 * 1024
 # Default response headers, which a route may override.
 _DEFAULT_HEADERS: Final = {

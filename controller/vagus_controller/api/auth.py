@@ -78,14 +78,18 @@ class SiteOrigin:
         self._secure = parts.scheme == "https"
 
     def is_secure(self, request: ApiRequest) -> bool:
-        """Return whether the browser uses HTTPS. Behind a proxy that does not report it, the Host header decides."""
+        """Return whether the browser uses HTTPS.
+
+        A proxy may forward an HTTPS request as plain HTTP. Such a request counts as secure if the page's external URL
+        uses HTTPS and the Host header matches that URL.
+        """
         return request.url.scheme == "https" or (self._secure and request.headers.get("host") == self._host)
 
     def is_cross_site(self, headers: Headers) -> bool:
         """Return whether the browser's headers show that a page on another site sent the request.
 
-        Over plain HTTP there is no Sec-Fetch-Site header. The origin "null" is then accepted, because the referrer
-        policy makes the page's own forms send it.
+        Browsers send no Sec-Fetch-Site header over plain HTTP, so the Origin header is checked instead. The origin
+        "null" is accepted, because the page's referrer policy makes its own forms send that value.
         """
         site = headers.get("sec-fetch-site")
         if site is not None:
@@ -126,7 +130,7 @@ def get_cookie(headers: Headers, key: str) -> str:
 
 
 def client_address(request: ApiRequest) -> str:
-    """Return the client's address. For IPv6, return its /64 network, because one subscriber owns all of it."""
+    """Return the client's address. For IPv6, return the /64 network, because one customer usually owns a whole /64."""
     host = request.client.host if request.client is not None else "?"
     return ":".join(host.split("%")[0].split(":")[:4]) + "::/64" if host.count(":") > 1 else host
 
@@ -164,10 +168,10 @@ def _claimed_name(headers: Headers) -> str:
 
 
 class AuthMiddleware:
-    """The authentication middleware.
+    """Authenticates each request to a non-public route, and checks that the caller may make it.
 
-    It stores three values in the request state: `get_identity`; `who`, the name for the ledger; and `still`, a function
-    with which long-running responses check that the caller is still signed in with the same role.
+    It stores three values in the request state: `identity`, the caller; `who`, the caller's name for the ledger; and
+    `still`, a function with which long-running responses check that the caller is still signed in with the same role.
     """
 
     def __init__(self, access: AccessManager, site: SiteOrigin) -> None:

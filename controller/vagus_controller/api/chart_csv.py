@@ -34,7 +34,7 @@ def _link_series(node: str, links: Sequence[LinkBands]) -> Iterator[Series]:
 
 
 def _band_series(name: str, band: Band) -> Iterator[Series]:
-    """Yield the mean, low and high columns of a metric. Extra spaces from empty parts of `name` are removed."""
+    """Yield the mean, low and high columns of a metric. Repeated spaces in `name` are collapsed."""
     label = " ".join(name.split())
     yield label, band.mean
     yield f"{label} low", band.low

@@ -1,8 +1,8 @@
-"""Accepts a web server's connections in a way that stops idle and slow clients from exhausting it.
+"""Accepts a web server's connections, and stops idle and slow clients from using up all connection slots.
 
-A full server never refuses a new connection. Instead it drops the longest-waiting anonymous connection of the address
-that has the most. Connections count from `accept`, which includes unfinished TLS handshakes that uvicorn's own listener
-does not see.
+A full server never refuses a new connection. Instead it finds the client address with the most anonymous connections,
+and drops the one that has waited longest. A connection counts as soon as it is accepted, so the limit also covers
+unfinished TLS handshakes, which uvicorn's own listener does not see.
 """
 
 from __future__ import annotations
@@ -22,7 +22,8 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 REQUEST_TIMEOUT_S: Final = 20.0
 # Milliseconds after which any client that stops accepting data is disconnected.
 _STALL_TIMEOUT_MS: Final = 120_000
-# Other programs' cookies can make requests large. Only a few large requests may be open at once, to bound memory.
+# Requests can be large, because browsers also send the cookies of other web servers on this host. To bound memory, only
+# a few requests above this size may be open at once.
 _LARGE_REQUEST_BYTES: Final = 64 * 1024
 MAX_LARGE_REQUESTS: Final = 32
 # A response pauses while this many bytes are waiting for a slow client. asyncio's default for TLS is eight times
@@ -35,7 +36,7 @@ _STATE_KEY: Final = "vagus_connection"
 class HttpConnection:
     def __init__(self, client: socket.socket, host: str) -> None:
         self.socket = client
-        # Group IPv6 clients by their /64 prefix, because one subscriber owns all of it.
+        # Group IPv6 clients by their /64 prefix, because one customer usually owns a whole /64.
         self.source = socket.inet_pton(client.family, host.partition("%")[0])[:8]
         self.authenticated = False
         self.large = False
@@ -103,7 +104,7 @@ class ConnectionAcceptor:
                 connection = HttpConnection(client, address[0])
                 self._open.append(connection)
                 tasks.create_task(self._attach(connection, self._server.config.ssl))
-                # Yield to the event loop, because `sock_accept` does not while clients are queued.
+                # Yield to the event loop, because `sock_accept` returns without yielding while clients are queued.
                 await asyncio.sleep(0)
 
     async def _attach(self, connection: HttpConnection, tls: SSLContext | None) -> None:
@@ -137,8 +138,8 @@ class ConnectionAcceptor:
     def _make_room(self, connections: list[HttpConnection], limit: int) -> None:
         if len(connections) < limit:
             return
-        # Authenticated clients are protected only in half of the slots. Every client starts out anonymous and needs the
-        # rest.
+        # If authenticated connections fill more than half of the slots, drop one of them instead of an anonymous one.
+        # Every new client starts out anonymous, so it needs room to authenticate.
         crowded = sum(connection.authenticated for connection in connections) > limit // 2
         candidates = [connection for connection in connections if connection.authenticated == crowded]
         count_by_source = Counter(connection.source for connection in candidates)

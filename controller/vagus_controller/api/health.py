@@ -47,7 +47,7 @@ class ControllerHealth:
         config = self.engine.config
         disks = (note for note in (self.store.note, self.archive.note) if note)
         accounts = self.access.notes if self.access is not None else []
-        # Channels are often added on the page of a new controller, before `http.url` has been set.
+        # Warn about a missing `http.url`, because operators often add channels on the web page before they set it.
         linkless = config.notify.channel and not config.http.url
         links = ["notifications do not link to their incidents: set http.url in the settings file"] if linkless else []
         return [*disks, *accounts, *self.settings.notes, *links, *self.heartbeat.notes, *self._unmatched_settings()]
@@ -66,7 +66,7 @@ class ControllerHealth:
         return [problem for problem in (self.store.problem, self.archive.problem, self.joiner.problem) if problem]
 
     def _unmatched_settings(self) -> list[str]:
-        """Warn about settings that match no node. Return nothing until the broker has delivered the nodes' sites."""
+        """Return a warning for each setting that matches no node, once the broker has delivered the nodes' sites."""
         nodes = self.engine.fleet.nodes
         if not self.broker.settled or all(state.presence is None for state in nodes.values()):
             return []

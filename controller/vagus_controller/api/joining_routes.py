@@ -1,4 +1,4 @@
-"""Routes for adding nodes with a join line and for removing them, under /api/v1/joining."""
+"""Routes under /api/v1/joining for adding and removing nodes. A new node runs a one-line command, the "join line"."""
 
 from __future__ import annotations
 

@@ -200,7 +200,7 @@ def _node_values(node: NodeView) -> dict[str, float | None]:
     }
     if node.report is None:
         return values
-    # Compute the values with the same functions as the charts, so that both agree.
+    # Compute the values with the same functions as the charts, so that Prometheus and the charts agree.
     measured = scaled_values(node.report, None)
     values |= {
         metric.gauge: unscale(key, measured[key]) for key, metric in METRICS.items() if metric.gauge and key in measured

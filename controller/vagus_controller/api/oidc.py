@@ -1,7 +1,7 @@
 """Signs users in through an OpenID Connect provider, using Authlib's code flow with PKCE, state and nonce.
 
-The state of a sign-in is kept in a cookie for this path only, so anonymous clients cannot fill the server's memory. The
-ID token is checked against the provider's keys, the issuer, the client ID and the nonce.
+The state of a sign-in is kept in a browser cookie instead of on the server, so anonymous clients cannot fill the
+server's memory. The ID token is checked against the provider's keys, the issuer, the client ID and the nonce.
 """
 
 from __future__ import annotations

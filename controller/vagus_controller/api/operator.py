@@ -1,4 +1,4 @@
-"""Answers the API's queries and runs its commands on the engine, supplying the time that the engine cannot read."""
+"""Answers the API's queries and runs its commands on the engine. The engine has no clock, so this passes the time."""
 
 from __future__ import annotations
 

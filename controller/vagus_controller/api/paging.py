@@ -38,7 +38,7 @@ def _history_filter(
     return HistoryQuery(limit, before, subject if subject is None else normalize_subject(subject), since, until)
 
 
-# A history route gets its filters by declaring `wanted: Which` and `dependencies=WANTED`.
+# A history route gets its filters by declaring `wanted: HistoryFilterParam` and `dependencies=FILTER_DEPENDENCIES`.
 HistoryFilterParam = NamedDependency[HistoryQuery]
 FILTER_DEPENDENCIES: Final = {"wanted": Provide(_history_filter, sync_to_thread=False)}
 LINK_HEADER: Final = ResponseHeader(

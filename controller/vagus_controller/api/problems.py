@@ -92,7 +92,7 @@ def _on_unsaved(_request: Request[Any, Any, Any], error: SaveError) -> Response[
 
 
 def _on_deep_nesting(_request: Request[Any, Any, Any], _error: RecursionError) -> Response[Problem]:
-    """Answer a `RecursionError` with 400, because only a deeply nested JSON body can cause one here."""
+    """Return status 400 for a `RecursionError`, because only a deeply nested JSON body can cause one here."""
     return problem_response(400, "body: nested too deeply")
 
 

@@ -74,8 +74,8 @@ ProblemSource = Callable[[], list[str]]
 
 _WHY_HISTORY_LIMIT: Final = 20
 _MAX_PAIRS: Final = 1000
-# Limits for hints about an unknown name: its minimum length for substring matching, and the maximum length of the list
-# of known names. Both are in characters.
+# Limits for the suggestions in an "unknown name" error, in characters. A typed name must have `_MIN_SUBSTRING_LENGTH`
+# to be matched as a substring, and the list of known names may take up to `_MAX_HINT_LENGTH`.
 _MIN_SUBSTRING_LENGTH: Final = 3
 _MAX_HINT_LENGTH: Final = 200
 # Body size limit for a plan, in bytes. It has room for twice `_MAX_PAIRS` names of maximum length, so that a request
@@ -435,7 +435,7 @@ async def _explain(operator: Operator, history: HistoryReader, subject: str) -> 
         pairs = tuple(snapshot.pair(pair) for pair in snapshot.pairs if subject in pair)
         history_subject = subject
     elif "--" not in name:
-        # A machine that ran a join line but never reported appears only in the ledger.
+        # A machine that ran the install command but never reported is not in the fleet. Only the ledger knows it.
         entries = await asyncio.to_thread(history.ledger, HistoryQuery(_WHY_HISTORY_LIMIT, subject=subject))
         if not any(entry.action == "add node" for entry in entries):
             raise not_found("node", name, snapshot.names)

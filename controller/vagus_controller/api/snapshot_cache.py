@@ -11,9 +11,10 @@ from msgspec.structs import replace
 from vagus_controller.models.views import FleetChange, FleetView, NodeView, Pair, PairView
 
 _encode = msgspec.json.Encoder().encode
-# The end of a freshly encoded node or pair: its last field is its age, which is zero.
+# The last bytes of a freshly encoded node or pair. The last JSON field is the age of the data, which starts at zero.
 _ZERO_AGE_SUFFIX: Final = b"0.0}"
-# An age below this many seconds is left at zero. Changes are never sent more often than this.
+# Cached data younger than this many seconds is sent with an age of zero. The value is the shortest interval between two
+# changes on the stream.
 _MIN_AGE_S: Final = 0.25
 
 
@@ -28,7 +29,7 @@ class SnapshotCache:
         self._pairs: dict[str, _EncodedView] = {}
 
     def apply(self, change: FleetChange, now: float) -> FleetChange:
-        """Cache the nodes and pairs of a change that is being sent to all clients, and return it with them encoded."""
+        """Cache the nodes and pairs in `change`, and return a copy of `change` that holds them as encoded JSON."""
         for name in change.gone_nodes:
             self._nodes.pop(name, None)
         for name in change.gone_pairs:

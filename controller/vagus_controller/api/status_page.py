@@ -158,7 +158,7 @@ def _render_incidents(fleet: FleetView) -> str:
 
 
 def _public_title(title: str) -> str:
-    """Capitalise an incident's title and hide any IP addresses, which certificate incidents include."""
+    """Capitalise an incident's title and hide any IP addresses. Titles about certificates can contain them."""
     redacted = " ".join("…" if _is_address(word) else word for word in title.split(" "))
     return redacted[:1].upper() + redacted[1:]
 

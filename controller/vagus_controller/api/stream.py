@@ -40,7 +40,8 @@ from vagus_controller.models.views import (
 from vagus_controller.views.delta import Deltas
 
 MIN_POLL_INTERVAL_S: Final = 0.25
-# Maximum share of the event loop's time spent on computing changes. A large fleet is therefore checked less often.
+# Maximum share of the event loop's time spent on computing changes. The longer a check for changes takes, as in a large
+# fleet, the less often it runs.
 _MAX_POLL_SHARE: Final = 0.1
 # Maximum seconds between checks for changes, so that no client considers the stream dead.
 _MAX_POLL_INTERVAL_S: Final = 2.0
@@ -91,7 +92,7 @@ class StreamMessage:
         return compress_block(self.plain)
 
     async def compress_in_threads(self) -> None:
-        """Precompute `packed` in two threads if the message is large, to keep the event loop free."""
+        """Compress a large message in advance, in two threads, so that the event loop is not blocked."""
         plain = memoryview(self.plain)
         if len(plain) >= _THREADED_COMPRESSION_BYTES and "packed" not in self.__dict__:
             half = len(plain) // 2
@@ -209,7 +210,7 @@ class ChangeFeed:
             subscriber.add(change.data)
 
     def schedule_poll(self, snapshot: Callable[[], Snapshot]) -> None:
-        """Schedule a check for changes in the result of `snapshot`, if a client is connected or recently was."""
+        """Schedule a check of `snapshot()` for changes, if a client is connected or has recently left."""
         if not self._is_watched or self._timer is not None:
             return
         self._get_snapshot = snapshot

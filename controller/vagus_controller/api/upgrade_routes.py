@@ -1,4 +1,4 @@
-"""Routes under /api/v1/upgrades: the offered release, and orders for nodes that allow remote upgrades."""
+"""Routes under /api/v1/upgrades: the release that the controller offers, and commands to upgrade nodes remotely."""
 
 from __future__ import annotations
 

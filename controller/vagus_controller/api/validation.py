@@ -35,7 +35,7 @@ _LENGTH_ERROR: Final = re.compile(r"Expected `(\w+)` of length ([<>]=) (\d+)")
 _FIELD_ERROR: Final = re.compile(r"Object (contains unknown|missing required) field `([^`]*)`")
 _LIST_ITEM: Final = re.compile(r"(\w+)\[(\d+)\]$")
 _MISSING: Final = object()
-# Durations above this many seconds are not also shown in larger units, because that would be no clearer.
+# Error messages repeat long durations in larger units, but only up to this many seconds (about 300 years).
 _MAX_FORMATTED_S: Final = 1e10
 
 
@@ -133,8 +133,9 @@ def _is_long_duration(value: Any) -> bool:
 
 
 def _field_types(request: ApiRequest) -> dict[str, Any]:
-    """Return the type of each body field by name or, without a body, of each parameter of the route and its
-    dependencies.
+    """Return the type of each field of the request body, by name.
+
+    If the route has no body, return the types of its parameters and of its dependencies' parameters instead.
     """
     handler: Any = request.route_handler
     parameters = dict(handler.parsed_fn_signature.parameters)

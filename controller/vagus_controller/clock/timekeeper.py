@@ -26,7 +26,10 @@ ClockReader = Callable[[], tuple[float, float]]
 
 
 class CorrectionRange(NamedTuple):
-    """The data that was stamped by an untrusted clock: timestamps from `since` on, and row IDs from `rows` on."""
+    """The data whose timestamps came from a clock that may have been wrong.
+
+    It covers the times from `since` onwards. `rows` holds the first affected ID in each history table.
+    """
 
     since: float
     rows: tuple[int, ...]
@@ -35,7 +38,7 @@ class CorrectionRange(NamedTuple):
 class Timekeeper:
     """A callable that returns the controller's time of day, from any thread.
 
-    Only `check` adjusts the time, so nothing is stamped with a clock jump that has not been evaluated yet.
+    A jump of the system clock takes effect only after `check` has evaluated it, so no timestamp uses an unchecked time.
     """
 
     def __init__(self, store: HistoryStore, read_clocks: ClockReader | None = None, boot: str | None = None) -> None:
@@ -59,10 +62,14 @@ class Timekeeper:
         return self._read_clocks()[1] + self.clock.offset
 
     def expiry_time(self) -> float:
-        """Return the time against which row expiry is measured, which does not follow sudden forward jumps."""
+        """Return the current time for deciding which history rows have expired.
+
+        This time ignores sudden forward jumps of the clock, so that a wrong clock cannot delete the history.
+        """
         now = self._read_clocks()[1]
         if self._limit is None:
-            # The database was not open at startup. Its writer thread is the caller, so the saved state can be read now.
+            # The database was not open at startup. The caller is the store's writer thread, so the database is open now
+            # and the saved clock state can be read.
             state = self._load_state()
             self._limit = (math.inf if state is None else state.aged, now)
         aged, since = self._limit

@@ -99,7 +99,7 @@ class Commands:
         return self._run_manual_step(step, now, who)
 
     def plan(self, ask: PlanRequest, now: float, *, who: str) -> PlanView:
-        """Move several pairs in stages, starting with a canary. Pairs on a dead path move at once.
+        """Move several pairs in stages, starting with a canary that tests the move. Pairs on a dead path move at once.
 
         A dry run only returns the plan.
         """
@@ -175,7 +175,10 @@ class Commands:
         return [pair for pair in fleet.pairs() if not nodes.isdisjoint(pair)]
 
     def _build_step(self, pair: Pair, path: str, reason: str) -> Decision:
-        """Build the move of a pair to `path`, or to its primary path for "". Raises `Refused` if it cannot be made."""
+        """Build the move of a pair to `path`, or to its primary path if `path` is empty.
+
+        Raises `Refused` if the move is not possible.
+        """
         engine = self._engine
         paths = engine.fleet.paths_of(pair)
         if not paths or (path and path not in paths):

@@ -80,23 +80,24 @@ from vagus_protocol.usability import ALIVE
 __all__ = ["TICK_S", "Engine", "Outbox", "next_tick"]
 
 TICK_S: Final = 0.5
-# A gap of this many seconds (six ticks) means that the process was suspended. The first messages after it look new, but
-# are stale.
+# If the engine is not called for this many seconds (six ticks), the process was suspended. The messages that arrive
+# next were queued in the meantime, so they are older than they look.
 _SUSPEND_GAP_S: Final = 3.0
-# Number of times the leader announces itself to a newcomer, which may not have subscribed yet when the first
-# announcement arrives.
+# Number of ticks on which the leader announces itself after a node or controller connects. One announcement is not
+# enough, because the new client may not have subscribed yet.
 _ANNOUNCE_TICKS: Final = 3
-# Minimum seconds between corrections of a foreign presence message under this controller's name. The limit prevents a
-# loop with a second controller of the same name, which answers each correction.
+# Minimum seconds between two attempts to restore this controller's presence (its retained status message) after it was
+# overwritten. Without the limit, two controllers with the same name would overwrite each other in a loop.
 _PRESENCE_FIX_INTERVAL_S: Final = 10.0
 _READ_TIME_FACTOR, _MAX_READ_TIME_S = 3.0, 1.5
 
 
 def next_tick(due: float, started: float, ended: float) -> float:
-    """Return when the next tick should run, leaving three times a slow tick's duration for reading messages.
+    """Return when the next tick should run.
 
-    Back-to-back ticks would evaluate ever older reports, and roll back trials whose answers are still waiting in the
-    socket.
+    After a slow tick, wait three times as long as the tick took (at most `_MAX_READ_TIME_S`), so that incoming messages
+    can be read. Back-to-back ticks would evaluate ever older reports, and roll back moves whose confirmations are still
+    waiting in the socket.
     """
     return max(due + TICK_S, ended + min(_READ_TIME_FACTOR * (ended - started), _MAX_READ_TIME_S))
 
@@ -125,8 +126,9 @@ class Engine:
     ) -> None:
         """Create the controller's core.
 
-        `session` is an ID that is unique to this run; it breaks the tie when two controllers claim the same epoch.
-        `removed` names nodes that were removed from the fleet, for which the broker may still retain messages.
+        `session` is an ID that is unique to this run. It breaks the tie when two controllers claim the same epoch (the
+        number of a leader's term). `removed` names nodes that were removed from the fleet, for which the broker may
+        still retain messages.
         """
         self.config = config
         self.session = session
@@ -175,23 +177,27 @@ class Engine:
         self.incidents = IncidentManager(tracker, notification_policy, outbox)
         self._disk_verdict: Verdict | None = None
         self._predecessor = Predecessor()
-        # Nodes whose retained `Desired` message was overwritten by an older or invalid one, and must be republished.
+        # Nodes whose path assignments (the retained `Desired` message) were overwritten on the broker by an older or
+        # invalid message, and must be republished.
         self._overwritten: set[str] = set()
         self._settled = False
         # The agent's session and the link state last recorded in history, by (node, peer, path).
         self._recorded_link_states: dict[tuple[str, str, str], tuple[str, LinkState]] = {}
         self._wall_offset: float | None = None
-        # Number of remaining ticks on which this controller announces its leadership to a newcomer.
+        # Number of remaining ticks on which this leader announces itself to newly connected nodes and controllers.
         self._announcements_left = 0
-        # Whether the broker holds a foreign presence message under this controller's name, and when it may next be
-        # corrected.
+        # Whether someone else has overwritten this controller's presence message on the broker, and the earliest time
+        # at which the controller may restore it.
         self._presence_overwritten = False
         self._next_presence_fix_at = now
         self.observer = self.liveness.controller(self.fleet, now)
         self.quorum_verdict = self.quorum.evaluate(self.fleet, now)
 
     def reconfigure(self, config: Config) -> None:
-        """Apply new thresholds, guards and channels, keeping the controller's identity, decisions and verdicts."""
+        """Apply new thresholds, failover limits and channels.
+
+        The controller keeps its identity, decisions and verdicts.
+        """
         self.config = self.fleet.config = config
         self._thresholds.reconfigure(config.thresholds)
         self.failover.reconfigure(config.failover)
@@ -257,12 +263,12 @@ class Engine:
             return
         self._settled = True
         if not self.leadership.leads:
-            # Announce this controller: a running leader answers, which proves that it is alive.
+            # Announce this controller. If a leader is running, it answers and so proves that it is alive.
             self.announce()
         was_leader = self.leadership.leads
         self._lead_or_wait(now)
         self.plans.executor.restart_timeouts(now)
-        # Also greet the nodes and controllers that connected before this one.
+        # If this controller leads, it must also announce itself to the nodes and controllers that connected earlier.
         self._announcements_left = _ANNOUNCE_TICKS
         if was_leader and self.leadership.leads:
             # Republish everything: the broker may have lost its retained messages, and nodes that appeared during the
@@ -301,7 +307,7 @@ class Engine:
                 self._on_desired(parsed.node, payload)
 
     def _detect_suspend(self, now: float) -> None:
-        """Detect that the process was suspended, and distrust its state before stale messages cause a decision."""
+        """Detect that the process was suspended, so that messages queued meanwhile do not cause a decision."""
         gap_s, self._last_call_at = now - self._last_call_at, now
         if gap_s > _SUSPEND_GAP_S:
             self.fleet.on_sleep(gap_s, now)
@@ -332,8 +338,8 @@ class Engine:
         if event.kind is EventKind.LINK and event.peer:
             pair = ordered(node, event.peer)
             for link in event.links:
-                # Read the link state from the event itself, because `fleet` ignores an event that a newer report has
-                # overtaken.
+                # Read the link state from the event itself, because `fleet` ignores an event if a newer report has
+                # already arrived.
                 if link.state is LinkState.DOWN and link.path in self.fleet.paths_of(pair):
                     self.failover.agent_moves.on_link_down(pair, link.path, now)
             self._decide(now, [pair])
@@ -345,9 +351,10 @@ class Engine:
             )
 
     def _should_record(self, event: Event) -> bool:
-        """Return whether the event belongs in history.
+        """Return whether to record the event in the history.
 
-        An event that repeats the link's last recorded state, for example after a false suspicion, does not.
+        An event is skipped if it repeats the link's last recorded state, for example when a link was briefly suspected
+        of being down but then answered.
         """
         state = next((link.state for link in event.links if link.path == event.path), None)
         if state is None:
@@ -379,7 +386,7 @@ class Engine:
             self._decide(now, [ordered(node, peer) for peer in observed.reflex])
 
     def _warn_if_state_regressed(self, previous: Observed | None, observed: Observed) -> None:
-        """Warn if a restarted node has forgotten the epoch or generation that it had accepted.
+        """Warn if a restarted node has forgotten which decision it accepted last (its epoch and generation numbers).
 
         The node gets its assignments again, but until then it could accept an outdated `Desired` message.
         """
@@ -391,7 +398,7 @@ class Engine:
             self.outbox.event("controller", "fencing", observed.node, text, Severity.WARNING)
 
     def _resolve_epoch_conflict(self, observed: Observed, now: float) -> None:
-        """Leave the current epoch if a node follows a different controller under the same epoch number."""
+        """Give up the current epoch if a node follows another controller that uses the same epoch number."""
         if self._assignments.is_contested(observed, self.leadership.epoch):
             self._apply_leadership(self.leadership.on_shared_epoch(observed.node), now)
 
@@ -416,13 +423,15 @@ class Engine:
         if isinstance(card, Rejected):
             self.outbox.warn(node, engine_text.unsigned_card(node, card))
         elif card.epoch > self.leadership.epoch:
-            # The node has seen a higher epoch, so it would reject a roster from this controller's current one.
+            # The node has seen a higher epoch than this controller's, so it would reject this controller's roster (the
+            # signed list of the fleet's nodes).
             self._apply_leadership(self.leadership.on_refused(self.leadership.epoch, card.epoch), now)
 
     def _on_desired(self, node: str, payload: bytes) -> None:
-        """Learn the epoch of a `Desired` message from any controller, and note if it overwrote this controller's.
+        """Handle a `Desired` message on the broker, which may come from any controller.
 
-        `tick` republishes overwritten messages.
+        Record its epoch. If it replaced this controller's own message for the node, mark that one for `tick` to
+        republish.
         """
         sent = self._assignments.sent.get(node)
         if sent is not None and payload == sent.payload:
@@ -495,7 +504,7 @@ class Engine:
         self.rosters.expect(node)
 
     def remove(self, node: str) -> None:
-        """Remove a node from all rosters, and send it a last roster without peers.
+        """Remove a node from the peer lists (rosters) of all other nodes, and send it a final list without peers.
 
         The core's own state for the node is cleared only by the next restart.
         """
@@ -505,7 +514,7 @@ class Engine:
         self.removed.add(node)
 
     def shut_down(self, now: float) -> None:
-        """Publish the final messages before shutdown. Moves that are on trial continue in the next run."""
+        """Publish the final messages before shutdown. Moves that are still being verified continue in the next run."""
         if self._settled and self.leadership.leads:
             self.drills.interrupt(engine_text.STOPS, now)
             self.plans.flush()
@@ -547,7 +556,8 @@ class Engine:
         self.plans.resume([trial for trial in unclaimed if trial.pair not in on_trial], now)
         adopted = self.failover.pop_adopted()
         for decision in adopted:
-            # Put these moves on trial as well, so that both nodes confirm that the path carries traffic.
+            # These moves were taken over from the previous leader. Verify them again, so that both nodes confirm that
+            # the path carries traffic.
             self.failover.intents.pop(decision.pair, None)
         primary_paths = {decision.pair: self.fleet.paths_of(decision.pair)[0] for decision in adopted}
         self.plans.apply_decisions(
@@ -579,8 +589,8 @@ class Engine:
         self.links.evaluate(self.fleet, now)
         self.quorum_verdict = self.quorum.evaluate(self.fleet, now)
         if self._settled and self._presence_overwritten and now >= self._next_presence_fix_at:
-            # The foreign presence may only be an old message that was republished. If a second controller with this
-            # name really leads, it will announce itself again.
+            # The message that overwrote this controller's presence may only be an old one that was republished. If a
+            # second controller with this name really leads, it will announce itself again.
             self._presence_overwritten, self._next_presence_fix_at = False, now + _PRESENCE_FIX_INTERVAL_S
             self.leadership.demote_twin()
             self.announce()
@@ -591,8 +601,8 @@ class Engine:
                 self._send_desired(node, self._assignments.sent[node].payload)
             self._overwritten.clear()
             if self._announcements_left:
-                # A retained presence message does not prove to a newcomer that the leader is alive, so publish a fresh
-                # one.
+                # A retained presence message does not prove to a new client that the leader is alive, so publish a
+                # fresh one.
                 self._announcements_left -= 1
                 self.announce()
             self.plans.tick(now)
@@ -601,8 +611,8 @@ class Engine:
             for node, reason in self.rosters.process_cards():
                 self.outbox.warn(node, f"{node}: {reason}")
             if self.rosters.members != members:
-                # Save the members for backups. A controller restored without them would remove the peers of the first
-                # nodes that reconnect.
+                # Save the list of nodes, so that backups include it. A controller restored without the list would tell
+                # the first nodes that reconnect to drop all their other peers.
                 self.outbox.save()
             self.handover.tick(now)
             self.renew_permits(now)
@@ -626,7 +636,7 @@ class Engine:
         self.outbox.changed()
 
     def renew_permits(self, now: float) -> None:
-        """Grant or withdraw failover permits according to the current guards."""
+        """Grant or withdraw each pair's permit, which allows its agents to leave a dead path without asking first."""
         leads = self._settled and self.leadership.leads
         if leads and self.failover.renew_permits(self.fleet, self.situation(now), now):
             for node in self.fleet.nodes:
@@ -693,7 +703,8 @@ class Engine:
     def preflight(self, plan: MovePlan, step: Decision, now: float) -> str:
         """Return why a plan's step must not start now, or "" if it may.
 
-        Guards apply only to automatic steps. Every step needs a target that can replace the current path.
+        Guards, such as pauses and maintenance windows, block only automatic steps. Every step needs a target path that
+        can replace the current one.
         """
         if self.failover.is_trying(step.pair, step.path):
             # This step was already started in a previous run.
@@ -708,7 +719,7 @@ class Engine:
     def dead(self, plan: MovePlan, step: Decision, now: float) -> bool:
         """Return whether the path that the step leaves is too broken to roll back to.
 
-        In an urgent plan, the path counts as dead until one end reports it alive.
+        In an urgent plan, the old path counts as dead until one of the two nodes reports that it works.
         """
         if step.was == step.path:
             return False

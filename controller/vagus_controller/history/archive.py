@@ -1,14 +1,14 @@
 """Stores metrics over time for charts: in a separate file with SQLite, or in separate tables with PostgreSQL.
 
-    report ─► take ─► sample ─► row of a minute ─► row of ten minute records ─► row of six hour records
+    report ─► sample every 10 s ─► row of 1 minute ─► row of ten 1-minute records ─► row of six 1-hour records
 
-Nothing here may delay a failover or crash the daemon. `take` runs in the event loop and only queues reports, one per
-node every ten seconds; their PSI and loss values cover ten seconds anyway. A writer thread does the rest in small
-steps, and yields to the event loop after each. If the disk fails, `problem` reports it and the writer retries, while
-the samples of the last minutes wait in memory.
+Nothing here may delay a failover or crash the daemon. `collect` runs in the event loop and only queues reports, one per
+node every ten seconds; their pressure (PSI) and packet loss values cover ten seconds anyway. A writer thread does the
+rest in small steps, and yields to the event loop after each. If the disk fails, `problem` reports it and the writer
+retries, while the samples of the last minutes wait in memory.
 
-Rows are keyed by the controller's wall clock, for display. If the clock is set back, both passes through the same time
-are kept.
+Rows are keyed by the controller's wall clock, for display. If the clock is set back so that a period occurs twice, the
+samples of both occurrences are kept.
 """
 
 from __future__ import annotations
@@ -63,7 +63,8 @@ _PRUNE_INTERVAL_S: Final = 600.0
 _JUMP_S: Final = 60.0
 _TRUST_S: Final = 590.0
 _SHRINK_FACTOR: Final = 0.9
-# PostgreSQL size estimates: the overhead per row including its index, and a factor for partly filled pages.
+# Constants for estimating the size in PostgreSQL: bytes of overhead per row including its index, and a factor for
+# partly filled pages.
 _ROW_BYTES: Final = 60
 _PAGE_OVERHEAD: Final = 1.15
 _STOP_WAIT_S: Final = 5.0
@@ -79,7 +80,7 @@ _nodes = sa.Table(
     sa.Column("id", _Id, primary_key=True, autoincrement=False),
     sa.Column("name", sa.String, nullable=False, unique=True),
 )
-# For each level, the time up to which the finer rows have been rolled up into it.
+# For each resolution (minutes, hours), the time up to which finer rows have been aggregated into it.
 _marks = sa.Table(
     "history_marks",
     _metadata,
@@ -126,7 +127,8 @@ class Archive:
             HOUR: settings.hour_days * 86400,
         }
         self._max_bytes = settings.max_mb * 1_000_000
-        # Returns an upper limit for the time against which rows expire, in case the clock given to `collect` is ahead.
+        # Returns the latest time that may be used to expire rows. This protects old rows if the wall clock given to
+        # `collect` is ahead.
         self.expiry_clock: Callable[[], float] = lambda: math.inf
         self._engine: Engine | None = None
         # Used only by the event loop.
@@ -205,7 +207,10 @@ class Archive:
     # --- called from the event loop ----------------------------------------------------------------------------------
 
     def collect(self, nodes: Mapping[str, NodeState], now: float, wall: float) -> None:
-        """Queue the newest unsampled report from a tenth of the nodes. Call this at least once a second."""
+        """Queue new reports for the writer. Call this at least once a second.
+
+        Each second, a different tenth of the nodes is sampled, so every node is sampled once in ten seconds.
+        """
         if abs(wall - now - self._clock_offset) > _JUMP_S:
             self._steady_since = now
         self._clock_offset = wall - now
@@ -377,12 +382,12 @@ class Archive:
             connection.execute(self._database.insert(_rows[level]).on_conflict_do_nothing(), rows)
 
     def _roll_up(self, level: Level, finer: Level, until: int) -> None:
-        """Roll the finer rows up into `level`, up to the time `until`.
+        """Aggregate the finer rows into rows of `level`, up to the time `until`.
 
-        This is idempotent. If a time occurred twice, the row with more samples wins.
+        This is idempotent. If the clock was set back and two rows cover the same time, the row with more samples wins.
         """
         until -= until % level.row_s
-        # The mark can lie in the future if a clock that ran ahead was corrected.
+        # `_rolled_until` can lie in the future if a clock that ran ahead was corrected.
         range_start = self._rolled_until[level] = min(self._rolled_until[level], until)
         if range_start == until:
             return
@@ -491,7 +496,7 @@ class Archive:
         return node in self._group_of or node in self._node_ids
 
     def best_step(self, start: int, end: int) -> int:
-        """Return the finest step that is still retained at `start` and yields at most `MAX_SLOTS` points."""
+        """Return the smallest chart step whose data is still kept at `start` and gives at most `MAX_SLOTS` points."""
         wall, _ = self._clock
         for level in LEVELS:
             fits = (end - start) / level.record_s <= MAX_SLOTS

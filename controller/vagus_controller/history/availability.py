@@ -1,8 +1,8 @@
 """Measures how long the overlay and the traffic were down, and keeps the totals per half hour for 30 days.
 
-An outage counts once, however many pairs it affects. It begins with the last reply over the failed path. Traffic counts
-as restored when the move is decided, provided that both ends report the move by the next tick, and otherwise when they
-do.
+An outage counts once, however many pairs it affects. It begins with the last reply over the failed path. If both nodes
+report the move by the next tick, traffic counts as restored from the moment the move was decided. Otherwise it counts
+as restored once both have reported the move.
 """
 
 from __future__ import annotations
@@ -26,9 +26,10 @@ SLOT_S: Final = 1800
 # range name → (number of slots, seconds per slot)
 RANGES: Final = {"24h": (48, SLOT_S), "30d": (60, 24 * SLOT_S)}
 _MAX_SLOTS: Final = 31 * 48
-# A longer gap between two ticks counts as unobserved time.
+# If two ticks are more than this many seconds apart, the time between them counts as not observed.
 _MAX_TICK_GAP_S: Final = 5.0
-# A pair with traffic detects an outage within this time. An older last reply means an idle pair that lost nothing.
+# A pair that carries traffic detects an outage within this many seconds. If its last reply is older than that, the pair
+# was idle and lost no traffic in the meantime.
 _DETECTION_S: Final = 1.0
 
 
@@ -99,10 +100,10 @@ class AvailabilityMeter:
 
 
 def _failed_paths(engine: Engine, pair: Pair, *, confirmed: bool) -> set[str]:
-    """Return the pair's unusable paths, or an empty set while the cause may be a node that lost power.
+    """Return the pair's unusable paths, or an empty set if one of its nodes may simply have lost power.
 
-    That is the case if one end has been silent since the failure and the other has had no reply from it on any path.
-    `confirmed` is true if the pair passed this check before.
+    A node may have lost power if it has not reported since the paths failed and has answered no probe on any path.
+    `confirmed` is true if that was already ruled out for this pair.
     """
     fleet, paths = engine.fleet, engine.fleet.paths_of(pair)
     failed = {

@@ -126,7 +126,7 @@ def _filter_with_peers(peers: Collection[str]) -> Callable[[str], bool]:
 
 
 def _filter_for_peer(peer: str) -> Callable[[str], bool]:
-    """Return a filter that selects the metric keys of the links and the route to `peer`."""
+    """Return a filter that selects the metrics about `peer`: those of its links and of the route to it."""
 
     def accepts(key: str) -> bool:
         metric, _, target = key.partition(":")

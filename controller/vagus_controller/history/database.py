@@ -58,8 +58,8 @@ class Database:
         # Select psycopg 3 explicitly, because SQLAlchemy defaults to psycopg2.
         self._url = url if self.is_sqlite else url.set(drivername="postgresql+psycopg")
         self._configured_name = url.database or "" if self.is_sqlite else _without_secrets(url)
-        # The PostgreSQL application name: a prefix shared by all controllers that use these tables, and a unique
-        # suffix.
+        # The application name by which PostgreSQL lists this connection. All controllers that use these tables share
+        # the prefix, and each adds a unique suffix.
         self._application_prefix = f"vagus {version_table.name} "
         self._application_name = self._application_prefix + secrets.token_hex(4)
         self._tables = tables
@@ -195,16 +195,16 @@ class Database:
     def insert(self, table: sa.Table) -> sqlite.Insert | postgresql.Insert:
         if self.is_sqlite:
             return sqlite.insert(table)
-        # Imported here so that a controller on SQLite starts faster. With PostgreSQL the engine has already loaded it.
+        # Import this here, so that a controller that uses SQLite starts faster. With PostgreSQL it is already loaded.
         from sqlalchemy.dialects import postgresql
 
         return postgresql.insert(table)
 
     @contextmanager
     def track_wait(self) -> Iterator[None]:
-        """Track the time that this thread waits for the database, to detect a hang.
+        """Track how long this thread waits for the database, to detect a hang.
 
-        Uses may be nested. Each inner one restarts the timer.
+        These blocks may be nested. Each inner block restarts the timer.
         """
         thread = threading.get_ident()
         nested = thread in self._waiting_since
@@ -283,7 +283,7 @@ def _remedy(message: str) -> str:
 
 def _set_up_sqlite(connection: Any, _record: Any) -> None:
     cursor = connection.cursor()
-    # This takes effect only before the first table is created.
+    # SQLite applies this setting only if it comes before the first table is created.
     cursor.execute("PRAGMA auto_vacuum=INCREMENTAL")
     cursor.execute("PRAGMA journal_mode=WAL")
     cursor.execute("PRAGMA synchronous=NORMAL")

@@ -35,7 +35,7 @@ class EventLog:
         self._broadcast = broadcast
         self._changes = 0
         self._verdicts: dict[tuple[str, str], Verdict] = {}
-        # The subjects for which no verdict has been recorded yet.
+        # The subjects, such as nodes and links, for which no verdict has been recorded as an event yet.
         self._unrecorded: set[tuple[str, str]] = set()
         self._warning_limiter = RateLimiter("; suppressing further messages about this sender for a minute")
 
@@ -84,8 +84,8 @@ class EventLog:
     def verdicts(self, verdicts: Iterable[Verdict]) -> None:
         """Record an event for each verdict whose state or severity changed.
 
-        A subject's first verdict is recorded only if it is a warning or critical, and an OK verdict only after an
-        earlier one was recorded. The caller may omit unchanged verdicts.
+        A subject's first verdict is recorded only if it is a warning or critical. An OK verdict is recorded only if an
+        earlier verdict on the same subject was. The caller may omit unchanged verdicts.
         """
         for verdict in verdicts:
             key = (verdict.kind, verdict.subject)

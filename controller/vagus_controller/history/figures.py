@@ -58,10 +58,10 @@ def _scale(key: str, value: float) -> int:
 
 
 def _route_flags(links: tuple[Link, ...], observed: Observed) -> dict[str, float | None]:
-    """Return flags for how traffic reaches each peer: direct, relayed or over a backup.
+    """Return three flags per peer for how traffic reaches it: directly, through a relay or over a backup.
 
-    If the route is unknown (Tailscale does not report it for idle peers), all three are 0. Their sum is therefore the
-    fraction of time for which the route is known.
+    If the route is unknown (Tailscale does not report it for idle peers), all three are 0. The averages of the three
+    flags therefore add up to the fraction of time for which the route is known.
     """
     values: dict[str, float | None] = {}
     paths: dict[str, list[Link]] = {}

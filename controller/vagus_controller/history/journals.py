@@ -114,7 +114,8 @@ class Journal(Generic[E]):
     def __init__(self, table: sa.Table, kind: type[E]) -> None:
         self.table = table
         self.kind = kind
-        # Until the database reports its last ID, start above any ID that it can contain, so that IDs only ever grow.
+        # Until the database reports its last ID, use the time in milliseconds. That is higher than any stored ID, so
+        # IDs only ever grow.
         self.next_id = int(max(time.time(), MIN_VALID_TIME) * 1000)
         self.used = False
         self.waiting: dict[int, E] = {}

@@ -224,7 +224,7 @@ class HistoryStore:
             self._wake.notify()
 
     def correct_later_than(self, at: float) -> None:
-        """Shift rows dated after `at` back so that they follow the preceding row.
+        """Move rows with a time later than `at` back in time, so that they follow the row before them.
 
         An earlier release may have written such rows while the clock was ahead.
         """
@@ -261,7 +261,7 @@ class HistoryStore:
             self._wake.notify()
 
     def close_open_outcomes(self, open_outcomes: Collection[str], outcome: str) -> None:
-        """Set the outcome to `outcome` for recent ledger entries that a previous run left in one of `open_outcomes`."""
+        """Set `outcome` on recent ledger entries that a previous run left unfinished (in one of `open_outcomes`)."""
         ledger = journals.ledger.c
         newest = sa.select(ledger.id, ledger.outcome).order_by(ledger.id.desc()).limit(journals.MAX_WAITING)
         for row in self._read(newest):

@@ -80,7 +80,7 @@ class HeartbeatSender:
                 self._start(self._settings, now)
 
     async def test(self) -> None:
-        """Send a heartbeat now, unless heartbeats are disabled or withheld. The result appears in `view`."""
+        """Send a heartbeat now, if they are enabled and the controller is healthy. `view` shows the result."""
         if self._settings is not None and self._working_since is not None:
             await asyncio.wait([self._start(self._settings, monotonic())])
 
@@ -92,7 +92,8 @@ class HeartbeatSender:
 
     async def _send(self, settings: HeartbeatConfig) -> None:
         try:
-            # Read the files outside the timeout, so that a hanging disk blocks one thread instead of one per attempt.
+            # Read the URL file and CA certificates outside the timeout. If the disk hangs, one thread then blocks,
+            # instead of a new thread for each timed-out attempt.
             url, tls = await threads.run("heartbeat", lambda: (heartbeat_url(settings), _load_http_client()))
             async with asyncio.timeout(TIMEOUT_S):
                 failure = await _ping(url, tls)

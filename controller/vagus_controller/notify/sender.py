@@ -26,8 +26,8 @@ _TEMPLATE_IS_ID: Final = {
     *("AWSWhatsApp", "Gupshup", "Kaleyra", "MSG91", "Notifyre"),
     *("OneSignal", "Pushplus", "SendGrid", "SendPulse", "WhatsApp"),
 }
-# Matches the files in which `settings/store.py` stores URLs that were set through the API, even after `vagusctl
-# settings export`.
+# Matches the files in which `settings/store.py` keeps URLs that were set through the API. The file name identifies such
+# a URL even after `vagusctl settings export` has moved its channel to the settings file.
 _API_URL_FILE: Final = re.compile(r".*/channels/[^/]+-[0-9a-f]{8}")
 _NOTIFY_TYPES: Final = {
     Severity.OK: "success",
@@ -117,7 +117,7 @@ def channel_url(channel: Channel) -> str:
 
 def create_service(url: str, timeout_s: float = TIMEOUT_S) -> Any:
     """Return the Apprise service for `url`. Raises `ConfigError`, whose message reveals only the URL's scheme."""
-    # Import Apprise lazily: it costs half a second and 20 MB, which a controller without channels can save.
+    # Import Apprise lazily, so that a controller without channels saves half a second and 20 MB of memory.
     from apprise import Apprise, NotificationManager
 
     scheme, separator, _ = url.partition("://")

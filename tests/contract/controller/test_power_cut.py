@@ -61,7 +61,7 @@ def test_broker_starts_and_persists_messages_after_database_damage(tmp_path: Pat
     publish_retained(tmp_path, "after")
     with run_broker(tmp_path) as client:
         assert subprocess.check_output(["mosquitto_sub", *client, "-C", "1"], timeout=DEFAULT_TIMEOUT_S) == b"after\n"
-    # Mosquitto starts by itself on an empty or half-zeroed database, so those are not moved aside.
+    # Mosquitto can start with an empty or half-zeroed database, so only other damaged files are renamed.
     if damage not in ("empty", "half zeros"):
         assert (tmp_path / "mosquitto.db.damaged").read_bytes() == damaged
 

@@ -1,4 +1,6 @@
-"""Assigns each trouble to an incident. A trouble joins the incident of a failed component that it depends on.
+"""Decides which incident each "trouble" (an ongoing problem of one node, link or the etcd quorum) belongs to.
+
+A trouble joins the incident of a failed component that it depends on. Each arrow points from a cause to its effect:
 
     site ─► node ─► its links ─► etcd's quorum ─► load
             load ─► links that it makes slow
@@ -13,13 +15,13 @@
 | heat | load on the same machine | load |
 | a pair that cannot fail over | its links; a silent end | bad path; silent node |
 
-A trouble without such a dependency shares an incident with others in the same scope (`scopes.py`) or partition
-(`partitions.py`), or gets its own. The assignment is made when the trouble begins.
+A trouble without such a dependency shares an incident with others in the same scope, such as a site (`scopes.py`), or
+in the same network partition (`partitions.py`). Otherwise it gets its own. The choice is made when the trouble begins.
 
-A wider cause absorbs the troubles that it explains, and an incident stays together while its parts recover in any
-order. There are two exceptions: the remaining troubles of a recovered node or pair move to a wider cause that explains
-them, and a quorum trouble moves to whatever broke the quorum again. A trouble that outlasts its cause is released and
-assigned again.
+An incident with a wider cause takes over the troubles that it explains, and an incident stays together while its parts
+recover in any order. There are two exceptions: the remaining troubles of a recovered node or pair move to a wider cause
+that explains them, and a quorum trouble moves to whatever broke the quorum again. A trouble that outlasts its cause is
+removed from its incident and assigned again.
 """
 
 from __future__ import annotations
@@ -47,15 +49,16 @@ from vagus_controller.core.incidents.scopes import (
 )
 from vagus_controller.models.phrases import join_limited
 
-# For this many seconds after a quorum trouble begins, a newly found trouble may still be its cause.
+# For this many seconds after an etcd quorum problem begins, a newly detected problem may still be taken as its cause.
 _QUORUM_SETTLE_S: Final = 30.0
 # A link that failed up to this many seconds before a dead node's last report is blamed on that node.
 _BEFORE_LAST_REPORT_S: Final = 60.0
-# A trouble that began up to this many seconds before a quorum trouble may be its cause.
+# A problem that began up to this many seconds before an etcd quorum problem may be its cause.
 _QUORUM_AFTER_S: Final = 300.0
 _ORDER: Final = ("controller", "store", "certificate", "liveness", "machine", "link", "load", "stuck", "quorum")
-# Links of several pairs that fail within this many seconds may be one network partition. With more than
-# `_MAX_PARTITION_LINKS` links the search is skipped, because a wider scope covers them or soon will.
+# Links of several pairs that fail within this many seconds may be one network partition. If more than
+# `_MAX_PARTITION_LINKS` links fail, the search is skipped, because such an outage soon counts as site-wide or
+# fleet-wide.
 _PARTITION_WINDOW_S: Final = 60.0
 _MAX_PARTITION_LINKS: Final = 200
 # Seconds that Tailscale needs to restore its direct connections after a node returns.
@@ -66,12 +69,13 @@ _HARMLESS: Final = ("up", "unproven", "riding-backup", "overloaded")
 # Processes that work harder when a link is bad or etcd keeps electing leaders. Their load is a consequence and not a
 # cause, and so is load from TCP retransmissions.
 _CLUSTER_PROCESSES: Final = re.compile(r"etcd|k3s\S*|kube-\S+|tailscaled|wireguard\S*|nebula")
-# Load from unknown processes is blamed only on a trouble that began at least this many seconds earlier.
+# Load from unknown processes is blamed on a link or quorum problem only if that began at least this many seconds
+# earlier.
 _LONG_BEFORE_S: Final = 30.0
 
 
 class Correlation:
-    """Keeps track of which incident each trouble belongs to.
+    """Keeps track of which incident each trouble (an ongoing problem of one node, link or the quorum) belongs to.
 
     `live` holds the incidents whose troubles are active or ended recently. `merged` collects (source, target) for each
     merge until the caller takes them. `members()` returns the nodes with a voting etcd member, and `missing()` returns
@@ -107,7 +111,7 @@ class Correlation:
         return trouble if trouble is not None and trouble.ended_at is None else None
 
     def link_keys(self) -> list[Key]:
-        """Return the keys of all troubles about links and stuck pairs."""
+        """Return the keys of all troubles about links and about pairs that cannot fail over."""
         return [key for key in self._incident_by_key if key[0] in ("link", "stuck")]
 
     def detach(self, key: Key) -> None:
@@ -189,7 +193,7 @@ class Correlation:
         )
 
     def on_changed(self, trouble: Trouble, now: float, at: float) -> None:
-        """Update the assignment of a trouble whose state changed."""
+        """Reconsider which incident a trouble belongs to, after its state changed."""
         if trouble.ended_at is not None or not trouble.counted:
             trouble.ended_at = None
             self.scopes.remove(trouble)
@@ -200,7 +204,7 @@ class Correlation:
         elif trouble.key[0] == "liveness" and self._incident_by_key[trouble.key].is_cause(trouble):
             self._absorb_consequences(trouble, self._incident_by_key[trouble.key], at)
         elif trouble.key[0] == "liveness" and trouble.state != "cut off":
-            # Bad links can explain a node that is cut off, but not any other liveness state.
+            # Bad links can explain why a node is cut off, but not why it is down or offline. Look for a new cause.
             source = self._incident_by_key[trouble.key]
             self.release(source, [trouble], now, at)
             if id(source) in self.live and source.cause[:3] == ("link", "node", trouble.key[1]):
@@ -217,8 +221,8 @@ class Correlation:
     def on_ended(self, trouble: Trouble, at: float) -> None:
         """Handle the end of a trouble.
 
-        The remaining troubles of its node or pair may belong to a wider incident, such as a path that is dead
-        everywhere.
+        If a node or pair has recovered, move its remaining troubles to a wider incident that explains them, such as an
+        overlay that is dead everywhere.
         """
         self.scopes.remove(trouble)
         incident = self._incident_by_key[trouble.key]
@@ -235,7 +239,7 @@ class Correlation:
         for trouble in incident.active_troubles():
             wider = self._wider_incident(trouble, exclude=incident) if trouble.key[0] in ("link", "load") else None
             if trouble.relays:
-                # The link's relay may be back while an end is still silent, or the other way round.
+                # A relayed link needs both ends and the relay. One of them may be back while another is still silent.
                 silent = self._silent_nodes((*parse_link(trouble.key[1])[0], *trouble.relays), ())
                 wider = next(
                     (self._incident_by_key[key] for key, _ in silent if self._incident_by_key[key] is not incident),
@@ -275,7 +279,7 @@ class Correlation:
         return None
 
     def _wider_incident(self, trouble: Trouble, exclude: Incident | None = None) -> Incident | None:
-        """Return the incident of a scope or partition that includes the trouble, or None."""
+        """Return the incident of a wider outage, such as a site or partition, that includes the trouble, or None."""
         for scope in trouble.scopes:
             wider = self._by_cause.get(scope)
             if wider is not None and wider is not exclude and self.scopes.has_failed(scope):
@@ -312,7 +316,8 @@ class Correlation:
             yield from self._silent_nodes((subject,), unplaced)
             yield from self._load_causes(trouble)
         elif trouble.state == "cut off":
-            # Accept only link incidents that cover several pairs, and node-wide incidents only for this node.
+            # A link incident explains why this node is cut off only if it covers several pairs. An incident about all
+            # links of some other node does not explain it.
             for key, because in self._troubled_links(("",), *self._fleet.pairs_of(subject)):
                 cause = self._incident_by_key[key].cause
                 if cause.kind == "link" and (cause.scope not in ("pair", "node") or cause.target == subject):
@@ -361,12 +366,17 @@ class Correlation:
         yield from ((key, "extra work") for _, key in sorted(candidates))
 
     def _quorum_causes(self, trouble: Trouble) -> Iterator[tuple[Key, Because]]:
-        """Yield the possible causes of a quorum trouble, most likely first.
+        """Yield the possible causes of an etcd quorum problem, most likely first.
 
-        The candidates are troubles of the missing members, or of all members if none is missing or the state is
-        "churning". Recent troubles come before a member that has been silent for a long time. Among recent ones, the
-        order is: those that began after the quorum's previous state was detected, then dead nodes, then the earliest.
-        An etcd alarm or a certificate problem has no such cause.
+        The candidates are the troubles of the members that are missing from the quorum. If no member is missing, or the
+        leader keeps changing ("churning"), the troubles of all members are candidates. They are sorted by these rules:
+
+        1. Recent troubles come before a member that has been silent for a long time.
+        2. Troubles that began after the quorum's previous state was detected come before older ones.
+        3. Dead nodes come before links and load.
+        4. Earlier troubles come before later ones.
+
+        Nothing is yielded for an etcd alarm or a certificate problem, which no other trouble can cause.
         """
         if isinstance(trouble.facts, QuorumFacts) and trouble.facts.alone:
             return
@@ -448,7 +458,7 @@ class Correlation:
             target.add_verdict_step(trouble, at)
 
     def _detect_partitions(self, new: set[Key], now: float, at: float) -> None:
-        """Check whether the newly failed links, together with other recent ones, form a network partition."""
+        """Check whether the newly failed links, together with other recently failed links, form a network partition."""
         fresh = self.scopes.fresh(IncidentCause("link", "fleet")) if new else []
         incidents = {key: self._incident_by_key[key] for key in fresh if key in self._incident_by_key}
         narrow = {
@@ -503,16 +513,17 @@ class Correlation:
         return target
 
     def _reassign_quorum(self, quorum: Trouble, now: float, at: float) -> None:
-        """Reassign the quorum trouble after its state changed or a possible cause appeared.
+        """Choose the incident of the etcd quorum problem again, after its state changed or a possible cause appeared.
 
-        The trouble stays in its incident while that explains it and nothing new has failed. A quorum that is lost after
-        the incident's cause has ended gets its own incident. The old incident keeps the peak severity from this
-        trouble, unless the assignment was only an error of the first seconds.
+        The problem stays in its incident as long as the incident explains it and nothing new has failed. A quorum that
+        is lost after the incident's cause has ended gets its own incident. The old incident keeps the peak severity
+        that the quorum problem gave it, unless the problem was assigned to it by mistake before the real cause was
+        known.
         """
         incident, causes = self._incident_by_key[quorum.key], [key for key, _ in self._quorum_causes(quorum)]
         if causes:
             better, first = self._incident_by_key[causes[0]], self.active_trouble(causes[0])
-            # Use the detection time for a dead node, because its `began` is backdated to its last report.
+            # Use the detection time for a dead node, because its `started_at` is backdated to its last report.
             since = None if first is None else first.detected_at if causes[0][0] == "liveness" else first.started_at
             is_new = since is not None and since > quorum.previous_detected_at
             if better is incident or not (is_new or all(self._incident_by_key[key] is not incident for key in causes)):
@@ -549,7 +560,7 @@ class Correlation:
                     self._move_to_busy_node(trouble, target, at)
 
     def _absorb_consequences(self, trouble: Trouble, target: Incident, at: float) -> None:
-        """Move the troubles that began before the node was detected as silent into that node's incident."""
+        """Move a silent node's link and load troubles into its incident. They began before the silence was detected."""
         node = trouble.key[1]
         keys: list[Key] = [("load", node)]
         for pair in self._fleet.pairs_of(node):
@@ -576,7 +587,7 @@ class Correlation:
             self._merge(source, target, at, whole=whole)
 
     def _narrow(self, incident: Incident, at: float) -> None:
-        """Restore an incident's previous, narrower cause if only a dead node's links made it look wider."""
+        """Give an incident its previous cause back if the outage only looked wider because of a dead node's links."""
         remaining, former = (
             [trouble for trouble in incident.active_troubles() if trouble.key[0] == "link"],
             incident.former,
@@ -598,7 +609,7 @@ class Correlation:
             incident.narrow(former)
 
     def _merge(self, source: Incident, target: Incident, at: float, *, whole: bool = False) -> None:
-        """Merge the rest of `source` into `target` if `source` has lost the troubles that were its cause.
+        """Merge `source` into `target` if the troubles that caused `source` have ended or moved to another incident.
 
         If `whole` is true, merge unconditionally.
         """

@@ -35,7 +35,8 @@ _MAX_NOTES: Final = 100
 _MAX_TROUBLES: Final = 50
 _MAX_UNGROUPED_STEPS: Final = 3
 _MAX_SPIKE_CAUSES: Final = 20
-# An impaired link flaps between states, so an incident keeps its name this long after that state was last seen.
+# Seconds for which an incident's title keeps naming a state after that state was last seen. Without this delay, an
+# impaired link that flaps between states would keep changing the title.
 _RENAME_S: Final = 60.0
 # Links that fail within this many seconds of an OOM kill of Tailscale are blamed on that kill.
 _OOM_EXPLAINS_S: Final = 30.0
@@ -59,12 +60,13 @@ class IncidentRecord(msgspec.Struct, kw_only=True):
     ended_at: float | None = None
     worst: Severity = Severity.OK
     title: str = ""
-    # The state that the title names, the severity of that state, and the peak number of troubles in the cause.
+    # `called` is the state that the title names, and `called_as` is that state's severity. `most` is the highest number
+    # of troubles that were part of the cause at one time.
     called: str = ""
     called_as: Severity = Severity.OK
     most: int = 0
-    # The incident at its worst, as (severity rank, severity rank of the cause, number of troubles). The next fields
-    # hold its texts at that time.
+    # How bad the incident was at its worst, as (severity rank, severity rank of the cause, number of troubles). The
+    # `peak_*` fields hold the title and explanation from that moment.
     peak: tuple[int, int, int] = (0, 0, 0)
     peak_title: str = ""
     peak_called: str = ""
@@ -82,7 +84,7 @@ class IncidentRecord(msgspec.Struct, kw_only=True):
     # The incident's severity when an operator resolved it.
     resolved_as: Severity = Severity.OK
     merged_into: int | None = None
-    # For a harmless load spike, the causes by which a recurrence is recognised.
+    # For a load spike that harmed neither etcd nor a link: its causes, which identify the spike if it recurs.
     spike_causes: tuple[str, ...] = ()
     # How many of the reopenings in `reopened` were recurrences of a load spike.
     recurred: int = 0
@@ -105,7 +107,7 @@ def _shift_entry(line: L, by_s: float, since: float) -> L:
 
 
 class Incident:
-    """A group of troubles with a common cause.
+    """A group of troubles (ongoing problems of nodes, links or the etcd quorum) with a common cause.
 
     `opened` is the monotonic time of the first trouble. `moved` holds the pairs that left their primary path during the
     incident.
@@ -129,8 +131,8 @@ class Incident:
         self.in_use: set[Key] = set()
         # When the state named in the title was last seen.
         self.title_state_seen_at = now
-        # `acted` is true if vagus moved traffic for this incident. `joined` is true if new problems were added after an
-        # operator resolved it.
+        # `acted` is true if vagus moved traffic for this incident. `joined` is true if the incident gained new problems
+        # after an operator resolved it.
         self.acted = False
         self.joined = False
         self.changed = False
@@ -167,7 +169,7 @@ class Incident:
         return self.cause in trouble.scopes or own_cause(trouble.key) == self.cause
 
     def no_longer_explains(self, trouble: Trouble) -> bool:
-        """Return whether the silent node that caused `trouble` is back, so that a recurrence has another cause."""
+        """Return whether this incident's silent node is back, so that it cannot be the cause if `trouble` recurs."""
         return self.cause.kind == "liveness" and not (
             self.is_cause(trouble) or any(map(self.is_cause, self.active_troubles()))
         )
@@ -208,7 +210,7 @@ class Incident:
         If `belonged` is false, the trouble was misassigned, so the peak severity and title are reset.
         """
         del self.troubles[key]
-        # A node outage keeps its peak even if the node's links move to another incident.
+        # A node outage keeps its recorded worst state and title, even if the node's links move to another incident.
         if not belonged and not (self.cause.kind == "liveness" and key[0] in ("link", "stuck")):
             self.record.peak, self.record.peak_title = (0, 0, 0), ""
         self.changed = True
@@ -263,7 +265,8 @@ class Incident:
             causes = [SEVERITY_ORDER.index(trouble.severity) for trouble in active if self.is_cause(trouble)]
             lost = self.lost_quorum() is not None
             height = (SEVERITY_ORDER.index(self.severity) + lost, max(causes, default=0), len(active))
-            # Troubles left after the cause has ended may be worse, but must not replace the cause as the peak.
+            # Record the incident's worst moment. A moment when the cause is active always outranks one when only its
+            # consequences remain, even if those are more severe.
             replaces = self.cause.kind == "machine" or record.called == "node down"
             renamed = replaces and height[:2] == record.peak[:2] and record.called != record.peak_called
             explained = height == record.peak and bool(self._tailscale_killed_on(fleet))
@@ -272,7 +275,7 @@ class Incident:
                 record.peak_why, record.peak_doubts, record.peak_called = record.why, record.doubts, record.called
 
     def _tailscale_killed_on(self, fleet: Fleet) -> list[str]:
-        """Return the ends of the failed links whose Tailscale was probably killed for lack of memory at the time."""
+        """Return the nodes whose links probably failed because the kernel killed their Tailscale for lack of memory."""
         if self.cause.kind != "link" or self.cause.scope not in ("node", "pair"):
             return []
         ends = (fleet.nodes[name] for name in self.cause.target.split("--") if name in fleet.nodes)
@@ -302,8 +305,8 @@ class Incident:
     def _choose_title_state(self, active: list[Trouble]) -> None:
         """Choose the state that the incident's title names.
 
-        An announced incident keeps its name until the cause gets worse or the name stops being true. A one-way outage
-        that turns out to affect both directions counts as worse.
+        Once an incident is announced, the named state changes only if the cause gets worse or the state no longer
+        applies. A one-way outage that turns out to affect both directions counts as worse.
         """
         record, causes = self.record, [trouble for trouble in active if self.is_cause(trouble)]
         if causes:
@@ -347,7 +350,7 @@ class Incident:
         )
 
     def narrow(self, cause: IncidentCause) -> None:
-        """Replace the cause with a narrower one, and forget the peak that was recorded for the wider cause."""
+        """Replace the cause with a narrower one, and forget the worst state and title recorded for the wider cause."""
         self.record.cause, self.former = cause, None
         self.record.peak, self.record.peak_title, self.record.most = (0, 0, 0), "", 0
         self.changed = True
@@ -525,11 +528,11 @@ class Incident:
 
 
 def _reported_grade(trouble: Trouble) -> str:
-    """Return what a notification states about the trouble. A channel gets an update when this changes."""
+    """Return the trouble's state and problem codes as one string. A channel gets an update when the string changes."""
     parts = {trouble.grade, *trouble.problems}
     if isinstance(trouble.facts, QuorumFacts) and trouble.facts.finding_leads and trouble.state != "healthy":
-        # Mark this case so that channels get an update when the quorum's state later replaces the finding in the title,
-        # even if the state and severity stay the same.
+        # The title currently names an etcd finding, such as an alarm, instead of the quorum's state. Record that, so
+        # that channels get an update when the title changes back, even if state and severity stay the same.
         parts.add("finding-leads")
     return "+".join(sorted(parts))
 
@@ -537,9 +540,9 @@ def _reported_grade(trouble: Trouble) -> str:
 def _severity(trouble: Trouble, in_use: set[Key], *, stopped: bool) -> Severity:
     """Return the severity that a trouble contributes to its incident.
 
-    A link or stuck pair is critical only while traffic is being lost. A dead path that carries no traffic needs fixing
-    but should not page anyone. `stopped` is true if an agent was stopped; its paths then answer no probes but still
-    carry traffic.
+    A bad link, or a pair that cannot fail over, is critical only while traffic is being lost. A dead path that carries
+    no traffic needs fixing but should not page anyone. `stopped` is true if an agent was stopped; its paths then answer
+    no probes but still carry traffic.
     """
     kind = trouble.key[0]
     if trouble.severity is not Severity.CRITICAL or kind not in ("link", "stuck"):

@@ -34,7 +34,7 @@ _ORDER: Final = ("controller", "store", "certificate", "liveness", "machine", "l
 _RELAYS: Final = {Relay.DERP: "DERP relay", Relay.PEER_RELAY: "peer relay"}
 _MAX_NAMED: Final = 3
 _RTT_JUMP_FACTOR: Final = 1.5
-# If two troubles begin within this many seconds, the reports are too coarse to show which came first.
+# If two problems begin within this many seconds, the nodes' reports are too infrequent to show which came first.
 _SAME_MOMENT_S: Final = 5.0
 
 # --- the title -------------------------------------------------------------------------------------------------------
@@ -100,7 +100,7 @@ def title(
         more = f" and {len(active) - 1} more" if len(active) > 1 else ""
         text += f"; remaining: {describe_cause(own_cause(worst.key), worst.state, 1, worst)}{more}"
     stuck = sum(trouble.key[0] == "stuck" and trouble.state == "stuck" for trouble in active)
-    # Do not mention stuck pairs where that is obvious: a node is dead, or every path of the pair is down.
+    # Do not add "cannot fail over" where that is obvious: a node is dead, or every path of the pair is down.
     if stuck and cause.kind not in ("stuck", "liveness") and (cause.scope, cause.path) != ("pair", ""):
         text += f", and {count(stuck, 'pair')} cannot fail over"
     cut_off = [trouble.key[1] for trouble in active if trouble.state == "cut off"]
@@ -188,7 +188,7 @@ def _location(cause: IncidentCause) -> str:
 
 
 def between(cause: IncidentCause) -> str:
-    """Return a phrase such as "between A and B" for a cause whose scope is "sites" or "apart"."""
+    """Return a phrase such as "between A and B" for an outage between two sites or for a network partition."""
     parts = cause.target.split("--")
     if cause.scope == "sites":
         return f"between sites {' and '.join(parts)}"
@@ -253,7 +253,7 @@ def cause_chain(
     """
     roots = [trouble for trouble in troubles if is_cause(trouble)]
     steps = [_describe_root(cause, roots, clock)] if roots else []
-    # Omit a dead node's load and stuck pairs: the load came before it died, and the stuck pairs are obvious.
+    # Omit a dead node's load, which was measured before it died, and the obvious fact that its pairs cannot fail over.
     down = {trouble.key[1] for trouble in troubles if trouble.key[0] == "liveness"}
     rest: dict[tuple[str, str], list[Trouble]] = {}
     for trouble in sorted(troubles, key=lambda trouble: (_ORDER.index(trouble.key[0]), trouble.started_at)):
@@ -293,7 +293,7 @@ def _describe_root(cause: IncidentCause, roots: list[Trouble], clock: Callable[[
             owners = {"node": f"of {cause.target}", "site": f"of site {cause.target}", "fleet": "of the fleet"}
             location = f"{path} {owners.get(cause.scope) or between(cause)}"
         links = f" ({len(roots)} links)" if len(roots) > 1 else ""
-        # When many links are affected, the first few represent all of them.
+        # If many links are affected, look only at the first few and take them as typical.
         link_facts = [item.facts for item in roots[:_MAX_NAMED] if isinstance(item.facts, LinkFacts)]
         step = next(
             (
@@ -401,7 +401,7 @@ def time_of_day(wall: float) -> str:
 def doubts(
     fleet: Fleet, cause: IncidentCause, troubles: list[Trouble], is_cause: Callable[[Trouble], bool]
 ) -> tuple[str, ...]:
-    """Return the questions that an incident's evidence leaves open, each with a way to answer it.
+    """Return the questions that an incident's evidence leaves open, each with advice on how to find the answer.
 
     `troubles` are the incident's active troubles.
     """
@@ -447,9 +447,9 @@ def doubts(
 
 
 def _link_question(fleet: Fleet, cause: IncidentCause) -> str:
-    """Return the open question of where a link fails, judging by whether each end reaches other nodes on that path.
+    """Return a note on where a link's fault may lie, based on whether each end reaches other nodes over the same path.
 
-    Return "" if there is no such question to ask.
+    Return "" if there is no such note.
     """
     pair, path = parse_link(f"{cause.target}/{cause.path}")
     reaches_others = {node: _reaches_others(fleet, node, path, pair) for node in pair}

@@ -1,19 +1,21 @@
-"""Turns bad verdicts into incidents: one per cause, containing all of its consequences.
+"""Turns the detectors' bad verdicts into incidents: one per cause, containing all of its consequences.
 
-An active trouble (`scopes.py`) belongs to exactly one incident, which `correlation.py` chooses.
+A bad verdict is tracked as a "trouble" (`scopes.py`). An active trouble belongs to exactly one incident, which
+`correlation.py` chooses.
 
 A cause is often detected later than its consequences: a node is silent for 10 s before it counts as down, and its links
 are dead for 9 of those seconds. An incident is therefore announced (gets an ID) only after `SETTLE_S`, and only after
-each node involved has either reported again or received a verdict. While the controller itself has lost contact, that
-is the only incident.
+each node involved has either reported again or been judged silent. While the controller itself has lost contact with
+the fleet, it announces only that problem.
 
-An incident ends when all its troubles have been over for `HOLD_S`. If the same cause returns within `REOPEN_S`, the
-incident reopens and its hold time doubles. A harmless load spike reuses its incident for as long as it recurs.
+An incident ends when all its troubles have been over for the hold time, `HOLD_S`. If the same cause returns within
+`REOPEN_S`, the incident reopens and its hold time doubles. A load spike that harms neither etcd nor a link reuses its
+incident for as long as it recurs.
 
 A consequence that outlasts its cause, such as a link that stays dead after its node is back, gets its own incident.
 
 A lost quorum is the exception to these delays, because the remaining members report it directly. It is announced even
-while the controller has lost contact, and waits only for the verdict on members that are late.
+while the controller has lost contact, and waits only to learn whether members with overdue reports are dead.
 """
 
 from __future__ import annotations
@@ -43,22 +45,24 @@ MAX_SETTLE_S: Final = 30.0
 # Seconds to wait before alerting on nodes that have never reported. In a new installation, the controller runs for
 # minutes before the agents do.
 _INSTALL_S: Final = 900.0
-# Seconds that a lost quorum waits for the verdict on late members. A dead node is detected in about 10 s.
+# Seconds to delay the announcement of a lost quorum, to learn whether members with overdue reports are dead. A dead
+# node is detected in about 10 s.
 _VERDICT_WAIT_S: Final = 15.0
 HOLD_S: Final = 30.0
 MAX_HOLD_S: Final = 900.0
 REOPEN_S: Final = 900.0
-# Seconds after a restart before slow detectors can confirm a recovery. Leader changes are counted over five minutes,
-# and high temperature is reported after four.
+# Seconds after a controller restart before slow detectors can confirm a recovery. etcd's leader changes are counted
+# over five minutes, and a high temperature is reported after four minutes.
 _CHURN_S: Final = 300.0
-# Seconds that a consequence may outlast its cause, since tunnels recover one by one. `_LINGERS_S` applies to loss and
-# load, which are measured over a minute.
+# Seconds that a consequence may outlast its cause before it gets its own incident, since tunnels recover one by one.
+# The longer `_LINGERS_S` applies to packet loss and load, which are measured over a minute.
 _OUTLASTS_S: Final = 30.0
 _LINGERS_S: Final = 120.0
-# A trouble that began after its cause ended may be a briefly flapping path, so it is released only after this long.
+# A problem that began after its incident's cause had ended may be a briefly flapping path. It gets its own incident
+# only after this many seconds.
 _FLAP_GRACE_S: Final = 15.0
 _REVIEW_S: Final = 2.0
-# A trouble that returns after more than this many seconds counts as a new trouble.
+# A problem that returns more than this many seconds after it ended counts as a new problem.
 _SAME_TROUBLE_S: Final = 30.0
 # Seconds that an ended incident stays in memory, to accept notes and record late actions such as a failback.
 _RETENTION_S: Final = 3600.0
@@ -66,7 +70,8 @@ _MAX_ENDED: Final = 200
 _MAX_SHOWN: Final = 1000
 _ACTION_WAITS_S: Final = 10.0
 _MAX_ACTIONS: Final = 10_000
-# Maximum new troubles handled per tick, at about 50 µs each. Thousands begin at once when a network fails.
+# Maximum number of new problems assigned to incidents per tick, at about 50 µs each. The limit keeps ticks short when a
+# network fails and thousands begin at once.
 _MAX_NEW_PER_TICK: Final = 500
 _MOVES: Final = ("failover", "failback", "switchover", "adopt", "revert")
 _ACTIONS: Final = (*_MOVES, "hold", "recommend", "refuse")
@@ -109,8 +114,8 @@ class Incidents:
     """Opens, updates and closes incidents as verdicts arrive.
 
     `new_id(n)` returns an incident ID greater than `n`. `members()` returns the nodes with a voting etcd member, and
-    `missing()` returns those that are outside the quorum. `unfit()` maps each pair whose standby failed its last drill
-    to the reason.
+    `missing()` returns those that are outside the quorum. `unfit()` maps each pair whose backup path failed its last
+    drill (a rehearsed failover) to the reason.
     """
 
     def __init__(
@@ -131,8 +136,9 @@ class Incidents:
         # ID → ended incident, oldest first
         self._ended: dict[int, Incident] = {}
         self._pending: dict[Key, Verdict] = {}
-        # `_unconfirmed` holds the restored troubles whose recovery cannot be confirmed soon after a restart.
-        # `_deferred` holds their good verdicts until `_CHURN_S` after `_restored_at`.
+        # After a restart, slow detectors report "good" until they have enough data. `_unconfirmed` holds the restored
+        # troubles that depend on such detectors. `_deferred` holds back their good verdicts until `_CHURN_S` seconds
+        # after `_restored_at`.
         self._unconfirmed: set[Key] = set()
         self._deferred: dict[Key, Verdict] = {}
         self._restored_at = -math.inf
@@ -295,7 +301,7 @@ class Incidents:
     # --- announcing and closing incidents ----------------------------------------------------------------------------
 
     def _review(self, now: float, at: float) -> None:
-        """Release the troubles that have outlasted their cause.
+        """Reassign the troubles that have outlasted their cause to other incidents.
 
         Announced incidents are checked every `_REVIEW_S`, and those about to be announced on every tick.
         """
@@ -382,13 +388,14 @@ class Incidents:
         if age_s < SETTLE_S:
             return False
         if incident.quiet_since is not None:
-            # Announce an incident that vagus acted on, however short it was.
+            # The incident is already over. Announce it only if vagus moved traffic for it, however short it was.
             return incident.acted
         if incident.severity not in _ALERTING:
             wait = _INSTALL_S if self._awaits_installation(incident, now) else MAX_SETTLE_S
             return incident.severity is Severity.UNKNOWN and age_s >= wait
         if incident.cause.kind == "controller":
-            # Brief loss of contact is normal while the controller or broker starts, so time each loss separately.
+            # The controller briefly loses contact whenever it or the broker starts. Count only the time since the
+            # latest loss of contact, so that several short ones do not add up to an alert.
             return now - max(trouble.detected_at for trouble in incident.active_troubles()) >= MAX_SETTLE_S
         max_wait_s = MAX_SETTLE_S if incident.lost_quorum() is None else _VERDICT_WAIT_S
         return age_s >= max_wait_s or not self._awaits_reports(incident)
@@ -419,7 +426,7 @@ class Incidents:
         return False
 
     def _is_undecided(self, incident: Incident, now: float) -> bool:
-        """Return whether quorum is lost and a late member may still turn out to be dead, which would be the cause."""
+        """Return whether quorum is lost and the cause may still be a member whose reports are overdue."""
         quorum = incident.lost_quorum()
         return (
             quorum is not None
@@ -508,7 +515,7 @@ class Incidents:
         moved_by_path: dict[str, int] = {}
         trial = back = awaiting_approval = 0
         stuck = {parse_link(trouble.key[1])[0] for trouble in incident.active_troubles() if trouble.state == "stuck"}
-        # A link trouble that was released from another incident began before this incident opened.
+        # A link problem that came from another incident may have begun before this incident opened.
         started_at = min(
             [incident.opened, *(trouble.started_at for key, trouble in incident.troubles.items() if key[0] == "link")]
         )
@@ -622,7 +629,7 @@ class Incidents:
     def unannounced(self) -> frozenset[IncidentCause]:
         """Return the causes of unannounced incidents that vagus has acted on.
 
-        Such an incident is always notified, however short it was, so it has to be saved.
+        Operators are notified of such an incident however short it was, so it has to survive a restart.
         """
         return frozenset(
             incident.cause for incident in self._correlation.live.values() if incident.acted and not incident.record.id
@@ -694,7 +701,7 @@ def _facts_differ(old: Facts, new: Facts) -> bool:
 
 
 def _title_facts(facts: QuorumFacts) -> tuple[object, ...]:
-    """Return the facts that determine the title of an etcd incident and how soon a change is notified."""
+    """Return the facts that determine an etcd incident's title, and how soon a notification about a change is sent."""
     return facts.finding_leads, facts.write_alarms, facts.oom_killed
 
 
@@ -712,10 +719,10 @@ def _grace_s(trouble: Trouble) -> float:
 
 
 def _hold_s(incident: Incident) -> float:
-    """Return how long an incident must be quiet before it closes.
+    """Return how long an incident must have no active problems before it closes.
 
-    The time doubles with each reopening, to reduce notifications. Recurrences of a harmless spike do not count, because
-    they send none.
+    The time doubles with each reopening, to reduce notifications. Recurrences of a harmless load spike do not count,
+    because they send no notifications.
     """
     return min(HOLD_S * 2.0 ** min(incident.record.reopened - incident.record.recurred, 10), MAX_HOLD_S)
 

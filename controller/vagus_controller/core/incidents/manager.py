@@ -20,7 +20,7 @@ from vagus_controller.core.outbox import Outbox
 from vagus_controller.models.records import IncidentView
 from vagus_protocol.json_text import from_json
 
-# Minimum seconds between saves and broadcasts for minor changes, because a large incident is 60 kB.
+# Minimum seconds between saving and publishing minor changes. A large incident takes 60 kB each time.
 _SAVE_INTERVAL_S: Final = 2.0
 
 
@@ -61,7 +61,7 @@ class IncidentManager:
         # incident ID → its significant fields (see `_significant_fields`) when it was last published
         self._published: dict[int, tuple[object, ...]] = {}
         self._save_due = 0.0
-        # State that must be saved when it changes, even if no incident has changed.
+        # The epoch and the unannounced incidents as of the last tick. A change to either triggers a save.
         self._pending: tuple[object, ...] = ()
 
     def tick(self, now: float, wall: float | None, *, leads: bool, epoch: int) -> None:

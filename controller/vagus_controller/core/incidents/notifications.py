@@ -9,7 +9,7 @@
 | continues and is not acknowledged | was last notified `repeat_s` ago | lasts |
 | has ended or was resolved | was notified of it | over, with its duration |
 
-A loss is a lost etcd quorum, a dead node, traffic that cannot fail over, or the controller losing contact. Every loss
+A "loss" is a lost etcd quorum, a dead node, traffic that cannot fail over, or the controller losing contact. Every loss
 is notified, regardless of earlier notifications. A lost quorum is sent at once to every channel that subscribes to
 quorum incidents; other losses that happen together are sent together.
 
@@ -18,10 +18,10 @@ The rules in `suppression.py` can hold a notification back, for example during q
 Invariant: once the fleet is stable, the last notification about each subject is true. Each channel's record of an
 incident therefore holds the faults that were reported, and any lasting difference from the current faults is sent.
 
-A standby makes the same decisions as the leader and assumes that the leader sent them. It sends only what no other
-controller can: its own troubles, and updates to incidents that it reported itself. After a takeover it sends the
-notifications of the last `_RESEND_WINDOW_S`. `_CONFIRM_S` later it confirms the open incidents, and sends a summary
-that closes those that only its predecessor knew of.
+A standby controller makes the same decisions as the leader, and assumes that the leader sent the notifications. It
+sends only what no other controller can: its own problems, and updates to incidents that it reported itself. After a
+takeover, it sends the notifications of the last `_RESEND_WINDOW_S` seconds. After `_CONFIRM_S` seconds it confirms the
+open incidents, and sends a summary that closes the incidents that only the previous leader knew of.
 """
 
 from __future__ import annotations
@@ -51,18 +51,18 @@ from vagus_controller.models.records import SEVERITY_ORDER, CauseView, Severity
 _RESEND_WINDOW_S: Final = 30.0
 # Seconds to remember what a channel was sent about an ended incident, in case the incident reopens.
 _REMEMBER_S: Final = 86_400.0
-# A loss that recurs within this many seconds counts as the same loss.
+# A lost quorum, dead node or other loss that recurs within this many seconds is not notified again.
 _SAME_LOSS_S: Final = 30.0
 # Seconds to delay a "worse" notification, so that pairs that fail one after another are reported together.
 _WORSE_DELAY_S: Final = 5.0
 _QUORUM: Final = ""
 # Seconds that a change must last before an update is sent. `_NEW_FAULT_DELAY_S` applies to a new fault, and
 # `_RECOVERY_DELAY_S` to a recovery or a fault that is measured over minutes. `_RECOVERY_DELAY_S` doubles with each
-# update, up to `MAX_HOLD_S`, so that a flapping link ends up reported as bad.
+# update, up to `MAX_HOLD_S`, so that the short recoveries of a flapping link are soon no longer reported.
 _NEW_FAULT_DELAY_S: Final = 30.0
 _RECOVERY_DELAY_S: Final = 120.0
 _CONFIRM_S: Final = 300.0
-# The key in `_differs_since` which means that the incident is less severe than was notified.
+# A special key in `_differs_since`. It means that the incident is now less severe than its last notification said.
 _MILDER: Final = ""
 
 
@@ -70,8 +70,8 @@ class Notification(Struct, frozen=True, kw_only=True):
     """One notification for one channel.
 
     `incident` is 0 for a test or a summary. `quorum_lost` is true if this is the first notification of a lost etcd
-    quorum. `at` is the Unix time, used to show a delivery delay. `cause`, `faults` (with their grades) and `recovered`
-    repeat the content as structured data.
+    quorum. `at` is the Unix time, used to show a delivery delay. `cause`, `faults` (with the state of each) and
+    `recovered` repeat the content as structured data.
     """
 
     channel: str
@@ -93,7 +93,7 @@ class _SentRecord(Struct, kw_only=True):
     severity: Severity
     at: float
     over: bool = False
-    # fault → its grade; None in state that was saved by release 0.2
+    # Maps each reported fault to its state at the time. None if release 0.2 saved this record.
     faults: dict[str, str] | None = None
     title: str = ""
     updates: int = 0
@@ -134,21 +134,22 @@ class NotificationPolicy:
         # The open incidents, and ended ones whose recovery has not been notified yet.
         self._incidents: dict[int, IncidentReport] = {}
         self._sent: dict[tuple[str, int], _SentRecord] = {}
-        # When each notified loss (see `_loss_key`) was last seen in any incident.
+        # When each loss that a channel was told about (a lost quorum, a dead node and so on) was last seen in any
+        # incident. `_loss_key` builds the keys.
         self._loss_seen_at: dict[str, float] = {}
-        # (channel, incident) → the time since which the incident has been worse than notified
+        # (channel, incident) → when the incident became worse than its last notification said
         self._worse_since: dict[tuple[str, int], float] = {}
-        # (channel, incident) → each fault that differs from what was notified → the time since which it differs
+        # (channel, incident) → each fault that has changed since the last notification → when it changed
         self._differs_since: dict[tuple[str, int], dict[str, float]] = {}
         # active fault → the ID of its incident
         self._active_faults: dict[str, int] = {}
-        # Recent notifications that this standby assumes the leader has sent, with their times.
+        # Recent notifications that this standby controller assumes the leader has sent, with their times.
         self._assumed: dict[tuple[str, int], tuple[float, Notification]] = {}
         # channel → the time at which its summary is due
         self._summaries: dict[str, float] = {}
         self._spikes = Spikes()
         self._leads_since = math.inf
-        # The last epoch in which this controller led; None if unknown.
+        # The last epoch (a leader's term of office) in which this controller led; None if unknown.
         self.epoch: int | None = 0
 
     def reconfigure(self, settings: config.NotifyConfig) -> None:
@@ -252,7 +253,7 @@ class NotificationPolicy:
     def _notify(
         self, channel: config.Channel, view: IncidentReport, kind: NotificationKind, now: float, wall: float | None
     ) -> Notification | None:
-        """Record the incident's state as notified, and return the notification if this controller must send it."""
+        """Record the incident's state as sent, and return the notification if this controller must send it."""
         key = (channel.name, view.id)
         sent = self._sent.setdefault(key, _SentRecord(severity=view.severity, at=now, over=True, ours=False))
         previous, faults = sent.faults or {}, _reported_faults(view)
@@ -332,7 +333,7 @@ class NotificationPolicy:
         if sent.faults is None:
             sent.faults = _reported_faults(view)
         if not any(fault.is_cause for fault in view.faults.values()):
-            # The cause has ended, so the incident is about to close and release its remaining troubles.
+            # The cause has ended, so the incident is about to close. Its remaining faults will get new incidents.
             return False
         slow = min(_RECOVERY_DELAY_S * 2.0 ** min(sent.updates, 10), MAX_HOLD_S)
         waits = dict.fromkeys(sent.faults.keys() - self._active_faults.keys(), slow)
@@ -350,7 +351,7 @@ class NotificationPolicy:
         if not waits:
             return False
         since = self._differs_since[channel, view.id] = {key: previous.get(key, now) for key in waits}
-        # Wait longer for a harmless load spike, because its nodes start and finish one by one.
+        # Wait longer for a harmless load spike, because the load starts and ends on one node after another.
         due = min(since[key] + (MAX_HOLD_S if view.harmless else wait) for key, wait in waits.items())
         # Delay the update while faults are still appearing or recovering, so that one update covers them all.
         return now >= max(due, min(max(since.values()) + _NEW_FAULT_DELAY_S, due + _RECOVERY_DELAY_S))
@@ -360,7 +361,8 @@ class NotificationPolicy:
     ) -> NotificationKind | None:
         lost = [loss for loss in _losses(view) if not self._was_notified_of(channel, loss, now)]
         if view.acknowledged_by:
-            # After an acknowledgement, do not repeat a flapping node. Lost quorum or traffic is notified every time.
+            # Once an operator has acknowledged the incident, do not report the same node going down again. A lost
+            # quorum or lost traffic is reported every time.
             lost = [
                 loss
                 for loss in lost
@@ -397,7 +399,7 @@ class NotificationPolicy:
     def _take_over(self, epoch: int, now: float) -> list[Notification]:
         """Return the recent notifications that the previous leader may not have sent before it died."""
         if self.epoch is not None and epoch > self.epoch + 1:
-            # Another controller has led in between, or this controller's saved state was lost.
+            # Another controller has led since this one last did, or this controller's saved state was lost.
             self._summaries = {channel.name: now + _CONFIRM_S for channel in self._channels}
             for sent in self._sent.values():
                 sent.unconfirmed = True
@@ -511,7 +513,7 @@ class NotificationPolicy:
 
 
 def _reported_faults(view: IncidentReport) -> dict[str, str]:
-    """Return the faults that a notification about the incident lists, with their grades."""
+    """Return the faults that a notification about the incident lists, with the state of each."""
     return {key: fault.grade for key, fault in view.faults.items() if view.state == "open" and not fault.implied}
 
 
@@ -525,7 +527,7 @@ def _is_covered(fault: IncidentFault, view: IncidentReport, sent: _SentRecord, n
 
 
 def _losses(view: IncidentReport) -> list[str]:
-    """Return the incident's current losses: `_QUORUM`, node names, pair names ("a--b") or the controller."""
+    """Return what the incident has currently lost: `_QUORUM`, nodes, pairs ("a--b") or the controller's contact."""
     if view.state != "open":
         return []
     kinds = ("liveness", "controller", *(["stuck"] if view.cause.kind != "liveness" else []))
@@ -548,5 +550,8 @@ def _etcd_losses(view: IncidentReport) -> list[str]:
 
 
 def _loss_key(channel: str, loss: str) -> str:
-    """Return the key that records a loss for a channel. For a lost quorum, the key is just the channel's name."""
+    """Return the key under which a channel's notification of `loss` is remembered.
+
+    For a lost quorum, the key is just the channel's name.
+    """
     return f"{channel}\n{loss}" if loss else channel

@@ -159,7 +159,7 @@ def impact(view: IncidentReport) -> str:
 
 
 def _impact_of_move(links: Sequence[IncidentFault]) -> str:
-    """Describe the impact of dead paths that carry no traffic, claiming only what the agents have checked."""
+    """Describe the impact of dead paths that carry no traffic. Claim that nothing is lost only if agents checked it."""
     nodes = sorted(
         {node for fault in links if isinstance(fault.facts, LinkFacts) for node in fault.facts.unproven_ends}
     )
@@ -206,7 +206,7 @@ def remedy(view: IncidentReport) -> str:
         return "follow `vagusctl why quorum`, and leave working members running"
     if view.cause.kind == "load":
         return f"reduce load on {join_limited(_subjects(active, 'load', 'spike')) or target}"
-    # For the remaining causes, the trouble's reason already ends with its remedy.
+    # For all other causes, the detector's reason already ends with advice on how to fix the problem.
     return f"fix {cause.subject}: {cause.reason}" if cause is not None else ""
 
 

@@ -16,10 +16,10 @@ from vagus_controller.core.incidents.scopes import IncidentCause, Key, parse_lin
 def find_partitions(
     fleet: Fleet, dead: Iterable[Key], carries: Callable[[Pair, str], bool]
 ) -> list[tuple[IncidentCause, list[Key]]]:
-    """Return a cause with scope "apart" for each partition, together with the dead links that it explains.
+    """Return each network partition as a cause with scope "apart", together with the dead links that it explains.
 
     Partitions across all paths come first, then those on a single path. `carries(pair, path)` returns whether the pair
-    is connected over the path, or over any path for "".
+    is connected over `path`, or over any path if `path` is empty.
     """
     by_path: dict[str, set[Pair]] = {}
     for key in dead:
@@ -45,7 +45,10 @@ def find_partitions(
 def _split_groups(
     fleet: Fleet, dead: set[Pair], path: str, carries: Callable[[Pair, str], bool]
 ) -> list[tuple[list[list[str]], list[Pair]]]:
-    """Return the node groups (smallest first) and the dead pairs between them, per connected set of dead pairs."""
+    """For each connected set of dead pairs, return the groups of nodes that it separates and the pairs between them.
+
+    The smallest group comes first.
+    """
     splits = []
     for nodes in _connected_components({node for pair in dead for node in pair}, dead):
         internal = {pair for node in nodes for pair in fleet.pairs_of(node) if nodes.issuperset(pair)}

@@ -14,11 +14,11 @@ NotificationKind = Literal["began", "worse", "back", "update", "lasts", "over", 
 
 
 class IncidentFault(Struct, frozen=True, gc=False):
-    """An active trouble, as notifications see it.
+    """An ongoing problem of one node, link or the quorum, as notifications see it.
 
-    `grade` is `Trouble.grade` combined with the problem codes, and `lingers` is `Trouble.lingers`. `in_use` is true for
-    a link that carries traffic. `implied` is true if the fault is too obvious to list, like the links of a dead node.
-    `began` is a monotonic time.
+    `grade` is its simplified state (`Trouble.grade`) combined with its problem codes. `lingers` is true if it is
+    measured over minutes and therefore clears slowly. `in_use` is true for a link that carries traffic. `implied` is
+    true if the fault is too obvious to list, like the links of a dead node. `began` is a monotonic time.
     """
 
     kind: str
@@ -59,7 +59,7 @@ class ResponseCounts(NamedTuple):
 
 
 class Ending(Enum):
-    """The reasons why a trouble can end without a good verdict."""
+    """The reasons why a problem can end although no detector has reported a recovery."""
 
     DRILL_PASSED = auto()
     UNSTUCK = auto()

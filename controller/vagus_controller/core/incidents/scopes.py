@@ -27,11 +27,11 @@ from vagus_controller.core.detect.verdict import Facts, LinkFacts, Verdict
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.models.records import CauseView, Severity
 
-# Troubles that begin within this many seconds count as simultaneous. A tunnel's peers lose it one by one as their
-# session keys expire (3 minutes for WireGuard).
+# Problems that begin within this many seconds count as simultaneous. The window is long because the peers of a failed
+# tunnel lose it one by one, as their session keys expire (after 3 minutes for WireGuard).
 SIMULTANEOUS_S: Final = 300.0
-# The fraction of a scope that must be in trouble. It is below 1 so that a single surviving link does not split one
-# incident into a hundred.
+# The fraction of a scope (such as all links of a site) that must be faulty for the scope to count as failed. It is
+# below 1 so that a single surviving link does not split one incident into a hundred.
 MIN_SCOPE_SHARE: Final = 0.8
 _SCOPES: Final = ("pair", "node", "site", "fleet", "sites")
 
@@ -75,11 +75,12 @@ CERTIFICATES: Final = IncidentCause("machine", "fleet", "certificates")
 
 
 class Trouble:
-    """A bad verdict, tracked from its start to its end.
+    """A problem of one node, link or the quorum, tracked from its first bad verdict to its end.
 
     All times are monotonic. `started_at` is when the problem started, `detected_at` is when it was detected, and
     `ended_at` is when it ended, or None while it is active. For quorum troubles, `previous_detected_at` is when the
-    previous state was detected. `scopes` lists all scopes that it belongs to, and `counted` those in which it counts.
+    previous state was detected. `scopes` lists all scopes that the trouble belongs to, and `counted` those in which it
+    counts as evidence that the whole scope has failed.
     """
 
     __slots__ = (
@@ -147,7 +148,7 @@ class Trouble:
 
 
 def grade(kind: str, state: str) -> str:
-    """Return the state, with link states that mean the same to an operator merged into "down" or "impaired"."""
+    """Return a simplified state. Link states that mean the same to an operator become "down" or "impaired"."""
     if kind != "link" or state in (Condition.UNPROVEN, Condition.RIDING_BACKUP):
         return state
     return "down" if state in DEAD else state if state in UNUSABLE else "impaired"
@@ -208,7 +209,8 @@ class Scopes:
         self._topology = -1
         self._sizes: Counter[IncidentCause] = Counter()
         self._site_count = 0
-        # True if any link leaves a site. Only such links then count for sites and the fleet.
+        # True if any link connects two sites. In that case, links within a site do not count towards a site-wide or
+        # fleet-wide outage.
         self._has_cross_site_links = False
         self._counts: Counter[IncidentCause] = Counter()
         self._fresh: dict[IncidentCause, dict[Key, None]] = {}
@@ -244,7 +246,7 @@ class Scopes:
     def expire(self, now: float) -> None:
         while self._ages and now - self._ages[0][0] > SIMULTANEOUS_S:
             at, trouble = self._ages.popleft()
-            # Skip a trouble that was detected again since this entry was queued.
+            # Skip a trouble that was detected again since this entry was queued, because it is recent again.
             if trouble.detected_at <= at:
                 self.mark_explained(trouble)
 
@@ -253,7 +255,10 @@ class Scopes:
         return self._counts[scope] > 1 and self._counts[scope] >= MIN_SCOPE_SHARE * self._size(scope)
 
     def is_covered_by(self, scope: IncidentCause, own: int) -> bool:
-        """Return whether `own` troubles cover nearly all of the scope, ignoring the parts that other causes explain."""
+        """Return whether an incident with `own` troubles covers nearly all of the scope.
+
+        The parts of the scope that other causes explain are ignored.
+        """
         return own >= MIN_SCOPE_SHARE * (self._size(scope) - (self._counts[scope] - own))
 
     def fresh(self, scope: IncidentCause) -> list[Key]:
@@ -261,7 +266,7 @@ class Scopes:
         return list(self._fresh.get(scope, ()))
 
     def cause(self, trouble: Trouble) -> IncidentCause | None:
-        """Return the scope that explains this trouble together with others, or None."""
+        """Return the failed scope, such as a site, that explains this trouble and others like it, or None."""
         candidates = [
             (len(fresh), -_SCOPES.index(scope.scope), scope.path != "", scope)
             for scope in trouble.scopes
@@ -280,7 +285,7 @@ class Scopes:
     # --- topology ----------------------------------------------------------------------------------------------------
 
     def _scopes(self, trouble: Trouble) -> tuple[tuple[IncidentCause, ...], tuple[IncidentCause, ...]]:
-        """Return all scopes that the trouble belongs to, and the subset in which it counts."""
+        """Return all scopes that the trouble belongs to, and those in which it counts as evidence of a shared cause."""
         kind, subject = trouble.key
         nodes = self._fleet.nodes
         if kind == "link":

@@ -10,8 +10,8 @@ from vagus_controller.core.incidents.report import IncidentFault, IncidentReport
 
 # A spike's cause is forgotten after this long without recurring. It is long enough to cover monthly jobs.
 RECURS_S: Final = 35 * 86_400.0
-# A known spike is still notified if it lasts this many times the longest notified one, and at least
-# `_MIN_LONG_SPIKE_S`.
+# A spike with a known cause is still reported if it lasts this many times as long as the longest one reported so far,
+# and at least `_MIN_LONG_SPIKE_S`.
 _DURATION_FACTOR: Final = 3.0
 _MIN_LONG_SPIKE_S: Final = 1800.0
 _MAX_KNOWN: Final = 10_000
@@ -57,7 +57,8 @@ class Spikes:
         keys = [(channel, fault.subject, cause) for cause in fault_causes]
         known = [self._known[key] for key in keys if key in self._known]
         if fault_causes == _UNNAMED:
-            # Unattributed CPU load may be the backlog from a known cause that was seen during this spike.
+            # CPU load that no process explains may be work that piled up because of a known cause earlier in this
+            # spike.
             of_node = (entry for key, entry in self._known.items() if key[:2] == (channel, fault.subject))
             known += [entry for entry in of_node if entry[0] >= fault.began]
         # After a controller restart, a spike has no cause until the node reports again.
@@ -69,7 +70,8 @@ class Spikes:
     def observe(self, channel: str, report: IncidentReport, now: float, *, notified: bool) -> None:
         """Record that a spike's causes were seen.
 
-        Only a notified spike adds a cause or extends a duration, so that neither can become routine unnoticed.
+        Only a spike that the channel was told about adds a new cause or raises the longest known duration. Otherwise a
+        new or longer spike could come to count as routine without anyone having heard of it.
         """
         for fault in report.faults.values():
             for cause in _causes(fault, include_all=notified):

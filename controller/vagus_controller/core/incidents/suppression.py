@@ -50,7 +50,7 @@ def _is_routine_spike(due: DueNotification) -> bool:
 
 
 def _in_quiet_hours(due: DueNotification) -> bool:
-    """Return whether the channel has quiet hours now, and does not exempt this severity from them."""
+    """Return whether the channel has quiet hours now that apply to this notification's severity."""
     return due.severity not in due.channel.quiet_severities and bool(due.quiet_hours.covering("", "", due.wall))
 
 

@@ -49,7 +49,7 @@ def anonymous(api_server: ApiServer) -> Iterator[httpx.Client]:
 def test_get_routes_also_answer_head_requests(
     api_server: ApiServer, client: httpx.Client, anonymous: httpx.Client
 ) -> None:
-    """Uptime monitors use HEAD. On the event stream it must return at once and leave the connection usable."""
+    """Uptime monitors use HEAD. For the event stream, HEAD must return at once and leave the connection usable."""
     routes = client.get("/api/v1/openapi.json").json()["paths"]
     urls = [path for path, methods in routes.items() if "get" in methods and "{" not in path]
     assert "/api/v1/fleet" in urls
@@ -560,7 +560,7 @@ def test_stream_is_gzipped_only_if_the_client_accepts_gzip(api_server: ApiServer
             lines = response.iter_lines()
             assert read_events(lines, 1)[0][2]["fleet"] == "harbour"
             api_server.publish("event", api_server.record_event("pi-1", "news"))
-            # Changes since the snapshot cached for the previous client may arrive first.
+            # The first snapshot may come from the previous client's cache, so changes made since then may arrive first.
             while (message := read_events(lines, 1)[0])[0] == "change":
                 pass
             assert message[2]["text"] == "news"
@@ -815,7 +815,7 @@ def test_lagging_client_gets_a_full_snapshot_instead_of_changes() -> None:
             ("fleet", "picture 77")
         ]
         assert not slow.needs_snapshot
-        # The other clients receive the changes that the new snapshot revealed.
+        # Building the slow client's snapshot found new changes, which the other client must receive too.
         assert fleet_summaries(quick.drain()) == [("change", "picture 77")]
 
     run_with_fake_clock(run)
@@ -842,7 +842,7 @@ def test_clients_connecting_close_together_share_one_snapshot() -> None:
     run_with_fake_clock(run)
 
 
-def test_overflowing_subscriber_is_dropped_and_keeps_its_resume_position() -> None:
+def test_client_with_full_queue_is_dropped_but_keeps_its_last_event_id() -> None:
     async def run(loop: asyncio.AbstractEventLoop) -> None:
         feed, subscriber = ChangeFeed(), StreamSubscriber()
         feed.subscribe(subscriber)

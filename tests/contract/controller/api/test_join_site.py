@@ -116,7 +116,7 @@ def join_server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Joi
 
 
 def curl(line: str, path: str = "", *options: str) -> tuple[int, bytes]:
-    """Run the join line's curl command without a shell, with `path` appended to its URL."""
+    """Run the curl command that a new node would run, without a shell, and with `path` appended to its URL."""
     *command, url = shlex.split(line.removeprefix("(").partition(" || ")[0])
     result = subprocess.run(
         [*command, *options, "--path-as-is", url + path], capture_output=True, timeout=30, check=False
@@ -148,7 +148,7 @@ def test_idle_clients_do_not_block_a_new_node(join_server: JoinServer, tls: bool
 
 
 def slow_download(join_server: JoinServer, path: str) -> HTTPResponse:
-    """Request a file and read only the headers of the response. The small window keeps the rest on the server."""
+    """Request a file and read only the response headers. A small receive buffer keeps the body on the server."""
     tls = ssl.create_default_context(cafile=join_server.config.mqtt.ca_file)
     with tls.wrap_socket(socket.socket(), server_hostname="127.0.0.1") as client:
         client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 16)
@@ -211,13 +211,13 @@ def test_malformed_claim_is_refused_with_status_400(
 
 
 @pytest.mark.parametrize("manifest", ['{"x":' + "[" * 100_000, "{}", "[", "[]"], ids=["deep", "empty", "cut", "list"])
-def test_corrupt_release_manifest_is_named(join_server: JoinServer, manifest: str) -> None:
+def test_corrupt_release_manifest_gives_an_error_that_names_the_file(join_server: JoinServer, manifest: str) -> None:
     Path(join_server.join.release, "release.json").write_text(manifest)
     assert b"release.json on the controller is corrupt" in curl(join_server.create_line("tokyo"))[1]
     assert join_server.upgrades.offer().version == ""
 
 
-def test_join_line_downloads_script_only_with_matching_key_pin(join_server: JoinServer) -> None:
+def test_join_command_downloads_script_only_if_the_server_key_matches(join_server: JoinServer) -> None:
     line = join_server.create_line("tokyo")
     status, script = curl(line)
     assert status == 0
@@ -252,7 +252,7 @@ def test_only_release_files_are_served_and_only_with_valid_secret(join_server: J
     assert curl(line[: line.index(" || ") - 5] + "AAAAA || x", "/release/wheels/a.whl")[0] == 22
 
 
-def test_only_the_first_claiming_machine_gets_keys_and_settings(join_server: JoinServer) -> None:
+def test_only_the_first_machine_to_use_a_join_secret_gets_keys_and_settings(join_server: JoinServer) -> None:
     line = join_server.create_line("tokyo")
     status, archive = claim(line, MACHINE, addresses=["127.0.0.1"])
     assert status == 200
@@ -325,7 +325,7 @@ def test_node_list_is_rewritten_twice_in_case_a_change_was_missed(join_server: J
     assert written == [5, 30]
 
 
-def test_join_line_pins_the_certificates_public_key(join_server: JoinServer) -> None:
+def test_join_command_contains_the_hash_of_the_servers_public_key(join_server: JoinServer) -> None:
     show = "openssl x509 -pubkey -noout | openssl pkey -pubin -outform DER | openssl dgst -sha256 -binary | base64"
     with Path(join_server.join.certificate_file).open() as file:
         pin = subprocess.run(["sh", "-c", show], stdin=file, capture_output=True, text=True, check=True).stdout.strip()
@@ -348,7 +348,9 @@ def test_join_line_is_refused_for_reserved_name_or_invalid_site(join_server: Joi
         join_server.joiner.add(name, site, "", again=False, who="ann")
 
 
-def test_changed_join_address_updates_certificates_but_keeps_the_pin(join_server: JoinServer, tmp_path: Path) -> None:
+def test_changed_join_address_renews_certificates_but_keeps_the_public_key(
+    join_server: JoinServer, tmp_path: Path
+) -> None:
     file = Path(join_server.join.certificate_file)
     pin = file.read_text().partition("\n")[0]
     provision.provision(

@@ -292,7 +292,7 @@ OIDC = OidcConfig(issuer="https://id.example.org", client_id="vagus", operators=
         ({"sub": "x" * 500}, "x" * 64 + "@id.example.org"),
     ],
 )
-def test_audit_name_is_verified_email_or_qualified_by_issuer(claims: dict[str, Any], name: str) -> None:
+def test_user_name_is_the_verified_email_or_includes_the_issuer(claims: dict[str, Any], name: str) -> None:
     assert name_from_claims(OIDC, claims) == name
 
 

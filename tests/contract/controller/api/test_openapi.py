@@ -79,7 +79,7 @@ def test_every_response_conforms_to_the_openapi_document(
             except (FailureGroup, Failure, Unsatisfiable) as failure:
                 failures.append(f"{operation.label} ({mode.value}): {failure}")
         if isinstance(operator, EngineOperator):
-            # Advance the clock so that trials finish and plans reach their next stage.
+            # Advance the clock so that running moves finish and multi-stage plans reach their next stage.
             operator.harness.run(1)
     assert not failures, "\n\n".join(failures)
 

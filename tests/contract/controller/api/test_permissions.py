@@ -65,7 +65,7 @@ def callers(api_server: ApiServer) -> Iterator[Callers]:
         yield clients
 
 
-def test_every_route_admits_only_its_callers(callers: Callers) -> None:
+def test_each_route_accepts_only_the_allowed_callers(callers: Callers) -> None:
     for path, methods in callers["file"].get("openapi.json").json()["paths"].items():
         url = re.sub(r"\{.*?\}", "1", path.removeprefix("/api/v1/"))
         for method in methods:
@@ -104,7 +104,7 @@ def test_account_entries_in_ledger_and_stream_are_hidden_from_viewers(api_server
         assert ("user ines" in first) == (name in OPERATORS)
 
 
-def test_session_works_alongside_malformed_foreign_cookies(callers: Callers, api_server: ApiServer) -> None:
+def test_session_works_alongside_malformed_cookies_of_other_programs(callers: Callers, api_server: ApiServer) -> None:
     session_cookie = b"vagus_session=" + callers["viewer"].cookies["vagus_session"].encode()
     for foreign in (
         *(b'prefs={"a": [1, 2]}', b"nameless", b"a b=c d", b'quote="open', b"a[b]=c", b"path=/", b"$x=1", b"="),

@@ -191,7 +191,7 @@ def test_switchover_to_unproven_backup_needs_force_and_a_recorded_reason(
     assert f"the probe port is blocked (forced although backup {wording.NOT_PROVEN}" in entry["reason"]
 
 
-def test_commands_are_refused_during_a_trial_or_another_plan(harness: RefusalHarness) -> None:
+def test_commands_are_refused_while_another_move_or_plan_is_running(harness: RefusalHarness) -> None:
     body = {"path": "backup", "scope": "fleet", "reason": "work"}
     assert harness.client.post("/plans", json=body).status_code == 202
     harness.assert_refused(

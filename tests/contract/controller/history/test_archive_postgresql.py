@@ -55,7 +55,8 @@ def test_archive_size_stays_bounded_in_postgresql(postgresql: PostgreSQL) -> Non
             at += 60_000
             archive._prune(at)
             sizes.append(sum(database.relation_size(f"history_{level.name}") for level in LEVELS))
-        # Two thirds of the data had to be pruned. A twelfth of it arrives between two prunings.
+        # The test wrote about three times `max_bytes`, in twelve rounds. The margin allows for the data of one round,
+        # which arrives before the archive prunes again.
         assert max(sizes) <= 1.4 * max_bytes
         assert archive._used_bytes() <= max_bytes
         [(oldest, newest)] = database.query("select min(id), max(id) from history_raw")

@@ -29,7 +29,7 @@ def test_cached_snapshot_matches_the_streamed_fleet_state(views: list[FleetView]
     deltas, snapshot_cache = Deltas(), SnapshotCache()
     now = 0.0
     for fleet in views:
-        # Advance past all rate limits. `rest` then returns the changes that `look` left out.
+        # Advance past all rate limits, so that `backfill` returns the changes that `poll` left out.
         now += 10.0
         for change in (deltas.poll(StaticSnapshot(fleet), now), deltas.backfill(StaticSnapshot(fleet), now, 10_000)):
             if change is not None:

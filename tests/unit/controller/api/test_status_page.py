@@ -67,7 +67,7 @@ def test_group_is_disrupted_only_while_traffic_uses_a_dead_path() -> None:
     assert group_status(disrupted, group_members(disrupted, RENTED_GROUP)) is GroupStatus.OK
 
 
-def test_status_is_unknown_when_the_controller_is_blind() -> None:
+def test_status_is_unknown_when_the_controller_has_lost_the_broker() -> None:
     blind = samples.broker_lost()
     assert group_status(blind, group_members(blind, HOME_GROUP)) is GroupStatus.UNKNOWN
     assert "All systems operational" not in render(SETTINGS, blind, {}, 0.0)

@@ -151,7 +151,7 @@ def test_old_events_are_pruned_when_the_clock_is_correct(file: Path) -> None:
 
 
 def test_long_power_off_does_not_expire_history_immediately(file: Path) -> None:
-    """Being off for 100 days looks like a clock that is 100 days ahead, until the controller has run that long."""
+    """After 100 days without power, the controller cannot tell whether the clock is right or 100 days ahead."""
     clocks = FakeClocks()
     harness = TimekeeperHarness(clocks, file)
     harness.write("old")
@@ -202,7 +202,7 @@ def test_events_from_a_first_boot_in_1970_get_corrected(file: Path) -> None:
     assert abs(stored_times(file)["first"] - TRUE_TIME) < 10
 
 
-def test_events_from_a_long_stable_clock_keep_their_time_after_jump(file: Path) -> None:
+def test_events_keep_their_time_if_the_clock_jumps_after_being_stable_for_long(file: Path) -> None:
     """Such a jump comes from a virtual machine that was suspended, or from an operator who sets the clock."""
     clocks = FakeClocks()
     harness = TimekeeperHarness(clocks, file)
@@ -248,8 +248,8 @@ def test_token_created_with_wrong_clock_expires_at_the_right_time(tmp_path: Path
 
 
 @pytest.mark.parametrize("seed", share(range(40)))
-def test_random_clock_jumps_never_make_retention_time_run_away(seed: int) -> None:
-    """After any jumps, the time must be right once the machine's clock is, and old rows must not expire early."""
+def test_random_clock_jumps_never_make_history_expire_much_too_early(seed: int) -> None:
+    """The time used for expiry may run at most twice as fast as real time, and the time of day must recover."""
     rng = random.Random(seed)
     clocks = FakeClocks()
     clock = Clock(*clocks(), "0")
@@ -298,7 +298,7 @@ def test_future_event_times_written_by_an_older_release_are_repaired(file: Path)
 
 
 def test_existing_database_keeps_its_times_when_the_clock_is_behind(file: Path) -> None:
-    """This is the first start of this release on a Raspberry Pi, which boots at systemd's build date."""
+    """This release starts for the first time on a Raspberry Pi, whose clock shows systemd's build date after boot."""
     clocks = FakeClocks()
     store = HistoryStore(f"sqlite:///{file}", 36500.0, 10_000)
     store.start()

@@ -16,7 +16,7 @@ from vagus_controller.history.archive import Archive
 from vagus_lab.offline.messages import config, link, observed, report, system
 from vagus_protocol.codec import encode
 
-# The start time is two hours before the end of a six-hour interval.
+# Start two hours before the end of a six-hour interval, which is the span of one database row of hourly records.
 START = 1_700_000_000 // 21600 * 21600 + 4 * 3600
 
 
@@ -55,7 +55,7 @@ class ArchiveHarness:
         self.fleet.on_observed(observed(node, paths={peer: self.path}), self.now)
 
     def run(self, seconds: int, *, every: int = 1) -> None:
-        """Advance `seconds` and run the archive's writer once a minute. A test's first second is `START`."""
+        """Advance the clock by `seconds`, and run the archive's writer once a minute. The clock begins at `START`."""
         for _ in range(seconds):
             self.now += 1
             self.wall += 1

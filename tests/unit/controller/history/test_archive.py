@@ -181,7 +181,7 @@ def test_sparklines_are_restored_after_a_restart(make_harness: HarnessFactory) -
     assert after[-1] == 1.0
 
 
-def test_best_step_is_the_finest_resolution_kept_for_the_range(make_harness: HarnessFactory) -> None:
+def test_chart_uses_the_finest_resolution_still_kept_for_the_range(make_harness: HarnessFactory) -> None:
     harness = make_harness()
     harness.run(1)
     now = int(harness.wall)
@@ -224,7 +224,7 @@ def test_corrupt_chart_row_is_skipped_and_logged(
     assert "corrupt" in caplog.text
 
 
-def test_archive_with_newer_schema_is_left_untouched_and_another_used(make_harness: HarnessFactory) -> None:
+def test_archive_with_newer_schema_is_left_untouched_and_a_new_one_is_used(make_harness: HarnessFactory) -> None:
     harness = make_harness("a")
     harness.run(120)
     harness.restart()

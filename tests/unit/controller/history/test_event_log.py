@@ -44,7 +44,7 @@ def test_only_state_changes_and_recoveries_become_events(store: HistoryStore) ->
     ]
 
 
-def test_first_verdict_of_an_unproven_standby_is_a_warning_event(store: HistoryStore) -> None:
+def test_backup_that_has_never_worked_is_logged_as_a_warning(store: HistoryStore) -> None:
     [event] = log_verdicts(
         store, verdict("unproven", Severity.WARNING, "no reply ever, because a: the firewall drops it")
     )
@@ -52,7 +52,7 @@ def test_first_verdict_of_an_unproven_standby_is_a_warning_event(store: HistoryS
     assert event.text == "unproven: no reply ever, because a: the firewall drops it"
 
 
-def test_obstacle_on_working_path_is_logged_when_it_appears_and_clears(store: HistoryStore) -> None:
+def test_warning_about_a_working_path_is_logged_when_it_appears_and_clears(store: HistoryStore) -> None:
     up, hindered = verdict("up", Severity.OK), verdict("up", Severity.WARNING, "up, but a: MTU")
     assert [(event.text, event.severity) for event in log_verdicts(store, up, hindered, hindered, up)] == [
         ("up: up, but a: MTU", Severity.WARNING),

@@ -183,7 +183,7 @@ def test_concurrent_writes_from_many_threads_lose_no_events(opened: StoreOpener,
 
 
 def test_timestamps_from_a_wrong_clock_are_shifted_when_corrected(opened: StoreOpener, database: DatabaseFile) -> None:
-    """Rows that are not on disk yet are shifted too, and so are incidents unless they were recorded again."""
+    """Rows that are not on disk yet are shifted too. So are incidents, except those that the caller records again."""
     store, now = opened(database), float(int(time.time()))
     before = event(store, at=now)
     first = store.next_ids()

@@ -1,4 +1,4 @@
-"""Test helper that covers the way from node reports to notifications, with default settings and in virtual time."""
+"""Test helper that turns node reports into notifications, with default settings and in virtual time."""
 
 from __future__ import annotations
 

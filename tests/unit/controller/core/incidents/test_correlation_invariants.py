@@ -73,7 +73,7 @@ def apply_step(harness: IncidentHarness, step: IncidentStep) -> None:
 
 
 def incidents_by_trouble(harness: IncidentHarness) -> dict[Key, list[int]]:
-    """Map each ongoing trouble to the indexes of the incidents that contain it, including unannounced incidents."""
+    """Map each ongoing problem to the indexes of the incidents that contain it, including unannounced incidents."""
     indexes: dict[Key, list[int]] = {}
     for number, incident in enumerate(harness.incidents._correlation.live.values()):
         for trouble in incident.active_troubles():
@@ -83,7 +83,7 @@ def incidents_by_trouble(harness: IncidentHarness) -> dict[Key, list[int]]:
 
 @settings(max_examples=examples(25), suppress_health_check=[HealthCheck.too_slow])
 @given(SITES, st.booleans(), st.lists(STEPS, max_size=12))
-def test_each_bad_verdict_is_in_exactly_one_incident(
+def test_each_ongoing_problem_is_in_exactly_one_incident(
     sites: dict[str, tuple[str, ...]], etcd: bool, steps: list[IncidentStep]
 ) -> None:
     members = tuple(sorted(name for names in sites.values() for name in names))[:3] if etcd else ()

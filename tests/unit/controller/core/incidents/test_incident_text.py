@@ -42,7 +42,10 @@ def test_incident_explanation_runs_from_cause_to_consequence() -> None:
 
 
 class CausalChainHarness(IncidentHarness):
-    """Three etcd members. `relayed` holds the pairs on DERP; `top_processes` has each node's busiest processes."""
+    """Three etcd members.
+
+    `relayed` holds the pairs that use Tailscale's relay (DERP), and `top_processes` each node's busiest processes.
+    """
 
     def __init__(self, **changes: Any) -> None:
         self.relayed: set[tuple[str, str]] = set()
@@ -83,7 +86,7 @@ class CausalChainHarness(IncidentHarness):
             self.run(6.0)
 
 
-def test_relay_followed_by_elections_and_load_is_one_link_incident() -> None:
+def test_relayed_link_that_causes_etcd_elections_and_load_is_one_incident() -> None:
     harness = CausalChainHarness()
     harness.run(130.0)
     harness.relayed = {PAIR}

@@ -1,5 +1,6 @@
-"""Tests that each cause produces one incident: how troubles are grouped, when an incident opens and ends, and what
-survives a restart.
+"""Tests that each cause produces one incident.
+
+Covers how problems are grouped, when an incident opens and ends, and what survives a restart.
 """
 
 from __future__ import annotations
@@ -28,8 +29,8 @@ def test_healthy_fleet_opens_no_incident() -> None:
 
 
 @pytest.mark.parametrize("subject", ["a--b/lte", "a--nobody/overlay"])
-def test_verdict_on_unconfigured_link_opens_no_incident(subject: str) -> None:
-    """Such a verdict may have been queued while the controller had no data, and its incident would never end."""
+def test_problem_on_a_link_that_is_not_configured_opens_no_incident(subject: str) -> None:
+    """A verdict on such a link may have been queued while the controller had no data. Its incident would never end."""
     harness = IncidentHarness(THREE_NODES)
     harness.incidents.on_verdicts(
         [Verdict("link", subject, "unproven", Severity.WARNING, "never had a reply", (), harness.now)]
@@ -145,7 +146,7 @@ def test_pair_with_both_paths_down_is_one_incident() -> None:
     assert harness.open_codes == ["link austin-1--tokyo-1 down + 1 stuck"]
 
 
-def test_dead_link_and_unrelated_unproven_standby_are_separate_incidents() -> None:
+def test_dead_link_and_unrelated_faulty_backup_are_separate_incidents() -> None:
     harness = IncidentHarness(CITIES)
     harness.dead = {(("austin-1", "tokyo-1"), "overlay")}
     harness.link_states = {(("berlin-1", "tokyo-1"), "backup"): "unknown"}
@@ -229,7 +230,7 @@ def test_path_flapping_during_node_recovery_stays_in_node_incident() -> None:
 
 
 def test_link_that_failed_shortly_before_its_node_joins_node_incident() -> None:
-    """No peer was sending traffic to the node, so its links are found dead only after the node itself."""
+    """No peer was sending traffic to the node, so its links are detected as dead only after the node itself is."""
     harness = IncidentHarness({**THREE_NODES, "frankfurt": ("v",)})
     harness.dead = {(("b", "c"), "backup")}
     harness.run(3)
@@ -324,7 +325,7 @@ def test_short_broker_outage_opens_no_incident() -> None:
     assert harness.published == []
 
 
-def test_load_spike_on_etcd_member_is_the_cause_of_leader_churn() -> None:
+def test_load_spike_on_etcd_member_is_the_cause_of_frequent_elections() -> None:
     harness = IncidentHarness(THREE_NODES, members=("a", "b", "c"))
     harness.busy = {"a"}
     harness.run(20)
@@ -342,14 +343,14 @@ def test_load_spike_on_etcd_member_is_the_cause_of_leader_churn() -> None:
     assert harness.only_incident().severity is Severity.CRITICAL
 
 
-def test_quorum_trouble_without_other_cause_is_its_own_incident() -> None:
+def test_quorum_problem_without_other_cause_is_its_own_incident() -> None:
     harness = IncidentHarness(THREE_NODES, members=("a", "b", "c"))
     harness.etcd = {"b": "fails"}
     harness.run(20)
     assert harness.open_codes == ["quorum at-risk"]
 
 
-def test_quorum_trouble_moves_to_the_incident_that_worsened_it() -> None:
+def test_quorum_problem_moves_to_the_incident_that_worsened_it() -> None:
     harness = IncidentHarness(THREE_NODES, members=("a", "b", "c"))
     harness.down = {"c"}
     harness.run(600)
@@ -367,7 +368,7 @@ def test_load_on_the_whole_fleet_at_once_is_one_incident() -> None:
     assert harness.open_codes == ["load * spike"]
 
 
-def test_brief_trouble_opens_incident_only_if_traffic_moved() -> None:
+def test_brief_problem_opens_incident_only_if_traffic_moved() -> None:
     harness = IncidentHarness(CITIES)
     harness.link_states = {(("austin-1", "tokyo-1"), "overlay"): "degraded"}
     harness.run(3)
@@ -382,7 +383,7 @@ def test_brief_trouble_opens_incident_only_if_traffic_moved() -> None:
     assert harness.published[-1].state == "over"
 
 
-def test_recurring_fault_reopens_incident_and_doubles_its_hold_time() -> None:
+def test_recurring_fault_reopens_incident_and_doubles_the_wait_before_closing() -> None:
     harness = IncidentHarness(CITIES)
     holds = []
     for _ in range(4):
@@ -481,7 +482,7 @@ def test_incident_keeps_its_title_until_the_cause_gets_worse() -> None:
     assert incident_code(harness.published[-1]) == "link austin-1--tokyo-1/overlay down"
 
 
-def test_trouble_moved_to_another_incident_leaves_no_trace_in_title() -> None:
+def test_problem_moved_to_another_incident_leaves_no_trace_in_title() -> None:
     harness = IncidentHarness(FIVE_NODES, members=("a", "b", "c"))
     harness.busy = {"a", "b", "c", "d", "e"}
     harness.run(30)
@@ -646,7 +647,7 @@ def partition(harness: IncidentHarness, *groups: str, paths: tuple[str, ...] = (
         (("av", "bc"), "a,v--b,c", "at-risk"),
     ],
 )
-def test_network_partition_is_one_incident_including_quorum_trouble(
+def test_network_partition_and_the_resulting_quorum_problem_are_one_incident(
     groups: tuple[str, ...], cause: str, quorum: str
 ) -> None:
     """The controller still receives reports from every node; only the links between the groups fail."""
@@ -732,7 +733,7 @@ def test_partition_incident_survives_a_controller_restart() -> None:
     assert (harness.only_incident().id, harness.only_incident().title) == (before.id, before.title)
 
 
-# --- Controller restart during etcd leader churn ---------------------------------------------------------------------
+# --- Controller restart during frequent etcd elections ---------------------------------------------------------------
 
 
 def churning_cluster() -> IncidentHarness:
@@ -744,7 +745,7 @@ def churning_cluster() -> IncidentHarness:
     return harness
 
 
-def test_leader_churn_incident_stays_open_across_controller_restart() -> None:
+def test_incident_about_frequent_elections_stays_open_across_controller_restart() -> None:
     harness = churning_cluster()
     number = harness.only_incident().id
     harness.restart()
@@ -757,7 +758,7 @@ def test_leader_churn_incident_stays_open_across_controller_restart() -> None:
     assert harness.open == ()
 
 
-def test_leader_churn_incident_ends_after_restart_once_leader_is_stable() -> None:
+def test_incident_about_frequent_elections_ends_after_restart_once_leader_is_stable() -> None:
     harness = churning_cluster()
     harness.restart()
     harness.run(280)
@@ -788,7 +789,7 @@ def test_full_etcd_quota_is_not_blamed_on_link_or_load() -> None:
         ("b", ["load b spike", "quorum at-risk"]),
     ],
 )
-def test_etcd_member_failure_is_blamed_only_on_its_own_node_load(busy: str, expected: list[str]) -> None:
+def test_etcd_member_failure_is_blamed_on_load_only_if_its_own_node_is_busy(busy: str, expected: list[str]) -> None:
     harness = IncidentHarness(THREE_NODES, members=("a", "b", "c"))
     harness.busy = {busy}
     harness.run(30)

@@ -67,7 +67,7 @@ def test_notification_claims_no_loss_only_when_all_traffic_is_protected(unprotec
     assert ("no traffic is lost" in impact, "tokyo-1" in impact) == (claims_no_loss, not claims_no_loss)
 
 
-def test_successful_failover_is_a_warning_held_during_quiet_hours() -> None:
+def test_successful_failover_is_only_a_warning_and_waits_for_quiet_hours_to_end() -> None:
     harness = NotificationHarness(
         channel(quiet=("* 11:00-12:05",)), channel("day"), incident_harness=IncidentHarness(CITIES)
     )
@@ -112,7 +112,7 @@ def test_notification_names_the_node_on_which_to_run_doctor(path: str, nodes: tu
     assert f"To do: run `vagus-agent doctor` on {location}" in notification.text
 
 
-def test_notification_of_already_ended_outage_has_no_to_do() -> None:
+def test_notification_of_an_outage_that_already_ended_suggests_no_action() -> None:
     harness = NotificationHarness()
     harness.incident_harness.cut("overlay")
     harness.run(3)
@@ -353,7 +353,7 @@ FIVE_NODES = {"austin": ("a", "d"), "berlin": ("b", "e"), "tokyo": ("c",)}
 
 
 def lose_quorum(harness: IncidentHarness, *dead: str) -> None:
-    """Break the quorum: the `dead` members go down, and all other members get stuck."""
+    """Break the quorum: the `dead` members go down, and etcd stops making progress on all other members."""
     harness.down = set(dead)
     harness.etcd = {name: "stuck" for name in harness.members if name not in dead}
 
@@ -434,7 +434,7 @@ def test_new_leader_notifies_only_a_recent_quorum_loss(lost_s: float, expected: 
 # --- Leader changes --------------------------------------------------------------------------------------------------
 
 
-def test_standby_sends_nothing_and_repeats_nothing_after_takeover() -> None:
+def test_standby_controller_sends_nothing_and_repeats_nothing_after_takeover() -> None:
     harness = NotificationHarness()
     harness.leads = False
     harness.incident_harness.down = {"tokyo-1"}

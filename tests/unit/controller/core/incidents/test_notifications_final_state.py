@@ -94,7 +94,7 @@ def test_a_fault_that_turns_into_another_is_notified(kind: str, subject: str, fi
 
 @pytest.mark.parametrize("state", ["blocked", "black-hole", "diverted"])
 @pytest.mark.parametrize("severity", [Severity.WARNING, Severity.CRITICAL])
-def test_notification_states_impact_when_active_path_passes_only_probes(state: str, severity: Severity) -> None:
+def test_notification_states_impact_when_path_answers_probes_but_drops_traffic(state: str, severity: Severity) -> None:
     harness = VerdictFeedHarness()
     harness.set_verdict(
         "link", OVERLAY, state, severity, LinkFacts(brief="ufw on tokyo-1", remedy="run `ufw allow 2380`")
@@ -122,7 +122,7 @@ def test_notification_states_impact_when_active_path_passes_only_probes(state: s
         ("", {"diverted_to": "vpn0", "obstacle": "rule 100 comes first"}, "traffic between a and b takes a route"),
     ],
 )
-def test_an_agents_finding_reaches_the_notification(path: str, defect: dict[str, Any], impact: str) -> None:
+def test_notification_includes_the_cause_that_an_agent_found(path: str, defect: dict[str, Any], impact: str) -> None:
     class DefectHarness(IncidentHarness):
         def _links(self, name: str) -> tuple[Link, ...]:
             links = super()._links(name)
@@ -137,7 +137,7 @@ def test_an_agents_finding_reaches_the_notification(path: str, defect: dict[str,
     assert defect["obstacle"] in notification.text
 
 
-def test_a_second_problem_under_the_same_state_is_notified_once() -> None:
+def test_second_problem_on_a_node_is_notified_once_even_if_its_state_is_unchanged() -> None:
     harness = VerdictFeedHarness()
     for problems in (("undervoltage",), ("undervoltage", "disk-full")):
         harness.set_verdict("machine", "tokyo-1", "undervoltage", facts=Facts(problems=problems))

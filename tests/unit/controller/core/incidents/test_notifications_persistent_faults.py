@@ -67,7 +67,7 @@ def test_agent_restarting_without_reporting_does_not_count_as_recovered() -> Non
 
 
 @pytest.mark.parametrize("method", ["pause", "window"])
-def test_maintenance_excuses_a_stopped_agent_until_it_ends(method: str) -> None:
+def test_stopped_agent_is_not_notified_until_maintenance_ends(method: str) -> None:
     harness = PagingHarness(
         windows=(Window(at="12:00-12:22", scope="node", target="a", reason="disk"),) * (method == "window")
     )

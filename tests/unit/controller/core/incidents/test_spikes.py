@@ -43,7 +43,7 @@ def test_nightly_backup_spike_is_notified_once_across_restarts() -> None:
     assert incident.duration_s < 1500
 
 
-def test_repeated_cpu_steal_is_one_incident_whichever_process_runs() -> None:
+def test_repeated_cpu_steal_is_one_incident_whichever_process_is_busiest() -> None:
     feed = VerdictFeedHarness()
     for index in range(12):
         facts = LoadFacts(load=6.0, kinds=("steal", "process"), takers=(f"job-{index}",))
@@ -73,7 +73,7 @@ def test_spike_with_a_different_cause_is_notified(facts: LoadFacts) -> None:
     assert spike(feed) == []
 
 
-def test_spike_is_notified_again_if_elsewhere_longer_or_months_later() -> None:
+def test_known_spike_is_notified_again_on_another_node_or_if_longer_or_months_later() -> None:
     feed = VerdictFeedHarness()
     spike(feed)
     assert spike(feed, nodes=("berlin-1",)) == NOTIFIED

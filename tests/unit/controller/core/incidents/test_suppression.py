@@ -19,7 +19,7 @@ AT_NOON = Windows((Window(at="sun 11:00-13:00", reason="test"),))
 
 @pytest.fixture(scope="module")
 def due() -> DueNotification:
-    """Return the first notification about a dead overlay at one node, with no rule matching."""
+    """Return the first notification about a dead overlay at one node. No suppression rule applies to it."""
     harness = IncidentHarness(FOUR_NODES)
     harness.cut("overlay", "austin-1")
     harness.run(60)
@@ -49,7 +49,7 @@ def due() -> DueNotification:
         ({"maintenance": AT_NOON, "quiet_hours": AT_NOON}, Suppression.QUIET_HOURS),
     ],
 )
-def test_first_matching_rule_is_the_reason(
+def test_first_matching_rule_is_reported_as_the_reason_for_suppression(
     due: DueNotification, changes: dict[str, Any], expected: Suppression | None
 ) -> None:
     assert suppression_reason(replace(due, **changes)) == expected
