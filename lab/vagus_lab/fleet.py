@@ -83,14 +83,6 @@ def assert_holds(condition: Callable[[], object], seconds: float, message: str) 
         time.sleep(0.2)
 
 
-def trigger_handshakes(lab: Lab) -> None:
-    """Send a packet through every tunnel to trigger its WireGuard handshake. Meant for manual experiments."""
-    hosts = list(lab.hosts.values())
-    for index, host in enumerate(hosts[:-1], 1):
-        peers = [address for peer in hosts[index:] for address in (peer.overlay, peer.backup)]
-        host.run(["bash", "-c", 'for peer; do echo >"/dev/udp/$peer/9"; done', "bash", *peers], check=False)
-
-
 @contextlib.contextmanager
 def running_fleet(
     specs: Sequence[HostSpec],

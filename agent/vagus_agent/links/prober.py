@@ -110,7 +110,7 @@ class _Outstanding(Struct):
     alarm: bool
     missed: bool = False
     # True once the timeout has been extended because this node's event loop was late.
-    extended: bool = msgspec.field(name="excused", default=False)
+    extended: bool = False
     promised: bool = False
 
 
@@ -147,11 +147,11 @@ class _RunningVerification(Struct):
     until: float
     # `until` is postponed when this node's event loop is late, but never beyond this time.
     latest: float
-    remaining: int = msgspec.field(name="left", default=_VERIFY_PROBES)
+    remaining: int = _VERIFY_PROBES
     # Maps each probe's sequence number to its send time, in seconds and in microseconds.
     sent: dict[int, tuple[float, int]] = {}
     # A description of what went wrong, or "".
-    error: str = msgspec.field(name="trouble", default="")
+    error: str = ""
 
     @property
     def deadline(self) -> float:
@@ -181,7 +181,7 @@ class _GapMeasurement(Struct):
     path: str
     next_send: float
     until: float
-    ends_at: float = msgspec.field(name="over")
+    ends_at: float
     sent: dict[int, tuple[float, int]] = {}
     answered: dict[int, float] = {}
 

@@ -56,8 +56,8 @@ class Identity(Struct, frozen=True, kw_only=True):
     role: Role
     origin: Origin
     via: Literal["session", "token", "file"]
-    actor: str = msgspec.field(name="who")
-    session_key: str = msgspec.field(name="session", default="")
+    actor: str
+    session_key: str = ""
 
 
 class SignInSecrets(Struct, frozen=True, kw_only=True):

@@ -6,7 +6,6 @@ from collections.abc import Iterable, Mapping
 from operator import attrgetter
 from typing import Final
 
-import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
@@ -32,8 +31,8 @@ class WatchState(Struct, frozen=True, kw_only=True):
     pairs_at: Mapping[str, float] = {}
     # Recent events and ledger entries, newest first.
     entries: tuple[HistoryEntry, ...] = ()
-    last_message_at: float = msgspec.field(name="heard_at", default=0.0)
-    connection_error: str = msgspec.field(name="trouble", default="")
+    last_message_at: float = 0.0
+    connection_error: str = ""
 
 
 def apply_message(state: WatchState, message: FleetView | FleetChange | HistoryEntry | None, now: float) -> WatchState:
