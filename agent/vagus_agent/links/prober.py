@@ -824,7 +824,7 @@ class Prober:
     def _scheduled_probe(self, link: LinkMonitor, now: float) -> ProbeDatagram:
         if not (pace.can_use_beats(link, now) and supports_beats(self._peers[link.peer].boot)):
             return self._probe(link, now)
-        # Send a beat (a probe that asks for no echo) only if the peer was told when to expect it, because the peer
+        # Send a beat (a probe that asks for no echo) only if the peer knows when to expect it, because the peer
         # could not notice its loss otherwise. The peer must be announcing its probes too, or this node would need the
         # echoes to detect a failure.
         beat = link.promised_at < inf and link in self._outstanding and link.beats < pace.BEATS

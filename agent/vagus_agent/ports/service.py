@@ -228,7 +228,7 @@ class PortService:
     ) -> None:
         """Report blocked ports to the peer, then record and log them.
 
-        The peer is told first because its answer identifies its firewall, which the operator's first notification
+        The peer comes first because its answer identifies its firewall, which the operator's first notification
         should name.
         """
         name, interface, before = peer.settings.name, self._interface(path), peer.blocks.get(path, [])

@@ -1,6 +1,6 @@
 """Decides which changes of the fleet's state to send to subscribers, who all share one stream.
 
-Each view is compared with the version that was last sent, so many small changes cannot add up unnoticed. A change of
+Each view is compared with the version that was last sent, so that small changes cannot add up unnoticed. A change of
 state, severity, path or proof is sent at the next poll. A change of measurements or wording is sent only if a user
 would notice it, and no sooner than `_MIN_INTERVAL_S` after the previous update.
 

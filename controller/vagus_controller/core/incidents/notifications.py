@@ -134,7 +134,7 @@ class NotificationPolicy:
         # The open incidents, and ended ones whose recovery has not been notified yet.
         self._incidents: dict[int, IncidentReport] = {}
         self._sent: dict[tuple[str, int], _SentRecord] = {}
-        # When each loss that a channel was told about (a lost quorum, a dead node and so on) was last seen in any
+        # When each loss that a channel was notified of (a lost quorum, a dead node and so on) was last seen in any
         # incident. `_loss_key` builds the keys.
         self._loss_seen_at: dict[str, float] = {}
         # (channel, incident) → when the incident became worse than its last notification said

@@ -70,7 +70,7 @@ class Spikes:
     def observe(self, channel: str, report: IncidentReport, now: float, *, notified: bool) -> None:
         """Record that a spike's causes were seen.
 
-        Only a spike that the channel was told about adds a new cause or raises the longest known duration. Otherwise a
+        Only a spike that the channel was notified of adds a new cause or raises the longest known duration. Otherwise a
         new or longer spike could come to count as routine without anyone having heard of it.
         """
         for fault in report.faults.values():
