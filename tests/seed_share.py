@@ -1,4 +1,4 @@
-"""Selects the share of random seeds that a test run tries, based on the current commit.
+"""Splits the seeds of randomised tests into three shares, and lets the current commit select the one to run.
 
 Table-driven tests always run in full. VAGUS_PART=1, 2 or 3 selects a share explicitly, and VAGUS_PART=all tries every
 seed. pytest's header shows which share is in use.
@@ -48,7 +48,7 @@ def share(seeds: range) -> range:
 
 
 def sixth(seeds: range) -> range:
-    """Return half of this run's share of `seeds`, chosen by the commit, for the most expensive searches."""
+    """Return a sixth of `seeds` (half of this run's third), for the slowest tests. VAGUS_PART=all returns them all."""
     return seeds if PART is None else share(seeds)[SEED // PARTS % 2 :: 2]
 
 

@@ -4,7 +4,7 @@ All other wording appears only in the one file that tests that message. Rewordin
 this file or that one.
 """
 
-# Messages about moves and ledger entries.
+# Messages about moves, and entries in the log of decisions and commands.
 MOVE_DONE = "done at both ends"
 DOWN_AT_BOTH_ENDS = "down at both ends"
 NOT_PROVEN = "is not proven"

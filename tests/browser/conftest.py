@@ -26,7 +26,7 @@ _is_password = cache(passwords.verify_password)
 
 @pytest.fixture(scope="package")
 def browser() -> Iterator[Browser]:
-    """Run one browser for this package only, because Playwright blocks other tests' event loops while it runs."""
+    """Run one browser, and close it after this package: Playwright blocks other tests' event loops while it runs."""
     with chromium() as browser:
         yield browser
 
@@ -59,7 +59,7 @@ def site(operator: FakeOperator, tmp_path: Path, port: int, monkeypatch: pytest.
 
 
 def _new_context(browser: Browser) -> BrowserContext:
-    # Reduce motion, because the header's heartbeat animation runs at 60 frames per second on the CPU without a GPU.
+    # Turn animations off. Without a GPU, the CPU would draw the header's animation 60 times per second.
     context = browser.new_context(viewport=VIEWPORT, reduced_motion="reduce")
     context.set_default_timeout(TIMEOUT_MS)
     return context

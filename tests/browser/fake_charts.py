@@ -1,4 +1,4 @@
-"""A fake `views.Charts` that draws each metric as its own deterministic sine wave."""
+"""A fake `ChartSource` that draws each metric as its own deterministic sine wave."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ class FakeCharts:
         for key in self._keys(node):
             name = key.partition(":")[0]
             scale, midpoint = METRICS[name].unit.scale, _MIDPOINTS.get(name, 0.3)
-            # Traffic uses one path at a time, so all route metrics of a peer derive from the same wave.
+            # Traffic uses one path at a time, so the metrics that say which path leads to a peer must share one wave.
             wave = f"{node} way {key.partition(':')[2]}" if name in ROUTE_METRICS else f"{node} {key}"
             values = [_wave(wave, start + offset, midpoint) for offset in offsets]
             if name in ROUTE_METRICS:

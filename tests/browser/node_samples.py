@@ -13,7 +13,7 @@ from vagus_protocol.messages import DiskIo, Etcd, EtcdMember, Process, Service, 
 
 
 def detailed_report() -> FleetView:
-    """Return the `troubled` fleet with a detailed report from Osaka: CPU, disks, processes, etcd and services."""
+    """Return `samples.troubled()` with a detailed report from Osaka: CPU, disks, processes, etcd and services."""
     fleet = samples.troubled()
     node = next(entry for entry in fleet.nodes if entry.name == OSAKA)
     assert node.report is not None

@@ -74,7 +74,7 @@ class _NullInvariants:
 class _MetricsController(SimController):
     """A simulated controller that adds machine metrics to incoming reports.
 
-    `tasks` overrides the number of running tasks for individual nodes.
+    To simulate a load spike, set a node's number of running tasks in `tasks`.
     """
 
     def __init__(self, *arguments: Any) -> None:
@@ -149,7 +149,8 @@ class SimulatedFleet(Faults):
             mqtt=controller.MqttConfig(brokers=(controller.BrokerConfig(host="broker"),)),
             fleet_key_file="",
             failover=controller.FailoverConfig(**failover),
-            # The simulation requires a drill schedule, so use one that is due only on 29 February.
+            # The simulation requires a schedule for rehearsed failovers. This one is due only on 29 February, so in
+            # practice none runs.
             drill=controller.DrillConfig(schedule="0 4 29 2 *"),
         )
         self.controller = _MetricsController(

@@ -318,9 +318,10 @@ def fleet_view(
 
 
 def rated(fleet: FleetView) -> FleetView:
-    """Return the fleet as the API sends it, rated by the controller's rules. The samples themselves are unrated.
+    """Return the fleet as the API sends it, with the severities and labels that the samples leave out.
 
-    The ratings that only the engine can make (silence, and machine problems after the first) are kept as they are.
+    The controller's own rules compute them. A node's `stale`, `hot`, `low_memory` and `full_disk` flags are taken from
+    the sample, because only a running controller can determine them.
     """
     faults, blind = faults_by_node(fleet.faults), fleet.observer.state == "blind"
 
@@ -721,7 +722,7 @@ def checks(pair: str) -> tuple[CheckView, ...]:
 
 
 def plan(path: str, canary: str, other: str) -> PlanView:
-    """Return a sample plan that moves two pairs in two stages, with the first pair on trial."""
+    """Return a sample plan that moves two pairs in two stages. The first pair is still testing its new path."""
     steps = [StepView(pair=canary, was="overlay", path=path, state="on trial", reason="")]
     rest = [StepView(pair=other, was="overlay", path=path, state="waits", reason="")]
     return PlanView(
@@ -757,7 +758,7 @@ def drill(name: str) -> DrillView:
 
 
 def ledger() -> list[LedgerEntry]:
-    """Return sample ledger entries, newest first."""
+    """Return sample entries of the ledger (the log of decisions and commands), newest first."""
     down = "the overlay is down from both ends and the backup is proven"
     return [
         ledger_entry(6, "failover", f"{OSAKA}--{VPS}", down, "both ends applied generation 12"),

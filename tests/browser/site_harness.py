@@ -1,4 +1,4 @@
-"""An in-memory controller for browser tests: a fake `Operator` and `History` behind the real web application."""
+"""An in-memory controller for browser tests: the real web application on a fake `Operator` and `HistoryReader`."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ class FakeOperator:
 
     @property
     def view(self) -> FleetView:
-        """The fleet that the API returns. A fleet that a test assigns is rated, as by a real controller."""
+        """The fleet that the API returns. Assigning one fills in its severities, as a real controller would."""
         return self._view
 
     @view.setter

@@ -1,4 +1,4 @@
-"""Browser tests of adding a node with a join line, and of removing it."""
+"""Browser tests of adding a node with a join line (a one-time install command), and of removing it."""
 
 from __future__ import annotations
 

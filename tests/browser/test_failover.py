@@ -105,7 +105,7 @@ def test_plan_progress_updates_as_stages_complete(page: Page, site: SiteHarness,
     expect(progress).to_contain_text("rolled back No answer over backup.")
 
 
-def test_drill_results_show_traffic_gaps_and_new_drill_can_start(
+def test_drill_results_show_traffic_interruptions_and_new_drill_can_start(
     page: Page, site: SiteHarness, operator: FakeOperator
 ) -> None:
     operator.drill_views = (samples.drill(f"{BERLIN}--{OSAKA}"),)

@@ -1,4 +1,4 @@
-"""Browser tests of the top of the fleet page, using the real controller on the simulated reference fleet."""
+"""Browser tests of the top of the fleet page, using the real controller on a simulated fleet."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def test_node_with_dead_overlay_appears_as_one_warning_on_every_page(page: Page,
         expect(page.locator("main .icon.critical")).to_have_count(0)
 
 
-def test_availability_strip_shows_tailscale_and_traffic_downtime(page: Page, site: SiteHarness) -> None:
+def test_availability_chart_shows_how_long_tailscale_and_traffic_were_down(page: Page, site: SiteHarness) -> None:
     show_scene(page, site, scenes.node_cut)
     strip = page.get_by_role("region", name="What vagus did")
     expect(strip.locator(".strip-total")).to_have_text([re.compile(r"^4[01] s$"), re.compile(r"^\d{3} ms$"), "0 s"])

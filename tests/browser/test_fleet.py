@@ -95,16 +95,14 @@ def test_phone_shows_fleet_status_and_advice_without_scrolling(page: Page, site:
     expect(page.locator('#nodes [data-label="State"]')).to_have_text(["Unknown"] * 4)
 
 
-def test_quorum_card_shows_failure_margin_and_slow_disk(page: Page, site: SiteHarness) -> None:
+def test_quorum_panel_shows_how_many_members_may_fail_and_a_slow_disk(page: Page, site: SiteHarness) -> None:
     site.publish("fleet", samples.quorum_at_risk())
     quorum = page.get_by_role("region", name="Quorum")
     expect(quorum).to_contain_text("One more failure loses quorum.")
     expect(quorum).to_contain_text(f"Slow disk? {LISBON}: mmcblk0 is busy 97 % of the time")
 
 
-def test_standby_controller_names_leader_instead_of_claiming_no_moves(
-    page: Page, site: SiteHarness, operator: FakeOperator
-) -> None:
+def test_page_of_standby_controller_names_the_leader(page: Page, site: SiteHarness, operator: FakeOperator) -> None:
     operator.ledger_entries = []
     site.publish("fleet", samples.standby())
     expect(page.locator("#vitals")).to_contain_text("On standby")
@@ -130,7 +128,7 @@ def test_fleet_page_lists_open_incidents(page: Page, site: SiteHarness) -> None:
     incidents = page.get_by_role("region", name="Open incidents")
     expect(incidents.get_by_role("link", name=incident.title)).to_have_attribute("href", f"/incidents/{incident.id}")
     expect(incidents).to_contain_text(incident.did, ignore_case=True)
-    # All active troubles of this incident are part of its cause, so there are no related problems to show.
+    # All current problems of this incident are part of its cause, so there are no related problems to show.
     expect(incidents).not_to_contain_text("related")
     site.publish("fleet", replace(samples.troubled(), incidents=(replace(incident, troubles=incident.causes + 7),)))
     expect(incidents).to_contain_text("7 related problems.")
@@ -198,7 +196,7 @@ def test_resume_button_asks_for_confirmation(page: Page, site: SiteHarness, oper
     assert operator.calls == [("resume", 4)]
 
 
-def test_network_summary_shows_proven_only_when_all_standbys_are(page: Page, site: SiteHarness) -> None:
+def test_summary_says_standbys_are_proven_only_if_every_backup_works(page: Page, site: SiteHarness) -> None:
     network = page.locator("#vitals li[data-key=network]")
     expect(network).to_contain_text("All on primary, standbys proven.")
     site.publish("fleet", samples.stuck())

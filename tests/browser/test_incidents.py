@@ -152,7 +152,7 @@ def test_html_in_incident_text_is_escaped(page: Page, site: SiteHarness) -> None
         assert page.locator("body img:not(.mark), body script").count() == 0
 
 
-def test_node_charts_mark_that_nodes_incidents(page: Page, site: SiteHarness) -> None:
+def test_incidents_are_marked_in_the_charts_of_the_affected_node(page: Page, site: SiteHarness) -> None:
     site.open(page, f"/nodes/{OSAKA}")
     expect(page.locator("#incidents")).to_contain_text("Overlay of pi-osaka is dead.")
     plot = page.get_by_role("region", name="Load per core", exact=True).locator(".u-over")

@@ -220,7 +220,7 @@ def test_charts_are_redrawn_when_color_scheme_changes(osaka_page: Page) -> None:
 
 
 def test_new_chart_data_is_appended_to_existing_data(page: Page, site: SiteHarness) -> None:
-    """`joined` returns the old time slots followed by the new ones, with nulls where either lacks a column."""
+    """`joined` in overtime.js appends new time slots to the old ones, with nulls where either lacks a metric."""
     site.open(page, "/")
     result = page.evaluate(
         """async () => {
@@ -358,7 +358,7 @@ def test_other_nodes_can_be_added_to_charts_for_comparison(osaka_page: Page) -> 
     expect(chart(osaka_page, "CPU by state").locator("tbody tr")).to_have_count(3)
 
 
-def test_peer_of_failing_node_is_shown_healthy_with_the_fault_named(page: Page, site: SiteHarness) -> None:
+def test_page_of_healthy_node_says_all_well_and_names_the_failing_peer(page: Page, site: SiteHarness) -> None:
     site.publish("fleet", samples.troubled())
     site.open(page, f"/nodes/{VPS}")
     expect(page.locator("#standing")).to_contain_text("All well: traffic to 1 of 3 peers is on backup.")

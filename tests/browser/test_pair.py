@@ -55,7 +55,7 @@ def test_pair_page_updates_status_and_timeline_without_reload(page: Page, site: 
     expect(page.locator("#timeline li").first).to_contain_text("failback")
 
 
-def test_pair_page_charts_both_ends_and_time_share_per_path(page: Page, site: SiteHarness) -> None:
+def test_pair_charts_show_both_ends_and_how_long_each_path_was_used(page: Page, site: SiteHarness) -> None:
     site.open(page, f"/pairs/{BERLIN_OSAKA}?range=1h")
     charts = page.locator("#charts")
     for title in ("Round trip, by path and end", "Loss, by path and end", "Active path, share of time"):

@@ -78,8 +78,10 @@ def test_weekly_window_form_rejects_equal_start_and_end(
     expect(page.locator("#windows tbody")).to_contain_text("Mon-wed 22:00-24:00")
 
 
-def test_window_form_defaults_to_browser_zone_and_draws_in_selected_zone(browser: Browser, site: SiteHarness) -> None:
-    # Chromium calls this zone Asia/Calcutta.
+def test_maintenance_window_defaults_to_browser_time_zone_and_uses_the_selected_one(
+    browser: Browser, site: SiteHarness
+) -> None:
+    # Chromium may report this time zone by its old name, Asia/Calcutta.
     with browser.new_context(timezone_id="Asia/Kolkata", reduced_motion="reduce") as context:
         site.authenticate(context)
         page = context.new_page()
@@ -208,7 +210,9 @@ def test_the_heartbeat_is_set_tested_and_removed(page: Page, site: SiteHarness, 
     expect(status).to_contain_text("Not set")
 
 
-def test_the_page_works_among_other_programs_cookies(anonymous_page: Page, site: SiteHarness) -> None:
+def test_page_works_despite_large_and_malformed_cookies_of_other_programs(
+    anonymous_page: Page, site: SiteHarness
+) -> None:
     values = ['{"a": [1, 2]}', "two words", '"open', *["x" * 4000] * 160]
     anonymous_page.context.add_cookies(
         [{"name": f"c{index}", "value": value, "url": site.url} for index, value in enumerate(values)]

@@ -1,4 +1,4 @@
-"""Tests that the web page shows the controller's ratings, and that it agrees with vagusctl."""
+"""Tests that the web page shows the severities that the controller sends, and that it agrees with vagusctl."""
 
 from __future__ import annotations
 
@@ -40,12 +40,12 @@ def with_osaka(**fields: object) -> FleetView:
 @pytest.mark.parametrize(
     "operator", [samples.troubled, samples.stuck, samples.silent_node, samples.backup_dead], indirect=True
 )
-def test_page_and_watch_show_the_same_severities(page: Page, site: SiteHarness) -> None:
+def test_page_and_vagusctl_watch_show_the_same_severities(page: Page, site: SiteHarness) -> None:
     fleet = site.operator.view
     site.open(page, "/")
     expect(page.locator("#links tbody tr")).to_have_count(len(fleet.pairs))
     for pair in fleet.pairs:
-        # `watch` prints "on primary" without a symbol.
+        # `vagusctl watch` prints "on primary" without a symbol, whereas the page shows an "ok" icon there.
         expected = [*severities_in(watch_link_rows(fleet)[pair.name]), "ok"][:3]
         assert icon_severities(page.locator(f'#links tr[data-key="{pair.name}"]')) == expected, pair.name
     for node in fleet.nodes:
@@ -53,7 +53,9 @@ def test_page_and_watch_show_the_same_severities(page: Page, site: SiteHarness) 
 
 
 @pytest.mark.parametrize(("celsius", "is_hot"), [(85.0, False), (61.0, True)])
-def test_page_and_vagusctl_mark_the_same_temperatures(page: Page, site: SiteHarness, celsius, is_hot) -> None:
+def test_page_and_vagusctl_flag_the_same_temperatures_as_too_high(
+    page: Page, site: SiteHarness, celsius, is_hot
+) -> None:
     machine = samples.verdict("machine", OSAKA, "high-temperature", Severity.WARNING, "too hot") if is_hot else None
     report = samples.node(OSAKA, "osaka", samples.pi_metrics(1.0, temperature_c=celsius)).report
     site.publish("fleet", with_osaka(report=report, machine=machine, temperature_limit_c=60.0 if is_hot else 95.0))
@@ -67,7 +69,7 @@ def test_page_and_vagusctl_mark_the_same_temperatures(page: Page, site: SiteHarn
 
 
 @pytest.mark.parametrize(("state", "is_silent"), [("offline", False), ("node down", False), ("cut off", True)], ids=str)
-def test_page_hides_the_figures_of_a_node_that_is_not_reporting(
+def test_page_hides_the_metrics_of_a_node_that_is_not_reporting(
     page: Page, site: SiteHarness, state: str, is_silent: bool
 ) -> None:
     site.open(page, "/")

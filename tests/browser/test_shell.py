@@ -114,7 +114,10 @@ def wait_for_notifications(page: Page, count: int) -> None:
 
 
 def wait_for_stream(page: Page, site: SiteHarness) -> None:
-    """Wait until the page has processed all messages so far, by sending two more; messages arrive in order."""
+    """Wait until the page has processed all messages so far.
+
+    Messages arrive in order, so this sends two more and waits until their effects are visible.
+    """
     for view, banners in ((samples.standby(), 1), (samples.healthy(), 0)):
         site.publish("fleet", view)
         expect(page.locator("#banners > *")).to_have_count(banners)

@@ -30,7 +30,7 @@ def test_fleet_page_links_to_relay_node_and_its_relayed_pairs(page: Page, site: 
 
 
 @pytest.mark.parametrize("operator", [lambda: RelayHarness(EIGHTEEN_NODES).view(AT)], indirect=True)
-def test_a_large_fleet_counts_its_transports_and_lists_them_by_site(page: Page, site: SiteHarness) -> None:
+def test_page_of_large_fleet_counts_lan_direct_and_relayed_links_by_site(page: Page, site: SiteHarness) -> None:
     site.open(page, "/")
     expect(page.locator("#links-transports")).to_contain_text("overlay: 28 LAN, 73 direct, 52 relayed")
     expect(page.locator("#links-pairs")).to_have_text("No pair needs attention.")

@@ -31,7 +31,7 @@ def start_upgrade(page):
     page.get_by_role("dialog").get_by_role("button", name="Upgrade").click()
 
 
-def test_upgrade_card_is_hidden_without_a_release(page, site):
+def test_upgrade_section_is_hidden_when_no_release_is_on_offer(page, site):
     site.open(page, "/settings")
     expect(page.locator("#heartbeat")).to_contain_text("Not set")
     expect(page.locator("#upgrades-card")).to_be_hidden()

@@ -175,7 +175,7 @@ class ApiServer:
     """Runs the API server on a free port in its own thread. Use it as a context manager."""
 
     def __init__(self, database: Path, operator: Operator | None = None, **http: Any) -> None:
-        """`operator` replaces the default `MemoryOperator`."""
+        """Set up the server. If `operator` is given, it is used instead of a new `MemoryOperator`."""
         self.operator = MemoryOperator()
         self.store = HistoryStore(f"sqlite:///{database}", 90.0, 10_000)
         self.changes = ChangeFeed()

@@ -57,7 +57,7 @@ class ControllerProcess:
         (self.folder / "controller.toml").write_text(self._base_settings + extra)
 
     def start(self, environ: Mapping[str, str] | None = None, command_prefix: Sequence[str] = ()) -> None:
-        """Start the process. `command_prefix` is a command prefix that runs it in another namespace."""
+        """Start the process. `command_prefix` can wrap the command, for example to run it in another namespace."""
         settings = str(self.folder / "controller.toml")
         argv = [*command_prefix, sys.executable, "-m", "vagus_controller", "run", "--config", settings]
         with (self.folder / "log").open("ab") as log:

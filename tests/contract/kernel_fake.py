@@ -151,7 +151,8 @@ class FakeKernel:
     def remove_address(self, address: str) -> None:
         """Remove a local address but keep the routes that use it as their source.
 
-        Linux deletes such routes only for IPv4 in the main table. IPv6 routes just lose their source.
+        Linux deletes such routes only if they are IPv4 routes in the main table. It keeps IPv6 routes, but clears their
+        source address.
         """
         self._addresses.remove(address)
         self._entries = [

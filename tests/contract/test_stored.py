@@ -123,7 +123,7 @@ def test_session_from_earlier_release_stays_valid(folder: Path, metadata: dict[s
 
 
 def test_account_file_fields_change_only_with_a_version_bump(folder: Path) -> None:
-    """Earlier releases drop unknown fields on rewrite. A higher version makes them leave the file alone."""
+    """Earlier releases drop unknown fields when they rewrite the file, but leave a file of a newer version alone."""
     for name, kind in ((files.ACCOUNTS_FILE, Accounts), (files.SESSIONS_FILE, SessionState)):
         stored = json.loads((folder / name).read_text())
         rewritten = json.loads(msgspec.json.encode(msgspec.convert(stored, kind)))
@@ -173,7 +173,7 @@ def test_manifest_and_install_record_of_earlier_release_are_readable(release: Pa
     tree.write_record(manifest.version, this_node(), install_record["parts"], install_record["wheels"])
 
 
-# --- A fleet whose nodes were added with the join line ------------------------------------------------------------
+# --- A fleet whose nodes were added with the one-time install command ------------------------------------------------
 
 
 @pytest.fixture(params=sorted(record.STORED.glob("*/joined.json")), ids=lambda path: path.parent.name)
@@ -221,7 +221,8 @@ def test_a_joined_node_keeps_its_peers_without_a_broker(joined_fleet: dict[str, 
         netns.ip(*(f"address add {address} dev lo" for address in config.addresses))
         netns.run(*agent, "tunnel", "up", *options)
         stack.callback(netns.run, *agent, "tunnel", "down", *options)
-        # The agent corrects only peers that tunnel-peers.json lists as its own.
+        # Set wrong allowed IPs. The agent corrects them only if it reads from tunnel-peers.json that it added these
+        # peers.
         for number, key in enumerate(keys):
             netns.run("wg", "set", interface, "peer", key, "allowed-ips", f"192.0.2.{number}/32")
         stack.callback(
@@ -238,7 +239,8 @@ def test_a_joined_node_keeps_its_peers_without_a_broker(joined_fleet: dict[str, 
 
 WITH_BACKUP = sorted(path.parent for path in record.STORED.glob("*/backup.tar.gz"))
 since_0_3 = pytest.mark.parametrize("release", WITH_BACKUP, ids=lambda path: path.name)
-# Restores into private copies of /etc and /var/lib, starts the controller, and lets the test read the restored files.
+# A shell script that restores a backup into private copies of /etc and /var/lib, starts the controller, and lets the
+# test read the restored files.
 RESTORE = """
 mount -t tmpfs tmpfs /run
 mkdir /run/upper /run/work
@@ -289,7 +291,7 @@ def test_backup_is_restored_and_the_controller_shows_its_content(release: Path, 
 
 
 @since_0_3
-def test_installer_recognizes_the_files_that_it_recorded(release: Path, tmp_path: Path) -> None:
+def test_installer_recognizes_files_of_earlier_release_as_unedited(release: Path, tmp_path: Path) -> None:
     recorded, system = json.loads((release / "joined.json").read_text()), LocalSystem(tmp_path)
     for name, content in (recorded["node"] | recorded["installed_files"]).items():
         system.path(name).parent.mkdir(parents=True, exist_ok=True)
@@ -318,7 +320,7 @@ def test_agent_knows_the_pod_subnets_before_flannel_starts(release: Path, tmp_pa
 # --- Files written by a newer release --------------------------------------------------------------------------------
 
 
-def test_rolled_back_controller_leads_and_leaves_newer_files_untouched(folder: Path, metadata: dict[str, Any]) -> None:
+def test_downgraded_controller_runs_and_leaves_newer_files_untouched(folder: Path, metadata: dict[str, Any]) -> None:
     for name, table in (("vagus.db", "schema"), ("vagus-history.db", "history_schema")):
         with contextlib.closing(sqlite3.connect(folder / name)) as database, database:
             database.execute(f"update {table} set version = version + 1")

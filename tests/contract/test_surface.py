@@ -18,8 +18,8 @@ import pytest
 from contract.surface.record import REPOSITORY, SURFACE, check_setting, describe_surface
 
 RELEASES = sorted(SURFACE.glob("*.json"))
-# Accepted incompatibilities, mapped to why the earlier release was wrong. List only bug fixes here; behaviour that
-# worked must not change.
+# Incompatible changes that are allowed, each with the reason why the earlier release was wrong. List only bug fixes
+# here; behaviour that worked must not change.
 ACCEPTED_CHANGES: dict[str, str] = {
     "variable vagus_secrets_file was 'vagus-secrets.yml' by default, not ''": (
         "Ansible read it as an inventory there; where a file of that name is, it is still the one that counts"

@@ -98,7 +98,7 @@ def test_fresh_recording_is_compatible_with_current_protocol(tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("file", sorted(WIRE.glob("*/datagrams.json")), ids=lambda path: path.parent.name)
-def test_pings_beats_compressed_reports_and_upgrade_orders_keep_their_format(file: Path) -> None:
+def test_packets_compressed_reports_and_upgrade_messages_keep_their_format(file: Path) -> None:
     current = datagrams.encode_samples()
     for name, sample in json.loads(file.read_text()).items():
         assert (
@@ -219,8 +219,8 @@ def test_current_controller_takes_over_fleet_of_earlier_release(release: Path) -
 
 @pytest.mark.parametrize("release", RELEASES[1:], ids=lambda path: path.name)
 @pytest.mark.parametrize("source", ["cards", "orders"])
-def test_roster_of_earlier_release_survives_controller_upgrade(release: Path, source: str) -> None:
-    """Release 0.1 is skipped, because it had no roster."""
+def test_member_list_of_earlier_release_survives_controller_upgrade(release: Path, source: str) -> None:
+    """Release 0.1 is skipped, because it had no roster (the signed list of the fleet's members)."""
     retained = last_payloads(release)
     earlier = open_roster(retained.pop(topics.roster("test", "a")), node_key(KEY, "a"), "test", "a")
     assert isinstance(earlier, Roster)
@@ -251,7 +251,7 @@ def test_current_agent_follows_assignments_of_earlier_controller(release: Path) 
 
 
 def test_earlier_agent_understands_assignments_of_current_controller(release: Path) -> None:
-    """Check both the message that starts a trial and the message that confirms it."""
+    """Check both the message that tells the agent to test a new path and the message that confirms the move."""
     harness = ControllerHarness()
     harness.cut("overlay", "a--b")
     harness.event("a", "b")

@@ -16,18 +16,19 @@ import msgspec
 from vagus_protocol.json_text import from_json
 from vagus_runtime import tls
 
-# Request timeout in seconds, generous enough for a controller on a node with a load average of 25.
+# Request timeout in seconds. It is generous, because the controller's machine may be heavily overloaded.
 _TIMEOUT_S: Final = 10.0
 # Time limit for a whole response. Without it, a response that trickles in would never time out.
 _TOTAL_TIMEOUT_S: Final = 60.0
 # Read timeout for the event stream, on which the controller sends something every 3 s.
 _STREAM_READ_TIMEOUT_S: Final = 10.0
 
-# The start of the error detail when a 404 means that the URL path itself is unknown.
+# How the controller's error message starts when a 404 is about an unknown URL path, not an unknown node or pair.
 _UNKNOWN_ROUTE_PREFIX: Final = "nothing is served here"
 
 _WRONG_SERVER_HINT: Final = "is this a vagus controller, or is a proxy or sign-in page in the way?"
-# Status codes that come from a proxy, unless the body is the controller's own JSON error (it also sends 503).
+# These status codes come from a proxy in front of the controller, unless the body is the controller's own JSON error.
+# The controller can send 503 itself.
 _PROXY_STATUSES: Final = (502, 503, 504)
 
 EXIT_FAILED: Final = 1
@@ -69,8 +70,8 @@ class ApiClient:
                 timeout=timeout_s,
                 # Ignore proxy settings in the environment, because the controller is on the local network.
                 trust_env=False,
-                # Skip loading CA certificates for plain HTTP, which takes a tenth of a command's run time. This is safe
-                # because redirects are not followed.
+                # Skip loading CA certificates for plain HTTP, because loading them takes a tenth of a command's run
+                # time. This is safe because redirects are not followed.
                 verify=not url.startswith("http://"),
             )
         except httpx.InvalidURL as error:
@@ -202,7 +203,7 @@ def _parse_events(lines: Iterator[str]) -> Iterator[ServerSentEvent]:
 
 
 def _local_actor() -> str:
-    """Return "user@host", which the controller records in the ledger as the author of a command."""
+    """Return "user@host", which the controller records as the author of a command."""
     try:
         user = getpass.getuser()
     except (KeyError, OSError):

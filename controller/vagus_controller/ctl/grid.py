@@ -21,7 +21,7 @@ _MIN_READABLE_WIDTH: Final = 24
 _MIN_COLUMN_WIDTH: Final = 8
 # The positions at which a pair's name may be split across lines.
 _BREAK_POINT: Final = re.compile(r"(?<=--)|(?=/)|(?<= )")
-# Matches a pair or link name, optionally preceded by one word such as the kind of a verdict.
+# Matches the name of a pair or link, optionally preceded by one word, as in "link a--b/overlay".
 _PAIR_NAME: Final = re.compile(r"(\S+ )?\S+--\S+$")
 
 
@@ -93,7 +93,7 @@ def choose_layout(columns: Sequence[TableColumn], max_widths: Sequence[int], wid
 
 
 def _distribute_width(min_widths: list[int], max_widths: list[int], room: int) -> list[int]:
-    """Return the column widths, giving spare room to the columns that want more, from left to right."""
+    """Return the column widths. Spare room goes to the columns that are below their maximum, from left to right."""
     spare = room - sum(min_widths)
     widths = []
     for low, high in zip(min_widths, max_widths, strict=True):

@@ -35,7 +35,7 @@ def print_incidents(console: Console, views: Sequence[IncidentView], about: str 
 
 
 def print_incident(console: Console, view: IncidentView) -> None:
-    """Print one incident in detail: its cause, troubles, timeline and notes."""
+    """Print one incident in detail: its cause, the problems that belong to it, its timeline and its notes."""
     console.print(text(f"incident {view.id}, {view.state}: {view.title}", view.severity))
     reopened = f", reopened {view.reopened} times" if view.reopened else ""
     console.print(text(f"since {format_time(view.at)} UTC, for {duration(view.duration_s)}{reopened}"))

@@ -107,9 +107,9 @@ def _pair_row(pair: PairView, age: float, severity: Severity, layout: _LinksLayo
 
 
 def _path_cell(pair: PairView, path: PathView, width: int, symbols: Symbols) -> Text:
-    """Render one path's cell: traffic mark, severity sign, state, round-trip time and loss.
+    """Render one path's cell: whether it carries traffic, its severity symbol, state, round-trip time and loss.
 
-    The state is truncated first, because the sign conveys it too.
+    If space is short, the state is truncated first, because the severity symbol already shows whether all is well.
     """
     senders = pair.observed.count(path.path)
     mark = (symbols.proven if path.proven else symbols.unproven, symbols.one_way, symbols.traffic)[senders]
@@ -174,9 +174,9 @@ class _SiteCell(NamedTuple):
 def _site_summary(
     fleet: FleetView, severities: Mapping[str, Severity], room: int, width: int, symbols: Symbols
 ) -> list[Text]:
-    """Summarise the links between each two sites: the worst severity, and how many are impaired or moved.
+    """Summarise the pairs between every two sites: the worst severity, and how many are impaired or moved.
 
-    The result is a matrix if one fits, and otherwise a list of the worst site pairs.
+    The result is a matrix if one fits, and otherwise a list of the worst combinations of sites.
     """
     site_of = {node.name: node.site or "no site" for node in fleet.nodes}
     between: dict[tuple[str, str], list[Severity]] = {}

@@ -351,7 +351,7 @@ def switchover(
 
 @app.command()
 def plans(context: typer.Context, json: Json = False) -> None:
-    """List running and recent plans."""
+    """List running and recent plans (moves of many pairs)."""
     data = _client(context).request("GET", "/plans")
     show(json, data, tuple[PlanView, ...], tables.print_plans)
 
@@ -386,7 +386,7 @@ def drill(
 
 @app.command()
 def drills(context: typer.Context, json: Json = False) -> None:
-    """List running and recent drills, with measured gaps."""
+    """List drills and how long each interrupted traffic."""
     data = _client(context).request("GET", "/drills")
     show(json, data, tuple[DrillView, ...], tables.print_drills)
 

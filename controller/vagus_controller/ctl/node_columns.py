@@ -25,11 +25,12 @@ Cell = Text | str
 class NodeColumn(NamedTuple):
     """A column of the node tables.
 
-    `drop_order` puts the column into `vagusctl nodes`, where a narrow terminal drops the highest number first and never
-    drops 0. An `optional` column is left out there if no node has a value for it.
+    The column appears in `vagusctl nodes` if `drop_order` is set. A narrow terminal drops the column with the highest
+    `drop_order` first, and never one with 0. An `optional` column is left out of that table if no node has a value for
+    it.
 
-    `watch_width` puts the column into `vagusctl watch`, in terminals that are at least `watch_from` characters wide.
-    `with_symbol` prefixes the cell there with the symbol of the node's severity.
+    The column appears in `vagusctl watch` if `watch_width` is set and the terminal is at least `watch_from` characters
+    wide. On that screen, `with_symbol` prefixes the cell with the symbol of the node's severity.
     """
 
     title: str
@@ -42,7 +43,7 @@ class NodeColumn(NamedTuple):
 
 
 def _figure(render: Callable[[NodeView, System], Cell]) -> Callable[[NodeView], Cell]:
-    """Return a cell function for a machine figure. The cell shows a dash if the node has no current figures."""
+    """Return a function that renders one system metric as a cell, or a dash if the node has no current metrics."""
     return lambda node: ABSENT if (system := current_system(node)) is None else render(node, system)
 
 
@@ -110,7 +111,10 @@ COLUMNS: Final = (
 
 
 def describe_problems(node: NodeView) -> list[str]:
-    """Return the reasons of the node's verdicts and its drift. Findings from outdated figures are marked as such."""
+    """Return a sentence for each of the node's problems, including drift (unexpected changes to its routing).
+
+    A problem that was found in outdated metrics is prefixed with "last known".
+    """
     notes = [
         f"last known: {verdict.reason}" if is_stale(node) and verdict is not node.liveness else verdict.reason
         for verdict in node.verdicts
@@ -138,7 +142,11 @@ def print_nodes(console: Console, nodes: Sequence[NodeView]) -> None:
 
 
 def _note(node: NodeView) -> str:
-    """Return the node's problems, starting with its label unless the state column already shows that."""
+    """Return the text of the "note" column: the node's problems.
+
+    The node's condition in a word or two comes first, unless the node is healthy or the "state" column already shows
+    it.
+    """
     label = node_label(node)
     is_shown = node_severity(node) is Severity.OK or label == node.liveness.state
     return "; ".join([*(() if is_shown else (label,)), *describe_problems(node)])

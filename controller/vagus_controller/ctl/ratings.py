@@ -1,7 +1,8 @@
-"""Reads the controller's ratings of nodes and pairs.
+"""Reads the severities and status labels that the controller assigns to nodes and pairs.
 
-A controller of release 0.3 or earlier sends no ratings. Each function then approximates the missing field from the
-verdicts that such a controller does send. Do not add rules here: they belong in `views/severity.py`.
+A controller of release 0.3 or earlier does not send these fields. Each function then approximates the missing field
+from the verdicts (the findings about each node and link) that such a controller does send. Do not add rules here: they
+belong in `views/severity.py`.
 """
 
 from __future__ import annotations
@@ -44,5 +45,5 @@ def is_stale(node: NodeView) -> bool:
 
 
 def current_system(node: NodeView) -> System | None:
-    """Return the node's machine figures, or None if it has reported none or they are out of date."""
+    """Return the node's system metrics, or None if it has reported none or they are out of date."""
     return None if node.report is None or is_stale(node) else node.report.system

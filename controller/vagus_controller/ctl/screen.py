@@ -29,17 +29,17 @@ STALE_AFTER_S: Final = 6.0
 _SLOW_READ_S: Final = 0.1
 _BUSY_DISK_SHARE: Final = 0.9
 _SUMMARY_LINES: Final = 2
-# The screen shows one more incident or pause for every this many lines of terminal height.
+# The number of incidents and pauses shown grows with the terminal: one more per this many lines of height.
 _LINES_PER_INCIDENT: Final = 8
 _LINES_PER_PAUSE: Final = 12
-# From this terminal height on, the screen also shows healthy details.
+# A terminal with at least this many lines also shows what is fine, such as healthy etcd members.
 _TALL_HEIGHT: Final = 32
-# The lines that each section gets per round when the space is shared out.
+# Free lines are dealt out to the sections in turns. These are the lines that each section gets per turn.
 _LINKS_STEP, _NODES_STEP, _ENTRIES_STEP = 2, 1, 1
 
 
 def draw(state: WatchState, width: int, height: int, now: float, at: float, symbols: Symbols) -> Text:
-    """Draw the whole screen. `now` is monotonic like the times in `state`, and `at` is the Unix time to display."""
+    """Draw the whole screen. `now` is a monotonic time like those in `state`, and `at` is the Unix time to display."""
     lines = [_title_line(state, width, now, at, symbols)]
     if state.connection_error:
         lines += [text(line, Severity.CRITICAL) for line in _wrap_lines(state.connection_error, width, _SUMMARY_LINES)]
@@ -58,7 +58,7 @@ def draw(state: WatchState, width: int, height: int, now: float, at: float, symb
 
 
 def _title_line(state: WatchState, width: int, now: float, at: float, symbols: Symbols) -> Text:
-    """Draw the title line with the fleet's name and the connection status. The name is cut first."""
+    """Draw the line with the fleet's name and the connection status. If space is short, the name is truncated."""
     silent_s = now - state.last_message_at
     if state.connection_error:
         age = f"; data is {duration(silent_s)} old" if state.fleet is not None else ""
@@ -214,7 +214,7 @@ def _section_lines(
 
 
 def allocate_lines(room: int, wants: Sequence[int], steps: Sequence[int]) -> list[int]:
-    """Share `room` lines round-robin: each section gets its step per round, up to what it wants."""
+    """Deal out `room` lines to the sections in turns. Section i gets `steps[i]` per turn, up to `wants[i]` in total."""
     allocated = [0] * len(wants)
     while room > 0 and allocated != list(wants):
         for index, (want, step) in enumerate(zip(wants, steps, strict=False)):

@@ -14,8 +14,8 @@ from vagus_controller.models.records import Severity, rank, worst
 class Symbols(NamedTuple):
     """The single-character symbols on the screen.
 
-    `traffic` marks a path that both ends use, and `one_way` a path that one end uses. `proven` and `unproven` mark a
-    proven and an unproven standby.
+    `traffic` marks a path that both ends use, and `one_way` a path that only one end uses. A path that carries no
+    traffic is marked `proven` if recent tests show that it works, and `unproven` otherwise.
     """
 
     severity: Mapping[Severity, str]

@@ -177,7 +177,7 @@ def _reason_with_evidence(verdict: VerdictView) -> str:
 def print_links(console: Console, pairs: Sequence[PairView], *, skip_urgent: bool = False) -> None:
     """Print the table of links, followed by one line of explanation per problem.
 
-    `skip_urgent` is true if the warnings and critical verdicts were already printed, so that they are skipped here.
+    Set `skip_urgent` to leave out the explanations of warnings and critical problems, if they were already printed.
     """
     columns = (
         *(
@@ -224,7 +224,7 @@ def _link_row(pair: PairView, path: PathView) -> tuple[Text | str, ...]:
 
 
 def worst_measurement(path: PathView, field: str) -> float | None:
-    """Return the higher of both ends' values for a link measurement, or None if there is none."""
+    """Return the higher of the two values that a link's ends measured for `field`, or None if neither has one."""
     links = [end.link for end in path.ends if end.link is not None]
     # A dead link has no round-trip time, although its agents still report the last one.
     if field == "rtt_s" and any(link.state == "down" for link in links):

@@ -18,8 +18,8 @@ from vagus_controller.upgrade import health_gate
 from vagus_protocol.upgrades import TRIAL_S, Action, Order, State
 
 _POLL_INTERVAL_S: Final = 2.0
-# Seconds without news from a node before its upgrade counts as stalled. A node polls for orders every 10 s, and the
-# controller forgets it after a minute.
+# An upgrade counts as stalled once the controller has not listed the node for this many seconds. A node polls for
+# upgrade commands every 10 s, and the controller stops listing it a minute after its last poll.
 _STALL_TIMEOUT_S: Final = 30.0
 _ORDER_TIMEOUT_S: Final = 3600.0
 _AUTO_ROLLBACK_NOTE: Final = f"rolls back by itself within {TRIAL_S / 60 + 1:.0f} minutes"
@@ -134,7 +134,7 @@ class RolloutRunner:
     def _plan_rollback(self, names: list[str], states: dict[str, State]) -> tuple[list[str], list[str]]:
         """Return the nodes to roll back, and the nodes that must be skipped.
 
-        A controller's machine is skipped, because the previous release may not support upgrade orders.
+        A controller's machine is skipped, because the previous release may not support remote upgrades.
         """
         skipped = [name for name in names if name not in states or states[name].controller]
         eligible = [name for name in names if name not in skipped]
@@ -181,7 +181,7 @@ class RolloutRunner:
         return state
 
     def _execute_order(self, name: str, order: Order) -> State:
-        """Send an order to a node, wait until the node has carried it out, and return its state."""
+        """Send an upgrade command to a node, wait until the node has carried it out, and return the node's state."""
         started_at = last_seen_at = self._clock()
         step = ""
         while self._clock() - last_seen_at < _STALL_TIMEOUT_S and self._clock() - started_at < _ORDER_TIMEOUT_S:
@@ -220,7 +220,11 @@ class RolloutRunner:
             self._sleep(_POLL_INTERVAL_S)
 
     def _resend_order(self, name: str, order: Order) -> None:
-        """Send the order again and ignore refusals, since a restarted controller refuses until the node polls."""
+        """Send the upgrade command again.
+
+        Errors other than a rejected token are ignored, because a restarted controller refuses commands for a node until
+        that node has polled it.
+        """
         try:
             self._client.request("POST", "/upgrades", {"node": name, "id": order.id, "action": order.action})
         except CtlError as error:

@@ -96,7 +96,7 @@ def watch_screen(client: ApiClient, console: Console) -> None:
     """Show the live screen until Ctrl-C or a fatal error, then restore the terminal."""
     events = decode(client.request("GET", "/events", limit=_INITIAL_ENTRIES), list[EventEntry])
     ledger = decode(client.request("GET", "/ledger", limit=_INITIAL_ENTRIES), list[LedgerEntry])
-    # Resume the stream from these IDs, so that no entry is missed between the two requests and the stream.
+    # Start the stream after the newest entries just fetched, so that entries added in the meantime are not missed.
     last_id = f"{events[0].id if events else 0}-{ledger[0].id if ledger else 0}"
     queue: Queue[ServerSentEvent | BaseException] = Queue(1000)
     threading.Thread(target=_read_stream, args=(client, last_id, queue), daemon=True).start()

@@ -20,23 +20,23 @@ _MAX_ENTRIES: Final = 200
 class WatchState(Struct, frozen=True, kw_only=True):
     """Everything that `vagusctl watch` knows about the fleet.
 
-    `last_message_at` is the time of the controller's last message. `connection_error` is the connection error, or ""
-    while connected.
+    `last_message_at` is the time of the controller's last message. `connection_error` says why the connection broke,
+    and is "" while connected.
     """
 
     fleet: FleetView | None = None
-    # When the fleet's header, each node and each pair were last updated. Displayed ages advance from these times.
+    # When the fleet-wide fields, each node and each pair were last updated. Displayed ages advance from these times.
     head_at: float = 0.0
     nodes_at: Mapping[str, float] = {}
     pairs_at: Mapping[str, float] = {}
-    # Recent events and ledger entries, newest first.
+    # Recent events, decisions and commands, newest first.
     entries: tuple[HistoryEntry, ...] = ()
     last_message_at: float = 0.0
     connection_error: str = ""
 
 
 def apply_message(state: WatchState, message: FleetView | FleetChange | HistoryEntry | None, now: float) -> WatchState:
-    """Return the state with one stream message applied. None only shows that the controller is alive."""
+    """Return the state with one stream message applied. A `message` of None is a keepalive and carries no data."""
     state = replace(state, last_message_at=now, connection_error="")
     match message:
         case FleetView():

@@ -1,4 +1,4 @@
-"""The chart data that the API returns and the web page draws. `charts.py` builds it."""
+"""The chart data that the API returns and the web page draws. `history/charts.py` builds it."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from vagus_controller.models.records import View
 
 
 class Band(View, frozen=True, kw_only=True):
-    """Minimum, mean and maximum of a metric per slot; null where there is no data."""
+    """Minimum, mean and maximum of a metric per time slot; null where there is no data."""
 
     low: list[float | None]
     mean: list[float | None]

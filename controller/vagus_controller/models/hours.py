@@ -129,10 +129,11 @@ def _parse_hour_range(start: str, end: str) -> tuple[int, int]:
         # A range with am or pm on only one side, such as "9-11pm", is ambiguous.
         ambiguous = not (first.unambiguous and last.unambiguous)
     elif first.unambiguous or last.unambiguous:
-        # "09:00-5:00" is ambiguous, but "22:00-6:00" is not.
+        # Only one time is unambiguous. "09:00-5:00" could end at 5 pm, but "22:00-6:00" clearly ends at 6 am.
         ambiguous = last.minute < min(first.minute, 10 * 60) and first.minute < 13 * 60 and not last.unambiguous
     else:
-        # "2-4" and "9:00-5:00" are ambiguous, but "2:00-4:00" and "11:00-10:00" are not.
+        # Either time could be am or pm. Reject bare hours ("2-4") and an end that probably means pm ("9:00-5:00"), but
+        # accept "2:00-4:00" and "11:00-10:00".
         ambiguous = start.isdigit() or end.isdigit() or last.minute < min(first.minute, 10 * 60)
     if ambiguous:
         raise ValueError(f"{start}-{end} is ambiguous: write both times like 09:00-17:00, or both like 9am-5pm")

@@ -1,7 +1,8 @@
-"""Data types for operators' requests and for the core's records: plans, drills, incidents and the ledger.
+"""Data types for operators' requests and for what the controller records.
 
-The core, the history, the API and vagusctl share these types. Fields named `*_s` are ages or durations in seconds. `at`
-is a Unix timestamp, used only for display.
+The records are plans (moves of many pairs), drills (rehearsed failovers), incidents and the ledger (the log of
+decisions and commands). The core, the history, the API and vagusctl share these types. Fields named `*_s` are ages or
+durations in seconds. `at` is a Unix timestamp, used only for display.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ FaultScope = Literal["pair", "node", "site", "sites", "fleet"]
 class View(Struct, frozen=True, kw_only=True, gc=False):
     """Base class for the API's JSON objects.
 
-    The garbage collector does not track them, because they have no cycles and a snapshot contains very many.
+    The garbage collector does not track them: they have no reference cycles, and a large fleet needs very many of them.
     """
 
 
@@ -49,7 +50,7 @@ def worst(severities: Iterable[Severity]) -> Severity:
 
 
 class LastDrill(View, frozen=True, kw_only=True):
-    """The result of a pair's last drill.
+    """The result of a pair's last drill (a rehearsed failover and failback).
 
     `at` is a Unix timestamp, or 0 if unknown. `gap_s` is the longest traffic interruption that either node measured
     during failover or failback. It is 0 if too short to measure, and None if it was not measured or the drill failed.
@@ -75,8 +76,8 @@ class PauseView(View, frozen=True, kw_only=True):
 class StepView(View, frozen=True, kw_only=True):
     """The move of one pair within a plan.
 
-    `state` is "waits", "on trial", "confirmed", "rolled back", "refused", "not begun" or "taken out" (superseded by
-    another move). `reason` gives the details.
+    `state` is "waits", "on trial" (both ends are still testing the new path), "confirmed", "rolled back", "refused",
+    "not begun" or "taken out" (superseded by another move). `reason` gives the details.
     """
 
     pair: str
@@ -117,9 +118,9 @@ class PlanView(View, frozen=True, kw_only=True):
 class PlanRequest(Struct, frozen=True, kw_only=True):
     """A request to move pairs to `path`, or each to its primary path if `path` is "".
 
-    Either name the `pairs`, or set `scope` to select all pairs with a node in the fleet, or in the site or node named
-    by `target`. `force` moves pairs even if the path is not proven, and requires a reason. `dry_run` returns the plan
-    without running it.
+    Either name the `pairs`, or set `scope` to select many: the whole fleet, or all pairs that include the node, or a
+    node of the site, named by `target`. `force` moves pairs even if tests have not proven that the path works, and
+    requires a reason. `dry_run` returns the plan without running it.
     """
 
     path: str = ""
@@ -146,9 +147,9 @@ class DrillRequest(Struct, frozen=True, kw_only=True):
 class DrillPairView(View, frozen=True, kw_only=True):
     """The progress of one pair in a drill.
 
-    `state` is "waits", "out" (on `path`), "back" (on trial on its primary path), "ok", "aborted", "skipped" or "not
-    begun". `gap_s` and `gap_back_s` are the traffic interruptions in seconds during failover and failback. They are 0
-    if too short to measure, and None if not measured.
+    `state` is "waits", "out" (on `path`), "back" (on its primary path again, which both ends are still testing), "ok",
+    "aborted", "skipped" or "not begun". `gap_s` and `gap_back_s` are the traffic interruptions in seconds during
+    failover and failback. They are 0 if too short to measure, and None if not measured.
     """
 
     pair: str
@@ -196,11 +197,12 @@ class CauseView(View, frozen=True, kw_only=True):
 
 
 class TroubleView(View, frozen=True, kw_only=True):
-    """A bad verdict that belongs to an incident, either as its cause (`is_cause`) or as a consequence.
+    """One problem within an incident: either its cause (`is_cause`) or a consequence.
 
-    `over` is true once it has cleared. `because` explains a consequence: a "silent node" (one end or the relay), a
-    "busy node" at one end, a "bad path" that it depends on, an "etcd member" or its links, "extra work" caused by
-    quorum trouble or a bad path, or the "load" of its machine. It is "" if unknown.
+    `over` is true once the problem has cleared. For a consequence, `because` says what led to it, or is "" if that is
+    unknown. The values are "silent node" (one end of the link, or its relay), "busy node" (one end of the link), "bad
+    path" (a path that the subject depends on), "etcd member" (a member or its links), "extra work" (load caused by a
+    quorum problem or a bad path) and "load" (on the same machine).
     """
 
     kind: str
@@ -237,8 +239,8 @@ class NoteView(View, frozen=True, kw_only=True):
 class IncidentBrief(View, frozen=True, kw_only=True):
     """A summary of an open incident.
 
-    `did` describes the automatic action that vagus took, or is "". `troubles` counts the incident's verdicts that are
-    currently bad. `causes` counts those among them that are causes; the rest are consequences.
+    `did` describes the automatic action that vagus took, or is "". `troubles` counts the incident's problems that have
+    not cleared yet. `causes` counts those among them that are causes; the rest are consequences.
     """
 
     id: int
@@ -254,20 +256,20 @@ class IncidentBrief(View, frozen=True, kw_only=True):
 
 
 class IncidentView(View, frozen=True, kw_only=True):
-    """An incident: a group of bad verdicts that share a cause.
+    """An incident: a group of problems that share a cause.
 
-    `at` is the time at which it opened, and `subject` names what is affected, as verdicts do. `state` is "open", "over"
-    (all verdicts cleared), "resolved" (by an operator, with the reason in `resolution`) or "merged" (into the incident
-    `merged_into`).
+    `at` is the time at which it opened, and `subject` names what is affected, such as a node or a link. `state` is
+    "open", "over" (all problems cleared), "resolved" (by an operator, with the reason in `resolution`) or "merged"
+    (into the incident `merged_into`).
 
     `why` gives the chain of cause and effect, cause first. `doubts` lists what the evidence leaves open, and how to
     find out. `worst` is the highest severity ever reached. `severity` is the highest current severity, or equals
     `worst` once the incident is closed.
 
-    `troubles` holds at most 50 of the `troubles_total` verdicts, causes first and then by severity. `causes_total`
+    `troubles` holds at most 50 of the `troubles_total` problems, causes first and then by severity. `causes_total`
     counts the causes, and is None if an older controller wrote the record. `quorum_lost` is true while etcd's quorum is
-    lost as part of the incident. `reopened` counts how often it was reopened, and `lasted_s` is the time since it last
-    opened.
+    lost as part of the incident. `reopened` counts how often the incident was reopened, and `lasted_s` is how long it
+    has lasted since it last opened.
     """
 
     id: int

@@ -32,8 +32,9 @@ class RemainingView(View, frozen=True, kw_only=True):
 class ScenarioView(View, frozen=True, kw_only=True):
     """The predicted result of one failure: of a primary path everywhere, of a host, or of a site with all its `nodes`.
 
-    `pairs` and `pods` count pairs among the remaining nodes, and `quorum` counts etcd's voters. `pods` and `quorum` are
-    None if vagus knows of no pod network or no etcd. `controlled` is whether a controller and the broker would remain.
+    Among the remaining nodes, `pairs` counts the pairs that stay connected, and `pods` the pairs whose pods can still
+    reach each other. `quorum` counts etcd's voters. `pods` and `quorum` are None if vagus knows of no pod network or no
+    etcd. `controlled` is whether a controller and the broker would remain.
     """
 
     kind: Literal["path", "host", "site"]

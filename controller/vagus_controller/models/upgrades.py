@@ -9,7 +9,7 @@ from vagus_protocol.upgrades import State
 
 
 class FollowerView(View, frozen=True, kw_only=True):
-    """A node that accepts upgrade orders, with the upgrade state that it last reported."""
+    """A node that allows remote upgrades, with the upgrade state that it last reported."""
 
     name: str
     state: State
@@ -26,8 +26,8 @@ class UpgradesView(View, frozen=True, kw_only=True):
     """The release on offer, and the nodes that can be upgraded to it.
 
     `version` is the release that the controller offers, or "" if there is none. `nodes` are those that allow remote
-    upgrades and have asked for orders within the last minute. After the controller starts, that list may be incomplete
-    for another `complete_in_s` seconds. `rollout` is the latest rollout since this controller started.
+    upgrades and have polled the controller within the last minute. After the controller starts, that list may be
+    incomplete for another `complete_in_s` seconds. `rollout` is the latest rollout since this controller started.
     """
 
     version: str

@@ -32,7 +32,7 @@ Pair = tuple[str, str]
 
 
 class VerdictView(View, frozen=True, kw_only=True):
-    """A detector's finding.
+    """A verdict: the controller's judgement of the state of one subject.
 
     `kind` is liveness, controller, link, quorum or load. `subject` is a node, a link (pair/path) or the fleet.
     """
@@ -62,8 +62,8 @@ class RelayView(View, frozen=True, kw_only=True):
 class NodeView(View, frozen=True, kw_only=True):
     """The current state of one node.
 
-    `drawn_s` is the age of this view in seconds; its other ages are as of that moment. It is 0 except in the first
-    message of a stream.
+    `drawn_s` is how many seconds ago this view was built, and all other ages in it are as of that moment. `drawn_s` is
+    0 except in the first message of an event stream, which reuses cached views.
     """
 
     name: str
@@ -88,8 +88,8 @@ class NodeView(View, frozen=True, kw_only=True):
     # The verdict on the node's disk, voltage and temperature, or None if it reports none of these.
     machine: VerdictView | None = None
     relaying: tuple[RelayView, ...] = ()
-    # The node's worst problem, including the faults attributed to it, and that problem in a word or two. A controller
-    # before release 0.4 sends neither these nor the fields that follow.
+    # `severity` is that of the node's worst problem, including the faults attributed to the node. `label` names that
+    # problem in a word or two. A controller before release 0.4 sends neither these nor the fields that follow.
     severity: Severity | None = None
     label: str = ""
     # Whether the node has stopped, is down or has long been silent. If so, `report`, `load` and `machine` describe its
@@ -126,10 +126,10 @@ class PeerSetting(View, frozen=True, kw_only=True):
 
 
 class Steering(View, frozen=True, kw_only=True):
-    """The result of a node's latest path assignments.
+    """The result of the controller's latest instruction to a node about which path to use for each peer.
 
     `state` is applied, refused or failed, and `reason` explains why. `reflex` maps peers to the paths that the agent
-    chose on its own. `trials` maps each peer to its latest trial.
+    chose on its own. `trials` maps each peer to the node's latest test of a newly assigned path.
     """
 
     state: str
@@ -142,7 +142,8 @@ class AgentView(View, frozen=True, kw_only=True):
     """The settings that a node's agent announced.
 
     `automatic` is whether vagus may move the node's pairs automatically. `reflex` sets when the agent moves them on its
-    own: orphaned, always or off. `steering` is None until the agent reports it.
+    own: "always", "off", or "orphaned" (only with the controller's advance permission, or when no controller is
+    reachable). `steering` is None until the agent reports it.
     """
 
     node: str
@@ -176,19 +177,19 @@ class PathView(View, frozen=True, kw_only=True):
     path: str
     verdict: VerdictView
     ends: tuple[LinkEnd, LinkEnd]
-    # Whether both ends proved the path in the last few seconds. If not, `unproven` gives the reason.
+    # Whether tests from both ends showed in the last few seconds that the path works. If not, `unproven` says why.
     proven: bool
     unproven: str
-    # Idle probe interval of the slower end, in seconds: the longest extra delay before a cut is detected. None if
-    # neither end has reported it.
+    # Seconds between probes while the link is idle, at the end that probes less often. Detecting an outage can take
+    # this much longer. None if neither end has reported it.
     idle_interval_s: float | None = None
     metered: bool = False
     transport: Literal["", "lan", "direct", "relayed"] = ""
     relayed_by: str = ""
     # Whether some or all of the pair's traffic would be lost on this path.
     unusable: bool = False
-    # The severity for the pair's traffic. Unlike the verdict's, it is only a warning for a dead path that the pair can
-    # do without. None from a controller before release 0.4.
+    # How serious the path's state is for the pair's traffic. A dead path that the pair can do without is only a warning
+    # here, although `verdict` calls it critical. None from a controller before release 0.4.
     severity: Severity | None = None
 
 
@@ -222,8 +223,8 @@ class PairView(View, frozen=True, kw_only=True):
     move_warnings: tuple[MoveWarning, ...] = ()
     # Whether the pair's traffic uses a dead path, or all of its paths are dead.
     cut_off: bool = False
-    # `status_severity` rates where the traffic is and whether it can move, and `severity` includes the paths as well.
-    # Both are None from a controller before release 0.4.
+    # `status_severity` rates only which path the traffic uses and whether it can move. `severity` also covers the
+    # health of each path. Both are None from a controller before release 0.4.
     severity: Severity | None = None
     status_severity: Severity | None = None
     drawn_s: float = 0.0
@@ -297,10 +298,10 @@ class ChannelView(View, frozen=True, kw_only=True):
 
 
 class HeartbeatView(View, frozen=True, kw_only=True):
-    """The state of the heartbeat, without its URL.
+    """The state of the heartbeat to an outside monitor, without the monitor's URL.
 
-    `state` is idle until the first attempt, and withheld while the controller has no broker. `failure` explains why the
-    last attempt failed. `in_file` means that the heartbeat can be changed only in the settings file.
+    `state` is "idle" until the first attempt, and "withheld" while the controller has no broker. `failure` explains why
+    the last attempt failed. `in_file` means that the heartbeat can be changed only in the settings file.
     """
 
     state: Literal["off", "idle", "works", "fails", "withheld"] = "off"
@@ -389,10 +390,10 @@ class AvailabilityView(View, frozen=True, kw_only=True):
 
 
 class FleetView(View, frozen=True, kw_only=True):
-    """The state of the whole fleet, as returned by GET /api/v1/fleet and sent in the first SSE message.
+    """The state of the whole fleet, as returned by GET /api/v1/fleet and sent first on the event stream.
 
-    In the SSE message, node reports omit their links, which are in `pairs`. Its nodes and pairs are as last published,
-    `drawn_s` seconds ago.
+    On the event stream, node reports omit their links, which are in `pairs`. Each node and pair is then the copy that
+    was last published, and its `drawn_s` gives that copy's age in seconds.
     """
 
     fleet: str
@@ -512,7 +513,8 @@ def concerns(subject: str, target: str) -> bool:
 def is_about(entry: EventEntry | LedgerEntry | IncidentView, target: str) -> bool:
     """Return whether a history entry is relevant to the subject `target`.
 
-    An incident matches the subjects of all its troubles, and a fleet-wide incident matches every subject.
+    An incident is relevant to every subject that one of its problems is about. A fleet-wide incident is relevant to all
+    subjects.
     """
     if not isinstance(entry, IncidentView):
         return concerns(entry.subject, target)
@@ -525,9 +527,10 @@ def is_about_accounts(entry: EventEntry | LedgerEntry | IncidentView) -> bool:
 
 
 class Operator(Protocol):
-    """The daemon's interface to the API. All methods run in the daemon's event loop and must not block.
+    """The interface through which the API reads the daemon's state and gives it commands.
 
-    Commands raise `Refused`; unknown names raise `KeyError(name)`.
+    All methods run in the daemon's event loop and must not block. Commands raise `Refused`; unknown names raise
+    `KeyError(name)`.
     """
 
     def fleet(self) -> FleetView: ...
@@ -555,7 +558,7 @@ class Operator(Protocol):
 
 
 class AddedView(View, frozen=True, kw_only=True):
-    """A node that was added with a join line.
+    """A node that was added with a join line (a one-time install command).
 
     `joined_at` is a Unix timestamp, or None until the line is used. `line_ends_in_s` is the time until the line
     expires, or None if there is no unused line.
@@ -573,7 +576,7 @@ class AddedView(View, frozen=True, kw_only=True):
 
 
 class JoiningView(View, frozen=True, kw_only=True):
-    """The nodes that were added with join lines.
+    """The nodes that were added with join lines (one-time install commands).
 
     `possible` is whether this controller can add nodes that way, which requires [join] in its settings.
     """

@@ -1,1 +1,4 @@
-"""Builds the views in `models/views.py` from the engine's state: snapshots, deltas, the headline and `why`."""
+"""Builds the types in `models/views.py` from the controller's state.
+
+This includes snapshots of the fleet, incremental updates, the one-line summary and the answers of `vagusctl why`.
+"""

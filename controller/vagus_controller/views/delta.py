@@ -1,8 +1,8 @@
 """Decides which changes of the fleet's state to send to subscribers, who all share one stream.
 
 Each view is compared with the version that was last sent, so that small changes cannot add up unnoticed. A change of
-state, severity, path or proof is sent at the next poll. A change of measurements or wording is sent only if a user
-would notice it, and no sooner than `_MIN_INTERVAL_S` after the previous update.
+state, severity or path, or of whether a path is proven to work, is sent at the next poll. A change of measurements or
+wording is sent only if a user would notice it, and no sooner than `_MIN_INTERVAL_S` after the previous update.
 
 Building views costs more than comparing them, so each poll builds a bounded number: those marked as changed, those that
 are unhealthy, and a rotating share that covers all the rest within `_ROUND_S`. A small fleet is checked completely on
@@ -27,7 +27,7 @@ _T = TypeVar("_T")
 _MIN_INTERVAL_S: Final = 2.0
 _ROUND_S: Final = 5.0
 _MAX_PER_POLL: Final = 300
-# Up to this many nodes, and this many pairs, are all checked on every poll.
+# A fleet with at most this many nodes has them all checked on every poll. The same limit applies to pairs.
 _SMALL_FLEET: Final = 60
 # A value higher than any real change counter, used to fetch the current counter without any changes.
 _LATEST_CURSOR: Final = 2**63
@@ -81,23 +81,24 @@ class Deltas:
         head = snapshot.head
         # A fault can change a node's severity although nothing about the node itself has changed.
         affected = (name for fault in head.faults for name in fault.nodes if name in self._nodes)
-        # Nodes and pairs beyond the `_MAX_PER_POLL` limit are picked up later by the rotating check.
+        # Each poll also checks the next few nodes and pairs in turn, so those beyond `_MAX_PER_POLL` are only delayed.
         nodes = dict.fromkeys((*islice((*names, *self._unhealthy_nodes, *affected), _MAX_PER_POLL), *name_batch))
         links = dict.fromkeys((*islice((*pairs, *self._unhealthy_pairs), _MAX_PER_POLL), *pair_batch))
         return self._compare(snapshot, head, nodes, links, gone, now)
 
     def backfill(self, snapshot: Snapshot, now: float, limit: int) -> FleetChange | None:
-        """Return an update with the head and up to `limit` nodes and `limit` pairs that were never sent.
+        """Return an update with the fleet-wide fields, and up to `limit` nodes and `limit` pairs that were never sent.
 
         Once none are left, the views that were sent describe the whole fleet.
         """
         names = tuple(islice((name for name in snapshot.names if name not in self._nodes), limit))
         pairs = tuple(islice((pair for pair in snapshot.pairs if pair not in self._pairs), limit))
         if self._head is None:
-            # Every view is being built now, so the next poll starts a new rotation and need not rebuild them.
+            # This first backfill builds every view, so the next poll need not rebuild them. Count it as a poll.
             self._polled_at = now
             *_, self._change_cursor = snapshot.changed_since(_LATEST_CURSOR)
-        # While more batches follow, reuse a recently sent head, because building one visits every node.
+        # While there are batches to send, reuse the recently sent fleet-wide fields, because building them visits every
+        # node.
         recent_head = self._head if now - self._head_at < _MIN_INTERVAL_S and (names or pairs) else None
         head = recent_head or snapshot.head
         return self._compare(snapshot, head, names, pairs, self._prune_removed(snapshot), now)

@@ -36,7 +36,10 @@ def explain_pair(engine: Engine, name: str, now: float) -> tuple[CheckView, ...]
 def explain(
     failover: FailoverPolicy, fleet: Fleet, situation: Situation, pair: Pair, now: float
 ) -> tuple[CheckView, ...]:
-    """Return checks for a pair's assignment, each path, its next move and each guard, without changing any state."""
+    """Return the checks for a pair, without changing any state.
+
+    They cover the assigned path, the health of each path, the next move, and each rule that can block that move.
+    """
     paths = failover.candidates(fleet, pair, now)
     intent = failover.intent(fleet, pair)
     checks = [_assigned(intent, now)]

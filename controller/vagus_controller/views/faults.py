@@ -1,8 +1,8 @@
 """Lists the fleet's current problems as one fault per cause, most severe first.
 
 A fault absorbs the symptoms that it explains: an offline node covers its links and its etcd member, and a node's dead
-overlay covers all its pairs. Incidents group troubles in the same way but after a delay, whereas faults follow the
-verdicts immediately.
+overlay covers all its pairs. Incidents group problems in the same way, but only after a delay. Faults appear as soon as
+a problem is detected.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from vagus_controller.views import faults_text as text
 from vagus_controller.views.grouping import Group, Grouping, pair_by_pair
 from vagus_protocol.messages import LinkState
 
-# Seconds by which an etcd election may be seen before the verdict on the fault that caused it.
+# An etcd election may be reported up to this many seconds before the fault that caused it is detected.
 _VERDICT_LAGS_S: Final = 15.0
 _MAX_TARGETS: Final = 200
 _MAX_INCIDENTS: Final = 20
@@ -309,7 +309,8 @@ class _LinkFaults:
     def _failed_at(self, pair: Pair, paths: Sequence[str]) -> float:
         """Return when a pair's links failed, preferring the times that the agents report.
 
-        A verdict's own start time resets when "down" turns into "direct but dead".
+        The start time of the controller's verdict is less reliable: it resets when the verdict changes from "down" to
+        "direct but dead" (down, although Tailscale reports a direct connection).
         """
         engine = self._engine
         ends = [engine.fleet.link(node, peer, path) for node, peer in (pair, pair[::-1]) for path in paths]
@@ -444,14 +445,14 @@ def _leader_since(engine: Engine, started_at: float, now: float) -> Literal["", 
 
 
 def _election_would_show(engine: Engine, started_at: float, now: float) -> bool:
-    """Return whether the reports would show by now if a fault that began at `started_at` had cost etcd its leader."""
+    """Return whether enough time has passed since `started_at` for an etcd election to appear in the reports."""
     return now - started_at >= engine.quorum.election_timers.election_visible_s
 
 
 def _with_incidents(
     engine: Engine, drafts: list[_FaultDraft], incidents: Sequence[IncidentBrief], now: float
 ) -> list[_FaultDraft]:
-    """Link faults to their incidents, and add a fault for each incident that has none, such as a lossy link."""
+    """Link faults to their incidents, and add a fault for each incident that has none, such as one for a lossy link."""
     drafts = list(drafts)
     for brief in [each for each in incidents if each.troubles][:_MAX_INCIDENTS]:
         cause = brief.cause

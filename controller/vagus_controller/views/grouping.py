@@ -73,7 +73,7 @@ class Grouping:
         return Counter(place for pair in pairs for place in self._places(pair))
 
     def _places(self, pair: Pair) -> list[_Place]:
-        """Return the scopes that a pair belongs to.
+        """Return the nodes, sites and other scopes whose failure could explain why this pair fails.
 
         Only pairs that span two sites count toward a site or the fleet, because a LAN may work while its uplink is
         down.

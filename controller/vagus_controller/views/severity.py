@@ -1,7 +1,7 @@
-"""Rates nodes and pairs. The API sends the results, so that the web page and vagusctl show the same severities.
+"""Assigns severities to nodes and pairs. The API sends them, so that the web page and vagusctl agree.
 
-A link's verdict describes that link alone, so a dead link is always critical. For the operator, critical means that
-traffic is lost: a dead path that carries none is a warning.
+The detector's verdict on a link describes that link alone, so it calls every dead link critical. For the operator,
+critical means that traffic is lost, so here a dead path that carries no traffic is only a warning.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from vagus_protocol.messages import LinkState
 
 _GONE: Final = (LivenessState.DOWN, LivenessState.OFFLINE)
 _HOT: Final = ("high-temperature", "thermal-throttling")
-# The kinds of verdicts and faults that are based on a node's figures, and so are out of date when the figures are.
+# The kinds of verdicts and faults that come from a node's system metrics. They go out of date with those metrics.
 _BASED_ON_FIGURES: Final = ("load", "machine")
 _END_SEVERITY: Final = {
     LinkState.UP: Severity.OK,
@@ -90,11 +90,11 @@ def faults_by_node(faults: Iterable[FaultView]) -> dict[str, list[FaultView]]:
 def rate_node(
     node: NodeView, faults: Sequence[FaultView], problems: Collection[str], *, silent: bool, blind: bool
 ) -> NodeView:
-    """Return the node with its severity, its label and the flags about its figures filled in.
+    """Return the node with `severity`, `label`, `stale`, `hot`, `low_memory` and `full_disk` filled in.
 
-    `faults` are the faults attributed to the node. `problems` are all findings of the machine detector, of which the
-    verdict's state names only the first. `silent` is whether the node's last report is older than its silence timeout,
-    and `blind` whether the controller has lost contact with the fleet.
+    `faults` are the faults attributed to the node. `problems` lists all of the machine's problems, such as a full disk;
+    `node.machine.state` names only the first. `silent` is whether the node's last report is older than its silence
+    timeout, and `blind` whether the controller has lost contact with the fleet.
     """
     stale = node.report is not None and (silent or node.liveness.state in _GONE)
     current = () if stale or node.machine is None else (node.machine.state, *problems)

@@ -1,4 +1,4 @@
-"""Records a fleet whose nodes were added with the join line.
+"""Records the files of a fleet whose nodes were added with a join line (a one-time install command).
 
 joined.json holds the fleet's files by their usual paths, and the API's responses. backup.tar.gz is that fleet's backup.
 
@@ -52,7 +52,7 @@ printf 'vagus-%s:x:0:\\n' agent broker controller >>/etc/group
 touch /run/release/SHA256SUMS
 """
 SUBNET_ENV = "FLANNEL_NETWORK=10.42.0.0/16\nFLANNEL_SUBNET=10.42.2.1/24\n"
-# What flannel's vxlan backend creates on pi1, whose peers have the service addresses 10.118.0.1 and 10.118.0.3.
+# The interface and routes that flannel's vxlan backend would create on pi1, whose peers are 10.118.0.1 and 10.118.0.3.
 _FLANNEL = f"""
 ip link add flannel.1 type vxlan id 1 local 10.118.0.2 dstport 8472 nolearning
 ip address add 10.42.2.0/32 dev flannel.1
@@ -92,13 +92,13 @@ def record(folder: Path) -> None:
         until(lambda: sum(path["proven"] for pair in fleet(lab)["pairs"] for path in pair["paths"]) == 3, lab.logs)
         _add_web_settings(lab)
         responses = {api_path: lab.api(api_path) for api_path in API_PATHS}
-        # Whether a window is open depends on the time of the request, so do not record it.
+        # Whether a maintenance window is open depends on the time of the request, so do not record it.
         del responses["/api/v1/windows"][0]["open"]
         until(lambda: f"{AGENT_STATE}/pod-subnets.json" in _read_files(node, AGENT_STATE), lab.logs)
         history = {api_path: lab.api(api_path) for api_path in ("/api/v1/ledger", "/api/v1/users")}
         vps.run([*command("vagus-controller"), "backup", "/run/backup.tar.gz"])
         (folder / "backup.tar.gz").write_bytes(base64.b64decode(vps.run(["base64", "/run/backup.tar.gz"]).stdout))
-        # Also record replaced join lines and a removed node in nodes.json.
+        # Add a node twice and remove it, so that nodes.json also contains a replaced join line and a removed node.
         for _ in range(2):
             lab.api("/api/v1/joining", method="POST", body={"name": "gone"})
         lab.api("/api/v1/joining/gone", method="DELETE")

@@ -122,7 +122,7 @@ def run_fleet(folder: Path) -> dict[str, Any]:
         for file in (lab["pi1"].directory / "agent-state").glob("*.json"):
             shutil.copy(file, folder / "agent")
         now = int(time.time())
-    # Exclude the entries that a controller adds at its next start.
+    # A controller adds entries whenever it starts. Limit the queries to the IDs that exist now, to leave those out.
     events, decisions = (newest_id(folder, table) + 1 for table in ("events", "ledger"))
     return {
         "at": now,
@@ -210,7 +210,10 @@ def run_controller(folder: Path, fleet_key: str, store: str = "", extra_settings
 
 
 def fetch_responses(process: Any, api_paths: list[str]) -> dict[str, Any]:
-    """Request each API path and return the responses, without the fields that an open incident regenerates."""
+    """Request each API path and return the responses.
+
+    The texts and problem states of open incidents are removed, because a running controller computes them anew.
+    """
     from contract.controller_process import TOKEN
 
     url, deadline = f"http://127.0.0.1:{process.port}", time.monotonic() + 30

@@ -46,7 +46,7 @@ def set_up_controller() -> None:
 
 
 def join() -> None:
-    """Do what the join line does after the download. The line's parameters arrive on standard input."""
+    """Do what a new node's install command does after the download. Its parameters arrive on standard input."""
     line.PARAMETERS.update(json.load(sys.stdin))
     run = InstallRun(UnbootedSystem())
     node.apply(run, line.claim(run.system, line.create_key(run)), run.system.shipped())

@@ -1,6 +1,7 @@
-"""The formats that side.py does not cover: discovery pings, beats, wide probes, compressed reports and upgrade orders.
+"""Samples of the formats that side.py does not cover.
 
-Releases record them from 0.3 on, in datagrams.json.
+These are discovery pings, probes that get no echo ("beats"), full-size ("wide") probes, compressed reports and upgrade
+messages. Releases record them from 0.3 on, in datagrams.json.
 """
 
 from __future__ import annotations

@@ -7,9 +7,9 @@ It writes these files:
   messages.json      sample messages, signed messages, probe packets and topics
   schemas.json       the schemas of accepted messages, with bounds and defaults
   meanings.json      the decoded form of the signed messages, probe packets and topics
-  conversation.json  the last messages of a three-node fleet, including cards and rosters: a--b is held
-                     on the backup, b--c is on trial, and node c is paused
-  datagrams.json     discovery pings, beats, compressed reports and upgrade orders, raw and decoded
+  conversation.json  the last messages of a three-node fleet, including each node's signed addresses and member
+                     list: a--b is held on the backup, b--c is testing a new path, and node c is paused
+  datagrams.json     the samples of datagrams.py, raw and decoded
 """
 
 from __future__ import annotations

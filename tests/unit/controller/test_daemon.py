@@ -34,7 +34,9 @@ def test_broken_store_is_reported_as_a_single_warning_event(tmp_path: Path) -> N
         controller._store.stop()
 
 
-def test_open_incidents_appear_in_fleet_view_and_snapshot_head(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_open_incidents_appear_in_fleet_view_and_in_stream_updates(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     controller = Controller(
         tmp_path / "controller.toml",
         replace(config(), store=StoreConfig(url=f"sqlite:///{tmp_path}/vagus.db")),
@@ -43,7 +45,7 @@ def test_open_incidents_appear_in_fleet_view_and_snapshot_head(tmp_path: Path, m
     briefs = (incident_samples.brief(incident_samples.osaka_overlay_incident()),)
     monkeypatch.setattr(controller._engine.incidents.tracker, "briefs", lambda _now: briefs)
     assert controller.operator.fleet().incidents == briefs
-    # Every change in the web page's stream starts with this head.
+    # `head` holds the fleet-wide fields, which are part of every update streamed to the web page.
     assert controller.operator.snapshot().head.incidents == briefs
 
 

@@ -123,7 +123,7 @@ def test_packages_import_only_lower_layers(package: str) -> None:
 
 
 @pytest.mark.parametrize("program", [AGENT, CONTROLLER])
-def test_only_entry_points_and_the_schema_are_outside_packages(program: str) -> None:
+def test_only_entry_points_and_config_are_top_level_modules(program: str) -> None:
     modules = {file.name for file in (PACKAGES[program] / program).glob("*.py")}
     assert modules == {"__init__.py", "__main__.py", "config.py", "daemon.py"}
 
@@ -279,8 +279,8 @@ def test_no_module_imports_what_the_architecture_bans(
     assert not violations, f"{reason}: " + "; ".join(violations)
 
 
-# The modules that do no I/O, read no clock and use no randomness. This is an allow list, so that every new import gets
-# a review.
+# The library modules that do no I/O, read no clock and use no randomness. This is an allow list, so that every new
+# import gets a review.
 _PURE = frozenset(
     {
         *(
@@ -453,7 +453,7 @@ def find_text_parsing(code: ast.AST) -> Iterator[tuple[str, int, str]]:
 
 
 def test_controller_never_parses_human_readable_text() -> None:
-    """Rewording a message must not change who is paged, so decide by state and facts, and render text last."""
+    """Rewording a message must not change who is notified, so decisions must use structured data, never text."""
     violations, needed = [], set()
     for module, tree in trees().items():
         if not any(is_in(module, f"vagus_controller.{name}") for name in ("core", "views")):
@@ -491,7 +491,7 @@ def find_codes(code: ast.AST) -> Iterator[str]:
 
 
 def find_prose(code: ast.AST, known_codes: set[str]) -> list[ast.Constant]:
-    """Return the string literals that contain a letter and a space, except the `known_codes` codes."""
+    """Return the string literals that contain a letter and a space, except those in `known_codes`."""
     return [
         literal
         for literal in _strings(code)

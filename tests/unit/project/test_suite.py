@@ -12,7 +12,7 @@ TESTS = REPOSITORY / "tests"
 PHRASES = {name: phrase for name, phrase in vars(wording).items() if name.isupper()}
 
 
-def test_every_shared_test_phrase_occurs_in_the_product() -> None:
+def test_every_phrase_in_wording_py_occurs_in_the_source_code() -> None:
     """Otherwise an assertion that the phrase is absent would always pass."""
     assert {name: phrase for name, phrase in PHRASES.items() if phrase not in texts()} == {}
 

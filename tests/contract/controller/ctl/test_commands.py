@@ -273,7 +273,7 @@ def test_a_move_prints_its_warnings_and_does_not_stop_a_script(api_server, ctl, 
 
 
 @pytest.mark.parametrize(("reply", "moves"), [("y", 1), ("n", 0), ("", 0)])
-def test_a_terminal_asks_before_a_move_resets_a_session(api_server, reply, moves):
+def test_user_in_a_terminal_must_confirm_a_move_that_resets_a_session(api_server, reply, moves):
     api_server.operator.view = with_open_session(api_server.operator.view)
     leader, follower = pty.openpty()
     with open(leader, "wb", 0) as keyboard, open(follower) as terminal:
@@ -407,7 +407,7 @@ def test_invalid_url_error_mentions_the_url_option(ctl: CtlRunner, url: str) -> 
     assert "--url" in result.stderr
 
 
-def test_foreign_server_error_asks_whether_it_is_a_controller(ctl: CtlRunner) -> None:
+def test_error_hints_at_wrong_url_when_server_is_not_a_controller(ctl: CtlRunner) -> None:
     class ForeignHandler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
             self.send_response(200 if self.path.endswith("fleet") else 500)

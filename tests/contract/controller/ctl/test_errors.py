@@ -1,4 +1,4 @@
-"""Tests `vagusctl` with unwritable output, foreign servers and mistyped arguments.
+"""Tests `vagusctl` with unwritable output, servers that are not controllers, and mistyped arguments.
 
 Each error must be one sentence and have the exit status that `vagusctl --help` documents.
 """

@@ -1,4 +1,7 @@
-"""Test helpers: a leading controller core, an in-memory outbox, and three scripted nodes in virtual time."""
+"""Test helpers: the core of a controller that is the leader, an in-memory outbox, and three scripted nodes.
+
+Everything runs in virtual time.
+"""
 
 from __future__ import annotations
 
@@ -107,9 +110,10 @@ class MemoryOutbox:
 
 
 class ControllerHarness:
-    """A leading controller core with the nodes a, b and c.
+    """The core of a controller that is the leader, with the nodes a, b and c.
 
-    `dead` holds each (pair, path) that is down. `trial_response` sets how each node answers a trial.
+    `dead` holds each (pair, path) that is down. `trial_response` sets how each node answers a trial, in which both ends
+    test a new path before the move is confirmed.
     """
 
     def __init__(self, outbox: MemoryOutbox | None = None, name: str = "brain", **failover: Any) -> None:
@@ -169,7 +173,7 @@ class ControllerHarness:
         return self.desired(node).assignments[peer]
 
     def answer(self, *nodes: str) -> None:
-        """Let each node apply its retained `Desired` message and answer according to its `response`."""
+        """Let each node apply its retained `Desired` message, and answer as `trial_response` says."""
         for node in nodes or NODES:
             desired, response = self.desired(node), self.trial_response[node]
             if response == "silent":

@@ -32,7 +32,7 @@ from vagus_protocol.messages import (
 )
 
 
-def test_failover_starts_without_a_tick_and_is_confirmed_by_both_ends() -> None:
+def test_failover_starts_immediately_and_is_confirmed_by_both_ends() -> None:
     harness = ControllerHarness()
     harness.cut("overlay", "a--b")
     harness.event("a", "b")
@@ -102,7 +102,7 @@ def test_failed_canary_keeps_the_other_pairs_on_the_backup() -> None:
     assert {harness.pair(name).assigned for name in ("a--b", "a--c", "b--c")} == {"overlay"}
 
 
-def test_trial_rolls_back_immediately_when_its_path_dies() -> None:
+def test_move_is_rolled_back_immediately_when_the_new_path_dies() -> None:
     harness = ControllerHarness()
     harness.run(2)
     harness.commands.switchover("a--b", "backup", harness.now, who="eva", reason="work")
@@ -115,7 +115,7 @@ def test_trial_rolls_back_immediately_when_its_path_dies() -> None:
     assert harness.assignment("b", "a").path == "overlay"
 
 
-def test_trial_on_dead_path_does_not_roll_back_to_another_dead_path() -> None:
+def test_move_to_dead_path_is_not_rolled_back_if_old_path_is_dead_too() -> None:
     harness = ControllerHarness()
     harness.run(2)
     harness.dead.add(("a--b", "overlay"))
@@ -128,7 +128,7 @@ def test_trial_on_dead_path_does_not_roll_back_to_another_dead_path() -> None:
     assert harness.assignment("a", "b").path == "backup"
 
 
-def test_failed_trial_rolls_back_and_cannot_be_retried_immediately() -> None:
+def test_failed_move_is_rolled_back_and_cannot_be_retried_immediately() -> None:
     harness = ControllerHarness()
     harness.trial_response["b"] = "failed"
     harness.commands.switchover("a--b", "backup", harness.now, who="ann", reason="work")
@@ -143,8 +143,8 @@ def test_failed_trial_rolls_back_and_cannot_be_retried_immediately() -> None:
         harness.commands.switchover("a--b", "backup", harness.now + 1, who="ann", reason="work")
 
 
-def test_confirmation_is_published_before_the_next_trial_starts(monkeypatch: pytest.MonkeyPatch) -> None:
-    """If the controller dies during the second trial, agents must roll back to the path confirmed last."""
+def test_confirmation_of_a_move_is_published_before_the_next_move_starts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """If the controller dies during the second move, agents must roll back to the path that was confirmed last."""
     harness = ControllerHarness()
     published = []
     publish = harness.outbox.publish
@@ -162,7 +162,7 @@ def test_confirmation_is_published_before_the_next_trial_starts(monkeypatch: pyt
 
 
 def test_node_that_connects_while_leader_is_offline_gets_its_assignments() -> None:
-    """The restarted leader knows none of the node's paths, and misses its arrival while disconnected."""
+    """The restarted leader does not know node c, and c announces itself while the leader is disconnected."""
     harness = ControllerHarness()
     presence = encode(build.presence("c", "a", "b"))
     harness.outbox.retained.clear()
@@ -197,7 +197,7 @@ def test_stalled_controller_waits_for_fresh_reports_before_deciding() -> None:
     assert harness.assignment("a", "b").path == "backup", "fresh reports confirm the outage"
 
 
-def test_settling_after_reconnect_ends_on_time_even_between_ticks() -> None:
+def test_wait_after_reconnecting_ends_on_time_even_between_ticks() -> None:
     harness = ControllerHarness()
     harness.engine.on_session(False, "cut off", harness.now)
     harness.connect()
@@ -227,7 +227,7 @@ def test_demoted_controller_forgets_its_waiting_and_stuck_pairs() -> None:
     assert harness.engine.failover.waiting(("a", "b")) is None
 
 
-def test_stalled_controller_reads_trial_results_before_timing_out_the_trial() -> None:
+def test_stalled_controller_reads_queued_answers_before_timing_out_a_move() -> None:
     harness = ControllerHarness()
     harness.commands.switchover("a--b", "backup", harness.now, who="ann", reason="work")
     harness.now += 7.0
@@ -239,7 +239,7 @@ def test_stalled_controller_reads_trial_results_before_timing_out_the_trial() ->
     assert (assignment.path, assignment.trial) == ("backup", False)
 
 
-def test_old_agent_that_cannot_verify_is_not_rolled_back_to_dead_path() -> None:
+def test_failover_is_kept_when_old_agents_cannot_verify_the_new_path() -> None:
     harness = ControllerHarness()
     harness.trial_response = dict.fromkeys(NODES, "old")
     harness.cut("overlay", "a--b")
@@ -255,7 +255,7 @@ def test_old_agent_that_cannot_verify_is_not_rolled_back_to_dead_path() -> None:
     assert wording.NOT_VERIFIED in back.outcome
 
 
-def test_restarted_controller_resumes_a_trial_under_its_new_epoch() -> None:
+def test_restarted_controller_finishes_an_unconfirmed_move() -> None:
     harness = ControllerHarness()
     harness.cut("overlay", "a--b")
     harness.report()
@@ -311,7 +311,7 @@ def test_controller_without_database_recovers_its_state_from_retained_messages()
     assert other.pair("a--c").assigned == "backup", "an operator's switchover is not undone"
 
 
-def test_controller_adopts_an_agents_reflex_move_through_a_trial() -> None:
+def test_controller_verifies_and_adopts_a_move_that_an_agent_made_itself() -> None:
     harness = ControllerHarness()
     before = harness.desired("a").epoch
     harness.outbox.retained = {
@@ -341,7 +341,7 @@ def test_controller_adopts_an_agents_reflex_move_through_a_trial() -> None:
     assert entry.outcome.startswith(wording.MOVE_DONE)
 
 
-def test_trial_does_not_time_out_while_controller_is_disconnected() -> None:
+def test_unconfirmed_move_does_not_time_out_while_controller_is_disconnected() -> None:
     harness = ControllerHarness()
     harness.commands.switchover("a--b", "backup", harness.now, who="ann", reason="work")
     harness.engine.on_session(False, "gone", harness.now)
@@ -485,8 +485,12 @@ def test_recommended_failover_runs_only_after_operator_approval() -> None:
     assert harness.pair("a--b").origin == "auto"
 
 
-def test_leader_raises_its_epoch_when_agents_show_it_was_used() -> None:
-    """If broker and controller both lost their state, only the agents' reports reveal a reused epoch."""
+def test_leader_raises_its_epoch_when_agents_have_already_seen_that_epoch() -> None:
+    """Agents refuse decisions that seem old by their epoch (a number that orders the leaders' terms).
+
+    If the broker and the controller both lost their state, only the agents' reports reveal that an epoch is being
+    reused.
+    """
     harness = ControllerHarness()
     epoch = harness.desired("a").epoch
     generation = harness.desired("a").generation
@@ -517,7 +521,7 @@ class SmallMtuHarness(ControllerHarness):
         )
 
 
-def test_path_that_drops_large_packets_is_unproven_but_beats_a_dead_one() -> None:
+def test_path_that_drops_large_packets_is_flagged_but_preferred_to_a_dead_one() -> None:
     harness = SmallMtuHarness()
     paths = {path.path: path for path in EngineSnapshot(harness.engine, harness.now).pair(("a", "b")).paths}
     assert paths["overlay"].proven
@@ -591,7 +595,7 @@ def test_load_fault_clears_when_the_agent_shuts_down() -> None:
     assert "load" not in [fault.kind for fault in EngineSnapshot(harness.engine, harness.now).head.faults]
 
 
-def test_leader_republishes_presence_when_an_agent_or_standby_connects() -> None:
+def test_leader_announces_itself_again_when_an_agent_or_standby_connects() -> None:
     harness = ControllerHarness()
     topic, _ = harness.engine.presence(online=True)
     count = harness.outbox.published.count(topic)
@@ -607,8 +611,8 @@ def test_leader_republishes_presence_when_an_agent_or_standby_connects() -> None
     assert harness.outbox.published.count(topic) == count + 2
 
 
-def test_reconnected_leader_republishes_presence_for_a_limited_time() -> None:
-    """A node may have published its presence before the leader subscribed, yet missed the leader's presence."""
+def test_reconnected_leader_repeats_its_announcement_for_a_limited_time() -> None:
+    """A node that connected before the leader subscribed goes unnoticed, and may have missed the announcement."""
     harness = ControllerHarness()
     topic, _ = harness.engine.presence(online=True)
     harness.run(5)
@@ -624,7 +628,7 @@ def test_reconnected_leader_republishes_presence_for_a_limited_time() -> None:
     assert harness.outbox.published.count(topic) == final_count, "the leader stops republishing"
 
 
-def test_demoted_controller_does_not_finish_its_running_trial() -> None:
+def test_demoted_controller_does_not_finish_an_unconfirmed_move() -> None:
     harness = ControllerHarness()
     harness.commands.switchover("a--b", "backup", harness.now, who="ann", reason="work")
     epoch = harness.desired("a").epoch
@@ -648,7 +652,7 @@ def test_demoted_controller_does_not_finish_its_running_trial() -> None:
         harness.commands.switchover("a--c", "backup", harness.now, who="ann", reason="")
 
 
-def test_pair_view_shows_slower_ends_probe_interval_and_metered_flag() -> None:
+def test_path_is_shown_as_metered_and_slowly_probed_if_one_end_says_so() -> None:
     harness = ControllerHarness()
     lte = PathOffer(name="backup", metered=True, idle_interval_s=5.0)
     overlay = PathOffer(name="overlay", idle_interval_s=0.25)
@@ -670,7 +674,7 @@ def test_agent_event_flagged_as_warning_is_logged_as_warning() -> None:
 
 
 def test_link_event_without_a_state_change_is_not_logged() -> None:
-    """An agent also reports "up" after a false suspicion, but only the failover policy needs that event."""
+    """An agent also reports "up" when a suspected outage was a false alarm. Only the failover policy needs that."""
     harness = ControllerHarness()
     for text, state in (("1", "up"), ("2", "up"), ("3", "down"), ("4", "up"), ("5", "up")):
         harness.seq += 1
@@ -697,7 +701,7 @@ def test_overloaded_controller_waits_longer_before_declaring_a_node_down() -> No
     assert seconds_until_down(4 * TICK_S) > 1.5 * seconds_until_down(TICK_S)
 
 
-def test_k3s_etcd_gets_k3s_timers_and_warning_about_tailscale_addresses() -> None:
+def test_etcd_of_k3s_is_recognized_and_its_tailscale_addresses_cause_a_warning() -> None:
     harness = ControllerHarness()
     assert harness.engine.links.timers == (0.1, 1.0)
     members = tuple(

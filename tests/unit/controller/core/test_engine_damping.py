@@ -43,7 +43,7 @@ def test_flapping_pair_stays_on_backup_while_others_stay_on_primary() -> None:
     assert harness.engine.failover.waiting(("a", "b")).guard == GuardName.FLAPS
     assert "damped" in harness.entries("hold", NAME)[-1].reason
     assert harness.pair(NAME).status == "waiting"
-    assert not harness.engine.failover.stuck()  # A damped pair waits but does not count as stuck.
+    assert not harness.engine.failover.stuck()  # A pair that flap damping holds back waits, but is not stuck.
     assert explain_checks(harness)[GuardName.FLAPS][0] == "block"
 
 
@@ -57,7 +57,7 @@ def test_flap_damping_survives_a_controller_restart() -> None:
     assert explain_checks(harness)[GuardName.FLAPS][0] == "block"
 
 
-def test_damped_pair_still_leaves_a_dead_path() -> None:
+def test_flap_damping_does_not_keep_a_pair_on_a_dead_path() -> None:
     harness = ControllerHarness()
     flap(harness, 5)
     harness.cut("backup", NAME)
@@ -65,7 +65,7 @@ def test_damped_pair_still_leaves_a_dead_path() -> None:
     assert harness.pair(NAME).assigned == "overlay"
 
 
-def test_operator_can_fail_back_a_damped_pair() -> None:
+def test_operator_can_fail_back_a_pair_despite_flap_damping() -> None:
     harness = ControllerHarness()
     flap(harness, 5)
     harness.commands.failback(NAME, harness.now, who="ann", reason="the router was replaced")

@@ -1,4 +1,7 @@
-"""Tests a standby path with a known obstacle: it raises an early warning, and is never used while unproven."""
+"""Tests a backup path on which an agent reports an obstacle, such as a firewall rule that drops packets.
+
+The obstacle raises a warning while the primary path still works, and the backup is used only if probes pass over it.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +44,7 @@ def summary(harness: ControllerHarness) -> tuple[str, Severity]:
     return view.summary, view.severity
 
 
-def test_unproven_standby_is_a_warning_while_primary_still_works() -> None:
+def test_blocked_backup_is_a_warning_while_primary_still_works() -> None:
     harness = StandbyHarness()
     assert summary(harness)[1] is Severity.OK
     harness.state, harness.obstacle = LinkState.UNKNOWN, DROP_OBSTACLE
@@ -57,7 +60,7 @@ def test_unproven_standby_is_a_warning_while_primary_still_works() -> None:
     assert summary(harness)[1] is Severity.OK
 
 
-def test_failover_to_unproven_standby_is_held_with_cause_and_fix() -> None:
+def test_pair_is_not_moved_to_a_blocked_backup_and_the_reason_is_recorded() -> None:
     harness = StandbyHarness()
     harness.state, harness.obstacle = LinkState.DOWN, DROP_OBSTACLE
     harness.run(5)
@@ -68,7 +71,7 @@ def test_failover_to_unproven_standby_is_held_with_cause_and_fix() -> None:
     assert f"backup {wording.NOT_PROVEN}, because a: {DROP_OBSTACLE} (" in harness.entries("hold", PAIR_NAME)[-1].reason
 
 
-def test_proven_standby_is_used_despite_a_reported_obstacle() -> None:
+def test_working_backup_is_used_despite_a_reported_obstacle() -> None:
     harness = StandbyHarness()
     harness.obstacle = DROP_OBSTACLE
     harness.run(5)

@@ -30,13 +30,13 @@ def test_new_column_appears_in_both_commands(rows, monkeypatch: pytest.MonkeyPat
 
 @both_commands
 @pytest.mark.parametrize(("flag", "figure"), [("hot", "81 °C"), ("low_memory", "78 %"), ("full_disk", "63 %")])
-def test_figure_is_marked_only_if_the_controller_flags_it(rows, flag: str, figure: str) -> None:
+def test_metric_is_marked_as_too_high_only_if_the_controller_flags_it(rows, flag: str, figure: str) -> None:
     assert f"{figure} " in rows(only_osaka())[OSAKA]
     assert f"{figure}!" in rows(only_osaka(**{flag: True}))[OSAKA]
 
 
 @both_commands
-def test_stale_figures_are_hidden_and_findings_from_them_are_marked(rows) -> None:
+def test_outdated_metrics_are_hidden_and_problems_are_marked_last_known(rows) -> None:
     row = rows(only_osaka(stale=True))[OSAKA]
     assert [figure for figure in ("25.1/4", "6.28", "78 %", "63 %", "°C", "under-voltage") if figure in row] == []
     assert "last known: 6.3 tasks per core" in row

@@ -1,4 +1,4 @@
-"""Tests that vagusctl shows the controller's ratings, and still works with a controller that sends none."""
+"""Tests that vagusctl shows the severities that the controller sends, and works with a controller that sends none."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ RECORDED_0_3 = Path(__file__).parents[3] / "contract" / "surface" / "0.3.json"
 
 
 def from_release_0_3(fleet: FleetView) -> FleetView:
-    """Return the fleet as vagusctl decodes it if nodes and pairs have only the fields that release 0.3 recorded."""
+    """Return the fleet as vagusctl would decode it from a 0.3 controller, whose nodes and pairs have fewer fields."""
     schemas = json.loads(RECORDED_0_3.read_text())["schemas"]
 
     def strip(views: list[dict[str, Any]], schema: str) -> list[dict[str, Any]]:
@@ -56,7 +56,7 @@ def test_watch_and_links_show_the_severity_that_the_controller_sent() -> None:
     assert "\x1b[34mup" in output.getvalue()
 
 
-def test_pair_on_backup_is_not_critical_with_a_0_3_controller() -> None:
+def test_pair_on_backup_is_not_critical_when_controller_sends_no_severity() -> None:
     fleet = from_release_0_3(samples.troubled())
     assert fleet.pairs[1].severity is None
     assert [pair_severity(pair) for pair in fleet.pairs[:2]] == [Severity.OK, Severity.WARNING]
@@ -64,7 +64,7 @@ def test_pair_on_backup_is_not_critical_with_a_0_3_controller() -> None:
     assert "! spike" in watch_node_rows(fleet)[OSAKA]
 
 
-def test_dead_node_is_critical_and_has_no_figures_with_a_0_3_controller() -> None:
+def test_dead_node_is_critical_without_metrics_when_controller_sends_no_severity() -> None:
     fleet = from_release_0_3(samples.silent_node())
     assert "✗ node down" in watch_node_rows(fleet)[VPS]
     assert "✗ down" in watch_link_rows(fleet)[f"{BERLIN}--{VPS}"]

@@ -99,7 +99,7 @@ def test_troubled_fleet_is_shown_completely_at_every_screen_size(width: int, hei
     assert (decision in screen) == (height > 24)
 
 
-def test_link_row_shows_state_active_path_latency_and_standby_proof() -> None:
+def test_link_row_shows_state_active_path_latency_and_whether_backup_works() -> None:
     screen = render_screen(watch_state(bad_hour()))
     moved = line_containing(f"{BERLIN}--{OSAKA} ", screen)
     assert "○ ! down 100 %" in moved
@@ -160,7 +160,7 @@ def test_dead_path_is_critical_only_while_traffic_uses_it():
         assert f"{symbol} down 100 %" in screen
 
 
-def test_figures_of_a_dead_node_are_not_shown():
+def test_metrics_of_a_dead_node_are_not_shown():
     def figures(fleet):
         node = next(item for item in samples.rated(fleet).nodes if item.name == samples.VPS)
         console = Console(file=io.StringIO(), width=160)

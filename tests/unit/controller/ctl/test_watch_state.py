@@ -25,7 +25,8 @@ def first_snapshot(deltas: Deltas, fleet: FleetView) -> FleetView:
 def test_applying_a_delta_turns_first_snapshot_into_the_second(first: FleetView, second: FleetView) -> None:
     deltas = Deltas()
     snapshot = first_snapshot(deltas, first)
-    # Advance past all rate limits, by a duration that matches no age difference in the samples.
+    # 10 s is past all rate limits. No age differs by exactly 10 s between the samples, so a changed age cannot be
+    # mistaken for the passing of time.
     change = deltas.poll(StaticSnapshot(second), 10.0)
     assert change is not None
     assert apply_change(snapshot, change) == replace(second, nodes=tuple(map(without_links, second.nodes)))
@@ -55,7 +56,7 @@ def test_each_node_and_pair_keeps_the_time_of_its_last_update() -> None:
     assert set(state.nodes_at.values()) == {1.0}
 
 
-def test_cached_pair_is_backdated_by_its_reported_age() -> None:
+def test_age_of_a_pair_includes_the_time_it_spent_in_the_cache() -> None:
     healthy = samples.healthy()
     [first, *others] = healthy.pairs
     state = apply_message(WatchState(), replace(healthy, pairs=(replace(first, drawn_s=40.0), *others)), 100.0)
@@ -74,7 +75,7 @@ def test_delta_before_the_first_snapshot_is_ignored() -> None:
     assert apply_message(WatchState(), change, 1.0).fleet is None
 
 
-def test_watch_entries_are_newest_first_bounded_and_exclude_sign_ins() -> None:
+def test_event_list_is_newest_first_limited_and_omits_sign_ins() -> None:
     state = WatchState()
     for number in range(300):
         state = apply_message(state, samples.event(number, "pi-1", "news", samples.Severity.INFO), 1.0)

@@ -75,7 +75,7 @@ def test_unchanged_nodes_and_pairs_are_not_sent_again() -> None:
     deltas, _ = open_page(samples.healthy())
     assert deltas.poll(snapshot_at(samples.healthy(), 0.5), 0.5) is None
     later = deltas.poll(snapshot_at(samples.healthy(), 5.0), 5.0)
-    # Only the head is sent, so that the page can correct the ages it shows.
+    # Only the fleet-wide fields are sent, so that the page can correct the ages it shows.
     assert later is not None
     assert (later.nodes, later.pairs) == ((), ())
 
@@ -241,7 +241,7 @@ def test_pair_marked_as_changed_is_sent_ahead_of_its_turn() -> None:
     assert page.pairs[last.name].assigned == "backup"
 
 
-def test_only_nodes_changed_after_the_full_view_are_rendered_early() -> None:
+def test_poll_after_full_view_rebuilds_few_views_but_includes_changed_nodes() -> None:
     fleet = samples.large(60, dead=0)
     # The nodes changed one after another, so each has its own change counter.
     counts = {node.name: count for count, node in enumerate(fleet.nodes, 1)}

@@ -49,7 +49,7 @@ def test_explanation_names_the_end_that_sees_the_backup_down() -> None:
     assert checks["next move"].result == "block"
 
 
-def test_explanation_gives_the_reason_for_each_blocking_guard() -> None:
+def test_explanation_gives_the_reason_for_each_rule_that_blocks_a_move() -> None:
     harness = PolicyHarness(max_moves=0, windows=(Window(at="* 00:00-24:00", reason="new routers"),))
     harness.controller, harness.paused, harness.wall = BLIND, "works", 1_800_000_000.0
     harness.announce("b", automatic=False)
@@ -67,7 +67,7 @@ def test_explanation_gives_the_reason_for_each_blocking_guard() -> None:
         assert text in checks[guard].text
 
 
-def test_explanation_shows_failback_hold_trial_retry_and_damping() -> None:
+def test_explanation_shows_waiting_times_for_failback_retry_and_flap_damping() -> None:
     harness = PolicyHarness(failback_hold_s=60.0)
     harness.report_both(DOWN)
     (failover,) = harness.decide()

@@ -20,7 +20,7 @@ def availability_total(fleet: SimulatedFleet):
     return fleet.availability.view("24h", fleet.at).total
 
 
-def test_node_overlay_outage_is_one_fault_with_advice_and_etcd_state() -> None:
+def test_dead_overlay_of_a_node_is_one_fault_with_advice_and_etcd_state() -> None:
     fleet = run_scene(scenes.node_cut)
     view = fleet.view()
     assert view.summary == "The overlay of tokyo-1 is down; 17 pairs moved to the backup, and etcd kept its leader"
@@ -72,7 +72,7 @@ def test_unrelated_faults_are_listed_separately() -> None:
     assert faults[1].text.endswith("12 pairs moved to the backup, 4 pairs cannot fail over")
 
 
-def test_faults_track_overlay_outage_during_pause_until_recovery() -> None:
+def test_overlay_outage_during_a_pause_is_reported_until_it_recovers() -> None:
     fleet = SimulatedFleet(THREE)
     assert fleet.view().faults == ()
     fleet.controller.command("pause", "fleet")
@@ -93,7 +93,7 @@ def test_faults_track_overlay_outage_during_pause_until_recovery() -> None:
     assert availability_total(fleet).overlay_down_s == pytest.approx(38, abs=2)
 
 
-def test_summary_does_not_claim_etcd_kept_its_leader_too_early() -> None:
+def test_summary_waits_before_claiming_that_etcd_kept_its_leader() -> None:
     fleet = SimulatedFleet(THREE)
     fleet.cut("austin-1", "berlin-1", "overlay")
     fleet.run(3)

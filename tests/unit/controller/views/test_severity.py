@@ -1,4 +1,4 @@
-"""Tests the controller's ratings of nodes and pairs, and that the stream sends them when they change."""
+"""Tests the severities that the controller assigns to nodes and pairs, and that the stream sends their changes."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def nodes_of(fleet: SimulatedFleet) -> dict[str, NodeView]:
 
 
 def report_everywhere(monkeypatch: pytest.MonkeyPatch, **figures: Any) -> None:
-    """Make every simulated machine report these figures."""
+    """Make every simulated machine report these system metrics."""
     metrics = reference_fleet._machine_metrics
     monkeypatch.setattr(reference_fleet, "_machine_metrics", lambda *args: replace(metrics(*args), **figures))
 
@@ -70,7 +70,9 @@ def test_failover_is_a_warning_for_the_pairs_and_the_node_whose_overlay_died() -
 
 
 @pytest.mark.parametrize("undervoltage", [False, True], ids=["only problem", "second problem"])
-def test_node_is_hot_by_its_own_threshold(monkeypatch: pytest.MonkeyPatch, undervoltage: bool) -> None:
+def test_node_counts_as_hot_only_above_its_own_temperature_threshold(
+    monkeypatch: pytest.MonkeyPatch, undervoltage: bool
+) -> None:
     report_everywhere(monkeypatch, temperature_c=85.0, throttling=Throttling(undervoltage=undervoltage))
     fleet = SimulatedFleet(THREE)
     engine = fleet.controller.engine
@@ -85,7 +87,7 @@ def test_node_is_hot_by_its_own_threshold(monkeypatch: pytest.MonkeyPatch, under
 
 
 @pytest.mark.parametrize(("fault", "state"), [("power_off", "node down"), ("cut_broker", "cut off")])
-def test_figures_become_stale_when_a_node_stops_reporting(fault: str, state: str) -> None:
+def test_metrics_become_stale_when_a_node_stops_reporting(fault: str, state: str) -> None:
     fleet = SimulatedFleet(THREE)
     getattr(fleet, fault)("tokyo-1")
     fleet.run(1)
@@ -106,7 +108,7 @@ def test_headline_does_not_call_a_silent_node_hot(monkeypatch: pytest.MonkeyPatc
     assert not nodes_of(fleet)["tokyo-1"].hot
 
 
-def test_stopped_node_is_stale_at_once_and_is_not_rated_by_its_last_figures() -> None:
+def test_stopped_node_is_stale_at_once_and_its_last_metrics_are_ignored() -> None:
     node = replace(
         samples.troubled().nodes[2],
         liveness=samples.verdict("liveness", OSAKA, "offline", INFO, "its agent has stopped"),
@@ -132,7 +134,7 @@ def test_nodes_are_unknown_while_the_controller_has_no_broker() -> None:
         ("pairs", "cut_off", True),
     ],
 )
-def test_changed_rating_is_sent_at_the_next_poll(kind: str, field: str, value: object) -> None:
+def test_changed_severity_is_sent_at_the_next_poll(kind: str, field: str, value: object) -> None:
     fleet, deltas = samples.rated(samples.healthy()), Deltas()
     deltas.backfill(StaticSnapshot(fleet), 0.0, 100)
     first, *others = getattr(fleet, kind)

@@ -1,4 +1,4 @@
-"""Tests the controller's view of an agent's settings and steering state."""
+"""Tests the controller's view of an agent's settings, and of how the agent applied its path assignments."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def fleet_with(*messages: Presence | Observed) -> Fleet:
     return fleet
 
 
-def test_agent_view_shows_the_settings_from_the_presence_message() -> None:
+def test_agent_view_shows_the_settings_that_the_agent_announced() -> None:
     view = agent_view(fleet_with(PRESENCE), "a")
     assert (view.boot_id, view.version, view.reflex) == ("boot-1", "0.4.0", "always")
     assert not view.automatic
