@@ -1,7 +1,7 @@
-"""Splits the seeds of randomised tests into three shares, and lets the current commit select the one to run.
+"""Shortens randomised tests: each run tries only a third of their seeds, and the commit hash decides which third.
 
-Table-driven tests always run in full. VAGUS_PART=1, 2 or 3 selects a share explicitly, and VAGUS_PART=all tries every
-seed. pytest's header shows which share is in use.
+Table-driven tests always run in full. VAGUS_PART=1, 2 or 3 selects a third explicitly, and VAGUS_PART=all tries every
+seed. pytest's header shows which third is in use.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ SEED: Final = _commit_seed()
 
 
 def _chosen_part() -> int | None:
-    """Return the number of the share of seeds to run, or None to run all seeds."""
+    """Return which third of the seeds to run (1 to 3), or None to run all seeds."""
     requested = os.environ.setdefault("VAGUS_PART", str(SEED % PARTS + 1))
     if requested == "all":
         return None
@@ -53,5 +53,5 @@ def sixth(seeds: range) -> range:
 
 
 def examples(total: int) -> int:
-    """Scale Hypothesis's `max_examples` down to this run's share. Each commit draws different examples."""
+    """Return how many examples Hypothesis should try: a third of `total`, or all of them with VAGUS_PART=all."""
     return total if PART is None else math.ceil(total / PARTS)

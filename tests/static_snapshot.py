@@ -1,4 +1,4 @@
-"""A `Snapshot` for tests that wraps a complete `FleetView`, instead of building its parts on demand."""
+"""A test version of `Snapshot`, the controller's read-only view of the fleet, that serves a prepared `FleetView`."""
 
 from __future__ import annotations
 

@@ -56,7 +56,10 @@ def fleet_of_four() -> Iterator[Lab]:
 
 
 def on_trial(lab: Lab, desireds: dict[str, bytes], path: str) -> set[str]:
-    """Return the pairs that the given assignment messages tell to try `path`, pending confirmation."""
+    """Return the pairs that are told to move to `path` provisionally, until the controller confirms the move.
+
+    `desireds` maps each node to the signed message in which the controller assigns its paths.
+    """
     names = set()
     for node, payload in desireds.items():
         assignments = open_desired(lab, node, payload).assignments.items()
@@ -67,9 +70,9 @@ def on_trial(lab: Lab, desireds: dict[str, bytes], path: str) -> set[str]:
 
 
 def kill_on_trial(lab: Lab, many: bool, start: Callable[[], object]) -> bool:
-    """Call `start`, then kill the controller as soon as it tells pairs to try the backup.
+    """Call `start`, then kill the controller as soon as it tells a pair to try the backup.
 
-    The kill comes at the first pair, or at the second pair if `many` is true. Return whether it happened in time.
+    If `many` is true, wait until it has told two pairs. Return whether the controller was killed in time.
     """
     fired = threading.Event()
     desireds: dict[str, bytes] = {}
@@ -92,10 +95,11 @@ def kill_on_trial(lab: Lab, many: bool, start: Callable[[], object]) -> bool:
 
 @contextlib.contextmanager
 def next_leader(lab: Lab, mode: str, epoch: int) -> Iterator[None]:
-    """Replace the dead leader of `epoch`, and wait until the new controller leads.
+    """Replace the controller that was killed, and wait until its successor leads.
 
-    `mode` is "again" to restart the controller, "without its database" to restart it with its database deleted, or
-    "standby" to direct API calls to the standby controller.
+    `epoch` is the killed controller's term of office; the successor has a higher one. `mode` is "again" to restart the
+    controller, "without its database" to restart it with its database deleted, or "standby" to direct API calls to the
+    standby controller.
     """
     if mode == "standby":
         # `standby_if_needed` has already started the standby controller.
@@ -128,7 +132,9 @@ def standby_if_needed(lab: Lab, mode: str) -> Iterator[None]:
 
 
 @pytest.mark.parametrize(("stage", "mode"), list(product(("canary", "rest"), TAKEOVER_MODES)))
-def test_next_leader_finishes_interrupted_fleet_switchover(fleet_of_four: Lab, stage: str, mode: str) -> None:
+def test_new_controller_finishes_a_fleet_wide_move_that_a_crash_interrupted(
+    fleet_of_four: Lab, stage: str, mode: str
+) -> None:
     lab = fleet_of_four
     until_healthy(lab)
     all_pairs, epoch = pairs(lab), fleet(lab)["epoch"]
@@ -182,7 +188,7 @@ def test_pause_still_blocks_failover_after_controller_takeover(fleet_of_four: La
 
 
 @pytest.mark.parametrize("mode", ["again", "without its database"])
-def test_drill_interrupted_by_controller_crash_is_undone_and_reported_aborted(fleet_of_four: Lab, mode: str) -> None:
+def test_drill_is_rolled_back_and_reported_as_aborted_after_a_controller_crash(fleet_of_four: Lab, mode: str) -> None:
     lab = fleet_of_four
     until_healthy(lab)
     epoch = fleet(lab)["epoch"]

@@ -55,7 +55,7 @@ class FakeLeader:
 
     def __init__(self, lab: Lab) -> None:
         self._lab = lab
-        # Start with an epoch higher than that of any earlier test.
+        # # Agents refuse decisions with an older epoch number, so start higher than any earlier test did.
         self.term = (int(time.monotonic() * 1000), 0)
 
     def assign(self, path: PathName, *, trial: bool, within_s: float = WITHIN_S) -> tuple[int, int]:
@@ -94,7 +94,7 @@ class FakeLeader:
         return results
 
     def until(self, *states: str) -> list[Verification]:
-        """Wait until both ends report one of `states` for the latest trial, and return their verifications."""
+        """Wait until both ends report that the latest move is in one of `states`, and return their two reports."""
 
         def matching() -> list[Verification]:
             results = [verification for verification in self.verifications() if verification is not None]
@@ -130,7 +130,7 @@ def leader(shared: Lab) -> Iterator[FakeLeader]:
     assert shared.leaks() == leaks, "packets to service addresses left a host unencrypted"
 
 
-def test_trial_is_verified_by_both_ends_and_stays_once_confirmed(shared: Lab, leader: FakeLeader) -> None:
+def test_move_is_kept_when_both_ends_verify_it_and_the_controller_confirms(shared: Lab, leader: FakeLeader) -> None:
     with TcpStream(shared, *PAIR) as tcp, UdpStream(shared, *PAIR) as udp:
         started_at = time.monotonic()
         leader.assign("backup", trial=True)
@@ -143,7 +143,7 @@ def test_trial_is_verified_by_both_ends_and_stays_once_confirmed(shared: Lab, le
         assert udp.lost_s(started_at) < MAX_LOSS_S
 
 
-def test_unconfirmed_trial_rolls_back_even_after_agent_crash(shared: Lab, leader: FakeLeader) -> None:
+def test_unconfirmed_move_is_rolled_back_even_after_an_agent_crash(shared: Lab, leader: FakeLeader) -> None:
     with UdpStream(shared, *PAIR) as udp:
         started_at = time.monotonic()
         leader.assign("backup", trial=True)
@@ -162,7 +162,7 @@ def test_unconfirmed_trial_rolls_back_even_after_agent_crash(shared: Lab, leader
     assert_holds(lambda: both_ends_use(shared, "overlay", [PAIR]), 2.0, "a finished trial started again")
 
 
-def test_trial_of_a_dead_path_fails(shared: Lab, leader: FakeLeader) -> None:
+def test_move_to_a_dead_path_fails_its_verification(shared: Lab, leader: FakeLeader) -> None:
     shared.cut("backup", *PAIR)
     leader.assign("backup", trial=True)
     for verification in leader.until("failed"):
@@ -171,7 +171,7 @@ def test_trial_of_a_dead_path_fails(shared: Lab, leader: FakeLeader) -> None:
     until(lambda: both_ends_use(shared, "overlay", [PAIR]), "the trial is rolled back")
 
 
-def test_expired_trial_does_not_roll_back_to_a_dead_path(shared: Lab, leader: FakeLeader) -> None:
+def test_unconfirmed_move_is_not_rolled_back_if_the_old_path_is_dead(shared: Lab, leader: FakeLeader) -> None:
     shared.cut("overlay", *PAIR)
     leader.assign("backup", trial=True)
     leader.until("verified")
@@ -186,7 +186,7 @@ def test_expired_trial_does_not_roll_back_to_a_dead_path(shared: Lab, leader: Fa
     assert both_ends_use(shared, "backup", [PAIR])
 
 
-def test_trial_reports_service_check_that_fails_over_new_path(shared: Lab, leader: FakeLeader) -> None:
+def test_agent_reports_a_service_that_does_not_answer_over_the_new_path(shared: Lab, leader: FakeLeader) -> None:
     web = shared["pi2"]
     server = web.spawn(["python3", "-m", "http.server", "--bind", web.service, str(PORT)], name="web")
     check = {"name": "web", "http": f"http://{web.service}:{PORT}/", "peer": "pi2", "interval_s": 2.0}
@@ -212,7 +212,7 @@ def test_trial_reports_service_check_that_fails_over_new_path(shared: Lab, leade
         shared.start_agents("pi1")
 
 
-def test_agent_publishes_event_when_trial_rolls_back(shared: Lab, leader: FakeLeader) -> None:
+def test_agent_publishes_an_event_when_it_rolls_a_move_back(shared: Lab, leader: FakeLeader) -> None:
     with LabMqttClient(shared, "controller", f"{topics.ROOT}/{FLEET}/nodes/pi1/event") as client:
         leader.assign("backup", trial=True, within_s=1.0)
         until(

@@ -32,7 +32,7 @@ NODES = ("austin", "tokyo", "berlin")
 SITES = {"austin": "Austin", "tokyo": "Tokyo", "berlin": "Berlin"}
 # austin is the VPS. The backup between the two homes has to be relayed.
 HOMES = {"tokyo": RouterSpec(), "berlin": CARRIER_GRADE}
-# The nodes use their Tailscale addresses as service addresses.
+# Each node's Tailscale address is also its service address, the one whose traffic vagus moves between paths.
 PLACEMENTS = {
     name: HostPlacement(f"100.64.0.{number}", f"fd7a:115c:a1e0::{number}", home=name if name in HOMES else "")
     for number, name in enumerate(NODES, 1)
@@ -180,7 +180,7 @@ def create_k3s_files(host: BootedHost) -> None:
     host.write(f"{folder}/kubeproxy.kubeconfig", f"server: https://127.0.0.1:6443\n{named}", "0600")
 
 
-def test_one_command_sets_up_the_controller_and_can_be_repeated(user: JoiningUser) -> None:
+def test_controller_is_set_up_by_one_command_that_is_safe_to_run_again(user: JoiningUser) -> None:
     assert "operator with the password" in user.follow("install.md", "Set up the controller")
     # Run the setup again, as a user would after an upgrade.
     again = user.hosts["austin"].ssh("cd vagus-* && vagus-controller setup home austin.example.org").stdout
@@ -189,7 +189,7 @@ def test_one_command_sets_up_the_controller_and_can_be_repeated(user: JoiningUse
 
 
 def test_three_machines_join_with_commands_from_the_web_page(user: JoiningUser, page: Page) -> None:
-    """Every path must be proven by the time a join line finishes."""
+    """Every link must be known to pass real traffic by the time the pasted command finishes."""
     create_k3s_files(user.hosts["austin"])
     user.hosts["berlin"].ssh("mkdir -p /var/lib/rancher/k3s/server")
     for number, name in enumerate(NODES):
@@ -212,7 +212,7 @@ def test_three_machines_join_with_commands_from_the_web_page(user: JoiningUser, 
     assert transports(pairs)["berlin--tokyo"] == "relayed"
 
 
-def test_hardened_agent_loads_k3s_credentials_and_starts_if_they_are_missing(user: JoiningUser) -> None:
+def test_sandboxed_agent_loads_k3s_credentials_and_also_starts_without_them(user: JoiningUser) -> None:
     """No API server runs here, so a connection error shows that the agent loaded the credentials."""
 
     def errors() -> list[str]:
@@ -224,7 +224,7 @@ def test_hardened_agent_loads_k3s_credentials_and_starts_if_they_are_missing(use
     assert "did not exist when the agent started" in berlin
 
 
-def test_dead_overlay_fails_over_automatically_and_notifies_the_user(user: JoiningUser, page: Page) -> None:
+def test_traffic_fails_over_and_the_user_is_notified_when_the_overlay_dies(user: JoiningUser, page: Page) -> None:
     expect(page.locator("#vitals")).to_contain_text("3 pairs connected")
     page.get_by_role("link", name="Settings").click()
     page.get_by_role("button", name="Add channel").click()
@@ -253,7 +253,7 @@ def test_rebooted_node_reconnects_automatically(user: JoiningUser) -> None:
     user.until(lambda: all(user.pairs().values()))
 
 
-def test_broker_starts_with_a_zero_filled_database(user: JoiningUser) -> None:
+def test_broker_starts_even_if_its_database_is_corrupt(user: JoiningUser) -> None:
     austin, database = user.hosts["austin"], "/var/lib/vagus-broker/mosquitto.db"
     austin.ssh(f"systemctl restart vagus-broker && test -s {database} && test ! -e {database}.damaged")
     austin.ssh(f"systemctl stop vagus-broker && head -c 8192 /dev/zero >{database}")
@@ -262,7 +262,7 @@ def test_broker_starts_with_a_zero_filled_database(user: JoiningUser) -> None:
     user.until(lambda: all(user.pairs().values()))
 
 
-def test_join_rejects_already_joined_machine_and_duplicate_name(user: JoiningUser) -> None:
+def test_machine_cannot_join_twice_or_take_the_name_of_another_node(user: JoiningUser) -> None:
     line = user.follow("install.md", "Add a node", austin="tokyo", Austin="Tokyo --again").strip()
     code, output = user.paste("berlin", line)
     assert code == 1
@@ -294,7 +294,7 @@ def test_join_command_can_be_rerun_after_controller_crash(user: JoiningUser) -> 
     assert user.paste("tokyo", line)[0] == 0
 
 
-def test_a_removed_node_is_forgotten_by_all_and_locked_out(user: JoiningUser) -> None:
+def test_removed_node_loses_its_routes_and_its_access_to_the_broker(user: JoiningUser) -> None:
     user.follow("maintenance.md", "Remove a node that joined by a line")
     user.until(lambda: user.pairs() == {"austin--berlin": True})
     for name in ("austin", "berlin"):

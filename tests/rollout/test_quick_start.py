@@ -94,9 +94,10 @@ def test_quick_start_drill_moves_a_pair_to_backup_and_back(user: QuickStartUser)
     assert "austin--berlin: via backup and back" in " ".join(output.split())
 
 
-def test_dead_overlay_fails_over_once_automatic_failover_is_enabled(user: QuickStartUser) -> None:
+def test_traffic_leaves_a_dead_overlay_once_automatic_failover_is_enabled(user: QuickStartUser) -> None:
     output = user.workstation.follow("6. Turn on automatic failover")
-    # The VPS has every Ansible role and all of them run again, but only the controller's settings may change.
+    # This step runs all Ansible roles on the VPS again. Only one task may report a change: the one that writes the
+    # controller's settings.
     assert changed_tasks(output) == {"vps": 1}, "more than the controller's settings"
     austin, berlin = user.hosts["austin"], user.hosts["berlin"]
 
@@ -105,7 +106,7 @@ def test_dead_overlay_fails_over_once_automatic_failover_is_enabled(user: QuickS
         return austin.run(["sh", "-c", lookups]).stdout.count(f"dev {device} ") == 2
 
     until(user, lambda: routes_via("tailscale0"))
-    # With only two etcd members, quorum depends on the link between the two homes.
+    # An etcd cluster of two members has quorum only while they reach each other, so it shows whether the move works.
     with etcd_cluster.running_cluster(austin, berlin):
         user.hosts.kill_overlay()
         until(user, lambda: routes_via("wg-vagus"))

@@ -1,4 +1,4 @@
-"""A simulated node: the real agent's path selection and steering, with its own kernel, links, session and disk."""
+"""A simulated node. It runs the real code that selects paths and sets routes, on a fake kernel, network and disk."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ class AgentObserver(Protocol):
     def agent_ended(self, agent: SimAgent) -> None: ...
 
     def steered(self, agent: SimAgent) -> None:
-        """Check the agent's routes, which may have changed."""
+        """Check the invariants about routes, because the agent may just have changed its routes."""
 
 
 class SimAgent:
@@ -69,7 +69,8 @@ class SimAgent:
         self.name = config.node
         self.config = config
         self.process = SimProcess(scheduler, config.node)
-        # `write_fuse` crashes the agent before a chosen kernel write, `output_fuse` before a publish or disk write.
+        # Countdowns that a fault can set to crash the agent: `write_fuse` after a number of kernel writes, and
+        # `output_fuse` after a number of published messages or disk writes.
         self.write_fuse, self.output_fuse = Fuse(self), Fuse(self)
         self.kernel = SimKernel(config, self.write_fuse.step)
         self.disk = b""

@@ -41,7 +41,8 @@ class _SimSession:
         self.client = client
         self.at_client = self.at_broker = True
         self.subscribed = False
-        # Arrival time of the latest message in each direction. Later messages may not arrive earlier.
+        # When the latest message reaches the broker (`up_at`) and the client (`down_at`). No later message is delivered
+        # before that time, which keeps the messages in order.
         self.up_at = self.down_at = 0.0
         self.up_held: list[tuple[str, bytes, bool, int]] = []
         self.down_held: list[tuple[Callable[..., None], tuple[object, ...]]] = []
@@ -131,7 +132,7 @@ class SimBroker:
         self._scheduler, self._rng, self._trace = scheduler, rng, trace
         self.up = True
         self.retained: dict[str, bytes] = {}
-        # An earlier snapshot of the retained messages, to simulate a restore from backup.
+        # An earlier copy of the retained messages. A fault can restart the broker with it, as if from a backup.
         self.image: dict[str, bytes] = {}
         # Every `Desired`, `Observed` and controller presence message published so far, so that a fault can replay one.
         self.history: list[tuple[str, bytes]] = []

@@ -1,4 +1,4 @@
-"""A simulated controller: the real engine with an MQTT session, a disk and an operator."""
+"""A simulated controller. It runs the real decision engine, with a fake MQTT session, disk and operator."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ Trace = Callable[[str, str], None]
 
 _PREFIXES = (f"{topics.ROOT}/{settings.FLEET}/nodes/", f"{topics.ROOT}/{settings.FLEET}/controllers/")
 
-# Seconds within which all stages of an operator's plan finish, even if another controller has to resume it.
+# The most seconds that an operator's move in several stages may take, even if another controller has to finish it.
 _PLAN_S = 30.0
 
 
@@ -51,7 +51,8 @@ class ControllerObserver(Protocol):
 class SimDisk(NamedTuple):
     """A controller's saved state.
 
-    `incident_id` lags one save behind, because the real store writes incident rows later than the state.
+    `incident_id` is the highest incident ID at the save before the last one. This imitates the real database, which
+    writes incidents later than the rest of the state.
     """
 
     engine: bytes = b""
@@ -90,14 +91,14 @@ class SimController:
         self.disk_generation = 0
         # Notifications use a separate random generator, so that sending them does not change the rest of the run.
         self._notify_rng = random.Random(name)
-        # Crashes the controller just before a chosen publish or disk write.
+        # A countdown that a fault can set to crash the controller after a number of published messages or disk writes.
         self.output_fuse = Fuse(self)
-        # The operator's pauses on this controller, as the target ("fleet" or a node) and the virtual time at which it
-        # ends.
+        # The pauses of automatic failover that the operator has set on this controller. Each is ("fleet" or a node's
+        # name, the virtual time at which the pause ends).
         self._pauses: list[tuple[str, float]] = []
         # The requester of the latest drill: the operator or the drill schedule.
         self.drilled_by = ""
-        # The wall clock's offset from virtual time: its current value, and its value at the last tick.
+        # Seconds by which the wall clock is ahead of virtual time: now, and when the controller last read the clock.
         self._wall_ahead = self._wall_read = settings.MOMENTS["right"]
         self._observer = observer
         self._scheduler, self._broker, self._rng, self._trace = scheduler, broker, rng, trace
@@ -176,7 +177,9 @@ class SimController:
         return self.process.now, self._scheduler.now + self._wall_ahead
 
     def paused(self, node: str) -> bool:
-        """Return whether an operator's pause on this controller covers the node for at least another 0.1 s."""
+        """Return whether the operator has paused automatic failover for the node, with at least 0.1 s of the pause
+        left.
+        """
         return any(target in ("fleet", node) and self._scheduler.now < until - 0.1 for target, until in self._pauses)
 
     def lost_pauses(self) -> None:
@@ -185,11 +188,11 @@ class SimController:
 
     @property
     def has_pause(self) -> bool:
-        """Whether any operator's pause on this controller lasts at least another 0.1 s."""
+        """Whether the operator has paused automatic failover for any node, with at least 0.1 s of the pause left."""
         return any(self._scheduler.now < until - 0.1 for _, until in self._pauses)
 
     def in_window(self, node: str) -> bool:
-        """Return whether a maintenance window covers the node, by the wall clock as of the last tick."""
+        """Return whether the node is in a maintenance window, going by the time that the controller last read."""
         return settings.in_window(node, self._scheduler.now + self._wall_read)
 
     def set_clock(self, moment: str | float) -> None:
@@ -332,7 +335,7 @@ class SimController:
             self.process.after(self._notify_rng.uniform(0.01, 0.5), lambda: self._deliver_next(*self.clocks))
 
     def _deliver_next(self, now: float, wall: float) -> None:
-        """Deliver the oldest unsent notification, because a channel sends in order."""
+        """Deliver the oldest unsent notification. Real notification channels also send the oldest first."""
         assert self.engine is not None
         if self.unsent:
             notification = self.unsent.pop(0)

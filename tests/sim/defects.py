@@ -1,4 +1,4 @@
-"""Simulates paths that pass probes but not all traffic, and checks that traffic avoids paths shown as unusable."""
+"""Simulates paths that answer probes but drop some real traffic, and checks that vagus does not use such paths."""
 
 from __future__ import annotations
 
@@ -16,14 +16,18 @@ if TYPE_CHECKING:
     from sim.world import World
     from vagus_protocol.messages import Desired
 
-# Seconds allowed for leaving an unusable path. `_DECIDED_S` is for the controller's decision, and allows for a link
-# that only one end reports as down. `_MOVED_S` is for the kernels' routes, and also allows for a move whose
-# verification times out.
+# Seconds allowed for leaving an unusable path. The controller must decide to move within `_DECIDED_S`, which is enough
+# even if only one end reports the problem. The kernels' routes must have changed within `_MOVED_S`, which is enough
+# even if one attempt to move times out.
 _DECIDED_S, _MOVED_S = 5.0, 18.0
 
 
 def detect(world: World) -> None:
-    """Let each agent detect the start or end of a path defect after a random delay. Runs twice a second."""
+    """Let each agent notice, after a random delay, that a path has begun or ceased to drop large packets or block a
+    port.
+
+    Runs twice a second.
+    """
     for (node, peer, path), wire in world.network.wires.items():
         agent = world.agents[node]
         if wire.defect is None or not agent.process.awake or world.rng.random() < 0.6:

@@ -40,7 +40,7 @@ class SimEtcd:
         self.leader = ""
         self._term = 0
         self._unconfirmed_since: float | None = None
-        # The time since which the cluster has had no leader, or None while it has one.
+        # The time at which the cluster lost its leader, or None while it has one.
         self.lost_since: float | None = None
         self._scheduler, self._network, self._route, self._rng = scheduler, network, route, rng
         self._member_list = tuple(EtcdMember(id=f"{name}-id", name=name) for name in members)

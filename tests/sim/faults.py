@@ -155,14 +155,14 @@ class Faults:
             parsed = topics.parse(topic)
             sender = self.controllers.get(parsed.controller) if isinstance(parsed, topics.ControllerTopic) else None
             if sender is not None and not sender.is_synced:
-                # A replayed controller message is believed until that controller publishes a correction. This
-                # controller is down or disconnected and could not correct it, so skip the replay.
+                # Receivers believe a replayed controller message until the controller that wrote it corrects it. Here
+                # that controller is down or disconnected and could not do so, so skip the replay.
                 return
             self.trace("fault", f"replays on {topic}")
             self.broker.inject(topic, payload)
 
     def forge(self, node: str) -> None:
-        """Publish two forged `Desired` messages with a high epoch: one for another node, one badly signed."""
+        """Publish two forged decisions that claim to be the newest: one for another node, one with a wrong key."""
         other = next(name for name in self.agents if name != node)
         for addressee, key in ((other, settings.key(other)), (node, b"?" * 32)):
             peers = self.agents[node].config.peers
@@ -221,7 +221,7 @@ class Faults:
             agent.kernel.refuses = refuses
             agent.able_since = self.scheduler.now
             if not refuses:
-                # Trigger the agent's periodic 30 s recheck now.
+                # A real agent retries its route changes every 30 s. Trigger that retry now instead of waiting for it.
                 agent.kernel_event()
 
     def kernel_slow(self, node: str, seconds: float) -> None:

@@ -1,4 +1,4 @@
-"""Compares what a reader of all controllers' notifications would believe with the real state of the fleet."""
+"""Checks that a person who reads every notification ends up with a true picture of the fleet."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class NotificationInbox:
         self._beliefs |= {fault: Belief(grade, notification) for fault, grade in notification.faults.items()}
 
     def undetected(self) -> str:
-        """Return a dead link that the leader has not detected yet, or "". The fleet is not stable while one exists."""
+        """Return the name of a dead link that the leading controller has not noticed yet, or "" if there is none."""
         for controller in self._world.controllers.values():
             if controller.is_active_leader and controller.engine is not None:
                 for link in self._dead_links():

@@ -22,10 +22,11 @@ Pair = tuple[str, str]
 # Maximum seconds between the end of a fault and the opening of its incident. The controller delays an incident to
 # collect related problems, and a detector may still be using data from before the repair.
 _RECENT_S: Final = MAX_SETTLE_S + 15.0
-# Seconds for which lost probes keep a link "degraded" and late probes keep it "reordering": a minute, plus slack.
+# Seconds for which a repaired link may still be reported as lossy or reordering. The agents' statistics cover the last
+# minute, and 5 s are slack.
 _MINUTE_S: Final = 65.0
-# After a run ends, incidents and notifications are still updated at these times (in seconds), so that delayed
-# notifications are sent.
+# The controller holds some notifications back for minutes. To collect them, its incident tracking is run again at each
+# of these times, in seconds after the end of the simulation.
 _DRAIN_TIMES_S: Final = (*range(5, 50, 5), *range(50, round(MAX_HOLD_S) + 200, 25))
 _AGENT_FAULTS: Final = ("agent_freezes", "agent_thaws")
 _ETCD_FAULTS: Final = ("etcd_stops", "etcd_starts")
@@ -47,8 +48,8 @@ class IncidentChecks:
         # sent. The disk generation counts how often the controller's disk was lost or restored.
         self._notified: dict[tuple[str, int, int], tuple[Severity, bool]] = {}
         self._known: set[tuple[str, int, int]] = set()
-        # With the same keys as `_notified`: the incident's critical problems, and how many new ones have not been sent
-        # yet.
+        # Both have the same keys as `_notified`. `_critical` holds each incident's critical problems. `_unnotified`
+        # counts how often the incident gained such a problem that no notification has reported yet.
         self._critical: dict[tuple[str, int, int], set[tuple[str, str]]] = {}
         self._unnotified: Counter[tuple[str, int, int]] = Counter()
         self._inbox = NotificationInbox(world, self._is_real_fault)
@@ -61,7 +62,7 @@ class IncidentChecks:
         self._disturbed[part] = self._world.scheduler.now
 
     def agent_changed(self, node: str) -> None:
-        """Record that an agent started or stopped. Its first start is not a fault that may cause an alert."""
+        """Record that an agent started or stopped. A stop or a restart can justify an alert; the first start cannot."""
         self._mark_disturbed("agent", node)
         if node in self._agents:
             self._mark_disturbed("agent again", node)

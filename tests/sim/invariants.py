@@ -68,10 +68,12 @@ DESCRIPTIONS: Final = {
     "alarm-with-cause": "No incident opens and no notification is sent without a real fault.",
     "no-exception": "The product never raises an exception.",
 }
-# Extra seconds allowed for a kernel write, and for state that the agent checks only when it reports.
+# Extra seconds added to deadlines. A kernel write takes time, and an agent notices some changes only when it prepares
+# its next report.
 _SLACK_S: Final = 0.5
-# When an agent moves with the controller's permission, the controller must record a failover. It may record the move as
-# the agent's own ("adopt") only after this many seconds, when the agent's link event was probably lost.
+# An agent that leaves a dead path with the controller's permission tells the controller in an event. For this many
+# seconds the event may still be on its way, so the controller must not yet record the move as one that the agent made
+# without permission ("adopt").
 _IN_FLIGHT_S: Final = 1.0
 _BASE_MOVES: Final = 4
 _MOVES_PER_FAULT: Final = 1
@@ -101,7 +103,7 @@ class _AgentRecord:
     """The simulation's record of one agent, built from the messages it accepted since its disk was last replaced."""
 
     term: tuple[int, int] = (0, 0)
-    # The name and session of the controller that the agent follows in this epoch.
+    # The name and session ID of the controller whose decisions the agent currently accepts.
     leader: str = ""
     confirmed: dict[str, str] = field(default_factory=dict)
     trials: dict[str, _AcceptedTrial] = field(default_factory=dict)
@@ -113,7 +115,7 @@ class Invariants:
     def __init__(self, world: World) -> None:
         self._world = world
         self._records: dict[str, _AgentRecord] = {}
-        # Maps each signed payload to (controller, its run number, the addressed node).
+        # Maps each signed message to (the controller that sent it, that controller's start count, the receiving node).
         self._authors: dict[bytes, tuple[str, int, str]] = {}
         # Maps (node, epoch, generation, controller and session) to the peers for which that message gave the node a
         # permit: the permission to leave a dead path by itself.
@@ -150,7 +152,7 @@ class Invariants:
         self._move_checks.manual_until = max(self._move_checks.manual_until, self._world.scheduler.now + lasts_s)
 
     def drill_requested(self) -> None:
-        """Record a requested drill. It counts as two faults, because it moves each pair twice."""
+        """Record a requested drill. Each fault allows a pair one more move, so a drill (out and back) counts as two."""
         self._faults += 2
         self._incident_checks.drill_requested()
 
@@ -179,8 +181,9 @@ class Invariants:
         permitted = peer in self._permits.get((agent.name, *record.term, record.leader), ())
         if agent.config.reflex != "always" and not agent.orphaned and not permitted:
             self.fail("permit-needed", f"{agent.name} moves {peer} without a permit, in term {record.term}")
-        # The controller's permission covers only a move off a dead path. With `reflex = "always"`, an agent also leaves
-        # a path that merely blocks a port, and the controller may record that as the agent's own move.
+        # Remember the move only if the path was dead, because the controller's permission covers nothing else. With the
+        # setting `reflex = "always"`, an agent also leaves a path that merely blocks a port. The controller may record
+        # such a move as made without permission.
         if permitted and agent.has_dead_link(peer):
             self._permitted_moves[agent.name, peer] = (self._world.scheduler.now, record.term[0], record.leader)
 
@@ -365,7 +368,7 @@ class Invariants:
         return led and bool(world.etcd.members) and not world.etcd.has_quorum
 
     def _agents_off_leader(self) -> list[str]:
-        """Return the agents that do not follow the current leader and its epoch."""
+        """Return the agents whose last accepted decision is not from the current leader's current term of office."""
         leading = [
             controller.engine
             for controller in self._world.controllers.values()

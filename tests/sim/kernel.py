@@ -1,6 +1,6 @@
-"""A simulated node's kernel: the contract tests' model of Linux, extended with crashes and refused writes.
+"""A simulated node's kernel. It extends `FakeKernel`, the tests' model of Linux, with crashes and refused writes.
 
-The agent's steering code runs on it unchanged. Nothing here blocks, so each call completes immediately.
+The agent's real routing code runs on it unchanged. Nothing here blocks, so each call completes immediately.
 """
 
 from __future__ import annotations
@@ -85,7 +85,7 @@ class SimKernel(FakeKernel):
         return layout.path_of(self._config, peer_config, 4, route.device, route.gateway)
 
     def ours(self) -> tuple[list[Route], list[Rule]]:
-        """Return every route and rule that carries vagus's protocol number."""
+        """Return the routes and rules that vagus created, which are recognised by their routing protocol number."""
         protocol = self._config.steering.protocol
         routes = [entry.route for entry in self._entries if entry.protocol == protocol]
         return routes, [rule for rule in self._rules if rule.protocol == protocol]

@@ -46,7 +46,8 @@ class LinkOwner(Protocol):
 
 # At or above this round-trip packet loss, too few probes get through and the link counts as dead.
 _DEAD_LOSS = 0.9
-# Below this loss a link is up, and above it degraded. Above `_FLAPPING_LOSS` the link also goes down now and then.
+# A link counts as up below `_DEGRADED_LOSS` and as degraded above it. Above `_FLAPPING_LOSS` it also goes down now and
+# then.
 _DEGRADED_LOSS = 0.04
 _FLAPPING_LOSS = 0.35
 # Seconds that the real prober takes to measure how long a move interrupted traffic.
@@ -54,7 +55,8 @@ _MEASURE_S = 3.6
 # The real prober verifies a path with this many probes, sent in the first half of `_VERIFY_S` seconds.
 _VERIFY_PROBES = 5
 _VERIFY_S = 1.0
-# Seconds between an agent's checks for traffic, and the length of each period with or without traffic.
+# An agent checks for traffic to its peers every `_TRAFFIC_POLL_S` seconds. The simulated traffic is switched on or off
+# every `_TRAFFIC_S` seconds.
 _TRAFFIC_POLL_S = 1.0
 _TRAFFIC_S = 7.0
 
@@ -103,7 +105,8 @@ class CoarseLinks:
         self._verifications = 0
         # Maps (node, peer) to the serial number of the running measurement of a traffic interruption.
         self._measuring: dict[tuple[str, str], int] = {}
-        # The state that each link is heading for, and a counter that lets a newer transition cancel a scheduled one.
+        # For each link: the state that it is scheduled to enter, and a counter of scheduled changes. A change is
+        # dropped if the counter shows that a newer one was scheduled.
         self._target: dict[Key, LinkState] = {}
         self._transition: dict[Key, int] = {}
         self._alive: dict[Key, bool] = {}
@@ -306,14 +309,14 @@ class CoarseLinks:
 
 
 def has_traffic(a: str, b: str, period: int) -> bool:
-    """Return whether a pair has traffic in period number `period`. About half of all pairs do."""
+    """Return whether a pair has traffic in the given time slot of `_TRAFFIC_S` seconds. About half of all pairs do."""
     return zlib.crc32(f"{a} {b} {period}".encode()) % 2 == 1
 
 
 def is_crowded(node: str, period: int) -> bool:
-    """Return whether the node probes its active peers at a reduced rate during period number `period`.
+    """Return whether the node probes its peers less often in the given time slot. This is true in one slot in four.
 
-    A real server in a busy fleet does so when other peers are more important. This is true in about one period in four.
+    It imitates a real server that has traffic with too many peers to probe all of them at the full rate.
     """
     return zlib.crc32(f"crowded {node} {period}".encode()) % 4 == 0
 

@@ -18,11 +18,11 @@ Pair = tuple[str, str]
 _CAUSE_S: Final = 12.0
 # Seconds within which a controller that receives the etcd members' reports must know that quorum is lost.
 _QUORUM_KNOWN_S: Final = 8.0
-# Seconds that a controller has to stop a drill, or to withdraw its permission for agents to fail over by themselves:
-# two ticks, plus slack.
+# Seconds that a controller may take to stop a drill, or to withdraw its permission for agents to fail over by
+# themselves. This is two rounds of the controller's main loop, plus slack.
 _INTERRUPTED_S: Final = 1.2
-# Faults that affect agents, and that their peers see as link failures. "rest" is the repair of all nodes at the end of
-# a run.
+# Simulated events that stop or resume an agent, which its peers see as a change of their links. The event "rest"
+# repairs all nodes at the end of a run.
 _AGENT_FAULTS: Final = ("agent_freezes", "agent_thaws", "rest")
 
 
@@ -38,15 +38,15 @@ class MoveChecks:
         self._world, self._fail, self._confirmed = world, fail, confirmed
         # Until this time, a published move may come from an operator's command.
         self.manual_until = -1.0
-        # Maps (controller, run number, node) to the assignments that the controller last published for that node.
+        # Maps (controller, its start count, node) to the paths that the controller last assigned to that node.
         self._published: dict[tuple[str, int, str], Mapping[str, Assignment]] = {}
-        # When the network of each (pair, path) last changed, and when each node's agent last changed.
+        # When each link last broke or was repaired, and when each node's agent last started, stopped, froze or resumed.
         self._wires_at: dict[tuple[Pair, str], float] = {}
         self._agents_at: dict[str, float] = {}
-        # Maps each controller to the time since which its drill should have stopped, because of a pause or because
-        # another pair left its primary path.
+        # Maps each controller to the time at which it got a reason to stop its running drill: a pause, or another pair
+        # leaving its primary path.
         self._disturbed_since: dict[str, float] = {}
-        # Maps each controller to the time since which it should have withdrawn a permission to fail over.
+        # Maps each controller to the time at which it should have withdrawn its permission for agents to fail over.
         self._overdue_since: dict[str, float] = {}
         world.network.watchers.append(self._wire_changed)
 

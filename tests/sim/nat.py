@@ -145,7 +145,7 @@ class NatNode:
         self.agent, self.mesh, self.timer = SimProcess(world.scheduler, name), None, inf
         self.powered, self.can_ping, self.mesh_class = False, True, Mesh
         self.peers, self.flows, self.unacknowledged = {}, {}, {}
-        # Every discovery packet that arrived, as an eavesdropper would keep it.
+        # A copy of every address discovery packet that this node received. Tests replay them, as an eavesdropper could.
         self.recorded = []
 
     @property
@@ -255,7 +255,8 @@ class NatFleet:
     def __init__(self, seed, **kinds):
         self.scheduler, self.rng = Scheduler(), random.Random(seed)
         self.sites, self.nodes = {}, {}
-        # Sets of (from site, to site). `blocked` drops everything; `filtered` passes pings but drops WireGuard.
+        # Both hold (from site, to site) tuples. `blocked` drops all packets. `filtered` drops only WireGuard packets
+        # and lets discovery pings through.
         self.blocked, self.filtered = set(), set()
         self.loss, self.pings = 0.0, 0
         self.has_ipv4 = True
@@ -297,7 +298,7 @@ class NatFleet:
                     self.scheduler.after(site.kind.delay + far.kind.delay, far.inbound, packet._replace(ttl=ttl))
 
     def _acknowledge(self):
-        """Send WireGuard's passive keepalives for received packets that got no reply."""
+        """Send a keepalive to each peer whose last packet has had no reply for 9 s, as WireGuard does."""
         for node in self.nodes.values():
             for peer in [peer for peer, at in node.unacknowledged.items() if self.now - at > 9.0]:
                 node.seal(peer, None)

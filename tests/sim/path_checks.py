@@ -18,8 +18,8 @@ _MAX_DEAD_S: Final = 20.0
 _MAX_USABLE_LOSS: Final = 0.3
 # A node whose kernel writes take more seconds than this may miss deadlines, so its pairs are not checked.
 _SLOW_S: Final = 0.5
-# Grace period in seconds after an agent restarts. A restarted agent begins the timeout of an unconfirmed move again, so
-# its peer may roll the move back earlier.
+# Seconds after an agent's restart during which the ends of a pair may use different paths. The restart resets the
+# agent's timeout for an unconfirmed move, so its peer may roll that move back first.
 _TRIAL_S: Final = 10.0
 # Seconds for which the ends of a pair may use different paths: one probe interval, plus the delivery of a message to an
 # agent that may still have to connect.

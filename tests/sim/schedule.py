@@ -64,7 +64,7 @@ class FaultSchedule:
 
     @property
     def event_delay_s(self) -> float:
-        """Seconds that agents delay their events. A tenth of the schedules let later messages arrive first."""
+        """Seconds by which agents delay their events, so that later messages overtake them. Usually 0."""
         return 0.05 if self.seed % 10 == 5 else 0.0
 
     @property

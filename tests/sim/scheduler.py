@@ -9,7 +9,7 @@ from typing import Any, Final, Protocol
 
 Call = Callable[..., None]
 
-# The event limit that detects endless loops. A typical schedule has about a fiftieth as many events.
+# A run with more events than this is taken to be in an endless loop. A typical run has about 6,000.
 _MAX_EVENTS: Final = 300_000
 
 
@@ -101,7 +101,7 @@ class SimProcess:
 
     @property
     def now(self) -> float:
-        """This process's monotonic clock."""
+        """The current time on this process's monotonic clock."""
         return self.scheduler.now + self.clock_offset
 
     def start(self) -> None:

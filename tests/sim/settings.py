@@ -23,8 +23,8 @@ CONTROLLERS = ("north", "south")
 FAILBACK_HOLD_S = 4.0
 PAUSE_S = 8.0
 
-# Maintenance windows and the drill schedule. Drills are due at 03:00 and 05:00 on Thursdays and Sundays, so the first
-# Sunday drill falls inside the fleet's window. Clock faults jump to the times in `MOMENTS`, which are near these.
+# The maintenance windows, and the drill schedule in cron syntax: 03:00 and 05:00 on Thursdays and Sundays. The Sunday
+# drill at 03:00 deliberately falls inside the fleet's maintenance window.
 WINDOWS = (
     controller.Window(at="sun 02:00-04:00", reason="the fleet's"),
     controller.Window(at="sat 02:00-04:00", reason="a's", scope="node", target="a"),

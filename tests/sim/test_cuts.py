@@ -1,8 +1,8 @@
 """Measures in virtual time how long traffic stops when a link silently dies, even if machines stall meanwhile.
 
-The limit is the maximum detection time of `links/prober.py` plus the time to deliver and apply the decision. A stall
-raises the limit by twice the stall's length, because after a stall an agent must also give the tunnel daemon time to
-catch up.
+A failover may take the longest detection time of `links/prober.py`, plus the time to deliver and apply the decision. If
+a machine stalls, twice the length of the stall is added: once for the stall itself, and once because the agent then
+waits for the tunnel daemon to catch up.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ def _failover_s(seed: int, reflex: str, stalled: tuple[str, ...], lasts_s: float
 @pytest.mark.parametrize("reflex", ["off", "always"])
 @pytest.mark.parametrize("lasts_s", [0.05, 0.17, 0.3])
 @pytest.mark.parametrize("stalled", _STALLS, ids="+".join)
-def test_failover_from_silently_dead_link_is_fast_enough_despite_stalls(
+def test_failover_meets_its_time_limit_even_if_machines_stall(
     stalled: tuple[str, ...], lasts_s: float, reflex: str
 ) -> None:
     seeds = sixth(range(round(1000 * lasts_s), round(1000 * lasts_s) + _FLEETS))
@@ -87,7 +87,7 @@ def test_failover_from_silently_dead_link_is_fast_enough_despite_stalls(
 
 
 @pytest.mark.parametrize(("trip_s", "median_s", "worst_s"), [(0.16, 0.4, 0.5), (0.28, 0.6, 0.75)])
-def test_intercontinental_pair_fails_over_without_waiting_for_stalled_controller(trip_s, median_s, worst_s) -> None:
+def test_distant_pair_fails_over_without_waiting_for_a_frozen_controller(trip_s, median_s, worst_s) -> None:
     gaps = [_failover_s(seed, "orphaned", ("controller",), 2.0, trip_s) for seed in range(_FLEETS // 2)]
     assert statistics.median(gaps) <= median_s
     assert max(gaps) <= worst_s

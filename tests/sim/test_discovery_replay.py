@@ -1,4 +1,7 @@
-"""Tests that replayed discovery packets reveal no addresses and change no state."""
+"""Tests replays of the pings and pongs with which nodes discover each other's addresses for the backup network.
+
+A replayed packet must not reveal a node's addresses or change its state.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +32,10 @@ def record_packets(sender_class=Mesh):
 
 
 def peer_state(mesh):
-    """Return a copy of everything that the mesh knows about a1, apart from the time of its last challenge."""
+    """Return a copy of what `mesh` knows about the node a1, for comparison before and after a replay.
+
+    The time at which a1 was last asked to prove its address is left out, because a replay may change it.
+    """
     peer = deepcopy(mesh._peers["a1"])
     peer.pings, peer.challenged_at = vars(peer.pings), -inf
     return peer, dict(mesh.moves)
@@ -72,7 +78,7 @@ def test_packets_replayed_from_the_peers_own_address_reveal_no_addresses(restart
 
 
 @pytest.mark.parametrize("sender_class", [Mesh, OlderMesh])
-def test_replayed_pings_of_offline_peer_are_ignored_and_reveal_no_addresses_after_restart(sender_class):
+def test_replayed_pings_of_an_offline_peer_reveal_no_addresses_even_after_a_restart(sender_class):
     fleet, packets = record_packets(sender_class)
     fleet.nodes["a1"].power_off()
     fleet.run(100)
@@ -98,7 +104,7 @@ def test_an_intercepted_ping_cannot_be_delivered_later():
     assert replay(fleet.nodes["v1"].mesh, [withheld], STRANGER, fleet.now) == []
 
 
-def test_each_ping_from_a_new_address_is_answered_once_and_reveals_no_addresses():
+def test_ping_from_a_new_address_is_answered_only_once():
     fleet, _ = record_packets()
     mesh = fleet.nodes["v1"].mesh
     for ahead in (2, 1, 2, 1):

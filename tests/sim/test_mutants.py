@@ -30,8 +30,8 @@ from vagus_protocol.messages import Desired, LinkState
 
 Patch = Callable[[pytest.MonkeyPatch], None]
 
-# A mutant must be detected within this many seeds. A mutant in the drill code gets four times as many, because only
-# schedules with a drill and more than two nodes are run for it.
+# The simulation must detect each deliberate bug within this many seeds. A bug in the drill code gets four times as
+# many, because seeds without a drill or with only two nodes are skipped for it.
 _SEEDS = 1500
 
 
@@ -46,7 +46,7 @@ def _accepts_any_epoch(patch: pytest.MonkeyPatch) -> None:
 
 
 def _applies_refused_message(patch: pytest.MonkeyPatch) -> None:
-    """Make an agent apply the paths of an outdated message while keeping its newer epoch and generation."""
+    """Make an agent apply the paths of an outdated decision, although it still remembers that it has a newer one."""
     original = fencing.evaluate
 
     def mutant(message: Desired, last: fencing.AcceptedDesired, config: Any) -> Any:
@@ -60,7 +60,7 @@ def _applies_refused_message(patch: pytest.MonkeyPatch) -> None:
 
 
 def _skips_signature_check(patch: pytest.MonkeyPatch) -> None:
-    """Make an agent accept a `Desired` message without checking its signature or addressee."""
+    """Make an agent accept a decision without checking its signature or the node that it is addressed to."""
 
     def mutant(payload: bytes, key: bytes, fleet_name: str, node: str) -> Any:
         return decode(bytes(signing._envelope.decode(payload).body), Desired)
@@ -69,7 +69,7 @@ def _skips_signature_check(patch: pytest.MonkeyPatch) -> None:
 
 
 def _reuses_epoch(patch: pytest.MonkeyPatch) -> None:
-    """Make a new leader reuse the previous epoch, and make agents ignore which controller sent a message."""
+    """Make a new leader reuse its predecessor's epoch number, and make agents ignore who sent a decision."""
     original = fencing.evaluate
 
     def trusting(message: Desired, last: fencing.AcceptedDesired, config: Any) -> Any:
@@ -171,7 +171,7 @@ def _ignores_impaired_paths(patch: pytest.MonkeyPatch) -> None:
 
 
 def _fails_back_without_damping(patch: pytest.MonkeyPatch) -> None:
-    """Fail back as soon as the primary path answers, without damping, so that quorum flaps."""
+    """Fail back as soon as the primary path works again, without waiting, so that etcd loses quorum repeatedly."""
     patch.setattr(
         policy.FailoverPolicy, "failback_blocker", lambda _self, primary, _here: None if primary.proven else "unproven"
     )
@@ -309,7 +309,7 @@ def _forgets_sent_notifications(patch: pytest.MonkeyPatch) -> None:
 
 
 def _hides_a_fault_in_an_old_incident(patch: pytest.MonkeyPatch) -> None:
-    """Keep a link that dies soon after its node returns in the "node down" incident, so that nobody is notified."""
+    """Hide a new link failure in the incident of an earlier node failure, so that nobody is notified of it."""
     patch.setattr(incident.Incident, "orphans", lambda _: [])
 
 
@@ -400,7 +400,7 @@ def test_simulation_detects_each_deliberate_bug(
     if violation is not None and violation.name == invariant:
         return
     seeds = _candidates(invariant)
-    # The worker processes are forked from this one, so they inherit the mutant.
+    # The worker processes are forked from this process, so they inherit the patched code.
     for batch in run.run_seeds(seeds, request.config.getoption("--jobs", 2), chunk=5):
         for failure in batch.failures:
             if failure.invariant == invariant:

@@ -28,7 +28,8 @@ def settled_fleet(seed=0, older=(), **kinds):
 def suboptimal_pairs(fleet):
     """Return the pairs that do not use the best kind of connection that their routers allow.
 
-    Behind two NATs in a row that create entries for unsolicited packets, both direct and relayed count as best.
+    Behind two NATs in a row that both track unsolicited packets, a direct connection is not always found. There, a
+    relayed connection is accepted too.
     """
     pairs = {}
     for a, b in combinations(fleet.nodes.values(), 2):
@@ -106,8 +107,8 @@ def test_fleet_of_18_nodes_connects_and_then_sends_few_discovery_pings():
     fleet.run(400)
     fleet.pings = 0
     fleet.run(300)
-    # The 18 nodes form 153 pairs. One ping and pong every 20 s make 30 packets per pair in 300 s. The limit of 50 also
-    # allows for searches for direct routes and for queries to the VPS.
+    # The 18 nodes form 153 pairs. One ping and one pong every 20 s make 30 packets per pair in 300 s. The other 20 are
+    # allowed for searching direct routes and for queries to the VPS.
     assert fleet.pings / 153 < 50
 
 
@@ -125,7 +126,7 @@ def test_traffic_resumes_within_5_s_after_router_reboot(site, pair, down_s, new_
 
 
 @pytest.mark.parametrize("wires", [{("a", "b")}, {("b", "a")}, {("a", "b"), ("b", "a")}])
-def test_pair_uses_relay_while_direct_route_is_down_and_returns_without_loss(wires):
+def test_pair_uses_the_relay_only_while_its_direct_route_is_down(wires):
     fleet = settled_fleet()
     fleet.stream("a1", "b1", every_s=0.02)
     fleet.run(2)
@@ -144,8 +145,8 @@ def test_pair_relayed_for_a_long_time_still_finds_a_direct_route():
     fleet.blocked = {("a", "b"), ("b", "a")}
     for step in range(132):
         fleet.run(9)
-        # Send traffic between all pairs. It stands in for the agents' link probes, which make discovery pings
-        # unnecessary.
+        # `dead_pairs` is called for its side effect: it sends a packet between all pairs, as real agents' probes would.
+        # Nodes that see such traffic send fewer discovery pings.
         fleet.dead_pairs()
         if step == 100:
             assert fleet.transport("a1", "b1") == "v1"
@@ -153,7 +154,7 @@ def test_pair_relayed_for_a_long_time_still_finds_a_direct_route():
     assert fleet.transport("a1", "b1") == "direct"
 
 
-def test_mesh_leaves_endpoint_that_passes_pings_but_drops_wireguard():
+def test_pair_leaves_a_route_that_passes_pings_but_drops_wireguard():
     fleet = settled_fleet()
     fleet.stream("a1", "b1")
     fleet.filtered, cut = {("a", "b"), ("b", "a")}, fleet.now
@@ -203,7 +204,7 @@ def test_direct_pairs_reconnect_after_reboots_while_vps_is_down():
 
 
 @pytest.mark.parametrize(("near", "far"), ["vw", "wv"])
-def test_nearer_relay_is_preferred_and_farther_relay_takes_over_on_failure(near, far):
+def test_pair_uses_the_nearest_relay_that_works(near, far):
     fleet = settled_fleet(a=SiteSpec(), c=CARRIER_GRADE, **{near: VPS, far: replace(VPS, delay=0.06)})
     fleet.stream("a1", "c1")
     fleet.run(400)
@@ -219,7 +220,7 @@ def test_nearer_relay_is_preferred_and_farther_relay_takes_over_on_failure(near,
 
 
 @pytest.mark.parametrize(("cut", "other"), ["vw", "wv"])
-def test_blocked_relay_is_reached_through_other_relay_without_loops(cut, other):
+def test_node_that_cannot_reach_one_relay_reaches_it_through_the_other(cut, other):
     fleet = settled_fleet(v=VPS, w=VPS, a=SiteSpec(), c=CARRIER_GRADE)
     for peer in ("v1", "w1", "a1"):
         fleet.stream("c1", peer, every_s=0.5)
@@ -262,7 +263,7 @@ def test_agents_that_cannot_send_discovery_pings_use_the_relay():
 
 
 @pytest.mark.parametrize(("ttls", "transport"), [(mesh._TTLS, "direct"), ((64,), "v1")])
-def test_short_ttl_pings_get_through_routers_that_track_unsolicited_packets(ttls, transport, monkeypatch):
+def test_pings_with_a_short_ttl_connect_homes_whose_routers_track_unsolicited_packets(ttls, transport, monkeypatch):
     monkeypatch.setattr(mesh, "_TTLS", ttls)
     fleet = NatFleet(0, v=VPS, a=SiteSpec(tracks=True), b=SiteSpec(tracks=True))
     fleet.blocked = {("a", "b"), ("b", "a")}

@@ -25,7 +25,9 @@ _SCHEDULES: Final = 6_000
 _REPLAYED: Final = 5
 
 
-def test_no_schedule_breaks_an_invariant(request: pytest.FixtureRequest, capsys: pytest.CaptureFixture[str]) -> None:
+def test_no_random_sequence_of_faults_breaks_an_invariant(
+    request: pytest.FixtureRequest, capsys: pytest.CaptureFixture[str]
+) -> None:
     # Pass defaults, because pytest does not register this directory's options when it runs all of tests/.
     option = request.config.getoption
     seed, count, jobs = option("--seed", None), option("--schedules", None), option("--jobs", 2)
@@ -51,7 +53,7 @@ def test_no_schedule_breaks_an_invariant(request: pytest.FixtureRequest, capsys:
 
 
 @pytest.mark.parametrize("name", REGRESSIONS)
-def test_regression_schedule_breaks_no_invariant(name: str) -> None:
+def test_faults_that_once_exposed_a_bug_break_no_invariant(name: str) -> None:
     violation = World(REGRESSIONS[name]).run()
     assert violation is None, violation
 
@@ -100,7 +102,7 @@ def test_random_schedules_cover_every_kind_of_fault() -> None:
     assert {plan.probed for plan in drawn} == {False, True}
 
 
-def test_failing_schedule_is_shrunk_to_the_fault_that_matters(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failing_list_of_faults_is_shrunk_to_the_one_that_matters(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(World, "forge", lambda self, node: 1 / 0)
     failure = next(
         failure

@@ -20,8 +20,8 @@ from sim.scheduler import Scheduler
 
 # Seconds after the last fault by which the fleet must have recovered. docs/architecture.md derives the value.
 BOUND_S = 30.0
-# Extra seconds to wait for quorum. A path's packet loss is averaged over a minute, so a repaired path looks lossy for
-# that long, and etcd members are not moved to it even if they have no quorum.
+# Extra seconds to wait for etcd's quorum after a repair. Packet loss is averaged over a minute, so a repaired path
+# looks lossy for that long. Until then the controller does not move etcd members to it, even if they have no quorum.
 _MINUTE_S = 65.0
 # Seconds for which the fleet must stay healthy before a run ends early.
 _STABLE_S = 3.0
@@ -124,7 +124,7 @@ class World(Faults):
         getattr(self, fault.kind)(*fault.args)
 
     def _save_images(self) -> None:
-        """Snapshot the broker and all disks, for faults that restore them from a backup."""
+        """Save a copy of the broker's retained messages and of all disks, for faults that restore from a backup."""
         self.broker.save_image()
         for agent in self.agents.values():
             agent.image = agent.disk

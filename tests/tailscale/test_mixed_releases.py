@@ -1,4 +1,4 @@
-"""Tests the reference fleet in the middle of an upgrade from release 0.3."""
+"""Tests a fleet in the middle of an upgrade, in which some nodes still run release 0.3."""
 
 from __future__ import annotations
 

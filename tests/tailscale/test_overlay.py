@@ -40,7 +40,7 @@ def doctor(lab: TailscaleLab, name: str, settings: str = "agent.toml") -> str:
     return result.stdout + result.stderr
 
 
-def test_tailscale_and_backup_are_both_proven(lab: TailscaleLab) -> None:
+def test_real_traffic_passes_over_both_tailscale_and_the_backup(lab: TailscaleLab) -> None:
     until(lambda: proven(lab), lambda: str(lab.direct_addresses()), TAILSCALE_TIMEOUT_S)
     until(
         lambda: all(address.startswith("198.51.100.") for address in lab.direct_addresses().values()),
@@ -50,9 +50,10 @@ def test_tailscale_and_backup_are_both_proven(lab: TailscaleLab) -> None:
 
 
 def test_tailscale_tunnels_through_the_backup_unless_a_rule_prohibits_it(lab: TailscaleLab) -> None:
-    """The routing rule with priority 5190 keeps Tailscale's own packets out of the backup tunnel.
+    """vagus adds the routing rule with priority 5190 to keep Tailscale's own packets out of the backup tunnel.
 
-    Without it, Tailscale moves onto the backup within a minute. The doctor's commands move it off again.
+    Without the rule, Tailscale starts to send through the backup within a minute. The commands that `vagus-agent
+    doctor` suggests must stop that.
     """
     for host in lab.hosts.values():
         host.run(["sh", "-ec", "ip rule del priority 5190; ip -6 rule del priority 5190"])
@@ -70,7 +71,7 @@ def test_tailscale_tunnels_through_the_backup_unless_a_rule_prohibits_it(lab: Ta
 
 
 def assert_reason_reported(lab: TailscaleLab, text: str) -> None:
-    """Wait until the controller gives `text` as the reason for pi1's overlay links. The doctor must agree."""
+    """Wait until the controller explains the state of pi1's overlay links with `text`. The doctor must say so too."""
 
     def reasons() -> list[str]:
         return [verdict(lab, *pair, "overlay")["reason"] for pair in pairs(lab) if "pi1" in pair]
@@ -129,7 +130,7 @@ def test_exit_node_that_captures_backup_traffic_is_reported(lab: TailscaleLab) -
     lab.tailscale(pi1, "set", "--exit-node=")
 
 
-def test_doctor_reports_peers_dropped_by_tailscale_firewall(lab: TailscaleLab) -> None:
+def test_doctor_reports_that_tailscales_firewall_drops_packets_from_peers(lab: TailscaleLab) -> None:
     """Tailscale's firewall drops peers that use their 100.x addresses as service addresses."""
     pi1 = lab["pi1"]
     settings = lab.agent_settings(pi1)

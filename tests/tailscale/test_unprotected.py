@@ -46,7 +46,10 @@ class VpsAndPi(ClusterLab):
         until_healthy(self)
 
     def without_tailscale_scenario(self):
-        """Return the forecast for a Tailscale outage, or an empty one while an agent restarts and there is no pair."""
+        """Return the controller's forecast for a Tailscale outage, or an empty forecast if it has none.
+
+        There is none while an agent restarts, because the fleet then has no pair.
+        """
         scenarios = self.api("/api/v1/survival")["scenarios"]
         return next((entry for entry in scenarios if entry["name"] == "overlay"), {"answer": "unknown", "risks": []})
 
@@ -96,9 +99,9 @@ def test_a_containers_connections_survive_failover_and_failback():
         assert "vagus-containers" not in lab["vps"].run(["nft", "list", "tables"]).stdout
 
 
-def test_tailscale_ssh_and_serve_are_reported_before_a_move(tmp_path, monkeypatch):
-    # The test tailnet has no SSH policy. This empty policy admits nobody, so the connection stays open before the
-    # login.
+def test_user_is_warned_that_a_move_would_cut_tailscale_ssh_and_tailscale_serve(tmp_path, monkeypatch):
+    # Tailscale SSH needs a policy, and the test tailnet has none. This empty policy lets nobody log in, but the
+    # client's TCP connection stays open, which is all that the test needs.
     (tmp_path / "policy").write_text('{"rules": []}')
     monkeypatch.setenv("TS_DEBUG_SSH_POLICY_FILE", str(tmp_path / "policy"))
     with VpsAndPi() as lab:

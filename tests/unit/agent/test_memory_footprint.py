@@ -41,7 +41,7 @@ def test_startup_objects_are_hidden_from_the_garbage_collector() -> None:
     assert run_python(program) == "True"
 
 
-def test_garbage_collector_is_reenabled_after_imports_and_skips_their_objects() -> None:
+def test_garbage_collector_ignores_objects_created_by_imports() -> None:
     program = """
 import gc
 from vagus_runtime import memory

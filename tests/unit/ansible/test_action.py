@@ -53,7 +53,7 @@ def test_secrets_are_generated_once_for_the_example_inventory(tmp_path: Path) ->
     assert not AnsibleHarness(inventory).run_action("secrets")["changed"]
 
 
-def test_example_inventory_supports_host_plans_and_key_rotation(tmp_path: Path) -> None:
+def test_keys_can_be_rotated_with_the_example_inventory(tmp_path: Path) -> None:
     control = AnsibleHarness(shutil.copytree(EXAMPLE, tmp_path / "inventory"))
     for host in ("tokyo", "austin", "berlin", "vps"):
         assert control.run_action("plan", on=host)["node"]["name"] == host
@@ -156,8 +156,8 @@ vagus_controller_settings={"failover": {"mode": "recommend", "adopt_reflex": fal
 """
 
 
-def test_ini_inventory_with_child_groups_and_ip_host_names_works(tmp_path: Path) -> None:
-    """INI values are strings or Python literals, and `deskpi2.local` is an ordinary node name."""
+def test_inventory_in_ini_format_is_accepted(tmp_path: Path) -> None:
+    """The inventory has child groups, and hosts that are named by an IP address or like `deskpi2.local`."""
     inventory = tmp_path / "hosts"
     inventory.write_text(INI_INVENTORY)
     assert action_problems(AnsibleHarness(inventory)) == []
@@ -219,7 +219,7 @@ def test_vault_encrypted_variable_is_decrypted_and_used(tmp_path: Path) -> None:
     [problem] = action_problems(AnsibleHarness(inventory))
     assert problem.startswith("austin: vagus_agent_settings: ")
 
-    # The vault is only unlocked in a real Ansible run.
+    # Run the real `ansible` command, because the test harness cannot unlock the vault.
     ansible = [
         str(Path(sys.executable).with_name("ansible")),
         "-i",
@@ -269,7 +269,7 @@ def test_secrets_file_from_release_0_1_stays_in_place(tmp_path: Path) -> None:
         AnsibleHarness(inventory).run_action("plan")
 
 
-def test_custom_secrets_path_is_created_and_symlink_is_preserved(tmp_path: Path) -> None:
+def test_secrets_file_may_be_at_a_custom_path_or_behind_a_symlink(tmp_path: Path) -> None:
     inventory = shutil.copytree(EXAMPLE, tmp_path / "inventory")
     extra = ['{"vagus_secrets_file": "../private/home.yml"}']
     assert (
@@ -311,13 +311,13 @@ def test_partly_parsed_inventory_is_refused(name: str, old: str, new: str, tmp_p
 
 
 @pytest.mark.parametrize("given", ["1,50%", "[1, 50%]", ["1", "50%"], [1, "50%"]])
-def test_rollout_batches_filter_accepts_strings_and_lists(given: Any) -> None:
+def test_rollout_batches_may_be_given_as_a_string_or_a_list(given: Any) -> None:
     """Ansible passes `-e vagus_rollout_batches=1,50%` as a single string."""
     filters = runpy.run_path(str(REPOSITORY / "ansible/plugins/filter/vagus.py"))["FilterModule"]().filters()
     assert filters["vagus_batches"](given) == ["1", "50%"]
 
 
-def test_unreachable_host_error_points_out_misspelled_variable(tmp_path: Path) -> None:
+def test_error_about_an_unreachable_host_points_out_a_misspelled_variable(tmp_path: Path) -> None:
     inventory = edited_inventory(tmp_path, "ansible_host: austin.example.org", "ansible-host: austin.example.org")
     control = AnsibleHarness(inventory)
     host_result = {

@@ -1,6 +1,4 @@
-"""Tests the Ansible preflight, which reports each inventory error with its host and variable before anything is
-changed.
-"""
+"""Tests the checks that run before a playbook changes anything. Each error must name its host and variable."""
 
 from __future__ import annotations
 
@@ -323,7 +321,7 @@ def test_unsupported_host_is_reported_with_the_reason(old: str, new: str, expect
     assert [problem[: len(expected)] for problem in problems] == ([expected] if expected else [])
 
 
-def test_preflight_and_release_builder_support_the_same_targets() -> None:
+def test_playbook_accepts_exactly_the_platforms_that_releases_are_built_for() -> None:
     assert (hosts.PLATFORMS, hosts.PYTHONS) == (PLATFORMS, PYTHONS)
 
 
@@ -369,7 +367,9 @@ def test_missing_or_damaged_release_directory_is_reported(tmp_path: Any) -> None
 @pytest.mark.parametrize(
     ("record", "has"), [({"parts": ["agent", "etcd"]}, True), ({"parts": ["controller"]}, False), ({}, False)]
 )
-def test_has_parts_checks_the_installed_release_record(record: dict[str, Any], has: bool) -> None:
+def test_record_of_the_installed_release_shows_whether_the_agent_is_installed(
+    record: dict[str, Any], has: bool
+) -> None:
     slurped = {"content": base64.b64encode(json.dumps(record).encode()).decode()}
     assert hosts.has_parts(slurped, ["agent"]) is has
     assert not hosts.has_parts({"msg": "file not found"}, ["agent"])
@@ -389,7 +389,7 @@ def _secrets(fleet: Any) -> secrets.Secrets:
     return completed
 
 
-def test_agents_try_the_broker_over_the_backup_first_then_in_public_then_over_the_overlay(tmp_path: Any) -> None:
+def test_agents_try_the_brokers_backup_address_first_and_its_overlay_address_last(tmp_path: Any) -> None:
     fleet = valid_fleet()
     host_plan = plan.host_plan(fleet, fleet.hosts["tokyo"], _secrets(fleet), "")
     (tmp_path / "agent.toml").write_text(host_plan["node"]["toml"])
@@ -404,7 +404,7 @@ def test_agents_try_the_broker_over_the_backup_first_then_in_public_then_over_th
     assert all(broker.tls for broker in config.mqtt.brokers)
 
 
-def test_node_plan_contains_only_its_own_secrets() -> None:
+def test_node_receives_only_its_own_secrets() -> None:
     fleet = valid_fleet()
     stored = _secrets(fleet)
     plan_json = json.dumps(plan.host_plan(fleet, fleet.hosts["tokyo"], stored, ""))
@@ -422,7 +422,7 @@ def test_certificate_covers_every_broker_address() -> None:
     }
 
 
-def test_user_certificate_must_cover_every_broker_address_clients_use() -> None:
+def test_certificate_supplied_by_the_user_must_cover_every_broker_address_in_use() -> None:
     assert inventory_settings.broker_addresses_in_use(valid_fleet()) == {
         "127.0.0.1",
         "10.88.0.4",
@@ -484,7 +484,7 @@ def test_playbook_keeps_passwords_and_peers_of_nodes_outside_the_inventory(tmp_p
     assert tomllib.loads(plan.host_plan(other, other.hosts["tokyo"], stored, "")["controller"]["toml"])["nodes"] == []
 
 
-def test_address_clash_or_key_rotation_affecting_joined_node_is_reported() -> None:
+def test_playbook_reports_changes_that_would_break_a_node_outside_the_inventory() -> None:
     fleet = valid_fleet({"austin": {"vagus_service_addresses": ["10.99.0.5"]}})
     assert list(joined.find_conflicts(_joined(OSAKA), fleet, rotating=True)) == [
         f"austin: 10.99.0.5 is already used by osaka, which was {wording.JOINED}",
@@ -493,7 +493,7 @@ def test_address_clash_or_key_rotation_affecting_joined_node_is_reported() -> No
     ]
 
 
-def test_exported_node_is_valid_inventory_and_keeps_its_password() -> None:
+def test_joined_node_can_be_exported_to_the_inventory_and_keeps_its_password() -> None:
     added = AddedView(
         name=OSAKA.name,
         site=OSAKA.site,
@@ -542,7 +542,7 @@ def test_roles_use_declared_variables_only() -> None:
     assert used
 
 
-def test_human_readable_settings_are_accepted_and_unknown_site_warns() -> None:
+def test_misspelled_site_in_the_controller_settings_causes_only_a_warning() -> None:
     typed = {
         "failover": {"windows": [{"at": "Sunday 10pm–2am", "reason": "updates", "scope": "node", "target": "VPS"}]},
         "thresholds": [{"scope": "site", "target": site, "disk_used": 0.9} for site in ("new york", "new yrok")],

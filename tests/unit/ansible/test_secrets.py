@@ -1,5 +1,6 @@
-"""Tests that the fleet's secrets are generated once, never change by accident, and match what controller and broker
-would derive.
+"""Tests the fleet's secrets: they are generated once and never change by accident.
+
+Keys and password hashes must also be the same as those that the controller and the broker would compute.
 """
 
 from __future__ import annotations
@@ -53,7 +54,7 @@ def test_new_node_adds_only_its_own_password_and_key() -> None:
     assert len(set(second["passwords"].values())) == 4
 
 
-def test_new_broker_address_renews_certificate_with_the_same_ca() -> None:
+def test_certificate_is_reissued_by_the_same_ca_when_the_broker_gets_a_new_address() -> None:
     first, _ = generate_secrets()
     second, created = generate_secrets(first, hosts=[*HOSTS, "198.51.100.1"])
     assert second["ca"] == first["ca"]
@@ -65,7 +66,7 @@ def test_no_ca_is_generated_when_user_supplies_the_certificate() -> None:
     assert not {"ca", "broker"} & set(generate_secrets(hosts=None)[0])
 
 
-def test_node_keys_match_those_from_the_controller_command(tmp_path: Path) -> None:
+def test_playbook_derives_the_same_node_keys_as_the_controller(tmp_path: Path) -> None:
     generated, _ = generate_secrets()
     (tmp_path / "fleet.key").write_text(generated["fleet_key"] + "\n")
     (tmp_path / "fleet.key").chmod(0o600)
@@ -76,7 +77,7 @@ def test_node_keys_match_those_from_the_controller_command(tmp_path: Path) -> No
 
 
 def test_wireguard_public_key_matches_rfc_7748_test_vector() -> None:
-    # RFC 7748, 6.1: Alice's keys.
+    # This test vector is Alice's key pair from RFC 7748, section 6.1.
     private = bytes.fromhex("77076d0a7318a57d3c16c17251b26645df4c2f87ebc0992ab177fba51db92c2a")
     public = bytes.fromhex("8520f0098930a754748b7ddcb43ef75a0dbf3a0d26381af4eba4a98eaa9b4e6a")
     assert secrets.public_key(base64.b64encode(private).decode()) == base64.b64encode(public).decode()
@@ -122,7 +123,7 @@ def test_broker_certificate_is_signed_by_ca_and_lists_all_hosts() -> None:
     x509.load_pem_x509_certificate(generated["broker"]["certificate"].encode()).verify_directly_issued_by(ca)
 
 
-def test_certificates_are_valid_on_a_clock_set_years_back() -> None:
+def test_certificates_are_valid_even_if_the_clock_is_years_behind() -> None:
     """A Pi has no battery-backed clock, so it boots with the date of its OS image."""
     generated, _ = generate_secrets()
     for name in ("ca", "broker"):
@@ -175,7 +176,7 @@ def test_wildcard_certificate_matches_exactly_one_dns_label() -> None:
         )
 
 
-def test_user_certificate_error_names_the_inventory_variable() -> None:
+def test_error_about_a_users_certificate_names_the_inventory_variable() -> None:
     other, _ = generate_secrets()
     assert certificate_errors({}, certificate="x") == ["vagus_broker_certificate_file: contains no PEM certificate"]
     assert certificate_errors({}, key="x", ca="x") == [
@@ -207,7 +208,7 @@ def test_expired_user_certificate_is_reported() -> None:
 # --- Key rotation ----------------------------------------------------------------------------------------------------
 
 
-def test_staged_keys_do_not_replace_active_keys_until_promoted() -> None:
+def test_new_keys_are_not_used_until_the_rotation_activates_them() -> None:
     first, _ = generate_secrets()
     staged, created = secrets.stage_next(first, USERS, os.urandom)
     assert created == ["next fleet key", *(f"next password of {user}" for user in USERS)]
@@ -221,7 +222,7 @@ def test_staged_keys_do_not_replace_active_keys_until_promoted() -> None:
     assert secrets.validate(staged) == secrets.validate(promoted) == []
 
 
-def test_interrupted_key_rotation_reuses_the_staged_keys() -> None:
+def test_interrupted_key_rotation_continues_with_the_same_new_keys() -> None:
     staged, _ = secrets.stage_next(generate_secrets()[0], USERS, os.urandom)
     assert secrets.stage_next(staged, USERS, os.urandom) == (staged, [])
 
@@ -235,7 +236,7 @@ def test_key_rotation_reloads_services_even_if_files_are_unchanged() -> None:
         assert "changed" not in str(tasks[name].get("vars"))
 
 
-def test_promoting_passwords_twice_changes_nothing() -> None:
+def test_activating_new_passwords_twice_changes_nothing() -> None:
     staged, _ = secrets.stage_next(generate_secrets()[0], USERS, os.urandom)
     partly_promoted = secrets.promote_next(staged, ["passwords"])
     assert secrets.promote_next(partly_promoted, ["passwords"]) == partly_promoted
@@ -244,7 +245,7 @@ def test_promoting_passwords_twice_changes_nothing() -> None:
 # --- The secrets file ------------------------------------------------------------------------------------------------
 
 
-def test_secrets_file_is_private_and_round_trips(tmp_path: Path) -> None:
+def test_secrets_file_is_private_and_can_be_read_back(tmp_path: Path) -> None:
     file, (generated, _) = tmp_path / "vagus-secrets.yml", generate_secrets()
     secret_file.write(file, generated, None)
     assert stat.S_IMODE(file.stat().st_mode) == 0o600

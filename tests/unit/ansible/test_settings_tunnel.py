@@ -54,7 +54,7 @@ def test_tunnel_carries_ipv4_even_if_service_addresses_are_ipv6_only() -> None:
     assert vps["via"] == {"backup": ["10.88.0.4", "fd88::4"]}
 
 
-def test_a_listen_port_does_not_depend_on_other_nodes() -> None:
+def test_listen_port_of_a_node_does_not_depend_on_other_nodes() -> None:
     assert (
         backup_path("berlin")["tunnel"]["port"]
         == backup_path("berlin", vagus_nodes=["berlin", "vps"])["tunnel"]["port"]
@@ -77,11 +77,13 @@ def test_port_mtu_and_keepalive_variables_configure_the_tunnel(port: int) -> Non
         *(({"ansible_host": other}, None) for other in ("pi.local", "100.64.0.1", "10.99.0.1", "10.88.0.1", "::1")),
     ],
 )
-def test_lan_addresses_default_to_a_private_ansible_host(variables: dict[str, Any], lan: list[str] | None) -> None:
+def test_ansible_host_is_the_default_lan_address_if_it_is_private(
+    variables: dict[str, Any], lan: list[str] | None
+) -> None:
     assert peer_tunnels("austin", {"tokyo": variables})["tokyo"].get("lan") == lan
 
 
-def test_tunnel_settings_are_merged_into_user_paths_and_peers() -> None:
+def test_generated_tunnel_settings_are_merged_with_the_users_own_settings() -> None:
     overrides = {
         "paths": [OVERLAY, {"name": "backup", "interface": "wg-vagus", "metered": True}],
         "peers": [
@@ -111,7 +113,7 @@ def test_malformed_paths_and_peers_are_reported(overrides: dict[str, Any]) -> No
     assert {line.split(":")[0] for line in problems + settings.validate(fleet)} == {"tokyo"}
 
 
-def test_unmanaged_backup_network_gets_no_tunnel_settings() -> None:
+def test_no_tunnel_is_configured_if_the_user_runs_the_backup_network() -> None:
     assert "tunnel" not in plan_for("vps", UNMANAGED)
     assert backup_path("vps", UNMANAGED).keys() == {"name", "interface", "networks"}
     assert not any(peer_tunnels("vps", UNMANAGED).values())

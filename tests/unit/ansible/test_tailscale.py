@@ -25,7 +25,7 @@ def test_correctly_configured_tailscale_needs_no_changes() -> None:
     assert tailscale.required_changes(GOOD_PREFS, RUNNING, OWN_ROUTES, []) == NO_CHANGES
 
 
-def test_existing_advertised_routes_are_kept_when_adding_ours() -> None:
+def test_routes_that_a_node_already_advertises_are_kept() -> None:
     result = tailscale.required_changes(
         GOOD_PREFS | {"AdvertiseRoutes": ["192.168.1.0/24"]}, RUNNING, OWN_ROUTES, ["192.168.30.0/24"]
     )
@@ -70,7 +70,7 @@ def test_another_machines_tailscale_address_is_refused() -> None:
     assert "100.64.0.9/32 is not this node's Tailscale address, which is 100.64.0.1" in error
 
 
-def test_tailscale_firewall_conflict_is_reported_without_changing_its_mode() -> None:
+def test_playbook_reports_a_conflict_with_tailscales_firewall_instead_of_changing_it() -> None:
     result = tailscale.required_changes(GOOD_PREFS, RUNNING, ["100.64.0.1/32"], [])
     assert result["set"] == []
     assert "vagus_cluster_manage" in result["manual_steps"][0]

@@ -46,7 +46,7 @@ def test_generated_spikes_appear_in_the_trace_task_counts(machine: str) -> None:
 
 
 def test_detector_finds_and_classifies_spikes_on_each_machine_type() -> None:
-    """Use other seeds than the published figures do, and only a few hours per node to keep the test fast."""
+    """The seeds differ from those behind the published figures. Each node runs only a few hours, for speed."""
     results = []
     for machine in list(MACHINES)[:5]:
         node = load_traces.generate_trace(machine, 9, 1, 0.3)
@@ -60,7 +60,7 @@ def test_detector_finds_and_classifies_spikes_on_each_machine_type() -> None:
     assert summary["steps_median_s"] <= 5.8
 
 
-def test_spikes_are_detected_despite_restarts_during_them() -> None:
+def test_spike_is_detected_even_if_a_restart_happens_during_it() -> None:
     delays_by_moment = detection.measure_scenarios(load_traces.generate_trace(PI, 9, 0, 0.5))
     assert set(delays_by_moment) == set(detection.SCENARIOS)
     for delays in delays_by_moment.values():
@@ -79,7 +79,7 @@ def test_benchmark_matches_alerts_to_spikes_by_time() -> None:
     assert (summary["recall"], summary["right_kind"], summary["false_per_node_day"]) == (1.0, 0.5, 1.0)
 
 
-def test_simulated_requests_slow_down_under_cpu_steal_and_builds() -> None:
+def test_simulated_requests_take_longer_when_other_work_takes_the_cpu() -> None:
     four = [(1.0, 1.0)] * 4
     assert serve(2, four, []) == [(1.0, 3.0)] * 4
     assert serve(2, four, [Episode(0.0, 99.0, steal=0.5)]) == [(1.0, 5.0)] * 4

@@ -1,4 +1,4 @@
-"""Tests the pure modules of the agent's `cluster` package."""
+"""Tests how the agent learns the k3s pod subnets and plans host changes for them, without touching the host."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def learn_owners(owners: pods.SubnetOwners, network: FlannelNetwork, **advertise
     }
 
 
-def test_only_peers_pod_subnets_are_learned_from_tailscale_routes() -> None:
+def test_tailscale_routes_that_are_not_pod_subnets_of_peers_are_ignored() -> None:
     others = [ip_network(text) for text in ("192.168.1.0/24", "10.42.0.0/16", "10.42.3.0/25", "fd42::/64")]
     assert learn_owners({}, ROUTED, b=[SUBNET_B, *others], c=[OWN_SUBNET], stranger=[SUBNET_C]) == {SUBNET_B: "b"}
 
@@ -76,7 +76,7 @@ def test_pod_subnet_keeps_its_owner_until_routes_show_a_change() -> None:
     assert pods.update_owners(owners, [], CONFIG.peers[1:], {}) == {}
 
 
-def test_pod_subnet_is_forgotten_only_if_flannel_still_lists_others() -> None:
+def test_pod_subnets_are_not_forgotten_when_flannel_lists_none_at_all() -> None:
     owners = pods.update_owners({}, [VXLAN], CONFIG.peers, {})
     assert learn_owners(owners, dataclasses.replace(VXLAN, device=dataclasses.replace(VXLAN.device, remotes={}))) == {
         SUBNET_B: "b",
@@ -85,7 +85,7 @@ def test_pod_subnet_is_forgotten_only_if_flannel_still_lists_others() -> None:
     assert learn_owners(
         owners, dataclasses.replace(VXLAN, device=dataclasses.replace(VXLAN.device, remotes={B: SUBNET_B}))
     ) == {SUBNET_B: "b"}
-    # While flannel's device is missing, its subnets must not count as routed by Tailscale.
+    # Subnets that were learned from flannel must not be taken for Tailscale routes when flannel's device is gone.
     assert pods.routed_by_tailscale([ROUTED], pods.update_owners(owners, [ROUTED], CONFIG.peers, {})) == {}
 
 
@@ -94,7 +94,7 @@ def test_pod_subnets_of_non_peers_are_listed_separately() -> None:
     assert pods.other_subnets(ROUTED, {}) == []
 
 
-def test_routed_pod_subnets_become_peer_prefixes_without_duplicates() -> None:
+def test_pod_subnet_is_added_to_its_peers_prefixes_only_once() -> None:
     manual = replace(CONFIG, peers=(replace(CONFIG.peers[0], prefixes=(SUBNET_B,)), CONFIG.peers[1]))
     for start in (CONFIG, manual):
         assert [peer.prefixes for peer in pods.add_pod_prefixes(start, {SUBNET_B: "b", SUBNET_C: "c"}).peers] == [
@@ -107,7 +107,7 @@ def test_routed_pod_subnets_become_peer_prefixes_without_duplicates() -> None:
     "settings",
     [replace(CONFIG, cluster=config.ClusterConfig()), replace(CONFIG, steering=config.SteeringConfig(enabled=False))],
 )
-def test_no_cluster_changes_are_planned_by_default_or_without_steering(settings: config.Config) -> None:
+def test_host_is_not_changed_for_pods_unless_the_settings_ask_for_it(settings: config.Config) -> None:
     assert plan.wanted_changes(settings, plan.effective_settings(settings), [VXLAN], CHAINS) == plan.HostChanges()
     assert pods.add_pod_prefixes(settings, {SUBNET_B: "b"}) == settings
 
@@ -145,7 +145,7 @@ def test_each_pod_network_risk_disappears_once_its_fix_is_applied() -> None:
         ] == []
 
 
-def test_flannel_on_non_service_addresses_is_reported_and_left_unchanged() -> None:
+def test_agent_only_warns_if_flannel_uses_an_address_that_vagus_does_not_move() -> None:
     network = dataclasses.replace(
         VXLAN, device=dataclasses.replace(VXLAN.device, local=ip_address("192.168.1.5"), lower="eth0")
     )
@@ -167,7 +167,7 @@ def test_doctor_names_the_disabled_setting_that_fixes_a_pod_risk() -> None:
 def proof_states(
     proof: PingState, start: int, seconds: int, *, answers: bool = False, routed: bool = True
 ) -> list[str]:
-    """Run the subnet's ping check for `seconds`, and return its distinct states in order of appearance."""
+    """Simulate pinging a peer's pod subnet for `seconds`, and return the states that it goes through, in order."""
     seen = []
     for now in range(start, start + seconds):
         if proof.is_due("overlay", now):
@@ -187,7 +187,7 @@ def test_pod_subnet_is_down_only_if_it_answered_before() -> None:
     assert proof_states(proof, 191, 45, routed=False) == ["up", "no-route"]
 
 
-def test_answering_pod_subnet_is_pinged_rarely_but_at_once_after_a_move() -> None:
+def test_pod_subnet_is_pinged_again_right_after_a_move() -> None:
     proof = PingState()
     proof_states(proof, 0, 1, answers=True)
     assert not proof.is_due("overlay", PING_INTERVAL_S - 1)

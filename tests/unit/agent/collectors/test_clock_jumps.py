@@ -40,5 +40,5 @@ times = st.floats(-1e12, 1e12)
 
 
 @given(st.lists(st.tuples(times, times, times), max_size=10))
-def test_clock_jump_detector_accepts_any_readings_without_raising(moments: list[tuple[float, float, float]]) -> None:
+def test_detector_never_raises_whatever_the_clocks_read(moments: list[tuple[float, float, float]]) -> None:
     assert len(detect_jumps(*moments)) == len(moments)

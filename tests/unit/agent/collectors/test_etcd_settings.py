@@ -1,4 +1,4 @@
-"""Tests how the agent finds the timers and the quota of its etcd member."""
+"""Tests how the agent finds the local etcd server's heartbeat interval, election timeout and database size limit."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def make_host_files(root: Path, *processes: tuple[str, str], files: dict[str, st
         ({"etc/default/etcd": "ETCD_ELECTION_TIMEOUT=1000"}, (0.5, 5.0)),
     ],
 )
-def test_k3s_has_its_own_defaults_and_etcd_arg_overrides_them(
+def test_etcd_arg_overrides_the_etcd_defaults_of_k3s(
     tmp_path: Path, files: dict[str, str], timers: tuple[float, float]
 ) -> None:
     assert etcd_timers.read(member="pi1-3f2a91bc", **make_host_files(tmp_path, K3S, files=files)) == timers
@@ -71,7 +71,7 @@ def test_no_etcd_settings_are_found_on_a_k3s_agent(tmp_path: Path) -> None:
         ([], None),
     ],
 )
-def test_etcd_running_in_a_pod_is_not_mistaken_for_the_member(
+def test_etcd_in_a_pod_is_not_mistaken_for_the_nodes_own_etcd(
     tmp_path: Path, others: list[tuple[str, str]], election_s: float | None
 ) -> None:
     paths = make_host_files(tmp_path, ("etcd", "etcd --name pod-0 --election-timeout 700"), *others)

@@ -1,4 +1,4 @@
-"""Tests that a hanging system call loses only its own result.
+"""Tests that one hanging system call does not keep the agent from collecting its other metrics.
 
 The tests use a FIFO without a writer, which blocks on open like a network disk whose server is gone.
 """

@@ -141,7 +141,7 @@ def test_probe_parses_the_metrics_of_an_overloaded_pi(host: FakeHost) -> None:
     assert disk.await_s == pytest.approx(0.04)
 
 
-def test_traffic_is_reported_for_physical_and_path_interfaces_only(host: FakeHost) -> None:
+def test_traffic_is_reported_only_for_physical_interfaces_and_those_of_paths(host: FakeHost) -> None:
     host.write("sys/class/net/eth0/device/vendor", "0x1af4\n")
     probe = SystemProbe(ReportConfig(), str(host.proc), str(host.sys), interfaces=("wg0",))
     extra_lines = " veth12: 5 0 0 0 0 0 0 0 5 0 0 0 0 0 0 0\n   wg0: {} 0 0 0 0 0 0 0 1000 0 0 0 0 0 0 0\n"
@@ -172,12 +172,12 @@ def test_mean_task_count_includes_samples_between_reports(host: FakeHost) -> Non
         probe.sample(100.5 + number / 2)
     host.write("proc/stat", stat_with_tasks(9, 4))
     second = probe.read(102.0)
-    # The agent does not count itself, so the samples are 0, 4, 0 and 12.
+    # The four samples are running plus blocked tasks, minus one for the agent itself: 0, 4, 0 and 12.
     assert (second.active_mean, second.runnable, second.blocked) == (4.0, 8, 4)
     assert probe.read(104.0).active_mean == 12.0
 
 
-def test_tasks_are_sampled_four_times_per_report_without_extra_wakeups(host: FakeHost) -> None:
+def test_running_tasks_are_counted_four_times_per_report(host: FakeHost) -> None:
     probe = host.make_probe()
     probe.read(100.0)
     for report in range(3):
@@ -191,7 +191,7 @@ def test_tasks_are_sampled_four_times_per_report_without_extra_wakeups(host: Fak
         assert probe.read(started_at + 2).active_mean == (5**2 + 10**2 + 15**2 + 20**2) / 4
 
 
-def test_tasks_are_sampled_at_report_time_if_no_earlier_sample_was_taken(host: FakeHost) -> None:
+def test_running_tasks_are_counted_at_report_time_if_there_is_no_earlier_sample(host: FakeHost) -> None:
     probe = host.make_probe()
     probe.read(100.0)
     probe.schedule_samples(102.0, 2.0)
@@ -295,7 +295,7 @@ def test_two_reads_at_the_same_time_yield_no_rates(host: FakeHost) -> None:
         ("garbage\n", None),
     ],
 )
-def test_pressure_stall_file_is_parsed_or_ignored_if_invalid(
+def test_kernel_pressure_file_is_parsed_or_ignored_if_invalid(
     host: FakeHost, text: str, expected: Pressure | None
 ) -> None:
     host.write("proc/pressure/cpu", text)
@@ -344,7 +344,7 @@ def test_sensors_that_appear_later_are_found(host: FakeHost) -> None:
         (None, None, None),
     ],
 )
-def test_raspberry_pi_throttling_flags_and_voltage_alarm_are_decoded(
+def test_throttling_and_low_voltage_are_reported_on_a_raspberry_pi(
     host: FakeHost, flags: str | None, alarm: str | None, expected: Throttling | None
 ) -> None:
     if flags is not None:
@@ -374,8 +374,8 @@ def test_a_pi_5_reports_its_hottest_nvme_drive_and_its_fan(host: FakeHost) -> No
     assert [probe.read(now).sensors["fan_speed"] for now in (2.0, 10.0)] == [0.0, 2950.0]
 
 
-def test_pi_without_get_throttled_detects_throttling_from_cooling_devices(host: FakeHost) -> None:
-    """Raspberry Pi OS 13 provides only the voltage monitor's alarm and the cooling devices."""
+def test_throttling_is_read_from_cooling_devices_if_the_firmware_flags_are_missing(host: FakeHost) -> None:
+    """Raspberry Pi OS 13 has no `get_throttled` file, only a low-voltage alarm and the cooling devices."""
     host.write("sys/class/hwmon/hwmon3/name", "rpi_volt\n")
     host.write("sys/class/hwmon/hwmon3/in0_lcrit_alarm", "0\n")
     write_cooling_device(host, 0, "pwm-fan", 4)
@@ -386,12 +386,12 @@ def test_pi_without_get_throttled_detects_throttling_from_cooling_devices(host: 
     assert probe.read(2.0).throttling == Throttling(throttled_since_boot=True)
 
 
-def test_other_boards_report_thermal_throttling_but_not_voltage(host: FakeHost) -> None:
+def test_board_that_is_not_a_pi_reports_throttling_but_not_voltage(host: FakeHost) -> None:
     write_cooling_device(host, 0, "cpufreq-cpu4", 0)
     assert host.make_probe().read(0.0).throttling == Throttling(voltage_known=False)
 
 
-def test_unmounted_mount_point_does_not_report_the_parent_disk(host: FakeHost, tmp_path: Path) -> None:
+def test_unmounted_disk_is_reported_as_not_mounted(host: FakeHost, tmp_path: Path) -> None:
     (tmp_path / "my usb").mkdir()
     root = "23 1 179:2 / / rw - ext4 /dev/root rw\n"
     host.write("proc/self/mountinfo", root)
@@ -426,7 +426,7 @@ def test_container_reports_its_own_load_instead_of_the_hosts(host: FakeHost, mon
     assert system.load1 < 0.3
 
 
-def test_the_waiting_tasks_of_a_container_without_spare_cpu_are_counted(host: FakeHost) -> None:
+def test_waiting_tasks_count_as_load_in_a_container_that_has_no_spare_cpu(host: FakeHost) -> None:
     for pid, state in ((40, "R"), (41, "D"), (42, "S"), (43, "R")):
         host.write(f"proc/{pid}/task/{pid}/stat", f"{pid} (a) b) {state} 1 1\n")
     host.write("proc/40/task/50/stat", "50 (thread) R 1 1\n")
@@ -437,7 +437,7 @@ def test_the_waiting_tasks_of_a_container_without_spare_cpu_are_counted(host: Fa
     assert load.averages[0] == pytest.approx(2.1, abs=0.01)
 
 
-def test_named_processes_are_summed_by_name(host: FakeHost) -> None:
+def test_usage_of_watched_processes_is_summed_by_name(host: FakeHost) -> None:
     hertz, page = os.sysconf("SC_CLK_TCK"), os.sysconf("SC_PAGE_SIZE")
     host.set_process(10, "tailscaled", started=5, ticks=0, pages=10)
     host.set_process(11, "k3s-server", started=6, ticks=0)
@@ -477,7 +477,7 @@ def test_zombie_process_is_not_reported(host: FakeHost) -> None:
     assert probe.read(2.0).processes == ()
 
 
-def test_importing_the_probe_imports_nothing_heavy() -> None:
+def test_importing_the_metrics_collector_loads_no_large_modules() -> None:
     code = (
         "import sys;"
         "from vagus_agent.collectors import etcd, services, system;"

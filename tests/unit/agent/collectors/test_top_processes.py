@@ -45,7 +45,7 @@ def test_busiest_processes_are_known_after_two_scans(tmp_path: Path) -> None:
     assert proc.run(2) == [("p2", 1.5), ("p3", 0.9), ("p4", 0.4)]
 
 
-def test_each_step_reads_a_limited_number_of_processes(tmp_path: Path) -> None:
+def test_each_call_reads_at_most_one_batch_of_processes(tmp_path: Path) -> None:
     proc = FakeProc(tmp_path, {pid: 1.0 if pid == 7 else 0.0 for pid in range(1, 3 * BATCH_SIZE)})
     before = 0
     for _ in range(8):

@@ -1,4 +1,4 @@
-"""Tests the doctor's verdict on standby paths, its diagnosis of NAT problems, and its choice of remedies."""
+"""Tests what `vagus-agent doctor` says about backup paths and NAT problems, and which fixes it suggests."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def link(name: str, path: str, state: str = "up", **fields: Any) -> Link:
 
 
 def facts(settings: Config, dead: str = "", fault: str = "", **changes: Any) -> HostFacts:
-    """Return facts in which the backup is dead to the peers named in `dead`, and everything else works."""
+    """Return a host's state in which the backup to the peers named in `dead` is down and everything else works."""
     links, ends = [], []
     for remote in settings.peers:
         silent = remote.name in dead.split()
@@ -95,21 +95,21 @@ def test_explanation_for_a_dead_link_is_dropped_once_the_link_is_up() -> None:
     assert [obstacle.code for obstacle in still_applicable(detected, LinkState.UP)] == ["small-mtu"]
 
 
-def test_nat_is_not_blamed_if_peer_is_off_or_its_wireguard_packets_arrive() -> None:
+def test_nat_is_not_blamed_if_the_peer_is_off_or_its_wireguard_packets_arrive() -> None:
     settings = node(PI)
     assert remedies_by_code(settings, facts(settings, "pi", answering=frozenset())) == {}
     assert remedies_by_code(settings, facts(settings, "pi", tunnels=facts(settings).tunnels)) == {}
 
 
 @pytest.mark.parametrize("fault", ["discovery", "relay"])
-def test_discovery_or_relay_error_that_affects_no_peer_is_not_an_obstacle(fault: str) -> None:
+def test_discovery_or_relay_error_is_not_reported_while_all_peers_are_reachable(fault: str) -> None:
     settings = node(PI, VPS, backup=REACHABLE)
     assert remedies_by_code(settings, facts(settings, fault=fault)) == {}
 
 
 @pytest.mark.parametrize("installed", ["vagus-tunnel", "wg-quick", "own"])
 @pytest.mark.parametrize("device", [None, DeviceState(False, 1200)])
-def test_remedies_mention_only_the_installed_tunnel_manager(installed: str, device: DeviceState | None) -> None:
+def test_suggested_fix_names_only_the_tool_that_manages_the_tunnel(installed: str, device: DeviceState | None) -> None:
     settings = node(replace(PI, tunnels={}), backup=replace(BACKUP, tunnel=None))
     if installed == "vagus-tunnel":
         settings = node(VPS)
@@ -143,7 +143,7 @@ def test_a_path_that_worked_before_is_not_blamed_on_the_firewall(proven_s: float
     assert remedy in finding.remedy
 
 
-def test_doctor_fails_without_an_agent_peers_or_a_standby_path() -> None:
+def test_doctor_reports_a_problem_if_there_is_no_agent_no_peer_or_no_backup() -> None:
     agent = AgentStatus(links=(link("pi", "overlay"),))
     for settings, status in ((node(PI), None), (node(), agent), (node(replace(PI, paths=("overlay",))), agent)):
         assert next(doctor.check_standbys(settings, status)).state == "problem"

@@ -11,7 +11,7 @@ from types import ModuleType
 from vagus_agent.diagnostics import checks, doctor
 from vagus_agent.diagnostics.checks import table
 
-# Maps each doctor function that reports its own problems to how the controller learns of the same problem.
+# Maps each function of the doctor that reports problems to a note on how the controller learns of the same problems.
 REPORTED_AS = {
     "_as_problems": "Link.obstacles",
     "_check_managed_peers": "Link.obstacles",
@@ -27,7 +27,7 @@ REPORTED_AS = {
     "_check_conntrack": "Link.obstacles",
     "_check_cgnat": "only that the doctor cannot read the firewall; probes show the effect",
 }
-# Maps each obstacle check that the doctor skips to the stricter doctor function that replaces it.
+# Maps each of the agent's checks that the doctor skips to the stricter function that the doctor runs instead.
 STRICTER = {
     "check_service_addresses": "_check_addresses",
     "check_route_installed": "_check_routes",
@@ -44,7 +44,7 @@ def calls(*code: ast.AST) -> list[ast.Call]:
     return [node for tree in code for node in ast.walk(tree) if isinstance(node, ast.Call)]
 
 
-def test_table_lists_every_obstacle_check() -> None:
+def test_every_check_function_is_registered_in_the_table_of_checks() -> None:
     modules = [import_module(f"{checks.__name__}.{module.name}") for module in pkgutil.iter_modules(checks.__path__)]
     defined = {
         getattr(module, name)
@@ -56,12 +56,12 @@ def test_table_lists_every_obstacle_check() -> None:
     assert defined == {function for row in table.CHECKS for function in (row.path, row.peer, row.link) if function}
 
 
-def test_agent_runs_every_row_of_the_table() -> None:
+def test_agent_runs_every_registered_check() -> None:
     # The agent runs only one function per row, preferring `link`. A row with both `path` and `peer` would lose one.
     assert all((row.path or row.peer or row.link) and not (row.path and row.peer) for row in table.CHECKS)
 
 
-def test_doctor_runs_every_row_of_the_table_or_a_stricter_check() -> None:
+def test_doctor_runs_every_registered_check_or_a_stricter_one() -> None:
     by_doctor = {
         (ast.unparse(call.func), ast.literal_eval(call.args[0]))
         for call in calls(*functions(doctor).values())
@@ -80,7 +80,7 @@ def test_doctor_runs_every_row_of_the_table_or_a_stricter_check() -> None:
     }
 
 
-def test_every_doctor_problem_is_also_reported_to_the_controller() -> None:
+def test_every_problem_that_the_doctor_finds_is_also_reported_to_the_controller() -> None:
     reporting = {
         name
         for name, code in functions(doctor).items()

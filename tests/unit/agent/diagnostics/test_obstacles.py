@@ -35,7 +35,7 @@ from vagus_protocol.messages import LinkState
 
 OVERLAY, BACKUP = PathConfig(name="overlay", interface="tailscale0"), PathConfig(name="backup", interface="wg0")
 KEY, OTHER_KEY = "aKey+/aKey=", "bKey+/bKey="
-# Tailscale's CGNAT drop rule, as iptables-save and nft print it.
+# Tailscale's firewall rule that drops packets from 100.64.0.0/10 on other interfaces, as iptables and nft print it.
 IPTABLES_DROP = "-A ts-input ! -i tailscale0 -s 100.64.0.0/10 -j DROP"
 NFT_DROP = 'iifname != "tailscale0" ip saddr 100.64.0.0/10 counter packets 3 bytes 252 drop'
 NFT_DROP_2 = 'ip saddr 100.64.0.0/10 iifname != "tailscale0" counter drop'
@@ -66,7 +66,7 @@ def networks(*cidrs: str) -> Any:
 
 
 def healthy_facts(config: Config, **changes: Any) -> HostFacts:
-    """Return the facts of a host without obstacles, with `changes` applied."""
+    """Return the state of a host on which nothing blocks traffic, with `changes` applied."""
     facts = HostFacts(
         address_devices={str(own): frozenset({"lo"}) for own in config.addresses},
         devices={"overlay": DeviceState(True, 1280), "backup": DeviceState(True, 1420)},
@@ -98,7 +98,7 @@ def find_obstacles(facts: HostFacts, path: PathConfig = BACKUP, **addresses: tup
 CONFIG, TOKYO = make_config()
 
 
-def test_healthy_host_or_unreadable_facts_yield_no_obstacles() -> None:
+def test_no_problem_is_reported_for_a_healthy_host_or_one_that_cannot_be_inspected() -> None:
     for path in (OVERLAY, BACKUP):
         assert find_obstacles(healthy_facts(CONFIG), path) == []
         assert find_obstacles(HostFacts(), path) == []
@@ -151,7 +151,7 @@ def test_healthy_host_or_unreadable_facts_yield_no_obstacles() -> None:
         ),
     ],
 )
-def test_each_host_obstacle_has_code_text_and_remedy(
+def test_each_host_problem_has_a_code_a_description_and_a_fix(
     changes: dict[str, Any], code: str, expected_text: str, remedy: str
 ) -> None:
     [obstacle] = find_obstacles(healthy_facts(CONFIG, **changes))
@@ -161,7 +161,7 @@ def test_each_host_obstacle_has_code_text_and_remedy(
     assert str(obstacle) == f"{obstacle.text}; {obstacle.remedy}"
 
 
-def test_service_address_is_an_obstacle_only_on_another_paths_interface() -> None:
+def test_service_address_is_reported_if_it_exists_only_on_the_interface_of_another_path() -> None:
     assert find_obstacles(healthy_facts(CONFIG, address_devices={"10.118.0.1": frozenset({"dummy0"})})) == []
     assert find_obstacles(healthy_facts(CONFIG, address_devices={"10.118.0.1": frozenset({"lo", "tailscale0"})})) == []
     on_the_overlay = healthy_facts(CONFIG, address_devices={"10.118.0.1": frozenset({"tailscale0"})})
@@ -169,21 +169,21 @@ def test_service_address_is_an_obstacle_only_on_another_paths_interface() -> Non
     assert len(find_obstacles(on_the_overlay, BACKUP)) == 1
 
 
-def test_foreign_rule_is_no_obstacle_for_the_path_that_it_routes_to() -> None:
+def test_routing_rule_of_another_program_is_reported_only_for_the_path_that_it_bypasses() -> None:
     facts = healthy_facts(CONFIG, lookups={"10.118.0.2": RouteLookup("overlay", "tailscale0", 52)})
     facts = replace(facts, shadowing={4: (Rule(4, 5000, 52),)})
     assert find_obstacles(facts, OVERLAY) == []
     assert find_obstacles(facts, BACKUP)[0].code == "rule-before-ours"
 
 
-def test_other_rules_are_not_blamed_while_vagus_rule_is_missing() -> None:
+def test_other_routing_rules_are_not_blamed_while_the_rule_of_vagus_is_missing() -> None:
     assert (
         find_obstacles(healthy_facts(CONFIG, lookups={"10.118.0.2": RouteLookup("", "eth0", 254)}, shadowing={4: ()}))
         == []
     )
 
 
-def test_other_kernel_rejections_are_not_blamed_on_rp_filter() -> None:
+def test_rp_filter_is_not_blamed_when_the_kernel_rejects_packets_for_another_reason() -> None:
     rejection = "cannot accept 10.118.0.2: No route to host"
     [obstacle] = find_obstacles(healthy_facts(CONFIG, drops={("10.118.0.2", "wg0"): rejection}))
     assert obstacle.text == rejection
@@ -251,7 +251,7 @@ HEALTHY_TAILSCALE = TailscaleSelf(
         ),
     ],
 )
-def test_tailscale_problem_is_an_obstacle_only_for_the_overlay(
+def test_tailscale_problem_is_reported_only_for_the_overlay(
     changes: dict[str, Any], code: str, expected_text: str, remedy: str
 ) -> None:
     facts = healthy_facts(CONFIG, tailscale=replace(HEALTHY_TAILSCALE, **changes))
@@ -263,7 +263,7 @@ def test_tailscale_problem_is_an_obstacle_only_for_the_overlay(
     assert find_for_link(config, TOKYO, BACKUP, facts) == []
 
 
-def test_correctly_configured_tailscale_is_no_obstacle() -> None:
+def test_no_problem_is_reported_for_a_correctly_configured_tailscale() -> None:
     config = structs.replace(CONFIG, tailscale=TailscaleConfig())
     wider = replace(
         HEALTHY_TAILSCALE,
@@ -287,7 +287,7 @@ CGNAT_ADDRESSES = {"own": ("100.64.0.1",), "peer": ("100.64.0.2",)}
 
 
 @pytest.mark.parametrize("line", [IPTABLES_DROP, NFT_DROP, NFT_DROP_2])
-def test_cgnat_drop_rule_blocks_only_the_backup_for_cgnat_addresses(line: str) -> None:
+def test_tailscales_drop_rule_is_reported_for_the_backup_if_nodes_use_cgnat_addresses(line: str) -> None:
     facts = HostFacts(firewall=(line,))
     [obstacle] = find_obstacles(facts, BACKUP, **CGNAT_ADDRESSES)
     assert obstacle.code == "cgnat-dropped"
@@ -346,7 +346,7 @@ NFT = f"""table ip filter {{
     [(IPTABLES, "-A INPUT -j ts-input", IPTABLES_DROP), (NFT, "jump ts-input", NFT_DROP_2)],
     ids=["iptables-save", "nft"],
 )
-def test_tailscale_chain_counts_only_while_a_rule_jumps_to_it(text: str, jump: str, drop: str) -> None:
+def test_tailscales_firewall_chain_is_ignored_if_no_rule_jumps_to_it(text: str, jump: str, drop: str) -> None:
     relevant_lines = [line for line in text.splitlines() if is_cgnat_relevant(line)]
     assert [line.strip() for line in active_drop_rules(relevant_lines)] == [drop]
     assert active_drop_rules(text.splitlines()) == active_drop_rules(relevant_lines), "the filter lost a rule"
@@ -401,7 +401,7 @@ def test_allowed_ip_assigned_to_the_wrong_peer_is_reported() -> None:
     assert KEY in obstacle.remedy
 
 
-def test_allowed_ips_check_accepts_wider_networks_and_covers_prefixes() -> None:
+def test_allowed_ips_must_cover_the_addresses_and_networks_of_the_peer() -> None:
     catch_all_peer = TunnelPeer(KEY, "", networks("0.0.0.0/0", "::/0"))
     assert find_obstacles(facts_with_peers(catch_all_peer)) == []
     site = Peer(
@@ -414,13 +414,13 @@ def test_allowed_ips_check_accepts_wider_networks_and_covers_prefixes() -> None:
     assert "192.168.7.0/24 of tokyo" in obstacle.text
 
 
-def test_unrouted_address_family_needs_no_allowed_ip() -> None:
+def test_ipv6_allowed_ip_is_not_required_on_a_node_without_an_ipv6_service_address() -> None:
     facts = facts_with_peers(TunnelPeer(KEY, "", networks("10.60.0.2/32", "10.118.0.2/32")))
     assert "fd76::2/128" in find_obstacles(facts)[0].text
     assert find_obstacles(facts, own=("10.118.0.1",)) == []
 
 
-def test_any_wireguard_peer_may_have_the_allowed_ip_if_via_is_not_set() -> None:
+def test_any_wireguard_peer_may_hold_the_allowed_ip_if_the_tunnel_address_is_unknown() -> None:
     plain = Peer(name="tokyo", addresses=TOKYO.addresses)
     assert list(check_allowed_ips(CONFIG, plain, BACKUP, healthy_facts(CONFIG))) == []
     lacking = facts_with_peers(TunnelPeer(KEY, "", networks("10.118.0.2/32")))
@@ -429,7 +429,7 @@ def test_any_wireguard_peer_may_have_the_allowed_ip_if_via_is_not_set() -> None:
     assert "AllowedIPs of tokyo" in obstacle.remedy
 
 
-def test_backup_endpoint_routed_via_overlay_is_reported_unless_fwmark_set() -> None:
+def test_backup_tunnel_that_runs_through_the_overlay_is_reported() -> None:
     peers = healthy_facts(CONFIG).tunnels["wg0"].peers
     inside = {"203.0.113.2": "tailscale0", "203.0.113.3": "eth0"}
     [obstacle] = find_obstacles(healthy_facts(CONFIG, tunnels={"wg0": TunnelState(0, peers)}, exits=inside))
@@ -443,7 +443,7 @@ def test_backup_endpoint_routed_via_overlay_is_reported_unless_fwmark_set() -> N
     )
 
 
-def test_backup_network_captured_by_exit_node_is_reported() -> None:
+def test_backup_network_that_is_routed_to_an_exit_node_is_reported() -> None:
     facts = healthy_facts(CONFIG, exits={"203.0.113.2": "eth0", "10.60.0.2": "tailscale0"})
     [obstacle] = find_obstacles(facts)
     assert obstacle.code == "network-captured"
@@ -453,7 +453,7 @@ def test_backup_network_captured_by_exit_node_is_reported() -> None:
     assert find_obstacles(facts, OVERLAY) == []
 
 
-def test_silent_endpoint_is_reported_when_peer_answers_on_another_path() -> None:
+def test_silent_endpoint_is_reported_only_if_the_peer_answers_on_another_path() -> None:
     silent = facts_with_peers(
         TunnelPeer(KEY, "203.0.113.2", networks("10.60.0.2/32", "10.118.0.2/32", "fd76::2/128"), True)
     )
@@ -477,12 +477,12 @@ def test_peer_with_changed_address_is_reported_within_a_minute() -> None:
         return find_obstacles(tracker.mark_silent(facts, [(peer, backup)] if dead else [], now))
 
     assert check(1000, 0.0, dead=False) == []
-    # An idle but healthy link receives no bytes, which is no obstacle.
+    # An idle link receives no bytes either. That is not reported while the link is up.
     assert check(1000, 600.0, dead=False) == []
     assert check(1200, 604.0, dead=True) == []
     [obstacle] = check(1200, 634.0, dead=True)
     assert obstacle.code == "endpoint-silent"
-    # The peer answers at its endpoint, so the link is down for another reason.
+    # Bytes arrive from the peer's endpoint again, so the link must be down for another reason.
     assert check(1232, 664.0, dead=True) == []
 
 
@@ -505,7 +505,7 @@ def test_wireguard_peer_is_silent_when_its_last_handshake_is_old(
     assert peer.silent == silent
 
 
-def test_tailscale_able_to_route_through_backup_is_reported_with_remedy() -> None:
+def test_agent_warns_if_tailscale_could_send_its_own_packets_through_the_backup() -> None:
     backup = structs.replace(BACKUP, networks=networks("10.60.0.0/24", "fd60::/64"))
     tokyo = structs.replace(TOKYO, via={"backup": (ip_address("10.60.0.2"), ip_address("fd60::2"))})
     config = structs.replace(CONFIG, paths=(OVERLAY, backup), peers=(tokyo,), tailscale=TailscaleConfig())
@@ -528,7 +528,7 @@ def test_tailscale_able_to_route_through_backup_is_reported_with_remedy() -> Non
     assert find_for_link(structs.replace(config, tailscale=None), tokyo, OVERLAY, unblocked) == []
 
 
-def test_wireguard_uapi_response_is_parsed_into_tunnel_facts() -> None:
+def test_status_of_userspace_wireguard_is_parsed() -> None:
     raw = "00" * 31 + "01"
     key = "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAE="
     uapi = f"""private_key={"f" * 64}
@@ -554,7 +554,7 @@ protocol_version=1
 # --- Multiple obstacles, and when links are checked ------------------------------------------------------------------
 
 
-def test_multiple_obstacles_are_joined_into_one_bounded_text() -> None:
+def test_several_problems_are_joined_into_one_text_of_limited_length() -> None:
     obstacle = Obstacle("one", "a", "the first", "fix it")
     assert format_obstacles([obstacle, Obstacle("two", "b", "the second", "fix it too")]) == (
         "the first; fix it. Also: the second; fix it too"
@@ -583,48 +583,48 @@ def due_times(
 
 
 @pytest.mark.parametrize("state", [LinkState.UNKNOWN, LinkState.DOWN])
-def test_dead_link_is_checked_after_3_seconds_and_then_every_30(state: LinkState) -> None:
+def test_dead_link_is_diagnosed_after_3_seconds_and_then_every_30(state: LinkState) -> None:
     assert due_times(CheckSchedule(), make_links(state), 0, 100) == [3, 33, 63, 93]
 
 
-def test_working_link_is_checked_for_obstacles_every_ten_minutes() -> None:
+def test_working_link_is_diagnosed_every_ten_minutes() -> None:
     assert due_times(CheckSchedule(), make_links(LinkState.UP), 0, 1300) == [0, 600, 1200]
 
 
-def test_recovered_link_is_checked_once_more_before_slowing_down() -> None:
+def test_recovered_link_is_diagnosed_once_more_and_then_every_ten_minutes() -> None:
     rounds, links = CheckSchedule(), make_links(LinkState.DOWN)
     assert due_times(rounds, links, 0, 10) == [3]
     links[0].state = LinkState.UP
     assert due_times(rounds, links, 10, 700) == [33, 633]
 
 
-def test_the_obstacle_of_a_link_that_comes_up_is_checked_again_at_once() -> None:
+def test_link_with_a_known_problem_is_diagnosed_again_as_soon_as_it_comes_up() -> None:
     rounds, links = CheckSchedule(), make_links(LinkState.UNKNOWN)
     assert due_times(rounds, links, 0, 10) == [3]
     links[0].state = LinkState.UP
     assert due_times(rounds, links, 10, 50, frozenset({("n0", "backup")})) == [10, 40]
 
 
-def test_link_that_goes_down_is_not_checked_again_within_30_seconds() -> None:
+def test_link_that_goes_down_is_not_diagnosed_again_within_30_seconds() -> None:
     rounds, links = CheckSchedule(), make_links(LinkState.UP)
     assert due_times(rounds, links, 0, 10) == [0]
     links[0].state, links[0].since = LinkState.DOWN, 10.0
     assert due_times(rounds, links, 10, 50) == [30]
 
 
-def test_working_link_with_an_obstacle_is_checked_every_30_seconds() -> None:
+def test_working_link_with_a_known_problem_is_diagnosed_every_30_seconds() -> None:
     rounds, links = CheckSchedule(), make_links(LinkState.UP)
     assert due_times(rounds, links, 0, 70, frozenset({("n0", "backup")})) == [0, 30, 60]
     assert due_times(rounds, links, 70, 700) == [660]
 
 
-def test_obstacle_checks_run_in_batches_of_50_links() -> None:
+def test_at_most_50_links_are_diagnosed_at_a_time() -> None:
     rounds, links = CheckSchedule(), make_links(*[LinkState.UP] * 120)
     sizes = [len(rounds.pop_due(links, (), now)) for now in (0.0, 2.0, 4.0, 6.0)]
     assert sizes == [50, 50, 20, 0]
 
 
-def test_docs_list_every_obstacle_code() -> None:
+def test_docs_list_the_code_of_every_host_problem() -> None:
     code = ast.parse("".join(file.read_text() for file in pathlib.Path(checks.__file__).parent.glob("*.py")))
     calls = [node for node in ast.walk(code) if isinstance(node, ast.Call) and ast.unparse(node.func) == "Obstacle"]
     codes = {node.args[0].value for node in calls if isinstance(node.args[0], ast.Constant)}
@@ -650,7 +650,7 @@ def test_docs_list_every_obstacle_code() -> None:
         (LinkState.UP, True, True, 1),
     ],
 )
-def test_probe_replies_clear_the_obstacles_they_disprove(
+def test_problem_is_cleared_when_a_probe_reply_shows_that_it_is_gone(
     state: LinkState, replied: bool, was_dead: bool, remaining: int
 ) -> None:
     codes = ("tailscale-key-expires", "allowed-ips", "interface-missing", "endpoint-silent")
@@ -670,7 +670,7 @@ def test_probe_replies_clear_the_obstacles_they_disprove(
         ({"marked": {("10.118.0.2", Rule(4, 100, 7)): "vpn0"}}, LinkState.DOWN, ["behind-vpn"]),
     ],
 )
-def test_host_obstacles_are_reported_according_to_link_state(
+def test_state_of_a_link_decides_which_host_problems_are_reported_for_it(
     changes: dict[str, Any], state: LinkState, codes: list[str]
 ) -> None:
     config, peer = make_config()

@@ -32,7 +32,7 @@ AGENT_CONFIG = Config(
     peers=(Peer(name="b", addresses=()), Peer(name="c", addresses=())),
     checks=(CheckConfig(name="db", tcp="10.0.0.3:5432", peer="c"),),
 )
-# Seconds between the agent's reports. Each report also ticks `PathSelector`.
+# Seconds between the agent's reports. At each report the agent also lets `PathSelector` check its timeouts.
 REPORT_S = 2.0
 
 
@@ -107,9 +107,9 @@ class SelectorHarness:
     # --- inputs ------------------------------------------------------------------------------------------------------
 
     def assign(self, term: tuple[int, int], *, within_s: float = 10.0, **specs: str | AssignmentSpec) -> None:
-        """Deliver the controller's decision (a `Desired` message), with one path assignment per peer.
+        """Deliver a decision of the controller (a `Desired` message), which assigns one path to each peer.
 
-        A plain path name stands for a confirmed assignment, as opposed to a trial.
+        Pass a path's name for a confirmed assignment, or an `AssignmentSpec` for a move that is not confirmed yet.
         """
         assignments = {}
         for peer, value in specs.items():

@@ -1,4 +1,4 @@
-"""Tests the order in which the driver carries out the decisions of a real `PathSelector`."""
+"""Tests the order in which the agent changes routes, verifies them and reports them after choosing new paths."""
 
 from __future__ import annotations
 
@@ -22,9 +22,10 @@ from vagus_protocol.messages import Assignment, Desired, LinkState, Observed
 
 
 class DriverHarness:
-    """A driver whose route writes, verifications, `Observed` messages and saves are recorded in `steps`.
+    """Runs the real driver, which carries out path changes, and records each of its actions in `steps`.
 
-    The harness itself stands in for `Steering` and `StateSaver`.
+    The actions are route writes, verifications, status messages and saves. The harness itself stands in for `Steering`
+    and `StateSaver`.
     """
 
     def __init__(self) -> None:
@@ -79,7 +80,7 @@ class DriverHarness:
         return await self.reconcile(self.overrides | {peer: path}, reason)
 
     async def assign(self, generation: int, *, drill: bool = False, **paths: str) -> bool:
-        """Deliver a `Desired` message and wait for the next `Observed`. Return False if the message was outdated."""
+        """Deliver a controller's decision and wait for the agent's next status. Return False if it was outdated."""
         assignments = {peer: Assignment(path=path, trial=drill, drill=drill) for peer, path in paths.items()}
         desired = Desired(
             v=1,

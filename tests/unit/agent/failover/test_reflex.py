@@ -45,10 +45,10 @@ def test_agent_accepts_only_decisions_newer_than_its_last_one(last: tuple[int, i
         assert isinstance(result, Refusal)
 
 
-def test_agent_accepts_only_one_controller_session_per_epoch() -> None:
-    """Two controllers may pick the same epoch if they and the broker lost their state.
+def test_agent_refuses_a_second_controller_that_uses_the_same_epoch() -> None:
+    """Each new leader picks a higher epoch number, but two may pick the same if they and the broker lost their state.
 
-    The agent must not mix their decisions.
+    The agent must not mix the decisions of the two.
     """
     first = evaluate(msgspec.structs.replace(desired(1, 1, b="backup"), session="s1"), AcceptedDesired(), CONFIG)
     assert isinstance(first, AcceptedDesired)
@@ -68,7 +68,7 @@ def test_agent_accepts_only_one_controller_session_per_epoch() -> None:
     ), "an older state file"
 
 
-def test_repeated_desired_message_keeps_the_accepted_state() -> None:
+def test_receiving_the_same_decision_twice_changes_nothing() -> None:
     accepted = AcceptedDesired(1, 1, {"b": "backup"})
     assert evaluate(desired(1, 1, b="backup"), accepted, CONFIG) is accepted
 
@@ -83,7 +83,7 @@ def test_repeated_desired_message_keeps_the_accepted_state() -> None:
         (desired(1, 0, b="overlay"), "older"),
     ],
 )
-def test_refused_desired_message_states_the_reason(message: Desired, expected_reason: str) -> None:
+def test_agent_says_why_it_refuses_a_decision(message: Desired, expected_reason: str) -> None:
     result = evaluate(message, AcceptedDesired(1, 1, {"b": "backup"}), CONFIG)
     assert isinstance(result, Refusal)
     assert expected_reason in result.reason
@@ -97,7 +97,7 @@ def on_trial(epoch: int, generation: int, **paths: str) -> Desired:
     return msgspec.structs.replace(message, assignments=assignments)
 
 
-def test_trial_path_is_stored_separately_from_the_confirmed_path() -> None:
+def test_agent_remembers_the_confirmed_path_while_it_tries_a_new_one() -> None:
     accepted = AcceptedDesired(1, 1, {"b": "overlay", "c": "overlay"})
     with_trial = evaluate(on_trial(1, 2, b="backup"), accepted, CONFIG)
     assert with_trial == AcceptedDesired(1, 2, {"b": "overlay"}, {"b": "backup"})
@@ -121,7 +121,7 @@ def link(
 DEAD = (link("overlay", DOWN, 5.0), link("backup", UP, 10.0))
 
 
-def test_agent_without_controller_leaves_dead_path_with_a_reason() -> None:
+def test_agent_without_a_controller_leaves_a_dead_path_and_says_why() -> None:
     step = decide("orphaned", True, "b", DEAD, "overlay", None)
     assert step == ReflexMove("b", "backup", f"overlay is down (because), backup answers, and {wording.ORPHANED}")
 
@@ -130,7 +130,7 @@ def test_agent_without_controller_leaves_dead_path_with_a_reason() -> None:
     ("mode", "orphaned", "acts"),
     [("orphaned", False, False), ("off", True, False), ("always", False, True), ("always", True, True)],
 )
-def test_reflex_setting_decides_when_the_agent_may_move_by_itself(mode: str, orphaned: bool, acts: bool) -> None:
+def test_configuration_decides_when_the_agent_may_move_traffic_by_itself(mode: str, orphaned: bool, acts: bool) -> None:
     assert (decide(mode, orphaned, "b", DEAD, "overlay", None) is not None) is acts  # type: ignore[arg-type]
 
 
@@ -150,7 +150,9 @@ def test_reflex_setting_decides_when_the_agent_may_move_by_itself(mode: str, orp
         (link("overlay", DOWN, 5.0),),
     ],
 )
-def test_agent_moves_by_itself_only_if_path_is_surely_dead_and_standby_works(links: tuple[LinkMonitor, ...]) -> None:
+def test_agent_does_not_move_by_itself_unless_the_path_is_dead_and_the_backup_works(
+    links: tuple[LinkMonitor, ...],
+) -> None:
     assert decide("always", True, "b", links, "overlay", None) is None
 
 
@@ -161,7 +163,7 @@ def test_agent_undoes_its_own_move_when_the_backup_dies_and_primary_is_up() -> N
     assert step.path is None
 
 
-def test_controller_overrules_the_agents_own_move_unless_its_path_is_dead() -> None:
+def test_controller_can_undo_an_agents_own_move_but_not_onto_a_dead_path() -> None:
     alive = {"b": (link("overlay", UP), link("backup", UP))}
     dead = {"b": DEAD}
     assert remaining_moves({"b": "overlay"}, {"b": "backup"}, alive) == {}

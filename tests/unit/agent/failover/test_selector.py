@@ -60,7 +60,7 @@ def test_outdated_assignment_is_refused_and_reported() -> None:
     assert len(harness.note_texts(EventKind.REFUSED)) == 2
 
 
-def test_valid_assignment_clears_the_report_of_a_refused_one() -> None:
+def test_agent_stops_reporting_a_refusal_once_it_gets_a_valid_assignment() -> None:
     harness = SelectorHarness()
     harness.selector.on_rejected("a wrong signature", harness.now)
     harness.apply_actions()
@@ -224,7 +224,7 @@ def test_agent_never_accepts_a_decision_older_than_its_last_one(
 
 
 @given(steps)
-def test_repeated_desired_message_changes_nothing(history: list[tuple[object, ...]]) -> None:
+def test_receiving_the_same_decision_twice_changes_nothing(history: list[tuple[object, ...]]) -> None:
     harness = SelectorHarness()
     replay(
         harness, [*history, ("say", (4, 1), {"b": AssignmentSpec("backup", True), "c": AssignmentSpec("lte", False)})]
@@ -264,13 +264,14 @@ def test_every_peer_has_one_valid_path_that_is_reported_correctly(history: list[
     assert harness.observed == harness.selector.observed
     for peer, path in harness.selector.overrides.items():
         assert path in ("overlay", "backup", "lte")
-        # Skip peers whose route the kernel ever refused: their report is only corrected at the next route check.
+        # Skip peers for which the kernel refused a route. The agent reports their true path only after it has next
+        # checked its routes.
         if peer not in harness.kernel_errors:
             assert harness.observed.paths[peer] == path
 
 
 @pytest.mark.parametrize("absence", ["nobody", "offline", "standby"])
-def test_agent_acts_alone_when_the_controller_is_absent_offline_or_standby(absence: str) -> None:
+def test_agent_acts_alone_when_no_controller_is_leading(absence: str) -> None:
     harness = SelectorHarness()
     harness.set_leader(False, absence=absence)
     harness.run(AGENT_CONFIG.orphaned_after_s)

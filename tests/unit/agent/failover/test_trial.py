@@ -16,7 +16,7 @@ UP, DOWN, DEGRADED, SUSPECT = LinkState.UP, LinkState.DOWN, LinkState.DEGRADED, 
 TRIAL = AssignmentSpec("backup", True)
 
 
-def test_trial_moves_immediately_and_stays_once_verified_and_confirmed() -> None:
+def test_traffic_moves_at_once_and_stays_when_the_move_is_confirmed() -> None:
     harness = SelectorHarness(kernel_s=0.01, proof_s=0.1)
     harness.assign((1, 1), b=TRIAL)
     harness.run(0.05)
@@ -48,7 +48,7 @@ def test_verification_starts_only_after_the_kernel_applies_the_route() -> None:
     assert harness.verified == [("b", "backup")]
 
 
-def test_unconfirmed_trial_reverts_and_is_not_retried_on_redelivery() -> None:
+def test_move_that_was_rolled_back_is_not_retried_when_its_message_arrives_again() -> None:
     harness = SelectorHarness()
     harness.assign((1, 1), b="overlay")
     harness.assign((1, 2), within_s=3.0, b=TRIAL)
@@ -73,7 +73,7 @@ def test_unconfirmed_trial_reverts_and_is_not_retried_on_redelivery() -> None:
     assert harness.verification("b").state == "reverted"
 
 
-def test_controller_rollback_ends_a_trial_before_its_deadline() -> None:
+def test_controller_can_roll_a_move_back_before_its_deadline() -> None:
     harness = SelectorHarness()
     harness.assign((1, 1), b=TRIAL)
     harness.run(1)
@@ -84,7 +84,7 @@ def test_controller_rollback_ends_a_trial_before_its_deadline() -> None:
     assert not harness.note_texts(EventKind.TRIAL)
 
 
-def test_failed_verification_is_reported_but_does_not_revert_early() -> None:
+def test_failed_verification_is_reported_but_the_rollback_waits_for_the_deadline() -> None:
     harness = SelectorHarness(failing_verifications={("b", "backup")})
     harness.assign((1, 1), b=TRIAL)
     harness.run(1)
@@ -97,7 +97,7 @@ def test_failed_verification_is_reported_but_does_not_revert_early() -> None:
     assert "none of 5 came back" in harness.verification("b").reason
 
 
-def test_trial_fails_with_the_kernel_error_when_route_is_refused() -> None:
+def test_move_fails_with_the_kernels_error_if_the_route_is_refused() -> None:
     harness = SelectorHarness()
     harness.kernel_errors["b"] = f"b is assigned to backup, {wording.ROUTE_IMPOSSIBLE}"
     harness.assign((1, 1), b=TRIAL)
@@ -106,7 +106,7 @@ def test_trial_fails_with_the_kernel_error_when_route_is_refused() -> None:
     assert harness.verified == []
 
 
-def test_failed_service_checks_are_reported_alongside_a_verified_path() -> None:
+def test_failed_service_check_is_reported_even_if_the_path_itself_works() -> None:
     harness = SelectorHarness(failing_checks=("db",))
     harness.assign((1, 1), c=TRIAL)
     harness.run(1)
@@ -115,14 +115,14 @@ def test_failed_service_checks_are_reported_alongside_a_verified_path() -> None:
     assert "db" in harness.note_texts(EventKind.TRIAL)[0]
 
 
-def test_trial_stays_pending_until_its_service_checks_finish() -> None:
+def test_move_is_not_verified_until_its_service_checks_finish() -> None:
     harness = SelectorHarness(failing_verifications={("c", "backup")})
     harness.assign((1, 1), c=TRIAL)
     selector = harness.selector
     selector.on_checks("c", "lte", ("db",))
     assert selector.observed.verifications["c"].failed_checks == (), "checks over another path must be ignored"
     harness.failing_verifications.clear()
-    # Stop the test driver from reporting check results.
+    # Keep the harness from reporting the results of the service checks, so that the test can report them later.
     harness.config = msgspec.structs.replace(harness.config, checks=())
     harness.run(1)
     assert harness.verification("c").state == "pending"
@@ -131,7 +131,7 @@ def test_trial_stays_pending_until_its_service_checks_finish() -> None:
     assert harness.verification("c").state == "verified"
 
 
-def test_trial_of_the_already_confirmed_path_never_reverts() -> None:
+def test_unconfirmed_move_to_the_path_already_in_use_is_never_rolled_back() -> None:
     harness = SelectorHarness()
     harness.assign((1, 1), b="backup")
     harness.assign((1, 2), b=TRIAL)
@@ -142,7 +142,7 @@ def test_trial_of_the_already_confirmed_path_never_reverts() -> None:
     assert not harness.note_texts(EventKind.TRIAL)
 
 
-def test_trial_repeated_in_a_later_decision_keeps_its_deadline_and_result() -> None:
+def test_unconfirmed_move_keeps_its_deadline_when_a_later_decision_repeats_it() -> None:
     harness = SelectorHarness()
     harness.assign((1, 1), b=TRIAL)
     harness.run(6)
@@ -156,7 +156,7 @@ def test_trial_repeated_in_a_later_decision_keeps_its_deadline_and_result() -> N
     assert harness.paths == {"b": "overlay", "c": "backup"}
 
 
-def test_running_trial_restarts_when_a_new_controller_takes_over() -> None:
+def test_unconfirmed_move_is_verified_again_when_a_new_controller_takes_over() -> None:
     harness = SelectorHarness()
     harness.assign((1, 1), b=TRIAL)
     harness.run(6)
@@ -170,7 +170,7 @@ def test_running_trial_restarts_when_a_new_controller_takes_over() -> None:
     assert harness.paths["b"] == "overlay"
 
 
-def test_changing_the_trial_path_restarts_it_and_keeps_the_fallback() -> None:
+def test_two_unconfirmed_moves_in_a_row_roll_back_to_the_original_path() -> None:
     harness = SelectorHarness()
     harness.assign((1, 1), b=TRIAL)
     harness.run(6)
@@ -181,7 +181,7 @@ def test_changing_the_trial_path_restarts_it_and_keeps_the_fallback() -> None:
     assert harness.paths["b"] == "overlay"
 
 
-def test_expired_trial_does_not_revert_to_a_dead_path() -> None:
+def test_unconfirmed_move_is_not_rolled_back_if_the_old_path_is_dead() -> None:
     harness = SelectorHarness()
     harness.assign((1, 1), b=TRIAL)
     harness.break_link("b", "overlay")
@@ -197,7 +197,7 @@ def test_expired_trial_does_not_revert_to_a_dead_path() -> None:
     assert harness.paths["b"] == "backup"
 
 
-def test_agent_stays_on_path_of_expired_trial_when_the_trial_is_sent_again() -> None:
+def test_agent_that_could_not_roll_back_stays_on_the_new_path_if_the_move_is_sent_again() -> None:
     harness = SelectorHarness()
     harness.assign((1, 1), b=TRIAL)
     harness.break_link("b", "overlay")
@@ -210,7 +210,7 @@ def test_agent_stays_on_path_of_expired_trial_when_the_trial_is_sent_again() -> 
     assert harness.paths["b"] == "backup"
 
 
-def test_agent_leaves_dead_trial_path_early_only_without_controller() -> None:
+def test_agent_rolls_back_from_a_dead_path_before_the_deadline_only_without_a_controller() -> None:
     harness = SelectorHarness()
     harness.assign((1, 1), within_s=60.0, b=TRIAL)
     harness.break_link("b", "backup")
@@ -223,7 +223,7 @@ def test_agent_leaves_dead_trial_path_early_only_without_controller() -> None:
     assert harness.observed.reflex == {}, "the peer is back on its confirmed path"
 
 
-def test_trial_of_a_dead_path_does_not_undo_the_agents_own_move() -> None:
+def test_agent_does_not_try_a_dead_path_that_it_left_by_itself() -> None:
     harness = SelectorHarness()
     harness.set_leader(False)
     harness.break_link("b", "overlay")
@@ -236,7 +236,7 @@ def test_trial_of_a_dead_path_does_not_undo_the_agents_own_move() -> None:
     assert "overlay is down" in harness.verification("b").reason
 
 
-def test_agent_restart_resets_trial_deadline_and_verifies_again() -> None:
+def test_unconfirmed_move_is_verified_again_with_a_new_deadline_after_a_restart() -> None:
     harness = SelectorHarness()
     harness.assign((1, 1), within_s=7.0, b=TRIAL)
     harness.run(5)
@@ -250,7 +250,7 @@ def test_agent_restart_resets_trial_deadline_and_verifies_again() -> None:
     assert harness.paths["b"] == "overlay"
 
 
-def test_trial_of_the_primary_path_survives_an_agent_restart() -> None:
+def test_unconfirmed_move_to_the_primary_path_survives_an_agent_restart() -> None:
     harness = SelectorHarness()
     harness.assign((1, 1), b="backup")
     harness.assign((1, 2), b=AssignmentSpec("overlay", True))
@@ -260,7 +260,7 @@ def test_trial_of_the_primary_path_survives_an_agent_restart() -> None:
     assert harness.paths["b"] == "backup"
 
 
-def test_trial_ends_if_its_route_was_removed_while_agent_was_down() -> None:
+def test_unconfirmed_move_ends_if_its_route_was_removed_while_the_agent_was_down() -> None:
     harness = SelectorHarness()
     harness.assign((1, 1), b=TRIAL)
     harness.kernel["b"] = "overlay"
@@ -276,7 +276,7 @@ def test_state_file_from_an_older_release_is_still_read() -> None:
     assert harness.paths["b"] == "backup"
 
 
-def test_agent_state_with_a_trial_round_trips_through_json() -> None:
+def test_unconfirmed_move_is_saved_to_json_and_read_back() -> None:
     harness = SelectorHarness()
     harness.assign((1, 1), b=TRIAL, c="lte")
     harness.run(11)
@@ -291,7 +291,7 @@ def test_agent_state_with_a_trial_round_trips_through_json() -> None:
     kernel=st.booleans(),
     restart=st.booleans(),
 )
-def test_unconfirmed_trial_reverts_unless_only_the_trial_path_works(
+def test_unconfirmed_move_is_rolled_back_unless_only_the_new_path_works(
     within_s: float,
     states: tuple[LinkState, LinkState],
     moment: float,

@@ -77,7 +77,8 @@ class ProbeNetwork:
         for at, sender, path, data in self.waiting[node]:
             self.transmit(node, prober.on_datagram(data, sender, path, at, self.now, self.now - at))
         self.waiting[node].clear()
-        # Like links/udp.py, skip the poll if the received datagrams moved no deadline and no deadline has passed.
+        # As in links/udp.py, poll the prober only if a received datagram changed its next deadline (`stale`), or if
+        # that deadline has passed.
         if not prober.stale and self.now < self.due[node]:
             return
         self.transmit(node, prober.poll(self.now))

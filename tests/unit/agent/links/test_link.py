@@ -42,7 +42,7 @@ def exchange_probes(network: ProbeNetwork) -> list[tuple[str, bytes]]:
     return [(echo.path, echo.data) for answer in answers for echo in answer]
 
 
-def test_prober_asks_to_be_polled_only_after_the_last_expected_echo() -> None:
+def test_prober_is_not_woken_until_all_expected_replies_have_arrived() -> None:
     network = healthy_network()
     prober, stale = network.probers["a"], []
     for path, echo in exchange_probes(network):
@@ -51,7 +51,7 @@ def test_prober_asks_to_be_polled_only_after_the_last_expected_echo() -> None:
     assert stale == [False, True]
 
 
-def test_prober_asks_to_be_polled_at_once_after_an_echo_on_a_down_link() -> None:
+def test_prober_is_woken_at_once_by_a_reply_on_a_dead_link() -> None:
     network = healthy_network()
     network.lost = lambda sender, to, path: path == "overlay"
     network.run(5)
@@ -83,8 +83,8 @@ def metered_network(seed: int) -> ProbeNetwork:
 
 
 @pytest.mark.parametrize("seed", share(range(10)))
-def test_metered_path_comes_up_quickly_then_probes_at_idle_interval(seed: int) -> None:
-    """The link must be up before the controller would report it as unproven."""
+def test_metered_link_comes_up_quickly_and_is_then_probed_rarely(seed: int) -> None:
+    """The link must come up quickly, or the controller would warn that the backup is not known to work."""
     network = metered_network(seed)
     network.run(1.5)
     assert all(link.state is UP for prober in network.probers.values() for link in prober.links)
@@ -111,13 +111,13 @@ def test_a_metered_path_is_up_soon_after_its_first_reply(seed: int) -> None:
     network.run(30)
     ups = [change.at - healed for _, change in network.changes if change.new is UP]
     assert len(ups) == 2
-    # Allow one idle interval plus five replies.
+    # Allow 5 s until the next probe on a metered path, and 0.26 s for each of the five replies that bring a link up.
     assert max(ups) <= 5.0 + 5 * 0.26
 
 
 @settings(max_examples=examples(25))
 @given(seed=st.integers(0, 10_000), moment=st.floats(0, 0.2))
-def test_both_ends_detect_silent_link_failure_within_documented_time(seed: int, moment: float) -> None:
+def test_both_ends_detect_a_cut_link_within_the_documented_time(seed: int, moment: float) -> None:
     network = healthy_network(seed)
     network.run(moment)
     cut = network.now
@@ -125,8 +125,8 @@ def test_both_ends_detect_silent_link_failure_within_documented_time(seed: int, 
     network.run(1)
     delays = {node: change.at - cut for node, change in network.down_changes()}
     assert set(delays) == {"a", "b"}
-    # The terms, for a 2 ms round trip: 0.65 × the probe interval, the probe timeout, 4 gaps between the quick follow-up
-    # probes, and the final wait for a late reply.
+    # The limit for a 2 ms round trip is the sum of: the wait for the next probe (0.65 × the probe interval), that
+    # probe's timeout, the four pauses between five quick follow-up probes, and a final wait for a late reply.
     assert max(delays.values()) <= 0.1625 + 0.022 + 0.048 + 0.08 + 1e-6
     assert abs(delays["a"] - delays["b"]) < 0.02
     assert network.state("a", "b", "backup") is UP
@@ -181,7 +181,7 @@ def test_degraded_link_recovers_after_packet_loss_stops() -> None:
     assert network.state("a", "b", "overlay") is UP
 
 
-def test_degraded_link_keeps_its_reason_after_a_briefly_suspected_failure() -> None:
+def test_degraded_link_still_reports_packet_loss_after_a_false_alarm() -> None:
     network = healthy_network()
     network.lost = lambda sender, to, path: path == "overlay" and network.random.random() < 0.06
     network.run(120)
@@ -230,7 +230,7 @@ def test_probe_rate_stays_bounded_when_all_links_are_unstable() -> None:
     )
 
 
-def test_stalled_tunnel_is_tolerated_while_node_is_cpu_starved() -> None:
+def test_short_tunnel_stall_takes_no_link_down_while_the_node_is_short_of_cpu() -> None:
     network = healthy_network()
     network.probers["b"].set_starved(True)
     network.run(1)
@@ -244,7 +244,7 @@ def test_stalled_tunnel_is_tolerated_while_node_is_cpu_starved() -> None:
 
 
 @pytest.mark.parametrize("seed", share(range(10)))
-def test_cpu_starved_node_still_detects_dead_path_after_extra_wait(seed: int) -> None:
+def test_node_that_is_short_of_cpu_detects_a_dead_path_400_ms_later(seed: int) -> None:
     network = healthy_network(seed)
     network.probers["b"].set_starved(True)
     network.run(1)
@@ -259,7 +259,7 @@ def test_cpu_starved_node_still_detects_dead_path_after_extra_wait(seed: int) ->
     assert reasons["a"].endswith(", waited 400 ms longer because the peer was late")
 
 
-def test_new_link_waits_for_a_handshake_retry_but_no_longer_when_short_of_cpu() -> None:
+def test_new_link_is_not_declared_down_before_the_tunnel_retries_its_handshake() -> None:
     """If both ends of a tunnel start a handshake at once, neither succeeds, and both retry after 5.33 s."""
     network = ProbeNetwork(("a", "b"))
     started_at = network.now
@@ -286,7 +286,7 @@ def test_new_link_waits_for_a_handshake_retry_but_no_longer_when_short_of_cpu() 
         (None, None, False),
     ],
 )
-def test_cpu_starvation_is_detected_from_pressure_or_run_queue(
+def test_cpu_shortage_is_detected_from_cpu_pressure_or_waiting_tasks(
     psi: float | None, runnable: int | None, expected: bool
 ) -> None:
     pressure = None if psi is None else Pressure(some=psi)
@@ -295,12 +295,12 @@ def test_cpu_starvation_is_detected_from_pressure_or_run_queue(
 
 
 @pytest.mark.parametrize(("mean", "expected"), [(25.0, True), (8.0, False)])
-def test_brief_run_queue_peak_is_not_cpu_starvation(mean: float, expected: bool) -> None:
+def test_brief_peak_of_waiting_tasks_does_not_count_as_a_cpu_shortage(mean: float, expected: bool) -> None:
     system = System(cores=4, load1=1.0, load5=1.0, load15=1.0, uptime_s=1.0, runnable=26, active_mean=mean)
     assert is_cpu_starved(system) is expected
 
 
-def test_verification_waits_longer_for_echoes_from_cpu_starved_peer() -> None:
+def test_verification_waits_longer_for_a_peer_that_is_short_of_cpu() -> None:
     network = healthy_network()
     network.probers["b"].set_starved(True)
     network.run(1)
@@ -368,7 +368,7 @@ def test_an_echo_is_never_larger_than_its_probe() -> None:
         assert packet.kind is Kind.ECHO  # type: ignore[union-attr]
 
 
-def test_transition_table_can_enter_and_leave_every_link_state() -> None:
+def test_every_link_state_can_be_entered_and_left() -> None:
     for state in LinkState:
         assert any(old is state for old, _ in TRANSITIONS)
         assert state is UNKNOWN or state in TRANSITIONS.values()
@@ -434,7 +434,7 @@ def run_verification(
     return prober.proofs, unpinned
 
 
-def test_one_echo_on_the_expected_path_passes_verification() -> None:
+def test_one_reply_over_the_expected_path_is_enough_to_verify_it() -> None:
     network = healthy_network()
     [proof], packets = run_verification(network, "backup", 0.1)
     assert (proof.peer, proof.path, proof.ok) == ("b", "backup", True)
@@ -459,7 +459,7 @@ def test_verification_tolerates_lost_packets(missing: int) -> None:
     assert packets == missing + 1
 
 
-def test_verification_without_echoes_fails_and_reports_packet_count() -> None:
+def test_verification_without_replies_fails_and_says_how_many_packets_were_sent() -> None:
     network = healthy_network()
     [proof], packets = run_verification(network, "backup", lost=lambda _: True)
     assert not proof.ok
@@ -467,7 +467,7 @@ def test_verification_without_echoes_fails_and_reports_packet_count() -> None:
     assert packets == 5
 
 
-def test_verification_reports_kernel_routing_error_as_its_reason() -> None:
+def test_verification_fails_with_the_kernels_error_if_there_is_no_route() -> None:
     network = healthy_network()
     prober = network.probers["a"]
 
@@ -479,7 +479,7 @@ def test_verification_reports_kernel_routing_error_as_its_reason() -> None:
     assert (proof.ok, proof.reason) == (False, "no route to b by backup")
 
 
-def test_verification_on_slow_path_waits_three_link_timeouts() -> None:
+def test_verification_waits_longer_on_a_slow_path() -> None:
     network = ProbeNetwork(("a", "b"), delay=lambda sender, to, path: 0.45)
     network.run(30)
     prober = network.probers["a"]
@@ -510,7 +510,7 @@ def test_verification_packets_do_not_affect_link_loss_or_state(echoed: bool) -> 
     assert network.changes == []
 
 
-def test_verification_echoes_do_not_bring_a_dead_link_up() -> None:
+def test_replies_to_verification_packets_do_not_bring_a_dead_link_up() -> None:
     """Five replies in a row normally bring a link up, but only replies to that link's own probes count."""
     network = healthy_network()
     network.lost = lambda sender, to, path: path == "backup"

@@ -75,7 +75,7 @@ def test_idle_pair_detects_dead_path_in_about_ten_seconds(seed: int) -> None:
     assert network.state(NAMES[0], NAMES[1], "overlay") is LinkState.UP
 
 
-def test_failure_to_one_busy_peer_triggers_probes_to_all_peers() -> None:
+def test_failed_link_to_one_peer_makes_the_node_probe_its_idle_peers_too() -> None:
     network = running_network((NAMES[0], NAMES[1]))
     since = cut(network, NAMES[0], "overlay")
     network.run(1)
@@ -116,7 +116,7 @@ def test_number_of_pairs_probed_at_full_rate_is_limited() -> None:
     assert not watch.watched | watch.busy
 
 
-def test_full_probe_rate_goes_to_etcd_members_then_busiest_peers() -> None:
+def test_etcd_members_and_then_the_busiest_peers_are_probed_at_the_full_rate() -> None:
     watch, members = PeerRanking(), ("n16", "n17")
     traffic = {name: 1e6 - 1000 * abs(number - 7.4) for number, name in enumerate(NAMES[:14])}
     watch.update(traffic, (), NAMES, 0.0)
@@ -159,7 +159,9 @@ def test_both_ends_probe_slower_when_one_has_too_many_busy_peers() -> None:
 
 
 @pytest.mark.parametrize(("overlay_s", "backup_s", "compared"), [(0.0012, 0.0004, False), (0.2, 0.1, True)])
-def test_standby_is_probed_at_full_rate_only_if_noticeably_faster(overlay_s, backup_s, compared) -> None:
+def test_backup_is_probed_at_the_full_rate_only_if_it_is_clearly_faster_than_the_overlay(
+    overlay_s, backup_s, compared
+) -> None:
     network = ProbeNetwork(NAMES[:2])
     network.delay = lambda sender, to, path: (overlay_s if path == "overlay" else backup_s) / 2
     network.run(20)
@@ -185,7 +187,7 @@ def test_all_links_are_probed_at_full_rate_under_an_older_controller() -> None:
     assert {link.idle_interval for prober in network.probers.values() for link in prober.links} == {0.25}
 
 
-def test_estimated_daily_traffic_of_18_node_fleet_is_in_range() -> None:
+def test_daily_traffic_is_estimated_plausibly_for_a_fleet_of_18_nodes() -> None:
     config = replace(
         AGENT_CONFIG, peers=tuple(Peer(name=name, addresses=()) for name in NAMES[1:]), paths=AGENT_CONFIG.paths[:2]
     )
@@ -204,7 +206,7 @@ def test_raising_the_probe_rate_is_not_mistaken_for_a_late_event_loop() -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_probes_delayed_by_an_outage_leave_no_jitter_on_standby(seed: int) -> None:
+def test_probes_delayed_by_an_outage_do_not_count_as_jitter_afterwards(seed: int) -> None:
     network = ProbeNetwork(("a", "b"), seed, delay=lambda *_: 0.06)
 
     def run(seconds: float) -> None:

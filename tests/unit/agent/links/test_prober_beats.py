@@ -1,4 +1,4 @@
-"""Tests beats: probes that ask for no reply, because the peer expects them on a schedule.
+"""Tests one-way probes ("beats"). They get no reply; instead the peer notices when one does not arrive on time.
 
 They must save packets without delaying detection or causing false alarms.
 """
@@ -54,7 +54,9 @@ def detection_time(seed, rtt_s, senders):
 
 @pytest.mark.parametrize("rtt_s", [0.002, 0.04, 0.16, 0.28])
 @pytest.mark.parametrize(("senders", "tolerance_s"), [("ab", 0.01), ("a", 0.135), ("b", 0.135)])
-def test_one_way_probes_delay_detection_by_at_most_half_an_interval(monkeypatch, rtt_s, senders, tolerance_s):
+def test_probes_without_replies_delay_detection_by_at_most_half_a_probe_interval(
+    monkeypatch, rtt_s, senders, tolerance_s
+):
     assert settled_network(0, rtt_s).beat_senders() == {"a", "b"}
     beats = [detection_time(seed, rtt_s, senders) for seed in range(20)]
     monkeypatch.setattr(pace, "can_use_beats", lambda *_: False)
@@ -91,7 +93,7 @@ def test_changing_the_probe_rate_causes_no_false_alarm(seed):
     assert not network.changes
 
 
-def test_lost_one_way_probe_makes_link_suspect_and_turns_replies_back_on():
+def test_ends_ask_for_replies_again_after_a_one_way_probe_is_lost():
     network = settled_network()
     link = network.probers["a"].links[0]
     if link.beats == pace.BEATS:

@@ -47,7 +47,7 @@ def test_path_switch_without_packet_loss_measures_no_interruption() -> None:
 
 
 @pytest.mark.parametrize("silent", [(0.1, 0.35), (0.0, 0.2), (1.0, 1.03), (2.5, 3.0)])
-def test_measured_interruption_matches_the_outage_within_probe_resolution(silent: tuple[float, float]) -> None:
+def test_measured_interruption_is_accurate_to_two_probe_intervals(silent: tuple[float, float]) -> None:
     gap = measure_gap(healthy_network(), silent=silent)
     assert gap.seconds == pytest.approx(silent[1] - silent[0], abs=2 * PROBE_INTERVAL_S + 0.001)
 
@@ -93,7 +93,7 @@ def assign(harness: SelectorHarness, generation: int, path: str, *, trial: bool,
     )
 
 
-def test_drill_measures_the_interruption_from_before_the_move_and_reports_it() -> None:
+def test_drill_starts_measuring_the_interruption_before_it_moves_traffic() -> None:
     harness = SelectorHarness()
     assign(harness, 1, "backup", trial=True, drill=True)
     assert [(peer, path) for peer, path in harness.selector.pop_measure_requests()] == [("b", "backup")]

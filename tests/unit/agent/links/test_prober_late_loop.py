@@ -51,8 +51,8 @@ def test_late_event_loop_does_not_mark_a_working_path_down(seconds: float, nodes
 def test_late_event_loop_still_detects_a_dead_path(seed: int, seconds: float, nodes: str) -> None:
     network = late_network(seed, seconds, *nodes)
     network.lost = lambda sender, to, path: path == "overlay" and {sender, to} == {"a", "b"}
-    # Allow one stall for each step: noticing the cut, two missed probes, five quick follow-up probes, and the final
-    # wait.
+    # Allow the normal detection time of 0.295 s, plus the loop's delay for each step of the detection: noticing the
+    # cut, two missed probes, five quick follow-up probes, and the final wait for a late reply.
     network.run(0.295 + 10 * seconds + min(seconds, 0.5))
     assert network.state("a", "b", "overlay") is network.state("b", "a", "overlay") is DOWN
 
@@ -61,7 +61,8 @@ def test_verification_of_dead_path_ends_despite_late_event_loop() -> None:
     network = late_network(0, 0.1, "a")
     network.lost = lambda sender, to, path: path == "overlay"
     network.verify("a", "b", "overlay")
-    # Allow one second, four times the loop's lag, half a second for the node's own stalls, and one loop iteration.
+    # The verification normally takes 1 s. Add 0.5 s because this node stalls, 0.2 s for the last loop iteration, and
+    # four times the measured delay of its event loop (`own_lag`).
     network.run(1.7 + 4 * max(link.own_lag for link in network.probers["a"].links))
     [proof] = network.probers["a"].proofs
     assert not proof.ok

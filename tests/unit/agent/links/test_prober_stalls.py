@@ -115,7 +115,7 @@ def test_wifi_stalls_cause_no_move_and_do_not_slow_detection(seed: int, directio
     backup_extra_s=st.sampled_from([-0.03, 0.0, 0.05]),
     duration_s=st.floats(0.02, 2.0),
 )
-def test_first_stall_on_clean_intercontinental_link_causes_no_move(
+def test_first_stall_on_a_long_distance_link_causes_no_move(
     seed, directions, one_way_s, backup_extra_s, duration_s
 ) -> None:
     network = stalling_network(seed, backup_extra_s, one_way_s)
@@ -125,7 +125,7 @@ def test_first_stall_on_clean_intercontinental_link_causes_no_move(
     assert network.down_changes() == network.down_changes("backup") == []
 
 
-def test_stall_that_delays_the_faster_backup_marks_no_link_down() -> None:
+def test_stall_marks_no_link_down_when_the_backup_is_the_faster_path() -> None:
     network = StallingNetwork(("a", "b"), 1447, backup_extra_s=-0.03, one_way_s=0.08)
     network.run(7.6389)
     network.start_stall("a", 0.2536, "out")
@@ -134,7 +134,7 @@ def test_stall_that_delays_the_faster_backup_marks_no_link_down() -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_peers_failure_notice_speeds_up_detection_by_one_round_trip(seed: int) -> None:
+def test_dead_link_is_detected_sooner_when_the_peer_reports_it_too(seed: int) -> None:
     network = stalling_network(seed, one_way_s=0.14)
     network.run(5 + network.random.random())
     measure_detection_s(network)
@@ -189,7 +189,8 @@ def test_network_stalls_are_counted_at_both_ends(seed: int) -> None:
         network.run(seconds + 2.0)
     for node, peer in ("ab", "ba", "ac", "ca"):
         [stall_report] = [stall for stall in network.probers[node].stalls(network.now) if stall.peer == peer]
-        # The 0.3 s stall may be missed, because half of it can pass before the next probe.
+        # The shortest of the stalls (0.3 s) may go uncounted, because half of it can pass before the next probe is
+        # sent.
         assert 3 <= stall_report.count <= 5
         assert 1.7 < stall_report.longest_s < 2.1
     assert [stall.peer for stall in network.probers["b"].stalls(network.now)] == ["a"]
@@ -197,7 +198,7 @@ def test_network_stalls_are_counted_at_both_ends(seed: int) -> None:
     assert network.probers["a"].stalls(network.now) == ()
 
 
-def test_packet_loss_or_single_path_delay_is_not_a_stall() -> None:
+def test_packet_loss_or_a_delay_on_only_one_path_is_not_counted_as_a_stall() -> None:
     network = stalling_network(0)
     for _ in range(5):
         network.lost = lambda sender, to, path: "a" in (sender, to)
@@ -214,7 +215,7 @@ def test_packet_loss_or_single_path_delay_is_not_a_stall() -> None:
 
 
 @pytest.mark.parametrize("seed", share(range(20)))
-def test_backup_reply_from_before_a_stall_does_not_justify_failover(seed: int) -> None:
+def test_late_reply_over_the_backup_does_not_make_a_stalled_overlay_look_dead(seed: int) -> None:
     network = stalling_network(seed, backup_extra_s=0.06)
     network.run(2)
     for _ in range(8):

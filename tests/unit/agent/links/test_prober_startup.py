@@ -54,7 +54,7 @@ def test_only_one_end_of_a_new_pair_begins_the_handshake() -> None:
 
 
 @pytest.mark.parametrize(("nodes", "carrier"), [("ab", "overlay"), ("ab", "backup"), ("a", "overlay")])
-def test_a_restart_during_an_outage_waits_for_one_handshake_only(nodes: str, carrier: str) -> None:
+def test_agent_that_restarts_during_an_outage_detects_it_within_seconds(nodes: str, carrier: str) -> None:
     network = healthy_network()
     network.lost = lambda sender, to, path: path == carrier
     network.run(2)
@@ -62,7 +62,7 @@ def test_a_restart_during_an_outage_waits_for_one_handshake_only(nodes: str, car
     assert network.state("a", "b", carrier) is network.state("b", "a", carrier) is DOWN
 
 
-def test_a_missing_endpoint_is_normal_only_while_a_link_starts() -> None:
+def test_missing_tunnel_endpoint_is_tolerated_only_while_a_link_starts() -> None:
     network = fresh_network(backup=1e9)
     network.run(2)
     for path in ("overlay", "backup"):
@@ -73,7 +73,7 @@ def test_a_missing_endpoint_is_normal_only_while_a_link_starts() -> None:
 
 
 @pytest.mark.parametrize("rtt", [0.07, 0.14])
-def test_round_trip_estimate_resets_when_the_transport_changes(rtt: float) -> None:
+def test_round_trip_time_is_measured_afresh_when_a_link_becomes_relayed(rtt: float) -> None:
     network = fresh_network()
     network.delay = lambda *_: 0.05
     network.run(10)
@@ -84,14 +84,14 @@ def test_round_trip_estimate_resets_when_the_transport_changes(rtt: float) -> No
     assert network.probers["a"].links[1].rtt == pytest.approx(rtt)
 
 
-def test_probes_overtaken_by_the_same_probe_count_as_one_reordering() -> None:
+def test_one_probe_that_overtakes_several_others_counts_as_one_reordering() -> None:
     link = healthy_network().probers["a"].links[0]
     for seq in (105, 101, 102, 103, 104, 107, 106):
         link.on_peer_probe(late=seq not in (105, 107), seq=seq)
     assert link.reordered == 2
 
 
-def test_starting_link_neither_opens_nor_closes_an_incident() -> None:
+def test_link_of_unknown_state_neither_opens_nor_closes_an_incident() -> None:
     harness, link = IncidentHarness(CITIES), (("berlin-1", "tokyo-1"), "backup")
     harness.unknown_for_s = 20.0
     for state, incidents in (("unknown", 0), ("down", 1), ("unknown", 1)):
@@ -113,7 +113,7 @@ def test_dead_link_at_startup_is_not_blamed_on_a_node_that_reports_late() -> Non
 
 
 @pytest.mark.parametrize(("install_s", "incidents"), [(300, 0), (1000, 1)])
-def test_new_inventory_node_gets_a_grace_period_for_installation(install_s, incidents):
+def test_node_added_to_the_inventory_is_not_reported_while_it_is_being_installed(install_s, incidents):
     harness = IncidentHarness({"home": ("a", "b")})
     harness.fleet._expected = frozenset(harness.names)
     harness.fleet.expect("c")

@@ -43,7 +43,7 @@ class BlackHoleNetwork(ProbeNetwork):
         return next(link for link in self.probers[node].links if link.path == path).large_lost_s(self.now)
 
 
-def test_mtu_black_hole_is_detected_by_the_sender_and_clears() -> None:
+def test_sender_notices_when_a_path_starts_and_stops_dropping_large_packets() -> None:
     net = BlackHoleNetwork()
     net.run(30.0)
     net.black_holes = {("a", "overlay")}
@@ -60,7 +60,7 @@ def test_mtu_black_hole_is_detected_by_the_sender_and_clears() -> None:
     assert net.lost_s("a", "overlay") is None
 
 
-def test_black_hole_on_idle_backup_is_detected_soon_after_start() -> None:
+def test_idle_backup_that_drops_large_packets_is_detected_soon_after_the_start() -> None:
     net = BlackHoleNetwork()
     net.black_holes = {("a", "backup")}
     for name, prober in net.probers.items():
@@ -73,7 +73,7 @@ def test_black_hole_on_idle_backup_is_detected_soon_after_start() -> None:
     assert net.lost_s("a", "backup") is None
 
 
-def test_black_hole_on_primary_triggers_a_check_of_the_standby() -> None:
+def test_backup_is_checked_with_large_probes_when_the_overlay_drops_them() -> None:
     net = BlackHoleNetwork()
     net.run(30.0)
     net.probers["a"].set_pace(("b",), {"b": "overlay"}, net.now)
@@ -83,7 +83,7 @@ def test_black_hole_on_primary_triggers_a_check_of_the_standby() -> None:
     assert [link.black_hole for link in net.probers["a"].links] == [True, True]
 
 
-def test_large_probes_are_rare_full_size_and_need_no_extra_wakeups() -> None:
+def test_large_probes_are_sent_rarely_and_together_with_regular_probes() -> None:
     net, plain = BlackHoleNetwork(), ProbeNetwork(("a", "b"))
     plain_send_times: list[float] = []
     transmit = plain.transmit
@@ -99,11 +99,11 @@ def test_large_probes_are_rare_full_size_and_need_no_extra_wakeups() -> None:
     assert set(net.wide_sizes) == {1232, 1372}
     # Two nodes each send one wide probe per path every ten seconds.
     assert 16 <= len(net.wide_sizes) <= 24
-    # Each wide probe adds one reply, but is itself sent together with a regular probe.
+    # A large probe is sent at the same time as a regular one, so only its reply adds an entry to `send_times`.
     assert len(net.send_times) <= len(plain_send_times) + len(net.wide_sizes)
 
 
-def test_loss_of_packets_of_all_sizes_is_not_an_mtu_black_hole() -> None:
+def test_random_packet_loss_is_not_mistaken_for_an_mtu_problem() -> None:
     net = BlackHoleNetwork(seed=3)
     net.lost = lambda sender, to, path: net.random.random() < 0.1
     samples = []
@@ -134,7 +134,7 @@ def test_large_probes_are_not_sent_to_peers_that_do_not_support_them() -> None:
 
 
 @pytest.mark.parametrize("end", ["a", "b"])
-def test_sent_and_received_probe_counters_match_across_both_ends(end: str) -> None:
+def test_one_end_counts_as_many_probes_received_as_the_other_counts_sent(end: str) -> None:
     net = ProbeNetwork(("a", "b"))
     net.run(20.0)
     other = "b" if end == "a" else "a"
@@ -158,7 +158,7 @@ def test_repeated_peer_restarts_do_not_count_as_reordering() -> None:
         assert all(link.heard > 0 and link.reordered == 0 for link in prober.links)
 
 
-def test_endpoint_change_triggers_large_probes_and_resets_their_loss_count() -> None:
+def test_large_probes_are_sent_again_when_the_tunnel_endpoint_changes() -> None:
     net = BlackHoleNetwork()
     for name, prober in net.probers.items():
         prober.set_pace((), {"b" if name == "a" else "a": "overlay"}, net.now)
@@ -179,7 +179,7 @@ def test_endpoint_change_triggers_large_probes_and_resets_their_loss_count() -> 
     assert link.black_hole, "only a reply proves that the new endpoint works"
 
 
-def test_ordinary_loss_is_not_attributed_to_size() -> None:
+def test_randomly_lost_large_probes_are_not_blamed_on_their_size() -> None:
     net = BlackHoleNetwork(seed=3)
     net.lost = lambda sender, to, path: net.random.random() < 0.15
     net.run(10.0)

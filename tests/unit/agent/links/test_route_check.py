@@ -1,4 +1,4 @@
-"""Tests when traffic on the kernel's route counts as lost although the path's own probes pass."""
+"""Tests the check that notices when a path works, but the kernel sends real traffic somewhere else."""
 
 from __future__ import annotations
 
@@ -33,18 +33,18 @@ def simulate(passes: Callable[[bool, float], bool], seconds: int, interval_s: fl
     return lost, next(numbers)
 
 
-def test_diverted_traffic_is_detected_and_clears_on_first_reply() -> None:
+def test_misrouted_traffic_is_reported_until_a_packet_gets_through_again() -> None:
     lost, _ = simulate(lambda pinned, now: pinned or not 15 < now < 60, 100)
     assert (lost[0], lost[-1]) == (26, 58)
 
 
 @pytest.mark.parametrize("loss", [0.1, 0.5, 0.9, 1.0])
-def test_packet_loss_is_not_mistaken_for_diverted_traffic(loss: float) -> None:
+def test_packet_loss_is_not_mistaken_for_misrouted_traffic(loss: float) -> None:
     rng = random.Random(1)
     assert not simulate(lambda *_: rng.random() >= loss, 20_000)[0]
 
 
-def test_repeated_short_outages_do_not_count_as_diverted_traffic() -> None:
+def test_repeated_short_outages_are_not_mistaken_for_misrouted_traffic() -> None:
     assert not simulate(lambda pinned, now: pinned or now % 14 >= 4, 1000)[0]
 
 

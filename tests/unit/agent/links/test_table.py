@@ -18,7 +18,7 @@ def new_prober() -> Prober:
     return Prober(AGENT_CONFIG, bytes(32), 1, 0.0, 0.0)
 
 
-def test_reconfigure_updates_the_dict_that_other_components_hold() -> None:
+def test_reload_updates_the_shared_table_of_links_in_place() -> None:
     prober = new_prober()
     table = LinkTable(AGENT_CONFIG, prober.links, dict)
     shared = table.by_peer

@@ -90,20 +90,21 @@ def test_any_connection_counts_as_traffic_without_a_byte_counter(monkeypatch) ->
         ("stranger", "https://192.0.2.1:2380", set()),
     ],
 )
-def test_etcd_members_are_matched_to_peers_and_kept_when_etcd_stops(monkeypatch, name, url, expected) -> None:
+def test_agent_remembers_which_peers_are_etcd_members_when_etcd_stops(monkeypatch, name, url, expected) -> None:
     watch = TrafficHarness(monkeypatch).watch
     watch.update_etcd_members(Etcd(answering=True, members=(EtcdMember(id="1", name=name, peer_urls=(url,)),)))
     watch.update_etcd_members(Etcd(answering=False))
     assert watch.members == expected
 
 
-def test_tunnel_bytes_count_as_traffic_except_for_own_probes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tunnel_bytes_count_as_traffic_unless_they_are_the_agents_own_probes(monkeypatch: pytest.MonkeyPatch) -> None:
     harness = TrafficHarness(monkeypatch)
     harness.poll(0.0)
     for second in range(1, 200):
         link, _ = harness.links["b"]
         link.sent, link.heard = link.sent + 4, link.heard + 4
-        # Add probes and echoes in both directions, occasional wide probes, and reports on the other path.
+        # Both peers' byte counters grow, but b's only by vagus's own probes and replies. From second 101 on, c gets
+        # real traffic.
         wide = 2 * 1500 if second % 12 == 0 else 0
         link.wide_bytes += wide
         harness.sent_bytes[B] += 16 * 144 + wide
@@ -123,7 +124,7 @@ def test_slower_streams_take_longer_to_count_as_traffic(monkeypatch, bytes_per_s
     assert min(active_seconds, default=None) == detected_s
 
 
-def test_etcd_member_is_reached_only_with_a_healthy_connection_and_path(monkeypatch) -> None:
+def test_etcd_member_counts_as_reachable_only_if_its_connection_and_path_are_healthy(monkeypatch) -> None:
     harness = TrafficHarness(monkeypatch)
     harness.watch.members = frozenset("bc")
     for links in harness.links.values():
@@ -152,7 +153,7 @@ def test_all_peers_count_as_active_when_connections_cannot_be_listed(monkeypatch
     assert harness.poll(0.0) == {"b", "c"}
 
 
-def test_tailscale_byte_counters_detect_traffic_between_polls(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_traffic_over_tailscale_is_detected_from_its_byte_counters(monkeypatch: pytest.MonkeyPatch) -> None:
     harness = TrafficHarness(monkeypatch)
     _, link = harness.links["b"]
     for second in range(200):

@@ -99,7 +99,7 @@ def test_peer_connection_type_is_derived_from_tailscale_status(fields: dict[str,
         ({"Active": True, "LastHandshake": JUST_NOW, "Relay": ""}, "relayed", "DERP"),
     ],
 )
-def test_transport_and_relay_name_are_derived_from_peer_endpoint(
+def test_endpoint_of_a_peer_shows_how_it_is_reached_and_through_which_relay(
     fields: dict[str, Any], transport: str, relayed_by: str
 ) -> None:
     own_status = {"Addrs": ["198.51.100.6:41641", "[2001:db8:1::6]:41641", "rubbish"]}
@@ -107,10 +107,10 @@ def test_transport_and_relay_name_are_derived_from_peer_endpoint(
     assert (connection.transport, connection.relayed_by) == (transport, relayed_by)
 
 
-def test_endpoint_inside_excluded_pod_network_does_not_count_as_direct() -> None:
-    """If this endpoint counted as direct, losing it would look like a fallback to DERP.
+def test_tailscale_connection_through_the_pod_network_does_not_count_as_direct() -> None:
+    """vagus keeps Tailscale from using the pod network, so this endpoint will disappear.
 
-    That would open an incident and prevent a failback.
+    If it counted as direct, that would look like a fallback to DERP, which opens an incident and prevents a failback.
     """
     through_pods = status(peer(CurAddr="10.42.2.0:41641", Active=True, LastHandshake=JUST_NOW))
     assert parse_status(through_pods, PEERS, BACKUP, WALL, [ip_network("10.42.0.0/16")])[1]["pi-2"].relay is Relay.DERP

@@ -110,7 +110,7 @@ def test_path_is_unblocked_once_the_port_is_filtered_on_all_paths(pair: PortChec
 
 
 @pytest.mark.parametrize("outcome", FILTERS)
-def test_a_listening_port_that_no_path_reaches_is_reported_while_in_use(outcome: SynOutcome) -> None:
+def test_port_that_is_blocked_on_every_path_is_reported_only_while_it_is_in_use(outcome: SynOutcome) -> None:
     pair = PortCheckHarness()
     pair.filters = dict.fromkeys(PATHS, outcome)
     for used in ([ETCD], [], [ETCD]):
@@ -132,7 +132,7 @@ def test_stopped_service_is_not_mistaken_for_a_firewall(pair: PortCheckHarness) 
 
 
 @pytest.mark.parametrize("loss", [0.1, 0.4])
-def test_packet_loss_neither_mimics_nor_hides_a_firewall(pair: PortCheckHarness, loss: float) -> None:
+def test_packet_loss_is_not_mistaken_for_a_firewall_and_does_not_hide_one(pair: PortCheckHarness, loss: float) -> None:
     pair.loss = loss
     pair.run(20_000)
     assert not pair.ever_blocked
@@ -164,7 +164,7 @@ def test_overloaded_or_misrouted_peer_is_not_mistaken_for_a_firewall(cause: str,
     assert not pair.run(300)
 
 
-def test_blocked_port_is_remembered_across_restart_and_without_connections(pair: PortCheckHarness) -> None:
+def test_blocked_port_is_remembered_after_a_restart(pair: PortCheckHarness) -> None:
     pair.filters = {"backup": SynOutcome.UNANSWERED}
     assert pair.run(80)
     pair.listening = False
@@ -196,7 +196,7 @@ def test_probes_of_many_ports_stay_within_the_ufw_rate_limit(pair: PortCheckHarn
     assert all(later - at >= 30 for (at, _), (later, _) in zip(pair.sent, pair.sent[3:], strict=False))
 
 
-def test_ports_on_a_metered_path_are_probed_rarely_and_again_after_a_move(pair: PortCheckHarness) -> None:
+def test_ports_are_rarely_probed_on_a_metered_path_except_after_a_move(pair: PortCheckHarness) -> None:
     pair.metered, pair.sent = True, []
     pair.run(3000)
     pair.proof.retest("backup")
@@ -213,6 +213,6 @@ def test_message_between_agents_is_parsed_as_a_large_probe() -> None:
     assert not probe.enclosed(probe.pack(packet, key, 1200))
 
 
-def test_a_peer_cannot_put_shell_syntax_into_a_remedy() -> None:
+def test_peer_cannot_inject_shell_syntax_into_a_suggested_command() -> None:
     with pytest.raises(msgspec.ValidationError):
         msgspec.convert({"interface": "wg0; true"}, Firewall)

@@ -55,7 +55,7 @@ def format_routes(routes: frozenset[Route]) -> list[str]:
     return [str(route) for route in sorted(routes, key=lambda r: (r.family, r.destination, r.metric))]
 
 
-def test_tcp_mss_between_nodes_behind_nat_fits_through_a_relay() -> None:
+def test_tcp_segments_between_nodes_behind_nat_are_small_enough_for_a_relay() -> None:
     backup = PathConfig(name="backup", interface="wg0", tunnel=TunnelConfig(addresses=(), key_file="/k"))
     for endpoint, sizes in (("", {(4, 1320), (6, 1300)}), ("berlin.example.org:51820", {(4, 0), (6, 0)})):
         peer = replace(BERLIN, tunnels={"backup": PeerTunnel(key="", endpoint=endpoint)})
@@ -64,7 +64,9 @@ def test_tcp_mss_between_nodes_behind_nat_fits_through_a_relay() -> None:
 
 
 @pytest.mark.parametrize(("mtu", "sizes"), [(1420, {(4, 0), (6, 0)}), (1320, {(4, 1208), (6, 1188)})])
-def test_relayed_segments_never_exceed_the_route_mtu(mtu: int, sizes: set[tuple[int, int]]) -> None:
+def test_tcp_segment_size_is_lowered_only_if_the_tunnel_mtu_is_too_small_for_relaying(
+    mtu: int, sizes: set[tuple[int, int]]
+) -> None:
     backup = PathConfig(name="backup", interface="wg0", tunnel=TunnelConfig(addresses=(), key_file="/k", mtu=mtu))
     node = config(replace(BERLIN, tunnels={"backup": PeerTunnel(key="")}))
     routes = wanted_routes(replace(node, paths=(node.paths[0], backup)), UP, {}).routes
@@ -90,7 +92,7 @@ def test_only_paths_listed_after_tailscale_get_an_mtu_limit() -> None:
     assert route_mtus(replace(config(), steering=SteeringConfig(enabled=False))) == {}
 
 
-def test_peer_gets_one_route_per_path_followed_by_unreachable() -> None:
+def test_peer_gets_one_route_per_path_and_an_unreachable_route_as_the_last_resort() -> None:
     assert format_routes(wanted_routes(config(BERLIN), UP, {}).routes) == [
         "10.99.0.2/32 dev tailscale0 metric 100",
         "10.99.0.2/32 via 10.8.0.2 dev wg0 metric 500",
@@ -107,7 +109,7 @@ def test_peer_gets_one_route_per_path_followed_by_unreachable() -> None:
     ]
 
 
-def test_routes_use_own_service_address_of_same_family_as_source() -> None:
+def test_source_of_a_route_is_the_nodes_service_address_of_the_same_family() -> None:
     sources = {(r.family, r.kind, r.source) for r in wanted_routes(config(BERLIN), UP, {"berlin": "backup"}).routes}
     assert sources == {
         (4, "unicast", "10.99.0.1"),
@@ -167,7 +169,7 @@ def test_assignment_for_an_unknown_peer_or_path_adds_no_route() -> None:
     )
 
 
-def test_routing_rule_skips_marked_packets() -> None:
+def test_routing_rule_does_not_apply_to_packets_that_tailscale_marks_as_its_own() -> None:
     assert wanted_rules(config(), (4,)) == {
         Rule(4, 5180, 5180, mark=0x80000, mask=0xFF0000, inverted=True, protocol=118)
     }
@@ -200,7 +202,7 @@ routes = st.builds(
     st.sampled_from((10, 50, 100, 500, 9999)),
     st.sampled_from(("tailscale0", "wg0", None)),
 )
-# The kernel holds at most one route per key.
+# Generate routing tables without two routes that share a `Route.key`, because the kernel could not hold both.
 tables = st.lists(routes, unique_by=lambda route: route.key).map(frozenset)
 layouts = st.builds(
     lambda interfaces, overrides: wanted_routes(config(BERLIN, OSLO), interfaces, overrides).routes,
@@ -210,7 +212,7 @@ layouts = st.builds(
 
 
 def table_states(goal: frozenset[Route], table: frozenset[Route]) -> list[frozenset[Route]]:
-    """Return the initial routing table, followed by the table after each write of the diff."""
+    """Simulate changing the routing table from `table` to `goal`, and return it at the start and after each write."""
     add, remove = diff(goal, table)
     states = [table]
     for route in add:
@@ -227,7 +229,7 @@ def is_reachable(table: frozenset[Route], destination: str) -> bool:
 
 
 @given(tables | layouts, tables | layouts)
-def test_applying_route_diff_reaches_the_goal_and_is_idempotent(
+def test_applying_the_route_changes_gives_exactly_the_wanted_routes(
     goal: frozenset[Route], table: frozenset[Route]
 ) -> None:
     assert table_states(goal, table)[-1] == goal
@@ -251,7 +253,7 @@ def test_route_update_never_leaks_traffic_to_the_default_route(goal: frozenset[R
 
 
 @given(tables, tables)
-def test_route_diff_removes_only_installed_unwanted_routes(goal: frozenset[Route], table: frozenset[Route]) -> None:
+def test_only_routes_that_exist_and_are_not_wanted_are_removed(goal: frozenset[Route], table: frozenset[Route]) -> None:
     add, remove = diff(goal, table)
     assert set(remove) <= table - goal
     assert set(add) == goal - table

@@ -9,8 +9,9 @@ import pytest
 from vagus_agent.kernel.entries import NatEntry
 from vagus_agent.routing.nat_entries import MovedPeer, MoveTracker, find_stale_peer
 
-# The peers moved from the overlay (100.64.0.1, fd7a::1) to the backup (10.88.0.1, fd88::1). This node's LAN is
-# 192.168.1.0/24.
+# In these tests, traffic to the peers has moved from the overlay, where this node is 100.64.0.1 and fd7a::1, to the
+# backup, where it is 10.88.0.1 and fd88::1. These are the source addresses that still work after the move. This node's
+# LAN is 192.168.1.0/24.
 VALID_SOURCES = frozenset(map(ip_address, ("127.0.0.1", "10.99.0.1", "fd99::1", "192.168.1.5", "10.88.0.1", "fd88::1")))
 MOVED = (
     MovedPeer("austin", (ip_network("10.99.0.2/32"), ip_network("fd99::2/128")), VALID_SOURCES),
@@ -43,7 +44,7 @@ MOVED = (
         ("10.99.0.2", "192.168.1.5", "192.168.1.9", ""),
     ],
 )
-def test_nat_entry_is_stale_only_if_translated_to_old_path_address(
+def test_nat_entry_is_stale_only_if_it_uses_an_address_of_the_old_path(
     source: str, translated: str, target: str, expected: str
 ) -> None:
     entry = NatEntry(ip_address(source), ip_address(translated), ip_address(target))
@@ -60,7 +61,7 @@ def test_each_path_change_is_reported_as_a_move_once() -> None:
     assert tracker.update(paths, ()) == {"austin": "overlay"}
 
 
-def test_move_causes_a_nat_flush_only_once_it_is_confirmed() -> None:
+def test_nat_entries_are_flushed_only_after_a_move_is_confirmed() -> None:
     tracker = MoveTracker()
     tracker.update({"austin": "overlay"}, ())
     assert tracker.update({"austin": "backup"}, {"austin"}) == {}

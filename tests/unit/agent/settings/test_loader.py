@@ -260,7 +260,7 @@ def test_config_error_names_key_and_allowed_values(tmp_path: Path, key: str, val
     assert any(expected in line for line in lines), lines
 
 
-def test_settings_may_name_an_unlisted_peer_only_if_controller_supplies_peers(tmp_path: Path) -> None:
+def test_settings_may_name_an_unknown_peer_only_if_the_controller_can_add_peers(tmp_path: Path) -> None:
     raw = tomllib.loads(FULL)
     set_key(raw, "mqtt.brokers.0.peer", "oslo")
     set_key(raw, "checks.0.peer", "oslo")
@@ -402,7 +402,7 @@ KEYS = f'node = "{NODE_KEY}"\nprobe = "{PROBE_KEY}"\n'
 
 
 @pytest.mark.parametrize("mode", [0o400, 0o600, 0o440, 0o640])
-def test_keys_file_loads_and_keys_stay_out_of_repr(tmp_path: Path, mode: int) -> None:
+def test_keys_are_loaded_from_their_file_and_hidden_in_repr(tmp_path: Path, mode: int) -> None:
     keys = load_keys(load(write_config_with_keys(tmp_path, KEYS, mode)))
     assert (keys.node.hex(), keys.probe.hex()) == (NODE_KEY, PROBE_KEY)
     assert "11" not in f"{keys} {keys!r}"
@@ -491,7 +491,7 @@ def _tables(kind: type[msgspec.Struct]) -> list[type[msgspec.Struct]]:
     return tables
 
 
-def test_unreadable_config_error_names_the_current_user(tmp_path: Path) -> None:
+def test_error_about_an_unreadable_config_file_names_the_current_user(tmp_path: Path) -> None:
     file = write_config(tmp_path, MINIMAL)
     file.chmod(0)
     is_root = os.geteuid() == 0

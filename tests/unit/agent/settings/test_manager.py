@@ -1,4 +1,4 @@
-"""Tests how the running agent's configuration follows its file and the controller's node list and report settings."""
+"""Tests how a running agent updates its configuration when its file, or a setting from the controller, changes."""
 
 from __future__ import annotations
 
@@ -114,7 +114,7 @@ def test_new_pod_subnet_is_applied_without_an_event(agent: ManagerHarness) -> No
     assert (len(agent.applied), len(agent.events)) == (2, 1)
 
 
-def test_fleet_report_settings_apply_until_the_file_overrides_them(agent: ManagerHarness) -> None:
+def test_report_settings_from_the_controller_apply_unless_the_file_overrides_them(agent: ManagerHarness) -> None:
     for _ in range(2):
         agent.manager.set_fleet_report(ReportSettings(interval_s=7.0))
     agent.reload("report.interval_s = 2.0")

@@ -119,7 +119,7 @@ def test_every_setting_is_classified_as_reloadable_or_restart_only() -> None:
     assert classified == settings
 
 
-def test_reload_reports_applied_and_deferred_settings_separately() -> None:
+def test_reload_says_which_changes_were_applied_and_which_need_a_restart() -> None:
     reloaded = replace(
         RUNNING, peers=(C,), mqtt=MqttConfig(brokers=(), username="a"), probe=ProbeConfig(port=1, burst=3)
     )
@@ -239,7 +239,7 @@ def test_longer_or_shorter_probe_interval_applies_right_after_reload() -> None:
         assert set(network.states("a").values()) == {LinkState.UP}
 
 
-def test_reloaded_number_of_confirming_probes_applies_to_the_next_failure() -> None:
+def test_reload_changes_how_many_probes_confirm_the_next_failure() -> None:
     network = ProberNetwork(node_config("a", "b"), node_config("b", "a"))
     network.run(3)
     network.probers["a"].reconfigure(node_config("a", "b", probe=ProbeConfig(burst=3)), network.now, 0.7)
@@ -278,7 +278,7 @@ def test_reload_keeps_assigned_paths_of_remaining_peers() -> None:
     assert harness.paths == {"b": "overlay"}
 
 
-def test_trial_is_reverted_when_reload_removes_its_path() -> None:
+def test_unconfirmed_move_is_rolled_back_when_a_reload_removes_its_path() -> None:
     harness = SelectorHarness(proof_s=5.0)
     harness.assign((1, 1), b=AssignmentSpec("lte", trial=True), c=AssignmentSpec("lte", trial=True))
     harness.run(0.5)
@@ -289,7 +289,7 @@ def test_trial_is_reverted_when_reload_removes_its_path() -> None:
     assert "no longer in the configuration" in harness.verification("b").reason
 
 
-def test_reload_undoes_own_move_to_removed_path_and_applies_new_timeout() -> None:
+def test_agent_undoes_its_own_move_when_a_reload_removes_the_path() -> None:
     harness = SelectorHarness(config=replace(AGENT_CONFIG, reflex="always"))
     harness.break_link("b", "overlay")
     harness.run(3)

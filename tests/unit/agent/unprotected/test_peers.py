@@ -69,7 +69,7 @@ def test_a_connection_to_a_port_inside_tailscaled_is_reported_while_it_is_open()
     assert list(exchange.findings("b", [], frozenset({6443}))) == []
 
 
-def test_prefix_forwarding_is_unchecked_until_the_peer_answers():
+def test_forwarding_to_a_peers_lan_is_reported_as_unchecked_until_the_peer_answers():
     querying, forwarding = PeerExchange(), PeerExchange()
     forwarding.on_query(querying.next_query(LAN, NO_PORTS, 0), 0)
     assert [entry.code for entry in querying.findings("b", LAN, NO_PORTS)] == [Code.FORWARDING_UNCHECKED]
@@ -91,7 +91,7 @@ def test_the_largest_messages_fit_into_the_smallest_mtu():
         assert len(msgspec.json.encode(message)) < 1120
 
 
-def test_survival_report_names_unprotected_traffic_when_tailscale_fails():
+def test_every_kind_of_traffic_that_cannot_move_has_a_description():
     settings = config.Config(
         fleet="f", node="a", addresses=(), paths=(), mqtt=config.MqttConfig(brokers=()), keys_file=""
     )
@@ -102,7 +102,7 @@ def test_survival_report_names_unprotected_traffic_when_tailscale_fails():
 
 
 @pytest.mark.parametrize(("code", "answer"), [*ANSWERS.items(), ("from-a-later-release", "partly")])
-def test_survival_names_unprotected_traffic_when_tailscale_fails(code, answer):
+def test_forecast_for_a_tailscale_outage_names_the_traffic_that_cannot_move(code, answer):
     harness = SurvivalHarness()
     harness.reports["a2"] = {"unprotected": (finding(code),)}
     scenario = harness.run().scenario("overlay")
@@ -113,7 +113,7 @@ def test_survival_names_unprotected_traffic_when_tailscale_fails(code, answer):
     assert code not in [entry.code for entry in harness.scenario("c").risks], "no pair moves when another site fails"
 
 
-def test_survival_lists_a_finding_that_all_nodes_share_once():
+def test_forecast_lists_a_risk_only_once_if_all_nodes_share_it():
     harness = SurvivalHarness()
     for name in harness.sites:
         harness.reports.setdefault(name, {})["unprotected"] = (Unprotected(code=Code.TAILSCALE_SSH_ONLY),)
@@ -121,7 +121,7 @@ def test_survival_lists_a_finding_that_all_nodes_share_once():
     assert all(name in risk.text for name in harness.sites)
 
 
-def test_survival_notes_agents_that_do_not_check_unprotected_traffic():
+def test_forecast_mentions_agents_that_do_not_look_for_traffic_that_cannot_move():
     harness = SurvivalHarness()
     harness.reports["a2"] = {"unprotected": None}
     assert text.not_checked(["a2"]) in harness.run().survival().notes
@@ -144,7 +144,7 @@ def test_only_the_pair_with_an_ssh_session_has_a_move_warning():
     }
 
 
-def test_a_scheduled_drill_skips_a_pair_with_an_open_session():
+def test_scheduled_drill_skips_a_pair_with_an_open_ssh_session():
     fleet = FleetWithSession()
     fleet.commands.scheduled_drill(fleet.now)
     fleet.run(60)
@@ -152,7 +152,7 @@ def test_a_scheduled_drill_skips_a_pair_with_an_open_session():
     assert states == {"a--b": "skipped", "a--c": "ok", "b--c": "ok"}
 
 
-def test_a_requested_drill_reports_the_session_that_it_reset():
+def test_manual_drill_reports_the_ssh_session_that_it_cut():
     fleet = FleetWithSession()
     fleet.commands.drill(DrillRequest(scope="pair", target="a--b"), fleet.now, who="ops")
     fleet.run(30)

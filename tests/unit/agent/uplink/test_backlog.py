@@ -10,7 +10,7 @@ def event(seq: int, age_s: float = 0.0) -> Event:
 
 
 def send_all(backlog: Backlog, now: float, first_number: int = 1) -> list[int]:
-    """Send every event that the backlog releases, under increasing message numbers, and return their `seq`."""
+    """Send every event that the backlog allows to be sent now, and return the events' sequence numbers."""
     seqs: list[int] = []
     while (next_event := backlog.peek(now)) is not None:
         backlog.mark_sent(first_number + len(seqs))
@@ -51,7 +51,7 @@ def test_backlog_limits_the_number_of_unacknowledged_events_in_flight() -> None:
     assert len(backlog) == 3
 
 
-def test_unacknowledged_events_are_resent_in_order_with_full_age() -> None:
+def test_resent_events_keep_their_order_and_include_the_wait_in_their_age() -> None:
     backlog = Backlog(limit=100, window=3)
     for seq in range(4):
         backlog.add(10.0, event(seq))

@@ -24,13 +24,13 @@ def test_reports_are_compressed_only_if_every_leading_controller_supports_it() -
     assert not tracker.allows_compression()
 
 
-def test_retained_status_of_old_controller_proves_no_leader_but_keeps_full_rate() -> None:
+def test_retained_status_of_an_older_controller_keeps_the_probe_rate_high() -> None:
     tracker = ControllerTracker()
     tracker.on_presence("x", OLD_LEADER, retained=True)
     assert (tracker.has_leader(), tracker.allows_pacing()) == (False, False)
 
 
-def test_reconnecting_forgets_the_leaders_but_keeps_probing_at_full_rate() -> None:
+def test_probe_rate_stays_high_for_an_older_controller_after_a_reconnect() -> None:
     tracker = ControllerTracker()
     tracker.on_presence("x", OLD_LEADER, retained=False)
     tracker.on_session(None)
@@ -42,7 +42,7 @@ def test_reconnecting_forgets_the_leaders_but_keeps_probing_at_full_rate() -> No
     [None, replace(OLD_LEADER, online=False), replace(OLD_LEADER, leader=False)],
     ids=["deleted", "offline", "standby"],
 )
-def test_idle_probing_slows_down_again_when_an_old_controller_stops_leading(
+def test_probe_rate_may_drop_again_when_an_older_controller_stops_leading(
     presence: ControllerPresence | None,
 ) -> None:
     tracker = ControllerTracker()

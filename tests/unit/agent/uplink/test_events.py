@@ -25,7 +25,7 @@ def publisher(sent: list[Event]) -> EventPublisher:
     return EventPublisher(AGENT_CONFIG, "s", sent.append)
 
 
-def test_link_events_and_other_events_share_one_sequence(publisher: EventPublisher, sent: list[Event]) -> None:
+def test_link_events_and_other_events_are_numbered_by_one_counter(publisher: EventPublisher, sent: list[Event]) -> None:
     publisher.publish(EventKind.AGENT, "first")
     publisher.publish_link(LinkMonitor("b", "overlay", 0.2, ProbeConfig(), 0.0, []), [])
     publisher.publish(EventKind.DRIFT, "third", logging.ERROR)
@@ -44,7 +44,9 @@ def test_long_text_is_cut_in_the_event_but_not_in_the_log(
     assert (len(sent[0].text), len(caplog.messages[0])) == (1000, 1500)
 
 
-def test_hanging_source_gets_one_warning_and_one_recovery(publisher: EventPublisher, sent: list[Event]) -> None:
+def test_one_event_is_sent_when_a_read_starts_to_hang_and_one_when_it_stops(
+    publisher: EventPublisher, sent: list[Event]
+) -> None:
     health = HealthEvents(publisher)
     for cause in ("not-mounted", "hangs", "hangs", "not-mounted", "not-mounted"):
         unread = (Unread(what="/data", cause=cause),)
@@ -59,7 +61,7 @@ def test_write_error_is_published_again_only_if_its_cause_changes(publisher: Eve
     assert [event.warning for event in sent] == [True, True, False]
 
 
-def test_datagrams_rejected_while_warnings_are_suppressed_count_in_the_next_warning(
+def test_warning_counts_all_datagrams_rejected_since_the_previous_warning(
     publisher: EventPublisher, sent: list[Event], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     health = HealthEvents(publisher)
@@ -69,7 +71,7 @@ def test_datagrams_rejected_while_warnings_are_suppressed_count_in_the_next_warn
     assert [event.text.split()[0] for event in sent] == ["3", "6"]
 
 
-def test_etcd_change_after_the_loop_has_closed_is_dropped(publisher: EventPublisher, sent: list[Event]) -> None:
+def test_etcd_change_during_shutdown_is_ignored(publisher: EventPublisher, sent: list[Event]) -> None:
     loop = asyncio.new_event_loop()
     loop.close()
     HealthEvents(publisher).on_etcd_change(loop, Etcd(answering=False, age_s=0.0))

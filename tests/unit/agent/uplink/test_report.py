@@ -90,8 +90,8 @@ def probed_link(peer: str, path: str, state: LinkState) -> LinkMonitor:
     return link
 
 
-def test_link_recovery_is_announced_only_if_its_suspected_failure_was_reported() -> None:
-    """Otherwise the controller would treat the link as suspect until the next report."""
+def test_end_of_a_suspected_link_failure_is_reported_only_if_its_start_was() -> None:
+    """Once the controller was told that a link may be failing, it must be told promptly that the link is fine."""
     up, suspect, down = LinkState.UP, LinkState.SUSPECT, LinkState.DOWN
     backup, overlay = probed_link("b", "backup", up), probed_link("b", "overlay", up)
     event_filter = report.LinkEventFilter()
@@ -128,13 +128,13 @@ def report_times(
     return sent
 
 
-def test_report_interval_grows_with_size_to_cap_bandwidth() -> None:
+def test_larger_reports_are_sent_less_often() -> None:
     assert report_times(2_900, 60) == list(range(0, 60, 2))
     for size in (5_000, 8_000, 30_000):
         assert size * len(report_times(size, 600)) / 600 <= 1.3 * 1500
 
 
-def test_load_or_etcd_change_triggers_a_burst_of_reports() -> None:
+def test_reports_are_sent_more_often_for_a_while_after_load_or_etcd_changes() -> None:
     for change in ({"tasks": 3.0}, {"etcd": Etcd(answering=False)}):
         sent = report_times(8_000, 120, since=50.0, **change)
         assert [sent_at for sent_at in sent if 50 <= sent_at < 78] == list(range(50, 78, 2))
@@ -163,8 +163,8 @@ def test_report_announces_the_interval_until_the_next_one() -> None:
 
 @pytest.mark.parametrize("size", [8_000, 40_000])
 @pytest.mark.parametrize("changes_every_s", [2, 100])
-def test_report_is_never_later_than_the_previous_one_announced(size: int, changes_every_s: int) -> None:
-    """Otherwise the controller would consider the node silent when a burst of reports ends."""
+def test_each_report_is_sent_by_the_time_that_the_previous_report_promised(size: int, changes_every_s: int) -> None:
+    """Otherwise the controller would think that the node is silent when the agent starts to report less often."""
     rhythm, due = report.ReportSchedule(), 0.0
     for now in map(float, range(0, 1000, 2)):
         system = System(cores=4, load1=0, load5=0, load15=0, uptime_s=0, active_mean=now // changes_every_s % 2 * 8)

@@ -57,18 +57,18 @@ def make_roster(*members: Member, epoch: int = 1, generation: int = 1) -> messag
     return messages.Roster(v=1, fleet="home", node="tokyo", epoch=epoch, generation=generation, members=members)
 
 
-def test_roster_member_is_added_to_the_configured_peers() -> None:
+def test_node_listed_by_the_controller_is_added_to_the_configured_peers() -> None:
     joined = roster.merge(TOKYO, make_roster(BERLIN))
     berlin = Peer(name="berlin", addresses=(ip_address("10.99.0.3"),), via={"backup": (ip_address("10.88.0.3"),)})
     assert joined == (replace(TOKYO, peers=(*TOKYO.peers, berlin)), {})
 
 
-def test_roster_is_ignored_without_a_roster_table_in_settings() -> None:
+def test_controllers_node_list_is_ignored_unless_the_settings_enable_it() -> None:
     closed = replace(TOKYO, roster=None)
     assert roster.merge(closed, make_roster(BERLIN)) == (closed, {})
 
 
-def test_roster_cannot_override_configured_peers_or_the_node_itself() -> None:
+def test_controllers_node_list_cannot_override_configured_peers_or_the_node_itself() -> None:
     others = [replace(BERLIN, name=name, addresses=("10.99.0.77",)) for name in ("austin", "tokyo")]
     assert roster.merge(TOKYO, make_roster(*others)) == (TOKYO, {})
 
@@ -88,25 +88,25 @@ def test_roster_cannot_override_configured_peers_or_the_node_itself() -> None:
         ({"paths": {"lte": ()}}, "none of the paths overlay, backup"),
     ],
 )
-def test_invalid_roster_member_is_refused_with_a_reason(changes: dict[str, Any], reason: str) -> None:
+def test_invalid_entry_in_the_node_list_is_refused_with_a_reason(changes: dict[str, Any], reason: str) -> None:
     joined = roster.merge(TOKYO, make_roster(replace(BERLIN, **changes)))
     assert joined.config == TOKYO
     assert reason in joined.refused["berlin"]
 
 
-def test_member_path_address_must_be_inside_the_path_networks() -> None:
+def test_listed_address_is_ignored_if_it_is_outside_the_network_of_its_path() -> None:
     stray = replace(BERLIN, paths={"backup": ("203.0.113.9", "10.88.0.3", "10.88.0.4")})
     *_, peer = roster.merge(TOKYO, make_roster(stray)).config.peers
     assert (peer.via, peer.paths) == ({"backup": (ip_address("10.88.0.3"),)}, ("backup",))
 
 
-def test_second_member_with_the_same_address_is_refused() -> None:
+def test_second_listed_node_with_the_same_address_is_refused() -> None:
     joined = roster.merge(TOKYO, make_roster(replace(BERLIN, name="cairo"), BERLIN))
     assert [peer.name for peer in joined.config.peers] == ["austin", "berlin"]
     assert "10.99.0.3/32 of berlin" in joined.refused["cairo"]
 
 
-def test_roster_peers_are_capped_at_the_report_link_limit() -> None:
+def test_listed_nodes_beyond_the_maximum_number_of_links_are_refused() -> None:
     many = [
         replace(BERLIN, name=f"n{index:03}", addresses=(f"192.168.9.{index}",), paths={"overlay": (), "backup": ()})
         for index in range(100)
@@ -160,7 +160,7 @@ def peer_changes(existing, before=(), *, members=(WITH_KEY,), in_file=()):
 
 
 @pytest.mark.parametrize("key", ["not a key", "B" * 43 + "=", KEY_3 + "\n"])
-def test_roster_adds_tunnels_only_for_new_peers_with_valid_keys(key) -> None:
+def test_tunnels_are_added_only_for_newly_listed_nodes_with_valid_keys(key) -> None:
     members = [
         WITH_KEY,
         replace(BERLIN, name="austin", addresses=("10.99.0.2",), tunnels={"backup": Tunnel(key=KEY_2)}),
@@ -190,14 +190,14 @@ def test_only_wireguard_peers_created_by_vagus_are_removed() -> None:
     assert peer_changes(existing, [KEY_1, KEY_3], members=()) == [PeerChange(KEY_1, remove=True)]
 
 
-def test_member_moved_into_the_settings_file_keeps_its_wireguard_peer() -> None:
+def test_listed_node_keeps_its_wireguard_peer_when_it_is_added_to_the_settings_file() -> None:
     existing = {KEY_1: PeerState(*BERLIN_WANTED), KEY_2: PeerState()}
     assert peer_changes(existing, [KEY_1, KEY_2], members=[BERLIN], in_file=["berlin"]) == [
         PeerChange(KEY_2, remove=True)
     ]
 
 
-def test_existing_wireguard_peer_is_managed_when_settings_file_names_its_key() -> None:
+def test_vagus_takes_over_an_existing_wireguard_peer_whose_key_is_in_the_settings() -> None:
     assert peer_changes({KEY_1: PeerState()}, in_file=["berlin"]) == [PeerChange(KEY_1, *BERLIN_WANTED)]
 
 
@@ -219,7 +219,7 @@ def test_node_keeps_advertising_its_tunnel_while_it_restarts() -> None:
     assert roster.with_known_tunnels(rekeyed, WITH_KEY) == rekeyed
 
 
-def test_foreign_wireguard_peer_keeps_its_allowed_ips() -> None:
+def test_wireguard_peer_that_vagus_did_not_create_keeps_its_allowed_ips() -> None:
     assert peer_changes({KEY_1: PeerState(networks("10.0.0.0/8"))}) == []
     assert peer_changes({KEY_2: PeerState(networks("10.99.0.3/32"))}) == [
         PeerChange(KEY_1, networks("10.88.0.3/32"), 25)
@@ -283,13 +283,14 @@ def test_an_address_stays_with_the_node_that_had_it_first() -> None:
     assert roster_names(harness.outbox, "b") == ["b"]
 
 
-def test_offline_node_stays_in_roster_after_leader_change() -> None:
+def test_offline_node_stays_in_the_node_list_when_a_new_controller_takes_over() -> None:
     harness = ControllerHarness()
     publish_card(harness, "a", signed_card("a"))
     publish_card(harness, "b", signed_card("b"))
     harness.run(1)
     epoch = harness.engine.leadership.epoch
-    # The new controller knows only the broker's retained messages, which for b is its last will by now.
+    # The new controller knows only the broker's retained messages. Node b is offline, so the broker has replaced b's
+    # signed addresses with its last will, and only a's addresses are delivered.
     harness.start(session="s2")
     publish_card(harness, "a", signed_card("a"))
     harness.run(10)
@@ -299,7 +300,7 @@ def test_offline_node_stays_in_roster_after_leader_change() -> None:
     assert published.epoch == harness.engine.leadership.epoch > epoch
 
 
-def test_controller_raises_its_epoch_above_the_one_that_a_node_last_saw() -> None:
+def test_controller_numbers_its_decisions_above_any_that_a_node_has_seen() -> None:
     harness = ControllerHarness()
     publish_card(harness, "a", signed_card("a", epoch=40))
     harness.run(1)
@@ -308,7 +309,7 @@ def test_controller_raises_its_epoch_above_the_one_that_a_node_last_saw() -> Non
     assert published.epoch > 40
 
 
-def test_roster_is_signed_and_valid_for_one_node_only() -> None:
+def test_node_list_is_signed_separately_for_each_node() -> None:
     payload = seal_roster(make_roster(BERLIN), node_key(KEY, "tokyo"))
     assert open_roster(payload, node_key(KEY, "tokyo"), "home", "tokyo") == make_roster(BERLIN)
     assert isinstance(open_roster(payload, node_key(KEY, "austin"), "home", "austin"), Rejected)

@@ -130,7 +130,7 @@ def test_token_bucket_never_allows_more_than_burst_plus_refill(steps: list[tuple
     assert allowed <= 3 + now / 10 + 1e-6
 
 
-def test_throttle_tracks_a_bounded_number_of_keys() -> None:
+def test_login_throttle_uses_bounded_memory() -> None:
     bucket = TokenBuckets(3, 1e9)
     for number in range(30_000):
         bucket.consume(str(number), 0.0)
@@ -138,7 +138,7 @@ def test_throttle_tracks_a_bounded_number_of_keys() -> None:
     assert bucket.wait_s("29999", 0.0) == 0
 
 
-def test_failed_logins_are_summarized_once_a_minute_in_the_ledger() -> None:
+def test_failed_logins_are_logged_as_one_summary_per_minute() -> None:
     failures = FailedSignIns()
     lines = [line for now in range(600) if (line := failures.add("ines", "10.0.0.5", float(now)))]
     assert lines[0] == "failed as ines from 10.0.0.5"
@@ -178,7 +178,7 @@ def test_expired_sessions_are_removed() -> None:
     assert set(sessions.state.sessions) == {"new"}
 
 
-def test_one_users_sessions_do_not_evict_another_users() -> None:
+def test_user_with_too_many_sessions_does_not_log_out_other_users() -> None:
     sessions = SessionStore(DAY, 7 * DAY)
     sessions.add("hers", session("ines"))
     sessions.remember_device("her browser", "ines", 0.0)
@@ -192,7 +192,7 @@ def test_one_users_sessions_do_not_evict_another_users() -> None:
     assert f"his {3 * MAX_SESSIONS - 1}" in sessions.state.sessions
 
 
-def test_session_use_is_saved_at_most_once_a_minute() -> None:
+def test_last_use_of_a_session_is_saved_at_most_once_a_minute() -> None:
     sessions = SessionStore(DAY, 7 * DAY)
     sessions.add("a", session())
     sessions.dirty = False
@@ -205,7 +205,7 @@ def test_session_use_is_saved_at_most_once_a_minute() -> None:
 # --- users and tokens ------------------------------------------------------------------------------------------------
 
 
-def test_user_changes_are_described_and_removal_deletes_their_tokens() -> None:
+def test_removing_a_user_deletes_the_users_tokens() -> None:
     accounts = model.add_user(Accounts(), user("ines"))
     accounts = model.add_user(accounts, user("bob", "viewer"))
     accounts = model.add_token(accounts, token("ci", "bob"), 0)

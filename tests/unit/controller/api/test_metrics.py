@@ -42,7 +42,7 @@ def test_docs_list_every_metric_with_its_labels_and_help_text() -> None:
 
 # --- Grafana dashboard and alert rules -------------------------------------------------------------------------------
 
-# The fixed states that a label can have. All other label values are names of nodes, sites, paths and pairs.
+# The possible values of each label that holds a state. Other labels hold names of nodes, sites, paths or pairs.
 _STATES = {
     "vagus_node_liveness": set(liveness._SEVERITY),
     "vagus_node_load_state": {"normal", "spike", "unknown"},

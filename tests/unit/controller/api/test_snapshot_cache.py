@@ -1,4 +1,7 @@
-"""Tests that a new stream's first snapshot matches the updates already sent, and states how old each part is."""
+"""Tests the cached copy of the fleet's state that a client receives first when it opens the live update stream.
+
+The copy must agree with the updates that other clients have received, and say how old each of its parts is.
+"""
 
 from __future__ import annotations
 
@@ -25,11 +28,11 @@ def cached_snapshot(snapshot_cache: SnapshotCache, fleet: FleetView, now: float)
 
 
 @given(st.lists(fleets(), min_size=1, max_size=5))
-def test_cached_snapshot_matches_the_streamed_fleet_state(views: list[FleetView]) -> None:
+def test_new_client_gets_the_same_fleet_state_as_clients_that_followed_the_updates(views: list[FleetView]) -> None:
     deltas, snapshot_cache = Deltas(), SnapshotCache()
     now = 0.0
     for fleet in views:
-        # Advance past all rate limits, so that `backfill` returns the changes that `poll` left out.
+        # `poll` limits how often it reports changes. Wait out that limit, so that `backfill` returns all the rest.
         now += 10.0
         for change in (deltas.poll(StaticSnapshot(fleet), now), deltas.backfill(StaticSnapshot(fleet), now, 10_000)):
             if change is not None:
@@ -53,7 +56,7 @@ def test_each_cached_node_and_pair_reports_its_age() -> None:
     assert [pair.drawn_s for pair in snapshot.pairs] == [3.25, *[10.5] * (len(healthy.pairs) - 1)]
 
 
-def test_pre_encoded_fleet_change_decodes_to_the_same_value() -> None:
+def test_cached_json_of_a_fleet_change_decodes_to_the_original_change() -> None:
     bad = samples.troubled()
     change = FleetChange(head=replace(bad, nodes=(), pairs=()), nodes=bad.nodes, pairs=bad.pairs, gone_nodes=("x",))
     encoded = SnapshotCache().apply(change, 1.0)

@@ -49,7 +49,7 @@ def with_states(**states: str) -> FleetView:
         ({"vps_fra": "node down"}, GroupStatus.OK),
     ],
 )
-def test_group_status_follows_the_liveness_of_its_nodes(states: dict[str, str], expected: GroupStatus) -> None:
+def test_status_of_a_group_depends_on_which_of_its_nodes_are_up(states: dict[str, str], expected: GroupStatus) -> None:
     fleet = with_states(**states)
     assert {node.name for node in group_members(fleet, HOME_GROUP)} == {BERLIN, OSAKA}
     assert group_status(fleet, group_members(fleet, HOME_GROUP)) is expected
@@ -74,7 +74,7 @@ def test_status_is_unknown_when_the_controller_has_lost_the_broker() -> None:
     assert group_status(samples.healthy(), ()) is GroupStatus.UNKNOWN
 
 
-def test_uptime_ignores_hours_before_first_report_and_without_data() -> None:
+def test_uptime_ignores_hours_before_a_node_joined_and_hours_without_any_data() -> None:
     assert uptime([], set()) is None
     assert uptime([set()], {1, 2}) is None
     assert uptime([{1, 2, 3, 4}], {1, 2, 3, 4}) == 1.0

@@ -45,7 +45,7 @@ class FakeClocks:
 
 
 class TimekeeperHarness:
-    """One run of a controller, reduced to its store and its `Timekeeper`, which is polled every second."""
+    """A minimal controller: only its database and its `Timekeeper`, which is polled every second."""
 
     def __init__(self, clocks: FakeClocks, file: Path) -> None:
         self.clocks = clocks
@@ -93,7 +93,7 @@ def stored_times(file: Path) -> dict[str, float]:
 
 
 @pytest.mark.parametrize("ahead", [43 * YEAR, -56 * YEAR, 80 * YEAR, 3 * YEAR, 200 * DAY, 5 * HOUR, -2 * HOUR])
-def test_boot_with_wrong_clock_deletes_nothing_and_times_get_corrected(file: Path, ahead: float) -> None:
+def test_booting_with_a_wrong_clock_deletes_no_history(file: Path, ahead: float) -> None:
     clocks = FakeClocks()
     harness = TimekeeperHarness(clocks, file)
     harness.write("before")
@@ -188,7 +188,7 @@ def test_event_times_are_corrected_across_a_controller_restart(file: Path) -> No
     assert abs(times["second"] - started_at - 103) < 2
 
 
-def test_events_from_a_first_boot_in_1970_get_corrected(file: Path) -> None:
+def test_times_of_events_from_a_first_boot_in_1970_are_corrected(file: Path) -> None:
     clocks = FakeClocks()
     clocks.ahead = 20 - TRUE_TIME
     harness = TimekeeperHarness(clocks, file)
@@ -202,8 +202,8 @@ def test_events_from_a_first_boot_in_1970_get_corrected(file: Path) -> None:
     assert abs(stored_times(file)["first"] - TRUE_TIME) < 10
 
 
-def test_events_keep_their_time_if_the_clock_jumps_after_being_stable_for_long(file: Path) -> None:
-    """Such a jump comes from a virtual machine that was suspended, or from an operator who sets the clock."""
+def test_event_times_are_not_changed_if_a_long_stable_clock_jumps(file: Path) -> None:
+    """The clock was right before such a jump. It happens when a suspended virtual machine resumes, for example."""
     clocks = FakeClocks()
     harness = TimekeeperHarness(clocks, file)
     harness.run(5)
@@ -249,7 +249,7 @@ def test_token_created_with_wrong_clock_expires_at_the_right_time(tmp_path: Path
 
 @pytest.mark.parametrize("seed", share(range(40)))
 def test_random_clock_jumps_never_make_history_expire_much_too_early(seed: int) -> None:
-    """The time used for expiry may run at most twice as fast as real time, and the time of day must recover."""
+    """History may expire at most twice as fast as real time passes, and the time of day must be right in the end."""
     rng = random.Random(seed)
     clocks = FakeClocks()
     clock = Clock(*clocks(), "0")
@@ -298,7 +298,7 @@ def test_future_event_times_written_by_an_older_release_are_repaired(file: Path)
 
 
 def test_existing_database_keeps_its_times_when_the_clock_is_behind(file: Path) -> None:
-    """This release starts for the first time on a Raspberry Pi, whose clock shows systemd's build date after boot."""
+    """The controller opens an existing database on a Raspberry Pi that has just booted with its clock behind."""
     clocks = FakeClocks()
     store = HistoryStore(f"sqlite:///{file}", 36500.0, 10_000)
     store.start()
@@ -316,7 +316,7 @@ def test_existing_database_keeps_its_times_when_the_clock_is_behind(file: Path) 
     assert abs(times["new"] - TRUE_TIME) < 2
 
 
-def test_database_that_opens_late_is_not_pruned_by_a_wrong_clock(file: Path) -> None:
+def test_wrong_clock_deletes_no_history_when_the_database_starts_late(file: Path) -> None:
     """After a power cut, the database server may start later than a controller whose clock shows 2069."""
     clocks = FakeClocks()
     harness = TimekeeperHarness(clocks, file)

@@ -44,7 +44,7 @@ class LinkVerdictHarness(FleetHarness):
         return self.links.status(self.fleet, pair, "overlay", self.now)
 
     def proof_gaps(self, pair: tuple[str, str] = PAIR) -> dict[str, ProofGap]:
-        """Return the reasons why the overlay link is not proven, one for each end that lacks proof."""
+        """Return why the overlay link is not known to work, with one reason for each end that lacks evidence."""
         return {pair[missing.end]: missing.gap for missing in self.status(pair).missing}
 
     def proven(self, pair: tuple[str, str] = PAIR) -> tuple[bool, str]:
@@ -74,7 +74,7 @@ def overlay_link(peer: str, state: str, **changes: Any) -> Link:
         (None, None, "unknown"),
     ],
 )
-def test_link_verdict_combines_the_states_of_both_ends(at_a: str | None, at_b: str | None, state: str) -> None:
+def test_state_of_a_link_combines_what_both_ends_report(at_a: str | None, at_b: str | None, state: str) -> None:
     for first, second in ((at_a, at_b), (at_b, at_a)):
         harness = LinkVerdictHarness()
         harness.report_both(
@@ -87,7 +87,7 @@ def test_link_verdict_combines_the_states_of_both_ends(at_a: str | None, at_b: s
         assert verdict.reason
 
 
-def test_down_verdict_reason_names_both_ends() -> None:
+def test_explanation_of_a_dead_link_names_both_ends() -> None:
     harness = LinkVerdictHarness()
     harness.report_both(overlay_link(B, "up"), overlay_link(A, "up"))
     assert harness.verdict().severity is Severity.OK
@@ -101,7 +101,7 @@ def test_down_verdict_reason_names_both_ends() -> None:
     assert len(verdict.evidence) == 2
 
 
-def test_first_down_event_waits_for_the_other_end_to_confirm() -> None:
+def test_controller_waits_for_the_other_end_when_one_end_reports_a_link_down() -> None:
     harness = LinkVerdictHarness()
     harness.report_both(overlay_link(B, "up"), overlay_link(A, "up"))
     up = harness.verdict()
@@ -115,7 +115,7 @@ def test_first_down_event_waits_for_the_other_end_to_confirm() -> None:
     assert harness.verdict().state == "down"
 
 
-def test_peer_state_carried_in_probes_confirms_link_is_down() -> None:
+def test_link_is_down_at_once_if_one_end_reports_that_both_ends_see_it_down() -> None:
     harness = LinkVerdictHarness()
     harness.report_both(overlay_link(B, "up"), overlay_link(A, "up"))
     harness.verdict()
@@ -138,7 +138,7 @@ def test_link_is_down_when_other_end_does_not_respond_in_time() -> None:
     assert harness.status().outage == Outage(PAIR.index(B), Confirmation.NO_REPLY_SINCE)
 
 
-def test_link_with_one_down_and_one_suspect_end_is_down() -> None:
+def test_link_is_down_if_one_end_sees_it_down_and_the_other_suspects_so() -> None:
     harness = LinkVerdictHarness()
     harness.report_both(overlay_link(B, "up"), overlay_link(A, "up"))
     harness.verdict()
@@ -149,7 +149,7 @@ def test_link_with_one_down_and_one_suspect_end_is_down() -> None:
     assert harness.verdict().state == "down"
 
 
-def test_outdated_up_state_does_not_make_a_link_one_way() -> None:
+def test_outdated_up_report_does_not_make_a_dead_link_count_as_working_one_way() -> None:
     """The end that reports "up" may not have noticed the failure yet, because an idle pair is rarely probed."""
     harness = LinkVerdictHarness()
     for seconds in (0.0, 2.0, 4.0):
@@ -159,7 +159,7 @@ def test_outdated_up_state_does_not_make_a_link_one_way() -> None:
     assert state == "down"
 
 
-def test_link_is_one_way_when_one_end_keeps_reporting_up() -> None:
+def test_link_counts_as_working_one_way_if_only_one_end_keeps_reporting_it_up() -> None:
     harness = LinkVerdictHarness()
     harness.report_both(overlay_link(B, "up"), overlay_link(A, "up"))
     harness.verdict()
@@ -175,7 +175,7 @@ def test_link_is_one_way_when_one_end_keeps_reporting_up() -> None:
     assert harness.verdict().since == verdict.since
 
 
-def test_recovering_link_goes_from_down_to_up_without_one_way() -> None:
+def test_recovering_link_goes_straight_from_down_to_up() -> None:
     harness = LinkVerdictHarness()
     harness.report_both(overlay_link(B, "down", since_s=60.0), overlay_link(A, "down", since_s=60.0))
     assert harness.verdict().state == "down"
@@ -186,7 +186,7 @@ def test_recovering_link_goes_from_down_to_up_without_one_way() -> None:
     assert harness.verdict().state == "up"
 
 
-def test_suspect_event_does_not_change_the_link_verdict() -> None:
+def test_suspected_failure_does_not_change_the_state_of_a_link() -> None:
     harness = LinkVerdictHarness()
     harness.report_both(overlay_link(B, "degraded"), overlay_link(A, "up"))
     before = harness.verdict()
@@ -217,7 +217,7 @@ def test_link_is_relayed_if_either_end_reports_a_relay(relay: Relay, expected: s
     assert "degraded: 8% lost" in verdict.reason
 
 
-def test_relayed_link_is_no_warning_for_a_minute_after_recovery() -> None:
+def test_relayed_link_causes_no_warning_in_the_first_minute_after_an_outage() -> None:
     harness = LinkVerdictHarness()
     harness.report_both(overlay_link(B, "up", relay=Relay.DIRECT), overlay_link(A, "up", relay=Relay.DIRECT))
     assert harness.verdict().state == "up"
@@ -235,7 +235,7 @@ def test_relayed_link_is_no_warning_for_a_minute_after_recovery() -> None:
     assert (harness.verdict().state, harness.verdict().severity) == ("relayed", Severity.WARNING)
 
 
-def test_overlay_tunneled_through_backup_is_flagged_with_its_cause() -> None:
+def test_overlay_that_runs_through_the_backup_is_reported_with_the_cause() -> None:
     harness = LinkVerdictHarness()
     harness.report_both(
         overlay_link(B, "up", relay=Relay.RIDING_BACKUP, obstacle="CAUSE; REMEDY"),
@@ -274,7 +274,7 @@ def test_outdated_link_state_from_silent_node_is_ignored() -> None:
     assert harness.verdict().state == "unknown"
 
 
-def test_unchanged_link_verdicts_are_reused_and_removed_pairs_forgotten() -> None:
+def test_unchanged_link_is_not_evaluated_again() -> None:
     harness = LinkVerdictHarness()
     harness.report_both(overlay_link(B, "up"), overlay_link(A, "up"))
     verdicts = harness.links.evaluate(harness.fleet, harness.now)
@@ -314,7 +314,9 @@ def test_link_is_proven_only_while_both_ends_have_recent_replies() -> None:
         (None, "tokyo-1 reports no link to austin-1 over overlay"),
     ],
 )
-def test_reason_for_an_unproven_link_names_the_node_and_missing_evidence(reported: Link | None, reason: str) -> None:
+def test_explanation_of_an_unproven_link_says_which_node_lacks_which_evidence(
+    reported: Link | None, reason: str
+) -> None:
     harness = LinkVerdictHarness()
     harness.report_both(overlay_link(B, "up"), reported)
     assert harness.proven() == (False, reason)
@@ -340,7 +342,7 @@ def test_link_to_offline_or_unknown_node_is_not_proven() -> None:
     assert harness.proof_gaps((A, "zurich-1"))["zurich-1"] is ProofGap.NEVER_REPORTED
 
 
-def test_a_metered_path_is_proven_by_an_older_reply() -> None:
+def test_metered_link_stays_proven_for_longer_after_its_last_reply() -> None:
     harness = LinkVerdictHarness()
     slow = (PathOffer(name="overlay", metered=True, idle_interval_s=5.0),)
     for name in (A, B):
@@ -351,13 +353,13 @@ def test_a_metered_path_is_proven_by_an_older_reply() -> None:
     assert not harness.proven()[0]
 
 
-# --- Obstacles reported by either end --------------------------------------------------------------------------------
+# --- Host problems that either end reports ("obstacles") -------------------------------------------------------------
 
 
 DROP = "Tailscale's firewall drops 100.64.0.2; set node attribute disable-linux-cgnat-drop-rule"
 
 
-def test_unproven_standby_reason_includes_the_reported_obstacle() -> None:
+def test_explanation_of_an_unproven_backup_includes_the_reported_host_problem() -> None:
     harness = LinkVerdictHarness()
     harness.report_both(overlay_link(B, "unknown", obstacle=DROP), overlay_link(A, "unknown"))
     proven, reason = harness.proven()
@@ -369,7 +371,7 @@ def test_unproven_standby_reason_includes_the_reported_obstacle() -> None:
     assert verdict.reason.endswith(f"never had a reply over it, because austin-1: {DROP}")
 
 
-def test_down_link_reason_includes_obstacles_from_both_ends() -> None:
+def test_explanation_of_a_dead_link_includes_the_host_problems_of_both_ends() -> None:
     harness = LinkVerdictHarness()
     strict = "strict rp_filter drops 10.118.0.1; sysctl -w net.ipv4.conf.wg0.rp_filter=2"
     harness.report_both(
@@ -380,7 +382,7 @@ def test_down_link_reason_includes_obstacles_from_both_ends() -> None:
     assert harness.proven()[1].startswith(f"austin-1: {DROP}; tokyo-1: {strict} (")
 
 
-def test_obstacle_on_a_working_link_is_only_a_warning() -> None:
+def test_host_problem_is_only_a_warning_while_the_link_works() -> None:
     harness = LinkVerdictHarness()
     harness.report_both(overlay_link(B, "up"), overlay_link(A, "up"))
     healthy = harness.verdict()
@@ -399,7 +401,7 @@ def test_obstacle_on_a_working_link_is_only_a_warning() -> None:
     assert harness.links.hindered() == []
 
 
-def test_added_or_removed_obstacle_updates_verdict_on_next_tick() -> None:
+def test_link_is_evaluated_again_when_a_host_problem_appears_or_disappears() -> None:
     harness = LinkVerdictHarness()
     harness.report_both(overlay_link(B, "up"), overlay_link(A, "up"))
     harness.links.evaluate(harness.fleet, harness.now)
@@ -410,7 +412,7 @@ def test_added_or_removed_obstacle_updates_verdict_on_next_tick() -> None:
         assert (DROP in harness.links.verdicts[PAIR, "overlay"].reason) == bool(obstacle)
 
 
-def test_outdated_obstacle_from_silent_node_is_not_reported() -> None:
+def test_outdated_host_problem_of_a_silent_node_is_not_reported() -> None:
     harness = LinkVerdictHarness()
     harness.report_both(overlay_link(B, "up", obstacle=DROP), overlay_link(A, "up"))
     harness.verdict()
@@ -420,7 +422,7 @@ def test_outdated_obstacle_from_silent_node_is_not_reported() -> None:
     assert DROP not in harness.verdict().reason
 
 
-def test_unproven_pair_is_listed_as_having_a_problem_until_it_is_removed() -> None:
+def test_removed_pair_is_no_longer_listed_as_having_a_problem() -> None:
     harness = LinkVerdictHarness()
     harness.report_both(overlay_link(B, "up"), overlay_link(A, "unknown"))
     harness.verdict()
@@ -447,7 +449,7 @@ STATES = st.sampled_from(list(LinkState))
         max_size=40,
     )
 )
-def test_link_verdict_invariants_hold_for_any_report_sequence(steps: list[Any]) -> None:
+def test_link_state_is_consistent_after_any_sequence_of_reports(steps: list[Any]) -> None:
     harness = LinkVerdictHarness()
     before: Verdict | None = None
     for node, state, as_event, pause, relay, peer_state in steps:
@@ -467,7 +469,7 @@ def test_link_verdict_invariants_hold_for_any_report_sequence(steps: list[Any]) 
         if states == [LinkState.UP] * 2:
             assert verdict.state in ("up", "relayed", "riding-backup")
         if harness.proven()[0]:
-            # If one end cannot reach the broker, its peer reports that end's link state.
+            # For an end that has not reported, use the state that its peer learned from that end's probes.
             end_states = [states[index] or ends[1 - index].link.peer_state for index in (0, 1)]
             assert all(end_state in (LinkState.UP, LinkState.DEGRADED) for end_state in end_states)
         assert harness.proven()[0] == (harness.proven()[1] == "")

@@ -1,4 +1,4 @@
-"""Tests that incremental evaluation gives the same verdicts as evaluating everything each time."""
+"""Tests that evaluating only the nodes and links that changed gives the same result as evaluating all of them."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ def apply_step(harness: FleetHarness, step: MessageStep, events: int) -> None:
 
 
 @given(st.lists(STEPS, max_size=40))
-def test_incremental_link_and_liveness_verdicts_match_full_evaluation(steps: list[MessageStep]) -> None:
+def test_evaluating_only_what_changed_gives_the_same_result_as_evaluating_everything(steps: list[MessageStep]) -> None:
     harness = FleetHarness(*NAMES)
     incremental, full = LinkDetector(harness.config), LinkDetector(harness.config)
     liveness = LivenessDetector(harness.config)
@@ -105,7 +105,7 @@ def test_incremental_link_and_liveness_verdicts_match_full_evaluation(steps: lis
         assert set(actual) == set(harness.fleet.nodes)
 
 
-def test_fleet_wide_link_change_is_evaluated_in_batches(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_links_are_evaluated_in_batches_when_all_of_them_change_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(link_module, "_MAX_PAIRS_PER_TICK", 3)
     harness = FleetHarness("a", "b", "c", "d", "e")
     detector = LinkDetector(harness.config)
@@ -159,7 +159,7 @@ def test_node_is_not_marked_changed_when_only_measurements_change() -> None:
         _, mark = harness.fleet.changed_since(mark)
 
 
-def test_link_of_silent_node_is_rechecked_until_its_last_event_expires() -> None:
+def test_link_state_from_the_last_event_of_a_silent_node_expires() -> None:
     harness = FleetHarness("a", "b")
     detector = LinkDetector(harness.config)
     harness.report_all()

@@ -105,7 +105,7 @@ def test_symmetric_loss_is_reported_as_degraded(harness: ImpairedLinkHarness) ->
 def test_one_way_loss_is_detected_quickly_without_false_positives(
     reverse_loss: float, max_detections: int, min_detections: int
 ) -> None:
-    """Probes are lost at random. The direction must be known within about 12 s, when the notification is sent."""
+    """Probes are lost at random. The notification goes out after about 12 s, so the direction must be known by then."""
     detections = in_time = 0
     for seed in range(40):
         harness, rng, states = ImpairedLinkHarness(), random.Random(seed), set[str]()
@@ -121,10 +121,10 @@ def test_one_way_loss_is_detected_quickly_without_false_positives(
 
 
 @pytest.mark.parametrize(("loses_now", "state"), [(0.5, "degraded"), (0.0, "one-way")])
-def test_outage_at_one_end_is_one_way_only_if_the_other_end_loses_nothing(
+def test_link_that_one_end_sees_down_counts_as_one_way_only_if_the_other_loses_nothing(
     harness: ImpairedLinkHarness, loses_now: float, state: str
 ) -> None:
-    """The other end reports "degraded" in both cases: once for current loss, once for loss that has stopped."""
+    """In both cases the other end reports "degraded". In one it is still losing probes; in the other it has stopped."""
     harness.run_for(10, loss_out=0.3, loss_back=0.3, state="degraded", reason="15 of 40 lost")
     harness.link_overrides[A] = {"state": "down", "reason": f"5 of 5 {wording.BURST_LOST}", "since_s": 4.0}
     verdict = harness.run_for(
@@ -149,7 +149,7 @@ def test_link_dead_in_one_direction_is_reported_as_one_way(harness: ImpairedLink
     assert harness.run_for(20).state == "up"
 
 
-def test_dead_link_that_tailscale_calls_direct_gets_its_own_state(harness: ImpairedLinkHarness) -> None:
+def test_dead_link_is_reported_specially_if_tailscale_still_shows_it_as_direct(harness: ImpairedLinkHarness) -> None:
     verdict = harness.run_for(8, loss_out=1.0, loss_back=1.0, state="down", since_s=5.0, relay=Relay.DIRECT)
     assert verdict.state == "down", "Tailscale needs a few seconds to notice a dead path"
     harness.link_overrides[B] = {"relay": Relay.IDLE}
@@ -175,18 +175,18 @@ def test_link_with_constant_high_latency_is_not_marked_slow(harness: ImpairedLin
     assert fresh.run_for(600, rtt_s=0.21).state == "up"
 
 
-def test_relayed_verdict_includes_the_round_trip_increase(harness: ImpairedLinkHarness) -> None:
+def test_explanation_of_a_relayed_link_says_how_much_slower_it_became(harness: ImpairedLinkHarness) -> None:
     verdict = harness.run_for(30, rtt_s=0.21, relay=Relay.DERP)
     assert verdict.state == "relayed"
     assert "round trip 38 ms → 210 ms" in verdict.reason
 
 
-def test_overlay_tunneled_through_backup_is_distinct_from_relayed(harness: ImpairedLinkHarness) -> None:
+def test_overlay_that_runs_through_the_backup_is_not_reported_as_relayed(harness: ImpairedLinkHarness) -> None:
     verdict = harness.run_for(10, relay=Relay.RIDING_BACKUP)
     assert (verdict.state, verdict.severity) == ("riding-backup", Severity.WARNING)
 
 
-def test_loss_of_only_large_packets_is_a_black_hole(harness: ImpairedLinkHarness) -> None:
+def test_link_that_loses_only_large_packets_is_reported_as_a_black_hole(harness: ImpairedLinkHarness) -> None:
     harness.link_overrides[A] = {"large_lost_s": 20.0}
     verdict = harness.run_for(4)
     assert (verdict.state, verdict.severity) == ("black-hole", Severity.CRITICAL)
@@ -227,14 +227,14 @@ BUSY = {"system": system(runnable=25, load1=25.0)}
     ],
     ids=["one-way", "direct-but-dead", "slow", "riding-backup", "black-hole", "reordering"],
 )
-def test_reason_describes_the_impairment(
+def test_explanation_says_how_the_link_is_impaired(
     harness: ImpairedLinkHarness, conditions: dict[str, Any], austin_link: dict[str, Any], expected: str
 ) -> None:
     harness.link_overrides[A] = austin_link
     assert expected in harness.run_for(40, **conditions).reason
 
 
-def test_reason_of_an_overloaded_link_names_the_busy_node_and_its_load(harness: ImpairedLinkHarness) -> None:
+def test_explanation_of_an_overloaded_link_names_the_busy_node_and_its_load(harness: ImpairedLinkHarness) -> None:
     harness.report_overrides[B] = BUSY
     reason = harness.run_for(10, state="degraded").reason
     assert reason.startswith("tokyo responds slowly because it is overloaded: it reports load 25")
@@ -251,7 +251,7 @@ def test_degraded_link_to_busy_peer_is_reported_as_overloaded(harness: ImpairedL
     assert harness.run_for(10, state="degraded").state == "degraded"
 
 
-def test_link_degraded_before_peer_got_busy_stays_degraded(harness: ImpairedLinkHarness) -> None:
+def test_loss_that_began_before_the_peer_got_busy_is_not_blamed_on_its_load(harness: ImpairedLinkHarness) -> None:
     assert harness.run_for(60, state="degraded").state == "degraded"
     harness.report_overrides[B] = BUSY
     assert harness.run_for(10, state="degraded").state == "degraded"
@@ -286,7 +286,7 @@ REPORT_SEQUENCES = st.lists(
 
 
 @given(REPORT_SEQUENCES)
-def test_link_verdict_is_deterministic_and_recovers_from_any_reports(steps: list[Any]) -> None:
+def test_link_returns_to_up_after_any_sequence_of_reports(steps: list[Any]) -> None:
     harnesses = FleetHarness(A, B), FleetHarness(A, B)
     links = [LinkDetector(fleet_harness.config) for fleet_harness in harnesses]
     verdicts: list[list[tuple[str, str]]] = [[], []]

@@ -14,7 +14,7 @@ from vagus_lab.offline.messages import FleetHarness, link
 
 @pytest.fixture
 def status() -> LinkStatus:
-    """Return the status of an overlay link that a reports as down and b as degraded."""
+    """Return the status of an overlay link that node "a" reports as down and node "b" as degraded."""
     harness = FleetHarness("a", "b")
     harness.report("a", links=(link("b", state="down"),))
     harness.report("b", links=(link("a", state="degraded", reason="8% lost"),))
@@ -45,17 +45,21 @@ PROOF_GAPS = {
 
 
 @pytest.mark.parametrize("confirmation", Confirmation)
-def test_outage_reason_ends_with_the_view_of_the_other_end(status: LinkStatus, confirmation: Confirmation) -> None:
+def test_explanation_of_an_outage_says_whether_the_other_end_agrees(
+    status: LinkStatus, confirmation: Confirmation
+) -> None:
     reason, _ = text.describe(replace(status, outage=Outage(0, confirmation)))
     assert reason.startswith(f"a {wording.SEES_DOWN} for ")
     assert reason.endswith(f"; {CONFIRMATIONS[confirmation]}")
 
 
 @pytest.mark.parametrize("gap", ProofGap)
-def test_unproven_reason_names_the_end_and_the_missing_proof(status: LinkStatus, gap: ProofGap) -> None:
+def test_explanation_of_an_unproven_link_says_which_node_lacks_which_evidence(
+    status: LinkStatus, gap: ProofGap
+) -> None:
     assert text.unproven(replace(status, missing=(MissingProof(1, gap, 5.1, 5.0),))) == PROOF_GAPS[gap]
 
 
-def test_unproven_reason_lists_both_ends(status: LinkStatus) -> None:
+def test_explanation_of_an_unproven_link_can_name_both_nodes(status: LinkStatus) -> None:
     missing = (MissingProof(0, ProofGap.OFFLINE), MissingProof(1, ProofGap.OFFLINE))
     assert text.unproven(replace(status, missing=missing)) == "a is offline; b is offline"

@@ -1,4 +1,4 @@
-"""Tests node liveness, derived from a node's reports and its peers' probes.
+"""Tests how the controller decides whether a node is alive, from the node's reports and its peers' probes.
 
 Also tests when the controller must suspect its own connection instead of the nodes.
 """
@@ -41,7 +41,7 @@ def without(*names: str) -> tuple[str, ...]:
     return tuple(name for name in NODES if name not in names)
 
 
-def test_node_is_fresh_while_reporting_and_late_when_reports_stop() -> None:
+def test_node_is_marked_late_when_its_reports_stop() -> None:
     harness = LivenessHarness(*NODES)
     harness.run(6.0)
     assert {harness.state(name) for name in NODES} == {"fresh"}
@@ -60,7 +60,8 @@ def test_silent_node_that_no_peer_reaches_is_down() -> None:
             peers = harness.peers(name)
             reported = links(*(peer for peer in peers if peer != "e")) + links("e", state="down")
             harness.report(name, links=reported)
-        # Peers at four sites get no reply, which shortens the usual 10 s timeout.
+        # A silent node normally counts as down after 10 s. Here peers at four sites cannot reach it, which shortens the
+        # wait, but not to less than 4 s.
         if harness.now <= died_at + 4.0:
             assert harness.state("e") in ("fresh", "late")
     verdict = harness.verdict("e")
@@ -75,7 +76,7 @@ def test_silent_node_that_no_peer_reaches_is_down() -> None:
     assert harness.state("e") == "fresh"
 
 
-def test_silent_node_reachable_on_one_path_is_cut_off() -> None:
+def test_silent_node_that_peers_still_reach_counts_as_cut_off_and_not_as_down() -> None:
     harness = LivenessHarness(*NODES)
     harness.run(6.0)
     harness.run(12.0, *without("e"), links=(link("e", state="down"), link("e", "backup")))
@@ -84,7 +85,7 @@ def test_silent_node_reachable_on_one_path_is_cut_off() -> None:
     assert "backup up, answered" in verdict.evidence[0]
 
 
-def test_link_with_old_last_reply_does_not_prove_node_is_alive() -> None:
+def test_old_probe_reply_does_not_prove_that_a_node_is_alive() -> None:
     harness = LivenessHarness(*NODES)
     harness.run(6.0)
     harness.run(12.0, *without("e"), links=(link("e", proven_s=9.0),))
@@ -102,7 +103,7 @@ def test_node_state_is_unknown_when_its_peers_disagree() -> None:
     assert "disagree" in harness.verdict("c").reason
 
 
-def test_older_reply_on_metered_path_proves_node_is_alive() -> None:
+def test_older_reply_still_proves_that_a_node_is_alive_if_the_path_is_metered() -> None:
     harness = LivenessHarness("a", "b", "c")
     slow = (PathOffer(name="overlay", metered=True, idle_interval_s=5.0),)
     for name in ("a", "b"):
@@ -120,7 +121,7 @@ def test_silent_node_is_unknown_when_no_peer_reports_on_it() -> None:
     assert "no reporting peer" in harness.verdict("e").reason
 
 
-def test_link_state_from_a_silent_peer_is_not_evidence() -> None:
+def test_node_is_not_declared_down_on_the_word_of_a_peer_that_went_silent() -> None:
     harness = LivenessHarness(*NODES)
     harness.run(6.0)
     harness.report("d", links=links("e", state="down"))
@@ -141,7 +142,7 @@ def test_cleanly_stopped_agent_is_offline_rather_than_down() -> None:
     assert harness.state("e") == "fresh"
 
 
-def test_mqtt_last_will_only_shortens_the_node_down_timeout() -> None:
+def test_last_will_makes_a_node_count_as_down_sooner_but_not_at_once() -> None:
     harness = LivenessHarness(*NODES)
     harness.run(6.0)
     harness.deliver(last_will("e"))
@@ -154,7 +155,7 @@ def test_mqtt_last_will_only_shortens_the_node_down_timeout() -> None:
     assert harness.state("e") == "fresh"
 
 
-def test_lateness_uses_the_report_interval_of_each_node() -> None:
+def test_each_node_counts_as_late_according_to_its_own_report_interval() -> None:
     harness = LivenessHarness("a", "b", "c")
     harness.run(4.0)
     harness.deliver(report("c", 50, interval_s=20.0, links=links("a", "b")))
@@ -202,7 +203,7 @@ def test_controller_waits_one_report_interval_after_connecting() -> None:
     assert harness.observer() == "connected"
 
 
-def test_controller_suspects_itself_when_most_nodes_go_silent_at_once() -> None:
+def test_controller_suspects_its_own_connection_when_most_nodes_go_silent_at_once() -> None:
     harness = LivenessHarness(*NODES)
     harness.run(6.0)
     harness.run(11.0, "a", "b", links=links("c", "d", "e", state="down"))
@@ -214,7 +215,7 @@ def test_controller_suspects_itself_when_most_nodes_go_silent_at_once() -> None:
     assert harness.observer() == "connected"
 
 
-def test_controller_suspects_itself_despite_last_wills_from_most_nodes() -> None:
+def test_controller_suspects_its_own_connection_when_most_nodes_send_last_wills() -> None:
     """When the broker loses its own uplink, it publishes the last will of every remote node."""
     harness = LivenessHarness(*NODES)
     harness.run(6.0)
@@ -224,7 +225,7 @@ def test_controller_suspects_itself_despite_last_wills_from_most_nodes() -> None
     assert harness.observer() == "blind"
 
 
-def test_silent_minority_is_down_and_controller_stays_connected() -> None:
+def test_nodes_are_declared_down_if_only_a_minority_goes_silent() -> None:
     harness = LivenessHarness(*NODES)
     harness.run(6.0)
     harness.run(12.0, "a", "b", "c", links=links("d", "e", state="down"))
@@ -232,7 +233,7 @@ def test_silent_minority_is_down_and_controller_stays_connected() -> None:
     assert [harness.state(name) for name in "de"] == ["node down"] * 2
 
 
-def test_controller_does_not_suspect_itself_when_nodes_die_one_by_one() -> None:
+def test_controller_trusts_its_connection_when_nodes_die_one_by_one() -> None:
     harness = LivenessHarness(*NODES)
     harness.run(6.0)
     for alive in (("a", "b", "c", "d"), ("a", "b", "c"), ("a", "b"), ("a",)):
@@ -242,7 +243,7 @@ def test_controller_does_not_suspect_itself_when_nodes_die_one_by_one() -> None:
         assert {harness.state(name) for name in dead} == {"node down"}
 
 
-def test_controller_does_not_suspect_itself_when_its_only_node_goes_silent() -> None:
+def test_controller_trusts_its_connection_when_its_only_node_goes_silent() -> None:
     harness = LivenessHarness("a")
     harness.run(6.0)
     harness.advance(60.0)
@@ -250,7 +251,7 @@ def test_controller_does_not_suspect_itself_when_its_only_node_goes_silent() -> 
     assert harness.state("a") == "unknown"
 
 
-def test_controller_does_not_suspect_itself_when_both_nodes_die_separately() -> None:
+def test_controller_trusts_its_connection_when_its_two_nodes_die_at_different_times() -> None:
     harness = LivenessHarness("a", "b")
     harness.run(6.0)
     harness.run(20.0, "a")
@@ -258,14 +259,14 @@ def test_controller_does_not_suspect_itself_when_both_nodes_die_separately() -> 
     assert harness.observer() == "connected"
 
 
-def test_controller_suspects_itself_when_both_nodes_go_silent_together() -> None:
+def test_controller_suspects_its_own_connection_when_both_nodes_go_silent_together() -> None:
     harness = LivenessHarness("a", "b")
     harness.run(6.0)
     harness.advance(12.0)
     assert harness.observer() == "blind"
 
 
-def test_controller_does_not_suspect_itself_for_nodes_dead_before_reconnect() -> None:
+def test_nodes_that_died_before_a_reconnect_do_not_make_the_controller_doubt_its_connection() -> None:
     harness = LivenessHarness("a", "b", "c")
     harness.run(6.0)
     harness.run(60.0, "a", "b")
@@ -299,7 +300,7 @@ def test_nodes_are_unknown_after_reconnect_until_they_report() -> None:
         max_size=40,
     )
 )
-def test_no_node_is_declared_down_without_contact_and_start_times_are_stable(
+def test_no_node_is_declared_down_while_the_controller_has_no_contact_with_the_fleet(
     steps: list[tuple[str, str, float]],
 ) -> None:
     harness = LivenessHarness(*NODES[:3])
@@ -347,7 +348,7 @@ def test_hysteresis_delays_both_entering_and_leaving() -> None:
     assert states == [False] * 4 + [True] * 8 + [False] * 2
 
 
-def test_hysteresis_ignores_a_short_burst_and_finds_a_noisy_condition() -> None:
+def test_hysteresis_ignores_a_short_burst_but_detects_a_condition_that_mostly_holds() -> None:
     burst = Hysteresis(4.0, 6.0)
     assert not any(burst.update(at % 20 < 4, at % 20 >= 4, float(at)) for at in range(200))
     noisy = Hysteresis(4.0, 6.0)
@@ -415,13 +416,13 @@ def test_timeout_is_not_shortened_while_one_peer_reaches_the_node() -> None:
         assert harness.state("e") in ("fresh", "late")
 
 
-def test_slow_controller_extends_the_node_down_timeout() -> None:
+def test_overloaded_controller_waits_longer_before_it_declares_a_node_down() -> None:
     harness = harness_with_sites("abcde")
     harness.fleet.timeout_factor = 2.0
     assert seconds_until_down(harness, dict.fromkeys("abc", "down")) > 10.0
 
 
-def test_timeout_factor_grows_with_controller_lag_and_decays() -> None:
+def test_timeouts_grow_when_the_controller_runs_late_and_then_return_to_normal() -> None:
     health = LocalHealth(0.0, 0.5)
     assert health.tick(0.5) == 1.0
     assert health.tick(1.4) == 1.0, "a delay of 0.4 s is tolerated"
@@ -443,7 +444,7 @@ def reboot(harness: LivenessHarness, name: str, downtime_s: float) -> None:
 
 
 def run_after_reboot(harness: LivenessHarness, name: str, seconds: float) -> set[str]:
-    """Let all nodes report for `seconds`, `name` with its new boot ID, and return the states that `name` had."""
+    """Let all nodes report for `seconds` after the node `name` has rebooted, and return the states that it had."""
     seen = set()
     end = harness.now + seconds
     while harness.now < end:
@@ -454,7 +455,7 @@ def run_after_reboot(harness: LivenessHarness, name: str, seconds: float) -> set
     return seen
 
 
-def test_fast_reboot_is_detected_by_boot_id_and_then_clears() -> None:
+def test_quick_reboot_is_reported_for_a_while_because_the_boot_id_changed() -> None:
     harness = LivenessHarness(*NODES)
     harness.run(6.0)
     reboot(harness, "e", 4.0)
@@ -543,7 +544,7 @@ STEPS = st.tuples(
 
 
 @given(st.lists(STEPS, max_size=25))
-def test_liveness_is_deterministic_and_recovers_from_any_message_sequence(steps: list[tuple[str, str, float]]) -> None:
+def test_node_state_recovers_after_any_sequence_of_messages(steps: list[tuple[str, str, float]]) -> None:
     harnesses = LivenessHarness(*NODES), LivenessHarness(*NODES)
     for harness in harnesses:
         for number, (node, action, pause) in enumerate(steps):

@@ -34,5 +34,5 @@ class LoadHarness:
         return self.detector.causes["pi"]
 
     def run(self, seconds: float, **metrics: Any) -> list[str]:
-        """Report the given figures for `seconds`, and return the verdict's state after each report."""
+        """Report `metrics` every 2 s for `seconds`, and return the detector's load state after each report."""
         return [self.sample(**metrics).state for _ in range(int(seconds / 2))]

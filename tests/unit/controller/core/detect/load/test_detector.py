@@ -55,13 +55,13 @@ def test_spike_ends_soon_after_the_load_drops() -> None:
     assert "spike" not in after[after.index("normal") :]
 
 
-def test_a_long_spike_stays_a_spike() -> None:
+def test_long_spike_is_reported_for_as_long_as_it_lasts() -> None:
     machine = LoadHarness()
     machine.run(30.0)
     assert set(machine.run(6 * 3600.0, runnable=25)[5:]) == {"spike"}
 
 
-def test_load_that_hovers_between_the_thresholds_does_not_flap() -> None:
+def test_state_does_not_flap_while_the_load_hovers_near_the_threshold() -> None:
     machine = LoadHarness()
     machine.run(30.0)
     states = machine.run(30.0, runnable=12) + machine.run(300.0, runnable=6)
@@ -88,7 +88,7 @@ def test_eight_tasks_on_one_core_are_a_spike_but_three_are_not() -> None:
 
 
 def test_steadily_busy_machine_is_not_in_a_spike() -> None:
-    """Covers a baseline taken from load15 in the first report, and a baseline learned over hours."""
+    """The first machine is already busy in its first report. The second becomes busy, and is learned over hours."""
     steady = LoadHarness()
     assert set(steady.run(7200.0, runnable=10, load15=10.0)) == {"normal"}
     learned = LoadHarness()
@@ -104,7 +104,7 @@ def test_extreme_load_present_at_controller_start_is_a_spike() -> None:
 
 
 def test_moderate_spike_at_controller_start_is_found_from_load_averages() -> None:
-    """This load could be normal for some machines, but load1 far above load15 shows that it is new."""
+    """This load could be normal for some machines. But the 1-minute average is far above the 15-minute one."""
     machine, steady = LoadHarness(), LoadHarness()
     assert machine.run(30.0, runnable=10, load1=9.6, load15=1.5)[-1] == "spike"
     assert set(steady.run(3600.0, runnable=8, load1=8.0, load15=7.5)) == {"normal"}
@@ -136,8 +136,8 @@ def test_spike_with_fluctuating_task_count_is_detected() -> None:
     assert "spike" in states
 
 
-def test_spike_threshold_is_raised_after_boot_and_decays() -> None:
-    """The load of 20 tasks that follows a boot is ignored; a higher or longer load is reported within three minutes."""
+def test_more_load_is_tolerated_right_after_a_boot() -> None:
+    """A minute of 20 tasks after a boot is ignored. A higher or longer load is reported within three minutes."""
 
     def booted(tasks: int, duration_s: int) -> tuple[list[str], LoadHarness]:
         machine = LoadHarness()
@@ -157,7 +157,7 @@ def test_spike_threshold_is_raised_after_boot_and_decays() -> None:
     assert after[3] <= 30
 
 
-def test_reboot_resets_accumulated_spike_evidence() -> None:
+def test_load_from_before_a_reboot_does_not_count_towards_a_spike() -> None:
     machine = LoadHarness()
     machine.run(30.0)
     machine.run(2.0, runnable=25)
@@ -186,7 +186,7 @@ def test_ongoing_spike_is_reported_again_after_controller_restart(into_s: float)
     assert restart_detector(machine).sample(runnable=1).state == "normal"
 
 
-def test_lasting_load_becomes_baseline_after_report_gap_or_restart() -> None:
+def test_lasting_load_is_learned_as_normal_even_across_a_pause_or_a_restart() -> None:
     machine = LoadHarness()
     machine.run(3600.0, runnable=1)
     assert machine.run(60.0, runnable=9)[-1] == "spike"
@@ -195,7 +195,7 @@ def test_lasting_load_becomes_baseline_after_report_gap_or_restart() -> None:
         assert candidate.run(7200.0, runnable=9)[-1] == "normal"
 
 
-def test_load_baseline_survives_restarts_even_without_new_reports() -> None:
+def test_usual_load_of_a_node_is_remembered_across_controller_restarts() -> None:
     machine = LoadHarness()
     for _ in range(5):
         machine.run(3540.0, runnable=6)
@@ -219,7 +219,7 @@ def test_hourly_load_pattern_is_forgotten_when_the_clock_resets() -> None:
     assert restart_detector(machine, -machine.now + 3600.0 * 2 + 940.0).run(40.0, runnable=8)[-1] == "spike"
 
 
-def test_damaged_load_state_is_reported_and_discarded() -> None:
+def test_damaged_record_of_a_nodes_usual_load_is_reported_and_discarded() -> None:
     machine = LoadHarness()
     assert machine.detector.restore(b'{"at": 1, "nodes": {"pi": [1]}}', 5.0)
     assert machine.detector.restore(b'{"at": 1, "nodes": {"pi": [0.5, "AAAA"]}}', 5.0) == ""
@@ -228,13 +228,13 @@ def test_damaged_load_state_is_reported_and_discarded() -> None:
 
 @pytest.mark.parametrize("since_s", [5, 60, 300, 900])
 def test_ongoing_spike_is_detected_without_a_saved_baseline(since_s: int) -> None:
-    """The kernel's load averages, after `since_s` seconds with 16 extra tasks, reveal the earlier baseline."""
+    """The spike of 16 extra tasks began `since_s` seconds ago. The load before it can be derived from the averages."""
     load1, load5, load15 = (0.5 + 16 * (1 - math.exp(-since_s / tau)) for tau in (60, 300, 900))
     machine = LoadHarness()
     assert machine.run(8.0, runnable=17, load1=load1, load5=load5, load15=load15)[-1] == "spike"
 
 
-def test_spike_is_detected_from_load1_when_task_counts_are_missing() -> None:
+def test_spike_is_detected_from_the_load_average_if_task_counts_are_missing() -> None:
     machine = LoadHarness()
     load1 = 1.0
     machine.run(60.0, runnable=None, blocked=None, load1=load1)
@@ -250,8 +250,11 @@ def test_spike_is_detected_from_load1_when_task_counts_are_missing() -> None:
     assert states[-1] == "normal"
 
 
-def test_single_jump_in_load1_is_not_a_spike() -> None:
-    """25 tasks for 3 s raise load1 by 2.0 in one update, and no new data arrives until the next update."""
+def test_single_jump_in_the_load_average_is_not_a_spike() -> None:
+    """A brief burst of 25 tasks raises the 1-minute load average by 2.0 in one of the kernel's updates.
+
+    The next reports repeat that value until the kernel's next update, and must not count as further high load.
+    """
     machine = LoadHarness()
     machine.run(60.0, runnable=None, blocked=None, load1=1.0)
     jumped = 1.0 * math.exp(-5 / 60) + 25.0 * (1 - math.exp(-5 / 60))
@@ -360,7 +363,7 @@ def test_past_undervoltage_is_not_named_as_spike_cause() -> None:
     assert machine.causes == (SpikeCause("cpu", 0),)
 
 
-def test_throttling_is_listed_first_only_if_it_preceded_the_spike() -> None:
+def test_throttling_is_named_as_the_main_cause_only_if_it_began_before_the_spike() -> None:
     hot = Throttling(throttled=True)
     k3s = (Process(name="k3s", count=1, cpu=3.5, rss_bytes=1),)
     after, before = LoadHarness(), LoadHarness()
@@ -376,7 +379,7 @@ def test_throttling_is_listed_first_only_if_it_preceded_the_spike() -> None:
     assert before.causes == (throttled, process)
 
 
-def test_spike_with_retransmission_storm_names_the_relayed_link() -> None:
+def test_spike_with_many_tcp_retransmissions_names_the_relayed_link_as_a_cause() -> None:
     machine = LoadHarness()
     sent, retransmits = 1000, 10
     verdict = machine.sample(runnable=1, tcp_segments=sent, tcp_retransmits=retransmits)
@@ -398,7 +401,7 @@ def test_small_share_of_retransmissions_is_not_a_spike_cause() -> None:
     assert machine.causes == (SpikeCause("cpu", 0),)
 
 
-def test_mean_task_count_is_preferred_over_the_instant_count() -> None:
+def test_average_task_count_is_preferred_to_a_single_sample() -> None:
     machine = LoadHarness()
     machine.run(60.0, active_mean=1.0)
     # `runnable` is sampled at a moment when many timers fire, so it overstates the load.
@@ -407,7 +410,7 @@ def test_mean_task_count_is_preferred_over_the_instant_count() -> None:
     assert machine.run(10.0, runnable=1, active_mean=25.0)[-1] == "spike"
 
 
-def test_tasks_in_uninterruptible_sleep_are_detected_from_load1() -> None:
+def test_tasks_in_uninterruptible_sleep_are_detected_from_the_load_average() -> None:
     """No task runs or waits for a disk, but load1 rises because 16 tasks are in uninterruptible sleep."""
     machine = LoadHarness()
     load1, states = 0.5, []
@@ -457,7 +460,7 @@ LOAD = st.one_of(st.floats(0, 50), st.floats(0, 1e308))
         max_size=40,
     )
 )
-def test_load_detector_handles_any_samples_and_returns_to_normal(samples: list[dict[str, Any]]) -> None:
+def test_state_returns_to_normal_after_any_sequence_of_load_samples(samples: list[dict[str, Any]]) -> None:
     machine = LoadHarness()
     for sample in samples:
         verdict = machine.sample(**sample)
@@ -478,11 +481,14 @@ def test_spike_names_the_processes_that_use_the_cpu() -> None:
     assert machine.verdict.facts.takers == ("tmux: server", "k3s")
 
 
-def test_process_is_blamed_only_for_cpu_use_above_its_baseline() -> None:
+def test_process_is_blamed_for_a_spike_only_if_it_uses_more_cpu_than_usual() -> None:
     machine = LoadHarness()
 
     def watched(cpu: float) -> tuple[Process, ...]:
-        """Return k3s and three idle processes. Their names change on every call, to check that memory stays bounded."""
+        """Return k3s, which uses `cpu` cores, and three idle processes.
+
+        The idle processes get new names in every report, to check that the detector does not remember them all.
+        """
         names = ("k3s", f"job-{machine.seq}", f"more-{machine.seq}", f"most-{machine.seq}")
         return tuple(Process(name=name, count=1, cpu=cpu * (name == "k3s"), rss_bytes=1) for name in names)
 

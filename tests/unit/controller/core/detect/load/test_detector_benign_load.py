@@ -1,4 +1,7 @@
-"""Tests that routine CPU steal and build jobs do not count as load spikes unless they cause harm."""
+"""Tests that build jobs and routine CPU steal do not count as load spikes unless they cause harm.
+
+CPU steal is the time for which the host of a virtual machine gives its CPU to other guests.
+"""
 
 from __future__ import annotations
 
@@ -33,11 +36,13 @@ def test_routine_cpu_steal_is_tolerated_for_a_while_even_after_restart() -> None
 
 
 @pytest.mark.parametrize("extra_metrics", [DEGRADED, {"cpu_iowait": 0.25}, {"cpu_steal": 0.4}, {"cpu_steal": 0.0}])
-def test_harmful_load_or_load_beyond_routine_steal_is_detected_quickly(extra_metrics: dict[str, Any]) -> None:
+def test_load_on_a_vps_is_detected_quickly_if_it_does_harm_or_cpu_steal_cannot_explain_it(
+    extra_metrics: dict[str, Any],
+) -> None:
     assert "spike" in oversold_machine().run(6, **(QUEUED | extra_metrics))
 
 
-def test_run_queue_that_outlasts_cpu_steal_becomes_a_spike() -> None:
+def test_load_becomes_a_spike_if_it_continues_after_the_cpu_steal_has_ended() -> None:
     machine = oversold_machine()
     machine.run(100, **QUEUED)
     assert "spike" not in machine.run(40, **(QUEUED | {"cpu_steal": 0.0}))

@@ -1,4 +1,4 @@
-"""Tests the task count recovered from load1 against a model of the kernel's arithmetic."""
+"""Tests how the number of active tasks is derived from changes in the 1-minute load average (load1)."""
 
 from __future__ import annotations
 
@@ -31,10 +31,12 @@ class LoadAverageModel:
 
 @given(st.lists(st.integers(0, 60), min_size=20, max_size=60), st.floats(1.0, 2.4), st.floats(0.0, 2.0))
 @example([54, 41, 53, 0, 28, 25, 8, 3, 3, 1, 2, 2, 2, 39, 60, 30, 0, 0, 8, 23], 2.25, 0.0)
-def test_task_count_is_recovered_from_each_load1_update(tasks: list[int], interval_s: float, first: float) -> None:
-    """Reports are more frequent than kernel updates.
+def test_task_count_is_derived_from_each_update_of_the_load_average(
+    tasks: list[int], interval_s: float, first: float
+) -> None:
+    """The agent reports more often than the kernel updates the load average, so reports repeat values.
 
-    No update is counted twice, and an update is missed only if it leaves load1 unchanged.
+    No update may be counted twice, and an update may be missed only if it leaves the value unchanged.
     """
     kernel, load1 = LoadAverageModel(tasks[0]), Load1()
     now, counted, before = first, 0, kernel.load1_at(first, tasks)
@@ -52,14 +54,14 @@ def test_task_count_is_recovered_from_each_load1_update(tasks: list[int], interv
 
 
 @pytest.mark.parametrize("interval_s", [1.0, 2.0, 2.25, 5.0, 12.0])
-def test_constant_load1_is_counted_for_its_whole_duration(interval_s: float) -> None:
+def test_constant_load_average_counts_as_load_for_as_long_as_it_lasts(interval_s: float) -> None:
     load1 = Load1()
     counted_s = sum(load1.update(25.0, report * interval_s) for report in range(101))
     assert counted_s == pytest.approx(100 * interval_s, abs=1.5 * UPDATE_S)
     assert load1.tasks == 25.0
 
 
-def test_load_step_is_detected_at_the_next_kernel_update() -> None:
+def test_sudden_rise_in_load_is_detected_at_the_kernels_next_update() -> None:
     tasks = [1] * 10 + [25] * 10
     kernel, load1 = LoadAverageModel(1), Load1()
     seen = []

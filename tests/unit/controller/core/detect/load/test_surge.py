@@ -1,4 +1,7 @@
-"""Tests that the surge detector reacts quickly, ignores short bursts and learns a node's baseline load."""
+"""Tests the detection of surges, in which a node's load rises well above its usual level (its baseline).
+
+The detector must react quickly, ignore short bursts and learn each node's baseline.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +39,7 @@ class SurgeHarness:
 
 
 @pytest.mark.parametrize(("tasks", "within_s"), [(8, 28.0), (12, 14.0), (15, 8.0), (25, 6.0), (60, 6.0)])
-def test_higher_load_steps_are_detected_sooner(tasks: int, within_s: float) -> None:
+def test_larger_rise_in_load_is_detected_sooner(tasks: int, within_s: float) -> None:
     node = SurgeHarness()
     node.run(0.25, 12 * 3600.0)
     detected_s = node.run(0.25 + tasks / 4, 60.0)
@@ -51,7 +54,7 @@ def test_a_single_sample_is_no_surge_however_high() -> None:
     assert node.run(0.25, 60.0) is None
 
 
-def test_hourly_bursts_are_learned_but_higher_load_is_detected() -> None:
+def test_hourly_job_is_learned_as_normal_but_a_higher_load_is_still_detected() -> None:
     node = SurgeHarness()
     detected_s = []
     for _ in range(24):
@@ -90,7 +93,7 @@ def test_one_surge_does_not_hide_another_at_the_same_time_next_day() -> None:
     assert node.run(4.0, 30.0) is not None
 
 
-def test_short_surge_keeps_the_baseline_but_lasting_load_raises_it() -> None:
+def test_only_lasting_load_changes_what_counts_as_normal() -> None:
     node = SurgeHarness()
     node.run(0.25, 6 * 3600.0)
     before = node.surge.usual
@@ -102,14 +105,14 @@ def test_short_surge_keeps_the_baseline_but_lasting_load_raises_it() -> None:
     assert node.run(3.0, 8 * 3600.0) is None
 
 
-def test_moderate_lasting_load_becomes_baseline_within_an_hour() -> None:
+def test_moderate_lasting_load_is_learned_as_normal_within_an_hour() -> None:
     node = SurgeHarness()
     node.run(0.25, 3600.0)
     assert node.run(1.25, 3600.0) is None
     assert node.surge.average == pytest.approx(1.25, abs=0.1)
 
 
-def test_ignored_load_neither_triggers_a_surge_nor_raises_the_baseline() -> None:
+def test_load_that_is_marked_as_harmless_is_neither_reported_nor_learned() -> None:
     excused, other = SurgeHarness(), SurgeHarness()
     for node, excuse in ((excused, 4.0), (other, 0.0)):
         for _ in range(60):
@@ -119,7 +122,7 @@ def test_ignored_load_neither_triggers_a_surge_nor_raises_the_baseline() -> None
     assert excused.surge.average == 0.25
 
 
-def test_constant_load_is_a_surge_only_above_the_baseline_cap() -> None:
+def test_very_high_constant_load_is_never_learned_as_normal() -> None:
     below, above = SurgeHarness(2.5), SurgeHarness(2.5)
     for hour in range(12):
         below.run(2.5, 3600.0, noise=0.5, seed=hour)
@@ -161,9 +164,7 @@ LEVELS = st.one_of(st.floats(0.0, 20.0), st.floats(0.0, 1e6))
 
 
 @given(st.lists(st.tuples(LEVELS, st.floats(0.0, 1e5), st.floats(0.0, 7.0)), max_size=60), st.floats(0.0, 1e6))
-def test_surge_detector_is_deterministic_and_recovers_from_any_input(
-    samples: list[tuple[float, float, float]], baseline: float
-) -> None:
+def test_detector_returns_to_normal_after_any_input(samples: list[tuple[float, float, float]], baseline: float) -> None:
     nodes = [SurgeHarness(baseline), SurgeHarness(baseline)]
     for level, step, excused in samples:
         for node in nodes:

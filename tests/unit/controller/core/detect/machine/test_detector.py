@@ -1,4 +1,4 @@
-"""Tests that unwritable disks, undervoltage and overheating appear in the headline at once and become incidents."""
+"""Tests that unwritable disks, undervoltage and overheating show in the fleet's summary and become incidents."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class ThrottlingHarness(ControllerHarness):
     ("flags", "severity", "expected"),
     [(HOT, Severity.INFO, "Thermal throttling on a"), (UNDERVOLTAGE, Severity.WARNING, "Undervoltage on a")],
 )
-def test_headline_shows_current_throttling_and_undervoltage(
+def test_fleet_summary_shows_current_throttling_and_undervoltage(
     flags: Throttling, severity: Severity, expected: str
 ) -> None:
     harness = ThrottlingHarness()
@@ -63,7 +63,7 @@ def test_two_second_voltage_dip_is_not_reported() -> None:
     assert summary(harness.engine, harness.now)[1] is Severity.OK
 
 
-def test_repeated_voltage_dips_are_one_finding() -> None:
+def test_repeated_voltage_dips_are_reported_as_one_problem() -> None:
     harness = ThrottlingHarness()
     for _ in range(6):
         harness.flags = UNDERVOLTAGE
@@ -78,7 +78,7 @@ def test_repeated_voltage_dips_are_one_finding() -> None:
 
 
 def test_throttling_caused_by_undervoltage_is_not_reported_as_heat() -> None:
-    """In this case the Pi's firmware reports the throttling flags 0x50005."""
+    """On low voltage, the Pi's firmware sets both the undervoltage flag and the throttled flag (0x50005)."""
     harness = IncidentHarness(THREE_NODES)
     harness.throttling["a"] = Throttling(undervoltage=True, throttled=True)
     harness.run(400)
@@ -113,7 +113,7 @@ def test_machine_incident_ends_when_its_agent_stops() -> None:
     assert "machine a unwritable-disk" not in harness.open_codes
 
 
-def test_lasting_thermal_throttling_is_an_incident_that_survives_restart() -> None:
+def test_incident_about_overheating_survives_a_controller_restart() -> None:
     harness = IncidentHarness(THREE_NODES)
     harness.throttling["a"] = HOT
     harness.run(200)
@@ -168,7 +168,7 @@ def test_occasional_network_stalls_are_not_reported() -> None:
     assert all(verdict.state == "well" for verdict in harness.machines.verdicts.values())
 
 
-def test_throttling_during_load_spike_joins_the_spike_incident() -> None:
+def test_throttling_during_a_load_spike_is_part_of_the_same_incident() -> None:
     harness = IncidentHarness(THREE_NODES)
     harness.busy = {"a"}
     harness.run(60)
@@ -177,7 +177,7 @@ def test_throttling_during_load_spike_joins_the_spike_incident() -> None:
     assert {trouble.kind for trouble in harness.only_incident().troubles} == {"load", "machine"}
 
 
-def test_full_controller_disk_opens_incident_naming_the_controller() -> None:
+def test_full_disk_on_the_controller_opens_an_incident_that_names_the_controller() -> None:
     harness = IncidentHarness(THREE_NODES)
     problem = "sqlite:////var/lib/vagus.db: history is kept in memory only: database or disk is full; make room"
     verdict = store_verdict(None, "brain", [problem], harness.now)

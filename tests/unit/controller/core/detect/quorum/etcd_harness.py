@@ -13,7 +13,8 @@ STOPPED = Etcd(answering=False, absence="gone", fault="refused", reason="127.0.0
 TIMED_OUT: dict[str, Any] = {"read_s": None, "read_error": "no answer from 127.0.0.1:2379 in 2 s"}
 NO_LEADER = TIMED_OUT | {"leader_id": ""}
 K3S: dict[str, Any] = {"heartbeat_s": 0.5, "election_s": 5.0}
-# Release 0.3 reports no timers under k3s, so the controller recognises k3s by the members' names.
+# Member names as k3s makes them, with a random suffix. Agents of release 0.3 do not report etcd's timers under k3s, so
+# the controller recognises k3s by these names.
 K3S_NAMES: dict[str, Any] = {"members": tuple(EtcdMember(id=f"id-{name}", name=f"{name}-3f2a91bc") for name in NODES)}
 
 
