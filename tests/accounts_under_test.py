@@ -43,7 +43,7 @@ def make_access(
     clock: Callable[[], float] = time.time,
     **http: Any,
 ) -> tuple[AccessManager, HttpConfig]:
-    """Return started access control and HTTP settings with the users `operator` and `vera`.
+    """Return a running access control and its HTTP settings, with the users `operator` and `vera` (a viewer).
 
     An existing accounts file in `directory` is kept.
     """

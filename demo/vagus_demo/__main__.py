@@ -123,13 +123,14 @@ def _print_instructions(fleet: DemoFleet) -> None:
 
 
 def _is_interactive() -> bool:
-    """Return whether we can prompt on a terminal. Reading a terminal from the background would suspend us."""
+    """Return whether there is a terminal to prompt on. A background job must not read one, or it is suspended."""
     if not os.isatty(0):
         return False
     try:
         return os.tcgetpgrp(0) == os.getpgrp()
     except OSError:
-        # This is not our controlling terminal, as under `su -c`, so job control does not apply.
+        # Standard input is not our controlling terminal (for example under `su -c`), so reading it cannot suspend this
+        # process.
         return True
 
 

@@ -48,7 +48,7 @@ class DemoFleet:
         self._processes: list[subprocess.Popen[bytes]] = []
 
     def start(self) -> None:
-        """Start the fleet and wait until every node reports and every link is proven. Raises StartupError."""
+        """Start the fleet and wait until every node reports and every link passes its tests. Raises StartupError."""
         if not self.obstacle:
             self.networks = Networks(self.nodes)
         mqtt, http = _free_ports(2)
@@ -78,7 +78,8 @@ class DemoFleet:
 
     def api_get(self, path: str) -> Any:
         """Send a GET request to the controller's API and return the decoded JSON."""
-        # Do not use `self.url`: it listens in the host's network namespace, and this process is in the demo's.
+        # Do not use `self.url`. That address works only in the host's network namespace, and this process has moved
+        # into the demo's namespace.
         request = urllib.request.Request(f"{self._api}/{path}", headers={"Authorization": f"Bearer {self.token}"})
         # Ignore any proxy set in the environment.
         with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=10) as response:

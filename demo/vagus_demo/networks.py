@@ -16,8 +16,8 @@ from typing import Final, NamedTuple
 
 # CLONE_NEWUSER and CLONE_NEWNET from linux/sched.h.
 _NEWUSER, _NEWNET = 0x10000000, 0x40000000
-# The address prefix of each network. Node number N has the host part N. The central namespace, where the broker and
-# controller run, has the host part `HUB_HOST`.
+# The first three bytes of each network's addresses. The last byte is the node's number, or `HUB_HOST` for the central
+# namespace, where the broker and the controller run.
 PREFIXES: Final = {"overlay": "100.64.0.", "backup": "10.88.0."}
 SERVICE_PREFIX: Final = "10.99.0."
 HUB_HOST: Final = 254
@@ -29,9 +29,9 @@ class Attachment(NamedTuple):
 
 
 class Networks:
-    """The demo's networks. Creating an instance moves this process into their central namespace.
+    """The demo's networks. Creating an instance moves this process into a new network namespace, for good.
 
-    That cannot be undone, so call `obstacle` first to check that it will work.
+    Call `obstacle()` first: it checks in a child process whether the networks can be built.
     """
 
     def __init__(self, nodes: Sequence[str]) -> None:
@@ -40,14 +40,15 @@ class Networks:
 
         self._libc = ctypes.CDLL(None, use_errno=True)
         user, group = os.geteuid(), os.getegid()
-        # Root needs no user namespace, and inside one it could not read other users' files.
+        # Only ordinary users get a user namespace. Root needs none, and inside one it could not read other users'
+        # files.
         self._call("unshare", _NEWNET if user == 0 else _NEWNET | _NEWUSER)
         if user != 0:
             Path("/proc/self/setgroups").write_text("deny")
             Path("/proc/self/uid_map").write_text(f"0 {user} 1")
             Path("/proc/self/gid_map").write_text(f"0 {group} 1")
-            # Fail early if Python was readable only through a capability, which does not apply inside the user
-            # namespace.
+            # Check that Python is still accessible. Access may have depended on a Linux capability that has no effect
+            # inside the user namespace.
             os.stat(sys.executable)
         self._hub_namespace = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
         self._nodes = {node: self._create_namespace() for node in nodes}

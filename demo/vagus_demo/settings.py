@@ -10,7 +10,7 @@ from typing import Final
 from vagus_demo.networks import HUB_HOST, PREFIXES, SERVICE_PREFIX
 
 FLEET: Final = "demo"
-# Seconds before failback. This is shorter than the default of 60 s, because the user is watching.
+# Seconds until traffic returns to a recovered overlay. The default of 60 s is too long for someone who is watching.
 FAILBACK_HOLD_S: Final = 6.0
 
 

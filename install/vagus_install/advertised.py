@@ -42,6 +42,6 @@ def _managed_routes(installed: InstallRecord, agent_settings: settings.Table) ->
         interfaces = [path["interface"] for path in agent_settings["paths"]]
         if survey.TAILSCALE_INTERFACE in interfaces and len(interfaces) > 1:
             current = outside.routes(agent_settings["addresses"])
-            # Release 0.3 recorded only the addresses, but its setup always advertised them.
+            # Release 0.3 advertised all of a node's addresses without recording that, so fall back to `addresses`.
             return [route for route in outside.routes(installed.advertised or installed.addresses) if route in current]
     return []

@@ -1,7 +1,7 @@
-"""Applies a plan to a machine, or only lists the changes that it would make.
+"""Applies an installation plan to a machine, or only lists the changes that it would make.
 
-It is safe to interrupt and rerun, because pending restarts are saved in the install record before the files that
-require them are written.
+A run can be interrupted and repeated safely. Before it changes a file, it notes in installed.json which service will
+need a restart, so the next run can make up for a missed one.
 """
 
 from __future__ import annotations
@@ -20,7 +20,8 @@ from vagus_install.record import InstallRecord, digest
 from vagus_install.system import LocalSystem
 from vagus_runtime import durable
 
-# Digests of the units and mosquitto.conf shipped with releases 0.1 and 0.2, which kept no install record.
+# Hashes of the systemd units and mosquitto.conf that releases 0.1 and 0.2 installed. Those releases did not record what
+# they wrote, so these hashes are the only way to recognize their files as unedited.
 _LEGACY_DIGESTS: Final = frozenset(
     {
         *("371a2857f67cbae2", "eb72486945ba23e0", "291369bc3152f168", "8cf2caf88a292363", "c2e24b8e17739ea9"),
@@ -80,10 +81,10 @@ class InstallRun:
     def apply(
         self, plan: InstallPlan, *, restart: Collection[str] = (), reload: Collection[str] = (), wait: str = ""
     ) -> None:
-        """Create the plan's users and files, then start, restart or reload its units.
+        """Create the plan's users and files, then start, restart or reload its systemd units.
 
-        Units in `restart` and `reload` are restarted or reloaded even if no file changes. The unit `wait` is left for a
-        later call.
+        Units in `restart` and `reload` are restarted or reloaded even if no file changes. The unit named by `wait` is
+        not started or restarted until a later call.
         """
         system = self.system
         with nullcontext(records.read(system.path(ETC))) if self.check else records.edit(system) as record:
@@ -130,7 +131,7 @@ class InstallRun:
             self.system.call("systemctl", "reset-failed", unit)
 
     def validate(self, program: str, path: str, settings: str) -> None:
-        """Check new settings with the active release before they replace the current file. Raises InstallError."""
+        """Have the installed release check new settings before they replace the current file. Raises InstallError."""
         if self.check or settings == self.system.read(path):
             return
         with tempfile.TemporaryDirectory(prefix="vagus-") as folder:
@@ -143,7 +144,8 @@ class InstallRun:
     def is_edited(self, path: str, record: InstallRecord) -> bool:
         """Return whether the user has edited an existing file.
 
-        A unit shipped with any installed release counts as unedited, because upgrades and rollbacks install those.
+        A systemd unit counts as unedited if it matches the one in any installed release, because upgrades and rollbacks
+        copy units from there.
         """
         content, name = self.system.read(path) or "", os.path.basename(path)
         if self.force or digest(content) in (*_LEGACY_DIGESTS, *record.written.get(path, ())):

@@ -36,7 +36,8 @@ def find_etcd(system: LocalSystem) -> LocalEtcd | None:
     if system.glob(f"{UNITS}/*.wants/etcd.service") and (text := system.read(_DEBIAN_DEFAULTS)) is not None:
         return _debian_etcd(system, dict(_ASSIGNMENT.findall(text)))
     if install and install.server and install.problem:
-        # k3s's data disk is missing but may return. Keep monitoring the member, so that it is reported as down.
+        # k3s is installed but its files are missing, perhaps because a disk is not mounted. Keep monitoring its etcd
+        # member, so that the member is reported as down.
         return _with_pems(system, LocalEtcd("k3s"), *map(ETCD_COPY.format, ("ca", "cert", "key")))
     return None
 
@@ -54,7 +55,7 @@ def has_plain_etcd(port: int = 2379) -> bool:
 
 
 def kubeadm_drop_in_action(system: LocalSystem, installed: InstallRecord) -> Literal["keep", "remove", "restore"]:
-    """Decide whether to keep, remove or restore the agent's systemd drop-in kubeadm.conf.
+    """Decide whether to keep, remove or restore kubeadm.conf, the systemd drop-in that gives the agent a kubeconfig.
 
     Users install that file themselves. It is removed while the kubeadm cluster is gone and restored when the cluster
     returns. A customized drop-in is always kept.
@@ -82,7 +83,8 @@ def _debian_etcd(system: LocalSystem, options: dict[str, str]) -> LocalEtcd | No
             if plain:
                 return member
             cert, key, ca = (options.get(f"ETCD_{name}_FILE", "") for name in ("CERT", "KEY", "TRUSTED_CA"))
-            # With a trusted CA, etcd requires a client certificate. Use etcd's own, the only one that is sure to exist.
+            # If etcd is configured with a trusted CA, it requires a client certificate. Use etcd's own certificate,
+            # because no other is sure to exist.
             return _with_pems(system, member, ca, cert, key) if ca else _with_pems(system, member, cert)
     return None
 

@@ -37,7 +37,7 @@ def _confirm_on_terminal(question: str) -> bool:
 
 
 def run_steps(run: InstallRun, steps: Iterable[ExternalStep], confirm: Confirm) -> Iterator[str]:
-    """Run the steps that are safe or approved, and yield a manual instruction for each of the others."""
+    """Run the steps that are safe or that the user approves. Yield instructions for doing the others by hand."""
     for step in steps:
         if _is_applied(run.system, step):
             continue
@@ -52,7 +52,7 @@ def run_steps(run: InstallRun, steps: Iterable[ExternalStep], confirm: Confirm) 
 
 
 def _is_applied(system: LocalSystem, step: ExternalStep) -> bool:
-    """Return whether the step's firewall rule already exists. Uninstall must not remove a rule that the user added."""
+    """Return whether the step's firewall rule already exists, in which case uninstalling must leave it in place."""
     command = step.commands[0]
     if command[0] == "ufw":
         return " ".join(command) in (line.partition(" comment ")[0] for line in _ufw_rules(system))

@@ -31,14 +31,14 @@ _YAML_VALUE: Final = r"""(?:"([^"\n]*)"|'([^'\n]*)'|(.*?)(?:[ \t]*(?<=[ \t])#.*|
 
 
 def find(system: LocalSystem) -> K3s | None:
-    """Return k3s, or None if it is not on this machine.
+    """Return a description of this machine's k3s installation, or None if there is none.
 
-    k3s' uninstall script removes its unit. A unit without a data directory therefore means that a disk is not mounted,
-    or that k3s has not started yet.
+    k3s counts as installed as long as its systemd unit exists, because its uninstall script removes the unit. If only
+    the data directory is missing, a disk is not mounted or k3s has not started yet.
     """
     units = [unit for unit in systemd_unit.services(system, "*k3s*.service") if _arguments(unit)]
     units.sort(key=lambda unit: (not unit.enabled, _role(unit) != "server"))
-    # k3s hides the arguments of its process once it has started, so the unit is needed as well.
+    # A running k3s hides its command-line arguments, so read them from its systemd unit as well.
     launchers = [*_running_processes(system), *units[:1]]
     data_dir, source = _data_dir(system, launchers)
     roles = [role for role in _ROLES if os.path.isdir(system.path(f"{data_dir}/{role}"))]
@@ -46,8 +46,8 @@ def find(system: LocalSystem) -> K3s | None:
         return None
     role = _role(launchers[0]) if launchers else roles[0]
     install = K3s(data_dir, server=role == "server")
-    # On a k3s worker, vagus gets Kubernetes credentials only if the user installed the drop-in. The servers already
-    # report the cluster's Nodes.
+    # A worker's k3s files matter only if the user installed the systemd drop-in that passes them to the agent. By
+    # default, only the agents on k3s servers query Kubernetes.
     if not install.server and not system.path(K3S_DROP_IN).exists():
         return install
     if missing := _missing_path(system, f"{data_dir}/{role}"):
@@ -62,9 +62,9 @@ def find(system: LocalSystem) -> K3s | None:
 
 
 def _missing_path(system: LocalSystem, directory: str) -> str:
-    """Return the first path that should exist in a server's or agent's directory and does not, or ""."""
+    """Return the first required file or directory that is missing from k3s's `directory`, or "" if all exist."""
     needed = [directory]
-    # Some users move only the database to an SSD.
+    # Some users move the database to an SSD and leave a symlink, whose target can be missing.
     if system.path(f"{directory}/db").is_symlink():
         needed.append(f"{directory}/db")
     if os.path.isdir(system.path(f"{directory}/db/etcd/member")):
@@ -93,7 +93,7 @@ def _data_dir(system: LocalSystem, launchers: Sequence[SystemdService]) -> tuple
 
 def _arguments(launcher: SystemdService) -> list[str]:
     """Return the k3s arguments starting at `server` or `agent`, or an empty list for any other command."""
-    # The second attempt finds k3s inside the script of `sh -c`.
+    # Search the command as it is, and then with each argument split into words, to find k3s in `sh -c "k3s server"`.
     for argv in (launcher.command, [part for token in launcher.command for part in systemd_unit.split(token)]):
         for index, token in enumerate(argv):
             if _PROGRAM.fullmatch(os.path.basename(token)):

@@ -40,8 +40,9 @@ from vagus_install.machine import (
 )
 from vagus_install.system import LocalSystem
 
-# Set by the controller: url, ca, node, fleet, keep (whether to keep the Tailscale addresses), networks, asked (the
-# settings given for this join line), and the release's version and digest.
+# The controller fills this in when it serves the script. The keys are url, ca, node, fleet, networks, keep (whether to
+# keep the Tailscale addresses), asked (the settings that the operator chose for this node), and the release's version
+# and digest.
 PARAMETERS: dict[str, Any] = {}
 
 INTERFACE = "wg-vagus"
@@ -234,9 +235,10 @@ def claim(system: LocalSystem, claimant: str) -> NodeSpec:
 
 
 def merge_edits(run: InstallRun, offered: NodeSpec) -> tuple[NodeSpec, list[str]]:
-    """Merge the offered settings into an agent.toml that the user has edited. Also return any manual steps.
+    """Merge the controller's settings (`offered`) into an agent.toml that the user has edited.
 
-    Only the addresses and the settings given for this join line are changed.
+    Only the addresses and the settings that the operator chose for this node are changed. Return the result, and
+    instructions for the user if the merge is not possible.
     """
     system, existing = run.system, run.system.read(AGENT_TOML)
     if existing in (None, offered.settings) or not run.is_edited(AGENT_TOML, record.read(system.path(ETC))):
@@ -259,7 +261,7 @@ def port_notes(spec: NodeSpec) -> list[str]:
 
 
 def wait_until_proven() -> dict[str, int]:
-    """Wait until all paths to the other nodes are proven, or for two minutes. Return the latest state."""
+    """Wait up to two minutes for all paths to the other nodes to pass their tests. Return the latest state."""
     deadline, state = time.monotonic() + WAIT_TIMEOUT_S, {"heard": 0}
     while time.monotonic() < deadline:
         state = json.loads(request("state"))

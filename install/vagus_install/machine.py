@@ -37,7 +37,7 @@ class InstallError(Exception):
     """The installer cannot continue. The message gives the cause and the fix."""
 
 
-# --- desired state: an empty string leaves the corresponding file unchanged ------------------------------------------
+# --- desired state (an empty string means: do not change that file) --------------------------------------------------
 
 
 class NodeSpec(NamedTuple):
@@ -61,7 +61,7 @@ class NodeSpec(NamedTuple):
 
 
 class ControllerSpec(NamedTuple):
-    """The desired state of a controller. `joins` means that nodes can be added with the join line."""
+    """The desired state of a controller. `joins` means that nodes can be added with a one-line join command."""
 
     settings: str
     authority: str = ""
@@ -105,8 +105,8 @@ class K3sProblem(NamedTuple):
 class K3s(NamedTuple):
     """A k3s installation on this machine.
 
-    `credentials` is a digest that changes when k3s renews the files that k3s.conf passes to the agent. It is empty if
-    the agent gets no credentials. `problem` is set while k3s is installed but its files are missing.
+    `credentials` is a hash of the k3s certificates and keys that the agent uses, so it changes when k3s renews them. It
+    is empty if the agent uses none. `problem` is set while k3s is installed but its files are missing.
     """
 
     data_dir: str

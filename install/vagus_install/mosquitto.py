@@ -1,4 +1,4 @@
-"""Generates the broker's files from the examples, for `vagus-controller provision` and the vagus_broker role."""
+"""Generates mosquitto's configuration, ACL and password file, for `vagus-controller provision` and Ansible."""
 
 from __future__ import annotations
 

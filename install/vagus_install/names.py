@@ -15,7 +15,7 @@ _HOST_NAME: Final = re.compile(r"(?=.{1,253}$)([A-Za-z0-9_-]+\.)*(?![0-9]+\.?$)[
 
 
 def is_reserved(node: str, users: Collection[str] = ()) -> bool:
-    """Return whether a node name is reserved. It doubles as the MQTT user, so it must not match a privileged user."""
+    """Return whether a node name is reserved. A node logs in to MQTT by name, so privileged users' names are taken."""
     return node in (CONTROLLER, HOME_ASSISTANT, *users)
 
 

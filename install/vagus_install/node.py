@@ -80,12 +80,12 @@ def set_up(run: InstallRun, node: NodeSpec, confirm: consent.Confirm) -> list[st
 
 
 def discover(run: InstallRun) -> list[str]:
-    """Adapt to an etcd or k3s that was installed, renewed or removed, and restore the routes that k3s withdrew.
+    """Update the agent's files after etcd or k3s was installed, removed or given new certificates.
 
-    Return any manual steps for the user.
+    Also advertise again any Tailscale routes that k3s withdrew. Return any manual steps for the user.
     """
     node = current_spec(run.system)
-    # The routes come first, because reading k3s' files can hang on a failing disk.
+    # Restore the routes first, because the next step reads k3s's files and can hang on a failing disk.
     notes = advertised.restore(run, tomllib.loads(node.settings))
     facts = _gather_facts(run, node)
     run.apply(plans.discovery_plan(node.settings, run.system.shipped(), facts))
@@ -141,9 +141,10 @@ def _gather_facts(run: InstallRun, node: NodeSpec) -> HostFacts:
 
 
 def _may_share(interface: str) -> bool:
-    """Return whether an address on this interface may also be put on `lo`.
+    """Return whether an address that is already on this interface may be added to `lo` as well.
 
-    Tailscale's addresses disappear when it stops, so `lo` holds a copy.
+    This is allowed for Tailscale's interface, because its addresses disappear when Tailscale stops, and the copy on
+    `lo` keeps them usable.
     """
     return interface in ("lo", survey.TAILSCALE_INTERFACE)
 

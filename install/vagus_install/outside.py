@@ -74,7 +74,7 @@ def withdraw_commands(state: TailscalePrefs, addresses: Iterable[str]) -> list[C
 
 def restore_command(state: TailscalePrefs, own_routes: Iterable[str]) -> Command | None:
     """Return the command that re-advertises our missing routes, or None if advertised routes already cover them."""
-    # Ignore an exit node's /0, because other nodes do not use it to reach a service address.
+    # Ignore an exit node's default route (/0), because other nodes do not use it to reach this node's addresses.
     advertised = [network for network in map(ip_network, state.advertised) if network.prefixlen]
     missing = [
         str(route)

@@ -36,7 +36,7 @@ from vagus_install.machine import (
 )
 
 DISCOVER: Final = "vagus-discover"
-# The systemd unit that groups all address units on machines set up by Ansible.
+# The systemd unit that groups the units which each add one address to `lo`. Only Ansible installs it.
 ADDRESSES: Final = "vagus-addresses"
 
 _WIREGUARD_GO_DROP_IN: Final = """\
@@ -77,7 +77,8 @@ def node_plan(node: NodeSpec, shipped: ShippedFiles, facts: HostFacts) -> Instal
         _secret_file(AGENT, "keys.toml", node.keys)._replace(restart=AGENT),
         # A new password needs no restart, because the agent reads it on each connection.
         _secret_file(AGENT, "mqtt-password", node.password),
-        # Do not record a user-edited file as ours, or the next run would overwrite the edits.
+        # "replace" writes the file without recording its hash. If settings that include the user's edits were recorded
+        # as written by vagus, the next run would overwrite them.
         settings_file._replace(existing="replace") if node.edited else settings_file,
         *_service_files(AGENT, shipped, facts),
     ]
@@ -111,7 +112,7 @@ def address_units(addresses: Iterable[str]) -> list[str]:
 
 
 def with_addresses_unit(plan: InstallPlan, addresses: Sequence[str]) -> InstallPlan:
-    """Add vagus-addresses.service to the plan, because users' own units may be ordered after it."""
+    """Add vagus-addresses.service to the plan, because users' own systemd units may name it in `After=`."""
     if not addresses:
         return plan
     file = PlannedFile(f"{UNITS}/{ADDRESSES}.service", _ADDRESSES_UNIT.format(units=" ".join(address_units(addresses))))
@@ -150,8 +151,9 @@ def _k3s_files(k3s: K3s | None, shipped: ShippedFiles) -> list[PlannedFile]:
     if k3s is not None and k3s.credentials:
         credentials = k3s.credentials
         drop_in = shipped["k3s.conf"].replace(K3S_DATA, k3s.data_dir.replace("%", "%%"))
-    # Restart the agent when any of these files changes, because systemd passes credentials only at startup. That
-    # includes the problem file: the agent may have started while the credentials were missing.
+    # Restart the agent when any of these files changes, because systemd passes credentials to a service only at
+    # startup. Deleting `K3S_PROBLEM` needs a restart too, since the agent may have started while k3s's files were
+    # missing.
     return [
         PlannedFile(K3S_DIGEST, credentials, 0o640, AGENT, secret=True, restart=AGENT),
         PlannedFile(K3S_DROP_IN, drop_in, existing="edits", restart=AGENT),
@@ -170,8 +172,8 @@ def controller_plan(controller: ControllerSpec, shipped: ShippedFiles, facts: Ho
     ]
     units = [CONTROLLER]
     if controller.joins:
-        # Never replace the certificate for joining, because join lines already handed out contain its public key's
-        # hash.
+        # Never replace the certificate that joining nodes verify. Join commands that were already handed out contain
+        # the hash of its public key.
         pinned = _secret_file(CONTROLLER, "", controller.join_certificate)
         files.append(pinned._replace(path=controller.join_certificate_file, existing="keep"))
         files += [_unit_file(f"vagus-provision.{kind}", shipped) for kind in ("service", "path")]

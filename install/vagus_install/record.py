@@ -47,7 +47,7 @@ def digest(content: str) -> str:
 
 
 def read(folder: Path) -> InstallRecord:
-    """Load the install record. If it is missing or damaged, return an empty one, so all files count as the user's."""
+    """Load installed.json. If it is missing or damaged, return an empty record, in which no file is marked as ours."""
     try:
         stored, empty = json.loads((folder / FILE_NAME).read_bytes()), InstallRecord()
         names = [item.name for item in fields(InstallRecord)]

@@ -101,7 +101,7 @@ def _configured_addresses(text: str) -> list[str]:
 def _undo_external(run: InstallRun, *, everything: bool) -> Iterator[str]:
     system = run.system
     install_record = record.read(system.path(ETC))
-    # Keep the firewall rules for TCP ports unless everything is removed, because they belong to the controller.
+    # The firewall rules for TCP ports were added for the controller, so keep them unless all of vagus is being removed.
     for command in [entry for entry in install_record.undo if everything or not entry[-1].endswith("/tcp")]:
         yield from _try_command(run, *command)
         if not run.check:

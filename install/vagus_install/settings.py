@@ -94,7 +94,7 @@ def tunnel_change(old: str, new: str) -> Literal["none", "reload", "recreate", "
 
 
 def _live_settings(settings: Table) -> dict[tuple[str, str], object]:
-    """Map each (interface, address) to the tunnel settings that can change without recreating the interface."""
+    """Map each tunnel's (interface, address) to those of its settings that a reload can apply."""
     return {
         (path["interface"], address): (path["tunnel"], settings.get("steering", {}).get("mark"))
         for path in tunnels(settings)

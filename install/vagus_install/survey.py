@@ -71,7 +71,8 @@ def networks(system: LocalSystem, ignored: Collection[str] = ()) -> list[UsedNet
         for route in routes
         if route.get("dev") not in (None, "lo", TAILSCALE_INTERFACE, *ignored)
         for network in _parse_networks([route["dst"]])
-        # Skip networks larger than /8, because those are the split default routes that VPNs install.
+        # Skip networks larger than /8. VPNs install such routes (0.0.0.0/1 and 128.0.0.0/1) to override the default
+        # route.
         if network.prefixlen >= 8
     ]
     return [*used, *([UsedNetwork(_PODMAN_NETWORK, "Podman")] if system.has("podman") else [])]

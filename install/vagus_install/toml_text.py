@@ -53,7 +53,10 @@ def set_values(text: str, table: str, values: Mapping[str, object]) -> str:
 
 
 def with_value(text: str, table: str, key: str, value: object, wanted: Mapping[str, Any]) -> str | None:
-    """Return the first edit of `text` that parses as `wanted`, or None if there is no safe place for the key."""
+    """Return `text` with `key` set to `value`, or None if there is no safe place for the key.
+
+    Several edits are tried, and the first whose result parses to the expected document `wanted` is used.
+    """
     return next(
         (
             candidate

@@ -43,13 +43,15 @@ HOSTS = (
     HostSpec("tokyo-pi", "tokyo", frozenset({"etcd"})),
 )
 HOMES = {"austin": RouterSpec(), "berlin": RouterSpec(), "tokyo": CARRIER_GRADE}
-# Expected number of pairs whose backup runs over the LAN, directly or by relay: the best that these routers allow.
+# How many pairs should reach each other's backup over the LAN, directly, or through a relay. The demo's simulated
+# routers allow no better result.
 TRANSPORTS = {"lan": 1, "direct": 6, "relayed": 3}
 PAIRS = sum(TRANSPORTS.values())
 STREAM = ("austin-pi", "tokyo-pi")
-# Seconds before failback. This is shorter than the default of 60 s, so that the viewer need not wait.
+# Seconds until traffic returns to a recovered overlay. The default of 60 s is too long for someone who is watching.
 FAILBACK_HOLD_S = 6.0
-# Load per core that counts as a spike. It is raised, because all hosts share one kernel and see each other's load.
+# Load per core that counts as a spike. This is above the default, because all lab hosts share one kernel and see each
+# other's load.
 SPIKE_PER_CORE = 4.0
 CONTROLLER = {
     # The default flap damping would keep a pair on its backup for minutes after a second cut.
@@ -161,7 +163,8 @@ def run_demo(lab: Lab, report: DemoReport, port: int) -> None:
     with UdpStream(lab, *STREAM) as udp, TcpStream(lab, *STREAM, interval_s=0.02) as tcp, EtcdWatch(lab) as etcd:
         traffic = DemoTraffic(udp, tcp, etcd)
         report.note(f"A TCP connection and a UDP stream run from {STREAM[0]} to {STREAM[1]}.")
-        # Agents probe a pair faster once they have noticed its traffic. This shortens the measured pause.
+        # Give the agents time to notice the pair's traffic. They then probe the pair more often and detect the cut
+        # sooner.
         time.sleep(3)
         _cut_overlay(lab, report, traffic)
         _restore_overlay(lab, report, traffic)
@@ -248,7 +251,7 @@ def _check_traffic(
 
 
 def _etcd_leaders(etcd: EtcdWatch, since: float) -> set[tuple[str, int]]:
-    """Wait until every member has served a read after `since`, and return the leaders and terms that they named."""
+    """Wait until every etcd member has served a read after `since`. Return the leaders and terms that they reported."""
     members = {host.name for host in HOSTS if "etcd" in host.roles}
 
     def serving() -> set[str]:
@@ -295,9 +298,10 @@ def _fleet(lab: Lab) -> Any:
 
 
 def _spike_reason(lab: Lab, name: str, tasks: float) -> str:
-    """Return the description of the node's load spike if it names k3s or the node counts at least `tasks` tasks.
+    """Return the description of the node's load spike, or "" unless the demo's own busy processes caused it.
 
-    Otherwise return "": other work on this machine may have caused a spike before the demo's processes started.
+    Other work on this machine can cause a spike too. A spike counts as the demo's if its description names k3s, or if
+    the node reports at least `tasks` runnable tasks.
     """
     node = next(node for node in _fleet(lab)["nodes"] if node["name"] == name)
     load = node["load"]
@@ -313,7 +317,7 @@ def _failovers(lab: Lab) -> dict[str, str]:
 
 
 def _backups(lab: Lab) -> dict[str, list[str]]:
-    """Return the pairs grouped by the transport that their backup uses."""
+    """Return the pairs grouped by how their backup connects: over the LAN, directly or through a relay."""
     by_transport: dict[str, list[str]] = {}
     for pair in _fleet(lab)["pairs"]:
         by_transport.setdefault(pair["paths"][-1]["transport"], []).append(" ↔ ".join(pair["nodes"]))

@@ -37,8 +37,8 @@ REPORT_S = 2.0
 ORPHANED_AFTER_S = 5.0
 # Disable load alerts, because all hosts share one kernel and each sees the whole machine's load.
 SHARED_KERNEL: Settings = {"load": {"enter_per_core": 1000.0}}
-# Fail back quickly. Tests inject many faults in a row, so the default flap damping would keep a pair on its backup for
-# an hour. test_defaults.py covers the default hold time and damping.
+# Return to the overlay soon after it recovers. Tests inject many faults in a row, so the default flap damping would
+# keep a pair on its backup for an hour. test_defaults.py tests the default settings.
 FAILBACK_HOLD_S = 1.0
 CONTROLLER: Settings = {
     **SHARED_KERNEL,
@@ -56,8 +56,9 @@ until = partial(polling.until, every_s=0.15, ignoring=(urllib.error.URLError, Co
 def start_operation(lab: Lab, resource: str, body: object) -> None:
     """POST `body` to /api/v1/`resource`, retrying while the controller refuses it.
 
-    The controller may refuse because, on a busy machine, a standby path is briefly unproven now and then. If the
-    controller dies before it responds, this function returns, and the caller can check whether the operation started.
+    On a busy machine, a standby path now and then fails its checks for a moment, and the controller refuses to move
+    traffic to it. If the controller dies before it responds, this function returns, and the caller can check whether
+    the operation started.
     """
     refusals: list[str] = []
 
@@ -94,7 +95,7 @@ def running_fleet(
 ) -> Iterator[Lab]:
     """Run a lab with broker, agents and controller, and yield it once the fleet is healthy.
 
-    With `cgnat`, nodes use their Tailscale addresses as service addresses, and Tailscale's firewall rule that drops
+    With `cgnat`, applications use the nodes' Tailscale addresses, and Tailscale's firewall rule that drops
     100.64.0.0/10 on other interfaces is disabled.
     """
     with Lab(specs, cgnat=cgnat, agent=agent, controller=merge(CONTROLLER, controller or {})) as lab:
@@ -178,7 +179,8 @@ class HistorySince:
     def unexplained_failovers(self) -> set[str]:
         """Return the pairs that failed over although neither end reported the overlay as down.
 
-        On an overloaded machine, a tunnel can stall long enough for a pair to fail over correctly without being cut.
+        Tests cannot simply forbid failovers of pairs that they did not cut: on an overloaded machine, a tunnel can
+        stall long enough to justify one.
         """
         failed_over = {subject for action, subject in self.moves() if action == "failover"}
         return {name for name in failed_over if not self.downs(f"{name}/overlay")}
@@ -272,7 +274,8 @@ def until_healthy(lab: Lab) -> None:
     def is_healthy() -> bool:
         view = fleet(lab)
         ready = [entry["name"] for entry in view["nodes"] if entry["liveness"]["state"] == "fresh"]
-        # Check "proven" instead of "up": busy CPUs lose probes, which leaves a link degraded for a minute.
+        # Do not require the state "up". A busy machine loses a few probes, after which a link is "degraded" for a
+        # minute although it is usable ("proven").
         proven = [path["proven"] for entry in view["pairs"] for path in entry["paths"]]
         return (
             view["observer"]["state"] == "connected"
@@ -286,7 +289,7 @@ def until_healthy(lab: Lab) -> None:
 
 
 def failback(lab: Lab, a: str, b: str) -> None:
-    """Wait until the overlay is proven, then fail the pair back as an operator would."""
+    """Wait until the overlay is usable again, then move the pair back to it as an operator would."""
     name = pair_name(a, b)
     until(
         lambda: next(entry["proven"] for entry in pair(lab, a, b)["paths"] if entry["path"] == "overlay"),
@@ -406,7 +409,8 @@ def retained(lab: Lab, leaf: topics.NodeLeaf) -> dict[str, bytes]:
     """Return each node's retained message on the topic `leaf`, keyed by node name."""
     wanted, echo = f"{topics.ROOT}/{FLEET}/nodes/+/{leaf}", f"{topics.ROOT}/{FLEET}/echo/{secrets.token_hex(4)}"
     with LabMqttClient(lab, "controller", wanted, echo) as client:
-        # Retained messages arrive before any later message, so the echo marks their end.
+        # Send a marker message to ourselves. Retained messages are delivered first, so all have arrived once the marker
+        # has.
         client.publish(echo, b"that is all")
         until(lambda: any(message.topic == echo for message in client.received), "the broker's echo")
         payloads = {}

@@ -67,7 +67,8 @@ class Mosquitto(ServerProcess):
         self._folder = tempfile.TemporaryDirectory(prefix="vagus-mosquitto-")
         folder = Path(self._folder.name)
         super().__init__(folder / "log")
-        # "user root" stops Mosquitto from dropping privileges, which it needs to read this private folder.
+        # With "user root", Mosquitto keeps its privileges. Otherwise it could not read the files in this private
+        # folder.
         lines = ["user root", "persistence false", "set_tcp_nodelay true", "max_queued_messages 100000", *options]
         lines.append(f"allow_anonymous {'false' if users else 'true'}")
         if users:

@@ -118,7 +118,8 @@ def _collect_wheels(
 def compiled_wheel(wheelhouse: Wheelhouse, requirement: Requirement, target: BuildTarget) -> Path | None:
     """Return the cached wheel that was compiled for `target`, or None.
 
-    An abi3 wheel for an older Python is preferred, because a release can hold only one file with a given name.
+    An abi3 wheel that was compiled for an older Python is preferred. A second build for `target` would have the same
+    file name, and a release can hold only one of the two.
     """
     for python in PYTHONS[: PYTHONS.index(target.python) + 1]:
         wheel = wheelhouse.built_wheel(f"{requirement.sha256}-{target._replace(python=python)}")

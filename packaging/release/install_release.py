@@ -68,7 +68,7 @@ PARTS = {
 }
 SETTINGS, UNITS, SYSTEMD = "/etc/vagus", "/etc/systemd/system", "/run/systemd/system"
 PROGRAMS = {"vagus-agent": "agent", "vagus-controller": "controller", "vagusctl": "controller"}
-# The lock file entry that is not installed itself, but is used to install the others.
+# The lock files list pip too. It is only run to install the other packages, and is not installed itself.
 TOOL = "pip"
 _VERSION = re.compile(r"[0-9][0-9A-Za-z.+!]*")
 _LOCK_LINE = re.compile(
@@ -152,8 +152,8 @@ def _minor(python: str) -> int:
 class Requirement(NamedTuple):
     """One line of a lock file.
 
-    `build` is "pure" or "compile" if the wheel must be built from source. It is set only in the locks that a release is
-    built from.
+    `build` says how a package without a published wheel is built: "pure" (Python only) or "compile". It is set only in
+    the repository's lock files, not in those of a finished release.
     """
 
     name: str
@@ -353,7 +353,10 @@ class Tree:
             return None
 
     def parts(self, version: str, requested: Sequence[str]) -> list[str]:
-        """Return the parts to install: the requested ones, plus all that `version` or the active release has."""
+        """Return which parts (agent, controller, …) to install: those requested, plus those already installed.
+
+        A part counts as installed if `version` or the active release has it.
+        """
         wanted = {"agent", *requested}
         for record in (self.record(version), self.record(self.active or "")):
             wanted.update(record["parts"] if record is not None else ())
@@ -694,8 +697,8 @@ class ServiceManager:
             self._restart("vagus-tunnel", "restart" if tunnel == "failed" else "reload")
         if agent:
             self._restart("vagus-agent")
-        # Restart vagus-upgrade (the remote upgrade service) only if it has failed. If it is running, it may be our
-        # caller, and it restarts itself.
+        # Restart vagus-upgrade (the remote upgrade service) only if it has failed. A running one may be the process
+        # that started this installer, and it restarts itself afterwards.
         if self._state("vagus-upgrade")[0] == "failed":
             self._systemctl("restart", "vagus-upgrade")
 
@@ -767,7 +770,7 @@ class OfferedRelease:
             return None
 
     def put(self, release: Release) -> bool:
-        """Offer `release` to the nodes, and return whether that changed anything."""
+        """Make `release` the one that nodes download from this controller. Return whether that changed anything."""
         offered = _try_load_release(self.folder)
         if offered is not None and offered.sums == release.sums:
             return False
@@ -794,9 +797,9 @@ class OfferedRelease:
 
 
 class Installer:
-    """Carries out the actions of one invocation.
+    """Installs, activates, rolls back or removes releases, during one run of this program.
 
-    `changed` records whether anything was changed or, with `check`, would be.
+    `changed` records whether anything was changed or, in a dry run (`check`), would be.
     """
 
     def __init__(
@@ -816,7 +819,8 @@ class Installer:
         self.notes: list[str] = []
         # The releases that this run has already verified to start.
         self._verified: set[str] = set()
-        # The targets of the two links. With `check`, these are the targets that they would have.
+        # The releases that `current` and `previous` point to. In a dry run (`check`), the links stay as they are and
+        # only these attributes change.
         self.active, self.previous = tree.active, tree.previous
 
     def install(self, release: Release, parts: Sequence[str]) -> None:
@@ -827,7 +831,8 @@ class Installer:
         parts = tree.parts(version, parts)
         wheels = release.wheels(node.target, parts)
         wanted = _hashes(wheels)
-        # Skip missing locks, because release 0.2 gives a node only the lock for its own Python version.
+        # Skip Python versions whose lock file is missing. A controller of release 0.2 sends a node only the lock file
+        # for the Python that the node has.
         newer = {
             python: release.wheels(target, parts)
             for python, target in release.newer_pythons(node).items()
@@ -840,7 +845,7 @@ class Installer:
         starts = record is not None and not startup_error(tree.path(version), version, before["parts"])
         if starts:
             self._verified.add(version)
-        # True if the OS was upgraded and the release now runs on a newer Python that it was prepared for.
+        # True if an OS upgrade has replaced Python, and the release already has the packages for the new version.
         python_upgraded = (
             starts and node.python in was_prepared and (tree.path(version) / "bin/python").samefile(sys.executable)
         )
@@ -888,7 +893,7 @@ class Installer:
         if self.settings is not None and self.active is not None:
             if not self.check:
                 self.settings.save(self.active)
-            # Do not restore units here. --restart or rollout.yml installs the newer release's units.
+            # Restore only the settings. The systemd units are updated later, by --restart or Ansible's rollout.yml.
             self.notes = self.settings.restore(version, self.active, units=False, check=self.check)
         self.active, self.previous = version, self.active or self.previous
         if not self.check:
@@ -900,7 +905,8 @@ class Installer:
         self._require_complete(self.previous)
         if self.previous != self.active:
             self.changed = True
-            # Restore the old files before switching. This is safe, because the newer release can start with them too.
+            # Restore the previous release's settings before switching to it. An interruption in between is harmless,
+            # because the newer release can start with the older settings too.
             if self.settings is not None and self.active is not None:
                 self.notes = self.settings.restore(self.previous, self.active, units=True, check=self.check)
             self.active = self.previous

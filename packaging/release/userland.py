@@ -35,8 +35,8 @@ PROCESSORS: Final = {"arm64": Processor("aarch64", "cortex-a72"), "armhf": Proce
 # The Debian release that ships each Python version.
 SUITES: Final = {"3.11": "bookworm", "3.13": "trixie"}
 _BINFMT: Final = Path("/proc/sys/fs/binfmt_misc")
-# Use only the main archive, without updates. This is just a build root, and each extra index is one more thing that can
-# fail.
+# Use only Debian's main package repository, without the update repositories. This system is used only for building, and
+# each extra repository is one more download that can fail.
 _MIRROR: Final = "http://deb.debian.org/debian"
 # On Debian 13, base-files provides the top-level symlinks such as /lib.
 _BASE_PACKAGES: Final = ("base-files",)

@@ -24,15 +24,16 @@ PING_AFTER_S: Final = 1.5
 PING_WAIT_S: Final = 1.7
 SPREAD_S: Final = 0.3
 CONNECT_S: Final = 1.2
-# The MQTT keepalive. The broker publishes the last will after 1.5 times this. It is longer than the client's own
-# timeout, so that a node that stalls for a few seconds is not declared offline. It does not affect broker failover
-# time.
+# The MQTT keepalive in seconds. The broker declares a client offline after 1.5 times this. That is longer than the
+# client waits for a silent broker, so that a node which stalls for a few seconds stays online. The value does not
+# affect how fast a client switches brokers.
 KEEPALIVE_S: Final = 5
-# When no broker works, wait 0.5, 1, 2, 4, 5, 5 … seconds between rounds. Half of each wait is random.
+# After all brokers have failed, wait 0.5, 1, 2, 4, 5, 5 … seconds before trying them again. Each wait is shortened by a
+# random amount of up to half.
 BACKOFF_FIRST_S: Final = 0.5
 BACKOFF_CAP_S: Final = 5.0
 # A refused login (wrong password or permissions) needs an operator, so retry slowly: after 15, 30, 60, 60 … seconds.
-# Half of each wait is random.
+# Each wait is shortened by a random amount of up to half.
 REFUSED_FIRST_S: Final = 15.0
 REFUSED_CAP_S: Final = 60.0
 # A session that lasts fewer seconds than this counts as a failure and does not reset the backoff.
@@ -40,8 +41,8 @@ STABLE_S: Final = 10.0
 # Seconds between attempts to return to a preferred broker. The wait doubles while the attempts fail.
 RETURN_S: Final = 60.0
 RETURN_CAP_S: Final = 600.0
-# Seconds between a controller's attempts to return from a standby controller's broker to a preferred broker. Once the
-# controller has left, the agents find no controller on the standby's broker and return too.
+# Seconds between a controller's attempts to get back to its preferred broker while it uses a standby controller's
+# broker. The agents follow as soon as they find no controller on the standby's broker.
 RETURN_SOON_S: Final = 3.0
 
 

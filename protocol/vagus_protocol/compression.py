@@ -1,6 +1,6 @@
-"""Compresses large reports from a node to the controller. The deflated data is wrapped in JSON like any payload.
+"""Compresses a node's large reports. The compressed bytes are wrapped in JSON, because every payload is JSON.
 
-The leading controller republishes each report uncompressed, so that other programs and older controllers find every
+The active controller republishes each report uncompressed, so that other programs and older controllers find every
 report on the `report` topic.
 """
 

@@ -48,8 +48,8 @@ class Ping(NamedTuple):
     keepalive: bool = False
     # In a pong, the source address and port of the ping.
     observed: Endpoint | None = None
-    # Endpoints where the sender may be reachable. Including them in a ping also asks the receiver for its own
-    # candidates.
+    # Addresses and ports at which the sender may be reachable. A ping that includes them also asks the receiver to
+    # reply with its own list.
     candidates: tuple[Endpoint, ...] | None = None
 
 

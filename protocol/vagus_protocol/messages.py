@@ -90,12 +90,12 @@ class Presence(Payload, frozen=True, kw_only=True):
     automatic: bool = True
     etcd_member: bool = False
     reason: Text = ""
-    # A hash of /etc/machine-id, which two machines share when one's disk was copied from the other's.
+    # A hash of /etc/machine-id. If two nodes have the same hash, one's disk was copied from the other's.
     machine: Text = ""
     # The node's addresses and public keys, as a `Card` signed with its key. It is sent only by nodes that learn their
     # peers from the controller instead of their settings file.
     card: Annotated[str, Meta(max_length=8192)] = ""
-    # The peer that runs the broker, or "" if the node's settings name none.
+    # The name of the peer on whose machine the broker runs, or "" if the node's settings do not say.
     broker_peer: Text = ""
 
     @property
@@ -155,7 +155,8 @@ class Link(Message, frozen=True, kw_only=True):
     peer_state: LinkState | None = None
     relay: Relay | None = None
     current: bool = False
-    # Describes the local problem that keeps the path from carrying traffic, and its remedy. "" if none is known.
+    # Describes a problem on this node that blocks the path, such as a missing route, and how to fix it. "" if none is
+    # known.
     obstacle: Text = ""
     # Codes for the local problems that keep the path from carrying traffic (see docs/interfaces.md), the most likely
     # first. Agents of release 0.1 send none.
@@ -173,10 +174,10 @@ class Link(Message, frozen=True, kw_only=True):
     transport: Text = ""
     # The name of the node or Tailscale relay that relays this link.
     relayed_by: Text = ""
-    # The peer's TCP ports that the pair uses but that new connections cannot reach over this path.
+    # TCP ports on the peer that are in use between the two nodes, but that new connections cannot reach over this path.
     blocked_ports: Annotated[tuple[Annotated[int, Meta(ge=1, le=65535)], ...], Meta(max_length=64)] = ()
-    # Set on the current path if its probes pass but the kernel routes the pair's traffic elsewhere, where it is lost.
-    # The value is the interface that gets the traffic, or "unreachable".
+    # Set if this is the pair's current path and its probes pass, but the kernel routes the real traffic elsewhere,
+    # where it is lost. The value is the interface that gets the traffic, or "unreachable".
     diverted_to: Text = ""
 
 
@@ -367,7 +368,7 @@ class Etcd(Message, frozen=True, kw_only=True):
 
     answering: bool
     reason: Text = ""
-    # Classifies a member that does not answer. "gone": it has answered this agent before. "never": it has never
+    # Why the etcd member may not be answering. "gone": it has answered this agent before. "never": it has never
     # answered at this address and may run elsewhere. "unasked": the agent has no way to query it. Release 0.1 sends "".
     absence: Text = ""
     # How the query failed. "refused": the member refused the connection. "late": the connection or the reply timed out.
@@ -375,7 +376,7 @@ class Etcd(Message, frozen=True, kw_only=True):
     fault: Text = ""
     # The age of this observation in seconds. If the member freezes, its last answer is kept and grows older.
     age_s: Seconds = 0.0
-    # The maximum normal value of `age_s`, derived from the polling interval and the query timeout.
+    # The highest `age_s` that is still normal. It is derived from the polling interval and the query timeout.
     patience_s: Seconds = 8.0
     # Identifies the cluster that the member's data belongs to. Members of different clusters do not form a quorum,
     # whatever their member ids.
@@ -494,8 +495,8 @@ class UnprotectedCode(StrEnum):
     FORWARDING_BLOCKED = "forwarding-blocked"
     # Peers route `networks` to this node, but IP forwarding is turned off on it.
     FORWARDING_OFF = "forwarding-off"
-    # Machines in `networks` may lack a route back through this node. Tailscale's NAT hides that, but the backup has no
-    # NAT.
+    # Machines in `networks` may have no route for replies through this node. Over Tailscale they need none, because
+    # Tailscale applies NAT to forwarded traffic. The backup does not.
     FORWARDING_RETURN_ROUTE = "forwarding-return-route"
     # `peer` has not checked whether it would forward `networks` on the backup. If there is no `peer`, this node cannot
     # read its own firewall to check that.
@@ -550,7 +551,7 @@ class Report(Payload, frozen=True, kw_only=True):
     seq: Count
     boot_id: Text
     interval_s: Seconds
-    # The longest delay of the agent's event loop during this report interval.
+    # The longest time by which the agent's event loop ran late since the previous report, in seconds.
     lag_s: Seconds = 0.0
     system: System | None = None
     links: tuple[Link, ...] = ()
@@ -563,7 +564,8 @@ class Report(Payload, frozen=True, kw_only=True):
     event_seq: Count = 0
     dropped_events: Count = 0
     broker: Text = ""
-    # Set if the agent cannot write its state file. After a restart, the agent could then accept an outdated decision.
+    # Set if the agent cannot write its state file. If it restarted now, it would forget the controller's latest
+    # decision and could accept an older one.
     unwritten: Unwritten | None = None
     stalls: tuple[Stalls, ...] = ()
     relayed: tuple[Relayed, ...] = ()
@@ -704,13 +706,13 @@ class Observed(Payload, frozen=True, kw_only=True):
     state: ObservedState
     # Maps each peer to the path that a kernel route lookup returns, or to "" if the route is not one of vagus's paths.
     paths: dict[Name, str] = {}
-    # Maps each peer that the agent moved on its own to the path that it chose.
+    # The peers whose traffic the agent has moved without waiting for the controller, with the path that it chose.
     reflex: dict[Name, str] = {}
     # Maps each peer to the result of the last provisional move (trial), until a newer decision replaces that move.
     verifications: dict[Name, Verification] = {}
     reason: Text = ""
     drift: tuple[Text, ...] = ()
-    # The epoch and generation that the agent refused, if `state` is "refused".
+    # The sequence numbers of the controller's message that the agent refused, if `state` is "refused".
     refused_epoch: Count = 0
     refused_generation: Count = 0
 
@@ -723,8 +725,8 @@ class ControllerPresence(Payload, frozen=True, kw_only=True):
     epoch: Count = 0
     version: Text = ""
     mode: Text = ""
-    # True if the controller understands `Link.every_s`, so that agents may probe less often. An older controller would
-    # conclude that a rarely probed link is not known to work.
+    # True if the controller understands `Link.every_s` (a link's current probe interval), so that agents may probe idle
+    # links less often. An older controller would take the rarer replies as a sign that the link is unusable.
     paced: bool = False
     # True if the controller accepts `Compressed` reports.
     expands: bool = False
@@ -791,8 +793,8 @@ class Roster(Payload, frozen=True, kw_only=True):
     epoch: Count
     generation: Count
     members: tuple[Member, ...]
-    # `brokers` are tried in this order after the brokers in the node's own file. `former_brokers` are hosts that have
-    # stopped being brokers.
+    # Further brokers, which the node tries in this order after those in its own settings file. `former_brokers` lists
+    # hosts that no longer run a broker.
     brokers: tuple[BrokerAddress, ...] = ()
     former_brokers: tuple[Text, ...] = ()
 

@@ -1,7 +1,7 @@
 """Queries with which an agent asks a peer about the peer's listening ports and firewall.
 
-Each message is JSON, sent in place of the padding of a wide (full-size) probe, whose tag authenticates it; see
-`probe.py`. Release 0.2 treats the message as padding.
+Each message is JSON and travels inside a full-size probe packet, in place of the padding. The probe's authentication
+tag covers it; see `probe.py`. Release 0.2 ignores the message.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ class Firewall(Struct, frozen=True, kw_only=True):
     # "ufw", "firewalld", "nftables" or "iptables". Any other value means that the firewall is unknown.
     kind: _ShellSafeText = ""
     interface: _ShellSafeText
-    # True if the interface is a tunnel. Only the fleet can send on a tunnel, so it is safe to open all of its ports.
+    # True if the interface is a tunnel. Only the fleet's nodes can send through it, so it is safe to open all ports.
     tunnel: bool = True
     # The family, table and chain, if the firewall is nftables.
     chain: _ShellSafeText = ""
@@ -48,7 +48,7 @@ class Answer(Struct, frozen=True, kw_only=True, tag="answer"):
     listening: bool
     # True if the listener's accept queue is full, so that the kernel itself drops new connections.
     overloaded: bool = False
-    # The path that the sender's TCP replies use, or "" if they use none of vagus's paths.
+    # The path over which the answering node routes its TCP replies, or "" if it uses none of vagus's paths.
     route: str
     # The firewall is described only if the query lists blocked ports.
     firewall: Firewall | None = None

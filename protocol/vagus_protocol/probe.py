@@ -43,8 +43,8 @@ MAX_PACKET: Final = _HEAD.size + MAX_VIEWS * _VIEW.size + TAG
 # The largest UDP payload that fits into an Ethernet frame, in bytes.
 MAX_WIDE: Final = 1472
 ANSWERS_WIDE: Final = 1
-# A node shows that it supports beats (probes that get no echo) by starting its `boot` value with these 24 bits. Before
-# release 0.3, all bits of `boot` were random.
+# A node shows that it supports beats (probes that get no reply) by starting the otherwise random `boot` field of its
+# packets with these 24 bits. Before release 0.3, the whole field was random.
 _BEATS_MARKER, _RANDOM_BITS = 0xBEA703, 40
 _STATES: Final = (LinkState.UNKNOWN, LinkState.UP, LinkState.DEGRADED, LinkState.SUSPECT, LinkState.DOWN)
 _CODES: Final = {state: code for code, state in enumerate(_STATES)}
@@ -61,7 +61,7 @@ class Kind(IntEnum):
 _KINDS: Final = {1: Kind.PROBE, 2: Kind.ECHO, 3: Kind.WIDE, 4: Kind.BEAT}
 
 
-# Pairs of a path's hash and the state of the link over that path.
+# The sender's view of its links to the receiver, as (hash of the path's name, link state) tuples.
 Views = tuple[tuple[int, LinkState], ...]
 
 
@@ -110,9 +110,9 @@ def pack(packet: Packet, key: bytes, size: int = 0) -> bytes:
 
 
 def enclose(sender: int, receiver: int, message: bytes, key: bytes) -> bytes:
-    """Return a wide (full-size) probe that carries `message` instead of padding.
+    """Return a full-size probe that carries `message` instead of padding.
 
-    The peer answers it with an echo, but that echo matches no pending probe and so affects no measurement.
+    The peer replies as to any probe. The sender is not waiting for that reply, so it affects no measurement.
     """
     body = _HEAD.pack(MAGIC, Kind.WIDE, sender, receiver, 0, 0, 0, 0, 0, 0, 0) + message
     return body + _tag(body, key)

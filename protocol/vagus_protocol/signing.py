@@ -81,7 +81,7 @@ def open_sealed(payload: bytes, key: bytes, fleet: str, node: str) -> Desired | 
 
 
 def seal_orders(orders: Orders, key: bytes) -> bytes:
-    """Sign the state that the leader publishes for standby controllers. `key` comes from `orders_key`."""
+    """Sign the state that the active controller publishes for its standbys. `key` comes from `orders_key`."""
     return _seal(orders, key, _ORDERS)
 
 

@@ -55,7 +55,7 @@ def compressed(fleet: str, name: str) -> str:
 
 
 def parse_compressed(topic: str) -> NodeTopic | None:
-    """Return the report topic that corresponds to a `compressed` topic, or None for any other topic."""
+    """Given a node's topic for compressed reports, return its topic for plain reports. Otherwise return None."""
     parsed = parse(topic.removesuffix("compressed") + "report") if topic.endswith("/compressed") else None
     return parsed if isinstance(parsed, NodeTopic) else None
 
@@ -88,7 +88,7 @@ def controller_subscriptions(fleet: str) -> tuple[tuple[str, int], ...]:
 
 
 def agent_subscriptions(fleet: str, name: str) -> tuple[tuple[str, int], ...]:
-    """Return an agent's subscriptions: its own `desired` topic and the presence of all controllers."""
+    """Return an agent's subscriptions: its own path assignments (`desired`) and every controller's online status."""
     return ((node(fleet, name, "desired"), 1), (f"{ROOT}/{fleet}/controllers/+", 1))
 
 

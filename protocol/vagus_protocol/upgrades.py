@@ -19,14 +19,14 @@ from msgspec import Meta, Struct
 from vagus_protocol.codec import Rejected
 
 PATH: Final = "upgrade"
-# A newly installed release is on trial until the controller orders the node to keep it. The node rolls it back after
-# this many seconds without an order.
+# After an upgrade, a node waits this many seconds for the controller to confirm the new release. Without a
+# confirmation, it returns to the previous release.
 TRIAL_S: Final = 300.0
 MAX_TEXT: Final = 1000
 
 Token = Annotated[str, Meta(max_length=64, pattern=r"^[0-9A-Za-z.+!]*\Z")]
 Text = Annotated[str, Meta(max_length=MAX_TEXT)]
-# "upgrade" installs the offered release on trial, "keep" ends the trial, and "rollback" returns to the previous
+# "upgrade" installs the controller's release provisionally, "keep" confirms it, and "rollback" returns to the previous
 # release.
 Action = Literal["upgrade", "keep", "rollback"]
 

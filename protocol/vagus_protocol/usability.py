@@ -11,9 +11,9 @@ from vagus_protocol.messages import LinkState
 # The link states in which a node receives replies to its probes.
 ALIVE: Final = (LinkState.UP, LinkState.DEGRADED)
 
-# Lost large probes indicate an MTU black hole only if overall packet loss is at most `_SOME_LOSS`, because on a lossy
-# link a few in a row may be lost by chance. Once all of them have been lost for `_LONG_S`, chance is unlikely, and the
-# limit rises to `_HEAVY_LOSS`.
+# Lost large probes suggest an MTU black hole, but on a lossy link a few in a row may be lost by chance. So they count
+# only while overall packet loss is at most `_SOME_LOSS`. Once no large probe has passed for `_LONG_S` seconds, chance
+# is unlikely, and they count up to an overall loss of `_HEAVY_LOSS`.
 _SOME_LOSS, _HEAVY_LOSS = 0.1, 0.5
 _LONG_S: Final = 60.0
 
@@ -21,13 +21,13 @@ _LONG_S: Final = 60.0
 class Usability(IntEnum):
     """How usable a link is, from worst to best.
 
-    Traffic leaves an `unusable` path for the best path that answers, if that path rates higher.
+    When a path is unusable, traffic moves to the best path that still answers probes, provided that it rates higher.
     """
 
     DEAD = 0
     # There is no recent reply, but the link is not known to be dead. Traffic neither leaves the path nor moves to it.
     UNPROVEN = 1
-    # Only probes pass, because the kernel routes traffic elsewhere whichever path is chosen.
+    # Probes pass, but the kernel sends real traffic to another interface, no matter which path vagus chooses.
     DIVERTED = 2
     # Only small packets pass.
     BLACK_HOLE = 3

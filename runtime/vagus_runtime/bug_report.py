@@ -28,11 +28,11 @@ _MAX_OUTPUT: Final = 1 << 20
 _JOURNAL_LINES: Final = 2000
 # The minimum length of a secret that is redacted. Shorter values would match ordinary words.
 _MIN_SECRET_LENGTH: Final = 4
-# Error messages cut a quoted value to this many characters, so that prefix of a secret is redacted too.
+# Error messages quote only this many characters of a value, so the same beginning of each secret must be redacted too.
 _QUOTED_LENGTH: Final = 60
 _PRIVATE_KEY: Final = re.compile(r"(?s)-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(?:-----END [A-Z ]*PRIVATE KEY-----|\Z)")
 _PATTERNS: Final = (
-    # Match URLs with a single slash too, because `Path()` collapses the two slashes.
+    # Also match URLs such as https:/host, because `Path()` turns the two slashes into one.
     re.compile(r"(://|(?<=\w):/)\S+"),
     re.compile(r"(with the password )\S+"),
     re.compile(r"(Bearer )\S+"),
@@ -52,7 +52,8 @@ def write(
 ) -> None:
     """Write the report to `target`. Raises OSError.
 
-    `schema` is the struct of the settings file. `secret_files` adds to the files that the settings name.
+    `schema` is the struct that describes the settings file. The contents of `secret_files` are redacted, as are those
+    of the secret files that the settings name.
     """
     secrets = {secret for file in secret_files for secret in _secrets_in(file)}
     printable = _printable_settings(settings, schema, secrets)
@@ -89,7 +90,8 @@ def write(
 
 def redact(text: str, secrets: Iterable[str]) -> str:
     text = _PRIVATE_KEY.sub(REMOVED, text)
-    # Remove known secrets first. The patterns stop at a space, and would leave part of a secret that contains one.
+    # Remove the known secrets before applying the regular expressions. Those stop at a space, so they would remove only
+    # part of a secret that contains one.
     for secret in sorted(secrets, key=len, reverse=True):
         if len(secret) >= _MIN_SECRET_LENGTH:
             text = text.replace(secret, REMOVED)
@@ -112,8 +114,8 @@ def _printable_settings(file: Path, schema: type, secrets: set[str]) -> str:
     for path in re.findall(r"""_file\s*=\s*["'](/[^"'\n]+)""", content):
         secrets.update(_secrets_in(Path(path)))
     for _, value in hidden:
-        # Do not redact a value that the printed settings show anyway. The value of a misspelt key is hidden, but it may
-        # be a name, such as the node's, without which the logs would be useless.
+        # Do not redact a value that also appears in the printed settings. For example, the node's name under a misspelt
+        # key is treated as a possible secret, but removing it everywhere would make the logs useless.
         if f'"{value}"' not in printable:
             forms = (value, str(Path(value)), json.dumps(value, ensure_ascii=False)[1:-1], *value.splitlines())
             secrets.update(*((form.strip(), form[:_QUOTED_LENGTH].strip()) for form in forms))
@@ -130,7 +132,7 @@ def _possible_secrets(content: str, schema: type) -> Iterator[tuple[str, str]]:
 
 
 def _without_quoted_settings(journal: str) -> str:
-    """Remove the values that settings errors in the journal quote.
+    """Remove the values that are quoted in the journal's error messages about settings.
 
     Releases before 0.4 logged such values, which may be secrets. They are found by the form of the message, because the
     settings file may no longer contain them.

@@ -91,10 +91,10 @@ def client_expiries(files: TlsFiles) -> list[Expiry]:
 
 
 class CertificateMonitor:
-    """Checks the client's and its servers' certificates every hour, or every `recheck_s` while one expires soon.
+    """Checks when the client's certificates and those of its servers expire.
 
-    The checks use separate connections, because a session can outlive both the expiry and the renewal of its
-    certificate.
+    It checks every hour, or every `recheck_s` while a certificate is about to expire. It opens its own connections,
+    because a long-lived session keeps showing the certificate that it started with.
     """
 
     def __init__(self, servers: Iterable[tuple[str, int]], files: TlsFiles, recheck_s: float) -> None:
@@ -127,7 +127,7 @@ class CertificateMonitor:
         served = [
             expiry for host, port in self._servers for expiry in server_expiries(host, port, self._files, _TIMEOUT_S)
         ]
-        # Keep the previous results only if no address answered. Several addresses may lead to the same server, so an
+        # If any server address answered, drop all earlier results. Several addresses may lead to the same server, so an
         # old result for one of them could show a certificate that has since been renewed.
         self._server_expiries = served or self._server_expiries
         return list(dict.fromkeys((*self._server_expiries, *client_expiries(self._files))))
@@ -138,7 +138,8 @@ def _fetch_chain(host: str, port: int, files: TlsFiles, timeout_s: float) -> lis
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     if files.cert_file:
-        # The check works without the client certificate, but the server would then log a refused handshake.
+        # Present the client certificate if possible. The server's certificate can be read without it, but the server
+        # would then log a failed handshake.
         with (
             suppress(OSError, UnusableFile),
             tls.pem(files.cert_file) as certificate,

@@ -50,7 +50,8 @@ def check_absolute(path: str, key: str, report_error: ErrorSink) -> None:
 def is_absolute(path: str) -> bool:
     """Return whether `check_absolute` accepts `path`.
 
-    Never open a path that fails this check: the error message would quote it, and it may be a secret.
+    Never open a path that fails this check. It may be a secret pasted in place of a file name, and the error message
+    would quote it.
     """
     return path.startswith("/") and "://" not in path
 

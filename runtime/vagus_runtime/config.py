@@ -12,7 +12,7 @@ class Section(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
 
 class BrokerSettings(Section, frozen=True, kw_only=True):
-    """The keys of an `[[mqtt.brokers]]` entry that both programs accept."""
+    """The keys of an `[[mqtt.brokers]]` entry that both the agent and the controller accept."""
 
     host: str
     port: int = 1883
@@ -20,7 +20,7 @@ class BrokerSettings(Section, frozen=True, kw_only=True):
 
 
 class MqttSettings(Section, frozen=True, kw_only=True):
-    """The keys of `[mqtt]` that both programs accept."""
+    """The keys of `[mqtt]` that both the agent and the controller accept."""
 
     brokers: tuple[BrokerSettings, ...]
     username: str = ""

@@ -16,7 +16,8 @@ _PARTS: Final = frozenset({"etcd", "controller", "oidc"})
 def remedy(extra: str) -> str:
     """Return instructions for installing `extra`, worded as the end of a sentence."""
     if not Path(sys.prefix, _RELEASE_MARKER).exists():
-        # vagus itself is already installed, so pip does not look it up in a package index.
+        # This command does not fetch a package named vagus from an index. pip finds vagus installed and downloads only
+        # the extra's dependencies.
         return f"install it: {shlex.quote(sys.executable)} -m pip install 'vagus[{extra}]'"
     if extra in _PARTS:
         return f"to install it, run as root in the release directory: ./install-release --release . --parts {extra}"

@@ -12,9 +12,9 @@ from typing import Final
 _M_MMAP_THRESHOLD: Final = -3
 _M_ARENA_MAX: Final = -8
 _MMAP_THRESHOLD_BYTES: Final = 64 * 1024
-# Garbage collector thresholds, as in `gc.set_threshold`. With these values, a full collection (of all objects that
-# `gc.freeze` has not exempted) runs after about 1,000 new objects, and takes a millisecond. Python's defaults (700, 10,
-# 10) suit programs with many old objects, and let garbage pile up so that the process grows.
+# Garbage collector thresholds, as in `gc.set_threshold`. With these values, a full collection runs after about 1,000
+# new objects. It takes only a millisecond, because `gc.freeze` exempts the objects created at startup. Python's
+# defaults (700, 10, 10) would let garbage pile up and the process grow.
 _THRESHOLDS: Final = (250, 3, 1)
 
 
@@ -50,7 +50,7 @@ def importing() -> Iterator[None]:
 
 
 def freeze_objects() -> None:
-    """Freeze all existing objects and collect newer ones often. Call this after imports and setup.
+    """Exempt all existing objects from garbage collection, and collect newer ones often. Call this after startup.
 
     Python runs a full collection only after the number of old objects has grown by a quarter. With 100,000 objects from
     imported modules in that count, this would mean megabytes of garbage and a long pause on a small machine.

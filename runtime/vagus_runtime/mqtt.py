@@ -24,7 +24,8 @@ from vagus_runtime.config import BrokerSettings, MqttSettings
 from vagus_runtime.settings import ConfigError, read_line, typography_hint
 from vagus_runtime.text import UnusableFile
 
-# TCP_USER_TIMEOUT makes the kernel drop a connection with unacknowledged data, so that nothing lingers on a dead path.
+# The kernel closes the connection if sent data stays unacknowledged for this long (TCP_USER_TIMEOUT), instead of
+# retransmitting for minutes on a dead path.
 _USER_TIMEOUT_MS: Final = 3000
 # paho's names for the CONNACK codes that reject the user rather than the connection.
 _NOT_AUTHORIZED: Final = ("Bad user name or password", "Not authorized", "Banned")
@@ -67,8 +68,9 @@ class MqttConnection(mqtt.Client, ABC):
     def log_in(self, settings: MqttSettings, broker: BrokerSettings) -> None:
         """Connect to `broker` and log in.
 
-        This blocks for up to `connect_timeout`, and as long again for each of TLS, name resolution and every additional
-        address of the broker. Raises `BrokerUnreachable`, with an `OSError` as its cause if DNS, TCP or TLS failed.
+        This call blocks. The name lookup, the TCP connection to each of the broker's addresses, and the TLS handshake
+        may each take up to `connect_timeout`. Raises `BrokerUnreachable`, with an `OSError` as its cause if DNS, TCP or
+        TLS failed.
         """
         label = f"broker {broker.host}:{broker.port}"
         if settings.username:
@@ -113,7 +115,7 @@ class MqttConnection(mqtt.Client, ABC):
     def _ssl_wrap_socket(self, tcp_sock: Any) -> ssl.SSLSocket:
         # paho's implementation leaks the socket when the TLS handshake fails.
         assert self._ssl_context is not None
-        # Pass an ASCII name as bytes, because a str would load the IDNA codec, which costs 0.3 MB.
+        # Pass an ASCII host name as bytes. A str would make Python load the IDNA codec, which takes 0.3 MB of memory.
         host = self._host.encode() if self._host.isascii() else self._host
         return self._ssl_context.wrap_socket(tcp_sock, server_hostname=host)
 

@@ -15,7 +15,7 @@ from concurrent.futures import Future
 from ipaddress import ip_address
 from typing import Final
 
-# Seconds to wait for a lookup when the name has cached addresses. A later answer is cached for the next call.
+# Seconds to wait for DNS before using a name's cached addresses. If the answer comes later, it updates the cache.
 _CACHED_TIMEOUT_S: Final = 0.3
 # The maximum number of concurrent lookups. Each needs a thread, and systemd limits a service's threads.
 _MAX_THREADS: Final = 8
@@ -65,7 +65,7 @@ class _CachingResolver:
 
 def _getaddrinfo(host: str) -> Addresses:
     try:
-        # Pass the name as bytes if possible. A str would load the IDNA codec, which costs 0.3 MB.
+        # Pass the name as bytes if possible. A str would make Python load the IDNA codec, which takes 0.3 MB of memory.
         results = socket.getaddrinfo(host.encode() if host.isascii() else host, None, type=socket.SOCK_STREAM)
     except UnicodeError as error:
         raise socket.gaierror(socket.EAI_NONAME, str(error)) from None

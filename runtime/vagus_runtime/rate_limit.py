@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-# Within `_WINDOW_S` seconds, each warning is logged once, and at most `_MAX_PER_SUBJECT` different warnings per
-# subject.
+# Within `_WINDOW_S` seconds, the same warning is logged only once, and at most `_MAX_PER_SUBJECT` different warnings
+# are logged about one subject.
 _WINDOW_S: Final = 60.0
 _MAX_PER_SUBJECT: Final = 10
 
@@ -19,10 +19,10 @@ class RateLimiter:
         self._logged: dict[str, dict[str, float]] = {}
 
     def admit(self, subject: str, text: str, now: float) -> str | None:
-        """Return None if the warning should be suppressed, and otherwise a suffix to append to it.
+        """Return None if the warning should be suppressed. Otherwise return text to append to it.
 
-        The suffix is the limiter's `notice` for the last warning before further ones about `subject` are suppressed,
-        and "" for all others.
+        That text is normally "". If this is the last warning allowed about `subject` for now, it is `notice`, which
+        tells the reader that further warnings are suppressed.
         """
         recent = {message: at for message, at in self._logged.get(subject, {}).items() if now - at < _WINDOW_S}
         if text in recent or len(recent) >= _MAX_PER_SUBJECT:

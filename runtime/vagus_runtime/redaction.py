@@ -28,7 +28,8 @@ HARMLESS_TEXT: Final = frozenset(
 # URL schemes that have a host name after the slashes, which is safe to print. Other schemes, such as those of
 # notification services, may have a secret token there.
 _HOST_SCHEMES: Final = frozenset({"http", "https", "mqtt", "mqtts", "tcp", "udp", "ssl", "ws", "wss", "ftp"})
-# Matches a short word, a number with a unit, or a mistyped IP address.
+# Matches text that looks like a typo rather than a secret: a short word, a number with a unit, or a mistyped IP
+# address.
 _NEAR_MISS: Final = re.compile(
     r"[A-Za-z]?[a-z]{0,9}|-?[\d.,]{1,10} ?[a-z%]{0,3}|(?=.*[.:])[\da-fA-F.:]{1,45}(/\d{1,3})?"
 )
@@ -50,7 +51,8 @@ def is_path(value: str) -> bool:
         return False
     if not value.startswith("/"):
         return bool(_FILE_NAME.fullmatch(value))
-    # A base64 key can start with a slash, but not with the name of a top-level directory.
+    # A base64 key can also start with a slash. Tell the two apart by whether the first component is a top-level
+    # directory.
     top = value.split("/")[1]
     return bool(top and os.path.lexists(f"/{top}")) or bool(_PLAIN_PATH.fullmatch(value) or _FILE_NAME.fullmatch(value))
 
@@ -82,7 +84,10 @@ def without_credentials(text: str) -> str:
 
 
 def is_near_miss(value: str) -> bool:
-    """Return whether text given for a number, boolean, choice or address looks like a typo and is safe to quote."""
+    """Return whether an invalid value looks like a typo rather than a secret, so that a message may quote it.
+
+    This is for text that was given in place of a number, boolean, choice or address.
+    """
     return bool(_NEAR_MISS.fullmatch(value))
 
 

@@ -1,4 +1,4 @@
-"""Compares two configurations, for both programs' reload on SIGHUP."""
+"""Finds the settings that have changed when the agent or the controller reloads its configuration on SIGHUP."""
 
 from __future__ import annotations
 

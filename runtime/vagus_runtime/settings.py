@@ -32,8 +32,8 @@ _INVALID: Final = object()
 _fields: Final = cache(msgspec.structs.fields)
 # The placeholder that error messages show instead of a value that may be a secret.
 _WITHHELD: Final = "the given text"
-# Matches a very deep dotted key, for which tomllib needs quadratic time and memory. No setting has more than five
-# parts.
+# Matches a dotted key with very many parts (a.b.c.…). Such keys are rejected before parsing, because tomllib needs
+# quadratic time and memory for them. No real setting has more than five parts.
 _DEEP_KEY: Final = r"""(?m)(?:^|[\[{,])(?:[ \t]*+(?:[\w-]++|"(?:[^"\\\n]|\\.)*+"|'[^'\n]*+')[ \t]*+\.){32}"""
 
 
@@ -60,7 +60,7 @@ class ErrorCollector:
         self._hidden: list[tuple[str, str]] = []
 
     def protect(self, kind: type[msgspec.Struct], raw: Mapping[str, Any]) -> None:
-        """Keep the credentials in `raw` out of error messages, even if a check bypasses `format_value`."""
+        """Remember the credentials in `raw`, so that they are removed from any error message that contains them."""
         redaction.masked(kind, raw, self._hidden)
 
     def add(self, key: str, message: str) -> None:
@@ -94,8 +94,8 @@ def parse_toml(file: Path, content: str) -> dict[str, Any]:
         return tomllib.loads(content)
     except RecursionError:
         raise too_deep from None
-    except ValueError as error:  # also catches a 5000-digit number; TOMLDecodeError is a ValueError
-        # tomllib quotes keys and single characters, but never a value.
+    except ValueError as error:  # TOMLDecodeError, or a number too long for int()
+        # tomllib's messages never quote a value, but they do quote keys. Hide any key that may be a pasted secret.
         reason = re.sub(r"""(['"])(.*?)\1""", _quoted_key, str(error))
         raise ConfigError([f"{file}: not valid TOML: {reason}{_lookalike_hint(content, str(error))}"]) from None
 
@@ -209,8 +209,7 @@ def format_value(value: object) -> str:
 
 def _format_if_harmless(kind: Any, name: str, value: object) -> str:
     """Show the value of the key `name`, or a placeholder if it may be a secret."""
-    # These values are safe to pass on, because `format_value` omits the content of tables and lists, and the secret
-    # parts of a URL.
+    # Tables, lists and URLs are safe to pass to `format_value`, which omits their contents and credentials.
     if isinstance(value, Mapping | list) or redaction.is_harmless(kind, name, value):
         return format_value(value)
     if isinstance(value, str):
@@ -262,7 +261,7 @@ class _StructBuilder:
         return table if valid else _INVALID
 
     def _redacting_sink(self, values: Mapping[str, Any], key: str) -> ErrorSink:
-        """Return the error callback for a table's check. The callback hides any secret value that a message quotes."""
+        """Return the error callback for a table's validator. It hides any secret that a message quotes."""
 
         def add(inner: str, message: str) -> None:
             if isinstance(value := values.get(inner), str) and inner not in redaction.HARMLESS_TEXT:

@@ -23,8 +23,8 @@ from vagus_runtime.service_user import permission_hint
 MAX_BYTES: Final = 1 << 20
 # The size limit for certificate files. A complete system CA bundle is about 250 KB.
 MAX_BUNDLE_BYTES: Final = 8 << 20
-# Seconds to wait for a program to open a pipe for writing, and then for it to finish. The second limit is long, because
-# a program that supplies a secret may first prompt the user.
+# When a file is a pipe, wait this many seconds for a program to open it for writing. The next constant limits how long
+# that program may then take, and is long because it may first prompt the user for a secret.
 _WRITER_TIMEOUT_S: Final = 1.0
 _PIPE_TIMEOUT_S: Final = 20.0
 
@@ -39,7 +39,8 @@ _BYTE_ORDER_MARKS: Final = (
 _LINE_END: Final = re.compile("\r*\n|\r")
 # Invisible characters: a byte-order mark inside concatenated files, and zero-width characters from web pages and chats.
 INVISIBLE: Final = "\ufeff\u200b\u200c\u200d\u200e\u200f\u2060"
-# Maps the typographic characters that word processors, phones and chats substitute back to what the user typed.
+# Maps typographic characters, such as curly quotes, to their ASCII forms. Word processors, phones and chat programs
+# insert them in place of what the user typed.
 LOOKALIKES: Final = (
     dict.fromkeys("“”„‟″«»", '"') | dict.fromkeys("‘’‚‛′", "'") | dict.fromkeys("–—−", "-") | {"＝": "="}
 )

@@ -1,7 +1,7 @@
 """Reads the versioned files (mode 0600) that the controller keeps outside its database: accounts, sessions, settings.
 
-After a rollback, files written by the newer release are left untouched, and this release uses separate files in the
-same directory.
+After a rollback, a file may have a newer format than this release understands. That file is left untouched, and this
+release uses a separate file in the same directory.
 """
 
 from __future__ import annotations
@@ -16,7 +16,8 @@ from vagus_protocol.json_text import from_json
 from vagus_runtime.settings import ConfigError, read_secret
 from vagus_runtime.text import UnusableFile, decode
 
-# File size limit, far above what the maximum number of users, tokens, sessions and settings versions needs.
+# The file size limit. It is far more than the largest allowed number of users, tokens, sessions or saved settings
+# needs.
 _MAX_BYTES: Final = 64 << 20
 
 

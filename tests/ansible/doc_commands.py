@@ -26,7 +26,10 @@ def sections(page: str) -> dict[str, str]:
 
 
 def steps(page: str, title: str, locations: Sequence[str]) -> list[DocStep]:
-    """Return a section's command blocks, each with the last of `locations` that the text just before it mentions."""
+    """Return the command blocks of a documentation section, each with the machine to run it on.
+
+    That machine is whichever of `locations` is mentioned last in the text before the block.
+    """
     text = sections(page)[title]
     result, start = [], 0
     for block in _BLOCK.finditer(text):

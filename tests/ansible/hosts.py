@@ -135,7 +135,7 @@ class BootedHost(LabHost):
             (self.directory / part).mkdir(mode=0o755)
         (self.directory / "base").symlink_to(fleet.base)
 
-    # --- power and boot ----------------------------------------------------------------------------------------------
+    # --- A test host that boots a shared Debian root file system, with its own writable layer (overlayfs) on top. ----
 
     def boot(self) -> None:
         """Power the host on, and wait until systemd has finished booting."""
@@ -256,7 +256,7 @@ class BootedHost(LabHost):
         self._write_to_disk("etc/machine-id", "")
         self._write_to_disk("root/.ssh/authorized_keys", (self._fleet.dir / "id.pub").read_text())
         (self.directory / "up/root").chmod(0o700)
-        # Clear resolv.conf, because the base root has this machine's name servers.
+        # Empty resolv.conf, because the shared root file system was built with this machine's name servers in it.
         self._write_to_disk("etc/resolv.conf", "")
         if self.router is not None:
             self.router.forward(self.ssh_port, self, 22, "tcp")
@@ -343,7 +343,8 @@ class Hosts(dict[str, BootedHost]):
     ) -> subprocess.CompletedProcess[str]:
         """Run a local program on the simulated internet, from where it can reach the hosts.
 
-        Each run has its own Ansible home and ssh control sockets, because those sockets are named only by address.
+        Each test run has its own Ansible home and ssh control sockets. Those sockets are named after the host's
+        address, so parallel runs would otherwise share them.
         """
         ansible_env = {"ANSIBLE_HOME": str(self.dir / "ansible"), "ANSIBLE_SSH_CONTROL_PATH_DIR": str(self.dir / "cp")}
         return self.internet.run(argv, check=check, env=ansible_env | dict(env or {}), timeout_s=timeout_s)

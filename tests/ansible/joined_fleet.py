@@ -15,7 +15,7 @@ from playbook_fleet import REPOSITORY
 from vagus_lab.harness.routers import RouterSpec
 from vagus_lab.polling import until
 
-# The stand-in for Tailscale carries only these service addresses.
+# Use these service addresses, because the fake Tailscale tunnel accepts no others.
 PLACEMENTS = {
     "austin": HostPlacement("10.99.0.1", "fd99::1"),
     "tokyo": HostPlacement("10.99.0.2", "fd99::2", home="tokyo"),
@@ -88,7 +88,7 @@ class JoinedFleet:
         until(ready, lambda: self.run_on(self.controller, "vagusctl nodes; vagusctl links"), every_s=2)
 
     def wait_for_versions(self, **versions: str) -> None:
-        """Wait until the controller sees the nodes online with these versions, and a backup path is proven."""
+        """Wait until the controller sees the nodes online with these versions, and shows a working backup path."""
 
         def ready() -> bool:
             online = {node["name"]: node["version"] for node in self.ctl_json("nodes") if node["online"]}

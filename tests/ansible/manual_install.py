@@ -152,7 +152,8 @@ def configure_agent(hosts: Hosts, name: str, broker_host: str, fleet_key: bytes,
             "mqtt": {"username": name, "password_file": "/run/credentials/vagus-agent.service/mqtt"},
         },
     )
-    # Pass a root-only secret through systemd's LoadCredential, as is done for an etcd member's client key.
+    # Test that systemd's LoadCredential can pass the agent a secret that only root can read. etcd's client key is
+    # passed the same way on real nodes.
     host.write("/etc/secret/mqtt", "secret\n", "0600")
     host.write(
         "/etc/systemd/system/vagus-agent.service.d/credentials.conf",

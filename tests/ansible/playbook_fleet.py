@@ -42,8 +42,8 @@ def _python_version() -> str:
     return ".".join(result.stdout.split()[1].split(".")[:2])
 
 
-# Probe settings that tolerate stalls. All hosts share one machine, so every tunnel can pause while Ansible works on all
-# of them at once.
+# Wait longer than usual before declaring a link dead. All hosts share one machine, so their tunnels can stall while
+# Ansible works on all of them at once.
 TOLERANT_PROBES = {"confirm_floor_s": 0.5}
 
 
@@ -88,7 +88,7 @@ class PlaybookFleet:
         return self.dir / "inventory/.vagus/secrets.yml"
 
     def secrets(self) -> Any:
-        """Return the content of the secrets file, and remember its secrets unless it is encrypted."""
+        """Return the content of the secrets file. Unless it is encrypted, add its secrets to `known_secrets`."""
         content = yaml.safe_load(self.secrets_file.read_text())
         if isinstance(content, dict):
             keys = [line for name in ("ca", "broker") for line in content[name]["key"].splitlines()[1:-1]]
@@ -201,7 +201,7 @@ def changed_tasks(result: subprocess.CompletedProcess[str] | str) -> dict[str, i
 
 
 def transports(pairs: Sequence[Mapping[str, Any]]) -> dict[str, str]:
-    """Return the transport of each pair's backup path, by pair name."""
+    """Return how each pair's backup connects ("lan", "direct" or "relayed"), by pair name."""
     return {pair["name"]: path["transport"] for pair in pairs for path in pair["paths"] if path["path"] == "backup"}
 
 

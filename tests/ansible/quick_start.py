@@ -1,7 +1,8 @@
 """Simulates a user who types the quick start from docs/ansible.md into one terminal.
 
-The user's computer is this machine, and this tree is the user's clone; writes to it go to an overlay. The terminal uses
-the real internet while it downloads packages, and the lab's network with the hosts afterwards.
+The user's computer is this machine, and this repository is the user's clone. An overlayfs mount keeps the repository
+itself unchanged. The terminal uses the real internet while it downloads packages, and the lab's network with the hosts
+afterwards.
 """
 
 from __future__ import annotations
@@ -22,9 +23,9 @@ REPOSITORY: Final = Path(__file__).parents[2]
 PAGE: Final = REPOSITORY / "docs/ansible.md"
 EXAMPLE: Final = REPOSITORY / "ansible/inventory.example/hosts.yml"
 
-# The prelude of each terminal command. $1 is the computer's directory, and $2 is ssh's settings directory. The working
-# directory and exported variables carry over between commands. The first command starts from a clean clone, because a
-# developer's tree may already contain what the quick start creates.
+# The shell script that runs before each command that the simulated user types. $1 is the computer's directory, and $2
+# is ssh's settings directory. The working directory and exported variables carry over between commands. The first
+# command starts from a clean clone, because a developer's tree may already contain what the quick start creates.
 _TERMINAL: Final = """
 set -eo pipefail
 repository=$(readlink "$1/clone")
@@ -44,8 +45,8 @@ Dir::Cache::pkgcache "";
 Dir::Cache::srcpkgcache "";
 """
 
-# Matches alarming output that a user who follows the page should never see. It allows a recap's failed=0, and Ansible's
-# FAILED - RETRYING while it waits for a node's first report.
+# Matches warnings and errors that a user who follows the quick start should never see. Two harmless texts do not match:
+# failed=0 in Ansible's summary, and its FAILED - RETRYING while it waits for a node's first report.
 _ALARMING_OUTPUT: Final = re.compile(
     r"warning|deprecat|error|fatal|fail(?!ed=0|ed - retrying|over|back)|unreachable(?!=0)|traceback|ignoring|denied",
     re.I,
@@ -89,16 +90,16 @@ class Workstation:
         for part in ("up", "work", "ssh", "lists/partial"):
             (self._dir / part).mkdir(parents=True)
         (self._dir / "clone").symlink_to(REPOSITORY)
-        # ssh finds the home directory in the user database, not in $HOME. The user has already accepted each host's
-        # key.
+        # Prepare the user's .ssh directory, with every host's key already accepted. It must appear under the real home
+        # directory, because ssh ignores $HOME.
         (self._dir / "ssh").chmod(0o700)
         shutil.copy(hosts.dir / "id", self._dir / "ssh/id_ed25519")
         self._ssh = Path(pwd.getpwuid(os.geteuid()).pw_dir) / ".ssh"
         self._ssh.mkdir(mode=0o700, exist_ok=True)
         keys = [f"{host.address} {host.ssh('cat /etc/ssh/ssh_host_ed25519_key.pub').stdout}" for host in hosts.values()]
         (self._dir / "ssh/known_hosts").write_text("".join(keys))
-        # scripts/lib has already installed the packages that the page names. apt only simulates, without sources, so it
-        # succeeds only if they are present.
+        # Make the quick start's `apt` commands a simulation without package sources. They then succeed only if the
+        # packages are already installed, which scripts/lib has done.
         (self._dir / "apt.conf").write_text(_APT_SIMULATE.format(lists=self._dir / "lists"))
 
     def follow(self, heading: str, *, online: bool = False) -> str:

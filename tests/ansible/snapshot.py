@@ -14,9 +14,9 @@ Section = Mapping[str, str]
 
 
 class HostSnapshot(NamedTuple):
-    """A host's state at one moment. Each field maps the names of items to descriptions of them.
+    """A host's state at one moment. Each field maps the names of items, such as users or routes, to descriptions.
 
-    `files` holds only the files that differ from the base root.
+    `files` holds only the files that differ from the Debian system that the host first booted from.
     """
 
     files: Section
@@ -71,7 +71,7 @@ _VOLATILE = (
 
 
 def files(upper: Path, base: Path) -> dict[str, str]:
-    """Describe the files in the overlay's `upper` layer that differ from those in `base`."""
+    """Describe the files in the host's writable overlayfs layer `upper` that differ from those in `base`."""
     changed = {}
     for name, entry in _walk(upper, ""):
         description = describe(entry)

@@ -26,9 +26,10 @@ def fleet(tmp_path):
         yield PlaybookFleet(hosts, build_release(tmp_path / "old", source, builder=source), vps_is_node=True)
 
 
-def test_upgrade_from_0_1_keeps_keys_and_tunnels_and_uninstalls_cleanly(fleet, tmp_path):
+def test_upgrade_from_release_0_1_keeps_the_keys_and_the_tunnels(fleet, tmp_path):
     before = {name: host.snapshot() for name, host in fleet.hosts.items()}
-    # Convert the inventory to JSON, because the 0.1 playbooks cannot store names that Ansible has read from YAML.
+    # Convert the inventory to JSON. The playbooks of release 0.1 fail to save host names that Ansible has read from
+    # YAML.
     fleet.inventory.write_text(json.dumps(yaml.safe_load(fleet.inventory.read_text())))
     fleet.play("site.yml", source=tmp_path / "source")
     fleet.until("/links", all_proven, DEFAULT_TIMEOUT_S)

@@ -1,4 +1,4 @@
-"""Installs the five-node reference fleet on booted hosts, with join lines and with Ansible.
+"""Installs a five-node fleet on booted hosts, once with the one-line join commands and once with Ansible.
 
 The fleet uses real Tailscale and default settings. It has a VPS, two nodes in home a, one in home b, and one behind
 carrier-grade NAT in home c.
@@ -60,7 +60,8 @@ def install_by_join_line(fleet: PlaybookFleet, option: str = "") -> None:
     for host in fleet.nodes:
         host.ssh("DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends curl")
         line = fleet.vps.ssh(["vagusctl", "nodes", "add", host.name]).stdout.strip()
-        # Service addresses need Tailscale's --accept-routes, which the installer enables only with --yes.
+        # Pass --yes unless the nodes keep their Tailscale addresses. Separate addresses need Tailscale's
+        # --accept-routes, which the installer enables only with the user's consent.
         host.ssh(line if option else f"{line} -s -- --yes", timeout_s=600)
 
 
@@ -95,7 +96,7 @@ def all_on_backup(pairs: list[Any]) -> bool:
     return [pair["observed"] for pair in pairs] == [["backup", "backup"]] * len(BEST_TRANSPORTS)
 
 
-def test_all_ten_pairs_get_proven_backup_over_best_transport(fleet: PlaybookFleet) -> None:
+def test_every_pair_gets_a_working_backup_that_is_as_direct_as_the_routers_allow(fleet: PlaybookFleet) -> None:
     fleet.until("/links", lambda pairs: all_proven(pairs) and transports(pairs) == BEST_TRANSPORTS, DEFAULT_TIMEOUT_S)
 
 
@@ -108,7 +109,7 @@ def test_etcd_keeps_quorum_when_tailscale_fails(fleet: PlaybookFleet) -> None:
 
 
 @pytest.mark.parametrize("name", ["c1", "vps"])
-def test_backup_path_returns_after_reboot_without_tailscale(fleet: PlaybookFleet, name: str) -> None:
+def test_backup_works_again_after_a_reboot_while_tailscale_is_down(fleet: PlaybookFleet, name: str) -> None:
     fleet.hosts[name].ssh("systemctl disable -q tailscaled")
     fleet.hosts[name].reboot()
     a1, c1 = fleet.hosts["a1"], fleet.hosts["c1"]

@@ -48,7 +48,7 @@ def test_packages_can_be_installed_without_the_internet(pair: Hosts) -> None:
     assert pair["austin"].ssh("systemctl is-active mosquitto").stdout.strip() == "active"
 
 
-def test_host_reboot_keeps_disk_and_resets_kernel_state(pair: Hosts) -> None:
+def test_rebooted_host_keeps_its_files_but_loses_its_kernel_state(pair: Hosts) -> None:
     host = pair["tokyo"]
     boot = host.ssh("cat /proc/sys/kernel/random/boot_id; ip addr add 10.118.0.1/32 dev lo; touch /root/kept").stdout
     host.reboot()
@@ -85,7 +85,7 @@ CHANGES = (
 )
 
 
-def test_host_snapshot_detects_each_change_and_nothing_else(pair: Hosts) -> None:
+def test_comparing_two_snapshots_of_a_host_shows_exactly_what_changed(pair: Hosts) -> None:
     host = pair["tokyo"]
     rp = host.ssh("sysctl -n net.ipv4.conf.all.rp_filter").stdout.strip()
     before = host.snapshot()
@@ -98,7 +98,7 @@ def test_host_snapshot_detects_each_change_and_nothing_else(pair: Hosts) -> None
         assert differences(before, host.snapshot()) == [], undo
 
 
-def test_generated_inventory_has_host_addresses_groups_and_variables(pair: Hosts) -> None:
+def test_generated_inventory_lists_the_hosts_with_their_groups_and_variables(pair: Hosts) -> None:
     path = inventory(pair, {"vagus_nodes": ["tokyo"]}, {"vagus_fleet": "x"}, {"tokyo": {"vagus_site": "y"}})
     written = yaml.safe_load(path.read_text())["all"]
     assert written["hosts"]["tokyo"]["ansible_host"] == pair["tokyo"].address
@@ -120,7 +120,7 @@ with booted("tokyo") as hosts:
 
 
 def run_processes(directory: Path) -> list[str]:
-    """Return the processes in a run's cgroups: each host's PID 1 and everything that it started."""
+    """Return the processes in a test run's cgroups: each host's PID 1 and everything that it started."""
     pids: list[str] = []
     for root in cgroup_roots():
         for procs in (root / directory.name).glob("**/cgroup.procs"):

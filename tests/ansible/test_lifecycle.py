@@ -1,8 +1,8 @@
 """Tests a fleet's whole life cycle with the commands from the documentation.
 
-Release 0.2 creates the fleet with join lines. It is then upgraded and extended, etcd is added, Python changes, the VPS
-is lost and restored elsewhere, the keys are rotated, and vagus is removed. The tests share the fleet and must run in
-order.
+Release 0.2 creates the fleet with one-line join commands. The fleet is then upgraded and extended, etcd is added,
+Python changes, the VPS is lost and restored elsewhere, the keys are rotated, and vagus is removed. The tests share the
+fleet and must run in order.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ def wait_until_proven(fleet, pairs):
     fleet.until(ready)
 
 
-def test_release_0_2_sets_up_fleet_with_join_lines(fleet):
+def test_fleet_can_be_set_up_with_the_join_commands_of_release_0_2(fleet):
     install = "./install-release --release . --parts agent,controller --activate"
     fleet.run_on("austin", f"cd vagus-0.2.0; {install}; vagus-controller setup home austin.example.org")
     fleet.until(lambda: fleet.ctl_json("status"))
@@ -69,7 +69,7 @@ def test_release_0_2_sets_up_fleet_with_join_lines(fleet):
     assert "2 of 2" in fleet.join("tokyo")
 
 
-def test_upgrade_in_place_keeps_keys_tunnel_and_user_edits(fleet):
+def test_upgrade_keeps_the_keys_the_tunnel_and_the_settings_that_the_user_edited(fleet):
     fleet.run_on("tokyo", "printf '# mine\\n[report]\\ninterval_s = 3.0\\n' >> /etc/vagus/agent.toml")
     keys = [fleet.run_on(name, HASH_KEYS) for name in ("austin", "tokyo")]
     follow_docs(fleet, "austin", "Upgrade without Ansible")
@@ -91,7 +91,7 @@ def test_the_agent_cannot_read_the_fleet_key(fleet):
     assert fleet.run_on("austin", f"{inside} find /etc/vagus/controller /var/lib/vagus-controller -type f") == ""
 
 
-def test_join_line_handles_network_overlap_port_conflict_and_missing_ipv6(fleet):
+def test_joining_node_detects_conflicts_with_networks_and_ports_already_in_use(fleet):
     fleet.run_on("berlin", "ip link add podman0 up type bridge; ip address add 10.88.200.1/16 dev podman0")
     fleet.run_on("berlin", "wireguard-go other >/dev/null 2>&1; wg set other listen-port 51820; ip link set other up")
     line = fleet.run_on("austin", "vagusctl nodes add berlin").strip()
@@ -107,9 +107,10 @@ def test_join_line_handles_network_overlap_port_conflict_and_missing_ipv6(fleet)
     wait_until_proven(fleet, 3)
 
 
-def test_etcd_installed_after_the_agent_is_discovered_and_monitored(fleet):
+def test_etcd_is_monitored_even_if_it_is_installed_after_the_agent(fleet):
     members = [fleet.hosts[name] for name in ("austin", "tokyo")]
-    # Fake the files that Debian's etcd package installs; the members themselves run from outside the hosts.
+    # Create the files of Debian's etcd package, so that the agent finds etcd. The test runs the etcd processes itself,
+    # without installing that package.
     files = "/etc/default/etcd /etc/systemd/system/multi-user.target.wants/etcd.service"
     with etcd_cluster.running_cluster(*members):
         for host in members:
@@ -139,7 +140,7 @@ def test_lost_controller_is_restored_on_another_host_with_its_history(fleet):
     follow_docs(fleet, "austin", "Back up")
     dallas.ssh(f"base64 -d > {file}", input=austin.ssh(f"base64 {file}").stdout)
     austin.power_cut()
-    # Imitate approving the service routes for dallas in Tailscale's admin console.
+    # Route the VPS's service addresses to its replacement, dallas, as an operator would in Tailscale's admin console.
     routes = f"{dallas.overlay},{dallas.overlay6},{austin.service},{austin.service6}"
     for name in ("tokyo", "berlin"):
         fleet.run_on(name, f"wg set tailscale0 peer {dallas.key['overlay'].public} allowed-ips {routes}")
@@ -173,7 +174,8 @@ def test_uninstall_leaves_nothing_behind_on_any_host(fleet):
     fleet.run_on("dallas", "vagus-controller uninstall --yes; rm vagus-backup.tar.gz .ssh/known_hosts*")
     for name in ("tokyo", "berlin", "dallas"):
         prefs = json.loads(fleet.run_on(name, "tailscale debug prefs"))
-        # Tailscale still accepts routes (RouteAll) on tokyo, because release 0.2 did not record that it enabled that.
+        # tokyo still has Tailscale's --accept-routes (RouteAll) on. Release 0.2 enabled it without recording the
+        # change, so uninstalling cannot undo it.
         assert (prefs["AdvertiseRoutes"], prefs["RouteAll"]) == (None, name == "tokyo")
         left = left_behind(fleet.before[name], fleet.hosts[name].snapshot())
         assert [line for line in left if not line.startswith("files: /var/lib/tailscale/prefs.json ")] == []

@@ -46,7 +46,7 @@ def check_inventory(inventory: Path, home: Path, *extra: str) -> str:
 
 
 def test_inventory_check_reports_invalid_and_misplaced_variables(tmp_path: Path) -> None:
-    """Ansible runs the check plugin that starts every playbook, which contacts no host."""
+    """The inventory is checked by an Ansible plugin that runs at the start of every playbook and contacts no host."""
     inventory = tmp_path / "inventory"
     shutil.copytree(PLAYBOOKS / "inventory.example", inventory)
     output = check_inventory(inventory, tmp_path)
@@ -71,14 +71,17 @@ def test_inventory_check_reports_invalid_and_misplaced_variables(tmp_path: Path)
     ("playbook", "extra"),
     [("drill.yml", "vagus_drill_piar=austin--tokyo"), ("uninstall.yml", "vagus_uninstall=home vagus_drill_piar=x")],
 )
-def test_drill_and_uninstall_playbooks_report_misspelled_variable(playbook: str, extra: str, tmp_path: Path) -> None:
-    """Without the check, drill.yml would drill the whole fleet, and uninstall.yml would hide its error message."""
+def test_drill_and_uninstall_playbooks_report_a_misspelled_variable(playbook: str, extra: str, tmp_path: Path) -> None:
+    """If the typo went unnoticed, drill.yml would rehearse a failover of the whole fleet instead of one pair.
+
+    uninstall.yml must show the message too, although it hides the output of tasks that handle secrets.
+    """
     output = run_ansible(str(BIN / "ansible-playbook"), "-i", "inventory.example", playbook, "-e", extra, home=tmp_path)
     assert f"vagus_drill_piar: {wording.UNKNOWN_VARIABLE}; {wording.SUGGESTION} vagus_drill_pair?" in output
     assert "has been hidden" not in output
 
 
-def test_uninstall_reports_secrets_file_with_unsafe_permissions(tmp_path: Path) -> None:
+def test_uninstall_reports_a_secrets_file_that_other_users_can_read(tmp_path: Path) -> None:
     inventory = tmp_path / "inventory"
     shutil.copytree(PLAYBOOKS / "inventory.example", inventory)
     (inventory / "vagus-secrets.yml").write_text("fleet_key: x\n")

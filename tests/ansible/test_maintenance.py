@@ -1,4 +1,4 @@
-"""Runs the commands of docs/maintenance.md on booted hosts that joined with join lines.
+"""Runs the commands of docs/maintenance.md on booted hosts that were added with one-line join commands.
 
 The tests share one fleet and must run in order.
 """
@@ -88,7 +88,7 @@ def admin(booted: Callable[..., Hosts], tmp_path_factory: pytest.TempPathFactory
     return admin
 
 
-def test_report_settings_from_controller_reach_all_agents(admin: Admin) -> None:
+def test_all_agents_get_their_reporting_settings_from_the_controller(admin: Admin) -> None:
     assert "2/2" in admin.follow("Change what agents report")
     until(lambda: all("/data" in json.dumps(node["report"]) for node in admin.ctl_json("nodes")), every_s=2)
     assert "must be an absolute path" in admin.run_on("austin", "vagus-controller report --mounts data", status=2)
@@ -126,14 +126,14 @@ def test_lost_controller_is_restored_under_another_host_name(admin: Admin) -> No
     admin.wait_until_proven("austin--tokyo")
 
 
-def test_added_standby_controller_sees_all_nodes(admin: Admin) -> None:
+def test_newly_added_standby_controller_sees_all_nodes(admin: Admin) -> None:
     first_step, second_step = doc_commands.steps("maintenance.md", "Add a standby controller", LOCATIONS)
     admin.run_step(first_step)
     admin.copy_file("/root/standby.tar.gz", "dallas", "paris")
     assert "all 2 nodes report" in admin.run_step(second_step)
 
 
-def test_key_rotation_changes_keys_on_nodes_and_standby(admin: Admin) -> None:
+def test_key_rotation_reaches_the_nodes_and_the_standby_controller(admin: Admin) -> None:
     def keys() -> list[str]:
         files = {"tokyo": "agent/keys.toml agent/mqtt-password ca.pem", "paris": "controller/fleet.key broker/key.pem"}
         digests = (admin.hosts[name].ssh(f"cd /etc/vagus && sha256sum {paths}").stdout for name, paths in files.items())
@@ -149,7 +149,7 @@ def test_key_rotation_changes_keys_on_nodes_and_standby(admin: Admin) -> None:
     assert "other keys" in admin.run_on("dallas", "vagus-controller restore vagus-backup.tar.gz", status=1)
 
 
-def test_killed_key_rotation_resumes_and_skipped_node_rejoins_with_key_file(admin: Admin) -> None:
+def test_key_rotation_resumes_after_it_was_killed(admin: Admin) -> None:
     key = "/etc/vagus/controller/fleet.key"
     admin.run_on(
         "dallas",
@@ -165,7 +165,7 @@ def test_killed_key_rotation_resumes_and_skipped_node_rejoins_with_key_file(admi
     admin.wait_until_proven("austin--tokyo")
 
 
-def test_standby_adds_and_removes_nodes_while_first_controller_is_down(admin: Admin) -> None:
+def test_standby_controller_can_add_and_remove_nodes_while_the_first_one_is_down(admin: Admin) -> None:
     admin.hosts["dallas"].power_cut()
     admin.controller = "paris"
     admin.run_on("paris", "vagusctl nodes remove austin")
@@ -182,7 +182,7 @@ def test_standby_adds_and_removes_nodes_while_first_controller_is_down(admin: Ad
     admin.wait_until_proven("paris--tokyo")
 
 
-def test_standby_removes_dead_controller_and_keeps_the_fleet_running(admin: Admin) -> None:
+def test_fleet_keeps_running_after_the_standby_removes_the_dead_controller(admin: Admin) -> None:
     admin.hosts["dallas"].power_cut()
     admin.run_on("paris", "vagus-controller standby remove dallas.example.org")
     roster = "cat /var/lib/vagus-agent/roster.json"

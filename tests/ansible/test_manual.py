@@ -25,7 +25,8 @@ from vagus_lab.polling import until
 from vagus_protocol import __version__
 
 NODES = ("tokyo", "austin", "berlin")
-# Maps the documentation's phrases for where a step runs to the hosts; no hosts means the build machine.
+# Maps the phrases with which the documentation says where a step runs to the test hosts. An empty tuple means the
+# machine that builds the release.
 LOCATIONS: Mapping[str, tuple[str, ...]] = {
     "on every node": NODES,
     "on austin": ("austin",),
@@ -35,7 +36,7 @@ LOCATIONS: Mapping[str, tuple[str, ...]] = {
     "in a clone of the repository": (),
     "from the machine that built it": (),
 }
-# Replace the documented service addresses with the only ones that the hosts' Tailscale stand-in carries.
+# Replace the addresses in the documentation, because the hosts' fake Tailscale tunnel accepts only the lab's.
 ADDRESS_REPLACEMENTS = {"10.99.0.": "10.118.0.", "fd99::": "fd76::"}
 SECTIONS_NOT_RUN = {
     ("install.md", "Set up the controller"): "tests/rollout/test_joining.py runs it",
@@ -148,7 +149,7 @@ class ManualUser:
         return until(ready, lambda: self.hosts["austin"].ssh("vagusctl status; vagusctl links").stdout, every_s=0.5)
 
     def all_proven(self) -> bool:
-        """Return whether `vagusctl links` shows every path as proven, which is required before moving traffic."""
+        """Return whether `vagusctl links` shows that every path has passed its tests, as a move requires."""
         result = self.hosts["austin"].ssh("vagusctl links --json", check=False)
         pairs = json.loads(result.stdout) if result.returncode == 0 else []
         paths = [path for pair in pairs for path in pair["paths"]]
@@ -160,14 +161,15 @@ class ManualUser:
         return route.split(" dev ")[1].split()[0]
 
 
-def test_every_doc_section_with_commands_is_run_or_listed_as_skipped() -> None:
+def test_every_documented_section_with_commands_is_tested_or_explicitly_skipped() -> None:
     source = Path(__file__).read_text()
     for page in ("install.md", "maintenance.md"):
         for title in doc_commands.sections(page):
             assert (page, title) in SECTIONS_NOT_RUN or f'"{page}", "{title}"' in source, (page, title)
 
 
-# Installs a user's own mosquitto, typical for Home Assistant, on the machine that will also run vagus's broker.
+# A script that installs the user's own mosquitto, as is common with Home Assistant, on the machine that will also run
+# vagus's broker.
 EXISTING_BROKER = """
 DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends mosquitto mosquitto-clients
 mosquitto_passwd -b -c /etc/mosquitto/passwd zigbee secret
@@ -222,7 +224,7 @@ def test_documented_manual_install_brings_up_a_healthy_fleet(user: ManualUser) -
         assert set(host.ssh(f"systemctl is-active {units}{extra}").stdout.split()) == {"active"}
 
 
-def test_documented_failover_rehearsal_moves_traffic_and_fails_back(user: ManualUser) -> None:
+def test_documented_failover_rehearsal_moves_traffic_to_the_backup_and_back(user: ManualUser) -> None:
     """After each documented step, check which interface the traffic actually uses."""
     devices = []
     for step in doc_commands.steps("install.md", "5. Rehearse a failover", tuple(LOCATIONS)):
@@ -249,7 +251,7 @@ def test_documented_backup_and_restore_preserve_history(user: ManualUser) -> Non
     assert [event for event in before if event not in after] == []
 
 
-def test_documented_key_rotation_and_node_addition_keep_paths_proven(user: ManualUser) -> None:
+def test_all_paths_work_after_the_documented_steps_to_change_keys_and_add_a_node(user: ManualUser) -> None:
     key = user.hosts["tokyo"].ssh("cat /etc/vagus/agent/keys.toml").stdout
     user.follow("maintenance.md", "Change keys without Ansible")
     assert user.hosts["tokyo"].ssh("cat /etc/vagus/agent/keys.toml").stdout != key
@@ -258,12 +260,12 @@ def test_documented_key_rotation_and_node_addition_keep_paths_proven(user: Manua
     user.until(user.all_proven)
 
 
-def test_documented_upgrade_without_ansible_keeps_paths_proven(user: ManualUser) -> None:
+def test_all_paths_work_after_the_documented_upgrade_without_ansible(user: ManualUser) -> None:
     user.follow("maintenance.md", "Upgrade without Ansible")
     user.until(user.all_proven)
 
 
-def test_existing_mosquitto_on_controller_host_is_left_untouched(user: ManualUser) -> None:
+def test_mosquitto_that_the_user_already_runs_is_left_untouched(user: ManualUser) -> None:
     austin = user.hosts["austin"]
     assert austin.ssh("mosquitto_sub -u zigbee -P secret -t zigbee2mqtt/lamp -C 1 -W 10").stdout == "on\n"
     assert austin.ssh("ls /etc/mosquitto/conf.d").stdout.split() == ["README", "house.conf"]
@@ -275,7 +277,7 @@ def test_fleet_recovers_by_itself_after_controller_host_reboots(user: ManualUser
     user.until(user.all_proven)
 
 
-def test_documented_node_removal_leaves_nothing_of_vagus(user: ManualUser) -> None:
+def test_documented_steps_remove_every_trace_of_vagus_from_a_node(user: ManualUser) -> None:
     tokyo, austin = user.hosts["tokyo"], user.hosts["austin"]
     user.follow("maintenance.md", "2. Remove vagus from the machine")
     # Ignore the release directory in /root, which the user copied there.

@@ -53,7 +53,7 @@ def test_one_command_sets_up_controller_from_a_clone(fleet, tmp_path):
     fleet.wait_for_versions(austin=NOW, tokyo=NOW)
 
 
-def test_node_upgrade_keeps_installed_parts_and_can_be_rolled_back(fleet, tmp_path):
+def test_node_can_be_upgraded_and_rolled_back_with_one_command_each(fleet, tmp_path):
     fleet.hosts["austin"].ssh(f"tar -C clone/dist -cf /root/r.tar vagus-{NOW}")
     fleet.hosts.run(
         ["scp", "-3q", *fleet.hosts.ssh_options, *(f"root@{h.address}:r.tar" for h in fleet.hosts.values())]
@@ -75,11 +75,11 @@ def test_node_upgrade_keeps_installed_parts_and_can_be_rolled_back(fleet, tmp_pa
 
 
 def rollout(fleet, *, fails=False):
-    """Upgrade tokyo with --force, because this machine's own load or disk usage may have opened an incident."""
+    """Upgrade tokyo. --force is needed, because the test machine's own load or disk usage may open an incident."""
     return fleet.run_on("austin", "vagusctl upgrade tokyo --steady 6s --timeout 20s --force 'a test'", fails=fails)
 
 
-def test_controller_upgrades_node_that_allows_remote_upgrades(fleet):
+def test_controller_upgrades_a_node_that_allows_remote_upgrades(fleet):
     fleet.run_on("tokyo", "vagus-agent upgrade --allow-remote")
     fleet.until(lambda: fleet.hosts["austin"].ssh("vagusctl upgrade --dry-run --force x", check=False).returncode == 0)
     assert f"tokyo is healthy on {GOOD}" in rollout(fleet)
@@ -87,7 +87,7 @@ def test_controller_upgrades_node_that_allows_remote_upgrades(fleet):
     fleet.wait_for_versions(austin=GOOD, tokyo=GOOD)
 
 
-def test_rollout_api_rolls_node_back_and_forward(fleet):
+def test_node_can_be_rolled_back_and_upgraded_again_through_the_api(fleet):
     """The web page's buttons use this API, which runs vagusctl inside the controller's systemd sandbox."""
     api = 'curl -fsS -H "Authorization: Bearer $(cat /var/lib/vagus-controller/token)" localhost:8118/api/v1/upgrades'
 

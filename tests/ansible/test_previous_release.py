@@ -18,7 +18,8 @@ from vagus_protocol import __version__ as NEW
 
 RELEASE_0_3, OLD = "e7067cb60534", "0.3.0"
 PAIR = "austin--tokyo"
-# The interface index changes if the tunnel is recreated.
+# A command that hashes what a node must keep: its settings, its keys and the tunnel's interface index, which would
+# change if the tunnel were recreated.
 HASH_NODE_STATE = (
     "cd /etc/vagus; sha256sum agent.toml agent/keys.toml agent/wireguard.key /sys/class/net/wg-vagus/ifindex"
 )
@@ -89,12 +90,12 @@ def assert_kept(fleet: JoinedFleet, before: dict[str, set[str]]) -> None:
     assert {kind: lost for kind in before if (lost := before[kind] - after[kind])} == {}
 
 
-def test_release_0_3_fails_over(fleet: JoinedFleet) -> None:
+def test_fleet_on_release_0_3_fails_over_before_the_upgrade(fleet: JoinedFleet) -> None:
     assert_running(fleet, austin=OLD, tokyo=OLD)
     fail_over_and_back(fleet)
 
 
-def test_upgrade_keeps_data_and_fleet_fails_over(fleet: JoinedFleet) -> None:
+def test_upgraded_fleet_keeps_its_data_and_still_fails_over(fleet: JoinedFleet) -> None:
     add_user(fleet, "ines")
     before = stored_data(fleet)
 
@@ -108,7 +109,7 @@ def test_upgrade_keeps_data_and_fleet_fails_over(fleet: JoinedFleet) -> None:
     fail_over_and_back(fleet)
 
 
-def test_rollback_keeps_data_of_both_releases_and_fleet_fails_over(fleet: JoinedFleet) -> None:
+def test_rollback_keeps_the_data_that_either_release_stored(fleet: JoinedFleet) -> None:
     add_user(fleet, "kenji")
     before = stored_data(fleet)
 

@@ -34,7 +34,7 @@ def restart_agent(host: BootedHost) -> str:
     return host.ssh("readlink /opt/vagus/current").stdout.strip()
 
 
-def test_rollback_restores_earlier_release_and_its_settings(booted: Callable[..., Hosts], tmp_path: Path) -> None:
+def test_rollback_restores_the_previous_release_and_its_settings(booted: Callable[..., Hosts], tmp_path: Path) -> None:
     new_setting = ("agent/vagus_agent/config.py", '    site: str = ""\n', '    site: str = ""\n    colour: str = ""\n')
     releases = {
         OLD: build_release(tmp_path / OLD),

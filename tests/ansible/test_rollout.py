@@ -21,8 +21,8 @@ from vagus_lab.polling import until
 from vagus_protocol import __version__
 
 OLD, NEW = __version__, "9.3.0"
-# Each batch of nodes has 60 s to become healthy and stay so for 4 s. It needs that long because the incident for a
-# crash closes only 30 s after recovery.
+# Each batch of upgraded nodes gets 60 s to become healthy, and must stay healthy for 4 s. The timeout cannot be much
+# shorter, because an incident about a crashed agent stays open for 30 s after the agent recovers.
 ROLLOUT_TIMEOUTS = {"vagus_rollout_steady_s": 4, "vagus_rollout_timeout_s": 60}
 DAEMON, PROBE = "agent/vagus_agent/daemon.py", "protocol/vagus_protocol/probe.py"
 # A source change that adds a setting which only the newer release knows.
@@ -57,7 +57,7 @@ def crashing_release(releases: Callable[..., Path], version: str) -> Path:
 
 
 def wait_until_healthy(fleet: PlaybookFleet) -> None:
-    """Wait until all paths are proven and no incident is open."""
+    """Wait until all paths have passed their tests and no incident is open."""
     fleet.until("/links", all_proven, 120)
     fleet.until("/fleet", lambda view: not view["incidents"] and view["observer"]["state"] == "connected", 120)
 
@@ -86,7 +86,7 @@ def moves(fleet: PlaybookFleet) -> list[dict[str, Any]]:
     ]
 
 
-def test_rollout_of_crashing_agent_stops_at_canary_and_rolls_back(
+def test_release_whose_agent_crashes_is_rolled_back_after_the_first_node(
     fleet: PlaybookFleet, releases: Callable[..., Path]
 ) -> None:
     broken = crashing_release(releases, "9.2.1")
@@ -103,7 +103,7 @@ def test_rollout_of_crashing_agent_stops_at_canary_and_rolls_back(
     assert moves(fleet) == []
 
 
-def test_rollout_that_breaks_links_stops_at_canary_and_rolls_back(
+def test_release_that_breaks_links_is_rolled_back_after_the_first_node(
     fleet: PlaybookFleet, releases: Callable[..., Path]
 ) -> None:
     broken = releases("9.2.2", (PROBE, 'MAGIC: Final = b"vgs1"', 'MAGIC: Final = b"vgs0"'))
@@ -142,14 +142,14 @@ def test_good_release_reaches_all_hosts_without_moving_traffic(
 
 
 @pytest.mark.usefixtures("previous_versions")
-def test_repeated_rollout_changes_and_restarts_nothing(fleet: PlaybookFleet) -> None:
+def test_rolling_out_the_same_release_again_changes_nothing(fleet: PlaybookFleet) -> None:
     pids = agent_pids(fleet)
     assert set(changed_tasks(fleet.play("rollout.yml")).values()) == {0}
     assert set(changed_tasks(fleet.play("site.yml")).values()) == {0}
     assert agent_pids(fleet) == pids
 
 
-def test_drill_playbook_reports_result_and_rejects_unknown_site(fleet: PlaybookFleet) -> None:
+def test_drill_playbook_rehearses_a_failover_and_prints_the_result(fleet: PlaybookFleet) -> None:
     wait_until_healthy(fleet)
     result = fleet.play("drill.yml", "-e", "vagus_drill_pair=austin--tokyo", "-e", "vagus_drill_reason='a test'")
     assert "austin--tokyo: via backup and back; out " in flat_output(result)
@@ -192,7 +192,7 @@ def test_rollout_refuses_to_start_while_a_node_is_offline(fleet: PlaybookFleet, 
     tokyo.ssh("systemctl start vagus-agent")
 
 
-def test_host_with_controller_and_agent_is_upgraded_and_rolled_back_as_one(
+def test_controller_and_agent_on_the_same_host_are_rolled_back_together(
     fleet: PlaybookFleet, releases: Callable[..., Path]
 ) -> None:
     fleet.vps_is_node, fleet.release = True, releases("9.4.0")

@@ -42,7 +42,7 @@ def before(fleet: PlaybookFleet) -> dict[str, HostSnapshot]:
     return {name: host.snapshot() for name, host in fleet.hosts.items()}
 
 
-def test_inventory_error_stops_site_playbook_before_any_host_changes(
+def test_error_in_the_inventory_stops_the_playbook_before_it_changes_any_host(
     fleet: PlaybookFleet, before: dict[str, HostSnapshot]
 ) -> None:
     tokyo = fleet.hosts["tokyo"]
@@ -61,7 +61,7 @@ def test_inventory_error_stops_site_playbook_before_any_host_changes(
         assert differences(before[name], host.snapshot()) == []
 
 
-def test_unreachable_host_stops_site_playbook_before_any_host_changes(
+def test_unreachable_host_stops_the_playbook_before_it_changes_any_host(
     fleet: PlaybookFleet, before: dict[str, HostSnapshot]
 ) -> None:
     fleet.write_inventory(host_variables={"tokyo": {"ansible_host": "198.18.77.77", "ansible_ssh_timeout": 2}})
@@ -74,7 +74,9 @@ def test_unreachable_host_stops_site_playbook_before_any_host_changes(
     assert differences(before["austin"], fleet.hosts["austin"].snapshot()) == []
 
 
-def test_check_mode_on_fresh_hosts_changes_nothing(fleet: PlaybookFleet, before: dict[str, HostSnapshot]) -> None:
+def test_ansible_check_mode_changes_nothing_on_fresh_hosts(
+    fleet: PlaybookFleet, before: dict[str, HostSnapshot]
+) -> None:
     fleet.play("site.yml", "--check", "--diff")
     assert not fleet.secrets_file.exists()
     for name, host in fleet.hosts.items():
@@ -102,7 +104,7 @@ def test_second_run_of_site_playbook_changes_nothing(fleet: PlaybookFleet) -> No
     assert set(changed_tasks(fleet.play("site.yml", "--check")).values()) == {0}
 
 
-def test_node_reports_and_proves_its_paths_again_after_reboot(fleet: PlaybookFleet) -> None:
+def test_node_is_back_online_with_working_paths_after_a_reboot(fleet: PlaybookFleet) -> None:
     fleet.hosts["tokyo"].reboot()
     fleet.until("/nodes", lambda nodes: all(node["online"] and (node["report_age_s"] or 99) < 5 for node in nodes))
     fleet.until("/links", all_proven)
@@ -115,7 +117,7 @@ def write_ca_file(fleet: PlaybookFleet) -> Path:
     return file
 
 
-def test_broker_rejects_wrong_password_anonymous_and_plaintext_clients(fleet: PlaybookFleet) -> None:
+def test_broker_rejects_clients_without_the_right_password_or_without_tls(fleet: PlaybookFleet) -> None:
     secrets, address = fleet.secrets(), fleet.vps.underlay
     base = ["mosquitto_pub", "-h", address, "-p", "8883", "-t", "vagus/1/proving/nodes/tokyo/report", "-m", "x"]
     tls = ["--cafile", str(write_ca_file(fleet))]
@@ -175,7 +177,7 @@ def test_tunnel_is_reconfigured_when_inventory_changes(fleet: PlaybookFleet) -> 
     assert tokyo.ssh("wg show interfaces").stdout.count("wg") == 1
     output = austin.ssh("cd /sys/class/net/wg-vagus; cat ifindex mtu; wg show wg-vagus listen-port").stdout
     assert output == f"{index}1320\n4500\n"
-    # A relayed peer needs no keepalive.
+    # Keepalives are sent to the peer that austin reaches directly, but not to the one that it reaches through a relay.
     assert sorted(austin.ssh("wg show wg-vagus persistent-keepalive").stdout.split()[1::2]) == ["10", "off"]
     assert len(tokyo.ssh("wg show wg1 peers").stdout.split()) == 2, "austin's old key is still accepted"
     fleet.write_inventory()
@@ -214,7 +216,7 @@ class ReportPoller:
         return max(b - a for a, b in pairwise([*self.received_at[name], self.polled_at]))
 
 
-def test_key_rotation_interrupts_reports_for_under_ten_seconds(
+def test_key_rotation_interrupts_the_reports_of_nodes_for_less_than_ten_seconds(
     fleet: PlaybookFleet, record_property: Callable[[str, object], None]
 ) -> None:
     old = fleet.secrets()
@@ -286,7 +288,7 @@ def test_site_playbook_refuses_to_run_when_secrets_file_is_lost(fleet: PlaybookF
     moved.rename(fleet.secrets_file)
 
 
-def test_vault_encrypted_secrets_file_stays_encrypted(fleet: PlaybookFleet) -> None:
+def test_secrets_file_stays_encrypted_if_the_user_encrypted_it_with_ansible_vault(fleet: PlaybookFleet) -> None:
     plain, password = fleet.secrets_file.read_bytes(), fleet.hosts.dir / "vault-password"
     password.write_text("between us\n")
     vault = [str(Path(sys.executable).with_name("ansible-vault")), "encrypt", "--vault-password-file", str(password)]
@@ -307,7 +309,7 @@ def test_vault_encrypted_secrets_file_stays_encrypted(fleet: PlaybookFleet) -> N
     fleet.play("site.yml")
 
 
-def test_node_added_with_join_line_can_be_exported_to_the_inventory(fleet: PlaybookFleet) -> None:
+def test_node_that_joined_without_ansible_can_be_exported_to_the_inventory(fleet: PlaybookFleet) -> None:
     join = {"address": fleet.vps.underlay, "service_networks": ["10.118.0.0/24", "fd76::/64"]}
     controller = {"vps": {"vagus_controller_settings": {"join": join, "load": {"enter_per_core": 1000.0}}}}
     fleet.write_inventory(host_variables=controller)
@@ -320,7 +322,7 @@ def test_node_added_with_join_line_can_be_exported_to_the_inventory(fleet: Playb
     def all_six_proven(pairs: list[dict[str, object]]) -> bool:
         return len(pairs) == 6 and all_proven(pairs)
 
-    # The playbook must leave alone a node that joined with a join line.
+    # The playbook must not touch osaka, which was added with the one-line join command and is not in the inventory.
     assert f"osaka: {wording.JOINED}" in flat_output(fleet.play("site.yml"))
     assert changed_tasks(fleet.play("site.yml")) == {"vps": 0, "tokyo": 0, "austin": 0}
     fleet.until("/links", all_six_proven)
@@ -342,15 +344,14 @@ def test_no_playbook_output_ever_contains_a_secret(fleet: PlaybookFleet) -> None
         assert not [secret for secret in fleet.known_secrets if secret in output]
 
 
-def test_uninstall_playbook_requires_fleet_name_and_leaves_nothing_behind(
-    fleet: PlaybookFleet, before: dict[str, HostSnapshot]
-) -> None:
+def test_uninstall_playbook_leaves_nothing_behind(fleet: PlaybookFleet, before: dict[str, HostSnapshot]) -> None:
     result = fleet.play("uninstall.yml", "-e", "vagus_uninstall=another", check=False)
     assert "another is not the fleet's name: nothing was removed" in flat_output(result)
     assert fleet.hosts["tokyo"].ssh("systemctl is-active vagus-agent").stdout.strip() == "active"
     fleet.play("uninstall.yml", "-e", "vagus_uninstall=proving")
     for name, host in fleet.hosts.items():
-        # Ignore Tailscale's prefs: the join line enabled accepting routes, which other software may now rely on.
+        # Ignore Tailscale's preferences. Joining turned on --accept-routes, and it stays on because other software may
+        # now rely on it.
         left = left_behind(before[name], host.snapshot())
         assert [line for line in left if not line.startswith("files: /var/lib/tailscale/prefs.json ")] == []
     # A second uninstall finds nothing to remove.

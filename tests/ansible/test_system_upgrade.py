@@ -1,4 +1,4 @@
-"""Upgrades a fleet from release 0.2, installed with join lines, to this release, and from Debian 12 to 13.
+"""Upgrades a fleet that was installed without Ansible from release 0.2 to this one, and from Debian 12 to 13.
 
 The tests share one fleet and must run in order.
 """
@@ -64,11 +64,11 @@ def test_one_command_upgrades_the_controller_host(fleet):
     assert '"changed": false' in fleet.run_on("austin", command)
 
 
-def test_agent_of_release_0_2_fails_over_with_current_controller(fleet):
+def test_failover_works_with_an_agent_of_release_0_2_and_the_current_controller(fleet):
     assert_fails_over(fleet)
 
 
-def test_controller_host_rolls_back_to_0_2_and_upgrades_again(fleet):
+def test_controller_host_can_be_rolled_back_to_release_0_2_and_upgraded_again(fleet):
     assert "0.2.0" in fleet.run_on("austin", "vagus-agent rollback")
     fleet.run_on("austin", "diff -r vagus-0.2.0 /opt/vagus/offered")
     fleet.wait_for_versions(austin="0.2.0", tokyo="0.2.0")
@@ -76,14 +76,14 @@ def test_controller_host_rolls_back_to_0_2_and_upgrades_again(fleet):
     fleet.wait_for_versions(austin=NOW, tokyo="0.2.0")
 
 
-def test_join_line_repairs_0_2_node_broken_by_python_upgrade(fleet):
+def test_joining_again_repairs_an_old_node_that_a_python_upgrade_broke(fleet):
     fleet.upgrade_debian("tokyo")
     fleet.run_on("tokyo", "systemctl is-active vagus-tunnel", fails=True)
     fleet.join("tokyo", "--again")
     fleet.wait_for_versions(austin=NOW, tokyo=NOW)
 
 
-def test_current_agent_fails_over_with_controller_of_release_0_2(fleet):
+def test_failover_works_with_the_current_agent_and_a_controller_of_release_0_2(fleet):
     fleet.run_on("austin", "vagus-agent rollback")
     fleet.wait_for_versions(austin="0.2.0", tokyo=NOW)
     assert_fails_over(fleet)

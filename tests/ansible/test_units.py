@@ -101,7 +101,7 @@ def monitor_routes(host: BootedHost) -> Iterator[Callable[[], str]]:
             child.wait(10)
 
 
-def test_units_limit_agent_to_two_capabilities_and_controller_to_none(fleet: Hosts) -> None:
+def test_agent_has_only_two_linux_capabilities_and_the_controller_has_none(fleet: Hosts) -> None:
     pid = unit_property(fleet["tokyo"], "MainPID")
     text = fleet["tokyo"].ssh(f"cat /proc/{pid}/status").stdout
     fields = dict(line.split(":\t", 1) for line in text.splitlines() if ":\t" in line)
@@ -118,9 +118,10 @@ def test_units_limit_agent_to_two_capabilities_and_controller_to_none(fleet: Hos
     assert fleet["tokyo"].ssh("stat -c '%U %a' /var/lib/vagus-agent").stdout.strip() == "vagus-agent 700"
 
 
-def test_sandboxed_agent_reports_system_metrics_tailscale_and_links(fleet: Hosts) -> None:
+def test_agent_can_collect_all_of_its_measurements_inside_the_systemd_sandbox(fleet: Hosts) -> None:
     def complete_report() -> Report | None:
-        # Process figures need a second sample, and Tailscale is polled on its own interval, so wait for both.
+        # Wait for a later report. The first ones lack the CPU usage of processes, which takes two samples, and
+        # Tailscale's state, which is polled separately.
         message = next_report(fleet, "tokyo")
         assert message.system is not None
         names = {process.name for process in message.system.processes}
@@ -137,7 +138,7 @@ def test_sandboxed_agent_reports_system_metrics_tailscale_and_links(fleet: Hosts
     assert {link.path: link.state for link in message.links} == {"overlay": "up", "backup": "up"}
 
 
-def test_sandboxed_agent_reports_full_disks_on_all_mounts(fleet: Hosts) -> None:
+def test_agent_sees_full_disks_on_every_mount_despite_the_systemd_sandbox(fleet: Hosts) -> None:
     tokyo, mounts = fleet["tokyo"], ["/home", "/home/ssd", "/var/tmp", "/mnt/late"]
 
     def mount_full(mount: str) -> None:
@@ -161,7 +162,7 @@ def test_sandboxed_agent_reports_full_disks_on_all_mounts(fleet: Hosts) -> None:
         wait_until_healthy(host)
 
 
-def test_sandboxed_agent_fails_over_and_flushes_conntrack(fleet: Hosts) -> None:
+def test_agent_can_fail_over_inside_the_systemd_sandbox(fleet: Hosts) -> None:
     tokyo, vps = fleet["tokyo"], fleet["vps"]
     fleet.cut("overlay", "tokyo", "vps")
     try:
@@ -175,7 +176,7 @@ def test_sandboxed_agent_fails_over_and_flushes_conntrack(fleet: Hosts) -> None:
     assert "not permitted" not in journal(tokyo)
 
 
-def test_agent_reload_applies_valid_file_and_rejects_broken_one(fleet: Hosts) -> None:
+def test_reloading_the_agent_applies_valid_settings_and_rejects_invalid_ones(fleet: Hosts) -> None:
     tokyo = fleet["tokyo"]
     pid = unit_property(tokyo, "MainPID")
     with monitor_routes(tokyo) as route_changes:
@@ -203,7 +204,7 @@ print(urllib.request.urlopen(request, timeout=10).read().decode())
 """
 
 
-def test_controller_reload_applies_valid_file_and_rejects_broken_one(fleet: Hosts) -> None:
+def test_reloading_the_controller_applies_valid_settings_and_rejects_invalid_ones(fleet: Hosts) -> None:
     vps = fleet["vps"]
 
     def view() -> dict[str, Any]:
@@ -261,7 +262,7 @@ def test_watchdog_restarts_frozen_agent_without_losing_packets(fleet: Hosts) -> 
         wait_until_healthy(host)
 
 
-def test_systemd_restarts_crashed_agent_but_not_after_config_error(fleet: Hosts) -> None:
+def test_systemd_restarts_the_agent_after_a_crash_but_not_after_a_settings_error(fleet: Hosts) -> None:
     tokyo = fleet["tokyo"]
     before = unit_property(tokyo, "MainPID")
     tokyo.ssh("systemctl kill --kill-whom=main -s SEGV vagus-agent")

@@ -29,7 +29,7 @@ def old_source(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def fleet(old_source: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[PlaybookFleet]:
-    """Boot three hosts with only one behind a router, because release 0.2 supported no more than that."""
+    """Boot three hosts. Only one is behind a home router, because release 0.2 could not connect two such hosts."""
     release = build_release(tmp_path_factory.mktemp("old"), old_source)
     placements = {"tokyo": HostPlacement("10.118.0.2", "fd76::2", home="tokyo")}
     with booted("vps", "tokyo", "austin", placements=placements, homes={"tokyo": RouterSpec()}) as hosts:
@@ -58,7 +58,9 @@ def interface_indexes(fleet: PlaybookFleet) -> list[str]:
     return [host.ssh("cat /sys/class/net/wg-vagus/ifindex").stdout for host in fleet.nodes]
 
 
-def test_site_playbook_refuses_fleet_on_old_release_and_changes_nothing(fleet: PlaybookFleet, old_source: Path) -> None:
+def test_site_playbook_refuses_to_change_a_fleet_that_still_runs_the_old_release(
+    fleet: PlaybookFleet, old_source: Path
+) -> None:
     fleet.play("site.yml", source=old_source)
     assert_backup_works(fleet)
     result = fleet.play("site.yml", check=False)
@@ -79,7 +81,7 @@ def test_upgraded_agent_works_with_existing_wg_quick_tunnel(
     assert_backup_works(fleet)
 
 
-def test_site_playbook_takes_over_wg_quick_interface_node_by_node(
+def test_site_playbook_replaces_wg_quick_on_one_node_at_a_time(
     fleet: PlaybookFleet, record_property: Callable[[str, object], None]
 ) -> None:
     old = interface_indexes(fleet)
@@ -109,7 +111,7 @@ def test_site_playbook_takes_over_wg_quick_interface_node_by_node(
     assert_backup_works(fleet)
 
 
-def test_rollback_to_0_2_restores_wg_quick_tunnel(fleet: PlaybookFleet) -> None:
+def test_rollback_to_release_0_2_hands_the_tunnel_back_to_wg_quick(fleet: PlaybookFleet) -> None:
     for limit in ("tokyo", "all"):
         fleet.play("rollback.yml", "--limit", limit)
         assert_backup_works(fleet)
@@ -118,7 +120,7 @@ def test_rollback_to_0_2_restores_wg_quick_tunnel(fleet: PlaybookFleet) -> None:
     assert_backup_works(fleet)
 
 
-def test_upgrade_with_site_playbook_can_also_drop_a_node(fleet: PlaybookFleet) -> None:
+def test_node_can_be_removed_in_the_same_playbook_run_that_upgrades_the_fleet(fleet: PlaybookFleet) -> None:
     fleet.unmanaged = {"austin"}
     fleet.write_inventory()
     fleet.play("site.yml", "-e", "vagus_activate=true")

@@ -103,7 +103,7 @@ def lab(shared: Lab) -> Iterator[Lab]:
         yield lab
 
 
-def test_arm_agent_reports_metrics_and_fails_over_and_back(lab: Lab, root: Path) -> None:
+def test_agent_on_arm_fails_over_to_the_backup_and_returns(lab: Lab, root: Path) -> None:
     agent = lab.process(PI.name, "agent")
     assert Path(f"/proc/{agent.pid}/exe").resolve().name.startswith("qemu-aarch64")
     system = node(lab, PI.name)["report"]["system"]

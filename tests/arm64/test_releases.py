@@ -23,7 +23,7 @@ def release(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
 
 
 @pytest.mark.parametrize("python", SUITES)
-def test_every_release_part_installs_and_starts_on_arm(release: Path, python: str, tmp_path: Path) -> None:
+def test_every_component_of_a_release_installs_and_starts_on_arm(release: Path, python: str, tmp_path: Path) -> None:
     targets = json.loads((release / "release.json").read_text())["targets"]
     target = BuildTarget(next(iter(targets)).partition("-")[0], python)
     assert str(target) in targets

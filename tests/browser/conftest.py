@@ -90,7 +90,7 @@ def tab(shared_context: BrowserContext, site: SiteHarness) -> Iterator[Page]:
     devtools.send("Storage.clearDataForOrigin", {"origin": site.url, "storageTypes": "cookies,local_storage"})
     devtools.detach()
     yield page
-    # Leave the page before its site stops, because a page that has lost its controller is busy reconnecting.
+    # Close or leave every page before the test's web server stops. Otherwise the pages would keep trying to reconnect.
     for other in shared_context.pages:
         if other is not page:
             other.close()

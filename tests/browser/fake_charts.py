@@ -21,7 +21,7 @@ _INSTANCES = {
     "net_sent": ("eth0", "tailscale0"),
     "process": ("tailscaled", "etcd"),
 }
-# Midpoint of the wave for each metric that is not a fraction.
+# The value around which each metric's sine wave oscillates. Metrics that range from 0 to 1 use a default instead.
 _MIDPOINTS = {
     "load": 0.8,
     "runnable": 2.0,
@@ -43,7 +43,7 @@ _MIDPOINTS = {
 class FakeCharts:
     """Generates chart data for the fleet returned by `fleet`.
 
-    The second sixth of every time range is empty, as if the controller had been off.
+    Every time range has no data from 1/6 to 2/6 of its length, as if the controller had been off.
     """
 
     def __init__(self, fleet: Callable[[], FleetView]) -> None:
@@ -86,7 +86,8 @@ class FakeCharts:
         for key in self._keys(node):
             name = key.partition(":")[0]
             scale, midpoint = METRICS[name].unit.scale, _MIDPOINTS.get(name, 0.3)
-            # Traffic uses one path at a time, so the metrics that say which path leads to a peer must share one wave.
+            # The metrics in `ROUTE_METRICS` give the share of time that traffic to a peer used each path. Derive them
+            # all from the same sine wave, so that they agree with each other.
             wave = f"{node} way {key.partition(':')[2]}" if name in ROUTE_METRICS else f"{node} {key}"
             values = [_wave(wave, start + offset, midpoint) for offset in offsets]
             if name in ROUTE_METRICS:

@@ -1,7 +1,7 @@
 """Runs the real controller and agent logic on a simulated fleet, with default settings and in virtual time.
 
 The simulation has no machines, so the metrics of a Pi or a VPS are added to each report before it reaches the
-controller. All verdicts, texts and outage figures come from the real controller code.
+controller. All states, texts and outage figures come from the real controller code.
 """
 
 from __future__ import annotations

@@ -713,7 +713,7 @@ def ledger_entry(
 
 
 def checks(pair: str) -> tuple[CheckView, ...]:
-    """Return sample failover policy checks for a pair that is on its backup."""
+    """Return a sample explanation, as `vagusctl why` lists it, of why a pair is on its backup."""
     return (
         CheckView(what="assigned", result="info", text=f"backup (auto, for 40 s): {pair} lost its overlay"),
         CheckView(what="overlay proven", result="block", text="a sees overlay down"),
@@ -740,7 +740,7 @@ def plan(path: str, canary: str, other: str) -> PlanView:
 
 
 def drill(name: str) -> DrillView:
-    """Return a sample drill of one pair that finished successfully."""
+    """Return a sample drill (a failover rehearsal) of one pair that finished successfully."""
     pair_result = DrillPairView(
         pair=name, path="backup", state="ok", reason="backup: done at both ends", gap_s=0.04, gap_back_s=0.0
     )

@@ -73,7 +73,7 @@ def test_viewer_can_change_password_but_not_manage_users(context: BrowserContext
     expect(password.get_by_role("status")).to_contain_text("Changed")
 
 
-def test_session_survives_cross_site_redirect_from_identity_provider(
+def test_user_stays_signed_in_after_the_redirect_from_the_identity_provider(
     context: BrowserContext, operator: FakeOperator, tmp_path: Path
 ) -> None:
     """This needs a real browser, because only a browser enforces a cookie's SameSite attribute."""

@@ -1,4 +1,7 @@
-"""Explains the failover policy's checks for a pair, in order, using the same predicates that make the decision."""
+"""Explains why a pair's traffic does or does not move, by listing each check that the failover policy makes.
+
+The explanation calls the same functions as the policy, so the two cannot disagree.
+"""
 
 from __future__ import annotations
 

@@ -35,8 +35,8 @@ _BAD: Final = (Severity.WARNING, Severity.CRITICAL)
 class _FaultDraft(NamedTuple):
     """A fault while it is being assembled.
 
-    `started_at` is a monotonic time. `cut_pairs` lists the pairs whose traffic is lost. `etcd` is a clause about etcd's
-    state.
+    `started_at` is a monotonic time. `cut_pairs` lists the pairs whose traffic is lost. `etcd` is text about etcd's
+    state, to be appended to the fault's description.
     """
 
     kind: FaultKind
@@ -98,7 +98,7 @@ def gone_nodes(engine: Engine) -> set[str]:
 
 
 def is_silent(engine: Engine, name: str, now: float) -> bool:
-    """Return whether the node's last report is older than its silence timeout."""
+    """Return whether the node has gone without reporting for long enough to count as silent."""
     state = engine.fleet.nodes.get(name)
     return (
         state is not None and state.report_at is not None and now - state.report_at > engine.fleet.silent_after(state)
@@ -224,7 +224,8 @@ def _settings_faults(engine: Engine, at: float) -> Iterator[_FaultDraft]:
 class _LinkFaults:
     """Groups the problems of the fleet's links into faults.
 
-    `lost_relays` maps each offline node to the number of other pairs that lost a path which it relayed.
+    An offline node may have been the relay for other pairs. `lost_relays` maps each offline node to the number of pairs
+    that lost a path for that reason.
     """
 
     def __init__(self, engine: Engine, now: float, at: float) -> None:
@@ -287,8 +288,8 @@ class _LinkFaults:
     def _failures(self) -> Iterator[_FaultDraft]:
         """Yield one fault for each group of failing links with a common cause.
 
-        Pairs without any usable path are first grouped with each other. The remaining ones may join a group of pairs
-        whose primary path is down.
+        Pairs that have lost every path are first grouped with each other. Such a pair that fits no group may then join
+        a group of pairs that have lost only their primary path.
         """
         groups, lost = self._grouping.groups, set(self._lost)
         for group in groups(lost):
@@ -309,8 +310,8 @@ class _LinkFaults:
     def _failed_at(self, pair: Pair, paths: Sequence[str]) -> float:
         """Return when a pair's links failed, preferring the times that the agents report.
 
-        The start time of the controller's verdict is less reliable: it resets when the verdict changes from "down" to
-        "direct but dead" (down, although Tailscale reports a direct connection).
+        The controller's own timestamp is only a fallback. It is reset when the controller reclassifies a link from
+        "down" to "direct but dead" (down, although Tailscale reports a direct connection).
         """
         engine = self._engine
         ends = [engine.fleet.link(node, peer, path) for node, peer in (pair, pair[::-1]) for path in paths]
@@ -452,7 +453,7 @@ def _election_would_show(engine: Engine, started_at: float, now: float) -> bool:
 def _with_incidents(
     engine: Engine, drafts: list[_FaultDraft], incidents: Sequence[IncidentBrief], now: float
 ) -> list[_FaultDraft]:
-    """Link faults to their incidents, and add a fault for each incident that has none, such as one for a lossy link."""
+    """Attach each open incident to its fault. Add a fault for an incident that matches none, such as a lossy link."""
     drafts = list(drafts)
     for brief in [each for each in incidents if each.troubles][:_MAX_INCIDENTS]:
         cause = brief.cause

@@ -16,7 +16,8 @@ from vagus_controller.models.records import FaultScope, IncidentBrief
 class FaultText(NamedTuple):
     """The text that describes one fault.
 
-    `cause` starts a sentence and `outcome` continues it. `label` is the state of an affected node in a word or two.
+    `cause` and `outcome` are the first and second part of one sentence. `label` is the state of an affected node in a
+    word or two.
     """
 
     cause: str
@@ -28,8 +29,9 @@ class FaultText(NamedTuple):
 class TrafficSummary(NamedTuple):
     """Counts of what happened to the pairs that a link fault affects.
 
-    `moved` counts pairs by the path that they use now. `blocker` explains why the first stuck pair cannot move.
-    `failback` is what returns the moved pairs to primary: vagus, an operator, or the end of a pause.
+    `moved` counts pairs by the path that they use now. `stuck` counts those that cannot leave the failing path, and
+    `blocker` gives the reason for the first of them. `failback` says what will bring the moved pairs back to the
+    primary path: vagus, an operator, or the end of a pause.
     """
 
     moved: Mapping[str, int]
@@ -142,9 +144,9 @@ def certificate(verdict: Verdict) -> FaultText:
 
 
 def liveness(scope: FaultScope, targets: Sequence[str], verdicts: Sequence[Verdict], unprotected: int) -> FaultText:
-    """Describe nodes that are down, silent or duplicated.
+    """Describe nodes that are down, have stopped reporting, or share their name with another agent.
 
-    `unprotected` is the number of other pairs that lost a path which these nodes relayed.
+    `unprotected` is the number of other pairs that lost a path because these nodes were their relay.
     """
     first, place = verdicts[0], _place(scope, targets)
     singular, plural, label, advice = _LIVENESS[first.state]
@@ -162,7 +164,7 @@ def liveness(scope: FaultScope, targets: Sequence[str], verdicts: Sequence[Verdi
 def link(
     scope: FaultScope, targets: Sequence[str], path: str, state: str, pairs: int, traffic: TrafficSummary, check: str
 ) -> FaultText:
-    """Describe a link fault. An empty `path` means all paths; `check` is the advice from `link_check`."""
+    """Describe a fault of the links on `path`, or on all paths if it is "". `check` is the advice from `link_check`."""
     place = _place(scope, targets)
     if not path:
         outcome = "traffic is lost" if scope == "pair" else f"{pairs} pairs are cut off"
@@ -254,7 +256,7 @@ def drift(nodes: Sequence[str], first: str) -> FaultText:
 
 
 def paused(pauses: Sequence[tuple[str, str]], windows: Sequence[tuple[str, str]]) -> FaultText:
-    """Describe where automatic failover is off. Pauses and windows are given as (scope, target) tuples."""
+    """Describe where automatic failover is off. Each pause and maintenance window is a (scope, target) tuple."""
     places = [
         f"{'the fleet' if scope == 'fleet' else f'{scope} {target}'} ({reason})"
         for reason, scopes in (("paused", pauses), ("maintenance", windows))
@@ -274,7 +276,7 @@ def incident(brief: IncidentBrief) -> FaultText:
 
 
 def etcd_outcome(etcd: EtcdSummary) -> str:
-    """Return a clause about etcd's state, to be appended to the sentence about another fault."""
+    """Return a few words about etcd's state, to be appended to the sentence that describes a node or link fault."""
     match etcd.state, etcd.leader:
         case "lost", _:
             return "etcd lost quorum" + f" ({len(etcd.working)} of {etcd.voters} members left)" * bool(etcd.missing)

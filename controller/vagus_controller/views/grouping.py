@@ -11,9 +11,10 @@ from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.incidents.scopes import MIN_SCOPE_SHARE
 from vagus_controller.models.records import FaultScope
 
-# If several scopes explain the same number of pairs, the one listed first is chosen.
+# What failing pairs can have in common. If two of these explain equally many pairs, the one listed first is chosen.
 _NARROWEST_FIRST: Final[tuple[FaultScope, ...]] = ("node", "site", "sites", "fleet")
-# Maximum number of grouping rounds, each of which recounts all pairs. Pairs left over are listed individually.
+# Each round of grouping finds one common cause and must recount all pairs, so the number of rounds is limited. Pairs
+# that are left over are listed individually.
 _MAX_ROUNDS: Final = 12
 
 _Place = tuple[FaultScope, str]
@@ -22,7 +23,8 @@ _Place = tuple[FaultScope, str]
 class Group(NamedTuple):
     """Pairs that share a probable cause.
 
-    `targets` holds node or site names, or "x--y" for two sites or a pair. It is empty for the whole fleet.
+    `targets` names what has probably failed: nodes, sites, or "x--y" for the connection between two sites or two nodes.
+    It is empty if the whole fleet is affected.
     """
 
     scope: FaultScope
@@ -50,7 +52,7 @@ class Grouping:
         return any(self._site_of(a) != self._site_of(b) for a, b in self._all_pairs())
 
     def groups(self, pairs: Collection[Pair]) -> list[Group]:
-        """Partition `pairs` into groups, with at most one group per scope."""
+        """Split `pairs` into groups by probable cause. Causes of one kind, such as two failed nodes, form one group."""
         remaining = sorted(pairs)
         by_scope: dict[FaultScope, tuple[list[str], list[Pair]]] = {}
         for _ in range(_MAX_ROUNDS):

@@ -1,7 +1,7 @@
 """Assigns severities to nodes and pairs. The API sends them, so that the web page and vagusctl agree.
 
-The detector's verdict on a link describes that link alone, so it calls every dead link critical. For the operator,
-critical means that traffic is lost, so here a dead path that carries no traffic is only a warning.
+The link detector looks at one link at a time, so it rates every dead link as critical. For the operator, critical means
+that traffic is lost. This module therefore rates a dead path that carries no traffic as only a warning.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from vagus_protocol.messages import LinkState
 
 _GONE: Final = (LivenessState.DOWN, LivenessState.OFFLINE)
 _HOT: Final = ("high-temperature", "thermal-throttling")
-# The kinds of verdicts and faults that come from a node's system metrics. They go out of date with those metrics.
+# The kinds of problems that are derived from a node's system metrics. They are out of date whenever the metrics are.
 _BASED_ON_FIGURES: Final = ("load", "machine")
 _END_SEVERITY: Final = {
     LinkState.UP: Severity.OK,
@@ -37,7 +37,7 @@ _STATUS_SEVERITY: Final = {
 
 
 def rate_pair(pair: PairView) -> PairView:
-    """Return the pair with `cut_off` and the severities of the pair, its paths and their ends filled in."""
+    """Return a copy of the pair's view with all severities filled in, and `cut_off` set if its traffic is lost."""
     dead = [path.path for path in pair.paths if path.unusable]
     cut_off = any(path in pair.observed for path in dead) or 0 < len(dead) == len(pair.paths)
     primary = pair.paths[0].path if pair.paths else ""
@@ -93,8 +93,8 @@ def rate_node(
     """Return the node with `severity`, `label`, `stale`, `hot`, `low_memory` and `full_disk` filled in.
 
     `faults` are the faults attributed to the node. `problems` lists all of the machine's problems, such as a full disk;
-    `node.machine.state` names only the first. `silent` is whether the node's last report is older than its silence
-    timeout, and `blind` whether the controller has lost contact with the fleet.
+    `node.machine.state` names only the first. `silent` is whether the node has stopped reporting, and `blind` whether
+    the controller has lost contact with the fleet.
     """
     stale = node.report is not None and (silent or node.liveness.state in _GONE)
     current = () if stale or node.machine is None else (node.machine.state, *problems)
@@ -120,7 +120,7 @@ def _node_problems(node: NodeView, faults: Sequence[FaultView], *, stale: bool) 
     faults = [fault for fault in faults if fault.kind not in outdated]
     for fault in faults:
         yield fault.severity, fault.label or "Incident"
-    # Include verdicts that are too minor or too recent to have become a fault.
+    # Also include the node's problems that are too minor or too recent to be listed among the fleet's faults.
     for verdict in node.verdicts:
         explained = bool(faults) and verdict.severity is Severity.UNKNOWN
         if verdict.severity is not Severity.OK and not explained and verdict.kind not in outdated:

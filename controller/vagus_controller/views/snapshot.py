@@ -41,9 +41,9 @@ from vagus_controller.views.severity import faults_by_node, rate_node, rate_pair
 
 
 class EngineSnapshot:
-    """Implements `views.Snapshot` by building views on demand from the controller's core.
+    """Implements `views.Snapshot` by building views on demand from the state in `engine`.
 
-    A snapshot is valid only until the core is called again. `at` (a Unix timestamp), `broker` (the connected broker)
+    An instance is valid only until the engine is called again. `at` (a Unix timestamp), `broker` (the connected broker)
     and `incidents` (the open incidents) are used only for display.
     """
 

@@ -29,7 +29,7 @@ def main(seconds: float, tap_a: int, tap_b: int) -> None:
     while True:
         wait = max(0.0, in_flight[0][0] - time.monotonic()) if in_flight else None
         for device in select.select([tap_a, tap_b], [], [], wait)[0]:
-            with contextlib.suppress(OSError):  # The tap is drained or down.
+            with contextlib.suppress(OSError):  # The tap device has no more frames, or is down.
                 while True:
                     frame = os.read(device, 65536)
                     in_flight.append((time.monotonic() + seconds, tap_b if device == tap_a else tap_a, frame))

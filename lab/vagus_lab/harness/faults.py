@@ -99,7 +99,7 @@ FAULTS: Mapping[str, LabFault] = {
         lambda lab, host, tasks="25", seconds="60": lab[host].hog(int(tasks), float(seconds)),
     ),
 }
-# These faults need a `HomesLab`, because only its sites have routers.
+# These faults act on home routers, which exist only in a `HomesLab`.
 ROUTER_FAULTS: Mapping[str, LabFault] = {
     "router-reboot": LabFault(
         "HOME", "reboot the router, which loses its NAT entries", lambda lab, home: lab.router(home).reboot()

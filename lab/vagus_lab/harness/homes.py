@@ -1,4 +1,4 @@
-"""A lab whose sites are homes behind routers, with agents configured exactly as the join line configures them.
+"""A lab whose sites are homes behind routers. Agents get the same settings as from the one-line join command.
 
 Hosts of a site without a router have a public address. Every host has a firewall that denies by default. The agents
 create the backup network themselves. The overlay is the lab's stand-in for Tailscale, which passes the routers through
@@ -80,8 +80,8 @@ class HomesLab(Lab):
 
     def _set_up(self, new_hosts: Sequence[LabHost]) -> None:
         if self._cgroup is not None:
-            # The internet and the public hosts forward packets for the whole fleet. With only one Pi's CPU share they
-            # would delay all traffic.
+            # Give more CPU to the simulated internet and the public hosts. They forward packets for the whole fleet, so
+            # with the share of a single Pi they would delay all traffic.
             for name in ("internet", *(host.name for host in new_hosts if host.site not in self._homes)):
                 set_cpu_weight(self._cgroup / name, len(self.hosts))
         for index, (site, spec) in enumerate(self._homes.items(), 1):

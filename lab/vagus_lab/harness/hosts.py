@@ -20,8 +20,8 @@ from vagus_lab.polling import DEFAULT_TIMEOUT_S
 
 PathName = Literal["overlay", "backup"]
 HERE = Path(__file__).parent
-# The lab uses addresses that differ from a real fleet's. The shipped inventory uses 10.99.0.0/24 and fd99::/64 for
-# service addresses.
+# The lab's addresses differ on purpose from those of a real fleet, such as 10.99.0.0/24 and fd99::/64 in the example
+# Ansible inventory.
 INTERNET = "198.18.255.254"
 INTERNET6 = "2001:db8::ffff"
 INTERFACE: Mapping[PathName, str] = {"overlay": "tailscale0", "backup": "wg0"}
@@ -82,7 +82,8 @@ class PingResult:
 class LabHost(Namespace):
     """A `Namespace` with addresses and roles.
 
-    `number` counts from 1. If `cgnat` is true, the host uses its overlay addresses as its service addresses.
+    `number` counts from 1. If `cgnat` is true, applications on the host use its overlay addresses (in 100.64.0.0/10)
+    instead of separate service addresses.
     """
 
     def __init__(
@@ -226,8 +227,8 @@ def tunnel_script(
     ]
     return "\n".join(
         (
-            # Wait until the control socket listens (flag 00010000), because `wg` removes a socket that exists but does
-            # not listen yet.
+            # Wait until wireguard-go's control socket is listening (flag 00010000 in /proc/net/unix). If `wg` runs
+            # earlier, it takes the socket for a stale one and removes it.
             f"n=0; until grep -q ' 00010000 .*/{device}.sock$' /proc/net/unix; do "
             "n=$((n+1)); [ $n -lt 500 ]; sleep 0.01; done",
             f"wg setconf {device} /dev/stdin <<'END'\n" + "\n".join(conf) + "\nEND",

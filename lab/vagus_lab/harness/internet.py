@@ -1,7 +1,7 @@
 """The simulated internet between lab hosts: a bridge with an nftables table that drops packets, and a relay.
 
-Each cut is an element of one nftables set that all tunnel packets pass. Cutting any number of pairs is therefore a
-single transaction: simultaneous and silent (no ICMP, no interface event).
+Every tunnel packet is looked up in one nftables set that lists the links to cut. Any number of links can therefore be
+cut at the same instant, and silently (no ICMP, no interface event).
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ class Internet(Namespace):
         self.run(["sh", "-ec", _SETUP], input=_NFT)
 
     def guard(self, ipv4: str, ipv6: str) -> None:
-        """Count and drop packets that leave a host unencrypted for the additional networks `ipv4` and `ipv6`."""
+        """Also watch the networks `ipv4` and `ipv6` for leaks: count and drop packets sent to them outside a tunnel."""
         lines = (
             f"add rule bridge lab prerouting ip daddr {ipv4} goto leaked",
             f"add rule bridge lab prerouting ip6 daddr {ipv6} goto leaked",
@@ -165,7 +165,7 @@ ip link set b{n} master inet0 up
     def relay(
         self, a: LabHost, b: LabHost, ends: Sequence[tuple[str, int]], delay_s: float, jitter_s: float, loss: float
     ) -> None:
-        """Relay a pair's overlay traffic once its endpoints point to `relay_port`.
+        """Start relaying a pair's overlay traffic. The hosts must then send their tunnel packets to `relay_port`.
 
         A second call replaces the delay, jitter and loss.
         """

@@ -346,7 +346,7 @@ class Lab:
                 self._relayed.update(pairs)
             else:
                 self._relayed.difference_update(pairs)
-                for a, b in pairs:  # Stop the relay first, or a late packet would point a peer back to it.
+                for a, b in pairs:  # Stop the relay first, or WireGuard would switch back to it on a late packet.
                     self.internet.stop_relay(self[a], self[b])
             scripts: dict[str, list[str]] = {}
             for host, peer in ((self[a], self[b]) for x, y in pairs for a, b in ((x, y), (y, x))):
@@ -394,7 +394,7 @@ class Lab:
         return timestamp
 
     def end_tailscale(self, name: str, mode: tailscale_rules.EndMode) -> float:
-        """Simulate Tailscale being stopped, killed or logged out, with the same leftovers as the real one.
+        """Simulate Tailscale being stopped, killed or logged out, leaving the same routes and rules behind as it does.
 
         Return the monotonic time. `restart_overlay` restores the overlay.
         """

@@ -30,7 +30,7 @@ ZERO_TIME = "0001-01-01T00:00:00Z"
 
 
 def tunnel_peers() -> dict[str, dict[str, str]]:
-    """Return wireguard-go's data for each peer by hex key, or {} if wireguard-go is not running."""
+    """Return wireguard-go's data for each peer, by public key in hex, or {} if wireguard-go is not running."""
     peers: dict[str, dict[str, str]] = {}
     with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as sock:
         sock.settimeout(1.0)

@@ -1,4 +1,4 @@
-"""Context managers that run the streams of `stream.py` in lab hosts and report gaps, stalls and etcd leaders."""
+"""Context managers that send test traffic between lab hosts and measure its interruptions, or watch etcd's leader."""
 
 from __future__ import annotations
 
@@ -116,12 +116,12 @@ class UdpStream(_Measurement):
         ]
 
     def gap(self, since: float, until: float | None = None) -> TrafficGap:
-        """Return the longest gap that overlaps [`since`, `until`]; `until` defaults to now.
+        """Return the longest time without a datagram that overlaps [`since`, `until`]. `until` defaults to now.
 
         If the stream has not resumed, the gap extends to `until`.
         """
-        # Take the time before reading the file. Reading a long file takes tens of milliseconds, which must not count as
-        # a gap.
+        # Take the time before reading the log of arrivals. Reading a long log takes tens of milliseconds, which would
+        # otherwise look like a pause in the traffic.
         until = time.monotonic() if until is None else until
         return worst_gap(self.arrivals(), since, until)
 

@@ -200,8 +200,9 @@ class Namespace:
         command += [f"--mount=/proc/{self.pid}/ns/mnt", "--", *argv]
         if self._cgroup is not None:
             command = ["sh", "-c", 'echo 0 > "$0" && exec "$@"', str(self._cgroup / "cgroup.procs"), *command]
-        # Only children can enter a PID namespace, so this thread switches the namespace for its children while it
-        # forks. The returned PID is then the command's own, with no nsenter process in between to swallow signals.
+        # A process cannot enter another PID namespace itself; only its children can. So this thread sets the namespace
+        # for its children while it forks. Unlike with nsenter, the returned PID is then the command's own, and signals
+        # reach the command directly.
         with _spawn_lock:
             own = os.open("/proc/thread-self/ns/pid", os.O_RDONLY)
             try:
@@ -221,7 +222,8 @@ class Namespace:
                     _setns(own, _CLONE_NEWPID)
             finally:
                 os.close(own)
-            # Update the list under the lock. A child lost in a race would never be reaped, and PID 1 could not exit.
+            # Hold the lock so that no child is dropped from the list. Such a child would never be reaped, and the
+            # host's PID 1 could not exit.
             self._children = [*(process for process in self._children if process.poll() is None), child]
         return child
 
@@ -271,7 +273,7 @@ class Namespace:
     # --- freezing and shutdown ---------------------------------------------------------------------------------------
 
     def pids(self) -> list[int]:
-        """Return the outside PIDs of all processes in the host except its PID 1."""
+        """Return the PIDs, as seen from outside the host, of all its processes except its PID 1."""
         own_namespace = os.fstat(self._pid_fd)
         result = []
         for entry in os.listdir("/proc"):

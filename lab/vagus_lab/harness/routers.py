@@ -41,7 +41,8 @@ class RouterSpec:
 
     # If true, the NAT picks a random public port for each destination.
     hard: bool = False
-    # If true, an unsolicited packet from outside occupies its public port, so LAN hosts cannot use that port.
+    # If true, the router keeps a NAT entry for each unsolicited packet from outside. LAN hosts then cannot send from
+    # the public port that the packet was addressed to.
     tracks_unsolicited: bool = False
     ipv6: bool = False
     # If true, the home is behind two NATs in a row, and the other fields describe the outer NAT.
@@ -158,7 +159,7 @@ class Router(Namespace):
 def uplink_script(ipv4: str, ipv6: str) -> str:
     """Return a script that puts public addresses on `wan0`.
 
-    The gateway is the only neighbour, so the internet counts as one hop.
+    All packets go through the gateway, so that any two routers are one hop apart.
     """
     return f"""{_NO_DAD}
 ip link set wan0 up

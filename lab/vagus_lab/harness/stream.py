@@ -62,8 +62,8 @@ def udp_recv(address: str, port: int, file: str) -> None:
         sock.setsockopt(socket.SOL_SOCKET, _SO_TIMESTAMPNS, 1)
         sock.bind((address, port))
         while True:
-            # Use the kernel's receive timestamp, so that time spent waiting for the disk or a CPU does not count as a
-            # gap.
+            # Use the kernel's receive timestamp, so that time that this process spends waiting for the disk or a CPU
+            # does not look like a pause in the traffic.
             data, ancillary, _, _ = sock.recvmsg(64, socket.CMSG_SPACE(_TIMESPEC.size))
             queued_s = 0.0
             for _, kind, value in ancillary:
@@ -112,7 +112,8 @@ def tcp_send(src: str, dst: str, port: int, interval_s: float, file: str) -> Non
         try:
             while True:
                 if time.monotonic() >= due:
-                    # The send buffer holds minutes of these 12-byte chunks, so this never blocks during a stall.
+                    # The send buffer holds minutes' worth of these 12-byte chunks, so this does not block while the
+                    # network is down.
                     sock.sendall(_CHUNK.pack(seq, time.monotonic()))
                     seq += 1
                     due += interval_s

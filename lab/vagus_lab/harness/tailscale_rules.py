@@ -54,9 +54,10 @@ def rules_script(verb: Literal["add", "del"], ipv6: bool) -> str:
 
 
 def filter_script(*, drop: bool) -> str:
-    """Return a script that installs Tailscale's chain ts-input.
+    """Return a script that installs Tailscale's firewall chain ts-input.
 
-    With `drop` false, the chain matches a node that has the attribute disable-linux-cgnat-drop-rule.
+    With `drop` false, the rule that drops 100.64.0.0/10 is left out, as on a node that has the Tailscale attribute
+    disable-linux-cgnat-drop-rule.
     """
     return f"nft -f - <<'END'\n{_CLEAR}{_TABLE.format(drop=_DROP if drop else '')}\nEND"
 

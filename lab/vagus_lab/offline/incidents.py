@@ -31,7 +31,7 @@ _link, _system, _member = cache(build.link), cache(build.system), cache(build.me
 
 
 def incident_code(view: IncidentView) -> str:
-    """Summarize an incident's cause and consequences from its facts, so that rewording a title breaks no test."""
+    """Summarize an incident's cause and consequences without using its title, so that rewording breaks no test."""
     cause = view.cause
     location = "/".join(item for item in (cause.target or ("" if cause.kind == "quorum" else "*"), cause.path) if item)
     ongoing = [item for item in view.troubles if not item.over] or view.troubles
@@ -47,16 +47,17 @@ class IncidentHarness:
     `sites` maps each site to its nodes. `pairs` lists the nodes that are peers (default: all), and `members` the etcd
     members. Tests inject faults through these attributes:
 
-        dead                   each (pair, path) that carries nothing
+        dead                   each (pair, path) that drops all packets
         sick                   the state, other than "up", that both ends report for a (pair, path)
         down                   nodes that are switched off
         mute                   nodes that cannot reach the broker
         stopped                agents that shut down cleanly
         busy                   nodes under high load
-        throttling, unwritten  the values of these fields in a node's reports
+        throttling             nodes whose CPU is throttled, and why
+        unwritten              nodes whose agent cannot write its state file, and why
         wifi                   nodes on Wi-Fi
-        held                   the stalls per minute that each end of a pair counts
-        unfit                  pairs that failed their drill
+        held                   how often per minute a pair's packets are delayed on all paths at once
+        unfit                  pairs whose failover rehearsal (drill) failed
         alarms                 etcd's active alarms
     """
 
@@ -223,7 +224,7 @@ class IncidentHarness:
         return changed
 
     def transform_verdict(self, verdict: Verdict) -> Verdict:
-        """Return the verdict to pass to the incident logic. Subclasses can override this to alter it."""
+        """Return the detector's result unchanged. Subclasses can override this to alter it."""
         return verdict
 
     def decide(self) -> None:

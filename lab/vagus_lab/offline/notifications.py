@@ -76,7 +76,7 @@ class NotificationHarness:
         return self.sent[before:]
 
     def collect_codes(self, seconds: float) -> list[str]:
-        """Run for `seconds` and return the summaries of the new notifications, leaving out resolutions."""
+        """Run for `seconds` and return summaries of the new notifications, except those for resolved incidents."""
         before = len(self.sent_codes)
         self.run(seconds)
         return [code for code in self.sent_codes[before:] if not code.startswith("over: ")]

@@ -42,8 +42,9 @@ KINDS: Final = {"vxlan": 42, "wireguard": 44, "tailscale": 45}
 _MTU: Final = {"vxlan": 1230, "wireguard": 1200, "tailscale": 1280}
 _NFTABLES_MODE: Final = ("a2", "c1")
 _POD_RULES: Final = (("input", "saddr"), ("forward", "saddr"), ("forward", "daddr"))
-# This rule keeps Tailscale out of the pod networks while vagus is not installed. A pair on DERP would otherwise mistake
-# a pod network for a direct path, tunnel through itself, and stall.
+# This rule stops Tailscale from sending its own packets through the pod networks until vagus is installed. Without it,
+# two relayed nodes would mistake a pod network for a direct path. Pod traffic itself runs over Tailscale, so their
+# packets would loop.
 _NO_LOOP: Final = (
     "table ip no-loop { chain out { type filter hook output priority 0; "
     "ip daddr 10.40.0.0/13 udp sport 41641 drop; }; }"
@@ -150,8 +151,9 @@ class ClusterLab(ReferenceLab):
         host.run(["sh", "-ec", f"mkdir -p /run/flannel; rm -f {file}"])
         argv = [self._flannel, json.dumps(config), f"10.{KINDS[kind]}.{host.number}.0/24", "tailscale0", leases, file]
         flannel = host.spawn([str(argument) for argument in argv], name=f"flannel-{kind}")
-        # flannel empties these chains when it starts, and fills them in the background. Wait for that and then rename
-        # them, so that the host's next flannel does not wipe them.
+        # Each host runs several flannel instances. Each one empties these nftables chains at startup and refills them
+        # in the background. Wait until they are filled and then rename them, so that the next instance does not empty
+        # them.
         chains = (("nat", "FLANNEL-POSTRTG", "MASQUERADE"), ("filter", "FLANNEL-FWD", "accept"))
         filled = [f"nft list chain ip {table} {chain} | grep -qi {rule}" for table, chain, rule in chains]
         ready = " && ".join((f"test -e {file}", *filled))
@@ -232,7 +234,7 @@ class ClusterLab(ReferenceLab):
             return latest_reports()
 
     def until_pods_are_proven(self) -> None:
-        """Wait until each node reports no risks, and a working link to every peer in every pod network."""
+        """Wait until each node reports that every pod network reaches every peer and would survive a failover."""
         proven = {kind: ((), ["up"] * (len(self.hosts) - 1)) for kind in self.kinds}
 
         def unproven() -> dict[str, object]:

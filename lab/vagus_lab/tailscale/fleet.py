@@ -165,7 +165,7 @@ class TailscaleLab(Lab):
 
 
 def proven(lab: Lab) -> bool:
-    """Return whether both paths of all three pairs are proven."""
+    """Return whether the controller shows both paths as working for each of the three pairs of nodes."""
     paths = [path for pair in lab.api("/api/v1/fleet")["pairs"] for path in pair["paths"]]
     return len(paths) == 6 and all(path["proven"] for path in paths)
 

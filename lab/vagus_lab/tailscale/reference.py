@@ -76,8 +76,9 @@ class ReferenceLab(HomesLab, TailscaleLab):
     def start_etcd(self, *flags: str, wait_s: float = DEFAULT_TIMEOUT_S) -> float:
         """Ping between all etcd members, then start etcd.
 
-        Members dial each other at the same moment. If that is their first contact, Tailscale can leave a pair dead for
-        half a minute while the third member holds the quorum, and vagus would rightly move that pair.
+        The pings make Tailscale connect the members first. etcd's members dial each other at the same moment, and if
+        that is their first contact, Tailscale can leave a pair disconnected for half a minute. vagus would then rightly
+        move that pair to the backup, which the test does not expect.
         """
         for a, b in combinations(self.with_role("etcd"), 2):
             until(lambda a=a, b=b: a.ping(b.service, count=1, source=a.service).answered, f"{a.name} reaches {b.name}")
@@ -93,7 +94,7 @@ class ReferenceLab(HomesLab, TailscaleLab):
             host.run(["sh", "-c", "[ ! -d /proc/pressure ] || mount -t tmpfs none /proc/pressure"])
 
     def start_cluster(self) -> None:
-        """Start etcd on service addresses that Tailscale routes, as in a fleet before vagus is installed."""
+        """Start etcd with its traffic routed over Tailscale, as in a fleet before vagus is installed."""
 
         def routed(host: LabHost) -> bool:
             routes = host.run(["ip", "route", "show", "table", "52"], check=False).stdout.split()
@@ -124,7 +125,7 @@ class ReferenceLab(HomesLab, TailscaleLab):
         return self._nft(dict.fromkeys(self.hosts.values(), "table inet outage\ndelete table inet outage\n"))
 
     def proven(self, path: str) -> set[tuple[str, str]]:
-        """Return the pairs for which the controller shows `path` as proven."""
+        """Return the pairs for which the controller shows that `path` has passed its tests."""
         return {
             tuple(pair["nodes"])
             for pair in fleet(self)["pairs"]
@@ -143,7 +144,7 @@ class ReferenceLab(HomesLab, TailscaleLab):
         return "direct" if direct else "relayed"
 
     def detours(self) -> dict[tuple[str, str], str]:
-        """Return the entries of `transports` that are worse than the routers allow, such as a needless relay."""
+        """Return the entries of `transports` that are less direct than the routers allow, such as a needless relay."""
         return {
             ends: transport for ends, transport in self.transports().items() if transport != self.best_transport(*ends)
         }
