@@ -41,11 +41,11 @@ class PathConfig(Section, frozen=True, kw_only=True):
 
     name: str
     interface: str
-    # Seconds between routine probes while the link is healthy. A failure is detected within one interval plus a quick
-    # burst of probes that confirms it. Halving the interval doubles the probe traffic.
+    # Seconds between routine probes while the link is healthy. Detecting a failure takes up to one interval, plus a few
+    # quick probes that confirm it. Halving the interval doubles the probe traffic.
     idle_interval_s: float = 0.25
-    # Set this if data on the path costs money, as on LTE. Reports are then sent less often, and so are probes unless
-    # `idle_interval_s` is set.
+    # Set this if data on the path costs money, as on LTE. Reports over the path are then sent less often. Probes are
+    # also sent less often, unless `idle_interval_s` is set explicitly.
     metered: bool = False
     # The networks that the path's addresses come from. If the overlay reaches a peer at an address in the backup's
     # networks, it runs on top of the backup, and both would fail together.
@@ -91,8 +91,8 @@ class Peer(Section, frozen=True, kw_only=True):
 class BrokerConfig(BrokerSettings, frozen=True, kw_only=True):
     """An MQTT broker address. Addresses are tried in the order listed: backup first, then public, then overlay."""
 
-    # The peer that hosts the broker and the path that this address uses. If set, the agent leaves the broker as soon as
-    # probes find that link down.
+    # The peer that hosts the broker, and the path over which this address reaches it. If they are set, the agent
+    # disconnects from this address as soon as probes find that link down.
     peer: str = ""
     path: str = ""
 
@@ -116,8 +116,8 @@ class ProbeConfig(Section, frozen=True, kw_only=True):
     # The minimum wait for a reply to the last burst probe. Raising it tolerates larger jumps in RTT, and delays
     # detection by the same amount.
     confirm_floor_s: float = 0.08
-    # Seconds between probes to a peer without traffic. The two ends take turns, so a failure is detected in about half
-    # this time, or at once when traffic begins.
+    # Seconds between probes to a peer with which this node exchanges no traffic. The two ends take turns, so a failure
+    # is detected in about half this time, or at once when traffic begins.
     quiet_interval_s: float = 18.0
     # The number of consecutive successful probes that bring a down link back up.
     up_after: int = 5
@@ -236,8 +236,9 @@ class Config(Section, frozen=True, kw_only=True):
     reflex: Literal["orphaned", "always", "off"] = "orphaned"
     # Seconds without a broker or a leading controller after which `reflex = "orphaned"` lets the agent act alone.
     orphaned_after_s: float = 5.0
-    # Whether the controller may move this node's traffic automatically. Even if False, the controller carries out
-    # operators' commands, and takes over a move that an agent made on its own and later returns it to the primary path.
+    # Whether the controller may move this node's traffic automatically. If False, it still carries out operators'
+    # commands. It also still takes over a move that an agent made on its own, and later moves that traffic back to the
+    # primary path.
     automatic: bool = True
     # Whether a clean stop keeps or removes the routes that move peers off their primary path.
     on_stop: Literal["keep", "clear"] = "keep"

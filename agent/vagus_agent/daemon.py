@@ -146,7 +146,8 @@ class Agent:
         try:
             await self._failover.start()
             self._health.on_restored(restored)
-            # Freezing blocks for 0.1 s on a small machine, so do it before the first probe is in flight.
+            # Freezing objects (excluding them from garbage collection) blocks for 0.1 s on a small machine. Do it
+            # before probing starts, so that it cannot delay a probe.
             memory.freeze_objects()
             await self._pacer.poll()
             self._sockets.open()

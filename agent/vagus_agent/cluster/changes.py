@@ -52,8 +52,8 @@ def protect_pods(
 ) -> dict[str, str]:
     """Apply the pod network settings, and return the error message for each setting that failed.
 
-    Open connections are made to survive a move (see `snat.adopt`) whenever the SNAT table changes. With `adopt`, this
-    also happens if the table is already correct.
+    Whenever the SNAT table changes, connections that are already open get new conntrack entries so that they survive a
+    move (see `snat.adopt`). Set `adopt` to do this even if the table is already correct.
     """
     wanted = plan.wanted_changes(config, enabled, networks, ())
     rules = list(plan.snat_rules(config, enabled, networks))
@@ -146,7 +146,7 @@ def _describe_container_rules(rules: Sequence[str]) -> Iterator[HostChange]:
 
 
 def _describe_installation(config: Config) -> Iterator[HostChange]:
-    """Yield a line for each service address and each part of a tunnel that the agent keeps in place."""
+    """Yield a `routes show` entry for each service address and for each part of a tunnel that vagus creates."""
 
     def line(change: str, setting: str, present: object) -> HostChange:
         return HostChange(change, setting, "ok" if present else "missing")
@@ -171,7 +171,7 @@ def _describe_installation(config: Config) -> Iterator[HostChange]:
 
 
 def _keep_out_protocol(config: Config) -> int:
-    """Return the route protocol number that marks the rules that keep Tailscale out of pod networks.
+    """Return the protocol number with which vagus tags the routing rules of `cluster.keep_tailscale_out`.
 
     The number must differ from `steering.protocol`, because the routing code removes any rule with that number that it
     did not add itself.

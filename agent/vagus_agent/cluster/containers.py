@@ -47,12 +47,12 @@ def find_masquerades(
 
 
 def installed_rules() -> list[str]:
-    """Return the descriptions of the rules that are in the kernel."""
+    """Return the comment of each rule that this module's table currently has in the kernel."""
     return sorted(rule.comment for rule in nft.rules(nft.INET, TABLE))
 
 
 def describe_rules(config: Config, masquerades: Sequence[Masquerade]) -> list[str]:
-    """Return what `installed_rules` would return after `reconcile`."""
+    """Return the comment of each rule that `masquerades` calls for, to be compared with `installed_rules`."""
     return sorted(comment for _, _, comment in _rules(config, masquerades))
 
 

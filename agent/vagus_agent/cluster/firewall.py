@@ -26,7 +26,7 @@ _HANDLE, _POSITION = 3, 6
 
 
 class TailscaleChains(NamedTuple):
-    """The relevant rules in Tailscale's chains.
+    """The rules in Tailscale's chains that decide whether the backup's packets pass.
 
     `drops` maps each chain to the handle of Tailscale's drop rule. `own_rules` maps the chain and handle of each vagus
     rule to what it admits, or to None if the rule is a duplicate or comes after the drop.
@@ -65,8 +65,8 @@ def reconcile(chains: TailscaleChains, wanted: Collection[Admission]) -> None:
     for chain, interface in set(wanted) - chains.admitted:
         match = nft.meta(_META_IIFNAME) + nft.equals(interface.encode() + b"\0") + nft.address_in(CGNAT, source=True)
         rule = nft.rule(_TABLE, chain, match + nft.expression("counter") + nft.verdict(nft.RETURN), _COMMENT)
-        # Insert relative to the drop rule, so that the insert fails if Tailscale has just emptied the chain in order to
-        # delete it.
+        # Position the new rule relative to Tailscale's drop rule. If Tailscale has just emptied the chain in order to
+        # delete it, the insert then fails and leaves the chain empty.
         steps.append((nft.INSERT_RULE, rule + attribute(_POSITION, chains.drops[chain])))
     for (chain, handle), admission in chains.own_rules.items():
         if admission not in wanted:

@@ -29,7 +29,8 @@ def masquerades_ipv6(network: Network, all_networks: Iterable[Network]) -> bool:
     try:
         if _has_masquerade_rule(network):
             return True
-        # flannel writes all of its rules with one backend. If any of them is in nftables, none is in iptables-legacy.
+        # flannel writes all of its rules either to nftables or to iptables-legacy. If it has other rules in nftables, a
+        # masquerade rule would be there too.
         if nft.rules(_FAMILIES[6], "filter", "FLANNEL-FWD") or nft.rules(_FAMILIES[6], "flannel-ipv6", "forward"):
             return False
         if any(_has_masquerade_rule(other) for other in all_networks if other.version == 4):

@@ -36,11 +36,11 @@ class Admission(NamedTuple):
 
 
 class SnatRule(NamedTuple):
-    """One rule of the SNAT table for pods.
+    """One rule of the SNAT table for pods. `match` says which connections the rule applies to.
 
-    A "to" rule selects connections to a peer's `network`, and only those reach the other rules. The other rules
-    translate the source to `own_address` for connections that kube-proxy has "marked" for masquerading, and for
-    connections "leaving" or "entering" the pod `network`.
+    A "to" rule selects connections to a peer's `network` and passes them on to the other rules. Those translate the
+    source to `own_address`: "marked" for connections that kube-proxy has marked for masquerading, "leaving" for
+    connections from the pod `network`, and "entering" for connections to it.
     """
 
     match: Literal["to", "marked", "leaving", "entering"]
@@ -66,7 +66,7 @@ class HostChanges:
 
 
 def effective_settings(config: Config) -> ClusterConfig:
-    """Return the `[cluster]` settings in effect. All changes are off on a node that only monitors."""
+    """Return the `[cluster]` settings in effect. They are all off if `steering.enabled` is false (monitoring only)."""
     return config.cluster if config.steering.enabled else ClusterConfig()
 
 
@@ -92,8 +92,8 @@ def admissions(
 ) -> frozenset[Admission]:
     """Return the rules that admit the backup's packets in Tailscale's chains.
 
-    ts-forward needs a rule only on a node with pods, where a NodePort's client may arrive over the backup while its pod
-    is reached over the overlay.
+    The chain ts-forward needs a rule only on a node with pods. There, a request to a NodePort may arrive over the
+    backup and be forwarded to a pod over the overlay.
     """
     if not enabled.admit_backup or not any(
         own.version == 4 and in_tailscale_range(ip_network(own)) for own in config.addresses

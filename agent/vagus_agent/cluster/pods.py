@@ -137,7 +137,7 @@ def routed_by_tailscale(networks: Iterable[FlannelNetwork], owners: SubnetOwners
 
 
 def add_pod_prefixes(config: Config, routed: Mapping[Network, str]) -> Config:
-    """Return `config` with the `routed` subnets added to its peers' prefixes.
+    """Return `config` with each pod subnet in `routed` added to the prefixes of the peer that owns it.
 
     A subnet that overlaps a configured address or network is skipped.
     """

@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from math import inf
 from typing import Final, Literal
 
-# Seconds between pings. Link probes already detect a dead path. These pings detect a broken pod network on a working
-# path, which no move can repair.
+# Seconds between pings. They can be rare, because link probes already detect a dead path. The pings only detect a
+# broken pod network on a working path, which a failover would not repair.
 PING_INTERVAL_S: Final = 30.0
 _RETRY_S, _DOWN_RETRY_S = 1.0, 5.0
 # The number of consecutive unanswered pings to tolerate. At one retry per second, this outlasts a failover or a restart

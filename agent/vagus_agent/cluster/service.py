@@ -29,8 +29,8 @@ log = logging.getLogger("vagus")
 
 # Seconds between periodic checks. flannel changes its file and neighbour entries without a kernel notification.
 _SURVEY_INTERVAL_S: Final = 10.0
-# Seconds to wait after a kernel notification, and the minimum seconds between checks. Without a minimum, every pod that
-# starts or stops would cause a check.
+# A check of the pod networks starts `_SETTLE_S` seconds after a kernel notification, and at least `_PAUSE_S` seconds
+# after the previous check. Without the pause, every pod that starts or stops would cause a check.
 _SETTLE_S, _PAUSE_S = 0.2, 1.0
 # The minimum seconds between checks of Tailscale's chains. It is short because the backup is blocked as soon as a
 # starting tailscaled adds its drop rule.
@@ -137,7 +137,10 @@ class ClusterService:
         )
 
     async def run(self, carriers: Callable[[], Mapping[str, str]]) -> None:
-        """Run until cancelled. `carriers` returns the current path of each peer."""
+        """Keep the `[cluster]` settings applied and ping the peers' pods, until cancelled.
+
+        `carriers` returns the path that each peer's traffic currently uses.
+        """
         async with asyncio.TaskGroup() as tasks:
             for loop in (self._firewall_loop(), self._listen(), self._survey_loop(), self._save_loop()):
                 tasks.create_task(loop)
@@ -197,7 +200,8 @@ class ClusterService:
     # --- pod networks ----------------------------------------------------------------------------------------------
 
     async def _survey_loop(self) -> None:
-        # True if an earlier run, different settings or a failure may have left changes to apply or undo.
+        # True while the kernel may not match the settings. It starts as True, because the agent's previous run may have
+        # left changes behind.
         unfinished = True
         while True:
             self._survey_due.clear()
@@ -270,10 +274,10 @@ class ClusterService:
                     self._send(network.address, target)
 
     def _is_routed(self, network: FlannelNetwork, owner: SubnetOwner, target: Address) -> bool:
-        """Return whether the kernel routes `target` through the expected interface.
+        """Return whether the kernel routes `target` through the interface that pod traffic should use.
 
-        The source address that the kernel selects reveals the interface. If the route is lost, the default route
-        applies.
+        The source address that the kernel selects reveals the interface. If the route to the pod subnet is lost, the
+        kernel falls back on the default route, which has a different source address.
         """
         source = source_for(target, 0)
         if source is None or owner.backend != "tailscale":

@@ -111,9 +111,10 @@ _AddressPort = tuple[bytes, bytes]
 
 
 def adopt(rules: Sequence[SnatRule], table: str = TABLE) -> int:
-    """Recreate the conntrack entries of TCP connections to peers that are translated to this node's address.
+    """Let TCP connections that were opened before the SNAT table existed survive a move, and return their number.
 
-    Return the number of connections adopted.
+    This recreates the conntrack entry of each connection to a peer whose source is translated to this node's address.
+    Unlike a masqueraded entry, the new one is not tied to an interface.
     """
     swaps = [
         swap
@@ -145,7 +146,10 @@ def adopt(rules: Sequence[SnatRule], table: str = TABLE) -> int:
 
 
 def translated_connections(version: int) -> Iterator[tuple[NatEntry, bool]]:
-    """Yield a sample of the open TCP connections with a translated source, and whether their target is translated."""
+    """Yield a sample of the open TCP connections whose source is translated (SNAT).
+
+    Each comes with a flag that says whether its destination is translated too (DNAT).
+    """
     for entry in _translated_entries(version, _SAMPLE_BYTES):
         (client, service), (server, seen_as) = _parse_tuple(entry[_ORIGINAL]), _parse_tuple(entry[_REPLY])
         yield NatEntry(*(ip_address(end[0]) for end in (client, seen_as, server))), server != service

@@ -14,16 +14,18 @@ from vagus_runtime.certificates import Expiry
 def to_report(expiry: Expiry, host: str = "", wanted: Sequence[str] = ()) -> Certificate:
     """Build the report for one certificate.
 
-    A server certificate must name one of the addresses in `wanted`, or `host` if that is a DNS name.
+    A server certificate is reported as missing an address unless it is valid for the DNS name `host` or for one of the
+    addresses in `wanted`.
     """
     unnamed = missing_address(expiry.names, host, wanted) if expiry.role == "server" else ""
     return Certificate(role=expiry.role, where=expiry.where, expires_s=expiry.left_s, missing=unnamed)
 
 
 def missing_address(names: Iterable[Any], host: str, wanted: Sequence[str]) -> str:
-    """Return the first address in `wanted` if a certificate names neither `host` nor any of them, otherwise "".
+    """Return the address that should be added to a certificate: the first one in `wanted`.
 
-    `names` holds the subject alternative names in the format of Python's `ssl` module.
+    Return "" if the certificate is already valid for `host` or for any address in `wanted`. `names` holds its subject
+    alternative names in the format of Python's `ssl` module.
     """
     addresses: set[IPv4Address | IPv6Address] = set()
     for kind, name in names:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-# The smallest clock jump that is reported, in seconds. NTP steps any offset above 128 ms, but people notice only
-# seconds.
+# The smallest clock jump that is reported, in seconds. NTP makes the clock jump for any offset above 128 ms, but such
+# small jumps are not worth an event.
 _MIN_JUMP_S: Final = 2.0
 
 

@@ -50,8 +50,8 @@ _STATUS_IS_LEARNER: Final = 10
 # Sent by etcd 3.6 and later.
 _STATUS_QUOTA: Final = 12
 _MEMBER_IS_LEARNER: Final = 5
-# Matches an alarm (the text of an AlarmMember) in the status's errors. Listing alarms with their own RPC would add an
-# entry to every member's log each time.
+# Matches an alarm (the text of an AlarmMember) in the `errors` of a status response. The Alarm RPC is not used, because
+# each call would add an entry to every member's Raft log.
 _ALARM: Final = re.compile(rb"memberID:(\d+) alarm:(\w+)")
 _CHANNEL_OPTIONS: Final = (
     # Connect to the local member directly, even if the environment configures a proxy.
@@ -70,9 +70,9 @@ _REASON_LENGTH: Final = 300
 # Fetch the member list only once in this many probes, or immediately after an election. Each RPC wakes grpc's threads
 # about ten times, and membership changes only when an operator changes it.
 _MEMBER_LIST_EVERY: Final = 5
-# A linearizable read involves all members, and the leader's read proves the quorum for everyone. A follower therefore
-# reads only once in `_READ_EVERY` probes, after `_DOUBT_PROBES` probes in a row without an election, a failed read or
-# an unreachable member.
+# A linearizable read involves all members, and the leader's read proves the quorum for everyone. A follower in a stable
+# cluster therefore reads only once in `_READ_EVERY` probes. The cluster counts as stable after `_DOUBT_PROBES` probes
+# in a row without an election, a failed read or an unreachable member.
 _READ_EVERY, _DOUBT_PROBES = 5, 15
 # Seconds between certificate checks while one is faulty or unreadable, because an operator may be fixing it.
 _CERTIFICATE_RETRY_S: Final = 60.0
@@ -122,7 +122,8 @@ class EtcdProbe:
         self._on_change = on_change
         self._addresses = addresses
         self._only_path = only_path
-        # Maps host:port ("" for our client files) to the time of the last read and the certificates found.
+        # Maps each checked host:port to the time of its last check and the certificates found there. The key "" stands
+        # for the agent's own client certificate files.
         self._certificates: dict[str, tuple[float, list[Certificate]]] = {}
         self._certificates_due = 0.0
         # The member's TLS peer addresses from the latest member list, or None before the first list.
@@ -146,7 +147,8 @@ class EtcdProbe:
         self._membership: tuple[Sequence[EtcdMember], str] = (), ""
         # The error message from the last request for the member list, or "".
         self._member_list_error = ""
-        # Whether the endpoint has ever answered. Silence indicates a failed member only if it has.
+        # Whether the endpoint has ever answered. If it never has, a missing answer does not show that a member has
+        # failed.
         self._ever_answered = False
 
     def start(self) -> None:
@@ -303,8 +305,8 @@ class EtcdProbe:
     def _known_certificates(self, now: float) -> tuple[Certificate, ...]:
         """Return the certificates to report.
 
-        The member's own are always included. To keep reports short, its CA and our client certificate are included only
-        if they need attention.
+        The member's own certificates are always included. To keep reports short, the CA's certificate and our client
+        certificate are included only if they need attention.
         """
         aged = (
             _aged(certificate, now - observed_at)
@@ -471,9 +473,9 @@ class EtcdProbe:
         )
 
     def _with_paths(self, members: Iterable[EtcdMember], before: Iterable[EtcdMember]) -> tuple[EtcdMember, ...]:
-        """Return the members with `path` set to the path that their traffic is tied to, if any.
+        """Return the members, with `path` set for each one whose peer URL is reachable over only one path.
 
-        A member keeps its earlier `path` while that path's interface is missing.
+        While that path's interface is missing, the path cannot be determined, so the value from `before` is kept.
         """
         previous_paths = {(member.id, member.peer_urls): member.path for member in before}
         return tuple(

@@ -17,8 +17,8 @@ from vagus_runtime import threads
 
 T = TypeVar("T")
 
-# Seconds before a call counts as hung. A sleeping disk takes longer than this to spin up, so one report is delayed and
-# lacks that disk's values.
+# Seconds before a call counts as hung. A sleeping disk takes longer than this to spin up. In that case, one report is
+# delayed by this time and lacks that disk's values.
 _TIMEOUT_S: Final = 0.5
 
 
@@ -59,7 +59,7 @@ class HangGuard:
                 result.cancel()
 
     def call(self, source: str, func: Callable[[], T]) -> T | None:
-        """Return `func()`, or None if an earlier call for the source `source` is still hanging."""
+        """Return `func()`, or None if an earlier call for the same `source` is still hanging."""
         generation = getattr(self._local, "turn", None)
         with self._lock:
             if source in self.hanging:

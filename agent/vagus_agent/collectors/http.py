@@ -11,7 +11,7 @@ from contextlib import contextmanager
 
 
 class HttpError(Exception):
-    """The server's response is unusable. The message is written to follow the server's address in a sentence."""
+    """The server's response is unusable. The message has no subject: the caller puts the server's address before it."""
 
 
 @contextmanager

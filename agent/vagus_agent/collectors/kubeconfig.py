@@ -20,7 +20,8 @@ from vagus_runtime.text import UnusableFile
 _PEM_KEYS: Final = ("certificate-authority", "client-certificate", "client-key")
 _KEYS: Final = "|".join(("server", "tls-server-name", "token", *_PEM_KEYS, *(f"{key}-data" for key in _PEM_KEYS)))
 _ENTRY: Final = re.compile(rf"""^[ \t-]*"?({_KEYS})"?:[ \t]+(?:"([^"\n]*)"|'([^'\n]*)'|(\S+))""", re.MULTILINE)
-# The placeholder content that examples/k3s.conf and kubeadm.conf pass when the kubeconfig does not exist.
+# If the kubeconfig file does not exist, the systemd drop-ins examples/k3s.conf and kubeadm.conf pass this text in its
+# place.
 _MISSING: Final = "missing"
 _MINIFY_HINT: Final = "`kubectl config view --minify --flatten` writes a suitable file"
 

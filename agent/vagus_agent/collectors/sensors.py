@@ -14,7 +14,7 @@ from vagus_protocol.metrics import SENSORS, Sensor
 # reflect load.
 _X86_SENSORS: Final = ("x86_pkg", "coretemp", "k10temp", "zenpower")
 _CPU_SENSORS: Final = ("cpu", "soc", *_X86_SENSORS)
-# The temperature limit for x86 CPUs, which by design boost until they reach about 95 °C.
+# The temperature limit for x86 CPUs. It is this high because they are designed to run at up to about 95 °C.
 _X86_LIMIT_C: Final = 100.0
 # Seconds between sensor reads. Reading a drive's sensor may wake the drive, and the controller's history would not keep
 # more frequent samples anyway.
@@ -42,8 +42,8 @@ class Sensors:
         self._readings: dict[str, float] = {}
         self._read_at = -math.inf
         self._undervoltage_file = ""
-        # Track these flags here, because the voltage monitor's driver clears the firmware's "since boot" bits each time
-        # it polls.
+        # Remember whether undervoltage or throttling has ever been seen. The firmware's own "since boot" bits are no
+        # use, because the voltage monitor's driver clears them each time it polls.
         self._undervoltage_seen = self._throttled_seen = False
 
     def discover(self) -> None:

@@ -26,7 +26,8 @@ from vagus_runtime import names, tls
 from vagus_runtime.text import UnusableFile
 
 _REASON_LENGTH: Final = 300
-# Maximum seconds for a check that verifies a move. The controller waits only 5 s for the verification.
+# Timeout in seconds for a check that runs right after a move, to verify it. It must be below the 5 s that the
+# controller waits for the result.
 _VERIFY_TIMEOUT_S: Final = 3.0
 
 

@@ -30,8 +30,8 @@ from vagus_agent.collectors.sensors import Sensors, parse_int
 from vagus_agent.collectors.top_processes import ProcessSample, TopProcesses
 from vagus_protocol.messages import Disk, DiskIo, NetIo, Pressure, Process, System, Unread
 
-# Each read checks the names of only 1 in this many PIDs, to spread the cost. A new process is therefore found within
-# this many reads (16 s at the default interval).
+# To spread the cost of searching for processes by name, the PIDs are split into this many groups, and each read
+# searches one group. A new process is therefore found within this many reads (16 s at the default interval).
 PID_SLICES: Final = 8
 # Seconds between searches for new devices and sensors.
 RESCAN_S: Final = 60.0
@@ -131,9 +131,9 @@ class SystemProbe:
         self._top_processes = TopProcesses(proc, self._sample_process)
 
     def schedule_samples(self, due: float, interval: float) -> None:
-        """Spread the sample times evenly over the `interval` that ends at `due`.
+        """Plan when to count tasks: at even steps over the `interval` that ends at `due`, the time of the next report.
 
-        The `read` at `due` takes the last one.
+        The report's own `read` takes the last sample.
         """
         self._sample_times = [due - remaining * interval / _SAMPLES for remaining in range(1, _SAMPLES)]
 
@@ -290,7 +290,7 @@ class SystemProbe:
     def _disk_usage(self) -> tuple[tuple[Disk, ...], tuple[Unread, ...]]:
         """Return the usage of each configured mount, and the mounts whose usage is unknown.
 
-        A directory with nothing mounted on it counts as unknown, because it would show another disk's figures.
+        A directory with nothing mounted on it counts as unknown, because it would show the usage of its parent's disk.
         """
         disks, unread = [], []
         mounted = _mount_points(_read(f"{self._proc}/self/mountinfo"))

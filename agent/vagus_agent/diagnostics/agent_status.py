@@ -15,7 +15,10 @@ from vagus_agent.unprotected.service import UnprotectedTraffic
 def collect_status(
     obstacles: ObstacleWatch, ports: PortService, cluster: ClusterService, unprotected: UnprotectedTraffic
 ) -> AgentStatus:
-    """Return the agent's status. Also request new checks, so that the controller soon shows what the doctor finds."""
+    """Return the agent's status for `vagus-agent doctor`.
+
+    This also makes the agent repeat its own checks, so that the controller soon shows the same problems as the doctor.
+    """
     unprotected.check_soon()
     return replace(
         obstacles.doctor_status(),

@@ -189,7 +189,7 @@ def check_unprotected(config: Config, agent: AgentStatus | None) -> Iterator[Fin
 
 
 def check_standbys(config: Config, agent: AgentStatus | None) -> Iterator[Finding]:
-    """Check that each peer answers probes over two paths: one for its traffic and one to fail over to."""
+    """Check that each peer answers probes over at least two paths: the one in use, and one to fail over to."""
     if agent is None:
         remedy = "run the doctor as root; systemctl restart vagus-agent if the agent is stopped, or was just upgraded"
         yield Finding("problem", "agent", "is not responding, so no standby is proven", remedy, "agent-silent")
@@ -477,8 +477,8 @@ def _check_tunnels(config: Config, facts: HostFacts) -> Iterator[Finding]:
         yield from _as_problems(
             [obstacle for peer in peers for obstacle in check_link("captured network", config, peer, path, facts)][:1]
         )
-        # The doctor does not know here whether the peers are running, so it assumes that they are and reports only
-        # notes.
+        # A peer may be silent because its endpoint has changed, or just because it is switched off. The doctor cannot
+        # tell here, so it runs the check as if every peer were running, and reports the results only as notes.
         assumed = replace(facts, answering=frozenset(peer.name for peer in peers))
         for silent in dict.fromkeys(
             obstacle for peer in peers for obstacle in check_link("moved endpoint", config, peer, path, assumed)

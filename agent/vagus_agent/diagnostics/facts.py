@@ -1,8 +1,8 @@
 """Collects the host facts that the checks use: interfaces, addresses, route lookups, WireGuard and the firewall.
 
 This module only reads. If a tool, socket or file is missing, the corresponding fact is omitted. External programs (nft,
-iptables-save) run only where the kernel cannot be queried directly, a few times an hour, and their output never
-triggers an action.
+iptables-save) run only where the kernel cannot be queried directly, a few times an hour. Their output is only used to
+explain problems, never to move traffic.
 """
 
 from __future__ import annotations
@@ -154,9 +154,10 @@ async def _reverse_path_drops(config: Config, kernel: Kernel, links: PeerPaths) 
 
 
 async def _exits(kernel: Kernel, tunnels: Mapping[str, TunnelState], peers: Iterable[Peer]) -> dict[str, str]:
-    """Return the outgoing interface for each tunnel endpoint and each peer's `via` address.
+    """Return the outgoing interface for each tunnel endpoint, and for each peer's address in a path's network (`via`).
 
-    Endpoints of tunnels that mark their packets are omitted, because marked packets bypass our rules and Tailscale's.
+    A tunnel that sets a firewall mark on its packets is skipped, because marked packets bypass the routing rules of
+    both vagus and Tailscale.
     """
     hosts = {peer.endpoint for tunnel in tunnels.values() if not tunnel.mark for peer in tunnel.peers if peer.endpoint}
     hosts |= {str(address) for peer in peers for addresses in peer.via.values() for address in addresses}
@@ -190,7 +191,10 @@ async def _tailscale_exits(config: Config, kernel: Kernel, peers: Iterable[Peer]
 def _read_blocking_facts(
     config: Config, interfaces: Iterable[str], cgnat: bool
 ) -> tuple[dict[str, frozenset[str]], dict[str, TunnelState], tuple[str, ...] | None]:
-    """Return the interfaces of our service addresses, the WireGuard tunnels and, if `cgnat`, the CGNAT drop rules."""
+    """Return the interfaces that have our service addresses, the WireGuard tunnels, and some firewall rules.
+
+    The rules are those that drop 100.64.0.0/10. They are read only if `cgnat` is set.
+    """
     tunnels = {name: tunnel for name in interfaces if (tunnel := _read_tunnel(name)) is not None}
     return address_devices(config), tunnels, _read_cgnat_rules() if cgnat else None
 

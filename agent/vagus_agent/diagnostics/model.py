@@ -63,14 +63,15 @@ class AgentStatus:
     """The state that only the running agent knows, such as its links. The doctor gets it over the status socket."""
 
     links: tuple[messages.Link, ...] = ()
-    # Maps each path to its failing WireGuard components (device, discovery, relay, route) and their error messages.
+    # The errors that the agent hit while managing WireGuard. Maps each path to the tasks that fail (device, discovery,
+    # relay, route), each with its error message.
     faults: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
-    # The keys of the WireGuard peers that `SilenceDetector` found to be silent.
+    # The public keys of the WireGuard peers that send nothing back although they are being probed.
     silent: frozenset[str] = frozenset()
     # A (peer, path, obstacle) entry for each link with TCP ports blocked in either direction.
     blocked: tuple[tuple[str, str, Obstacle], ...] = ()
     port_notes: tuple[Obstacle, ...] = ()
-    # The peers that do not answer packets sent along the kernel's route, each with the path that should carry its
+    # The peers that do not answer packets routed like application traffic, each with the path that should carry that
     # traffic. See links/route_check.py.
     lost: Mapping[str, str] = field(default_factory=dict)
     pods: tuple[messages.PodNetwork, ...] = ()
@@ -99,8 +100,8 @@ class HostFacts:
     routed_paths: Mapping[str, frozenset[str]] = field(default_factory=dict)
     # Maps each address family to other programs' rules that come before vagus's rule.
     shadowing: Mapping[int, tuple[Rule, ...]] = field(default_factory=dict)
-    # Maps (a peer's service address, interface) to the reason why the kernel would drop such packets, or to "" if it
-    # would accept them.
+    # Maps (a peer's service address, interface) to the reason why the kernel would drop packets from that address that
+    # arrive on that interface. The reason is "" if it would accept them.
     drops: Mapping[tuple[str, str], str] = field(default_factory=dict)
     # Maps each WireGuard interface to its settings.
     tunnels: Mapping[str, TunnelState] = field(default_factory=dict)
@@ -121,8 +122,8 @@ class HostFacts:
     # Maps each of this machine's local networks, other than the paths' networks, to its interface.
     lans: Mapping[Network, str] = field(default_factory=dict)
     families: tuple[int, ...] = (4, 6)
-    # Maps (a peer's service address, an earlier rule that matches on a mark) to the interface where that rule sends
-    # marked packets.
+    # For other programs' routing rules that come before vagus's rule and match on a firewall mark: maps (a peer's
+    # service address, the rule) to the interface through which that rule sends marked packets to the address.
     marked: Mapping[tuple[str, Rule], str] = field(default_factory=dict)
     # Maps each WireGuard endpoint whose packets a full-tunnel VPN captures to that VPN's interface.
     vpn_exits: Mapping[str, str] = field(default_factory=dict)

@@ -30,8 +30,8 @@ _POLL_INTERVAL_S: Final = 2.0
 # After a change to this node's network, wait until it has been quiet for 1 s, so that vagus's own repairs have
 # finished. Wait 10 s at most.
 _SETTLED_S, _MAX_SETTLE_WAIT_S = 1.0, 10.0
-# The minimum seconds between checks of all links after network changes. Every pod that starts or stops is such a
-# change. Links with a known obstacle are exempt from this limit.
+# The minimum seconds between checks of all links after network changes. The limit is needed because every pod that
+# starts or stops changes the network. Links with a known obstacle are rechecked without waiting for it.
 _FULL_CHECK_INTERVAL_S: Final = 15.0
 _DEAD: Final = (LinkState.UNKNOWN, LinkState.DOWN)
 
@@ -97,9 +97,9 @@ class ObstacleWatch:
         return AgentStatus(links=links, faults=self._faults(), silent=self._silent, lost=self._routes.lost)
 
     def doctor_status(self) -> AgentStatus:
-        """Return the status for the doctor.
+        """Return the status for `vagus-agent doctor`.
 
-        Also schedule a check, so that the controller soon shows the same obstacles.
+        Also schedule a check of all links, so that the controller soon shows the same obstacles as the doctor.
         """
         self.schedule_check()
         return self.status()

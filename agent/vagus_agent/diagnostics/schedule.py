@@ -9,18 +9,19 @@ from vagus_agent.links.link import LinkMonitor
 from vagus_agent.links.obstacle import Obstacle
 from vagus_protocol.messages import LinkState
 
-# Seconds to wait before diagnosing a dead link, so that the failover goes first.
+# Seconds to wait before diagnosing a dead link, so that the diagnosis does not slow down the failover.
 DIAGNOSE_AFTER_S: Final = 3.0
 MIN_CHECK_INTERVAL_S: Final = 30.0
 MAX_CHECK_INTERVAL_S: Final = 600.0
 # The maximum number of links to examine at once, since each costs a few kernel queries.
 MAX_LINKS_PER_CHECK: Final = 50
-# Obstacle codes that only explain why a link gets no replies. They are dropped as soon as the link is not down.
+# Codes of obstacles that only explain why a link gets no replies. Such an obstacle is forgotten as soon as the link is
+# no longer down.
 _SILENCE_CODES: Final = frozenset(
     {"endpoint-silent", "own-endpoint-unreached", "relay-silent", "relayed-peer-silent"}
     | {"no-reachable-node", "no-relay", "peer-not-relayable", "behind-vpn"}
 )
-# Obstacle codes that mean that no packet can pass. They are dropped as soon as the link gets a reply.
+# Codes of obstacles that let no packet pass. Such an obstacle is forgotten as soon as the link gets a reply.
 _FATAL_CODES: Final = frozenset(
     {"interface-missing", "interface-down"}
     | {"tailscale-logged-out", "tailscale-not-approved", "tailscale-stopped", "tailscale-key-expired"}
@@ -34,13 +35,12 @@ _PERSISTENT_CODES: Final = frozenset(
 class CheckSchedule:
     """Decides which links to examine for obstacles.
 
-    A link is examined at most every 30 s if it has an obstacle, or if it is unproven (not known to work) now or was at
-    its last check. Any other link is examined every 10 minutes. If more than `MAX_LINKS_PER_CHECK` are due, the rest
-    wait for the next call.
+    A link is examined every 10 minutes if it has no obstacle, works now, and worked at its last check. Any other link
+    is examined as often as every 30 s. If more than `MAX_LINKS_PER_CHECK` are due, the rest wait for the next call.
     """
 
     def __init__(self) -> None:
-        # Maps each (peer, path) to the time of its last check and whether it was proven then.
+        # Maps each (peer, path) to the time of its last check and whether the link worked then.
         self._last_checked: dict[tuple[str, str], tuple[float, bool]] = {}
 
     def reset(self, keys: Iterable[tuple[str, str]]) -> None:

@@ -12,8 +12,8 @@ from vagus_agent.diagnostics.model import (
     tunnel_peers_of,
 )
 
-# Seconds without received bytes before a WireGuard peer counts as silent. A dead link is probed every 4 s, and
-# WireGuard retries its handshake every 5 s.
+# Seconds without received bytes before a WireGuard peer counts as silent. This leaves time for several attempts: a dead
+# link is probed every 4 s, and WireGuard retries its handshake every 5 s.
 _SILENT_AFTER_S: Final = 15.0
 
 

@@ -1,1 +1,4 @@
-"""Selects each peer's path: applies and verifies the controller's decisions, fails over alone, and saves the state."""
+"""Selects the path to each peer.
+
+The agent applies and verifies the controller's decisions, fails over by itself when needed, and saves its state.
+"""

@@ -30,7 +30,7 @@ from vagus_protocol.messages import ControllerPresence, Desired, EventKind, Link
 
 log = logging.getLogger("vagus")
 
-# The maximum seconds between two rounds of route checks.
+# The maximum seconds between two rounds of checking that normally routed packets reach the peers.
 _ROUTE_CHECK_S: Final = 2.0
 _LOG_LEVELS: Final = {"info": logging.INFO, "warning": logging.WARNING, "error": logging.ERROR}
 
@@ -146,7 +146,8 @@ class FailoverDriver:
     async def run_route_checks(self) -> None:
         """Check regularly that packets routed like application traffic reach each peer whose current path is alive."""
         while True:
-            # If the kernel uses none of vagus's paths for a peer, check the path that it should use.
+            # Check the path that the kernel uses for each peer. If it uses none of vagus's paths, check the path that
+            # it should use.
             paths = self._selector.overrides | {peer: path for peer, path in self._selector.paths.items() if path}
             alive = (link for link in self._prober.links if link.state not in (LinkState.UNKNOWN, LinkState.DOWN))
             self._sockets.check_routes({link.peer: link for link in alive if link.path == paths.get(link.peer)})
@@ -167,7 +168,10 @@ class FailoverDriver:
         self.apply_outputs()
 
     def on_desired(self, desired: Desired, on_current: Callable[[], None]) -> None:
-        """Handle the controller's decisions. Call `on_current` unless the message is older than the accepted one."""
+        """Pass the controller's path assignments to the selector.
+
+        `on_current` is called unless `desired` is older than the assignments that the agent has already accepted.
+        """
         self._selector.on_desired(desired, monotonic())
         if (desired.epoch, desired.generation) >= self._selector.term:
             on_current()

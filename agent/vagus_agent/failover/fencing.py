@@ -39,8 +39,9 @@ class Refusal:
 def evaluate(desired: Desired, last: AcceptedDesired, config: Config) -> AcceptedDesired | Refusal:
     """Return the newly accepted state, `last` itself if the message is a repeat, or a `Refusal`.
 
-    A message is accepted only if its (epoch, generation) is greater than the last one, its epoch does not belong to
-    another controller, and all of its peers and paths are in this node's configuration.
+    The numbers (epoch, generation) put the controllers' decisions in order. A message is accepted only if its numbers
+    are greater than those of `last`, its epoch does not belong to another controller, and all of its peers and paths
+    are in this node's configuration.
     """
     author = f"{desired.controller} {desired.session}".strip()
     term = (desired.epoch, desired.generation)

@@ -80,9 +80,9 @@ def decide(
 def _is_urgent(link: LinkMonitor) -> bool:
     """Return whether the link is certainly dead and carries traffic.
 
-    A link that this node finds down is certainly dead if the peer also reports it down, or if it had lost or delayed no
-    probe in the minute before. It is not enough that the peer suspects the link, which happens often on a lossy one.
-    Traffic seen by either end counts, since one end notices new traffic before the other.
+    This node must find the link down. In addition, either the peer reports it down too, or no probe was lost or delayed
+    in the minute before the failure. It is not enough that the peer suspects the link, which happens often on a lossy
+    one. Traffic seen by either end counts, since one end notices new traffic before the other.
     """
     certain = link.state is LinkState.DOWN and (link.peer_state is LinkState.DOWN or link.was_flawless)
     return certain and (link.in_use or link.peer_every_s <= BUSY_S)
@@ -101,9 +101,10 @@ def describe_failure(link: LinkMonitor) -> str:
 def remaining_moves(
     accepted: Mapping[str, str], held: Mapping[str, str], links: Mapping[str, Sequence[LinkMonitor]]
 ) -> dict[str, str]:
-    """Return which of the agent's own moves (`held`) remain after the controller's `accepted` assignments.
+    """Return the moves that the agent made on its own (`held`) and that stay in effect after new assignments.
 
-    An assignment replaces the agent's move, unless the assigned link is unusable and the agent's choice is better.
+    `accepted` maps peers to the paths that the controller has just assigned. An assignment replaces the agent's move,
+    unless the assigned link is unusable and the agent's choice is better.
     """
     remaining = {}
     for peer, path in held.items():

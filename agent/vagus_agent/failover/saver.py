@@ -21,8 +21,8 @@ from vagus_agent.failover.state_file import StateFile
 from vagus_protocol.messages import Unwritten
 from vagus_runtime import threads
 
-# Seconds between disk checks that write nothing, and between test writes. Only a write proves that writing works, and
-# one write of about 20 KB every ten minutes does not wear out an SD card.
+# The disk is checked in two ways: every 15 s without writing, and every ten minutes with a test write. Only a write
+# proves that writing works, and about 20 KB every ten minutes does not wear out an SD card.
 _CHECK_INTERVAL_S: Final = 15.0
 _TEST_WRITE_INTERVAL_S: Final = 600.0
 # A write that takes more seconds than this counts as hung.
@@ -85,7 +85,7 @@ class StateSaver:
             await asyncio.wait_for(threads.run("save", partial(self._file.save, self._state())), _FINAL_SAVE_TIMEOUT_S)
 
     def _save(self, state: SelectorState, due: bool) -> bool:
-        """Write the state if that is `due` or the disk may be failing, and return whether it was written.
+        """Write the state if a write is `due` or the disk may be failing, and return whether it was written.
 
         Runs in a thread.
         """

@@ -77,7 +77,7 @@ class SelectorEvent(NamedTuple):
 class VerifyRequest(NamedTuple):
     """A request to verify that packets to `peer` use `path` and are answered.
 
-    It replaces any earlier request for the same peer.
+    A new request replaces any earlier one for the same peer.
     """
 
     peer: str
@@ -85,7 +85,10 @@ class VerifyRequest(NamedTuple):
 
 
 class MeasureRequest(NamedTuple):
-    """A request to measure the interruption of traffic when `peer` moves to `path`, starting before the move."""
+    """A request to measure for how long traffic is interrupted when `peer` moves to `path`.
+
+    The measurement must start before the move.
+    """
 
     peer: str
     path: str
@@ -138,7 +141,7 @@ class PathSelector:
 
     @property
     def on_trial(self) -> set[str]:
-        """Return the peers whose current path has not been confirmed yet."""
+        """Return the peers that are on a new path that the controller has not confirmed yet."""
         return {peer for peer, trial in self._trials.items() if trial.running}
 
     @property
@@ -247,8 +250,8 @@ class PathSelector:
         else:
             self._reflex_paths = {}
             for peer in self._links:
-                # A peer that is not in `installed` is on its primary path. That counts as the agent's own move only if
-                # the saved state says so.
+                # A peer that is not in `installed` is on its primary path. Treat that as a move that the agent made on
+                # its own only if the saved state records such a move.
                 current_path = installed.get(peer, self._primary_path(peer))
                 trial = self._trials.get(peer)
                 if trial is not None and trial.running and current_path != trial.path:
@@ -288,8 +291,8 @@ class PathSelector:
         """Record a controller's presence (its online status). `presence` is None if the message was cleared.
 
         A `retained` message does not prove that a leader is alive: the leader may have died together with the broker,
-        so that no last will was published. A live leader announces itself to new agents, and gets `orphaned_after_s` to
-        do so.
+        so that no last will was published. A live leader announces itself again when an agent connects. If none does so
+        within `orphaned_after_s`, the agent acts on its own.
         """
         leads = presence is not None and presence.online and presence.leader
         if leads and retained and not self._leaders.get(controller):
@@ -305,8 +308,8 @@ class PathSelector:
             self._refuse(message.epoch, message.generation, verdict.reason, now)
             return
         self._refusal = None
-        # The peers that the controller allows this agent to move off a dead path. They are not saved to disk, because
-        # the broker delivers the same message again after a restart.
+        # The peers whose traffic the controller allows this agent to move off a dead path without asking. The set is
+        # not saved to disk, because the broker delivers the same message again after a restart.
         self._permits = {peer for peer, assignment in message.assignments.items() if assignment.permit}
         if verdict is self._accepted:
             return
@@ -321,8 +324,9 @@ class PathSelector:
             for peer, trial in self._trials.items()
             if verdict.trials.get(peer) == trial.path and trial.epoch == message.epoch
         }
-        # A trial that the message merely repeats is not a new assignment. It must not undo a move that the agent made
-        # on its own, even if the agent made that move because of the trial.
+        # The message may repeat an unconfirmed move (a trial) that the agent already knows. That is not a new
+        # assignment, so it must not undo a move that the agent has since made on its own, for example away from the
+        # path being tried.
         new_paths = {
             peer: path for peer, path in {**verdict.assignments, **verdict.trials}.items() if peer not in repeated
         }
@@ -434,7 +438,10 @@ class PathSelector:
         )
 
     def _expire_trial(self, peer: str, trial: Trial) -> None:
-        """Roll back a move that was not confirmed in time, unless the old path is unusable and the new one better."""
+        """Roll back a move that the controller did not confirm in time.
+
+        Traffic stays on the new path if the old path is unusable and the new one is better.
+        """
         self._dirty = True
         confirmed_path = self._confirmed_path(peer)
         if trial.path == confirmed_path:
@@ -482,8 +489,8 @@ class PathSelector:
                 continue
             trial = self._trials.get(peer)
             if trial is not None and trial.running:
-                # The path being tried has failed. Roll back first, so that the move is compared with the last confirmed
-                # path.
+                # The path being tried has failed. Roll back that unconfirmed move first, so that the agent's own choice
+                # is compared with the last confirmed path.
                 trial.revert(move.reason)
             if move.path is None or move.path == self._assigned_path(peer):
                 self._reflex_paths.pop(peer, None)

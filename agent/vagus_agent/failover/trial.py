@@ -17,7 +17,7 @@ TrialState = Literal["pending", "verified", "failed", "reverted"]
 
 
 class SavedTrial(Struct, frozen=True, omit_defaults=True):
-    """A trial as saved on disk. `state` and `reason` are meaningful only after the trial has stopped running."""
+    """An unconfirmed move (a trial) as saved on disk. `state` and `reason` apply only once the trial has ended."""
 
     path: str
     epoch: int
@@ -45,8 +45,8 @@ class Trial:
     state: TrialState = "pending"
     reason: str = "not applied yet"
     failed_checks: tuple[str, ...] = ()
-    # The verification's progress: whether it has begun, the result of the packet test, and whether the service checks
-    # have run.
+    # The progress of verifying the move: whether it has `started`, the result of the packet test (`proof`), and whether
+    # the service checks have run (`checked`).
     started: bool = False
     proof: str = ""
     checked: bool = False

@@ -23,8 +23,8 @@ _ESTABLISHED, _SYN_SENT = 1 << 1, 1 << 2
 _ACTIVE_STATES: Final = _ESTABLISHED | _SYN_SENT
 # Offset of the remote address in inet_diag_msg. It follows four status bytes, two ports and the local address.
 _REMOTE_OFFSET: Final = 24
-# The idiag_timer value for retransmission. With other timers, idiag_retrans counts keepalives and window probes, which
-# do not indicate loss.
+# The idiag_timer value of a socket that is retransmitting. If another timer is running, the field idiag_retrans counts
+# keepalives and window probes instead, which do not indicate loss.
 _RETRANSMIT_TIMER: Final = 1
 _FAMILIES: Final[dict[int, int]] = {socket.AF_INET: 4, socket.AF_INET6: 16}
 _MAPPED: Final = bytes(10) + b"\xff\xff"

@@ -38,9 +38,9 @@ def check() -> None:
 
 
 def flush(peer_of: Callable[[NatEntry], str]) -> Counter[str]:
-    """Delete the source-translated connections for which `peer_of` returns a peer. Raises ConntrackError.
+    """Delete the conntrack entries with a translated source for which `peer_of` returns a peer name.
 
-    Return the number of deleted connections for each peer.
+    Return the number of deleted entries for each peer. Raises ConntrackError.
     """
     deleted: Counter[str] = Counter()
     for family, prefix in _FAMILIES:

@@ -42,8 +42,8 @@ class Route:
     # The TCP segment size to advertise, or 0 for the default. It is only a hint, so it is ignored when routes are
     # compared.
     mss: int = field(default=0, compare=False)
-    # The route's MTU in bytes, or 0 for the interface's MTU. `diff` corrects a wrong MTU, but the difference is not
-    # reported as a change by another program.
+    # The route's MTU in bytes, or 0 for the interface's MTU. It is ignored when routes are compared: a wrong MTU is
+    # corrected, but is not reported as a change made by another program.
     mtu: int = field(default=0, compare=False)
 
     @property
@@ -71,14 +71,15 @@ class Rule:
     protocol: int = 0
     selector: str = ""
     action: str = "lookup"
-    # Parts of the selector: its `to`, its `ipproto`, and whether it has `suppress_prefixlength`.
+    # Three conditions from `selector`, named as in `ip rule`: the `to` prefix, the `ipproto` number, and whether the
+    # rule has `suppress_prefixlength`.
     destination: str = field(default="", compare=False)
     ip_protocol: int = field(default=0, compare=False)
     suppresses: bool = field(default=False, compare=False)
 
     @property
     def owner(self) -> str:
-        """Describe the rule's owner by its protocol number.
+        """Describe who added the rule, judging by its protocol number.
 
         For example, "protocol 4, static" means systemd-networkd or an operator.
         """
@@ -113,7 +114,7 @@ class NatEntry(NamedTuple):
 
 
 class PeerState(NamedTuple):
-    """A peer's state on the interface.
+    """The state of one peer of a WireGuard interface.
 
     `sent` and `received` count bytes. `handshake` is the Unix time of the last handshake, or 0 if there was none.
     """
@@ -127,7 +128,7 @@ class PeerState(NamedTuple):
 
 
 class PeerChange(NamedTuple):
-    """Adds, updates or removes the peer with this key. Fields that are None stay unchanged."""
+    """A request to add, update or remove the WireGuard peer with this key. Fields that are None stay unchanged."""
 
     key: str
     allowed: frozenset[Network] | None = None

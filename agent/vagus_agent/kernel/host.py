@@ -68,7 +68,7 @@ def _ioctl(interface: str, command: int) -> bytes | None:
 def address_units(config: Config) -> dict[str, str]:
     """Map each of this node's service addresses to the systemd unit that adds it to `lo`.
 
-    The join line and manual installs use `vagus-address@`. Ansible uses `vagus-addresses`.
+    One-line and manual installs use the unit `vagus-address@`. Ansible uses `vagus-addresses`.
     """
     return {str(own): unit for own in config.addresses for unit in _address_units(own) if is_unit_in_use(unit)}
 

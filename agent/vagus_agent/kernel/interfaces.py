@@ -112,7 +112,7 @@ def has_keep_out(network: Network, protocol: int = 0) -> bool:
 
 
 def keep_outs(protocol: int) -> frozenset[Network]:
-    """Return the networks of the keep-out rules that were added with this protocol number."""
+    """Return the networks that Tailscale's own packets are kept out of, by rules with this protocol number."""
     networks = set()
     for reply in _request(_GET_RULE, DUMP, bytes(_RULE_HEAD.size)):
         _, length, action = _RULE_HEAD.unpack_from(reply)

@@ -26,8 +26,8 @@ class SteeringError(Exception):
     """The kernel rejected or does not support a routing request. The message names the request and the reason."""
 
 
-# After either of these events from `Kernel.events`, a vagus route may have appeared in another table, so all tables are
-# searched.
+# Two of the events that `Kernel.events` yields. After either one, a vagus route may have appeared in another table, so
+# all tables must be searched.
 ROUTE_CHANGED: Final = "a route was changed"
 EVENTS_LOST: Final = "events were lost"
 
@@ -82,7 +82,10 @@ class Kernel(Protocol):
     async def routes(self) -> RouteTable: ...
 
     async def strays(self) -> frozenset[StrayRoute]:
-        """Return our protocol's routes in other tables. This scans every table, so do not call it on every check."""
+        """Return the routes outside our table that have our protocol number.
+
+        This scans every table, so do not call it on every check.
+        """
 
     async def rules(self) -> frozenset[Rule]:
         """Return all routing rules on this host, including those of other programs."""
@@ -114,7 +117,7 @@ class Kernel(Protocol):
     def events(self) -> AsyncIterator[str]:
         """Yield a short description of each change by another program that may affect our routes.
 
-        Events are coarse and may be spurious.
+        An event gives no details, and may be sent although our routes are unaffected.
         """
 
 
@@ -488,6 +491,7 @@ def _describe_notifications(data: bytes, settings: SteeringConfig, own_ports: tu
                 if is_own or (in_our_table and kind == _RTM_NEWROUTE and flags & netlink.REPLACE):
                     descriptions.append(ROUTE_CHANGED)
                 elif body[1] <= 1:
-                    # A VPN may add its default route after its rule. Some VPNs use two /1 routes instead of a /0.
+                    # Default routes matter because a VPN may add its routing rule first and its default route only
+                    # later. Some VPNs use two /1 routes instead of a /0.
                     descriptions.append("a default route changed")
     return descriptions

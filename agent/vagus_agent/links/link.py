@@ -38,7 +38,7 @@ UNKNOWN, UP, DEGRADED, SUSPECT, DOWN = LinkState
 
 
 class LinkSignal(StrEnum):
-    STREAK = "streak"  # enough consecutive probes were answered
+    STREAK = "streak"  # several probes in a row were answered
     REPLY = "reply"  # a single probe was answered
     MISS = "miss"  # a probe was not answered in time
     ALARM = "alarm"  # the peer reports this link as suspect
@@ -71,7 +71,8 @@ TRANSITIONS: Final[dict[tuple[LinkState, LinkSignal], LinkState]] = {
     (DOWN, LinkSignal.BACK): SUSPECT,
 }
 
-# The gains and variance factor of the smoothed RTT, and the initial timeout, from RFC 6298.
+# Constants from RFC 6298 (TCP's retransmission timer): the weights for smoothing the round trip and its variation, the
+# factor for the variation, and the timeout before the first measurement.
 _ALPHA: Final = 1 / 8
 _BETA: Final = 1 / 4
 _K: Final = 4
@@ -92,9 +93,10 @@ _FIRST_STREAK: Final = 2
 # path does not stay down for minutes after an outage.
 FIRST_PROBE_WITHIN_S: Final = 1.0
 _REPROBE_WITHIN_S: Final = 0.25
-# The jitter estimate decays per probe, not with time. On a rarely probed link, a few delayed replies would keep it
-# high, and so block the return to this path, for minutes. A link with more than `_JITTER_S` of jitter is therefore
-# probed every `_SETTLE_S`, for up to `_SETTLE_PROBES` probes, and after that once every `_SETTLE_COST_S`.
+# High jitter keeps traffic from returning to a path, and the jitter estimate falls only with each new reply. On a
+# rarely probed link, a few delayed replies would block the return for minutes. A link with more than `_JITTER_S` of
+# jitter therefore gets extra probes: up to `_SETTLE_PROBES` of them `_SETTLE_S` apart, and after that one every
+# `_SETTLE_COST_S`.
 _JITTER_S: Final = 0.025
 _SETTLE_S, _SETTLE_PROBES, _SETTLE_COST_S = 2.0, 32, 20.0
 # Seconds for which all paths to a peer may be silent together before they count as down. Wi-Fi can delay packets by up
@@ -105,16 +107,17 @@ DELAYED_S: Final = 0.1
 # The minimum number of probes needed to judge packet loss.
 _MIN_LOSS_SAMPLES: Final = 50
 _WINDOW_S: Final = 60
-# To save wake-ups, a node's links send at shared times: `_SLOTS` per probe interval, at most `_SLOT_S` apart. A probe
-# keeps its slot while that is within `_SLOT_TOLERANCE` slots of the ideal time. The tolerance is a little over half a
-# slot, so that a probe does not oscillate between two slots.
+# To wake the process less often, all links send their probes at shared times, called slots. There are `_SLOTS` slots
+# per probe interval, at most `_SLOT_S` apart. A probe keeps its slot while that is within `_SLOT_TOLERANCE` slots of
+# the ideal send time. The tolerance is a little over half a slot, so that a probe does not oscillate between two slots.
 _SLOTS: Final = 4
 _SLOT_S: Final = 1.0
 _SLOT_TOLERANCE: Final = 0.6
-# A wide (full-size) probe accompanies the first routine probe after a link comes up, and then every `_WIDE_EVERY`-th
-# one. An unanswered wide probe is repeated after `_WIDE_RETRY_S`, until `_WIDE_LOSS_THRESHOLD` consecutive losses rule
-# out chance. (On a link with 20% packet loss, that happens by chance once an hour, and is reported as ordinary loss.)
-# After that the probe is retried every `_WIDE_SLOW_RETRY_S`, since an operator may be fixing the problem.
+# The size test: a full-size ("wide") probe is sent with the first routine probe after a link comes up, and then with
+# every `_WIDE_EVERY`-th one. If it is not answered, it is repeated every `_WIDE_RETRY_S`. After `_WIDE_LOSS_THRESHOLD`
+# losses in a row, the link is taken to drop large packets. (At 20% packet loss, such a run happens by chance once an
+# hour, and is reported as ordinary loss.) The probe is then retried every `_WIDE_SLOW_RETRY_S`, since an operator may
+# be fixing the problem.
 _WIDE_EVERY: Final = 50
 _WIDE_RETRY_S: Final = 1.0
 _WIDE_LOSS_THRESHOLD: Final = 5
@@ -214,8 +217,8 @@ class LinkMonitor:
         self.peer_wants_s: float | None = None
         # Seconds between the peer's own probes.
         self.peer_every_s = inf
-        # The time by which this node has told the peer to expect its next probe, and how many probes in a row were
-        # beats (probes that ask for no echo).
+        # `promised_at` is the time by which this node has told the peer to expect the next probe. `beats` counts how
+        # many probes in a row have asked for no echo.
         self.promised_at = inf
         self.beats = 0
         self.state = UNKNOWN
@@ -235,17 +238,20 @@ class LinkMonitor:
         self.carries = False
         # True unless the pair is known to have no traffic.
         self.in_use = True
-        # When the first probe that the peer answered on another path was sent. The peer has been running since then.
+        # A time from which the peer is known to be running: when this node sent the first probe that the peer answered
+        # on another path.
         self._peer_seen: float | None = None
-        # How many failed WireGuard handshakes to wait out before a link that has never answered causes a failover.
+        # The number of WireGuard handshakes that may fail before a link that carries traffic, but has never answered,
+        # is declared down.
         self._handshakes = 1
-        # How the tunnel reaches the peer, and through which relay. After a change, `_relearn_from` holds the time of
-        # the change until the new round trip has been measured.
+        # `_transport` is how the tunnel reaches the peer, and through which relay. When that changes, the round trip
+        # must be measured again. Until it has been, `_relearn_from` holds the time of the change.
         self._transport = ("", "")
         self._relearn_from = inf
         # True if the peer's last probe arrived out of order.
         self._overtaken = False
-        # True if the next burst probe has already been counted against the node's rate limit for such probes.
+        # True if the next probe has already been counted against the node's rate limit for probes that confirm a
+        # failure.
         self.burst_budget_charged = False
         self._settings = settings
         self._previous_state = UP
@@ -259,7 +265,8 @@ class LinkMonitor:
         # The earliest time at which an unanswered burst makes the link down. It is None until another path answers a
         # probe sent during the burst, which shows that the peer is alive.
         self._counts_from: float | None = None
-        # The time by which the peer's burst probes should have arrived; see `expect_burst`.
+        # If the peer suspects this link: the time by which its confirming probes should have arrived here. See
+        # `expect_burst`.
         self._overdue_at = inf
         # When the peer's newest probe arrived, when it was sent (by the peer's clock), and the difference between the
         # two. `on_time` is True if that difference is about the same as for the previous probe.
@@ -277,7 +284,7 @@ class LinkMonitor:
         # number of the newest one received.
         self.sent = self.heard = self.reordered = 0
         self.heard_seq: int | None = None
-        # How many of the probes in `sent` and `heard` were beats, which get no echo.
+        # How many of the probes counted in `sent` and `heard` asked for no echo.
         self._all_beats = 0
         # When the next full-size probe is due, and how many of them were lost in a row.
         self.wide_due = start
@@ -290,7 +297,7 @@ class LinkMonitor:
         self.wide_bytes = 0
         self.wide_since = self.wide_sent_at = start
         self.black_hole = False
-        # The peer's TCP ports that the pair uses but that new connections cannot reach over this path.
+        # The peer's TCP ports that this node uses, but to which it cannot open new connections over this path.
         self.blocked_ports: tuple[int, ...] = ()
         # Maps each second to [probes, lost]. Only routine probes count, because bursts would bias the loss rate.
         self._buckets: dict[int, list[int]] = {}
@@ -335,7 +342,7 @@ class LinkMonitor:
                 )
                 self._apply(LinkSignal.LOST, now, unanswered + detail)
         if now < (self.next_send if self._burst_left else self.next_send - early):
-            # No probe is scheduled yet. Send one anyway if the last probe told the peer to expect the next by now.
+            # No probe is due yet. Send one anyway if the previous probe told the peer to expect another by now.
             return now >= self.promised_at - early
         self.last_sent = now
         if self._burst_left:
@@ -352,7 +359,9 @@ class LinkMonitor:
 
     @property
     def _verdict_at(self) -> float:
-        """Return the time at which the link goes down if no probe of the current burst is answered."""
+        """Return the time at which the link goes down if none of the probes that are confirming its failure is
+        answered.
+        """
         assert self._burst_deadline is not None
         deadline = self._burst_deadline
         if self.state is SUSPECT:
@@ -364,15 +373,18 @@ class LinkMonitor:
 
     @property
     def _delays_failover(self) -> bool:
-        """Return whether traffic is routed over this still unknown link although another path answers."""
+        """Return whether waiting for this link's first reply holds up a failover.
+
+        That is the case if the link carries the peer's traffic and the peer has already answered on another path.
+        """
         return self.carries and self._peer_seen is not None
 
     @property
     def reported_state(self) -> LinkState:
         """Return the link state to report to the peer.
 
-        If the link is suspect only because the peer said so, report its previous state. Otherwise the two ends would
-        keep alarming each other, endlessly if a round trip takes longer than a burst.
+        If the link is suspect only because the peer said so, report its previous state. Otherwise each end would keep
+        making the other suspect the link again, endlessly if a round trip takes longer than a burst of probes.
         """
         return self._previous_state if self.state is SUSPECT and self._alarmed else self.state
 
@@ -392,7 +404,9 @@ class LinkMonitor:
 
     @property
     def burst_just_started(self) -> bool:
-        """Return whether the probe that `poll` just requested is the first of a suspect link's burst."""
+        """Return whether the probe that `poll` just requested is the first one sent to confirm that the link has
+        failed.
+        """
         return self.state is SUSPECT and self._burst_left == self._settings.burst - 1
 
     @property
@@ -409,10 +423,10 @@ class LinkMonitor:
 
     @property
     def _confirm_wait(self) -> float:
-        """Return the seconds to wait for a reply to a burst's first probe, not counting `_lag_allowance`.
+        """Return the seconds to wait for a reply to the first probe of a burst (the probes that confirm a failure).
 
-        The wait is 2.5 round trips. Together with the timeout of the missed probe that started the burst, this makes
-        nearly four round trips, so that a jump in RTT is not mistaken for an outage.
+        The wait is 2.5 round trips, not counting `_lag_allowance`. Together with the timeout of the missed probe that
+        started the burst, this makes nearly four round trips, so that a jump in RTT is not mistaken for an outage.
         """
         if self.rtt is None:
             return _FIRST_WAIT_S
@@ -426,9 +440,9 @@ class LinkMonitor:
 
     @property
     def _first_overdue(self) -> float:
-        """Return when the replies to the burst's first probes are overdue.
+        """Return the time at which the first probes of the current burst count as unanswered.
 
-        If the link had lost or delayed no probe recently, that is at the latest when the third probe times out.
+        On a link that had lost or delayed no probe recently, this is no later than the timeout of the third probe.
         """
         if self.state is not SUSPECT or not self.was_flawless:
             return self._confirm_deadline
@@ -455,10 +469,10 @@ class LinkMonitor:
 
     @property
     def _lag_allowance(self) -> float:
-        """Return the extra seconds to wait for a burst's last reply: how late the slower end is currently running.
+        """Return the extra seconds to wait for a burst's last reply, because this node or the peer is running late.
 
-        The current value also covers a stall that began during the burst. It is added only once, so an event loop that
-        is always late cannot postpone the decision forever.
+        The allowance is the current lag of the slower end, so it also covers a stall that began during the burst. It is
+        added only once, so an event loop that is always late cannot postpone the decision forever.
         """
         return 0.0 if self.rtt is None else max(self.own_lag, self.peer_lag)
 
@@ -554,14 +568,14 @@ class LinkMonitor:
         return True
 
     def on_timeout(self, now: float, *, idle: bool = True, alarm: bool = False, promised: bool = False) -> bool:
-        """Record that a probe timed out or, with `promised`, that a probe that the peer had announced is overdue.
+        """Record that a probe timed out. With `promised`, record instead that the peer's next probe is overdue.
 
         Return True if this confirms a failure that so far only the peer had seen. The peer should then be notified at
         once.
 
-        On a path with a long round trip, burst probes may time out after another reply has ended the burst. They do not
-        start a new burst, or each burst on a lossy link would cause several more. A missed probe that reported another
-        link's failure to the peer (`alarm`) does start one.
+        A missed routine probe (`idle`) makes the link suspect and starts a burst of probes. So does a missed probe that
+        reported another link's failure to the peer (`alarm`). A missed burst probe does not: on a path with a long
+        round trip it may time out after its burst has ended, so each burst on a lossy link would cause several more.
         """
         self._streak = 0
         if idle and self.state is SUSPECT and self._alarmed and self.was_flawless:
@@ -599,17 +613,18 @@ class LinkMonitor:
         return True
 
     def on_beat_sent(self, now: float) -> None:
-        """Count a sent beat (a probe that asks for no echo) as delivered.
+        """Count a probe that asks for no echo (a beat) as delivered as soon as it is sent.
 
-        If it were lost, the peer would report the link as suspect, and all probes would then get echoes for a while.
+        This assumption corrects itself. If the probe is lost, the peer reports the link as suspect, and all probes then
+        ask for echoes for a while.
         """
         self._count_probe(now, lost=False)
         self._all_beats += 1
 
     def on_beat_received(self, now: float) -> None:
-        """Count a beat (a probe that asks for no echo) from the peer as a reply.
+        """Treat a probe from the peer that asks for no echo (a beat) like a reply.
 
-        The peer sends beats only while it receives all of this node's probes.
+        It proves both directions, because the peer sends beats only while it receives all of this node's probes.
         """
         self._all_beats += 1
         if self.state is UP:
@@ -622,20 +637,21 @@ class LinkMonitor:
             self._flawed_at = max(self._flawed_at, sent)
 
     def on_alarm(self, now: float) -> None:
-        """Start a confirmation burst at once, because the peer suspects this link."""
+        """Start probing quickly to confirm a failure, because the peer suspects this link."""
         if self.state in (UP, DEGRADED):
             self._suspect(LinkSignal.ALARM, now, "the peer had no reply")
 
     def expect_burst(self, other: LinkMonitor, now: float) -> None:
-        """Set a deadline for the peer's burst probes on this link, after the peer reported a failure over `other`.
+        """Set the time at which this link goes down unless one of the peer's probes arrives on it.
 
-        The peer sent that report together with its first burst probe. The deadline is as long as the peer itself waits
-        for replies, minus the time that the report and the replies spend in transit.
+        Call this when the peer reports over `other` that it suspects this link. The peer sent that report together with
+        the first probe of its burst, so those probes should arrive soon. This node waits as long as the peer itself
+        waits for replies, minus the time that the report and the replies spend in transit.
         """
         if self.state is not SUSPECT or self.rtt is None or other.rtt is None:
             return
-        # The last condition rules out one-way loss: nothing has arrived on this link that the peer sent after this node
-        # had sent the packet that the peer is missing.
+        # The last condition excludes a link that fails only towards the peer. On such a link, the peer's probes would
+        # have kept arriving here after this node sent the packet that the peer is missing.
         if self._is_outlived_by(other, now) and other.on_time and self._peer_sent < other._peer_sent - self.rtt / 2:
             burst_duration = (self._settings.burst - 1) * self._settings.burst_interval_s + self._last_wait
             self._overdue_at = min(self._overdue_at, now + burst_duration - min(other.rtt, self.rtt))
@@ -711,7 +727,7 @@ class LinkMonitor:
         """Record that a full-size probe is being sent.
 
         `previous_lost` means that the previous full-size probe was never answered. That loss counts only if a small
-        probe has been answered since.
+        probe has been answered since, which shows that the size was the cause.
         """
         if previous_lost and self.last_reply is not None and self.last_reply >= self.wide_sent_at:
             if not self.wide_lost:
@@ -730,12 +746,16 @@ class LinkMonitor:
 
     def on_wide_reply(self, now: float) -> None:
         self.wide_lost, self.wide_lost_at_endpoint, self.black_hole = 0, 0, False
-        # An answer from the previous endpoint must not postpone the test of the new one.
+        # Ignore a reply to a probe that went to the tunnel's previous endpoint. It must not postpone the test of the
+        # new endpoint.
         if self.wide_sent_at >= self._endpoint_since:
             self.wide_due = now + _WIDE_EVERY * self.idle_interval
 
     def set_endpoint(self, endpoint: object, now: float) -> bool:
-        """Record the tunnel's endpoint and return whether it changed. A new one gets a full-size probe at once."""
+        """Record the tunnel's endpoint and return whether it changed.
+
+        A new endpoint is tested with a full-size probe at once.
+        """
         if endpoint == self._endpoint:
             return False
         self._endpoint, self._endpoint_since, self.wide_lost_at_endpoint = endpoint, now, 0
@@ -844,7 +864,7 @@ class LinkMonitor:
             self._end_burst()
 
     def _count_probe(self, sent: float, *, lost: bool) -> None:
-        """Count a probe in the second in which it was sent, although its result may be known seconds later."""
+        """Add a probe to the loss statistics, under the second in which it was sent rather than the current one."""
         second = int(sent)
         bucket = self._buckets.get(second)
         if bucket is None:

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-# The maximum length of the obstacle text. The report's field holds 1024 characters, and the controller adds text around
-# it.
+# The maximum length of the text that describes a link's problems in a report. The field holds 1024 characters, but the
+# controller needs room to add its own words.
 _MAX_TEXT_LENGTH: Final = 900
 
 

@@ -29,15 +29,16 @@ from vagus_protocol.messages import LinkState
 
 # The maximum number of pairs that one node probes at full rate.
 MAX_WATCHED: Final = 4
-# To take the place of a pair that is probed at full rate, a pair needs this many times as much traffic.
+# To replace one of the pairs that are probed at full rate, another pair must have this many times that pair's traffic.
 _DISPLACE_FACTOR: Final = 2.0
 # Seconds between probes of a pair that has traffic but is not among the top `MAX_WATCHED`. The two ends take turns, so
 # a failure is detected within a second, even on a link with a long round trip.
 BUSY_S: Final = 0.5
 STANDBY_S: Final = 4.0
-# The standby path of a top-ranked pair is probed at full rate for its first `_WARMUP_PROBES` probes, and whenever it
-# may be the better path: while the current path loses packets, or is both `_SLOWER_FACTOR` times and `_SLOWER_S`
-# seconds slower. The factor alone would react to noise on a LAN.
+# For the `MAX_WATCHED` most important pairs, the standby path is probed at full rate in two cases: for its first
+# `_WARMUP_PROBES` probes, and whenever it may be better than the current path. It may be better if the current path
+# loses packets, or is slower both by `_SLOWER_FACTOR` and by `_SLOWER_S` seconds. The factor alone would react to noise
+# on a LAN.
 _WARMUP_PROBES: Final = 32
 _SLOWER_FACTOR, _SLOWER_S = 1.5, 0.01
 # For a pair without traffic, the standby path's probe interval is this many times that of the current path.
@@ -110,8 +111,8 @@ class PeerRanking:
     ) -> None:
         """Update the ranking. `traffic` maps the peers in use to their recent byte counts.
 
-        `members` are the peers in this node's etcd cluster. They rank first, because two followers that exchange little
-        traffic now will need each other in an election.
+        `members` are the peers in this node's etcd cluster. They rank first regardless of traffic, because two
+        followers exchange little now but will need each other in an election.
         """
         self._in_use_until.update(dict.fromkeys((*traffic, *members), now + _IN_USE_S))
         self._in_use_until = {

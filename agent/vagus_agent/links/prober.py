@@ -49,29 +49,29 @@ _NO_LAG_S: Final = 0.001
 # Routine probes that are due within this many seconds are sent early with the others, because waking up the process
 # costs more CPU than sending a probe.
 _COALESCE_S: Final = 0.002
-# Timeouts stay longer for a while after the event loop was late. The extension halves every this many seconds.
+# After the event loop has been late, probe timeouts are extended. The extension then halves once in this many seconds.
 _LAG_HALF_LIFE_S: Final = 2.0
 # The maximum seconds by which lag may extend a timeout, so that a peer that claims to be slow cannot hide a dead path.
 _LAG_CAP_S: Final = 0.5
-# The lag to assume on a CPU-starved machine. Tunnel daemons wait for the CPU too, and can be far later than the agent:
-# in a test with a load average of 25 on two cores, one was silent for 0.46 s while the agent's event loop was only 0.03
-# s late (docs/decisions/0003).
+# The lag in seconds to assume on a machine that is starved of CPU. The agent's own lag is too low an estimate, because
+# tunnel daemons wait for the CPU too. In a test on two overloaded cores, a daemon was silent for 0.46 s while the agent
+# was only 0.03 s late (docs/decisions/0003).
 _STARVED_LAG_S: Final = 0.4
 _STARVED_PSI: Final = 0.7
-# With this many runnable tasks per core, a CPU pressure (PSI) of `_QUEUED_PSI` counts as starved instead of
-# `_STARVED_PSI`, because PSI averages over 10 s and reacts slowly. On a kernel without PSI, the mean task count since
-# the last report must be this high too, because tasks that wake up together finish in a moment.
+# This many runnable tasks per core suggest that the CPU is starved. CPU pressure (PSI) averages over 10 s and reacts
+# slowly, so with this many tasks its threshold drops from `_STARVED_PSI` to `_QUEUED_PSI`. On a kernel without PSI, the
+# mean task count since the last report must be this high too, so that a brief peak does not count.
 _STARVED_PER_CORE: Final = 6
 _QUEUED_PSI: Final = 0.3
-# After this many lost full-size probes, also send one to the other peers on this path, which may have the same problem,
-# and over this peer's other paths, which may have to take over.
+# After a link has lost this many full-size probes, send one on related links too: to the other peers on this path,
+# which may have the same problem, and over this peer's other paths, which may have to take over.
 _WIDE_LOSSES_BEFORE_SPREAD: Final = 3
 # An IPv4 header is this many bytes shorter than an IPv6 header.
 _IPV4_EXTRA_BYTES: Final = 20
 _STALL_WINDOW_S: Final = 60.0
-# The rate limit for probes that confirm a failure, except to peers that are probed at full rate: an initial allowance,
-# and a refill rate per second. The allowance covers 18 peers with 5 probes each, as when the overlay fails. Without a
-# limit, such probes on every link would make a fleet-wide CPU overload worse.
+# The rate limit for probes that confirm a failure: an initial allowance, and a refill rate per second. The allowance
+# covers 18 peers with 5 probes each, as when the overlay fails. Without a limit, such probes on every link would make a
+# fleet-wide CPU overload worse. Peers that are probed at full rate are exempt.
 _BURST_PROBES, _BURST_PROBES_PER_S = 90, 20
 # Seconds after which an unanswered probe is forgotten and counted as lost.
 _FORGET_S: Final = 3.0
@@ -80,8 +80,8 @@ _LOSS_CHECK_S: Final = 2.0
 # brief tunnel stall decides the result.
 _VERIFY_PROBES: Final = 5
 _VERIFY_S: Final = 1.0
-# On a machine that is running late, a verification waits this many times the lag longer, because a packet is held up by
-# both agents and both tunnels.
+# If the event loop is running late, the time allowed for verifying a move grows by this multiple of the lag. A packet
+# can be held up in four places: both agents and both tunnel daemons.
 _VERIFY_LAGS: Final = 4
 # To measure a move's interruption of traffic, send a probe every `_GAP_PROBE_INTERVAL_S` (the resolution) for
 # `_GAP_DURATION_S`. Then wait for the last replies, within the bounds of `_GAP_WAIT_S`.
@@ -190,7 +190,10 @@ class _GapMeasurement(Struct):
         return self.next_send if self.next_send < self.until else self.ends_at
 
     def longest_gap(self, usual_s: float) -> float:
-        """Return the longest wait for an answer beyond `usual_s`, the round trip of the slower path."""
+        """Return the longest interruption: the longest wait for an answer, minus `usual_s`.
+
+        `usual_s` is the usual round trip of the slower of the two paths.
+        """
         longest, soonest = 0.0, inf
         for seq, (sent, _) in reversed(self.sent.items()):
             soonest = min(soonest, self.answered.get(seq, inf))
@@ -210,7 +213,7 @@ class _ProbedPeer(Struct):
     last_seq: int | None = None
     views: Views = ()
     answers_wide: bool = False
-    # When all paths to the peer last went silent, and when one answered again.
+    # The start and the end of the last period in which no path to the peer answered.
     silence: tuple[float, float] = (-inf, -inf)
 
 
@@ -234,7 +237,8 @@ class Prober:
         # Set when a peer's view of a link changes. The caller resets it.
         self.peer_changed = False
         self.rejected = 0
-        # Each entry holds the time when a stall on all paths ended, the peer, and the stall's duration.
+        # The recent stalls (moments when all paths to a peer were delayed together), each as (end time, peer,
+        # duration).
         self._stalls: deque[tuple[float, str, float]] = deque()
         # Set when an event has changed the schedule, so that `poll` must recompute `due`.
         self.stale = False
@@ -244,8 +248,8 @@ class Prober:
         self._settings = config.probe
         self._peers: dict[str, _ProbedPeer] = {}
         self._by_hash: dict[int, _ProbedPeer] = {}
-        # The expected packets. An echo's key is its probe's sequence number, and the key of a probe that the peer has
-        # announced is its link.
+        # The packets that this node is waiting for. An expected echo is stored under its probe's sequence number. A
+        # probe that the peer has announced is stored under its link.
         self._outstanding: dict[int | LinkMonitor, _Outstanding] = {}
         self._verifications: dict[str, _RunningVerification] = {}
         self._measurements: dict[str, _GapMeasurement] = {}
@@ -278,8 +282,8 @@ class Prober:
         """Add a peer and its links. `previous` is the peer's previous entry, whose state is carried over."""
         entry = _ProbedPeer(peer.name, name_hash(peer.name), {})
         if previous is not None:
-            # Forget the link states that the peer has reported, so that its next packet also applies them to newly
-            # added links.
+            # Carry over only these fields. The link states that the peer has reported are dropped on purpose, so that
+            # its next packet counts as news and is also applied to newly added links.
             entry.boot, entry.last_seq, entry.answers_wide = previous.boot, previous.last_seq, previous.answers_wide
         for path in paths:
             link = previous.links.get(path.name) if previous is not None else None
@@ -381,7 +385,7 @@ class Prober:
 
     @property
     def due(self) -> float:
-        """Return the last computed deadline. It is valid if `poll` sent nothing and nothing has happened since."""
+        """Return the cached result of `deadline`. It is valid if `poll` sent nothing and nothing has happened since."""
         return self._due
 
     @property
@@ -410,8 +414,8 @@ class Prober:
 
         Pass all waiting datagrams to `on_datagram` first, because any echo that is still missing counts as late.
         """
-        # Skip the lag check if the last computed deadline was met. No datagram since then can have moved a deadline
-        # into the past.
+        # Measure the event loop's lag only if this call is late, or if an earlier lag still has to decay. Comparing
+        # with the cached deadline is enough, because no datagram can have moved a deadline into the past.
         if self._lag or now - self._due > _ORDINARY_LAG_S:
             self._track_lag(now)
         sends: list[ProbeDatagram] = []
@@ -446,7 +450,10 @@ class Prober:
         return sends
 
     def _within_burst_budget(self, link: LinkMonitor, now: float) -> bool:
-        """Return whether the rate limit for burst probes lets the link send now. If not, postpone its probe."""
+        """Return whether the rate limit lets the link send a probe to confirm a failure now.
+
+        If not, postpone the probe.
+        """
         if self._watched is None or link.peer in self._watched or not link.wants_burst_probe or now < link.next_send:
             return True
         if link.burst_budget_charged:
@@ -476,8 +483,9 @@ class Prober:
         )
 
     def _track_lag(self, now: float) -> None:
-        # As `_lag` decays, timeouts shrink, and a deadline may move into the past. The event loop is not late for such
-        # a deadline, since no timer was set for it.
+        # Measure how late the event loop is, counting from the later of two deadlines: the one that the timer was set
+        # for (`_due`) and the current one. The current one may be earlier just because timeouts have shrunk since, and
+        # that must not count as lateness.
         late = now - max(self._due, self.deadline)
         self._lag *= 0.5 ** ((now - self._lag_at) / _LAG_HALF_LIFE_S)
         self._lag_at = now
@@ -556,7 +564,10 @@ class Prober:
     def _on_verification_echo(
         self, verification: _RunningVerification, path: str, packet: Packet, arrived: float
     ) -> None:
-        """Process an echo of a verification probe. The peer replies on the `path` on which the probe arrived."""
+        """Process the echo of a probe that verifies a move.
+
+        The peer replies on the `path` on which the probe arrived.
+        """
         link = verification.link
         if path != link.path:
             verification.error = f"packets on the kernel's route went via {path}, not via {link.path}"
@@ -604,7 +615,8 @@ class Prober:
     def on_foreign_datagram(self, data: bytes, source_peer: str | None) -> list[ProbeDatagram]:
         """Process a datagram that arrived on an interface that belongs to no path.
 
-        Only the peer's route checks are answered, because their arrival shows that its traffic gets here by some route.
+        Only a probe with which the peer checks its route is answered. Its arrival shows that the peer's traffic gets
+        here, even if not over a configured path.
         """
         packet, peer = unpack(data, self._key), self._peers.get(source_peer or "")
         if (
@@ -649,7 +661,8 @@ class Prober:
             # that we know.
             same_boot = packet.boot == peer.boot
             if packet.interval_ms:
-                # This is a scheduled probe. Probes that follow the kernel's route have an interval of 0.
+                # The interval is set only in a link's own probes. Probes that test the kernel's route carry 0, and must
+                # not affect the link.
                 link = peer.links[path]
                 late = same_boot and not _is_newer(packet.seq, link.heard_seq)
                 link.on_peer_probe(late=late, seq=packet.seq if same_boot else link.heard_seq)
@@ -692,7 +705,7 @@ class Prober:
     def enclose(self, peer: str, path: str, message: bytes) -> list[ProbeDatagram]:
         """Return a packet that carries `message` to the peer's agent.
 
-        Return nothing for an agent of release 0.1, which would reject the packet.
+        Return an empty list if the peer runs release 0.1, which would reject the packet.
         """
         if peer not in self._peers or not self._peers[peer].answers_wide:
             return []
@@ -764,7 +777,8 @@ class Prober:
         only_path = not any(other is not link and other.state not in (DOWN, UNKNOWN) for other in peer.links.values())
         if link.all_silent:
             peer.silence = link.since, now
-        # The reply that ends the silence may itself have been delayed very little, so later replies count too.
+        # Count every delayed reply that arrives just after the silence ended, not only the first. The first one may
+        # belong to a recent probe and show hardly any delay.
         started, ended = peer.silence
         if delay < DELAYED_S or now - ended > DELAYED_S or only_path or link.own_lag or peer_lag:
             return
@@ -809,9 +823,10 @@ class Prober:
         return alarmed
 
     def _align(self, peer: _ProbedPeer, interval_ms: int, heard: float, now: float) -> None:
-        """Schedule all probes to the peer midway between the peer's own.
+        """Schedule this node's probes to the peer midway between the peer's own probes, so that the two take turns.
 
-        Only the end whose name has the higher hash adjusts, so that the two ends do not chase each other.
+        Only the end whose name has the higher hash adjusts its schedule. If both did, they would keep shifting each
+        other.
         """
         same_rate = [link for link in peer.links.values() if interval_ms == round(link.idle_interval * 1000)]
         if same_rate and self._own_hash > peer.hash:
@@ -824,9 +839,9 @@ class Prober:
     def _scheduled_probe(self, link: LinkMonitor, now: float) -> ProbeDatagram:
         if not (pace.can_use_beats(link, now) and supports_beats(self._peers[link.peer].boot)):
             return self._probe(link, now)
-        # Send a beat (a probe that asks for no echo) only if the peer knows when to expect it, because the peer
-        # could not notice its loss otherwise. The peer must be announcing its probes too, or this node would need the
-        # echoes to detect a failure.
+        # A probe may go without an echo (a beat) only if both ends announce when their next probe is due. The peer
+        # needs this node's announcement to notice that the probe was lost. This node needs the peer's announcements to
+        # detect a failure without echoes.
         beat = link.promised_at < inf and link in self._outstanding and link.beats < pace.BEATS
         return self._probe(link, now, promise=True, beat=beat)
 

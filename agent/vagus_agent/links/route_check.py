@@ -17,7 +17,8 @@ from vagus_agent.links.link import LinkMonitor
 
 _TWINS: Final = 24
 _RETRY_S: Final = 0.25
-# Retry at the slower interval after this many attempts without a result, and while the route is known to fail.
+# An unanswered check is retried every `_SLOW_RETRY_S` seconds instead of every `_RETRY_S` after `_FAST_ATTEMPTS`
+# attempts without a result, and while the route is known to fail.
 _FAST_ATTEMPTS, _SLOW_RETRY_S = 40, 2.0
 # Check the route once per this many link probes, with the interval clamped to this range of seconds.
 _PROBES_PER_CHECK, _MIN_INTERVAL_S, _MAX_INTERVAL_S = 40, 10.0, 300.0
@@ -40,8 +41,9 @@ class _RouteCheckState:
     family: int = 0
     sent_at: float = -inf
     path: str = ""
-    # Since a normally routed probe was last answered: how many more were sent, and how many of the probes sent with
-    # them directly through the path's interface were answered.
+    # Both counts start over whenever a normally routed probe is answered. `attempts` counts the normally routed probes
+    # sent since then. Each is sent with a control probe that is forced through the path's interface, and `twins` counts
+    # the control probes that were answered.
     attempts: int = 0
     twins: int = 0
     # Maps the (seq, sent_us) of each unanswered probe to whether it was forced through the path's interface.
@@ -83,8 +85,8 @@ class RouteChecks:
             route = self._routes[peer]
             route.path = link.path
             if now >= route.due(link):
-                # Send the normally routed probe first. A full queue drops the later packet, which must not make the
-                # route look broken.
+                # Send the normally routed probe before the one that is forced through the interface. A full queue drops
+                # the later packet, and losing only the routed probe would make the route look broken.
                 yield RouteProbe(link, False, route.family)
                 if route.attempts and not route.lost:
                     yield RouteProbe(link, True)

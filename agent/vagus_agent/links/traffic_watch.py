@@ -24,16 +24,16 @@ from vagus_runtime import threads
 
 log = logging.getLogger("vagus")
 
-# The bytes that one probe or echo adds to a tunnel's per-peer counter, and the minimum that it adds to the interface's
-# counter.
+# The bytes that one probe or echo adds to traffic counters: `_PROBE_BYTES` to a tunnel's per-peer counter, and at least
+# `_INNER_PROBE_BYTES` to the interface's counter.
 _PROBE_BYTES, _INNER_PROBE_BYTES = 160, 100
 # A peer has traffic if it exchanges this many bytes within about `_WINDOW_S` seconds. That is more than port probes,
 # keepalives and handshakes produce.
 _MIN_BYTES: Final = 4_000
 _WINDOW_S: Final = 8.0
-# Tailscale's per-peer counters are normally polled rarely. If the interface's bytes per second exceed (1 +
-# `_SURGE_SHARE`) × their recent peak + `_SURGE_BYTES`, the counters are polled at once and then every second for
-# `_FAST_POLL_S`, because a rate needs more than one sample.
+# Tailscale's per-peer counters are normally polled rarely. A surge of traffic on its interface makes the agent poll
+# them at once, and then every second for `_FAST_POLL_S`, because a rate needs more than one sample. A surge is a rate
+# in bytes per second above (1 + `_SURGE_SHARE`) × the recent peak + `_SURGE_BYTES`.
 _SURGE_BYTES: Final = 1_000
 _SURGE_SHARE: Final = 0.25
 _FAST_POLL_S: Final = 3.0
@@ -151,7 +151,9 @@ class TrafficWatch:
             )
 
     def members_reached(self, carriers: Mapping[str, str]) -> int:
-        """Count the etcd members that have a connection without retransmissions over a path that is up."""
+        """Count the etcd members that this node reaches: their path is up, and a connection to them is not
+        retransmitting.
+        """
         return sum(
             link.path == carriers.get(peer) and link.state is LinkState.UP
             for peer in (self.members & self.connected) - self._retransmitting

@@ -43,7 +43,7 @@ _ANCILLARY: Final = socket.CMSG_SPACE(max(_TIMESPECS)) + socket.CMSG_SPACE(max(_
 _BATCH: Final = 256
 _SIOCGIFMTU: Final = 0x8921
 _IFREQ: Final = struct.Struct("@16si20x")
-# Bytes of the IPv6 and UDP headers. The prober adds the difference for a peer that is probed over IPv4.
+# The bytes of the IPv6 and UDP headers. For a peer that is probed over IPv4, `Prober` allows for the shorter header.
 _HEADER_BYTES: Final = 48
 # Maximum plausible age of a kernel timestamp, in seconds. An older one means that the wall clock has jumped.
 _MAX_HOLD_S: Final = 5.0
@@ -180,7 +180,10 @@ class ProbeSockets:
         }
 
     def _wide_bytes(self, interface: str, limit: int) -> int:
-        """Return the UDP payload of a full IPv6 packet, or 0 if it is unknown. `limit` is the routes' MTU, or 0."""
+        """Return the UDP payload size of the largest IPv6 packet that the interface can send, or 0 if that is unknown.
+
+        `limit` is the MTU set on the path's routes, or 0 if they have none.
+        """
         try:
             reply = fcntl.ioctl(next(iter(self._sockets.values())), _SIOCGIFMTU, _IFREQ.pack(interface.encode(), 0))
         except (OSError, StopIteration):
@@ -226,7 +229,7 @@ class ProbeSockets:
         if self._now() < self._due:
             self._drain(version, sock)
             if not self._prober.stale:
-                # The usual case: the datagrams were probes from peers. They have been answered, and no timer needs
+                # The usual case: all datagrams were probes from peers. They have been answered, and no timer needs
                 # updating.
                 return
         else:

@@ -43,19 +43,19 @@ def blocking_rule(
         if rule := _difference(on_primary, on_backup):
             return rule
         if _drops_everything(on_primary):
-            # The request is dropped on the primary path too, so there is no reply to check.
+            # This packet is dropped on the primary path too, so a move would not break anything that works now.
             return None
     return None
 
 
 def closing_rule(hooks: tuple[Hook, ...], flow: ForwardedFlow, path: FirewallInterface) -> FirewallVerdict | None:
-    """Return the rule that drops new inbound connections, if the path admits none in either direction."""
+    """Return the rule that drops new inbound connections, if nothing is forwarded over `path` in either direction."""
     inbound, outbound = (next(_traces(hooks, flow, path, direction)) for direction in (True, False))
     return inbound.verdict if _drops_everything(inbound) and _drops_everything(outbound) else None
 
 
 def _traces(hooks: tuple[Hook, ...], flow: ForwardedFlow, path: FirewallInterface, inbound: bool) -> Iterator[Trace]:
-    """Yield the traces of a connection's first packet and of its reply, for TCP and then for UDP."""
+    """Yield what the firewall would do with a connection's first packet and with its reply, for TCP and then UDP."""
     local, remote = address_range(flow.local), address_range(flow.remote)
     entering = TracedPacket(remote, local, flow.local.version, path, flow.interface)
     leaving = TracedPacket(local, remote, flow.local.version, flow.interface, path)
@@ -67,7 +67,9 @@ def _traces(hooks: tuple[Hook, ...], flow: ForwardedFlow, path: FirewallInterfac
 
 def _difference(primary: Trace, backup: Trace) -> FirewallVerdict | None:
     if backup.verdict.action is Action.DROP:
-        # If both paths admit only some ports, the ports cannot be compared, so assume that both admit the same ones.
+        # Report the backup's drop if the primary path accepts the packet, or if only the primary path lets some ports
+        # through. If both let some ports through, assume that they are the same ports, because port matches are not
+        # evaluated.
         if primary.verdict.action is not Action.DROP or (_drops_everything(backup) and not _drops_everything(primary)):
             return backup.verdict
     elif not any(exception.action is Action.DROP and exception.names_interface for exception in primary.exceptions):
@@ -83,7 +85,8 @@ def _difference(primary: Trace, backup: Trace) -> FirewallVerdict | None:
 
 
 def _drops_everything(result: Trace) -> bool:
-    # Only an ACCEPT rule in the same table can let some packets avoid the drop. One in another table cannot.
+    # A rule that accepts some of the packets saves them from the drop only if it is in the same table. In nftables, a
+    # packet that one table accepts can still be dropped by another.
     accepted = any(
         exception.action is Action.ACCEPT and exception.table == result.verdict.table for exception in result.exceptions
     )

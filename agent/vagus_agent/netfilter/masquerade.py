@@ -18,7 +18,8 @@ from vagus_agent.netfilter.trace import (
     trace,
 )
 
-# Bounds the search on a host whose NAT rules name very many addresses. One container network takes about 40 traces.
+# The maximum number of packets to evaluate against the rules. It bounds the search on a host whose NAT rules name very
+# many addresses. One container network takes about 40.
 MAX_TRACES: Final = 4000
 
 
@@ -72,9 +73,12 @@ def find(
 
 
 def _always_masquerades(hooks: tuple[Hook, ...], result: Trace) -> bool:
-    """Return whether every connection is masqueraded. If an earlier rule may exempt some, vagus must not add SNAT."""
+    """Return whether every connection of the traced kind is masqueraded.
+
+    If an earlier rule may exempt some of them, vagus must not add its SNAT rule, which would translate those too.
+    """
     verdict = result.verdict
-    # Only a RETURN in the masquerading rule's own chain, or in a base chain, skips that rule.
+    # A RETURN rule can make a packet skip the masquerading rule only if it is in the same chain or in a base chain.
     bypassing = {(verdict.table, verdict.chain), *((hook.table, hook.chain) for hook in hooks)}
     return verdict.action is Action.MASQUERADE and all(
         exception.action is Action.MASQUERADE

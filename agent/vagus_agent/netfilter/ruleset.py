@@ -157,7 +157,8 @@ class _TableDecoder:
                 registers[_number(data, 2)] = _masked(registers.get(_number(data, 1), _Register()), data)
                 constants.pop(_number(data, 2), None)
             elif name not in ("counter", "log") and (target := _number(data, 2 if name == "byteorder" else 1)) > 0:
-                # Every other expression that has a result puts it into the register that its first attribute names.
+                # Any other expression loads a value into a register. Its first attribute (for `byteorder`, the second)
+                # names that register.
                 registers[target] = self._load(name, data)
                 constants.pop(target, None)
                 if name == "immediate":

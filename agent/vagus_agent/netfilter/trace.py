@@ -83,7 +83,7 @@ class Hook(NamedTuple):
 
 class FirewallInterface(NamedTuple):
     name: str
-    # 0 while the interface does not exist.
+    # The interface index, or 0 while the interface does not exist.
     number: int = 0
 
 
@@ -112,7 +112,7 @@ class FirewallVerdict(NamedTuple):
 @dataclass(slots=True)
 class Trace:
     verdict: FirewallVerdict = field(default_factory=lambda: FirewallVerdict(Action.ACCEPT))
-    # Verdicts of rules that may match some packets of this kind.
+    # The verdicts of rules that may match only some such packets, for example those to one port.
     exceptions: list[FirewallVerdict] = field(default_factory=list)
     # The address fields for which a rule matched only part of the packet's range. The caller can split the range and
     # trace again.

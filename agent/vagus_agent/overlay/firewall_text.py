@@ -11,8 +11,8 @@ from vagus_agent.overlay.ranges import CGNAT
 # Matches a rule's input interface, as in iptables ("! -i tailscale0", "-i eth0", "-i wg+") or nft (iifname !=
 # "tailscale0*", iifname "eth0").
 _INCOMING: Final = re.compile(r'(?P<not>! )?-i (?P<legacy>\S+)|iifname (?P<unlike>!= )?"?(?P<name>[^\s"]+)"?')
-# A rule with an output interface affects only forwarded or outgoing packets. Tailscale's ts-forward always has such a
-# rule.
+# Matches a rule's output interface. Such a rule affects only forwarded or outgoing packets, not those for this node.
+# Tailscale's chain ts-forward always has one.
 _OUTGOING: Final = re.compile(r"(^|\s)(-o|oifname)\s")
 _CHAIN: Final = "ts-input"
 PASSING_VERDICT: Final = re.compile(r"\b(return|accept)\b", re.IGNORECASE)

@@ -167,9 +167,9 @@ def parse_status(
 ) -> tuple[Tailscale, dict[str, TailscaleConnection], dict[str, int]]:
     """Parse Tailscale's status into its state, how it reaches each known peer, and the bytes exchanged with each.
 
-    `wall` is this node's Unix time, which converts tailscaled's dates into durations. `blocked` lists the networks that
-    Tailscale is kept out of: an endpoint there is stale and does not count as a direct path. A malformed status sets
-    `error` instead of raising.
+    `wall` is the current Unix time, which is needed to convert tailscaled's dates into durations. `blocked` lists the
+    networks into which vagus does not let Tailscale send: an endpoint there is stale and does not count as a direct
+    path. A malformed status sets `error` instead of raising.
     """
     try:
         status = _decoder.decode(status_json)

@@ -1,4 +1,4 @@
-"""Limits the packet size on Tailscale's backup paths."""
+"""Limits the packet size on the paths that serve as a backup for Tailscale."""
 
 from __future__ import annotations
 

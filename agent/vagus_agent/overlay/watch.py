@@ -18,9 +18,9 @@ PeersCallback = Callable[[str, Mapping[str, int], Mapping[str, Sequence[Network]
 class TailscaleWatch:
     """Tracks Tailscale's state. `status` is None before the first poll, and on a node without Tailscale.
 
-    `blocked()` returns the networks to pass to `TailscaleProbe.read`. `on_peers` is awaited after each poll. `warn`
-    receives a message when the backend's state changes, and `on_change` is called after any change that can affect
-    which paths work.
+    `blocked()` returns the networks into which vagus does not let Tailscale send. `on_peers` is awaited after each
+    poll. `warn` receives a message when tailscaled's state changes, and `on_change` is called after any change that can
+    affect which paths work.
     """
 
     def __init__(

@@ -60,8 +60,8 @@ def open_command(block: PortBlock) -> str:
 def _open_command_for(firewall: Firewall, address: str, outgoing: bool) -> str:
     """Return the command that opens the firewall.
 
-    A tunnel is opened completely, which also allows UDP and future ports. Any other interface is opened only for the
-    peer.
+    On a tunnel interface, the command allows all traffic, including UDP and ports that are used later. On any other
+    interface, it allows only the peer's traffic.
     """
     interface, suffix = firewall.interface, "6" if ":" in address else ""
     direction, side = ("out", "d") if outgoing else ("in", "s")

@@ -14,7 +14,8 @@ from typing import Final
 from vagus_protocol.ports import Firewall
 
 _RELEVANT: Final = re.compile(r"^\s*(table |chain |type filter |:)|\b(accept|drop|reject|jump|goto)\b| -[jg] ", re.I)
-# Rules to skip. Kubernetes has thousands of them, and Tailscale's drop rule is reported separately.
+# Matches the rules of Kubernetes, Calico and Tailscale, which are skipped. A cluster has thousands of them, and another
+# check reports Tailscale's drop rule.
 _FOREIGN: Final = re.compile(r"KUBE-|cali-|\bts-")
 _NOISE: Final = re.compile(
     r'(-m comment --)?comment ("[^"]*"|\S+)|\bcounter\b|(--reject-)?\bwith\b.*|\blog( prefix "[^"]*")?'

@@ -27,10 +27,11 @@ from typing import Final, NamedTuple
 from vagus_protocol.ports import Answer
 
 INTERVAL_S: Final = 60.0
-# Seconds between probes on metered paths and of the SSH port, which often has a strict rate limit.
+# Seconds between probes in two cases that need a slower rate: on a metered path, and for the SSH port, which often has
+# a strict rate limit.
 SLOW_INTERVAL_S: Final = 300.0
 _SSH_PORT: Final = 22
-# A blocked port is probed this many times more often, so that a firewall fix is noticed quickly.
+# A blocked port is probed this many times as often as an open one, so that a firewall fix is noticed quickly.
 _BLOCKED_SPEEDUP: Final = 3
 # Seconds between SYNs to one peer. `ufw limit` refuses the sixth connection in 30 s, counted over all limited ports.
 SPACING_S: Final = 10.0
@@ -39,8 +40,9 @@ REMEMBER_S: Final = 25 * 3600.0
 # Seconds to keep probing a port after its service stopped listening.
 _REMEMBER_CLOSED_S: Final = 600.0
 MAX_PORTS: Final = 32
-# Consecutive failures needed to declare a port blocked: unanswered SYNs, unanswered SYNs on a lossy link, and refused
-# SYNs. The chance of 8 unanswered SYNs at 15 % loss is 1 in 4 million, and of 24 at 50 % loss 1 in 17 million.
+# How many SYNs in a row must fail before a port counts as blocked: 8 unanswered, 24 unanswered if the link is lossy, or
+# 3 refused. Packet loss alone explains 8 unanswered SYNs at 15 % loss once in 4 million tests, and 24 at 50 % loss once
+# in 17 million.
 _UNANSWERED, _UNANSWERED_WITH_LOSS, _REFUSED = 8, 24, 3
 
 
@@ -115,8 +117,8 @@ class _Inquiry:
     syn: Syn
     failures: Counter[SynOutcome] = field(default_factory=Counter)
     others: dict[str, SynOutcome] = field(default_factory=dict)
-    # Testing pauses until the tested path and the current path have both had a UDP probe reply after this time, which
-    # shows that they are alive.
+    # The test pauses until both the tested path and the current path have answered a UDP probe after this time. That
+    # rules out a dead path as the reason for an unanswered SYN.
     checkpoint: float = -inf
     listening: bool = False
 
@@ -172,7 +174,7 @@ class PortVerifier:
             port.probed.pop(path, None)
 
     def awaited_paths(self, paths: PeerPathHealth) -> set[str]:
-        """Return the paths that need a fresh UDP reply before the inquiry can continue."""
+        """Return the paths that must answer a new UDP probe before the test of a failing port can continue."""
         inquiry = self._inquiry
         if inquiry is None or not paths.is_testable(inquiry.syn.path):
             return set()
@@ -205,8 +207,8 @@ class PortVerifier:
     ) -> None:
         """Record the result of a SYN.
 
-        `outcome` is None if the SYN could not be sent. `answer` is the peer agent's reply to our query after a failure,
-        or None.
+        `outcome` is None if the SYN could not be sent. After a failed SYN, this node asks the peer's agent whether
+        anything listens on the port. `answer` is that agent's reply, or None.
         """
         self._not_before = now + SPACING_S
         inquiry, self._inquiry = self._inquiry or _Inquiry(syn), None
@@ -245,7 +247,8 @@ class PortVerifier:
             port.closed_since = min(port.closed_since, now)
             port.blocked = {path: outcome for path, outcome in port.blocked.items() if outcome is not SynOutcome.RESET}
         elif port.blocked:
-            # Keep testing. Clearing a "blocked" result takes as many SYNs as reaching it did.
+            # The port is known as blocked on one path, but now fails on the other paths too. Keep testing, so that a
+            # few lost SYNs cannot clear that finding.
             self._inquiry = inquiry
         else:
             port.unreachable = True

@@ -1,4 +1,7 @@
-"""Tests TCP ports in the background and answers the peers' port queries. Path changes never wait for these tests."""
+"""Tests TCP ports in the background, and answers the peers' questions about this node's ports.
+
+A move never waits for these tests.
+"""
 
 from __future__ import annotations
 
@@ -168,15 +171,16 @@ class PortService:
             except OSError as error:
                 log.debug("cannot list TCP connections: %s", error)
             for name, current in self._carriers().items():
-                # While traffic is on the primary path, ignore unanswered connection attempts. That path's access rules
-                # may deny them on purpose, and a failover must not bypass those rules.
+                # Ports whose connection attempts go unanswered are tested only while traffic is off the primary path.
+                # On the primary path, access rules may deny those connections on purpose, and a failover must not
+                # bypass the rules.
                 attempts = sorted(tried) if current != self._links[name][0].path else []
                 peer = self._peers[name]
                 peer.verifier.set_targets(self._steered_targets(peer, wanted + attempts), current, monotonic())
             await asyncio.sleep(_SCAN_S)
 
     def _steered_targets(self, peer: _PeerPorts, targets: Iterable[PortTarget]) -> list[PortTarget]:
-        """Return the targets between our service addresses and the peer's, because only that traffic fails over."""
+        """Return only the `targets` from our service addresses to the peer's, because no other traffic fails over."""
         own_addresses, peer_addresses = set(map(str, self._config.addresses)), set(map(str, peer.settings.addresses))
         return [
             target
@@ -228,8 +232,8 @@ class PortService:
     ) -> None:
         """Report blocked ports to the peer, then record and log them.
 
-        The peer comes first because its answer identifies its firewall, which the operator's first notification
-        should name.
+        The peer is told first because its answer names its firewall. The first notification to the operator can then
+        include that name.
         """
         name, interface, before = peer.settings.name, self._interface(path), peer.blocks.get(path, [])
         blocked_locally = [target for target, outcome in blocked.items() if outcome is SynOutcome.DENIED]
@@ -309,7 +313,8 @@ class PortService:
         elif query.blocked is not None:
             peer.inbound.pop(path, None)
         with suppress(OSError):
-            # Scan one at a time: all peers may ask at once, and the systemd unit limits the number of threads.
+            # List the sockets for one query at a time. Each listing needs a thread, all peers may ask at once, and the
+            # systemd unit limits the number of threads.
             async with self._scan_lock:
                 listeners = await threads.run("ports", partial(usage.listeners, query.address, query.port))
             answer = Answer(

@@ -69,8 +69,8 @@ def connections() -> OutgoingConnections:
     listening = {sock.port for sock in _sockets(_LISTEN)}
     found = OutgoingConnections(set(), set(), set())
     for sock in _sockets(_ESTABLISHED, _SYN_SENT, _TIME_WAIT, _CLOSE_WAIT):
-        # An incoming connection can outlive its listener, so also treat a connection as incoming if only its remote
-        # port is in the ephemeral range.
+        # A connection is incoming if this node listens on its local port. The listener may have closed since, so it
+        # also counts as incoming if the remote port is in the ephemeral range and the local port is not.
         accepted = sock.port in listening or (low <= sock.remote_port <= high and not low <= sock.port <= high)
         if not accepted:
             target = PortTarget(sock.address, sock.remote, sock.remote_port)

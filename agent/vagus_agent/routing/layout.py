@@ -188,8 +188,8 @@ def rules_ahead_of_vpn(own: Rule, others: Iterable[Rule], internet_table: int) -
     same family. `internet_table` is the table in which the kernel finds the route to `internet_address`. Another
     program's rule for specific destinations is a deliberate choice, and keeps its precedence.
 
-    wg-quick inserts its rules before the first rule that it finds. The copies are removed when the VPN stops, so a
-    reconnect finds the same rules as the first start and the priorities do not keep dropping.
+    The copies are removed when the VPN stops. wg-quick inserts its rules before all existing ones, so otherwise each
+    reconnect would push its priorities and vagus's closer to 0.
     """
     early = [rule for rule in others if rule.priority <= max(own.priority, KEEP_OUT_PRIORITY)]
     vpn = [rule for rule in early if rule.action == "lookup" and rule.table == internet_table and _catches_all(rule)]
@@ -209,8 +209,9 @@ def rules_ahead_of_vpn(own: Rule, others: Iterable[Rule], internet_table: int) -
 
 
 def _catches_all(rule: Rule) -> bool:
-    # Every lookup ends in the main table anyway, so a route from that table does not show that this rule matched. A
-    # rule for the main table therefore counts only if it has no selector at all.
+    # Decide whether the rule matches all internet traffic. Every lookup ends in the main table anyway, so an internet
+    # route from that table says nothing about this rule. A rule for the main table therefore counts only if it has no
+    # conditions at all.
     conditional = rule.selector if rule.table == MAIN_TABLE else rule.destination and not rule.inverted
     return not conditional and (not rule.mark or rule.inverted)
 

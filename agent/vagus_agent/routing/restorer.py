@@ -33,9 +33,9 @@ _SETTLE_S: Final = 0.2
 # Seconds between periodic checks. They retry failed repairs and catch changes to WireGuard's settings, which send no
 # notification.
 _INTERVAL_S: Final = 10.0
-# The systemd unit that adds a service address counts as running until its ExecStop has finished, so the address may be
-# restored by mistake during the stop. If the unit has stopped within this many seconds of a restore, the address is
-# removed again.
+# While the systemd unit that adds a service address is stopping, it still counts as running, so the agent may put back
+# the address that the unit has just removed. If the unit is found stopped within this many seconds of such a repair,
+# the agent removes the address again.
 _UNDO_S: Final = 2 * _INTERVAL_S
 _DEVICE_TIMEOUT_S: Final = 1.0
 

@@ -43,7 +43,8 @@ Devices = Mapping[str, InterfaceState | None]
 _DEBOUNCE_S: Final = 0.05
 # Maximum repair attempts before reporting a failure. Another program may change routes right after we read them.
 _MAX_ATTEMPTS: Final = 3
-# If a VPN keeps moving its rules ahead of vagus's, give up after this many moves within this many seconds.
+# A VPN may keep moving its rules ahead of vagus's. vagus then moves its own rules ahead again, but at most this many
+# times within this many seconds.
 _MAX_OVERTAKES, _OVERTAKE_WINDOW_S = 8, 3600.0
 
 
@@ -96,7 +97,7 @@ class Steering:
         await self._kernel.close()
 
     async def installed_overrides(self) -> dict[str, str] | None:
-        """Return the overrides (peer to path) that an earlier run left in the kernel.
+        """Return the path of each peer that the agent's previous run left routed off its primary path.
 
         Return None if our table has none of our routes. Raises SteeringError.
         """
@@ -133,8 +134,8 @@ class Steering:
             add, remove = layout.diff(wanted.routes, installed)
             changed = bool(add or remove)
             if remove:
-                # The kernel deletes routes without an event when a link goes down. Reinstall the fallback routes before
-                # removing the route that carries the traffic.
+                # The cached routes may be stale, because the kernel deletes routes without an event when an interface
+                # goes down. Reinstall the fallback routes before removing the route that carries the traffic.
                 fallback_routes = {route for route in wanted.routes if route.kind == "unicast"}
                 add = sorted(fallback_routes | set(add), key=lambda route: route.metric)
             failures = await self._install_routes(add)
@@ -291,7 +292,7 @@ class Steering:
         return rules
 
     async def _vpn_moved(self) -> bool:
-        """Return whether a VPN changed its routing since our last read, as it does several times while it starts."""
+        """Return whether a VPN has changed its routing since our last read. A starting VPN does that several times."""
         return await rules_ahead(self._kernel, self._config, await self._kernel.rules()) != self._rules_ahead
 
     async def _follow_vpn(self, rules: frozenset[Rule]) -> list[str]:

@@ -23,10 +23,10 @@ def merge_report(own: ReportConfig, explicit_keys: Collection[str], fleet: Repor
 
 
 def merge_brokers(own: MqttConfig, roster: Roster | None, *redirects: BrokerAddress) -> tuple[BrokerConfig, ...]:
-    """Return the file's brokers followed by the fleet's, in the fleet's order so that all nodes choose the same one.
+    """Return the brokers from the settings file, followed by those that the controller lists for the whole fleet.
 
-    The fleet's brokers are used only if `ca_file` is set, so that the password goes only to brokers with a certificate
-    from the node's own CA.
+    The controller's order is kept, so that all nodes choose the same broker. Its brokers are used only if `ca_file` is
+    set, so that the password goes only to brokers with a certificate from the node's own CA.
     """
     if not own.ca_file:
         return own.brokers

@@ -1,7 +1,7 @@
 """Loads and validates the agent's TOML file (`Config`) and its keys file (`AgentKeys`).
 
-Checks on a single table run for every table that could be read. Checks across tables, such as matching names and
-overlapping addresses, run only if all tables could be read.
+Each TOML table that can be decoded is checked on its own. Checks across tables, such as those for unknown names and
+overlapping addresses, run only if all tables could be decoded.
 """
 
 from __future__ import annotations
@@ -465,7 +465,8 @@ def _owned_networks(config: Config) -> Iterator[_OwnedNetwork]:
 
 def _check_addresses(config: Config, report_error: ErrorSink) -> None:
     tunnels = [(path.name, network) for path in config.paths for network in path.networks]
-    # Networks are either nested or disjoint, so in sorted order the networks that contain the current one form a stack.
+    # Two networks are either nested or disjoint. When they are visited in sorted order, a stack is therefore enough to
+    # track the networks that contain the current one.
     enclosing: list[_OwnedNetwork] = []
     for owned in sorted(
         _owned_networks(config), key=lambda o: (o.network.version, o.network.network_address, o.network.prefixlen)

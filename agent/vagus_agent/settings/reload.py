@@ -52,7 +52,8 @@ def plan(running: Config, loaded: Config) -> ReloadPlan[Config]:
         live += [key for _, applied, _ in parts for key in applied]
         needs_restart += [key for _, _, deferred in parts for key in deferred]
     elif "paths" in needs_restart and "peers" in updates:
-        # Defer the new peers too, because they may use paths that do not exist until the restart.
+        # These changes to the paths need a restart. Keep the running peers too, because the new ones may use paths that
+        # do not exist until then.
         updates["peers"] = running.peers
         live.remove("peers")
         needs_restart.append("peers")
@@ -60,7 +61,7 @@ def plan(running: Config, loaded: Config) -> ReloadPlan[Config]:
 
 
 def _merge_section(running: S, loaded: S, settings: frozenset[str], prefix: str) -> tuple[S, list[str], list[str]]:
-    """Apply the changes in `loaded` to the keys of `running` that are listed in `settings`.
+    """Copy the keys named in `settings` from the `loaded` table into the `running` one.
 
     Return the updated table, the names of the applied keys, and the names of the other changed keys.
     """

@@ -17,12 +17,14 @@ from vagus_agent.config import Network
 from vagus_protocol.messages import MAX_UNPROTECTED_ITEMS, Unprotected, UnprotectedCode
 from vagus_protocol.ports import MAX_PREFIXES, TrafficAnswer, TrafficQuery
 
-# Seconds between queries to a peer with prefixes, and to one with only open ports. The first is shorter because a peer
-# learns its prefixes from the queries and forgets them when it restarts.
+# Seconds between queries to a peer: the first value if there are prefixes behind the peer, the second if this node only
+# has connections to it. Prefixes are repeated more often, because the peer learns them from these queries and forgets
+# them when it restarts.
 _REPEAT_PREFIXES_S, _REPEAT_PORTS_S = 60.0, 300.0
 # An unanswered query is sent at most this many times in a row. Agents of release 0.3 never answer.
 _ATTEMPTS: Final = 3
-# Prefixes are forgotten after this many seconds without a query. The delay is long enough to outlast a dead link.
+# This node forgets the prefixes that a peer routes to it after this many seconds without a query from that peer. The
+# time is long so that a temporary link outage does not erase them.
 _FORGET_S: Final = 3600.0
 
 

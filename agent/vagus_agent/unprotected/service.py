@@ -1,4 +1,4 @@
-"""Runs the checks for unprotected traffic in the background. Path changes never wait for these checks."""
+"""Runs the checks for traffic that would not survive a move. They run in the background and never delay a move."""
 
 from __future__ import annotations
 
@@ -52,7 +52,8 @@ class UnprotectedTraffic:
         self._on_error = on_error
         self._firewall = FirewallCheck()
         self._exchanges: defaultdict[str, PeerExchange] = defaultdict(PeerExchange)
-        # tailscaled's last answer. It is kept while tailscaled is down, which is when it matters most.
+        # The services that tailscaled last said it provides, such as SSH. They are remembered while tailscaled is down,
+        # because that is when their connections break.
         self._services = TailscaleServices()
         self._from_firewall: list[Unprotected] | None = None
         self._from_slow_check: list[Unprotected] = []
@@ -143,7 +144,7 @@ class UnprotectedTraffic:
         return [prefix for prefix in peer.prefixes if not any(map(prefix.overlaps, self._pod_networks()))]
 
     def _open_ports(self) -> Mapping[str, frozenset[int]]:
-        """Return, by peer, the ports of its service addresses to which this node has open connections."""
+        """Map each peer to the ports on its service addresses to which this node has open connections."""
         connections = self._open_connections()
         owners = (
             {str(address): peer.name for peer in self._config.peers for address in peer.addresses}

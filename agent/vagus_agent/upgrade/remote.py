@@ -27,7 +27,7 @@ _EXPIRED: Final = Order(id="expired", action="rollback")
 
 
 def next_order(order: Order | None, done: str, *, on_trial: bool, silent_s: float) -> Order | None:
-    """Return the order to carry out now, or None.
+    """Return the controller's upgrade order to carry out now, or None.
 
     `done` is the ID of the last finished order. `silent_s` is the number of seconds since an order was last seen or
     finished.
@@ -57,15 +57,20 @@ class OrderPoller:
         self._ordered_at = now
 
     def run(self) -> None:
-        """Poll until another release is active and nothing is pending. systemd then restarts this service from it.
+        """Poll until another release is active and nothing is pending. systemd then restarts this service on that
+        release.
 
-        Until the new release is confirmed, the old one, which is known to work, keeps running and can roll it back.
+        Until the new release is confirmed, this process keeps running the old one, which is known to work, so that it
+        can roll back.
         """
         while (busy := self.poll(time.monotonic())) or self._installation.active == __version__:
             time.sleep(_BUSY_S if busy else _IDLE_S)
 
     def poll(self, now: float) -> bool:
-        """Poll once and start any order that is due. Return whether an order or a trial is pending."""
+        """Ask the controller once, and start any upgrade order that is due.
+
+        Return whether an order is in progress or a new release still awaits confirmation.
+        """
         if self._work is not None and self._work[1].done():
             self._done, self._error, self._step = self._work[0].id, self._work[1].result(), ""
             self._work, self._ordered_at = None, now
@@ -75,7 +80,8 @@ class OrderPoller:
             self._ordered_at = now
         on_trial = self._installation.on_trial
         if self._work is None and not on_trial:
-            # Remove a stale trial marker, left by a release that never became active or was rolled back by hand.
+            # Remove a stale marker for an unconfirmed release. It was left by a release that never became active or was
+            # rolled back by hand.
             self._installation.confirm()
         if self._work is None and (
             todo := next_order(order, self._done, on_trial=on_trial, silent_s=now - self._ordered_at)

@@ -55,7 +55,10 @@ class Backlog:
         self._in_flight.pop(message_id, None)
 
     def requeue(self) -> None:
-        """Move unacknowledged events to the front of the queue, after a lost session or when they had no subscriber."""
+        """Move the unacknowledged events back to the front of the queue.
+
+        Call this when the session is lost, or when the broker reports that nobody subscribes to the events.
+        """
         self._waiting.extendleft(reversed(self._in_flight.values()))
         self._in_flight.clear()
         self._trim()

@@ -55,8 +55,8 @@ REANNOUNCE_S: Final = 1.0
 # every `UNHEARD_RETRY_S` or as soon as a controller appears. MQTT 3.1.1 has no such code, so the event is lost there.
 NO_SUBSCRIBERS: Final = 0x10
 UNHEARD_RETRY_S: Final = 2.0
-# A broker's address may be inside the backup network, where the MTU of vagus's routes does not apply. This segment size
-# limits packets to 1280 bytes.
+# The TCP segment size for broker connections, which limits their packets to 1280 bytes. A broker's address may be
+# inside the backup network, where the MTU limit on vagus's routes does not apply.
 _MAX_SEGMENT_BYTES: Final = 1220
 RETAINED: Final[tuple[topics.NodeLeaf, ...]] = ("presence", "observed")
 
@@ -176,7 +176,8 @@ class Uplink:
         self._wake = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self._rotation = Rotation(len(settings.brokers))
         self._log_limiter = LogRateLimiter()
-        # Brokers that get no compressed reports, because they disconnect a client that publishes to a forbidden topic.
+        # Brokers whose ACL forbids the topic for compressed reports, and that disconnect a client that publishes to it.
+        # They get only uncompressed reports.
         self._plain_only: set[config.BrokerConfig] = set()
         self._announce_at: float | None = None
         self._announced_at = 0.0
@@ -248,7 +249,7 @@ class Uplink:
         self._wake_thread()
 
     def return_soon(self) -> None:
-        """Try a preferred broker soon, because no leading controller is connected to the current broker."""
+        """Try a broker earlier in the list soon. Call this if no leading controller uses the current broker."""
         self._return_soon = True
         self._wake_thread()
 
@@ -392,8 +393,9 @@ class Uplink:
                 self._requeue_events()
                 return handover
         if self._return_thread is not None:
-            # The session may have ended because the background attempt to reach a preferred broker reached the same
-            # broker by another address. If so, continue with that connection.
+            # A background attempt to reach a preferred broker may have reached this same broker at another address,
+            # which makes the broker end this session. Wait for that attempt, and continue with its connection if it
+            # made one.
             self._return_thread.join(2 * CONNECT_S)
             if handover := self._poll_preferred_broker():
                 self._requeue_events()

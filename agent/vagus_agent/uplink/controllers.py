@@ -45,5 +45,9 @@ class ControllerTracker:
         return set(self._leaders.values()) == {True}
 
     def allows_pacing(self) -> bool:
-        """Return whether probe intervals may vary. A leader of release 0.1 would distrust a rarely probed link."""
+        """Return whether probe intervals may vary with traffic.
+
+        They may not under a leading controller of release 0.1, which would take a rarely probed link for an untested
+        one.
+        """
         return not self._unpaced

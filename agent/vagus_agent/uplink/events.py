@@ -113,7 +113,10 @@ class HealthEvents:
             self._events.publish(EventKind.AGENT, f"{before.what} is writable again")
 
     def check_rejected_datagrams(self, total: int) -> None:
-        """Warn about the datagrams rejected since the last warning. `total` counts all since the start."""
+        """Warn about the datagrams that were rejected since the last warning.
+
+        `total` is the number rejected since the agent started.
+        """
         if total > self._reported_datagrams:
             count = total - self._reported_datagrams
             text = "datagrams on the probe port from outside this fleet"

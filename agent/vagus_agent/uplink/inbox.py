@@ -65,8 +65,8 @@ class UplinkInbox:
         if isinstance(message, Rejected):
             self._failover.on_rejected(message.reason)
         else:
-            # The message also carries report settings. They are applied in a callback, which the driver skips if the
-            # message is an old one.
+            # Besides path assignments, the message carries the fleet's report settings. The callback applies them, and
+            # is not called if the message is outdated.
             self._failover.on_desired(message, partial(self._settings.set_fleet_report, message.report))
 
     def on_redirect(self, datagram: bytes) -> bool:
@@ -78,8 +78,8 @@ class UplinkInbox:
         if isinstance(redirect, Rejected):
             return False
         if self._controllers.session is None and self._config.roster is not None:
-            # Add to the earlier redirects rather than replacing them. Otherwise alternating redirects would keep
-            # changing the broker list, and each change restarts the search with brokers that may be gone.
+            # Keep the brokers from earlier redirects too. Otherwise two controllers that name different brokers would
+            # keep changing the list, and each change restarts the search from the first broker, which may be gone.
             self._redirects[redirect.broker] = None
             self.update_brokers(*self._redirects)
         return True

@@ -57,7 +57,7 @@ class Membership:
         self._roster_received = asyncio.Event()
 
     async def start(self) -> None:
-        """Load the saved roster, so that the agent keeps its peers and moves no traffic after a restart."""
+        """Load the saved list of the fleet's nodes, so that a restarted agent keeps its peers and moves no traffic."""
         if self._config.roster is None:
             return
         try:

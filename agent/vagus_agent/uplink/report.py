@@ -29,15 +29,17 @@ from vagus_protocol.messages import (
     System,
 )
 
-# The average rate in bytes per second that reports may use. Reports grow with the fleet, so above about 3 kB they are
-# sent less often than the default interval.
+# The average rate in bytes per second that reports may use. Reports grow with the fleet, and those above about 3 kB are
+# sent at a longer interval than the default to stay within this rate.
 _BYTES_PER_S: Final = 1500
 # A node with more links than this sends shortened and compressed reports.
 FEW_LINKS: Final = 8
-# A load change counts as significant if it is at least this many tasks, this many tasks per core, and this share of the
-# previous load. Reports then go out at full rate for `_FULL_RATE_S`, as they do after a change in etcd, so that the
-# controller has enough samples to detect a spike. The values lie below the default threshold for a load spike (4.5
-# tasks, 1.4 per core), and above the one or two tasks by which an idle machine varies.
+# The load has changed significantly if it differs from the previous load by at least all three of these: a number of
+# tasks, a number of tasks per core, and a share of the previous load. The values lie below the default threshold for a
+# load spike (4.5 tasks, 1.4 per core), and above the one or two tasks by which an idle machine varies.
+#
+# After such a change, or a change in etcd, reports go out at full rate for `_FULL_RATE_S`, so that the controller has
+# enough samples to detect a spike.
 _SIGNIFICANT_TASKS, _SIGNIFICANT_PER_CORE, _SIGNIFICANT_SHARE = 3.0, 0.75, 0.5
 _FULL_RATE_S: Final = 30.0
 # The budget for extra reports about load changes: an allowance in bytes, and its refill rate in bytes per second.
@@ -215,7 +217,7 @@ class ReportSchedule:
 
     def __init__(self) -> None:
         self._sent_at = -inf
-        # The maximum interval that the last report announced.
+        # The longest wait for the next report that the last report told the controller to expect.
         self._announced_s = inf
         self._bytes = 0
         # The mean number of active tasks and the etcd state in the last report.
@@ -226,14 +228,18 @@ class ReportSchedule:
         self._budget_bytes = _EXTRA_BYTES
 
     def poll(self, base_s: float, system: System, etcd: Etcd | None, now: float) -> float | None:
-        """Return the interval to announce if a report is due now, otherwise None. Call this every `base_s` seconds."""
+        """If a report is due now, return the longest wait for the next one, which the report must state.
+
+        Return None if no report is due. Call this every `base_s` seconds.
+        """
         change = abs((system.active_mean or 0.0) - self._active)
         threshold = max(_SIGNIFICANT_TASKS, _SIGNIFICANT_PER_CORE * system.cores, _SIGNIFICANT_SHARE * self._active)
         if change >= threshold:
             self._load_full_rate_until = now + _FULL_RATE_S
         if _quorum_fields(etcd) != _quorum_fields(self._etcd):
             self._etcd_full_rate_until = now + _FULL_RATE_S
-        # A report at full rate announces that the next one follows just as soon, so the budget must cover two reports.
+        # A report sent at full rate promises that the next one follows after the same short interval, so the byte
+        # budget must cover both reports.
         full_rate = now < self._etcd_full_rate_until or (
             now < self._load_full_rate_until and self._budget_bytes >= 2 * self._bytes
         )

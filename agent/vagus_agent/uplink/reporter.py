@@ -183,7 +183,7 @@ class Reporter:
         return len(payload)
 
     def _look_for_leader(self) -> None:
-        """Try a preferred broker if the fleet has several, and no leader is connected to the current one."""
+        """Try a broker earlier in the list if no leading controller is connected to the current one."""
         roster = self._sources.membership.roster
         if not self._sources.controllers.has_leader() and roster is not None and len(roster.brokers) > 1:
             self._uplink.return_soon()

@@ -96,10 +96,10 @@ def own_member(
 
 
 def with_known_tunnels(member: Member, previous: Member | None) -> Member:
-    """Return `member`, this node's description, keeping the tunnels from `previous` whose interface is now missing.
+    """Return this node's description `member`, with the tunnels from `previous` whose interface is now missing.
 
-    Otherwise all other nodes would remove this node from their WireGuard peers, and would need a controller to get it
-    back.
+    If a briefly missing tunnel were left out, all other nodes would remove this node from their WireGuard peers, and
+    could add it again only with a controller's help.
     """
     if previous is None:
         return member
@@ -134,7 +134,7 @@ def _to_peer(config: Config, member: Member, others: Sequence[Peer]) -> Peer | s
         inside = [
             item for item in path_addresses[path.name] if item not in addresses and _is_inside(item, path.networks)
         ]
-        # Relays use the IPv4 tunnel address, whatever the family of the service addresses.
+        # Always keep the IPv4 address of a tunnel, because relaying needs it even if all service addresses are IPv6.
         needed = families | {4} if path.name in member.tunnels else families
         first = {item.version: item for item in reversed(inside) if item.version in needed}
         if first:

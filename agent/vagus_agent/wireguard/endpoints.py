@@ -43,7 +43,11 @@ class Rank(IntEnum):
 
 
 class Aliases(NamedTuple):
-    """Maps tunnel addresses (`members`) to the addresses under which one relay forwards to them (`network`)."""
+    """The addresses with which nodes reach each other through one relay.
+
+    Each tunnel address in `members` has a counterpart, its alias, in `network`. The relay forwards a packet sent to an
+    alias to the node that has the matching tunnel address.
+    """
 
     members: IPv4Network
     network: IPv4Network
@@ -55,9 +59,9 @@ class Aliases(NamedTuple):
 
 
 def aliases(relay: IPv4Address) -> Aliases:
-    """Return the address mapping of the relay with this tunnel address.
+    """Return the alias addresses with which nodes reach each other through the relay at this tunnel address.
 
-    The mapping is computed from that address alone, so all nodes and releases agree on it.
+    The mapping is computed from the relay's address alone, so all nodes and releases agree on it.
     """
     base = int(_ALIASES.network_address) + (int(relay) % _ALIAS_NETWORKS << 16)
     return Aliases(IPv4Network((relay, 16), strict=False), IPv4Network((base, 16)))
@@ -86,7 +90,10 @@ def rank(address: Address, local: Iterable[LocalAddress]) -> Rank:
 
 
 def forbidden_networks(config: Config, path: PathConfig) -> tuple[Network, ...]:
-    """Return the networks where no endpoint may be, because the tunnel would run through the overlay or itself."""
+    """Return the networks in which a peer's endpoint must not lie.
+
+    An endpoint there would make the tunnel run through the overlay or through itself.
+    """
     overlay = config.tailscale.path if config.tailscale is not None else config.paths[0].name
     return (
         *(network for other in config.paths if other.name in (overlay, path.name) for network in other.networks),

@@ -70,7 +70,8 @@ def _down(config: Config, echo: Callable[[str], None]) -> None:
 def locked(interface: str) -> Iterator[None]:
     """Lock the interface, so that the agent does not repair it in the middle of a `tunnel down`.
 
-    The lock is an abstract socket name that any user could hold, so we continue without it after `_LOCK_TIMEOUT_S`.
+    The lock is the name of an abstract socket. Any local user could take that name and keep it, so after
+    `_LOCK_TIMEOUT_S` we continue without the lock.
     """
     with socket.socket(socket.AF_UNIX) as lock:
         deadline = monotonic() + _LOCK_TIMEOUT_S
@@ -85,7 +86,7 @@ def locked(interface: str) -> Iterator[None]:
 def was_deleted(path: PathConfig, tunnel: TunnelConfig) -> bool:
     """Return whether something other than `tunnel down` deleted the interface.
 
-    `tunnel down` would also have removed the rules that keep Tailscale out of the tunnel.
+    The sign is that the rules that keep Tailscale out of the tunnel still exist, because `tunnel down` removes them.
     """
     return interfaces.read_link(path.interface) is None and any(
         interfaces.has_keep_out(a.network) for a in _addresses(path, tunnel)

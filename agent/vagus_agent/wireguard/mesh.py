@@ -44,43 +44,49 @@ from vagus_protocol.probe import name_hash
 
 # Seconds between pings of the endpoint in use, for idle and busy peers. Routers forget an idle UDP flow after 30 s.
 _IDLE_S, _BUSY_S = 20.0, 1.0
-# A node that receives a keepalive ping waits this many intervals before sending its own, so that only one end pings.
+# After receiving a keepalive ping, a node postpones its own by this multiple of the ping interval. The peer's next ping
+# then arrives first, so only one end keeps pinging.
 _BACKOFF_FACTOR: Final = 1.15
 # The number of unanswered pings after which an endpoint has failed, and the minimum seconds between those pings.
 _MAX_MISSES, _RETRY_S = 3, 0.3
-# After `_MISSES_WITHOUT_RELAY` unanswered pings, relays evidently do not help, so the peer's public addresses are
-# pinged without waiting for a discovery round. After `_MISSES_OFF`, an idle peer is probably powered off and is pinged
-# only every `_OFF_S` seconds.
+# Two thresholds for unanswered pings in a row. After `_MISSES_WITHOUT_RELAY`, no relay has helped, so the peer's public
+# addresses are pinged at once instead of in the next search for a better endpoint. After `_MISSES_OFF`, an idle peer is
+# probably powered off and is pinged only every `_OFF_S` seconds.
 _MISSES_WITHOUT_RELAY, _MISSES_OFF, _OFF_S = 8, 30, 10.0
 _PONG_WITHIN_S: Final = 5.0
-# Seconds between attempts to find a better endpoint; the last value repeats. A failed attempt can block the port in the
-# peer's router, which frees it after 30 s of silence, so most pauses are longer than that.
+# Seconds between attempts to find a better endpoint; the last value repeats. A failed attempt can leave a NAT entry in
+# the peer's router that occupies the port which the peer needs. Such an entry expires after 30 s of silence, so most
+# pauses are longer than that.
 _ROUNDS_S: Final = (3.0, 8.0, 35.0, 35.0, 35.0, 35.0, 70.0, 130.0, 300.0)
-# The TTL of the packet that opens our own router's NAT, for each round. The packet must expire before it reaches the
-# peer's router, which might otherwise reassign the port. TTLs 3 and 4 get through double NAT.
+# The TTL of the packet that opens a hole in our own router's NAT, for each attempt in turn. The packet must expire
+# before it reaches the peer's router, where it could occupy the port that the peer needs. TTLs 3 and 4 are for homes
+# with two NAT routers in a row.
 _TTLS: Final = (2, 2, 2, 2, 3, 4)
 _PUNCHES: Final = 2
-# If a direct endpoint fails within this many seconds of coming into use, the search for a new one keeps its long pauses
-# instead of starting over, because each such failure interrupts traffic.
+# A direct endpoint that fails within this many seconds of coming into use is unstable. The search for a new one then
+# keeps its long pauses instead of starting again with short ones, because each such failure interrupts traffic.
 _STABLE_S: Final = 60.0
-# A peer counts as stalled when WireGuard has received nothing from it for `_STALLED_S` seconds, despite sending in at
-# least `_MIN_STALLS` polls. That leaves time for WireGuard's own recovery: it expects a reply within 10 s, starts a new
-# handshake after 15 s, and retries that after 5 s.
+# A peer counts as stalled when WireGuard has received nothing from it for `_STALLED_S` seconds, although at least
+# `_MIN_STALLS` readings of the counters showed data being sent. That leaves time for WireGuard's own recovery: it
+# expects a reply within 10 s, starts a new handshake after 15 s, and retries that after 5 s.
 _STALLED_S, _MIN_STALLS = 25.0, 3
 _KEEPALIVE_BYTES: Final = 32
 # An endpoint that answers pings but passes no WireGuard traffic, as behind a protocol filter, is avoided for
-# `_BLOCKED_S`. To rule out packet loss, WireGuard must have sent without a reply in `_BLOCKING_STALLS` polls in a row.
+# `_BLOCKED_S` seconds. To rule out packet loss, `_BLOCKING_STALLS` readings of the counters in a row must show data
+# sent and none received.
 _BLOCKED_S, _BLOCKING_STALLS = 3600.0, 10
-# WireGuard's keys expire `_SESSION_S` after a handshake. A peer without valid keys is removed and added again, with
-# pauses that double from `_RESET_S` up to `_RESET_MAX_S`.
+# WireGuard's session keys expire `_SESSION_S` seconds after a handshake. To force a new handshake, a peer without valid
+# keys is removed and added again, with pauses that double from `_RESET_S` up to `_RESET_MAX_S`.
 _SESSION_S, _RESET_S, _RESET_MAX_S = 180.0, 2.0, 300.0
 _MAX_RELAYS: Final = 3
-# Full-size probes lost in a row before relayed packets are fragmented, and before a pair gives up IPv6.
+# After `_LOST_TO_FRAGMENT` full-size probes are lost in a row, relayed packets are sent in fragments. After
+# `_LOST_TO_AVOID_IPV6`, a pair that uses IPv6 endpoints stops using them.
 _LOST_TO_FRAGMENT, _LOST_TO_AVOID_IPV6 = 2, 4
 # Switch to another relay only if it shortens the round trip by both this fraction and this many seconds.
 _NEARER_SHARE, _NEARER_S = 0.2, 0.005
-# Packets in flight make WireGuard revert to the old endpoint. A new endpoint is therefore set again every
-# `_PIN_INTERVAL_S`, for `_PIN_TRIPS` round trips and at most `_PIN_MAX_S`.
+# WireGuard switches to the source of the last packet received, so packets still in flight would undo a change of
+# endpoint. A new endpoint is therefore set again every `_PIN_INTERVAL_S`, for `_PIN_TRIPS` round trips and at most
+# `_PIN_MAX_S`.
 _PIN_INTERVAL_S, _PIN_TRIPS, _PIN_MAX_S = 0.01, 3, 1.0
 
 
@@ -89,7 +95,7 @@ class MeshMember(NamedTuple):
 
     `inner` is its tunnel address. `port` is its listen port, or 0 if it takes no part in discovery and relaying.
     `configured` holds the resolved addresses of its configured endpoint. If the peer is a relay, `aliases` gives the
-    addresses under which it forwards to other nodes.
+    addresses to send to in order to reach other nodes through it.
     """
 
     name: str
@@ -134,7 +140,7 @@ class _MeshPeer:
     member: MeshMember
     current: Endpoint | None = None
     since: float = -inf
-    # The time since which the peer has answered at direct endpoints without failing.
+    # The time since which the peer has been reachable without a relay and without interruption.
     direct_since: float = inf
     # For the current endpoint: the pings sent since the last pong, and that pong's arrival time and round trip.
     unanswered: int = 0
@@ -163,15 +169,16 @@ class _MeshPeer:
     punches: list[float] = field(default_factory=list)
     next_pin: float = inf
     pinned_until: float = -inf
-    # WireGuard's byte counters, when data last arrived, and since when and how often WireGuard has sent without
-    # receiving anything.
+    # WireGuard's byte counters for the peer, and when data last arrived. While WireGuard sends but receives nothing,
+    # `stalled_since` is when that began, and `stalls` counts the readings that have shown it.
     sent: int = 0
     received: int = 0
     active_at: float = -inf
     stalled_since: float = inf
     stalls: int = 0
     busy: bool = False
-    # The device's timestamp of the last handshake, and when to reset the peer if no new handshake happens.
+    # The time of the last handshake as WireGuard reports it, and when to remove and re-add the peer if no new handshake
+    # happens.
     handshake: int | None = None
     reset_at: float = inf
     reset_pause: float = _RESET_S
@@ -321,7 +328,8 @@ class Mesh:
             return
         freshness = peer.pings.classify(ping.nonce, now)
         if freshness is Freshness.UNKNOWN and peer.lacks_counter and source == peer.current and not peer.failed:
-            # A peer on an older release cannot prove that its ping is fresh. Its source address is our best evidence.
+            # A peer on an older release cannot prove that its ping is not a replay. Trust the ping anyway, because it
+            # comes from the working endpoint that is already in use.
             freshness = Freshness.FRESH
         if freshness is Freshness.FRESH:
             peer.pings.record(ping.nonce, now)
@@ -356,8 +364,8 @@ class Mesh:
         if peer.unanswered or peer.current is None:
             self._ping(peer, (candidate for candidate in self._fallbacks(peer) if candidate != peer.current), now)
         if peer.unanswered == 1:
-            # Ping the relays, because our public address may have changed and the next discovery round needs the new
-            # one.
+            # The endpoint may have gone silent because our public address changed. Ping the relays, whose replies tell
+            # us that address, so that the next search for an endpoint can offer it to the peer.
             for relay in self._nearest_relays(peer):
                 relay.ping_soon(now)
         elif peer.unanswered == _MISSES_WITHOUT_RELAY:
@@ -373,9 +381,10 @@ class Mesh:
     def _on_unproven_ping(
         self, peer: _MeshPeer, ping: Ping, source: Endpoint, local: Address | None, now: float
     ) -> None:
-        """Answer a ping that may be a replay, without revealing our addresses, and ping back to get proof.
+        """Answer a ping that may be a replay, without revealing our addresses.
 
-        The ping is ignored if the peer is still answering at another endpoint.
+        Also ping its source, because a reply proves that the peer is really there. The ping is ignored if the peer is
+        still answering at another endpoint.
         """
         if source != peer.current and not peer.failed:
             return
@@ -386,7 +395,8 @@ class Mesh:
 
     def _on_ping(self, peer: _MeshPeer, ping: Ping, source: Endpoint, local: Address | None, now: float) -> None:
         if ping.candidates is not None:
-            # Ping the peer's endpoints only after our pong has reached the peer and made it open its router's NAT.
+            # Wait a round trip before pinging the peer's endpoints. Our reply must reach the peer first, because it
+            # makes the peer open a hole in its router's NAT.
             self._on_candidates(peer, ping.candidates, now, punch_at=now + peer.rtt + _RETRY_S)
         wants_candidates = ping.candidates is not None and source == peer.current
         self._pong(peer, ping, source, local, self._own_candidates() if wants_candidates else None)
@@ -399,8 +409,8 @@ class Mesh:
         elif peer.unanswered:
             peer.ping_soon(now)
         elif ping.keepalive and not peer.member.configured:
-            # Leave the keepalives to the peer. Peers with a configured endpoint are always pinged, because their pongs
-            # report our public address.
+            # The peer is sending keepalive pings, so postpone ours. A peer with a configured endpoint is pinged
+            # regardless, because its replies tell us our public address.
             peer.next_ping = now + _BACKOFF_FACTOR * peer.interval
 
     def _on_pong(self, peer: _MeshPeer, pong: Ping, counter: int | None, source: Endpoint, now: float) -> None:
@@ -487,7 +497,8 @@ class Mesh:
         elif state.sent > peer.sent + _KEEPALIVE_BYTES:
             peer.stalls = 1 if peer.stalled_since == inf else peer.stalls + 1
             peer.stalled_since = min(peer.stalled_since, now)
-            # One poll without a reply means nothing, because the reply may still be on its way.
+            # Wait for a second reading that shows data sent and none received. After only one, the reply may still be
+            # on its way.
             if peer.stalls > 1 and not peer.unanswered:
                 peer.ping_soon(now)
         peer.sent, peer.received = state.sent, state.received
@@ -569,13 +580,14 @@ class Mesh:
     # --- candidates ------------------------------------------------------------------------------------------------
 
     def _public_endpoints(self) -> list[Endpoint]:
-        """Return our public endpoints, as seen by peers that have a configured endpoint.
+        """Return up to two of our public endpoints, as seen by peers that have a configured endpoint.
 
-        Two are enough. More would mean that our NAT uses a different port for each peer, and hole punching cannot work
-        then anyway.
+        If the peers see more than two, our NAT uses a different port for each peer, and hole punching cannot work
+        anyway.
         """
         seen = (peer.observed for peer in sorted(self._peers.values(), key=lambda peer: peer.failed))
-        # A publicly reachable peer on our own LAN does not see our public address, but it shares that address.
+        # A peer on our own LAN sees only our LAN address. But if it has a public endpoint, it is behind the same
+        # router, so that address is our public address too.
         shared = (
             Endpoint(candidate.address, self._host.port)
             for peer in self._peers.values()
@@ -622,8 +634,8 @@ class Mesh:
     def _fallbacks(self, peer: _MeshPeer) -> list[Endpoint]:
         direct = [*self._direct_candidates(peer), *filter(None, [peer.last_direct])]
         if peer.unanswered < _MISSES_WITHOUT_RELAY:
-            # Skip the peer's public NAT addresses for now. Unless the peer has just opened its router, a packet to that
-            # router could occupy the port that the peer needs.
+            # Do not ping the peer's router yet. Unless the peer has just opened a hole in that router's NAT, our packet
+            # could occupy the port that the peer needs.
             direct = [
                 candidate
                 for candidate in direct

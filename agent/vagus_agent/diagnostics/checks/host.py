@@ -18,7 +18,8 @@ from vagus_agent.diagnostics.model import (
 from vagus_agent.links.obstacle import Obstacle
 from vagus_agent.routing import layout
 
-# The smallest MTU that IPv6 allows. It is also Tailscale's MTU, so connections that began over the overlay rely on it.
+# The smallest MTU that IPv6 allows. It is also Tailscale's MTU, so a backup must carry packets of this size for
+# connections that began over the overlay.
 MIN_MTU: Final = 1280
 
 

@@ -189,7 +189,7 @@ def _captured_endpoints(
 
 
 def check_network_captured(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
-    """Yield an obstacle if a Tailscale exit node or subnet route takes over the path's own address range.
+    """Yield an obstacle if a Tailscale exit node or subnet route captures traffic to the path's own address range.
 
     Brokers in that range are then unreachable.
     """

@@ -14,7 +14,7 @@ from vagus_agent.diagnostics.checks import host, routes, tailscale, wireguard
 from vagus_agent.diagnostics.model import HostFacts
 from vagus_agent.links.obstacle import Obstacle
 
-# The doctor runs the checks one topic at a time. Each topic has its own severity and its own success message.
+# The topics by which the doctor groups the checks. Each topic has its own severity and its own success message.
 Topic = Literal[
     "traffic",
     "interface",

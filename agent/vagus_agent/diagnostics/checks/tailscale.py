@@ -44,7 +44,7 @@ _STOPPED_STATES: Final = {
 
 
 def check_tailscale(config: Config, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
-    """Yield the reasons why Tailscale does not carry this node's service addresses or accept other nodes' routes."""
+    """Yield the reasons why Tailscale does not carry this node's service addresses, or ignores other nodes' routes."""
     status = _tailscale_status(config, path, facts)
     if status is None:
         return
@@ -111,7 +111,7 @@ def _tailscale_status(config: Config, path: PathConfig, facts: HostFacts) -> Tai
 
 
 def any_in_cgnat(peers: Iterable[Peer]) -> bool:
-    """Return whether any peer has a service address that Tailscale's firewall may drop."""
+    """Return whether any peer has a service address in 100.64.0.0/10 (CGNAT), which Tailscale's firewall may drop."""
     return any(_cgnat_address(peer) is not None for peer in peers)
 
 
