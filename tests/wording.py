@@ -1,7 +1,7 @@
-"""Fragments of vagus's messages that several test files look for, where no code or state can be checked instead.
+"""Phrases from vagus's messages that several test files look for.
 
-All other wording appears only in the one file that tests that message. Rewording a message therefore changes either
-this file or that one.
+Tests use them only where there is no code or state to check instead. A phrase that only one test file needs stays in
+that file. Rewording a message therefore means changing a single file: this one or that test file.
 """
 
 # Messages about moves, and entries in the log of decisions and commands.

@@ -1,4 +1,4 @@
-"""Tests the controller daemon's wiring, without starting the daemon."""
+"""Tests how the parts of the controller daemon are connected, without starting the daemon."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ def test_clock_jump_corrects_stored_timestamps_and_logs_an_event(tmp_path: Path)
         controller._store.stop()
 
 
-def test_load_baselines_survive_a_controller_restart(tmp_path: Path) -> None:
+def test_usual_load_learned_for_each_node_survives_a_controller_restart(tmp_path: Path) -> None:
     settings = replace(config(), store=StoreConfig(url=f"sqlite:///{tmp_path}/vagus.db"))
     before, after = (Controller(tmp_path / "controller.toml", settings, b"k" * 32) for _ in range(2))
     before._store.start()

@@ -1,5 +1,7 @@
-"""Tests that discovery finds the k3s data directory, cleans up after k3s is uninstalled, and restores Tailscale routes
-that k3s withdraws.
+"""Tests discovery, the installer's step that finds k3s on a node and sets up vagus for it.
+
+Discovery must find the k3s data directory, clean up after k3s is uninstalled, and restore the Tailscale routes that k3s
+withdraws.
 """
 
 from __future__ import annotations
@@ -40,7 +42,7 @@ RESTART = ["systemctl restart vagus-agent"]
 
 
 def unit(*arguments, more=""):
-    """Return a unit in the format of k3s' install script."""
+    """Return a systemd unit like the one that the install script of k3s writes."""
     quoted = "".join(f"\t'{argument}' \\\n" for argument in arguments[1:])
     return (
         f"[Service]\nEnvironmentFile=-/etc/default/%N\nEnvironmentFile=-{UNIT}.env\n{more}\n"
@@ -138,7 +140,7 @@ DATA_DIR_SOURCES = {
 def test_k3s_data_directory_is_found_wherever_it_is_configured(machine, files):
     for name, text in files.items():
         machine.put(name, text)
-    # Users copy the data to the SSD, and often leave the original.
+    # Users who move the k3s data to an SSD often leave the old copy in the default directory.
     put_data(machine, K3S_DATA)
     put_data(machine, SSD)
     assert discover(machine) == []
@@ -158,7 +160,7 @@ IGNORED = {
 
 
 @pytest.mark.parametrize("files", IGNORED.values(), ids=IGNORED)
-def test_untrusted_or_invalid_k3s_settings_use_default_data_directory(machine, files):
+def test_default_data_directory_is_used_if_k3s_settings_are_untrusted_or_invalid(machine, files):
     for name, text in files.items():
         machine.put(name, text)
     put_data(machine, K3S_DATA)
@@ -172,7 +174,7 @@ def test_percent_sign_is_escaped_for_systemd(machine):
     assert "=kubeconfig:/mnt/100%% ssd#1/agent/kubeproxy.kubeconfig\n" in machine.read(K3S_DROP_IN)
 
 
-def test_k3s_agent_gets_credentials_only_if_the_user_installed_the_drop_in(machine):
+def test_k3s_worker_credentials_are_used_only_if_the_user_installed_the_systemd_drop_in(machine):
     machine.put(f"{UNITS}/k3s-agent.service", unit("agent", "-d", SSD))
     put_data(machine, SSD)
     assert (discover(machine), machine.read(K3S_DROP_IN), machine.read(ETCD_TOML)) == ([], None, None)
@@ -184,7 +186,7 @@ def test_k3s_agent_gets_credentials_only_if_the_user_installed_the_drop_in(machi
 
 
 @pytest.mark.parametrize("missing", [f"{SSD}/server", f"{SSD}/server/db", f"{SSD}/server/tls/etcd/client.key"])
-def test_missing_files_are_reported_and_nothing_is_removed(server, missing):
+def test_missing_k3s_files_are_reported_and_nothing_is_removed(server, missing):
     before = server.files()
     server.path(missing).rename(server.path("/unmounted"))
     server.path(missing).symlink_to("nowhere")
@@ -200,7 +202,7 @@ def test_missing_files_are_reported_and_nothing_is_removed(server, missing):
     assert (server.commands, server.files()) == (RESTART, before)
 
 
-def test_setup_and_ansible_report_missing_files_and_find_them_later(machine, tmp_path):
+def test_missing_k3s_data_is_reported_during_setup_and_found_once_it_exists(machine, tmp_path):
     machine.put(UNIT, unit("server", "-d", SSD))
     [note] = run_ansible(machine, tmp_path)
     assert f"{SSD}/server does not exist" in note
@@ -230,14 +232,14 @@ def test_edited_drop_in_is_kept_after_k3s_is_uninstalled(server):
     assert server.read(K3S_DROP_IN) == "mine"
 
 
-def test_removing_the_node_removes_the_recorded_problem(server):
+def test_uninstalling_a_node_deletes_the_record_of_its_k3s_problem(server):
     shutil.rmtree(server.path(SSD))
     discover(server)
     remove.remove(InstallRun(server), ["node"], remove_shared=False)
     assert not server.path(K3S_PROBLEM).exists()
 
 
-def test_kubeadm_drop_in_is_removed_and_restored_with_the_cluster(machine):
+def test_systemd_drop_in_for_kubeadm_is_present_only_while_the_cluster_exists(machine):
     scheduler, shipped = "/etc/kubernetes/scheduler.conf", machine.shipped()["kubeadm.conf"]
     machine.put(KUBEADM_DROP_IN, shipped)
     discover(machine)
@@ -266,14 +268,14 @@ def test_kubeadm_drop_in_is_removed_and_restored_with_the_cluster(machine):
     ],
     ids=["k3s-killall.sh", "--vpn-auth", "exit node", "covering route"],
 )
-def test_withdrawn_routes_are_restored_and_others_are_kept(machine, remaining, restored):
+def test_withdrawn_tailscale_routes_are_restored_and_other_routes_are_kept(machine, remaining, restored):
     machine.prefs["AdvertiseRoutes"] = remaining
     assert discover(machine) == []
     assert machine.prefs["AdvertiseRoutes"] == [*remaining, *restored]
     assert (discover(machine), machine.commands) == ([], [])
 
 
-def test_routes_are_restored_from_a_record_of_release_0_3(machine):
+def test_tailscale_routes_are_restored_on_a_node_installed_by_release_0_3(machine):
     stored = json.loads(machine.read(RECORD))
     fields = ("written", "pending", "addresses", "undo", "ansible", "etcd_by_port")
     machine.put(RECORD, json.dumps({name: stored[name] for name in fields}))
@@ -301,7 +303,7 @@ def test_routes_are_not_restored_when_tailscale_is_down_or_unmanaged(machine, pr
     assert (discover(machine), machine.commands) == ([], [])
 
 
-def test_ansible_routes_are_restored_only_with_consent(machine, tmp_path):
+def test_routes_set_by_ansible_are_restored_only_if_vagus_may_manage_tailscale(machine, tmp_path):
     for manage, restored in ((True, ["192.168.77.0/24"]), (False, [])):
         run_ansible(machine, tmp_path, vagus_tailscale_manage=manage, vagus_prefixes=["192.168.77.0/24"])
         machine.prefs["AdvertiseRoutes"] = []
@@ -309,7 +311,7 @@ def test_ansible_routes_are_restored_only_with_consent(machine, tmp_path):
         assert machine.prefs["AdvertiseRoutes"][-1:] == restored
 
 
-def test_failed_restoration_names_the_command_and_discovery_continues(machine):
+def test_discovery_continues_if_the_tailscale_routes_cannot_be_restored(machine):
     machine.prefs["AdvertiseRoutes"] = []
     machine.failing_command = command = f"tailscale set --advertise-routes={','.join(ROUTES)}"
     put_data(machine, K3S_DATA)

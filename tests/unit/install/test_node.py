@@ -65,7 +65,7 @@ def discover(machine):
     return machine.commands
 
 
-def test_join_line_manual_setup_and_ansible_write_identical_files(machine, tmp_path):
+def test_all_three_ways_to_install_a_node_write_identical_files(machine, tmp_path):
     fleet = valid_fleet({"tokyo": {"vagus_discover": True}})
     names = [item.name for item in fleet.nodes]
     stored_secrets, _ = secrets.generate_missing(
@@ -96,7 +96,7 @@ def test_join_line_manual_setup_and_ansible_write_identical_files(machine, tmp_p
     assert by_ansible.files() == machine.files()
 
 
-def test_check_mode_lists_the_same_changes_as_apply_without_secrets(machine):
+def test_check_mode_lists_the_same_changes_that_a_real_run_makes(machine):
     checked, applied, repeated = InstallRun(machine, check=True), InstallRun(machine), InstallRun(machine)
     node.apply(checked, offered_node(), machine.shipped())
     assert (machine.files(), machine.commands) == ({}, [])
@@ -118,7 +118,7 @@ def test_failed_agent_restart_is_retried_on_the_next_run(machine):
     assert machine.commands == ["systemctl restart vagus-agent"]
 
 
-def test_rejoining_keeps_user_edits_and_sets_only_requested_options(machine):
+def test_joining_again_keeps_the_users_edits_to_the_settings(machine):
     join(machine)
     edited = machine.read(AGENT_TOML).replace("Tokio", "Mine") + '\n# my disk\n[report]\nmounts = ["/home"]\n'
     machine.put(AGENT_TOML, edited)
@@ -132,7 +132,7 @@ def test_rejoining_keeps_user_edits_and_sets_only_requested_options(machine):
     assert "# my disk\n[report]" in machine.read(AGENT_TOML)
 
 
-def test_rejoining_replaces_unedited_settings_and_withdraws_old_addresses(machine):
+def test_joining_again_replaces_settings_that_the_user_has_not_edited(machine):
     join(machine)
     new = offered_node(site="Osaka", addresses=("10.99.0.7",))
     join(machine, new)
@@ -177,7 +177,7 @@ def test_k3s_credentials_are_discovered_renewed_and_removed(machine):
 
 
 @pytest.mark.parametrize(("file", "text"), [(ETCD_TOML, ""), (AGENT_TOML, offered_node().settings + "[etcd]\n")])
-def test_user_etcd_settings_override_discovery(machine, file, text):
+def test_etcd_settings_written_by_the_user_override_discovered_ones(machine, file, text):
     join(machine)
     for name in ("ca.crt", "healthcheck-client.crt", "healthcheck-client.key"):
         machine.put(f"/etc/kubernetes/pki/etcd/{name}", pem(name))
@@ -213,7 +213,7 @@ def test_debian_etcd_is_discovered_from_its_options_file(machine, options, expec
     assert (etcd and (etcd.endpoint, etcd.ca, etcd.key)) == expected
 
 
-def test_setup_notes_missing_etcd_client_library(machine):
+def test_setup_mentions_that_the_etcd_client_library_is_missing(machine):
     machine.path(f"{SITE_PACKAGES}/etcd3").rename(machine.path("/gone"))
     machine.put("/etc/default/etcd", "")
     machine.put(f"{UNITS}/multi-user.target.wants/etcd.service", "")
@@ -221,7 +221,7 @@ def test_setup_notes_missing_etcd_client_library(machine):
     assert machine.read(ETCD_TOML) is None
 
 
-def test_firewall_and_tailscale_changes_need_consent_and_uninstall_reverts_them(machine):
+def test_firewall_and_tailscale_are_changed_only_with_the_users_consent(machine):
     machine.programs.add("ufw")
     machine.ufw = ["ufw allow 51820/udp"]
     reachable = offered_node(endpoint="192.0.2.9:51820")
@@ -254,7 +254,7 @@ def test_firewalld_change_is_both_permanent_and_immediate():
     assert [command[-1] for command in step.undo] == ["--remove-interface=wg-vagus"] * 2
 
 
-def test_removing_node_role_keeps_controller_and_optionally_addresses(machine):
+def test_uninstalling_the_agent_keeps_a_controller_on_the_same_machine(machine):
     join(machine)
     machine.put("/etc/vagus/controller.toml", "")
     remove.remove(InstallRun(machine), ["node"], remove_shared=False, keep_addresses=True)
@@ -263,7 +263,7 @@ def test_removing_node_role_keeps_controller_and_optionally_addresses(machine):
     assert machine.path("/opt/vagus").exists()
 
 
-def test_join_line_asks_before_using_an_overlapping_network(machine):
+def test_installer_asks_before_using_a_network_that_overlaps_an_existing_one(machine):
     machine.programs.add("podman")
     line.PARAMETERS.update(keep=False, networks=["10.88.0.0/24", "fd88::/64"])
     with pytest.raises(InstallError, match=r"10\.88\.0\.0/24 overlaps 10\.88\.0\.0/16, which Podman uses"):

@@ -65,7 +65,7 @@ def test_all_targets_lock_the_same_version_of_each_package() -> None:
 
 
 @pytest.mark.parametrize("target", ALL_TARGETS, ids=str)
-def test_each_lock_includes_pip_and_wheels_for_its_platform(target: BuildTarget) -> None:
+def test_each_lock_file_includes_pip_and_wheels_for_its_platform(target: BuildTarget) -> None:
     lock = read_lock_file(target.lock)
     assert [locked.name for locked in lock if TOOL in locked.parts] == ["pip"]
     assert len({locked.name for locked in lock}) == len(lock)
@@ -86,7 +86,7 @@ def test_etcd3_is_locked_at_0_12_and_built_from_source() -> None:
     } == {("0.12.0", "pure")}
 
 
-def test_lock_line_survives_a_round_trip() -> None:
+def test_line_of_a_lock_file_can_be_written_and_parsed_back() -> None:
     for requirement in (
         Requirement("etcd3", "0.12.0", SHA, ("etcd",), "etcd3-0.12.0.tar.gz", "pure"),
         Requirement("pyroute2.minimal", "0.9.7", SHA, ("agent", "etcd"), "pyroute2_minimal-0.9.7-py3-none-any.whl"),
@@ -126,10 +126,11 @@ def test_environment_markers_describe_the_target_not_the_build_machine() -> None
     [
         (["a-1-py3-none-any.whl"], (2, 0)),
         (["a-1-cp311-cp311-manylinux2014_aarch64.manylinux_2_17_aarch64.whl"], (2, 17)),
-        # For a wheel with several tags, the oldest glibc counts.
+        # A wheel with several manylinux tags works from the oldest glibc version among them.
         (["a-1-cp311-cp311-manylinux_2_27_x86_64.manylinux_2_28_x86_64.whl"], (2, 27)),
         (["a-1-cp36-abi3-manylinux2010_x86_64.whl", "b-1-cp39-abi3-manylinux_2_34_x86_64.whl"], (2, 34)),
-        # A locally compiled wheel needs the glibc of the Debian with Python 3.11, whatever its ABI tag says.
+        # A wheel that we compile ourselves has no glibc version in its name. It needs the glibc of the Debian release
+        # that ships the target's Python (here 3.11: glibc 2.36), whatever its ABI tag says.
         (["a-1-cp311-cp311-linux_armv7l.whl"], (2, 36)),
         (["a-1-cp36-abi3-linux_armv7l.whl"], (2, 36)),
     ],
@@ -170,8 +171,8 @@ def test_abi3_wheel_compiled_for_older_python_is_reused_for_newer(tmp_path: Path
     assert compiled_wheel(wheelhouse, msgspec, new) is None
 
 
-def test_build_requirements_include_tools_that_the_backend_requests(tmp_path: Path) -> None:
-    """They must be locked in advance, because nothing is downloaded during compilation."""
+def test_build_requirements_include_the_tools_that_the_build_backend_needs(tmp_path: Path) -> None:
+    """Tools such as cmake must be in the lock file, because nothing is downloaded during compilation."""
     wheelhouse = Wheelhouse(tmp_path / "cache", lambda text: None)
     for backend, extra_tools in (("scikit_build_core.build", ["cmake", "ninja"]), ("setuptools.build_meta", [])):
         project = f'[build-system]\nrequires = ["wanted"]\nbuild-backend = "{backend}"\n'

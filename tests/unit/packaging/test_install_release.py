@@ -38,7 +38,7 @@ def _releases_start(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(install_release, "startup_error", lambda *_: "")
 
 
-def test_installer_parses_on_old_python_so_it_can_report_the_version() -> None:
+def test_installer_has_no_syntax_that_an_old_python_cannot_parse() -> None:
     source = Path(install_release.__file__).read_text()
     ast.parse(source, feature_version=(3, 7))
 
@@ -115,7 +115,7 @@ def test_malformed_lock_file_is_refused_with_line_number(line: str) -> None:
         (("4", None), 9, {"1", "2", "3", "4"}),
     ],
 )
-def test_pruning_keeps_newest_active_and_previous_releases(
+def test_pruning_keeps_the_newest_releases_and_the_active_and_previous_ones(
     needed: tuple[str | None, ...], keep: int, expected: set[str]
 ) -> None:
     assert set(versions_to_keep({"1": 1, "2": 2, "3": 3, "4": 4}, needed, keep)) == expected
@@ -199,7 +199,7 @@ def test_lock_file_requiring_an_unlisted_wheel_is_refused(tmp_path: Path, capsys
     )
 
 
-def test_digest_option_refuses_a_release_with_other_checksums(
+def test_release_is_refused_if_its_checksum_file_does_not_match_the_given_digest(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     release = make_release(tmp_path / "release")
@@ -269,7 +269,7 @@ def test_invalid_command_line_prints_usage_and_exits_with_2(
 
 
 def make_tree(root: Path, *versions: str) -> Tree:
-    """Return a tree with the given versions installed completely, in that order."""
+    """Return an installation directory in which the given versions were completely installed, in that order."""
     tree = Tree(root)
     for version in versions:
         tree.path(version).mkdir(parents=True)
@@ -517,12 +517,12 @@ def test_interrupted_rollback_can_be_run_again(
     assert machine.saved_copies() == {"agent.toml.of-2.0": "colour = 1\n"}
 
 
-def test_upgrade_keeps_all_parts_of_the_active_release(tmp_path: Path) -> None:
+def test_upgrade_keeps_every_component_that_is_already_installed(tmp_path: Path) -> None:
     tree = make_tree(tmp_path, "1.0")
     tree.write_record("1.0", install_release.this_node(), ["agent", "etcd"], {})
     tree.activate("1.0")
     assert tree.parts("2.0", ["controller"]) == ["agent", "etcd", "controller"]
-    # The parts are also kept when rebuilding the active release fails.
+    # The list of installed components also survives a failed attempt to rebuild the active release.
     with pytest.raises(FileNotFoundError):
         install_release.create_venv(tree, "1.0", {None: tmp_path / "gone.whl"}, ["agent", "etcd"])
     tree.path("1.0").mkdir()
@@ -567,7 +567,7 @@ def systemd(machine: UpgradedNode, monkeypatch: pytest.MonkeyPatch) -> FakeSyste
     return FakeSystemctl(machine, monkeypatch)
 
 
-def test_restart_renews_shipped_units_and_leaves_edited_ones(
+def test_restart_option_updates_systemd_units_unless_the_user_edited_them(
     machine: UpgradedNode, systemd: FakeSystemctl, capsys: pytest.CaptureFixture[str]
 ) -> None:
     tunnel = machine.unit.with_name("vagus-tunnel.service")
@@ -575,7 +575,8 @@ def test_restart_renews_shipped_units_and_leaves_edited_ones(
     [note] = run_json(capsys, "--activate", "2.0", "--restart")["notes"]
     assert note.startswith(f"{tunnel} was edited")
     units = {file.name: file.read_text() for file in machine.unit.parent.iterdir()}
-    # In particular, vagus-upgrade.service is not installed: an upgrade must never enable remote upgrades.
+    # No unit was added. In particular, an upgrade must never install vagus-upgrade.service, which would allow remote
+    # upgrades.
     assert units == {"vagus-agent.service": "of 2.0\n", "vagus-tunnel.service": "by hand\n"}
     assert systemd.calls == ["reload vagus-tunnel", "restart vagus-agent"]
     run_json(capsys, "--rollback", "--restart")
@@ -625,7 +626,10 @@ class PowerCut(BaseException):
 def test_interrupted_activation_leaves_symlinks_to_complete_releases(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Interrupt before each disk change in turn; a second run must finish, and a rollback must still work."""
+    """Interrupts the activation before each of its changes to the disk, one after another.
+
+    Each time, a second run must complete the activation, and a rollback must still work.
+    """
     finished = False
     for cut in range(1, 20):
         root = tmp_path / str(cut)
@@ -678,7 +682,7 @@ def test_interrupted_removal_leaves_release_marked_incomplete(tmp_path: Path, mo
     assert links(tmp_path) == ("2.0", None)
 
 
-def test_command_symlinks_are_created_without_replacing_foreign_files(tmp_path: Path) -> None:
+def test_command_symlinks_do_not_replace_files_that_vagus_did_not_create(tmp_path: Path) -> None:
     root, commands = tmp_path / "vagus", tmp_path / "bin"
     (root / "releases/1.0").mkdir(parents=True)
     record = {"version": "1.0", "parts": ["agent", "controller"], "wheels": {}, "serial": 1}

@@ -14,7 +14,8 @@ from sources import REPOSITORY
 
 AGENT = REPOSITORY / "agent/vagus_agent/examples"
 CONTROLLER = REPOSITORY / "controller/vagus_controller/examples"
-# Maximum exposure level per unit, on the scale of `--threshold`: ten times the level that is printed.
+# The highest score that `systemd-analyze security` may give each unit; lower is safer. The values are in tenths, as its
+# `--threshold` option expects: 19 means 1.9.
 MAX_EXPOSURE = {"vagus-agent": 19, "vagus-controller": 13, "vagus-broker": 13}
 
 
@@ -41,7 +42,7 @@ def unit(request: pytest.FixtureRequest) -> str:
     return str(request.param)
 
 
-def test_unit_exposure_is_low_and_matches_the_docs(unit: str) -> None:
+def test_security_score_of_each_unit_is_good_and_matches_the_docs(unit: str) -> None:
     file = unit_file(unit)
     level = exposure(file)
     assert level * 10 <= MAX_EXPOSURE[unit]
@@ -112,7 +113,7 @@ def test_unit_paths_match_the_example_configuration(unit: str) -> None:
     assert directives["Type"] == ["notify"]
 
 
-def test_backoff_drop_in_sets_growing_restart_delays() -> None:
+def test_systemd_drop_in_makes_the_delay_between_restarts_grow() -> None:
     drop_in = configparser.ConfigParser()
     drop_in.optionxform = str  # type: ignore[assignment,method-assign]
     drop_in.read(AGENT / "backoff.conf")

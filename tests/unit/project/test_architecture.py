@@ -1,4 +1,4 @@
-"""Enforces the rules of docs/architecture.md. Each ban states its reason, and a new exception needs one too."""
+"""Enforces the rules of docs/architecture.md. Give a reason for each import that you ban or exempt from a ban."""
 
 from __future__ import annotations
 
@@ -303,7 +303,8 @@ _PURE = frozenset(
         "zlib",
     }
 )
-# The pure modules and packages of vagus. They may import only each other and `_PURE`.
+# The modules and packages of vagus that must be free of I/O, clocks and randomness. They may import only each other and
+# the libraries in `_PURE`.
 PURE_MODULES = (
     "vagus_protocol",
     *within("vagus_runtime", "rate_limit config reload"),
@@ -327,7 +328,7 @@ PURE_MODULES = (
     *within(f"{CONTROLLER}.settings", "additions toml_export reload"),
     *within(f"{CONTROLLER}.history", "figures rollup charts"),
 )
-# Further libraries that a module uses without side effects.
+# Libraries outside `_PURE` that a particular module may import, because it uses them without side effects.
 _ALSO_PURE = {
     "vagus_install": ("json", "tomllib"),
     f"{CONTROLLER}.config": ("pathlib",),
@@ -338,7 +339,7 @@ _ALSO_PURE = {
 
 @pytest.mark.parametrize("package", PURE_MODULES)
 def test_pure_modules_import_only_pure_modules(package: str) -> None:
-    """Decisions must depend only on state, observations and `now`, so that a test can replay any failure."""
+    """A decision must depend only on its inputs, including the time passed as `now`, so that tests can replay it."""
     assert package in sources()
     found = []
     for statement in imports():
@@ -377,8 +378,8 @@ def test_importing_the_agent_loads_no_heavy_library(module: str) -> None:
     assert not loaded & {*LAZY, "google.protobuf", "sqlite3", "sqlalchemy", "litestar", "difflib", "unittest"}
 
 
-# Every way to read the wall clock. A Pi has no clock battery, so its clock jumps at boot and no decision may depend on
-# it.
+# The calls that read the wall clock. A Pi has no clock battery, so its wall clock jumps after boot. No decision may
+# therefore depend on the wall clock.
 _WALL_CLOCK = {"time.time", "time.time_ns", "time.CLOCK_REALTIME", "datetime.now", "datetime.utcnow", "datetime.today"}
 WALL_CLOCK_EXEMPTIONS = {
     "vagus_agent.links.udp": "the kernel's receive timestamps have no monotonic form",
@@ -500,7 +501,7 @@ def find_prose(code: ast.AST, known_codes: set[str]) -> list[ast.Constant]:
 
 
 def test_controller_core_contains_no_human_readable_text() -> None:
-    """Sentences belong in the modules named `text` or `*_text`."""
+    """Text for people belongs in the modules named `text` or `*_text`."""
     core = {
         module: tree
         for module, tree in trees().items()
@@ -529,7 +530,7 @@ def test_controller_core_contains_no_human_readable_text() -> None:
         ("x = 'word', f'{a}: {b:.0f}'", []),
     ],
 )
-def test_prose_scanner_distinguishes_sentences_from_codes(source: str, expected: list[str]) -> None:
+def test_search_for_human_readable_text_finds_sentences_but_not_codes(source: str, expected: list[str]) -> None:
     tree = ast.parse(source)
     assert [literal.value for literal in find_prose(tree, set(find_codes(tree)))] == expected
 
@@ -549,8 +550,8 @@ def test_every_exemption_from_an_import_ban_is_still_used() -> None:
     assert not unused
 
 
-def test_architecture_scanners_detect_known_violations() -> None:
-    """A scanner that finds nothing would pass forever, so run each one on code with known violations."""
+def test_architecture_checks_detect_known_violations() -> None:
+    """A broken check that finds nothing would always pass, so run each check on code with known violations."""
     code = "import a.b\nfrom c import d\ndef f():\n    import e\nif TYPE_CHECKING:\n    from g import h\n"
     reading = "def f(a, reason):\n a.reason.partition(';')\n X.search(reason)\n 'x' in a.why\n a.reason == _WELL\n"
     assert [line for _, line, _ in find_text_parsing(ast.parse(reading))] == [2, 3, 4, 5]

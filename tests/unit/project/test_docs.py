@@ -192,7 +192,8 @@ def test_every_message_quoted_in_the_manual_exists_in_the_code() -> None:
 
 # The calls that report a problem, each with the index of the argument that holds the message.
 PROBLEM_CALLS = {"Obstacle": 2, "Finding": 2, "warning": 0, "error": 0, "critical": 0, "complain": 1}
-# These messages need no row in the manual: they require no action, or the text that they wrap has its own row.
+# Messages that the troubleshooting tables need not list. Either they require no action, or they only wrap another
+# message that is listed.
 HARMLESS = (
     'on_stop = "clear": removed …',
     'keeping overrides (on_stop = "keep"): …; vagus-agent routes clear removes them',

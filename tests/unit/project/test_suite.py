@@ -13,7 +13,7 @@ PHRASES = {name: phrase for name, phrase in vars(wording).items() if name.isuppe
 
 
 def test_every_phrase_in_wording_py_occurs_in_the_source_code() -> None:
-    """Otherwise an assertion that the phrase is absent would always pass."""
+    """If a phrase were gone from the source, a test that asserts its absence from some output could never fail."""
     assert {name: phrase for name, phrase in PHRASES.items() if phrase not in texts()} == {}
 
 

@@ -1,4 +1,7 @@
-"""Tests in virtual time which broker the agent tries next, when it gives up on one, and when it returns."""
+"""Tests in virtual time how the agent chooses among its MQTT brokers.
+
+Covers which broker it tries next, when it gives up on one, and when it returns to a broker that it prefers.
+"""
 
 import random
 from itertools import pairwise
@@ -73,7 +76,7 @@ def test_after_disconnect_the_next_broker_is_tried_first() -> None:
     assert tried == [2, 0, 1]
 
 
-def test_reconnect_is_immediate_if_the_path_is_known_down_and_otherwise_randomly_delayed() -> None:
+def test_agent_reconnects_without_a_random_delay_if_it_knows_that_the_path_is_down() -> None:
     for hinted, roll, wait in ((True, 1.0, 0.0), (False, 1.0, SPREAD_S), (False, 0.0, 0.0)):
         rotation = Rotation(2)
         connect_to_any(rotation, 0.0, {0})
@@ -156,7 +159,7 @@ def test_all_preferred_brokers_are_retried_in_turn() -> None:
     assert targets[:4] == [0, 1, 0, 1]
 
 
-def test_short_lived_return_to_preferred_broker_increases_retry_interval() -> None:
+def test_preferred_broker_is_retried_less_often_if_it_keeps_dropping_the_connection() -> None:
     rotation = Rotation(2)
     now = connect_to_any(rotation, 0.0, {1}, roll=0.5)
     returns = []

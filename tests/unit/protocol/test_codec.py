@@ -42,9 +42,7 @@ def report(**changes: Any) -> bytes:
 
 @pytest.mark.parametrize("kind", KINDS)
 @given(data=st.data())
-def test_every_message_survives_the_round_trip_and_unknown_fields_are_ignored(
-    kind: type[Payload], data: st.DataObject
-) -> None:
+def test_every_message_survives_encoding_and_decoding(kind: type[Payload], data: st.DataObject) -> None:
     message = data.draw(messages(kind))
     assert decode(encode(message), kind) == message
     unknown_fields = data.draw(st.dictionaries(texts.map(lambda t: "new_" + t), json_values, max_size=3))
@@ -143,7 +141,7 @@ def test_payload_that_is_not_a_report_is_rejected(payload: bytes) -> None:
     rejection_reason(payload)
 
 
-def test_last_will_encodes_only_node_session_state_and_reason() -> None:
+def test_mqtt_last_will_contains_only_the_essential_fields() -> None:
     will = Presence(v=1, node="tokyo", session="7f", online=False, reason="connection lost")
     assert encode(will) == b'{"v":1,"node":"tokyo","session":"7f","online":false,"reason":"connection lost"}'
     assert decode(encode(will), Presence) == will

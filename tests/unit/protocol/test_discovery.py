@@ -1,6 +1,7 @@
-"""Tests WireGuard endpoint discovery: its pings, and the alias addresses at which nodes are reached through a relay.
+"""Tests how nodes find each other's WireGuard endpoints.
 
-Both formats must stay compatible between releases.
+Covers the pings that they exchange, and the stand-in addresses that a node uses for peers behind a relay. Both formats
+must stay compatible between releases.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ PINGS = st.builds(Ping, NUMBERS, NUMBERS, st.booleans(), st.booleans(), st.none(
 
 
 @given(PINGS, st.integers(0, MAX_PACKET))
-def test_ping_unpacks_only_if_unmodified_and_for_the_right_receiver(ping, position):
+def test_ping_is_accepted_only_if_it_is_unmodified_and_meant_for_the_receiver(ping, position):
     data = pack(ping, *TO)
     assert len(data) <= MAX_PACKET
     assert unpack(data, *TO) == ping
@@ -48,7 +49,7 @@ def test_malformed_ping_with_a_valid_signature_is_dropped(rest):
 def test_ping_counter_is_ignored_by_older_releases(ping, counter):
     data = pack(ping, *TO, counter)
     assert len(data) <= MAX_PACKET
-    # Like release 0.3, `unpack` skips the counter, so the ping must come out unchanged.
+    # The optional counter must not affect the rest of the ping, because release 0.3 does not know the counter.
     assert unpack(data, *TO) == ping
     assert read_counter(data) == (counter if ping.candidates is None else None)
     assert read_counter(pack(ping, *TO)) is None
@@ -71,7 +72,7 @@ def test_ping_bytes_and_addresses_of_relayed_peers_never_change():
         ("oslo", lambda now: 0, True, []),
     ],
 )
-def test_only_one_end_resets_a_peer_that_answers_pings_but_has_no_wireguard_handshake(peer, handshake, answers, times):
+def test_only_one_end_resets_a_tunnel_whose_wireguard_handshake_is_stuck(peer, handshake, answers, times):
     endpoint, mesh, resets = Endpoint(ip_address("192.0.2.1"), 51820), Mesh("tokyo", "backup", KEY, 0, {}), []
     mesh.configure(MeshHost(51820), [MeshMember(peer, None, 51820, (endpoint,))], 0.0)
     for now in range(250):
@@ -85,7 +86,7 @@ def test_only_one_end_resets_a_peer_that_answers_pings_but_has_no_wireguard_hand
     assert resets == times
 
 
-def test_peer_endpoint_changes_only_after_two_distinct_replies_from_the_new_endpoint():
+def test_new_endpoint_of_a_peer_is_used_only_after_it_has_replied_twice():
     endpoint, other_endpoint = (Endpoint(ip_address(f"192.0.2.{last}"), 51820) for last in (1, 2))
     mesh = Mesh("tokyo", "backup", KEY, 0, {})
     mesh.configure(MeshHost(51820), [MeshMember("oslo", None, 51820, (endpoint,))], 0.0)

@@ -45,5 +45,5 @@ def test_vagusctl_shows_sensor_column_only_if_a_node_reports_it() -> None:
     assert "fan" not in render_table(healthy()).lower()
 
 
-def test_stored_threshold_omits_unset_sensors_for_older_releases() -> None:
+def test_stored_threshold_omits_unset_fields_so_that_older_releases_can_read_it() -> None:
     assert msgspec.to_builtins(Threshold(disk_used=0.9)) == {"disk_used": 0.9}

@@ -48,7 +48,7 @@ def test_echo_is_no_larger_than_the_probe_it_answers(probe: Packet, echo: Packet
 
 
 @given(packets)
-def test_link_states_beyond_the_packet_limit_are_dropped(packet: Packet) -> None:
+def test_probe_omits_the_link_states_that_do_not_fit_in_the_packet(packet: Packet) -> None:
     many = tuple((number, LinkState.UP) for number in range(MAX_VIEWS + 5))
     assert unpack(pack(packet._replace(views=many), KEY), KEY) == packet._replace(views=many[:MAX_VIEWS])
 
@@ -117,7 +117,7 @@ def test_probe_packet_byte_layout_never_changes() -> None:
 
 
 @given(packets, st.integers(MAX_PACKET + 1, MAX_WIDE))
-def test_only_wide_probes_may_be_padded_to_a_larger_size(packet: Packet, size: int) -> None:
+def test_only_probes_that_test_large_packets_may_be_padded(packet: Packet, size: int) -> None:
     wide = pack(packet._replace(kind=Kind.WIDE), KEY, size)
     assert len(wide) == size
     assert unpack(wide, KEY) == packet._replace(kind=Kind.WIDE)
@@ -125,5 +125,5 @@ def test_only_wide_probes_may_be_padded_to_a_larger_size(packet: Packet, size: i
         assert isinstance(unpack(pack(packet._replace(kind=kind), KEY, size), KEY), Rejected)
 
 
-def test_wide_probe_above_the_maximum_size_is_rejected() -> None:
+def test_probe_padded_beyond_the_maximum_size_is_rejected() -> None:
     assert isinstance(unpack(pack(PLAIN._replace(kind=Kind.WIDE), KEY, MAX_WIDE + 1), KEY), Rejected)

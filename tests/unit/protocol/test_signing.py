@@ -130,22 +130,25 @@ def test_parsing_any_text_returns_a_key_or_a_format_error(text: str) -> None:
 
 
 @given(messages(Orders), keys)
-def test_signed_handover_state_round_trips(orders: Orders, key: bytes) -> None:
+def test_state_signed_for_the_next_leader_can_be_verified_and_read_back(orders: Orders, key: bytes) -> None:
     assert open_orders(seal_orders(orders, key), key, orders.fleet) == orders
 
 
 @given(messages(Orders), keys, keys)
-def test_handover_state_for_another_key_or_fleet_is_rejected(orders: Orders, key: bytes, other: bytes) -> None:
+def test_state_for_the_next_leader_is_rejected_if_the_key_or_fleet_is_wrong(
+    orders: Orders, key: bytes, other: bytes
+) -> None:
     assume(key != other)
     assert isinstance(open_orders(seal_orders(orders, key), other, orders.fleet), Rejected)
     assert isinstance(open_orders(seal_orders(orders, key), key, orders.fleet + "x"), Rejected)
 
 
-def test_handover_state_cannot_be_forged_with_a_node_key_or_another_message_type() -> None:
+def test_state_for_the_next_leader_cannot_be_forged_with_the_key_of_a_node() -> None:
     orders = Orders(v=1, fleet="home", controller="brain", epoch=3, generation=7)
     assert len({orders_key(FLEET_KEY), node_key(FLEET_KEY, "tokyo"), probe_key(FLEET_KEY)}) == 3
     key = orders_key(FLEET_KEY)
     assert isinstance(open_orders(seal_orders(orders, node_key(FLEET_KEY, "tokyo")), key, "home"), Rejected)
-    # Even with the same key, a signed `Desired` is not valid as `Orders`, and vice versa.
+    # Even with the right key, a node's path assignments (`Desired`) must not be accepted as the state for the next
+    # leader (`Orders`), nor the other way round.
     assert isinstance(open_orders(seal(DESIRED, key), key, "home"), Rejected)
     assert isinstance(open_sealed(seal_orders(orders, KEY), KEY, "home", "tokyo"), Rejected)

@@ -22,7 +22,7 @@ def test_a_controller_topic_parses_to_its_parts(fleet: str, name: str) -> None:
 
 
 @given(names, names)
-def test_an_orders_topic_parses_to_its_parts(fleet: str, name: str) -> None:
+def test_topic_with_the_state_for_the_next_leader_parses_to_its_parts(fleet: str, name: str) -> None:
     assert topics.parse(topics.orders(fleet, name)) == OrdersTopic(fleet, name)
 
 
@@ -86,7 +86,7 @@ def test_controller_subscribes_to_all_node_topics_with_reports_at_qos_0() -> Non
     assert [name for name, qos in subscriptions.items() if qos == 0] == ["vagus/1/home/nodes/+/report"]
 
 
-def test_agent_subscribes_only_to_its_own_assignments_and_to_controller_presence() -> None:
+def test_agent_subscribes_only_to_its_own_assignments_and_to_controller_announcements() -> None:
     assert topics.agent_subscriptions("home", "tokyo") == (
         ("vagus/1/home/nodes/tokyo/desired", 1),
         ("vagus/1/home/controllers/+", 1),

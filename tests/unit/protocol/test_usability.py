@@ -20,7 +20,7 @@ from vagus_controller.core.failover.decision import Decision
 from vagus_controller.models.records import DrillRequest, Refused, Severity
 from vagus_controller.views.snapshot import EngineSnapshot
 
-# Link conditions and their report fields, ordered from worst to best.
+# The conditions that a link can be in, from worst to best, each with the fields that a report has for it.
 REPORTS = {
     "down": {"state": DOWN},
     "black-hole": {"large_lost_s": 8.0},
@@ -64,7 +64,7 @@ def test_wait_before_failback_starts_when_the_primary_path_is_usable_again(defec
 
 
 @pytest.mark.parametrize(("defect", "path"), [("black-hole", "overlay"), ("blocked", "backup")])
-def test_operators_choice_of_path_survives_blocked_ports_but_not_loss_of_large_packets(defect, path):
+def test_pair_leaves_a_path_chosen_by_an_operator_if_it_drops_large_packets(defect, path):
     harness = PolicyHarness()
     harness.failover.record(
         Decision(kind="switchover", pair=PAIR, path="backup", origin="operator", reason=""), harness.now
@@ -96,7 +96,7 @@ def fleet_where_a_reports(path, **fields):
 
 
 @pytest.mark.parametrize("defect", DEFECTS)
-def test_unusable_standby_path_causes_a_warning_and_blocks_manual_moves_and_drills(defect):
+def test_unusable_standby_path_blocks_manual_moves_and_drills(defect):
     harness, view = fleet_where_a_reports("backup", obstacle="the remedy", **REPORTS[defect])
     backup = view.pair(PAIR).paths[1]
     assert (backup.verdict.state, backup.proven, backup.unusable) == (defect, False, True)
@@ -107,7 +107,7 @@ def test_unusable_standby_path_causes_a_warning_and_blocks_manual_moves_and_dril
         Commands(harness.engine).drill(DrillRequest(scope="pair", target="a--b"), harness.now, who="ops")
 
 
-def test_traffic_routed_to_a_foreign_interface_is_critical_and_causes_no_move():
+def test_traffic_diverted_to_an_unknown_interface_is_critical_but_causes_no_move():
     harness, view = fleet_where_a_reports("overlay", diverted_to="vpn0")
     pair = view.pair(PAIR)
     assert [(path.verdict.state, path.proven) for path in pair.paths] == [("diverted", False), ("up", False)]

@@ -35,7 +35,7 @@ def test_control_characters_in_log_messages_are_replaced(formatter: logging.Form
     assert line.removeprefix("<4>") == "pi-1 says: \ufffd[2J\ufffd\ufffd31m\ufffd\tZürich ⇄ Ōsaka"
 
 
-def test_blocked_journal_drops_lines_and_later_reports_the_count() -> None:
+def test_lines_dropped_while_the_journal_is_blocked_are_counted_and_reported() -> None:
     writer, journal = socket.socketpair()
     with writer, journal:
         handler = JournalHandler(writer)
@@ -57,7 +57,7 @@ def test_blocked_journal_drops_lines_and_later_reports_the_count() -> None:
     assert lines[-2] == f"<4>vagus: {10_000 - accepted} log lines dropped: the journal did not accept them"
 
 
-def test_journal_is_detected_only_when_journal_stream_matches(tmp_path: Path) -> None:
+def test_journal_is_detected_only_if_the_variable_from_systemd_matches_the_output(tmp_path: Path) -> None:
     with (tmp_path / "log").open("w") as stream:
         stat = os.fstat(stream.fileno())
         assert is_journal({"JOURNAL_STREAM": f"{stat.st_dev}:{stat.st_ino}"}, stream.fileno())

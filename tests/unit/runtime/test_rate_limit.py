@@ -5,7 +5,7 @@ from __future__ import annotations
 from vagus_runtime.rate_limit import LogRateLimiter, RateLimiter
 
 
-def test_a_log_line_repeats_once_a_minute_and_at_once_when_it_changes() -> None:
+def test_same_log_line_is_held_back_for_a_minute_but_a_different_one_is_not() -> None:
     limiter = LogRateLimiter()
     assert limiter.due(0.0, "broker", "refused")
     assert not limiter.due(59.0, "broker", "refused")
@@ -14,7 +14,7 @@ def test_a_log_line_repeats_once_a_minute_and_at_once_when_it_changes() -> None:
     assert limiter.due(120.0, "broker", "timed out")
 
 
-def test_same_warning_is_admitted_once_a_minute_per_subject() -> None:
+def test_same_warning_about_the_same_subject_is_logged_once_a_minute() -> None:
     limiter = RateLimiter()
     assert [limiter.admit("a", "bad", now) for now in (0.0, 59.0, 60.0)] == ["", None, ""]
     assert limiter.admit("b", "bad", 60.0) == ""

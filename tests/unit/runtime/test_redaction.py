@@ -1,4 +1,4 @@
-"""A secret in the wrong place of a settings file appears neither in error messages nor in the bug report."""
+"""Tests that a secret put in the wrong place in a settings file appears in no error message or bug report."""
 
 from __future__ import annotations
 
@@ -36,12 +36,15 @@ PROGRAMS = {"agent": (agent.Config, agent_loader.load), "controller": (controlle
 
 
 def example(program: str) -> dict[str, Any]:
-    """Return the shipped example with every optional table."""
+    """Return the program's example settings, with the commented-out tables enabled."""
     return tomllib.loads(uncommented((REPOSITORY / f"{program}/vagus_{program}/examples/{program}.toml").read_text()))
 
 
 def walk_keys(kind: Any, raw: Any, key_path: str = "") -> Iterator[tuple[str, bool]]:
-    """Yield every key and first list element of the schema, and whether it holds text that may be printed."""
+    """Yield the dotted path of every setting, and whether that setting is text that is safe to print.
+
+    For a list, only the first element is visited. Each table also gets a misspelled key.
+    """
     kind = redaction.unwrap_optional(kind)
     if key_path:
         name = key_path.removesuffix(".0").rpartition(".")[2]
@@ -105,7 +108,7 @@ def test_unknown_tables_and_syntax_errors_reveal_no_secret(program: str, text: s
 
 
 @pytest.mark.parametrize("command", ["check-config", "run"])
-def test_url_given_instead_of_a_file_name_gives_one_error_that_explains_the_fix(
+def test_error_explains_the_fix_when_a_url_is_given_instead_of_a_file_name(
     command: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     file = tmp_path / "controller.toml"
@@ -120,7 +123,7 @@ def test_url_given_instead_of_a_file_name_gives_one_error_that_explains_the_fix(
 
 
 @pytest.mark.parametrize("program", PROGRAMS)
-def test_bug_report_hides_only_urls_and_keys_of_the_example(program: str) -> None:
+def test_bug_report_hides_only_the_settings_that_may_hold_secrets(program: str) -> None:
     """This test fails when a text setting is added.
 
     Add the new key to HARMLESS_TEXT, or to `secret` below if its value may be a secret.
@@ -156,7 +159,7 @@ def test_hidden_settings_are_also_removed_from_logs(tmp_path: Path, broken: str)
         ("ines@example.org", "ines@example.org"),
     ],
 )
-def test_quoted_url_keeps_only_scheme_and_host(value: str, expected: str) -> None:
+def test_url_in_an_error_message_shows_only_its_scheme_and_host(value: str, expected: str) -> None:
     assert format_value(value) == f'"{expected}"'
 
 
@@ -166,7 +169,7 @@ def test_missing_secret_file_is_named_only_if_its_name_is_a_path(tmp_path: Path)
             read_line(file, secret=True)
 
 
-def test_database_is_logged_without_passwords() -> None:
+def test_database_url_is_logged_without_its_password() -> None:
     url = sa.make_url(f"postgresql://vagus:{MARKER}@db/history?password={MARKER}&sslpassword={MARKER}&port=5433")
     tables = sa.MetaData()
     assert Database(url, tables, sa.Table("schema", tables), 1).name == "postgresql://vagus:***@db/history?port=5433"

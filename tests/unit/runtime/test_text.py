@@ -100,7 +100,9 @@ def test_keys_load_identically_in_any_encoding_or_line_ending(encoding: str, tmp
         (b"#" * text.MAX_BYTES + b"\n", "is larger than 1048576 bytes"),
     ],
 )
-def test_unreadable_settings_file_error_names_the_problem_and_fix(data: bytes, message: str, tmp_path: Path) -> None:
+def test_error_about_an_unreadable_settings_file_explains_how_to_fix_it(
+    data: bytes, message: str, tmp_path: Path
+) -> None:
     file = tmp_path / "agent.toml"
     file.write_bytes(data)
     with pytest.raises(ConfigError) as error:
@@ -130,7 +132,7 @@ def test_invisible_characters_are_escaped_in_error_messages() -> None:
     assert settings.format_value("home\u00a0") == r'"home\u00a0"'
 
 
-def test_password_with_trailing_space_matches_old_and_new_hashes() -> None:
+def test_password_with_a_trailing_space_also_matches_a_hash_from_an_older_release() -> None:
     # Release 0.1 included a trailing space from the password file in the hash.
     old = passwords._HASHER.hash(b"correct horse ")
     assert passwords.verify_password("correct horse ", old)

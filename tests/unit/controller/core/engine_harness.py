@@ -98,7 +98,7 @@ class MemoryOutbox:
         self.incident_views[incident.id] = incident
 
     def notify(self, notifications: Sequence[Notification]) -> list[Notification]:
-        """Deliver the notifications at once, so that none is dropped or left unsent."""
+        """Record the notifications as delivered. Return an empty list, which means that none was dropped."""
         self.notifications += notifications
         return []
 
@@ -125,7 +125,7 @@ class ControllerHarness:
         self.dead: set[tuple[str, str]] = set()
         self.trial_response: dict[str, str] = dict.fromkeys(NODES, "verified")
         self.start()
-        # Wait, because a controller that has just connected does not yet trust its view of the fleet.
+        # A controller that has just connected waits before it trusts the nodes' reports. Let that time pass.
         self.run(10)
 
     def start(self, saved: bytes = b"", session: str = "s1") -> None:
@@ -173,7 +173,7 @@ class ControllerHarness:
         return self.desired(node).assignments[peer]
 
     def answer(self, *nodes: str) -> None:
-        """Let each node apply its retained `Desired` message, and answer as `trial_response` says."""
+        """Let each node apply the paths that the controller assigned to it, and reply as set in `trial_response`."""
         for node in nodes or NODES:
             desired, response = self.desired(node), self.trial_response[node]
             if response == "silent":
@@ -224,7 +224,7 @@ class ControllerHarness:
         return [entry for entry in entries if entry.action == action and subject in ("", entry.subject)]
 
     def steps(self, pair: str) -> list[tuple[str, str]]:
-        """Return the (path, state) of every plan step for the pair, oldest first."""
+        """Return the (path, state) of every move that the controller planned for the pair, oldest first."""
         plans = sorted(self.engine.plans.views(self.now), key=lambda plan: plan.id)
         steps = (step for plan in plans for stage in plan.stages for step in stage.steps)
         return [(step.path, step.state) for step in steps if step.pair == pair]

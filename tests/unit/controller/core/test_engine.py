@@ -57,7 +57,7 @@ def test_failover_starts_immediately_and_is_confirmed_by_both_ends() -> None:
     assert "overlay is down" in entry.reason
 
 
-def test_failback_moves_one_canary_pair_before_the_others() -> None:
+def test_failback_moves_one_pair_before_the_others() -> None:
     harness = ControllerHarness()
     harness.cut()
     harness.report()
@@ -80,7 +80,7 @@ def test_failback_moves_one_canary_pair_before_the_others() -> None:
     assert len(harness.entries("failback")) == 3
 
 
-def test_failed_canary_keeps_the_other_pairs_on_the_backup() -> None:
+def test_other_pairs_stay_on_the_backup_if_the_first_failback_fails() -> None:
     harness = ControllerHarness()
     harness.cut()
     harness.report()
@@ -197,7 +197,7 @@ def test_stalled_controller_waits_for_fresh_reports_before_deciding() -> None:
     assert harness.assignment("a", "b").path == "backup", "fresh reports confirm the outage"
 
 
-def test_wait_after_reconnecting_ends_on_time_even_between_ticks() -> None:
+def test_controller_may_fail_over_as_soon_as_its_wait_after_reconnecting_is_over() -> None:
     harness = ControllerHarness()
     harness.engine.on_session(False, "cut off", harness.now)
     harness.connect()
@@ -212,7 +212,7 @@ def test_wait_after_reconnecting_ends_on_time_even_between_ticks() -> None:
 
 
 def test_demoted_controller_forgets_its_waiting_and_stuck_pairs() -> None:
-    """A standby does not evaluate pairs, so a waiting pair would otherwise remain an incident forever."""
+    """A standby does not evaluate pairs. If it remembered a waiting pair, that pair's incident would never end."""
     harness = ControllerHarness()
     harness.cut("overlay", "a--b")
     harness.cut("backup", "a--b")
@@ -381,7 +381,7 @@ def test_fleet_plan_runs_in_the_stages_that_its_dry_run_shows() -> None:
     assert harness.pair("b--c").assigned == "backup"
 
 
-def test_plan_moves_pairs_on_a_dead_path_before_the_canary() -> None:
+def test_plan_moves_the_pairs_on_a_dead_path_first() -> None:
     harness = ControllerHarness(mode="recommend")
     harness.cut("overlay", "a--c")
     harness.report()
@@ -400,7 +400,7 @@ def test_plan_moves_pairs_on_a_dead_path_before_the_canary() -> None:
     assert len(harness.plan("ann", **request, dry_run=True).stages) == 1
 
 
-def test_plan_stops_without_moving_others_when_its_canary_fails() -> None:
+def test_plan_moves_no_other_pairs_if_its_first_pair_fails() -> None:
     harness = ControllerHarness()
     harness.trial_response["b"] = "failed"
     harness.plan("ann", path="backup", scope="fleet", reason="work")
@@ -447,7 +447,7 @@ def test_invalid_plans_are_refused_with_a_helpful_message() -> None:
     assert not harness.outbox.ledger
 
 
-def test_move_to_unproven_path_requires_force_and_a_reason() -> None:
+def test_move_to_a_path_not_known_to_work_must_be_forced_with_a_reason() -> None:
     harness = ControllerHarness()
     harness.cut("backup", "a--c")
     harness.run(1)
@@ -459,7 +459,7 @@ def test_move_to_unproven_path_requires_force_and_a_reason() -> None:
     for reason in ("", " "):
         with pytest.raises(Refused, match="requires a reason"):
             harness.plan("ann", path="backup", scope="fleet", reason=reason, force=True)
-        # Forcing needs a reason even for a proven path, which may become unproven before the command arrives.
+        # A forced move needs a reason even if the path works, because the path may fail before the command arrives.
         for pair in ("a--c", "a--b"):
             with pytest.raises(Refused, match="requires a reason"):
                 harness.commands.switchover(pair, "backup", harness.now, who="ann", reason=reason, force=True)
@@ -534,7 +534,7 @@ def test_path_that_drops_large_packets_is_flagged_but_preferred_to_a_dead_one() 
 
 
 class RidingBackupHarness(ControllerHarness):
-    """A fleet in which Tailscale has moved its own tunnel onto the backup network."""
+    """A fleet in which Tailscale sends its own packets through the backup network, so the two are not independent."""
 
     def links(self, node: str) -> tuple[Any, ...]:
         return tuple(
@@ -552,7 +552,7 @@ def test_summary_calls_pairs_unprotected_when_tailscale_uses_the_backup() -> Non
     assert head.severity is Severity.WARNING
 
 
-def test_fleet_summary_shows_an_ongoing_incident_instead_of_all_is_well() -> None:
+def test_fleet_summary_does_not_say_all_is_well_during_an_incident() -> None:
     harness = ControllerHarness()
     ongoing = msgspec.structs.replace(
         brief(past_spike_incident()), title="overlay between a and b is degraded", troubles=1
@@ -565,7 +565,8 @@ def test_fleet_summary_shows_an_ongoing_incident_instead_of_all_is_well() -> Non
 
     assert head(quiet)[0].startswith("All is well")
     assert head(ongoing, quiet) == ("Overlay between a and b is degraded", ongoing.severity)
-    # If the summary already describes a fault, its incident neither repeats it nor raises the severity.
+    # The summary already describes the dead overlay. An incident about the same fault must neither be added to the
+    # summary nor raise its severity.
     harness.cut("overlay", "a--b")
     harness.run(5)
     dead = msgspec.structs.replace(
@@ -612,7 +613,10 @@ def test_leader_announces_itself_again_when_an_agent_or_standby_connects() -> No
 
 
 def test_reconnected_leader_repeats_its_announcement_for_a_limited_time() -> None:
-    """A node that connected before the leader subscribed goes unnoticed, and may have missed the announcement."""
+    """A node that connected before the leader subscribed may have missed the leader's announcement.
+
+    The leader cannot know about such a node, so it repeats the announcement.
+    """
     harness = ControllerHarness()
     topic, _ = harness.engine.presence(online=True)
     harness.run(5)
@@ -652,7 +656,7 @@ def test_demoted_controller_does_not_finish_an_unconfirmed_move() -> None:
         harness.commands.switchover("a--c", "backup", harness.now, who="ann", reason="")
 
 
-def test_path_is_shown_as_metered_and_slowly_probed_if_one_end_says_so() -> None:
+def test_path_is_shown_as_metered_if_either_end_says_so() -> None:
     harness = ControllerHarness()
     lte = PathOffer(name="backup", metered=True, idle_interval_s=5.0)
     overlay = PathOffer(name="overlay", idle_interval_s=0.25)
@@ -674,7 +678,10 @@ def test_agent_event_flagged_as_warning_is_logged_as_warning() -> None:
 
 
 def test_link_event_without_a_state_change_is_not_logged() -> None:
-    """An agent also reports "up" when a suspected outage was a false alarm. Only the failover policy needs that."""
+    """An agent also sends an "up" event when a suspected outage was a false alarm.
+
+    The failover policy needs that event, but the log does not.
+    """
     harness = ControllerHarness()
     for text, state in (("1", "up"), ("2", "up"), ("3", "down"), ("4", "up"), ("5", "up")):
         harness.seq += 1
@@ -701,7 +708,7 @@ def test_overloaded_controller_waits_longer_before_declaring_a_node_down() -> No
     assert seconds_until_down(4 * TICK_S) > 1.5 * seconds_until_down(TICK_S)
 
 
-def test_etcd_of_k3s_is_recognized_and_its_tailscale_addresses_cause_a_warning() -> None:
+def test_k3s_etcd_on_tailscale_addresses_causes_a_warning() -> None:
     harness = ControllerHarness()
     assert harness.engine.links.timers == (0.1, 1.0)
     members = tuple(

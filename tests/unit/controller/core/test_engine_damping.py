@@ -43,7 +43,7 @@ def test_flapping_pair_stays_on_backup_while_others_stay_on_primary() -> None:
     assert harness.engine.failover.waiting(("a", "b")).guard == GuardName.FLAPS
     assert "damped" in harness.entries("hold", NAME)[-1].reason
     assert harness.pair(NAME).status == "waiting"
-    assert not harness.engine.failover.stuck()  # A pair that flap damping holds back waits, but is not stuck.
+    assert not harness.engine.failover.stuck()  # Flap damping only delays the failback, so the pair is not stuck.
     assert explain_checks(harness)[GuardName.FLAPS][0] == "block"
 
 
@@ -86,7 +86,7 @@ def test_maintenance_window_delays_automatic_failover_until_it_ends() -> None:
     assert "new disk" in hold.reason
 
 
-def test_explain_accepts_either_node_order_and_rejects_unknown_pairs() -> None:
+def test_pair_can_be_explained_with_its_nodes_in_either_order() -> None:
     harness = ControllerHarness()
     assert explain_checks(harness)["assigned"] == ("info", "overlay (default)")
     assert explain_pair(harness.engine, "b--a", harness.now) == explain_pair(harness.engine, NAME, harness.now)

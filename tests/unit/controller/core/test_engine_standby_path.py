@@ -1,6 +1,7 @@
-"""Tests a backup path on which an agent reports an obstacle, such as a firewall rule that drops packets.
+"""Tests a backup path on which an agent has found an obstacle, such as a firewall rule that drops packets.
 
-The obstacle raises a warning while the primary path still works, and the backup is used only if probes pass over it.
+The obstacle raises a warning even while the primary path works. Whether traffic may move to the backup depends only on
+whether probes get through.
 """
 
 from __future__ import annotations

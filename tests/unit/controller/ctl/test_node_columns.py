@@ -36,12 +36,12 @@ def test_metric_is_marked_as_too_high_only_if_the_controller_flags_it(rows, flag
 
 
 @both_commands
-def test_outdated_metrics_are_hidden_and_problems_are_marked_last_known(rows) -> None:
+def test_outdated_metrics_of_a_node_are_hidden(rows) -> None:
     row = rows(only_osaka(stale=True))[OSAKA]
     assert [figure for figure in ("25.1/4", "6.28", "78 %", "63 %", "°C", "under-voltage") if figure in row] == []
     assert "last known: 6.3 tasks per core" in row
 
 
 @both_commands
-def test_label_from_the_controller_is_shown(rows) -> None:
+def test_node_state_is_shown_with_the_label_that_the_controller_sent(rows) -> None:
     assert " odd state" in rows(only_osaka(label="Odd state"))[OSAKA]

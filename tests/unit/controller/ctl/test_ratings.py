@@ -64,7 +64,7 @@ def test_pair_on_backup_is_not_critical_when_controller_sends_no_severity() -> N
     assert "! spike" in watch_node_rows(fleet)[OSAKA]
 
 
-def test_dead_node_is_critical_without_metrics_when_controller_sends_no_severity() -> None:
+def test_dead_node_is_shown_as_down_even_if_the_controller_sends_no_severity() -> None:
     fleet = from_release_0_3(samples.silent_node())
     assert "✗ node down" in watch_node_rows(fleet)[VPS]
     assert "✗ down" in watch_link_rows(fleet)[f"{BERLIN}--{VPS}"]

@@ -43,7 +43,7 @@ def bad_hour() -> FleetView:
 
 
 def watch_state(fleet: FleetView) -> WatchState:
-    """Return the watch state for `fleet`, received at time 100 s."""
+    """Return the state of `vagusctl watch` after it received `fleet` at the time 100 s."""
     return with_entries(
         apply_message(WatchState(), samples.rated(fleet), 100.0), [*samples.events(), *samples.ledger()]
     )
@@ -83,7 +83,7 @@ SIZES = [(80, 24), (100, 30), (160, 50), (240, 80)]
 
 
 @pytest.mark.parametrize(("width", "height"), SIZES)
-def test_troubled_fleet_is_shown_completely_at_every_screen_size(width: int, height: int) -> None:
+def test_fleet_with_many_problems_is_shown_completely_at_every_screen_size(width: int, height: int) -> None:
     screen = render_screen(watch_state(bad_hour()), width, height)
     unwrapped = " ".join(screen.split())
     assert f"! WARNING {bad_hour().summary}" in unwrapped
@@ -93,13 +93,13 @@ def test_troubled_fleet_is_shown_completely_at_every_screen_size(width: int, hei
     assert all(pair.name in screen for pair in bad_hour().pairs)
     assert all(f"\n{node.name} " in screen for node in bad_hour().nodes)
     assert "load spike: 6.3 tasks per core" in screen
-    # The five newest entries fit even on the smallest screen.
+    # Even the smallest screen has room for the five newest events and decisions.
     assert "traffic is on the backup at both ends, 0.2" in screen
     decision = "= brain-1: failover pi-osaka--vps-fra (both ends applied generation 12)"
     assert (decision in screen) == (height > 24)
 
 
-def test_link_row_shows_state_active_path_latency_and_whether_backup_works() -> None:
+def test_link_row_shows_the_path_in_use_and_whether_the_backup_works() -> None:
     screen = render_screen(watch_state(bad_hour()))
     moved = line_containing(f"{BERLIN}--{OSAKA} ", screen)
     assert "○ ! down 100 %" in moved
@@ -173,7 +173,7 @@ def test_metrics_of_a_dead_node_are_not_shown():
     assert figures(samples.silent_node()) == (False, False)
 
 
-def test_quorum_at_risk_warning_names_failed_member_and_slow_disk() -> None:
+def test_warning_about_quorum_names_the_failed_member_and_the_slow_disk() -> None:
     screen = render_screen(watch_state(samples.quorum_at_risk()))
     assert "QUORUM ! at risk; 2/3 answer, one more failure loses quorum" in screen
     assert "✗ pi-osaka: connection refused" in screen
@@ -189,7 +189,7 @@ def test_displayed_ages_keep_counting_between_updates() -> None:
     assert "41 min left" in screen
 
 
-def test_silent_or_disconnected_controller_is_shown_with_data_age() -> None:
+def test_screen_shows_how_old_its_data_is_when_the_controller_stops_answering() -> None:
     state = watch_state(samples.healthy())
     assert "✓ live" in render_screen(state, now=105.0)
     silent = render_screen(state, now=112.0)
@@ -207,7 +207,7 @@ def test_screen_without_data_shows_waiting_message_or_error() -> None:
 
 
 @pytest.mark.parametrize(("width", "height"), [(80, 24), (160, 50)])
-def test_large_fleet_screen_counts_the_rows_that_do_not_fit(width: int, height: int) -> None:
+def test_screen_says_how_many_rows_of_a_large_fleet_do_not_fit(width: int, height: int) -> None:
     fleet = samples.large()
     screen = render_screen(watch_state(fleet), width, height)
     lost = sum(pair.assigned == "backup" for pair in fleet.pairs)
@@ -233,7 +233,7 @@ def test_site_matrix_counts_impaired_links_between_sites() -> None:
     assert f"! berlin and osaka: {between} of 289 links impaired or moved" in render_screen(watch_state(fleet), 80, 24)
 
 
-def test_narrow_screen_counts_the_path_columns_it_omits() -> None:
+def test_narrow_screen_says_how_many_path_columns_it_omits() -> None:
     assert "overlay +1" in render_screen(watch_state(bad_hour()), 50, 24)
 
 
@@ -305,7 +305,7 @@ def test_watch_screen_fits_any_terminal_size(
 
 
 @given(st.integers(0, 100), st.lists(st.tuples(st.integers(0, 60), st.integers(1, 3)), max_size=4))
-def test_sections_use_all_available_rows_without_exceeding_their_needs(
+def test_screen_sections_share_the_rows_and_none_gets_more_than_it_needs(
     available: int, wanted: list[tuple[int, int]]
 ) -> None:
     wants, steps = [want for want, _ in wanted], [step for _, step in wanted]

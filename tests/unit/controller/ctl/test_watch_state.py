@@ -25,8 +25,8 @@ def first_snapshot(deltas: Deltas, fleet: FleetView) -> FleetView:
 def test_applying_a_delta_turns_first_snapshot_into_the_second(first: FleetView, second: FleetView) -> None:
     deltas = Deltas()
     snapshot = first_snapshot(deltas, first)
-    # 10 s is past all rate limits. No age differs by exactly 10 s between the samples, so a changed age cannot be
-    # mistaken for the passing of time.
+    # Poll after 10 s, when every rate limit on updates has expired. No age in the two snapshots differs by exactly 10
+    # s, which would look like the mere passing of time and would not be sent.
     change = deltas.poll(StaticSnapshot(second), 10.0)
     assert change is not None
     assert apply_change(snapshot, change) == replace(second, nodes=tuple(map(without_links, second.nodes)))
@@ -56,7 +56,7 @@ def test_each_node_and_pair_keeps_the_time_of_its_last_update() -> None:
     assert set(state.nodes_at.values()) == {1.0}
 
 
-def test_age_of_a_pair_includes_the_time_it_spent_in_the_cache() -> None:
+def test_age_of_a_pair_includes_the_time_for_which_the_controller_cached_it() -> None:
     healthy = samples.healthy()
     [first, *others] = healthy.pairs
     state = apply_message(WatchState(), replace(healthy, pairs=(replace(first, drawn_s=40.0), *others)), 100.0)

@@ -1,4 +1,4 @@
-"""Test helpers: the chart archive, and nodes that report to it in virtual time."""
+"""Test helpers: the `Archive`, which stores metrics for charts, and nodes that report in virtual time."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from vagus_controller.history.archive import Archive
 from vagus_lab.offline.messages import config, link, observed, report, system
 from vagus_protocol.codec import encode
 
-# Start two hours before the end of a six-hour interval, which is the span of one database row of hourly records.
+# One database row holds six hours of hourly values. Start two hours before the end of such a row.
 START = 1_700_000_000 // 21600 * 21600 + 4 * 3600
 
 

@@ -50,7 +50,7 @@ def event(
 
 
 def fill_disk(ballast: Path) -> None:
-    """Write to `ballast` until its disk is full."""
+    """Fill the disk by writing to the file `ballast` until a write fails."""
     with ballast.open("wb", buffering=0) as stream, contextlib.suppress(OSError):
         while True:
             stream.write(b"x" * 4096)

@@ -1,4 +1,4 @@
-"""Tests the chart archive on real SQLite files, with a fake wall clock."""
+"""Tests the `Archive`, which stores metrics for charts, on real SQLite files and with a fake wall clock."""
 
 from __future__ import annotations
 
@@ -245,7 +245,7 @@ def test_archive_with_newer_schema_is_left_untouched_and_a_new_one_is_used(make_
     assert harness.loads(START, START + 120, 10) == before
 
 
-def test_archive_uses_a_sibling_sqlite_file_or_the_same_postgresql() -> None:
+def test_chart_data_gets_its_own_sqlite_file_but_shares_a_postgresql_database() -> None:
     assert archive_url("sqlite:////var/lib/vagus-controller/vagus.db").database == (
         "/var/lib/vagus-controller/vagus-history.db"
     )

@@ -1,4 +1,4 @@
-"""Tests which verdicts are recorded as events."""
+"""Tests which verdicts (the detected state of a node, a link or the quorum) are recorded as events."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def log_verdicts(store: HistoryStore, *verdicts: Verdict) -> list[EventEntry]:
     return store.events(HistoryQuery(100))[::-1]
 
 
-def test_only_state_changes_and_recoveries_become_events(store: HistoryStore) -> None:
+def test_event_is_recorded_only_when_a_state_changes(store: HistoryStore) -> None:
     up, down = verdict("up", Severity.OK), verdict("down", Severity.CRITICAL)
     events = log_verdicts(store, up, up, down, verdict("down", Severity.CRITICAL, "for longer"), up)
     assert [(event.text, event.severity) for event in events] == [

@@ -34,7 +34,7 @@ def band(chunks: list[Chunk], key: str, start: int, end: int, step: int) -> list
 # --- Metrics extracted from a report ---------------------------------------------------------------------------------
 
 
-def test_full_report_yields_every_history_metric() -> None:
+def test_every_charted_metric_is_extracted_from_a_complete_report() -> None:
     machine = system(
         cores=4,
         load1=2.0,
@@ -131,14 +131,14 @@ def test_traffic_is_classified_as_direct_relayed_or_backup(used: str, relay: Rel
     assert shares == {name: 1000 * (name == transport) for name in shares}
 
 
-def test_a_dead_link_has_loss_and_no_round_trip() -> None:
+def test_dead_link_records_packet_loss_but_no_round_trip_time() -> None:
     values = scaled_values(report("a", links=(link("b", state=LinkState.DOWN, loss_10s=1.0),)), None)
     assert values["loss:b:overlay"] == 1000
     assert "rtt:b:overlay" not in values
 
 
 def test_extreme_report_values_produce_bounded_samples() -> None:
-    """Any report that the decoder accepts must fit in a sample, both in value range and in number of keys."""
+    """A sample limits the size of its values and the number of its keys. No valid report may exceed these limits."""
     disks = tuple(Disk(mount="/" + "m" * 1000 + str(number), used=1, free_bytes=0) for number in range(50))
     extreme = report(
         "a",
@@ -157,14 +157,14 @@ def test_extreme_report_values_produce_bounded_samples() -> None:
 # --- Samples and chunks ----------------------------------------------------------------------------------------------
 
 
-def test_samples_with_equal_keys_share_one_key_tuple() -> None:
+def test_samples_with_the_same_metric_names_share_one_tuple_of_names() -> None:
     first, second, other = samples({"a": 1, "b": 2}, {"b": 4, "a": 3}, {"a": 5})
     assert first.keys is second.keys
     assert list(second.values) == [3, 4]
     assert other.keys == ("a",)
 
 
-def test_chunk_round_trips_and_marks_missing_values() -> None:
+def test_chunk_of_samples_survives_encoding_even_with_missing_values() -> None:
     chunk = build_chunk(samples({"a": 1}, {"a": 2, "b": 3}, {"b": 4}))
     assert rollup.decode(rollup.encode(chunk)) == chunk
     assert chunk.start == HOUR_START
@@ -181,14 +181,14 @@ def test_minute_rollup_keeps_minimum_mean_and_maximum() -> None:
     assert band([minutes], "a", HOUR_START, HOUR_START + 120, 60) == [(1, 16, 60), (7, 7, 7)]
 
 
-def test_hour_rollup_weights_minutes_by_sample_count_and_keeps_extremes() -> None:
+def test_hourly_mean_weights_each_minute_by_its_number_of_samples() -> None:
     full = build_chunk(samples(*({"a": 10} for _ in range(5)), {"a": 100}))
     short = build_chunk(samples({"a": 0}, start=HOUR_START + 1800))
     rows = [roll_up([full], HOUR_START, MINUTE), roll_up([short], HOUR_START + 1800, MINUTE)]
     hour = roll_up([row for row in rows if row is not None], HOUR_START, HOUR)
     assert hour is not None
     assert hour.counts == [7]
-    # The mean is 150 / 7 samples = 21.4. The first minute's mean is exactly 25, so it adds no rounding error.
+    # The seven samples add up to 150, so their mean is 21.4, which is stored as 21.
     assert band([hour], "a", HOUR_START, HOUR_START + 3600, 3600) == [(0, 21, 100)]
 
 
@@ -240,7 +240,7 @@ def chunk(*messages: tuple[Report, Any], start: int = HOUR_START) -> Chunk:
     return build_chunk(samples(*(scaled_values(*pair) for pair in messages), start=start))
 
 
-def test_node_history_has_units_and_includes_links_only_on_request() -> None:
+def test_node_history_includes_links_only_on_request() -> None:
     chunks = [chunk(node_messages("b"), node_messages("b"))]
     plain = charts.node_history(chunks, "a", HOUR_START - 60, HOUR_START + 60, 10, links=False)
     assert plain.at == [HOUR_START, HOUR_START + 10], "what is empty before and after is left out"
@@ -260,7 +260,7 @@ def test_node_history_has_units_and_includes_links_only_on_request() -> None:
     assert [column.metric for column in some.columns] == [column.metric for column in plain.columns]
 
 
-def test_pair_history_has_both_ends_and_time_share_per_transport() -> None:
+def test_pair_history_shows_how_long_each_end_was_direct_relayed_or_on_the_backup() -> None:
     a = chunk(
         node_messages("b"),
         node_messages("b", relay=Relay.DERP),

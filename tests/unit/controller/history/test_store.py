@@ -183,7 +183,10 @@ def test_concurrent_writes_from_many_threads_lose_no_events(opened: StoreOpener,
 
 
 def test_timestamps_from_a_wrong_clock_are_shifted_when_corrected(opened: StoreOpener, database: DatabaseFile) -> None:
-    """Rows that are not on disk yet are shifted too. So are incidents, except those that the caller records again."""
+    """Rows that are still in memory are corrected too.
+
+    An incident that the caller records again with corrected times must not be shifted a second time.
+    """
     store, now = opened(database), float(int(time.time()))
     before = event(store, at=now)
     first = store.next_ids()
@@ -262,7 +265,8 @@ def test_database_size_stays_bounded_under_heavy_writes(opened: StoreOpener, dat
             event(store, text="x" * 200)
         until(lambda: not store._events.waiting, "the rows are written")
         largest = max(largest, database.size())
-    # After 20,000 rows of 0.3 kB, only 1,000 to 3,000 rows, their indexes and a WAL of up to 4 MiB remain.
+    # Of all the rows written, pruning leaves 1,000 to 3,000 of 0.3 kB each. Their indexes and SQLite's write-ahead log
+    # of up to 4 MiB come on top.
     assert largest < 6_000_000
     assert len(store.events(HistoryQuery(1000))) == 1000
 
@@ -298,7 +302,7 @@ def test_missing_database_directory_is_reported_until_it_exists(opened: StoreOpe
 def test_database_with_newer_schema_is_untouched_and_fallback_is_used(
     opened: StoreOpener, database: DatabaseFile
 ) -> None:
-    """Simulate a rollback, a restart, and the next upgrade."""
+    """Simulates a rollback to an older release, a restart of that release, and the next upgrade."""
     newer = opened(database)
     before = event(newer)
     assert save_state(newer, b"newer")

@@ -158,9 +158,7 @@ JOIN = JoinConfig(
 
 
 @pytest.mark.parametrize("tailscale", [True, False])
-def test_joined_node_gets_valid_settings_that_reach_the_broker_over_the_backup_first(
-    tmp_path: Path, tailscale: bool
-) -> None:
+def test_joined_node_tries_to_reach_the_broker_over_the_backup_network_first(tmp_path: Path, tailscale: bool) -> None:
     current, austin = claim(registry_with_invitations("austin", "tokyo"), "austin", "m1", here=True)
     _, tokyo = claim(current, "tokyo", "m2")
     tokyo = replace(tokyo, site='A "quoted" \\ site', endpoint="[2001:db8::5]:51820")
@@ -198,7 +196,7 @@ def claim_keeping_addresses(
     )
 
 
-def test_node_keeps_tailscale_addresses_and_may_change_them_on_rejoin() -> None:
+def test_node_keeps_its_tailscale_addresses_and_can_rejoin_with_new_ones() -> None:
     current, tokyo = claim_keeping_addresses(
         registry_with_invitations("tokyo"), "tokyo", "FD7A:115C:A1E0::7", "192.168.1.5", "junk", "100.70.0.7"
     )
@@ -279,7 +277,7 @@ def test_endpoint_inside_overlay_backup_or_pod_network_is_rejected(host: str) ->
 
 
 @pytest.mark.parametrize("host", ["austin.example.org", "192.168.1.2", "[2001:db8::1]"])
-def test_controller_host_uses_the_join_address_as_its_endpoint(host: str) -> None:
+def test_node_on_the_controllers_host_uses_the_controllers_address_as_its_endpoint(host: str) -> None:
     assert endpoints.guess(replace(JOIN, address=host.strip("[]")), "127.0.0.1", [], is_local=True) == f"{host}:51820"
 
 
@@ -306,7 +304,7 @@ def test_addresses_of_a_removed_node_go_to_another_machine_only_if_none_are_free
         assert lima.addresses == tokyo.addresses
 
 
-def test_rejoining_node_gets_new_site_and_detected_endpoint() -> None:
+def test_site_and_endpoint_of_a_node_are_updated_when_it_joins_again() -> None:
     current = registry_with_invitations("tokyo")
     for secret, seen in (("tokyo", "192.0.2.10:51820"), ("new", "192.0.2.77:51820"), ("behind NAT", "")):
         current = registry.invite(current, entry("tokyo", secret, site=secret), (), again=True)
@@ -316,7 +314,7 @@ def test_rejoining_node_gets_new_site_and_detected_endpoint() -> None:
         assert (tokyo.site, tokyo.endpoint) == (secret, seen)
 
 
-def test_machine_without_ipv6_gets_only_ipv4_addresses_and_free_port(tmp_path: Path) -> None:
+def test_machine_without_ipv6_gets_only_ipv4_addresses(tmp_path: Path) -> None:
     join = replace(JOIN, backup_networks=(*JOIN.backup_networks, ip_network("fd88::/64")))
     networks = NETWORKS[0], [*map(str, join.backup_networks)]
     _, pi = registry.claim(

@@ -1,4 +1,4 @@
-"""Files that are built to exhaust memory or the stack get the same clear refusal as any other damaged file."""
+"""Tests that files built to exhaust memory or the stack are refused as clearly as any other damaged file."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ NAME = Path("backup.tar.gz")
 
 
 def tar_entry(kind: bytes, content: bytes = b"", size: int | None = None, name: str = "vagus-backup.json") -> bytes:
-    """Return a tar header, which may lie about the `size`, and its padded content."""
+    """Return a tar header followed by the padded content. Pass `size` to make the header state a false size."""
     header = tarfile.TarInfo(name)
     header.type, header.size = kind, len(content) if size is None else size
     return header.tobuf(tarfile.GNU_FORMAT) + content + bytes(-len(content) % 512)
@@ -64,7 +64,7 @@ HOSTILE = {
 
 @pytest.mark.parametrize("after_manifest", [False, True])
 @pytest.mark.parametrize("case", HOSTILE)
-def test_hostile_backup_is_refused_in_little_memory(case: str, after_manifest: bool) -> None:
+def test_malicious_backup_is_refused_without_using_much_memory(case: str, after_manifest: bool) -> None:
     tar, reason = HOSTILE[case]
     if after_manifest:
         valid = gzip.decompress(make_backup({"/etc/a": b"a"}))
@@ -99,7 +99,7 @@ def test_controller_error_names_the_deeply_nested_file(tmp_path: Path) -> None:
             read()
 
 
-def test_agent_starts_fresh_after_deeply_nested_files(tmp_path: Path) -> None:
+def test_agent_ignores_state_files_that_are_nested_too_deeply(tmp_path: Path) -> None:
     for name in ("state.json", "cache.json"):
         (tmp_path / name).write_bytes(DEEP)
     state, error = StateFile(str(tmp_path)).load()
@@ -113,6 +113,6 @@ def test_vagusctl_refuses_a_deeply_nested_response() -> None:
         client.decode(DEEP, Accounts)
 
 
-def test_history_row_cannot_expand_without_limit() -> None:
+def test_compressed_history_row_is_refused_if_it_expands_too_much() -> None:
     with pytest.raises(ValueError, match="expands to more than"):
         archive._decompress(zlib.compress(bytes(17 << 20), 1))

@@ -1,4 +1,7 @@
-"""Tests the maintenance code that does no I/O: settings edits, node list replication and fleet-wide node settings."""
+"""Tests the maintenance code that does no I/O.
+
+That code edits settings files, merges the node lists of two controllers, and applies fleet-wide settings on a node.
+"""
 
 from __future__ import annotations
 
@@ -70,7 +73,7 @@ def test_editing_an_inline_toml_table_is_refused() -> None:
 
 
 @pytest.mark.parametrize("address", ["b.example.org.", "192.0.2.7", "2001:db8::1", "a--b." + "c" * 50 + ".org"])
-def test_standby_name_derived_from_its_address_is_valid(address: str) -> None:
+def test_name_derived_from_the_address_of_a_standby_controller_is_valid(address: str) -> None:
     assert is_name(standby_name(address))
 
 
@@ -98,7 +101,7 @@ def test_merging_node_lists_keeps_changes_from_both_controllers() -> None:
     assert (again.find("tokyo") is not None, again.removed) == (True, ())
 
 
-def test_expired_invitation_on_one_controller_does_not_remove_joined_node() -> None:
+def test_joined_node_is_kept_even_if_its_invitation_expired_on_the_other_controller() -> None:
     invited = with_invitation(Registry(), "tokyo", 100)
     joined = with_timestamps(invited, replace(invited, nodes=(replace(invited.nodes[0], joined_at=101.0),)), 101)
     expired = registry.expire(invited, 1e6)
@@ -108,7 +111,7 @@ def test_expired_invitation_on_one_controller_does_not_remove_joined_node() -> N
 # --- Fleet-wide settings on a node -----------------------------------------------------------------------------------
 
 
-def test_node_file_overrides_fleet_settings_even_with_default_values() -> None:
+def test_settings_in_a_nodes_own_file_override_fleet_settings_even_if_they_are_defaults() -> None:
     fleet = ReportSettings(interval_s=5.0, mounts=("/data",), processes=())
     assert fleet_settings.merge_report(ReportConfig(), {"mounts"}, fleet) == ReportConfig(interval_s=5.0, processes=())
     assert fleet_settings.merge_report(ReportConfig(), (), ReportSettings(mounts=("/data",))) == ReportConfig(
@@ -138,12 +141,12 @@ def test_all_nodes_try_the_fleets_brokers_in_one_order(configured: str, fleet: s
     result = fleet_settings.merge_brokers(mqtt, roster)
     assert [broker.host for broker in result] == expected.split()
     assert all(broker.tls for broker in result)
-    # Without the fleet's CA, a node must ignore the brokers that the controller lists: the system CAs would accept
-    # anyone's broker.
+    # A node without the fleet's own CA certificate must ignore the brokers that the controller lists. It would check
+    # them against the system's public CAs, and anyone can get a certificate from those.
     assert fleet_settings.merge_brokers(replace(mqtt, ca_file=""), roster) == mqtt.brokers
 
 
-def test_broker_redirect_is_valid_only_for_the_node_it_was_signed_for() -> None:
+def test_redirect_to_another_broker_is_valid_only_for_the_node_it_was_signed_for() -> None:
     redirect = Redirect(v=1, fleet="home", node="tokyo", broker=BrokerAddress(host="new.example.org", port=8883))
     datagram = seal_redirect(redirect, b"k" * 32)
     assert open_redirect(datagram, b"k" * 32, "home", "tokyo") == redirect
@@ -156,7 +159,7 @@ def test_broker_redirect_is_valid_only_for_the_node_it_was_signed_for() -> None:
     "secret",
     ["ab" * 32, "tskey-auth-k123", "-----BEGIN EC PRIVATE KEY-----\nMHc\n-----END EC PRIVATE KEY-----", "hunter2"],
 )
-def test_bug_report_redaction_removes_secrets_and_keeps_other_text(secret: str) -> None:
+def test_bug_report_hides_secrets_and_keeps_other_text(secret: str) -> None:
     assert redact(f"tokyo 10.88.0.2 {secret} up", ["hunter2", "", "up"]) == f"tokyo 10.88.0.2 {REMOVED} up"
 
 

@@ -138,7 +138,7 @@ def test_only_changed_or_externally_deleted_topics_are_republished() -> None:
     assert broker.published == before + 1 + (deleted != f"vagus/1/{view.fleet}/assistant/fleet")
 
 
-def test_entities_of_node_removed_during_controller_downtime_are_deleted() -> None:
+def test_entities_are_deleted_for_a_node_that_was_removed_while_the_controller_was_down() -> None:
     broker, view = RetainingBroker(), samples.troubled()
     connect_integration(broker).sync(view)
     fewer = replace(view, nodes=view.nodes[1:], pairs=())
@@ -156,7 +156,7 @@ def test_disabling_home_assistant_deletes_all_its_topics() -> None:
     assert off.idle
 
 
-def test_large_fleet_is_published_in_batches_of_at_most_200() -> None:
+def test_large_fleet_is_published_in_batches_of_at_most_200_messages() -> None:
     broker, large = RetainingBroker(), samples.large()
     integration = connect_integration(broker)
     rounds = 0
@@ -169,7 +169,7 @@ def test_large_fleet_is_published_in_batches_of_at_most_200() -> None:
     assert rounds > 1
 
 
-def test_if_broker_rejects_messages_a_hint_is_logged_and_publishing_waits_for_reconnect(
+def test_publishing_stops_until_the_next_connection_if_the_broker_rejects_messages(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     broker, view = RetainingBroker(), samples.troubled()

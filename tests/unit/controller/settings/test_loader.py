@@ -34,7 +34,7 @@ def write_config(directory: Path, raw: dict[str, Any] | str) -> Path:
     return file
 
 
-def test_example_config_loads_and_shows_the_defaults() -> None:
+def test_values_in_the_example_config_are_the_defaults() -> None:
     config = load(EXAMPLE)
     assert (config.http, config.store, config.liveness, config.load, config.failover) == (
         HttpConfig(),
@@ -315,7 +315,7 @@ def test_invalid_fleet_key_is_reported_without_revealing_it(tmp_path: Path, key:
     assert KEY.hex()[:16] not in str(error.value)
 
 
-def test_new_key_creates_a_unique_private_file_and_never_overwrites(
+def test_new_key_command_creates_a_private_file_and_never_overwrites_one(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     first, second = tmp_path / "a.key", tmp_path / "b.key"
@@ -331,12 +331,14 @@ def test_new_key_creates_a_unique_private_file_and_never_overwrites(
     assert before.strip() not in captured.out + captured.err
 
 
-def test_new_key_reports_a_missing_directory(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_new_key_command_reports_a_missing_directory(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["new-key", str(tmp_path / "none/a.key")]) == 1
     assert "No such file or directory" in capsys.readouterr().err
 
 
-def test_agent_can_load_the_files_that_node_keys_writes(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_agent_can_load_the_files_written_by_the_node_keys_command(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     write_config_with_key(tmp_path)
     key_file = str(tmp_path / "fleet.key")
     assert main(["node-keys", "tokyo", "austin", "--key-file", key_file, "--out", str(tmp_path)]) == 0
@@ -376,7 +378,7 @@ def test_check_config_accepts_the_example_and_reports_missing_files(
     assert "mqtt.ca_file: /etc/vagus/ca.pem: does not exist" in capsys.readouterr().err
 
 
-def test_check_config_validates_channel_url_file_without_revealing_it(tmp_path: Path) -> None:
+def test_check_config_validates_a_notification_url_without_printing_it(tmp_path: Path) -> None:
     secret = tmp_path / "hook"
     raw = tomllib.loads(FULL) | {"notify": {"channel": [{"name": "ops", "url_file": str(secret)}]}}
     set_key(raw, "http.url", "https://vagus.example.org")

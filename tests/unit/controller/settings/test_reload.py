@@ -67,12 +67,12 @@ def test_every_config_section_is_classified_as_reloadable_or_not() -> None:
     assert sections == {field.name for field in msgspec.structs.fields(Config)}
 
 
-def test_reload_reports_applied_and_deferred_settings_separately() -> None:
+def test_reload_says_which_settings_were_applied_and_which_need_a_restart() -> None:
     loaded = replace(RUNNING, http=config.HttpConfig(port=1), load=config.LoadConfig(exit_for_s=1.0))
     assert plan(RUNNING, loaded) == (replace(RUNNING, load=loaded.load), ("load.exit_for_s",), ("http.port",))
 
 
-def test_reloading_a_shorter_failback_wait_affects_a_pair_that_is_already_waiting() -> None:
+def test_shorter_failback_wait_also_applies_to_a_pair_that_is_already_waiting() -> None:
     harness = PolicyHarness(failback_hold_s=60.0)
     harness.report_both(DOWN)
     assert [decision.path for decision in harness.decide() if decision.moves] == ["backup"]
@@ -97,7 +97,7 @@ def test_earlier_moves_count_against_a_reloaded_move_limit() -> None:
         assert not [decision for decision in harness.decide() if decision.moves], "the only allowed move has been made"
 
 
-def test_ongoing_load_spike_ends_under_a_reloaded_threshold() -> None:
+def test_ongoing_load_spike_ends_when_a_reload_raises_the_threshold() -> None:
     machine = LoadHarness()
     machine.run(60.0, runnable=1)
     assert machine.run(20.0, runnable=14)[-1] == "spike"
@@ -118,7 +118,7 @@ def test_reload_keeps_the_controllers_knowledge_of_nodes_and_pairs() -> None:
     assert after.nodes == before.nodes
 
 
-def test_reloaded_timeout_for_the_other_ends_report_takes_effect() -> None:
+def test_reload_changes_how_long_to_wait_for_the_other_end_to_confirm_an_outage() -> None:
     def state(confirm_within_s: float) -> str:
         harness = ControllerHarness()
         changed = config.FailoverConfig(confirm_within_s=confirm_within_s, failback_hold_s=HOLD_S)
@@ -136,7 +136,7 @@ def test_reloaded_timeout_for_the_other_ends_report_takes_effect() -> None:
     assert state(1.0) != "up"
 
 
-def test_reload_changes_how_many_silent_nodes_make_controller_suspect_its_own_connection() -> None:
+def test_reload_changes_how_many_silent_nodes_make_the_controller_doubt_its_connection() -> None:
     def observer(blind_share: float) -> str:
         harness = ControllerHarness()
         harness.engine.reconfigure(replace(harness.config, liveness=config.LivenessConfig(blind_share=blind_share)))

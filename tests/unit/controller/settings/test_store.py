@@ -1,5 +1,6 @@
-"""Tests settings that operators change at run time: their versions, their storage, and the precedence of the settings
-file.
+"""Tests settings that operators change at run time.
+
+Covers how they are versioned and stored, and that the settings file takes precedence over them.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ def add_window(store: SettingsStore, window: Window) -> int:
     return added.id
 
 
-def test_added_window_applies_immediately_and_survives_a_restart(tmp_path: Path) -> None:
+def test_added_maintenance_window_applies_at_once_and_survives_a_restart(tmp_path: Path) -> None:
     applied: list[Config] = []
     ledger: list[Any] = []
     store = make_settings_store(tmp_path, lambda *line: ledger.append(line), apply=applied.append)
@@ -46,14 +47,15 @@ def test_added_window_applies_immediately_and_survives_a_restart(tmp_path: Path)
     assert stat.S_IMODE((tmp_path / SETTINGS_FILE).stat().st_mode) == 0o600
 
 
-def test_window_in_settings_file_takes_precedence_over_added_one(tmp_path: Path) -> None:
+def test_maintenance_window_in_the_settings_file_overrides_the_same_one_added_later(tmp_path: Path) -> None:
     file_config = replace(FILE_CONFIG, failover=FailoverConfig(windows=(SUNDAY,)))
     store = make_settings_store(tmp_path, file_config=file_config)
     with pytest.raises(Refused, match="a window sun 02:00-04:00"):
         add_window(store, SUNDAY)
     window_id = add_window(store, TOKYO)
     assert [(window.at, window.id) for window in store.windows()] == [(SUNDAY.at, None), (TOKYO.at, window_id)]
-    # The window belongs to the settings file while the file lists it, and is editable again afterwards.
+    # While the settings file lists the same window, the window has no ID and so cannot be edited at run time. It gets
+    # its ID back once the file no longer lists it.
     store.reload(replace(FILE_CONFIG, failover=FailoverConfig(windows=(TOKYO,))))
     assert [(window.at, window.id) for window in store.windows()] == [(TOKYO.at, None)]
     store.reload(FILE_CONFIG)
@@ -130,7 +132,7 @@ def test_settings_stored_by_newer_release_are_preserved_after_rollback(tmp_path:
     assert make_settings_store(tmp_path).config.failover.windows == (SUNDAY,)
 
 
-def test_channel_url_file_is_kept_while_any_version_needs_it(tmp_path: Path) -> None:
+def test_file_with_a_notification_url_is_kept_while_any_settings_version_uses_it(tmp_path: Path) -> None:
     store = make_settings_store(tmp_path)
     asyncio.run(store.add_channel(Channel(name="ops", url="json://127.0.0.1:9/x"), who="ines"))
     (file,) = (tmp_path / URLS_DIRECTORY).iterdir()
@@ -177,7 +179,7 @@ def test_standby_copies_the_leaders_maintenance_windows_and_refuses_to_edit_them
     assert add_window(make_settings_store(standby_dir), SUNDAY) == 3
 
 
-def test_controller_restores_its_windows_from_the_broker_only_if_it_has_none_saved(tmp_path: Path) -> None:
+def test_maintenance_windows_are_restored_from_the_broker_only_if_none_were_ever_saved(tmp_path: Path) -> None:
     store = make_settings_store(tmp_path)
     orders = (WindowOrder(id=1, at=SUNDAY.at, reason=SUNDAY.reason),)
     asyncio.run(store.follow(FILE_CONFIG.name, orders))
@@ -187,7 +189,7 @@ def test_controller_restores_its_windows_from_the_broker_only_if_it_has_none_sav
     assert store.config.failover.windows == ()
 
 
-def test_site_names_in_thresholds_ignore_case_and_a_duplicate_causes_a_warning() -> None:
+def test_site_names_in_thresholds_are_case_insensitive() -> None:
     both = tuple(
         Threshold(scope="site", target=name, disk_used=used) for name, used in (("tokyo", 0.8), ("TOKYO ", 0.9))
     )

@@ -56,7 +56,7 @@ def test_a_batch_that_came_back_on_the_new_version_is_healthy(fleet: RolloutHarn
 
 
 def test_agent_restart_causes_no_failover(fleet: RolloutHarness) -> None:
-    """A rollout need not pause failover.
+    """Shows that failover need not be paused during an upgrade.
 
     The agent announces that it is stopping, and all its paths go silent together, so the controller has no reason to
     move traffic.
@@ -77,7 +77,7 @@ def test_agent_restart_causes_no_failover(fleet: RolloutHarness) -> None:
     assert troubles(fleet, rollout.make_baseline(before), "a") == []
 
 
-def test_fleet_snapshot_passed_through_ansible_is_plain_json(fleet: RolloutHarness) -> None:
+def test_fleet_state_recorded_before_an_upgrade_is_plain_json(fleet: RolloutHarness) -> None:
     before = rollout.make_baseline(fleet.api_snapshot)
     assert msgspec.json.decode(msgspec.json.encode(before)) == before
 
@@ -132,7 +132,7 @@ def test_health_check_reports_dead_links_on_both_active_and_standby_paths(fleet:
     assert f"a--c {wording.STANDBY_LOST}: backup is down: a sees backup down" in "; ".join(problems)
 
 
-def test_health_check_reports_a_failed_standby_path_between_nodes_that_were_not_upgraded(fleet: RolloutHarness) -> None:
+def test_health_check_reports_a_failed_backup_between_nodes_that_were_not_upgraded(fleet: RolloutHarness) -> None:
     before = rollout.make_baseline(fleet.api_snapshot)
     fleet.upgrade("a")
     fleet.cut("backup", "b--c")
@@ -162,7 +162,7 @@ def test_health_check_reports_failover_during_the_upgrade(fleet: RolloutHarness)
     )
 
 
-def test_health_check_reports_kernel_route_that_differs_from_assignment(fleet: RolloutHarness) -> None:
+def test_health_check_reports_a_node_that_does_not_route_over_its_assigned_path(fleet: RolloutHarness) -> None:
     before = rollout.make_baseline(fleet.api_snapshot)
     fleet.upgrade("a")
     snapshot = fleet.api_snapshot
@@ -221,7 +221,7 @@ def start_gate(fleet: RolloutHarness, *nodes: str, before: dict[str, Any] | None
 
 
 def poll_gate(fleet: RolloutHarness, gate: Any, seconds: float = 300.0) -> tuple[str, float]:
-    """Poll until the watch stops waiting, and return its final state and the seconds that it took."""
+    """Poll the health check `gate` until it has a result. Return that result and the seconds that it took."""
     end = fleet.now + seconds
     while fleet.now < end:
         state = gate.evaluate(fleet.api_snapshot, "", fleet.now)
@@ -231,7 +231,7 @@ def poll_gate(fleet: RolloutHarness, gate: Any, seconds: float = 300.0) -> tuple
     raise AssertionError("the health gate never reached a result")
 
 
-def test_batch_is_healthy_after_the_steady_period(fleet: RolloutHarness) -> None:
+def test_batch_passes_once_it_has_stayed_healthy_for_long_enough(fleet: RolloutHarness) -> None:
     gate = start_gate(fleet, "a")
     fleet.upgrade("a")
     state, elapsed_s = poll_gate(fleet, gate)
@@ -239,7 +239,7 @@ def test_batch_is_healthy_after_the_steady_period(fleet: RolloutHarness) -> None
     assert 10 <= elapsed_s < 20
 
 
-def test_batch_fails_at_the_timeout_with_the_latest_reasons(fleet: RolloutHarness) -> None:
+def test_batch_that_times_out_fails_with_its_most_recent_problems(fleet: RolloutHarness) -> None:
     gate = start_gate(fleet, "a")
     fleet.stop("a")
     state, elapsed_s = poll_gate(fleet, gate)
@@ -249,7 +249,7 @@ def test_batch_fails_at_the_timeout_with_the_latest_reasons(fleet: RolloutHarnes
 
 
 def test_crash_looping_agent_never_passes_the_health_check(fleet: RolloutHarness) -> None:
-    """After each start the agent is healthy long enough for one check, but never for the whole steady period."""
+    """After each start the agent is healthy for one check, but it never stays healthy for the required time."""
     gate = start_gate(fleet, "a")
     fleet.stop("a")
     state = "wait"
@@ -268,7 +268,7 @@ def test_crash_looping_agent_never_passes_the_health_check(fleet: RolloutHarness
     assert any("a has started" in problem for problem in gate.failure_reasons())
 
 
-def test_failed_health_check_restarts_the_steady_period(fleet: RolloutHarness) -> None:
+def test_failed_health_check_restarts_the_time_for_which_a_batch_must_stay_healthy(fleet: RolloutHarness) -> None:
     before = rollout.make_baseline(fleet.api_snapshot)
     fleet.upgrade("a")
     gate = start_gate(fleet, "a", before=before)
@@ -328,7 +328,7 @@ def test_move_by_an_operator_does_not_block_the_rollout(fleet: RolloutHarness) -
     assert troubles(fleet, before, "a") == []
 
 
-def test_running_plan_blocks_the_rollout(fleet: RolloutHarness) -> None:
+def test_ongoing_move_of_pairs_blocks_the_rollout(fleet: RolloutHarness) -> None:
     plan: PlanView = fleet.plan("ann", path="backup", scope="fleet", reason="work")
     problems = rollout.blockers(fleet.api_snapshot, ["a"])
     assert problems[0] == f"{wording.PLAN_UNDER_WAY}: {plan.what} (ann)"
@@ -374,7 +374,7 @@ def test_forcing_a_rollout_requires_a_written_reason(value: object, reason: str,
     assert (expected_error in error) if expected_error else error == ""
 
 
-def test_the_canary_goes_first_and_the_controllers_host_last() -> None:
+def test_rollout_starts_with_a_single_node_and_ends_with_the_controllers_host() -> None:
     assert rollout.upgrade_order(["vps", "a", "b", "c"], "", ["vps"]) == ["a", "b", "c", "vps"]
     assert rollout.upgrade_order(["vps", "a", "b", "c"], "c", ["vps"]) == ["c", "a", "b", "vps"]
     assert rollout.upgrade_order(["vps", "a"], "vps", ["vps"]) == ["vps", "a"]

@@ -1,4 +1,4 @@
-"""Tests remote upgrades end to end: `vagusctl upgrade`, the controller, and the node code that polls for orders.
+"""Tests remote upgrades end to end: `vagusctl upgrade`, the controller, and the node code that asks it for work.
 
 The real controller core runs in virtual time.
 """
@@ -25,7 +25,7 @@ KEY, OFFER = b"k" * 32, OfferedRelease(NEW, "ab")
 
 
 class InlineExecutor:
-    """Replaces the thread pool in which a node carries out upgrade orders, and runs each job immediately."""
+    """Replaces the thread pool in which a node runs its upgrades, and runs each job immediately."""
 
     def __init__(self, _workers):
         pass
@@ -128,7 +128,7 @@ def harness(monkeypatch):
     return UpgradeHarness()
 
 
-def test_the_fleet_is_upgraded_node_by_node_and_back(harness):
+def test_fleet_is_upgraded_one_node_at_a_time(harness):
     harness.run(dry_run=True)
     assert (harness.versions, harness.ledger) == ([OLD] * 3, [])
     harness.run()
@@ -151,7 +151,8 @@ def test_a_node_that_fails_is_rolled_back_and_the_rollout_stops(harness, fault):
 
 def test_node_that_disallows_remote_upgrades_is_skipped_and_named(harness):
     del harness.followers["b"]
-    # A restarted controller has heard from no node yet, and must still tell b from the nodes that accept upgrades.
+    # Right after a restart the controller has heard from no node. It must still find out that only b does not accept
+    # remote upgrades.
     harness.restart_controller()
     with pytest.raises(CtlError, match=r"left out.*: b\."):
         harness.run()
@@ -171,7 +172,7 @@ def test_upgrade_during_open_incident_needs_a_recorded_reason(harness):
 
 
 @pytest.mark.parametrize(("resumed", "versions"), [(True, [NEW] * 3), (False, [NEW, OLD, OLD])])
-def test_interrupted_rollout_can_be_resumed_and_otherwise_the_current_node_rolls_back(harness, resumed, versions):
+def test_node_being_upgraded_rolls_back_unless_an_interrupted_rollout_is_resumed(harness, resumed, versions):
     harness.interrupt = lambda: harness.nodes["b"].on_trial
     with pytest.raises(KeyboardInterrupt):
         harness.run()

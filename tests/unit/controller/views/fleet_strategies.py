@@ -12,7 +12,10 @@ SAMPLES = (samples.healthy(), samples.troubled(), samples.stuck(), samples.quoru
 
 
 def with_report_seq(fleet: FleetView, seq: int) -> FleetView:
-    """Return the fleet with `seq` in every report, so that different reports never share a sequence number."""
+    """Return the fleet with the sequence number of every report set to `seq`.
+
+    Each sample fleet gets its own number, so that two different reports of a node never look like the same one.
+    """
     nodes = tuple(replace(node, report=node.report and replace(node.report, seq=seq)) for node in fleet.nodes)
     return replace(fleet, nodes=nodes)
 
@@ -22,7 +25,7 @@ SNAPSHOTS = tuple(with_report_seq(fleet, seq) for seq, fleet in enumerate(SAMPLE
 
 @st.composite
 def fleets(draw: st.DrawFn) -> FleetView:
-    """Draw a fleet view with a subset of the sample nodes and pairs, each taken from a random sample."""
+    """Draw a fleet view that mixes the sample fleets: each node and pair comes from a random one, or is left out."""
     parts = {}
     for kind in ("nodes", "pairs"):
         versions = zip(*(getattr(snapshot, kind) for snapshot in SNAPSHOTS), strict=True)

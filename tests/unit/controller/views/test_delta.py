@@ -1,4 +1,7 @@
-"""Tests the fleet changes that are streamed to the web page: state changes at once, measurements when noticeable."""
+"""Tests the updates that are streamed to the web page.
+
+A change of state is sent at once. A measurement is sent only when it has changed noticeably.
+"""
 
 from __future__ import annotations
 
@@ -42,14 +45,14 @@ class FakePage:
 
 
 def open_page(fleet: FleetView) -> tuple[Deltas, FakePage]:
-    """Return a `Deltas` and a page that received the whole fleet at 0 s."""
+    """Return the sender of updates (`Deltas`), and a page that received the whole fleet at time 0."""
     deltas, page = Deltas(), FakePage()
     page.apply(deltas.backfill(StaticSnapshot(fleet), 0.0, _ALL))
     return deltas, page
 
 
 def snapshot_at(fleet: FleetView, now: float) -> StaticSnapshot:
-    """Return a snapshot of the fleet with all its ages advanced from 0 s to `now`."""
+    """Return a snapshot of the fleet in which every age, such as that of a report, has grown by `now` seconds."""
     return StaticSnapshot(samples.aged(fleet, now))
 
 
@@ -163,7 +166,7 @@ def test_removed_nodes_leave_the_page_and_are_resent_on_return(make_fleet: Calla
     assert page.pairs.keys() == {pair.name for pair in whole.pairs}
 
 
-def test_full_view_renders_only_unsent_items_in_bounded_batches() -> None:
+def test_page_gets_the_nodes_and_pairs_that_it_still_lacks_in_limited_batches() -> None:
     fleet = samples.large(60, dead=0)
     deltas, page = Deltas(), FakePage()
     page.apply(deltas.poll(CountingSnapshot(StaticSnapshot(fleet)), 0.0))
@@ -182,7 +185,7 @@ def test_full_view_renders_only_unsent_items_in_bounded_batches() -> None:
     assert snapshot.rendered == 0
 
 
-def test_request_for_full_view_also_updates_the_other_pages() -> None:
+def test_changes_found_while_one_page_loads_are_also_sent_to_the_other_pages() -> None:
     deltas, page = open_page(samples.healthy())
     page.apply(deltas.backfill(snapshot_at(samples.troubled(), 0.5), 0.5, _ALL))
     assert page.summary == samples.troubled().summary
@@ -210,7 +213,7 @@ class CountingSnapshot:
         return (), (), since
 
 
-def test_large_fleet_is_polled_in_bounded_batches_that_cover_all_pairs() -> None:
+def test_large_fleet_is_checked_for_changes_in_batches_that_cover_all_pairs() -> None:
     quiet = samples.large(60, dead=0)
     deltas, page = open_page(quiet)
     changed = replace(
@@ -241,9 +244,9 @@ def test_pair_marked_as_changed_is_sent_ahead_of_its_turn() -> None:
     assert page.pairs[last.name].assigned == "backup"
 
 
-def test_poll_after_full_view_rebuilds_few_views_but_includes_changed_nodes() -> None:
+def test_update_after_a_full_load_includes_changed_nodes_without_rebuilding_everything() -> None:
     fleet = samples.large(60, dead=0)
-    # The nodes changed one after another, so each has its own change counter.
+    # Each change in the fleet gets the next number. Pretend that the nodes changed one after another.
     counts = {node.name: count for count, node in enumerate(fleet.nodes, 1)}
 
     class NodesChanged(CountingSnapshot):

@@ -115,7 +115,7 @@ STATES = st.sampled_from([UP, DOWN, DEGRADED, SUSPECT, LinkState.UNKNOWN])
     st.booleans(),
     st.integers(0, 3),
 )
-def test_explanation_matches_the_decision_and_has_no_side_effects(
+def test_explanation_agrees_with_the_decision_that_the_policy_makes(
     reports: list[tuple[str, LinkState, LinkState, int]], paused: str, busy: bool, automatic: bool, max_moves: int
 ) -> None:
     harness = PolicyHarness(failback_hold_s=10.0, max_moves=max_moves)

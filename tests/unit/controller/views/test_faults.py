@@ -20,7 +20,7 @@ def availability_total(fleet: SimulatedFleet):
     return fleet.availability.view("24h", fleet.at).total
 
 
-def test_dead_overlay_of_a_node_is_one_fault_with_advice_and_etcd_state() -> None:
+def test_dead_overlay_of_one_node_is_shown_as_a_single_fault_with_advice() -> None:
     fleet = run_scene(scenes.node_cut)
     view = fleet.view()
     assert view.summary == "The overlay of tokyo-1 is down; 17 pairs moved to the backup, and etcd kept its leader"
@@ -122,7 +122,7 @@ def test_single_pair_outage_gets_matching_severity_and_advice(paths, mode, sever
     assert availability_total(fleet).traffic_down_s == pytest.approx(15 * lost, abs=1)
 
 
-def test_broker_loss_is_one_fault_and_freezes_availability_totals() -> None:
+def test_availability_totals_do_not_change_while_the_broker_is_down() -> None:
     fleet = SimulatedFleet(THREE)
     fleet.broker_stops()
     fleet.run(5)
@@ -151,7 +151,7 @@ PAIRS = list(combinations(sorted(SITE_OF), 2))
         ),
     ],
 )
-def test_pairs_are_grouped_by_the_narrowest_scope_that_explains_them(is_affected, expected) -> None:
+def test_failing_pairs_are_attributed_to_the_smallest_part_of_the_fleet_that_fits(is_affected, expected) -> None:
     pairs = [pair for pair in PAIRS if is_affected(pair, {SITE_OF[node] for node in pair})]
     groups = Grouping(lambda: PAIRS, SITE_OF.__getitem__).groups(pairs)
     assert [(group.scope, group.targets) for group in groups] == expected

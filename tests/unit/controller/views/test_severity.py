@@ -1,4 +1,4 @@
-"""Tests the severities that the controller assigns to nodes and pairs, and that the stream sends their changes."""
+"""Tests the severities that the controller gives to nodes and pairs, and that changes reach the web page."""
 
 from __future__ import annotations
 
@@ -134,7 +134,7 @@ def test_nodes_are_unknown_while_the_controller_has_no_broker() -> None:
         ("pairs", "cut_off", True),
     ],
 )
-def test_changed_severity_is_sent_at_the_next_poll(kind: str, field: str, value: object) -> None:
+def test_changed_severity_is_sent_to_the_page_with_the_next_update(kind: str, field: str, value: object) -> None:
     fleet, deltas = samples.rated(samples.healthy()), Deltas()
     deltas.backfill(StaticSnapshot(fleet), 0.0, 100)
     first, *others = getattr(fleet, kind)
@@ -144,7 +144,7 @@ def test_changed_severity_is_sent_at_the_next_poll(kind: str, field: str, value:
     assert [(each.name, getattr(each, field)) for each in (*change.nodes, *change.pairs)] == [(first.name, value)]
 
 
-def test_node_of_a_large_fleet_is_sent_as_soon_as_a_fault_names_it() -> None:
+def test_node_is_sent_to_the_page_as_soon_as_it_has_a_fault_even_in_a_large_fleet() -> None:
     class UnchangedSnapshot(StaticSnapshot):
         def changed_since(self, since: int):
             return (), (), since

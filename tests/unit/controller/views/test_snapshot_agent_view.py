@@ -53,7 +53,7 @@ def test_agent_view_shows_the_settings_that_the_agent_announced() -> None:
     assert view.steering is None
 
 
-def test_agent_view_shows_the_outcome_of_assignments() -> None:
+def test_agent_view_shows_whether_the_agent_applied_its_assigned_paths() -> None:
     trial = Verification(path="lte", epoch=2, generation=5, state="failed", reason="no packet came back")
     observed = Observed(
         v=1,

@@ -154,7 +154,7 @@ def test_a_link_over_its_threshold_is_a_warning_and_moves_nothing(measured: dict
 
 @pytest.mark.parametrize(("state", "moves"), [("slow", ["failover"]), ("over-threshold", [])])
 def test_exceeded_threshold_causes_no_move_even_without_quorum(state: str, moves: list[str]) -> None:
-    """Without quorum a pair leaves any impaired path, but an alert threshold must not trigger that move."""
+    """When etcd has lost quorum, vagus moves pairs off degraded paths. An exceeded alert threshold must not count."""
     harness = PolicyHarness()
     harness.failover.links._thresholds = Thresholds((Threshold(link_rtt_s=0.2),), lambda _: "")
     harness.link_fields["overlay"] = {"rtt_s": 0.04 if state == "slow" else 0.3}

@@ -49,7 +49,7 @@ class PolicyHarness:
             self.announce(node)
 
     def announce(self, node: str, *, automatic: bool = True) -> None:
-        """Deliver the node's online presence message."""
+        """Deliver the `Presence` message with which the node says that it is online."""
         peer = "b" if node == "a" else "a"
         presence = Presence(
             v=1,

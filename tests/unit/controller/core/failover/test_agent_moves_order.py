@@ -32,7 +32,7 @@ class FailoverRecord(NamedTuple):
 
 
 class MessageOrderHarness:
-    """A controller that leads a, b and c, and the messages that a and b send when their overlay fails."""
+    """A controller for the nodes a, b and c, and the messages that a and b send when the overlay between them fails."""
 
     def __init__(self, **settings: Any) -> None:
         self.outbox = MemoryOutbox()
@@ -127,13 +127,13 @@ def test_failover_record_is_the_same_for_every_message_order(others: tuple[str, 
 
 
 @pytest.mark.parametrize("settings", [{"adopt_reflex": False}, {"max_moves": 2}], ids=str)
-def test_failover_is_recorded_in_any_order_with_restrictive_settings(settings: dict[str, Any]) -> None:
+def test_failover_by_the_agents_is_recorded_even_if_settings_restrict_moves(settings: dict[str, Any]) -> None:
     for order in permutations(["a's move", "a's event", "b's event"]):
         record = record_for_order(order, 0.0, **settings)
         assert [entry[0] for entry in record.ledger] == ["failover"], order
 
 
-def test_short_unconfirmed_outage_is_a_failover_in_any_message_order() -> None:
+def test_move_during_a_short_outage_seen_by_one_end_is_recorded_as_a_failover() -> None:
     for order in permutations(range(4)):
         harness = MessageOrderHarness()
         messages = [
@@ -148,7 +148,7 @@ def test_short_unconfirmed_outage_is_a_failover_in_any_message_order() -> None:
         assert harness.controller.assignment("b", "a").origin == "auto"
 
 
-def test_move_off_black_hole_is_a_failover_in_any_message_order() -> None:
+def test_move_off_a_path_that_drops_large_packets_is_recorded_as_a_failover() -> None:
     for order in permutations(range(2)):
         harness = MessageOrderHarness()
         messages = [harness.moved("a"), harness.event("a", "up", large_lost_s=6.0)]
@@ -163,7 +163,7 @@ def test_move_is_a_failover_even_if_link_events_arrive_late() -> None:
     assert harness.actions() == ["failover"]
 
 
-def test_agent_move_is_accepted_once_a_later_report_shows_no_outage() -> None:
+def test_move_by_an_agent_is_accepted_after_a_short_wait_if_no_outage_is_reported() -> None:
     harness = MessageOrderHarness()
     harness.deliver([harness.moved("a")])
     harness.controller.run(1.5, answering=False)
@@ -172,7 +172,7 @@ def test_agent_move_is_accepted_once_a_later_report_shows_no_outage() -> None:
     assert harness.actions() == ["adopt"]
 
 
-def test_outage_long_before_a_move_is_not_its_cause() -> None:
+def test_move_is_not_attributed_to_an_outage_that_happened_long_before() -> None:
     harness = MessageOrderHarness()
     harness.deliver([harness.event("a", "down"), harness.event("a", "up")])
     harness.controller.run(15)

@@ -1,4 +1,4 @@
-"""Tests flap damping and the hold time before a failback, in virtual time."""
+"""Tests flap damping, and how long a pair waits before it returns to its primary path. Runs in virtual time."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def test_a_link_that_flaps_for_an_hour_settles_on_the_backup(half_cycle_s: int, 
     assert harness.failover.damping.reusable_in(PAIR, harness.now) > 0
 
 
-def test_damped_pair_explains_the_wait_and_fails_back_after_flapping_ends() -> None:
+def test_damped_pair_returns_to_its_primary_path_after_the_flapping_ends() -> None:
     harness = PolicyHarness(failback_hold_s=5.0)
     for _ in range(45):
         harness.run(20, DOWN)
@@ -93,7 +93,7 @@ def test_a_damped_pair_leaves_a_dead_path_at_once() -> None:
         assert (decision.urgent, decision.path, harness.path) == (True, path, path)
 
 
-def test_wait_before_failback_doubles_after_short_lived_failbacks_then_resets() -> None:
+def test_wait_before_failback_doubles_if_the_path_fails_again_soon() -> None:
     harness = PolicyHarness(failback_hold_s=10.0, damping=config.DampingConfig(half_life_s=1.0))
     for hold in (10, 20, 40, 80, 160, 320, 640, 1280, 2560, 3600, 3600):
         harness.run(5, DOWN)
@@ -120,7 +120,7 @@ def test_rolled_back_failback_does_not_double_the_wait() -> None:
     assert [decision.kind for decision in moves(harness.run(12))] == ["failback"]
 
 
-def test_primary_path_adds_a_penalty_only_if_it_recovers_and_fails_again() -> None:
+def test_flap_penalty_grows_only_when_the_primary_path_recovers_and_fails_again() -> None:
     harness = PolicyHarness(failback_hold_s=60.0)
     harness.run(1, DOWN)
     before = harness.failover.damping.penalty(PAIR, harness.now)
@@ -200,7 +200,7 @@ STATES = st.sampled_from([UP, DOWN, DEGRADED, SUSPECT, LinkState.UNKNOWN])
 
 
 @given(st.lists(st.tuples(STATES, STATES, st.integers(1, 90)), max_size=60), st.integers(1, 12))
-def test_moves_respect_the_limit_and_are_urgent_only_from_dead_paths(
+def test_number_of_moves_never_exceeds_the_configured_limit(
     steps: list[tuple[LinkState, LinkState, int]], max_moves: int
 ) -> None:
     harness = PolicyHarness(failback_hold_s=0.0, max_moves=max_moves, moves_window_s=3600.0)
@@ -230,8 +230,8 @@ def test_damping_limits_moves_per_hour_for_any_flapping_pattern(cycles: list[tup
                 harness.now += 2
                 harness.report_both(state)
                 move_times += [harness.now for decision in harness.decide() if decision.moves]
-    # An undamped pair has a penalty of at most `suppress`, so its third move damps it. It is released when the penalty
-    # falls below `reuse`, which takes at least 425 s, and two more moves then damp it again.
+    # Damping starts when the penalty exceeds `suppress`, which takes at most three moves. It ends when the penalty has
+    # decayed to `reuse`, at least 425 s later. After that, two moves are enough to start it again.
     max_moves_per_hour = 3 + 2 * math.ceil(
         3600 / (SETTINGS.half_life_s * math.log2(SETTINGS.suppress / SETTINGS.reuse))
     )

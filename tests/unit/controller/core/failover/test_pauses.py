@@ -1,4 +1,4 @@
-"""Tests what a pause covers, how it ends, and which pause requests are refused."""
+"""Tests pauses of automatic moves: which nodes a pause covers, how it ends, and which requests are refused."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from vagus_controller.core.failover.pauses import Pause, Pauses, as_orders
 from vagus_controller.models.records import Refused
 
 
-def test_pause_covers_its_target_survives_restart_and_expires() -> None:
+def test_pause_survives_a_restart_and_expires_on_time() -> None:
     harness = PolicyHarness()
     pauses = Pauses()
     pause = pauses.add(harness.fleet, "node", "a", "works", "ann", 60.0, 100.0)
@@ -54,7 +54,7 @@ def test_pausing_an_unknown_node_or_site_raises_key_error() -> None:
             Pauses().add(PolicyHarness().fleet, scope, "nowhere", "", "ann", 60.0, 0.0)
 
 
-def test_pause_is_refused_only_if_same_target_is_paused_longer() -> None:
+def test_pause_is_refused_if_a_longer_pause_already_has_the_same_target() -> None:
     harness = PolicyHarness()
     pauses = Pauses()
     pauses.add(harness.fleet, "node", "a", "works", "ann", 600.0, 0.0)

@@ -106,7 +106,7 @@ def test_agent_with_a_controller_needs_permission_to_leave_a_dead_path(settings,
     assert harness.paths == {"b": path, "c": "overlay"}
 
 
-def test_idle_pair_fails_over_by_itself_only_once_it_has_traffic() -> None:
+def test_agent_does_not_fail_over_an_idle_pair_until_the_pair_has_traffic() -> None:
     harness = SelectorHarness()
     harness.assign((1, 1), b=PERMIT)
     harness.link("b", "overlay").in_use = False
@@ -128,7 +128,7 @@ def test_agent_fails_over_by_itself_if_only_its_peer_sees_traffic() -> None:
     assert harness.paths["b"] == "backup"
 
 
-def test_withdrawn_permission_to_fail_over_cannot_be_replayed() -> None:
+def test_replayed_message_cannot_restore_a_withdrawn_permission_to_fail_over() -> None:
     harness = SelectorHarness()
     harness.set_leader(True)
     harness.assign((1, 2), b="overlay")
@@ -159,7 +159,7 @@ def test_permission_to_fail_over_survives_agent_restart_and_broker_disconnect() 
         (LinkState.DOWN, True, (2380,), "overlay"),
     ],
 )
-def test_agent_fails_over_only_if_its_peer_agrees_and_the_standby_is_proven(peer, flawless, blocked, path) -> None:
+def test_agent_fails_over_only_if_its_peer_agrees_and_the_standby_path_works(peer, flawless, blocked, path) -> None:
     harness = SelectorHarness()
     harness.set_leader(True)
     harness.assign((1, 1), b=PERMIT)

@@ -42,14 +42,14 @@ def test_no_failover_when_only_one_end_sees_overlay_down() -> None:
     assert harness.path == "overlay"
 
 
-def test_failover_when_one_end_reports_that_its_peer_agrees() -> None:
+def test_pair_fails_over_when_one_end_reports_that_both_see_the_outage() -> None:
     harness = PolicyHarness()
     harness.report("b", UP)
     harness.report("a", DOWN, peer_overlay=DOWN)
     assert harness.decision_kinds() == ["failover"]
 
 
-def test_peer_reports_on_behalf_of_an_end_that_is_silent() -> None:
+def test_pair_fails_over_on_the_report_of_one_end_when_the_other_is_silent() -> None:
     harness = PolicyHarness()
     harness.report_both()
     harness.now += 60
@@ -58,7 +58,7 @@ def test_peer_reports_on_behalf_of_an_end_that_is_silent() -> None:
 
 
 @pytest.mark.parametrize("backup", [DOWN, SUSPECT, LinkState.UNKNOWN])
-def test_unproven_backup_blocks_failover_with_a_reason(backup: LinkState) -> None:
+def test_pair_does_not_fail_over_to_a_backup_that_is_not_known_to_work(backup: LinkState) -> None:
     harness = PolicyHarness()
     harness.report_both(DOWN, backup)
     (decision,) = harness.decide()
@@ -72,7 +72,7 @@ def test_unproven_backup_blocks_failover_with_a_reason(backup: LinkState) -> Non
     assert harness.decision_kinds() == ["failover"]
 
 
-def test_stale_proof_of_the_backup_blocks_failover() -> None:
+def test_pair_does_not_fail_over_to_a_backup_that_has_not_answered_recently() -> None:
     harness = PolicyHarness()
     harness.report("a", DOWN, proven_s=30)
     harness.report("b", DOWN)
@@ -82,7 +82,7 @@ def test_stale_proof_of_the_backup_blocks_failover() -> None:
 @pytest.mark.parametrize(
     ("field", "value", "guard"), [("controller", BLIND, "controller"), ("paused", "works", "pause")]
 )
-def test_no_failover_during_a_pause_or_when_the_controller_has_no_contact(
+def test_no_failover_during_a_pause_or_while_the_controller_hears_no_nodes(
     field: str, value: object, guard: str
 ) -> None:
     harness = PolicyHarness()
@@ -156,7 +156,7 @@ def test_briefly_suspect_link_delays_failback_without_restarting_the_wait() -> N
     assert harness.decision_kinds() == ["failback"]
 
 
-def test_one_outage_adds_one_flap_penalty_despite_repeated_trials() -> None:
+def test_repeated_failover_attempts_in_one_outage_count_as_one_flap() -> None:
     harness = PolicyHarness()
     for _ in range(4):
         harness.report_both(DOWN)
@@ -169,7 +169,7 @@ def test_one_outage_adds_one_flap_penalty_despite_repeated_trials() -> None:
         harness.now += 10
 
 
-def test_operator_switchover_stays_until_its_path_dies() -> None:
+def test_pair_stays_on_the_path_chosen_by_an_operator_until_that_path_dies() -> None:
     harness = PolicyHarness(failback_hold_s=5.0)
     harness.report_both()
     harness.failover.record(
@@ -204,7 +204,7 @@ def test_move_made_by_an_agent_is_kept_or_reverted_as_configured() -> None:
         assert (decision.kind, decision.path) == (kind, path)
 
 
-def test_lost_quorum_moves_members_off_degraded_path_after_a_delay() -> None:
+def test_etcd_members_leave_a_degraded_path_some_time_after_quorum_is_lost() -> None:
     harness = PolicyHarness(quorum_lost_for_s=3.0)
     harness.report_both(DEGRADED)
     assert harness.decide() == []
@@ -298,7 +298,7 @@ def test_old_leader_steps_down_when_it_sees_a_newer_epoch() -> None:
     assert leadership.tick(50.0, True) is None
 
 
-def test_two_leaders_with_same_name_and_epoch_resolve_to_one() -> None:
+def test_one_of_two_leaders_with_the_same_name_and_epoch_steps_down() -> None:
     first, second = Leadership("c", "s1"), Leadership("c", "s2")
     first.tick(0.0, True)
     second.tick(0.0, True)
@@ -309,7 +309,7 @@ def test_two_leaders_with_same_name_and_epoch_resolve_to_one() -> None:
     assert (first.leads, second.leads) == (False, True)
 
 
-def test_standby_takes_over_if_leader_known_from_retained_message_is_silent() -> None:
+def test_standby_takes_over_if_the_leader_left_only_an_old_message_on_the_broker() -> None:
     leadership = Leadership("d", "s2")
     leadership.on_presence(presence("c", "s1", 8), fresh=False)
     assert leadership.tick(0.0, True) is None
@@ -334,13 +334,13 @@ def test_two_standby_controllers_take_over_at_staggered_times() -> None:
     assert first.tick(2 * TAKEOVER_S, True) is not None, "the preferred controller may be frozen"
 
 
-def test_leader_without_saved_state_raises_its_epoch_above_the_agents() -> None:
+def test_leader_that_lost_its_state_picks_a_higher_epoch_than_the_agents_have_seen() -> None:
     leadership = Leadership("c", "s1")
     leadership.tick(0.0, True)
     change = leadership.on_refused(1, 41)
     assert change is not None
     assert (change.leads, change.epoch) == (True, 42)
-    assert leadership.on_refused(1, 41) is None  # A refusal of an earlier epoch is ignored.
+    assert leadership.on_refused(1, 41) is None  # This refusal is about epoch 1, which the leader no longer uses.
 
 
 def test_pair_is_assigned_its_primary_path_by_default() -> None:
@@ -364,7 +364,7 @@ def _observe_path(harness: PolicyHarness, node: str, path: str, *, by_reflex: bo
     harness.fleet.on_observed(observed, harness.now)
 
 
-def test_new_leader_adopts_the_path_in_use_and_records_it_once() -> None:
+def test_new_leader_keeps_a_pair_on_the_path_that_it_already_uses() -> None:
     harness = PolicyHarness()
     _observe_path(harness, "a", "backup", by_reflex=True)
     _observe_path(harness, "b", "backup")
@@ -395,7 +395,7 @@ def test_new_leader_ignores_an_agents_own_move_if_configured_to() -> None:
     assert harness.path == "overlay"
 
 
-def test_leader_ignores_absurd_epochs_but_exceeds_plausible_ones() -> None:
+def test_leader_ignores_an_absurdly_high_epoch_reported_by_an_agent() -> None:
     leadership = Leadership("c", "s")
     leadership.record_untrusted_epoch(2**63 - 1)
     change = leadership.tick(0.0, True)
@@ -408,10 +408,10 @@ def test_leader_ignores_absurd_epochs_but_exceeds_plausible_ones() -> None:
     assert change.epoch == 8
 
 
-# --- trials ------------------------------------------------------------------------------------------------------
+# --- Trials: both ends test the new path before a move is confirmed --------------------------------------------------
 
 
-def test_a_move_on_trial_is_left_alone_until_it_is_confirmed_or_rolled_back() -> None:
+def test_pair_is_not_moved_again_while_its_last_move_is_being_verified() -> None:
     harness = PolicyHarness()
     harness.report_both(DOWN)
     (decision,) = harness.proposals()
@@ -428,7 +428,7 @@ def test_a_move_on_trial_is_left_alone_until_it_is_confirmed_or_rolled_back() ->
     assert harness.decision_kinds() == ["failback"]
 
 
-def test_failed_trial_restores_the_path_and_doubles_the_retry_delay() -> None:
+def test_move_that_fails_verification_is_undone_and_retried_ever_later() -> None:
     harness = PolicyHarness()
     harness.report_both(DOWN)
     # While the current path is dead, the retry delay is capped at a minute.
@@ -460,7 +460,7 @@ def test_failed_trial_restores_the_path_and_doubles_the_retry_delay() -> None:
     assert not harness.failover.limitation(harness.fleet, PAIR, "backup", harness.now)
 
 
-def test_successful_trial_resets_the_retry_delay() -> None:
+def test_successful_move_resets_the_retry_delay() -> None:
     harness = PolicyHarness(failback_hold_s=0.0)
     harness.report_both(DOWN)
     for _ in range(3):
@@ -479,7 +479,7 @@ def test_successful_trial_resets_the_retry_delay() -> None:
     assert harness.decision_kinds() == ["failover"]
 
 
-def test_path_chosen_by_an_operator_stays_marked_so_after_a_rollback() -> None:
+def test_rollback_remembers_that_an_operator_chose_the_previous_path() -> None:
     harness = PolicyHarness()
     harness.report_both()
     switch = Decision(kind="switchover", pair=PAIR, path="backup", origin="operator", reason="works", was="overlay")
@@ -491,7 +491,7 @@ def test_path_chosen_by_an_operator_stays_marked_so_after_a_rollback() -> None:
     assert (harness.path, harness.failover.intents[PAIR].origin) == ("backup", "operator")
 
 
-def test_only_urgent_moves_happen_while_a_plan_is_running() -> None:
+def test_only_urgent_moves_happen_while_other_pairs_are_being_moved() -> None:
     harness = PolicyHarness(failback_hold_s=0.0)
     harness.report_both(DOWN)
     harness.decide()
@@ -506,7 +506,7 @@ def test_only_urgent_moves_happen_while_a_plan_is_running() -> None:
     assert (decision.kind, decision.urgent) == ("failback", True)
 
 
-def test_pair_queued_in_the_running_plan_is_not_reported_as_blocked() -> None:
+def test_pair_that_is_already_queued_to_move_is_not_reported_as_blocked() -> None:
     harness = PolicyHarness(failback_hold_s=0.0)
     harness.report_both(DOWN)
     harness.decide()

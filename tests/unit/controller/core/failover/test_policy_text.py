@@ -31,7 +31,7 @@ PROPOSAL = Decision(kind="failover", pair=("a", "b"), path="backup", origin="aut
     ],
     ids=["opt-out", "pause", "move limit", "degraded share"],
 )
-def test_blocked_move_explains_what_blocks_it_and_why_it_is_needed(
+def test_text_of_a_blocked_move_names_the_obstacle_and_the_reason_for_the_move(
     name: GuardName, facts: GuardFacts, expected: str
 ) -> None:
     reason, _ = policy_text.blocked(PROPOSAL, Guard(name, blocks=True, facts=facts))

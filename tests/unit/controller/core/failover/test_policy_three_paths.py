@@ -71,7 +71,7 @@ def test_when_the_backup_dies_too_the_metered_path_is_next() -> None:
     assert moves(harness.run_with(2, overlay=DOWN, backup=DOWN)) == [("failover", "lte")]
 
 
-def test_pair_stays_and_explains_each_path_when_all_are_dead() -> None:
+def test_pair_does_not_move_when_all_of_its_paths_are_dead() -> None:
     harness = ThreePathHarness()
     (decision,) = harness.run_with(2, overlay=DOWN, backup=DOWN, lte=DOWN)
     assert decision.kind == "hold"
@@ -80,7 +80,7 @@ def test_pair_stays_and_explains_each_path_when_all_are_dead() -> None:
     assert harness.path == "overlay"
 
 
-def test_pair_leaves_metered_path_for_recovered_backup_after_hold() -> None:
+def test_pair_leaves_the_metered_path_once_the_backup_has_stayed_healthy() -> None:
     harness = ThreePathHarness()
     harness.run_with(2, overlay=DOWN, backup=DOWN)
     assert moves(harness.run_with(int(HOLD_S), overlay=DOWN)) == []
@@ -111,7 +111,7 @@ def test_pair_stays_on_healthy_metered_path_while_backup_is_degraded() -> None:
     assert moves(harness.run_with(60, overlay=DOWN, backup=DEGRADED)) == []
 
 
-def test_manual_switchover_to_metered_path_holds_until_it_dies() -> None:
+def test_pair_stays_on_a_metered_path_chosen_by_an_operator_until_that_path_dies() -> None:
     harness = ThreePathHarness()
     harness.report_states({})
     harness.failover.record(

@@ -1,5 +1,6 @@
-"""Tests moves for poor path quality: what counts as degraded, when another path is better, and what the controller
-does.
+"""Tests moves away from a path that still works but is lossy or slow.
+
+Covers what counts as degraded, when another path counts as better, and what the controller does then.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ DEGRADATIONS: dict[str, dict[str, object]] = {
 
 
 def harness_with_baseline(quality: QualityConfig = AUTO, **failover: object) -> PolicyHarness:
-    """Return a pair on its overlay whose paths have been healthy long enough to have a baseline."""
+    """Return a pair on its overlay. Both paths have been healthy long enough for their usual latency to be known."""
     harness = PolicyHarness(quality=quality, **failover)
     harness.link_fields = {"overlay": dict(HEALTHY_OVERLAY), "backup": dict(HEALTHY_BACKUP)}
     harness.run(200)
@@ -112,20 +113,20 @@ def test_no_move_from_relayed_overlay_to_lossy_backup() -> None:
     assert kinds(harness.run(120)) == []
 
 
-def test_no_quality_move_to_an_unproven_backup() -> None:
+def test_pair_does_not_leave_a_degraded_path_for_a_backup_that_is_not_known_to_work() -> None:
     harness = harness_with_baseline()
     harness.link_fields["overlay"] |= DEGRADATIONS["loses"]
     harness.link_fields["backup"] |= {"proven_s": 30.0}
     assert kinds(harness.run(120)) == []
 
 
-def test_by_default_leaving_a_degraded_path_is_recommended_once_and_not_done() -> None:
+def test_by_default_a_move_off_a_degraded_path_is_only_recommended() -> None:
     harness = harness_with_baseline(QualityConfig())
     harness.link_fields["overlay"] |= DEGRADATIONS["loses"]
     decisions = harness.run(120)
     assert kinds(decisions) == ["recommend"]
     assert harness.path == "overlay"
-    assert harness.failover.stuck() == []  # A degraded path does not make the pair count as stuck.
+    assert harness.failover.stuck() == []  # The overlay still carries traffic, so the pair is not stuck.
     harness.link_fields["overlay"] = dict(HEALTHY_OVERLAY)
     harness.run(60)
     assert harness.failover.waiting(PAIR) is None
@@ -152,7 +153,7 @@ def test_only_lasting_degradation_restarts_the_wait_before_failback(duration_s: 
     assert kinds(harness.run(10)) == ["failback"]
 
 
-def test_quality_mode_off_ignores_degradation_but_not_outages() -> None:
+def test_pair_leaves_only_dead_paths_when_quality_mode_is_off() -> None:
     harness = harness_with_baseline(QualityConfig(mode="off", members="off"))
     harness.link_fields["overlay"] |= DEGRADATIONS["loses"] | DEGRADATIONS["relayed"]
     assert kinds(harness.run(300)) == []
@@ -171,7 +172,7 @@ def test_poor_quality_does_not_undo_a_manual_switchover() -> None:
     assert kinds(harness.run(300)) == []
 
 
-def test_manual_failback_restarts_the_degradation_timer() -> None:
+def test_pair_moved_back_by_an_operator_waits_again_before_leaving_a_degraded_path() -> None:
     harness = harness_with_baseline()
     harness.link_fields["overlay"] |= DEGRADATIONS["loses"]
     harness.run(AUTO.for_s + 5)
@@ -198,14 +199,16 @@ def test_etcd_members_leave_slow_path_sooner_by_default() -> None:
 @pytest.mark.parametrize(
     ("heartbeat_s", "election_s", "moves"), [(0.1, 1.0, True), (0.3, 3.0, False), (0.05, 3.0, True)]
 )
-def test_latency_limit_between_members_follows_etcd_timers(heartbeat_s: float, election_s: float, moves: bool) -> None:
+def test_latency_tolerated_between_etcd_members_depends_on_the_etcd_timers(
+    heartbeat_s: float, election_s: float, moves: bool
+) -> None:
     harness = PolicyHarness(quality=QualityConfig(etcd_heartbeat_s=heartbeat_s, etcd_election_s=election_s))
     harness.members = frozenset(PAIR)
     harness.link_fields = {"overlay": HEALTHY_OVERLAY | {"rtt_s": 0.120}, "backup": dict(HEALTHY_BACKUP)}
     assert bool(harness.run(60)) == moves
 
 
-def test_etcd_members_tolerate_only_half_the_packet_loss() -> None:
+def test_etcd_members_tolerate_half_as_much_packet_loss_as_other_pairs() -> None:
     for members in (True, False):
         harness = harness_with_baseline()
         harness.members = frozenset(PAIR) if members else frozenset()
@@ -213,7 +216,7 @@ def test_etcd_members_tolerate_only_half_the_packet_loss() -> None:
         assert bool(harness.run(120)) == members
 
 
-def test_loss_difference_needs_enough_probes_before_a_move() -> None:
+def test_pair_leaves_a_lossy_path_only_after_enough_probes_were_sent() -> None:
     """Loss of 5.6% against 1% is a significant difference after a minute of probes, but not after half a minute."""
     harness = PolicyHarness(quality=AUTO)
     harness.link_fields = {
@@ -357,14 +360,14 @@ def test_small_share_of_degraded_pairs_fails_over() -> None:
     assert kinds(decisions) == ["failover"] * round(0.2 * pairs)
 
 
-def test_quality_moves_are_held_when_too_many_pairs_are_degraded() -> None:
+def test_degraded_pairs_fail_over_if_they_are_a_small_part_of_the_fleet() -> None:
     decisions, pairs = run_degraded_fleet(0.6)
     assert {decision.kind for decision in decisions} == {"hold"}
     assert {decision.guard for decision in decisions} == {GuardName.SHARE}
     assert f"of {pairs} pairs" in decisions[-1].reason
 
 
-def test_one_degraded_pair_may_move_even_in_a_tiny_fleet() -> None:
+def test_degraded_pairs_do_not_move_when_there_are_too_many_of_them() -> None:
     decisions, _ = run_degraded_fleet(0.4, count=3)
     assert kinds(decisions) == ["failover"]
 
@@ -388,7 +391,7 @@ STATES = st.sampled_from([UP, UP, UP, DOWN])
     st.booleans(),
     st.sampled_from(["", "blind", "paused"]),
 )
-def test_quality_moves_are_limited_and_only_target_working_paths(
+def test_pair_only_ever_leaves_a_degraded_path_for_one_that_is_up(
     steps: list[tuple[dict[str, object], dict[str, object], object, object, int]], members: bool, forbidden: str
 ) -> None:
     harness = PolicyHarness(quality=QualityConfig(mode="auto", for_s=5.0), failback_hold_s=0.0)
@@ -411,7 +414,7 @@ def test_quality_moves_are_limited_and_only_target_working_paths(
     assert len(non_urgent_moves) <= 21
 
 
-def test_quality_move_picks_the_best_proven_path() -> None:
+def test_pair_leaves_a_degraded_path_for_the_best_working_one() -> None:
     paths = ("overlay", "backup", "lte", "fibre")
     measurements = {
         "overlay": HEALTHY_OVERLAY | DEGRADATIONS["loses"],

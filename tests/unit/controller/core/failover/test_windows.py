@@ -172,7 +172,7 @@ def test_failover_is_held_for_a_node_with_automatic_moves_off(node: str) -> None
 
 @pytest.mark.parametrize("mover", PAIR)
 @pytest.mark.parametrize("node", PAIR)
-def test_agents_own_move_is_kept_and_failed_back_with_automatic_moves_off(node: str, mover: str) -> None:
+def test_move_made_by_an_agent_is_later_failed_back_even_if_automatic_moves_are_off(node: str, mover: str) -> None:
     harness = PolicyHarness(failback_hold_s=60.0)
     harness.announce(node, automatic=False)
     harness.report_both(DOWN)
@@ -215,7 +215,7 @@ STATES = st.sampled_from([UP, DOWN, DEGRADED, SUSPECT, LinkState.UNKNOWN])
     st.booleans(),
     st.booleans(),
 )
-def test_pause_lost_contact_window_and_node_setting_each_block_automatic_moves(
+def test_no_automatic_move_happens_while_any_blocking_condition_holds(
     steps: list[tuple[str, LinkState, LinkState, LinkState | None, int]], blocker: str, quorum_lost: bool, reflex: bool
 ) -> None:
     quality = QualityConfig(mode="auto", members="auto", for_s=5.0)

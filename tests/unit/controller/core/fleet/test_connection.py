@@ -54,7 +54,7 @@ ALWAYS_RELAYED = ("lima-1", "tokyo-1")
         (VIA_VPS | {"state": "down"}, DIRECT | {"state": "unknown"}, ("", ())),
     ],
 )
-def test_transport_reports_of_both_ends_are_merged_symmetrically(
+def test_transport_shown_for_a_link_does_not_depend_on_which_end_reported_it(
     end_a: dict[str, Any], end_b: dict[str, Any], expected: object
 ) -> None:
     ends = [LinkSeen(link("peer", **fields), 0.0) for fields in (end_a, end_b)]
@@ -90,7 +90,7 @@ def test_links_table_fits_each_link_in_80_columns() -> None:
     assert "backup up via vps 160 ms" in lines
 
 
-def test_a_change_of_relay_reaches_live_pages_at_once() -> None:
+def test_change_of_relay_is_sent_to_open_web_pages_at_once() -> None:
     harness, deltas = ControllerHarness(), Deltas()
     deltas.backfill(EngineSnapshot(harness.engine, harness.now), harness.now, 100)
     for relay, carried in (("c", [("a--b",)]), ("d", [])):
@@ -131,7 +131,7 @@ def test_slow_or_degraded_link_is_reported_even_when_relayed() -> None:
 
 
 @pytest.mark.parametrize("restart", [False, True])
-def test_fallback_to_slower_relay_opens_a_temporary_incident(restart: bool) -> None:
+def test_falling_back_to_a_slower_relay_opens_an_incident_that_ends_by_itself(restart: bool) -> None:
     harness = RelayHarness()
     harness.run(130)
     harness.fields[USUALLY_DIRECT, "overlay"] = DERP
@@ -161,7 +161,7 @@ def test_a_backup_that_changes_its_transport_or_relay_is_no_incident() -> None:
     assert not harness.published
 
 
-def test_probes_reordered_by_switch_to_direct_open_no_incident() -> None:
+def test_probes_reordered_when_a_relayed_link_becomes_direct_open_no_incident() -> None:
     harness = RelayHarness()
     for fields in (VIA_VPS | {"sent": 10, "heard": 10}, DIRECT | {"sent": 20, "heard": 20, "reordered": 5}):
         harness.fields[USUALLY_DIRECT, "backup"] = fields
@@ -172,7 +172,9 @@ def test_probes_reordered_by_switch_to_direct_open_no_incident() -> None:
 @pytest.mark.parametrize(
     ("sites", "delay_s"), [(FIVE_NODES, 0), (FIVE_NODES, 4), (FIVE_NODES, 25), (EIGHTEEN_NODES, 0)]
 )
-def test_the_links_of_a_dead_relay_are_part_of_its_incident(sites: dict[str, tuple[str, ...]], delay_s: int) -> None:
+def test_links_through_a_dead_relay_belong_to_the_incident_of_that_relay(
+    sites: dict[str, tuple[str, ...]], delay_s: int
+) -> None:
     harness = RelayHarness(sites)
     harness.down.add("vps")
     harness.run(delay_s)
@@ -206,7 +208,7 @@ def test_relay_is_not_blamed_when_only_one_relayed_node_is_unreachable() -> None
     assert harness.open_codes == ["link lima-1/backup down"]
 
 
-def test_links_of_recovered_node_move_to_the_dead_relay_incident() -> None:
+def test_links_that_stay_down_after_their_node_recovers_are_blamed_on_the_dead_relay() -> None:
     harness = RelayHarness()
     harness.down.add("tokyo-1")
     harness.run(30)
@@ -250,7 +252,9 @@ def test_pair_on_derp_neither_moves_to_nor_stays_on_a_relayed_backup(mode: Any) 
 
 
 @pytest.mark.parametrize(("mode", "expected"), [("auto", ["failover"]), ("recommend", [])])
-def test_pair_always_on_derp_takes_direct_backup_only_in_auto_mode(mode: Any, expected: list[str]) -> None:
+def test_pair_that_was_always_on_derp_moves_to_a_direct_backup_only_in_auto_mode(
+    mode: Any, expected: list[str]
+) -> None:
     harness = PolicyHarness(quality=QualityConfig(mode=mode))
     harness.link_fields = {"overlay": DERP, "backup": DIRECT}
     assert [decision.kind for decision in harness.run(400)] == expected

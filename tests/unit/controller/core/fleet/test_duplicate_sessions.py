@@ -36,12 +36,15 @@ class FakeAgentSession:
         self.alive = True
         self.seq = 0
         self.report_at = now + rng.random() * REPORT_INTERVAL_S
-        # The broker that the agent is connecting to, and the time at which the connection completes.
+        # While a connection is being made: which broker it goes to, and the time at which it will be complete.
         self.connecting: tuple[int, float] | None = None
 
 
 class FakeBrokers:
-    """Fake brokers that, like mosquitto, allow one client per name and publish the will of the one they evict."""
+    """Fake MQTT brokers that allow one client per name, as mosquitto does.
+
+    A second client with the same name evicts the first, and the broker publishes the first one's last-will message.
+    """
 
     def __init__(self, harness: IncidentHarness, count: int, seed: int) -> None:
         self.harness = harness
@@ -99,7 +102,10 @@ class FakeBrokers:
         self._publish(broker, report, now)
 
     def clone_links(self):  # type: ignore[no-untyped-def]
-        """Return the links that a clone on another network reports: all down, because no peer answers it."""
+        """Return the links that a copy of the node on another network reports.
+
+        All are down, as no peer answers the copy.
+        """
         return build.links(*self.harness.peers[NAME], state="down")
 
     def _publish(self, broker: int, message, now: float) -> None:  # type: ignore[no-untyped-def]
@@ -116,7 +122,7 @@ class DuplicateAgentHarness(IncidentHarness):
         super().__init__({"austin": (NAME,), "berlin": ("berlin-1",), "tokyo": ("tokyo-1",)})
         self.brokers = FakeBrokers(self, brokers, seed)
         self.first = self.brokers.start(f"{NAME}-s1", f"{NAME}-b1", self.now)
-        # Continue the node's report sequence where the base class stopped.
+        # Continue numbering the node's reports from where the base class stopped.
         self.first.seq = self.fleet_harness.seq[NAME]
         self.mute.add(NAME)
         self.run(20.0)
@@ -141,7 +147,7 @@ def make_harnesses(brokers: int = 1, seed: int = 1) -> tuple[NotificationHarness
 
 
 def liveness_states(harness: DuplicateAgentHarness, notifications: NotificationHarness, seconds: float) -> list[str]:
-    """Run for `seconds` and return the node's liveness states, without consecutive repeats."""
+    """Run for `seconds`, and return each state that the node passes through, such as "fresh" or "duplicate"."""
     seen: list[str] = []
     for _ in range(round(seconds / TICK_S)):
         notifications.run(TICK_S)
@@ -152,7 +158,7 @@ def liveness_states(harness: DuplicateAgentHarness, notifications: NotificationH
 
 
 @pytest.mark.parametrize("seed", share(range(8)))
-def test_duplicate_agents_are_notified_once_until_the_clone_stops(seed: int) -> None:
+def test_two_agents_with_the_same_name_cause_one_notification(seed: int) -> None:
     notifications, harness = make_harnesses(seed=seed)
     assert harness.brokers is not None
     clone = harness.clone()
@@ -171,7 +177,7 @@ def test_duplicate_agents_are_notified_once_until_the_clone_stops(seed: int) -> 
 
 
 @pytest.mark.parametrize("seed", share(range(4)))
-def test_original_agent_stopping_is_not_mistaken_for_a_reboot(seed: int) -> None:
+def test_stopping_one_of_two_agents_with_the_same_name_is_not_taken_for_a_reboot(seed: int) -> None:
     notifications, harness = make_harnesses(seed=seed)
     assert harness.brokers is not None
     harness.clone()

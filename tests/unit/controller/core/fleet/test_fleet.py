@@ -38,7 +38,7 @@ def test_report_is_accepted_without_a_presence_message() -> None:
     assert harness.fleet.paths_of(("austin-1", "tokyo-1")) == ["overlay"]
 
 
-def test_age_of_the_last_reply_grows_between_reports() -> None:
+def test_age_of_the_last_probe_reply_keeps_growing_between_reports() -> None:
     harness = FleetHarness("a", "b")
     harness.report("a", links=(link("b", proven_s=0.5),))
     harness.advance(1.5)
@@ -66,7 +66,7 @@ def test_link_event_overrides_report_until_the_next_report() -> None:
     assert seen.link.state is LinkState.UP
 
 
-def test_an_event_from_the_backlog_does_not_override_a_newer_report() -> None:
+def test_long_delayed_link_event_does_not_override_a_newer_report() -> None:
     harness = FleetHarness("a", "b")
     harness.report("a", event_seq=1)
     harness.advance(1.0)
@@ -79,7 +79,8 @@ def test_an_event_from_the_backlog_does_not_override_a_newer_report() -> None:
 def test_slightly_delayed_event_overrides_the_preceding_report() -> None:
     harness = FleetHarness("a", "b")
     harness.report("a")
-    # The event was queued on the node for a moment, while the report waited for the controller to read it.
+    # The event is newer than the report, although it seems older: it waited 0.2 s on the node, and the report also
+    # waited before the controller read it.
     harness.deliver(event("a", "b", link("b", state="down"), age_s=0.2))
     seen = harness.fleet.link("a", "b", "overlay")
     assert seen is not None
@@ -115,7 +116,7 @@ def test_late_or_duplicate_report_is_ignored() -> None:
     assert harness.fleet.nodes["a"].lost_reports == 0
 
 
-def test_reset_sequence_number_is_accepted_after_node_goes_silent() -> None:
+def test_restarted_report_numbering_is_accepted_after_the_node_was_silent() -> None:
     harness = FleetHarness("a", "b")
     harness.deliver(report("a", 2**62))
     harness.deliver(report("a", 1))
@@ -156,14 +157,14 @@ def test_agent_restart_and_node_reboot_raise_different_notices() -> None:
     assert harness.fleet.nodes["a"].lost_reports == 0
 
 
-def test_report_from_new_session_updates_pairs_without_presence_message() -> None:
+def test_report_from_a_restarted_agent_is_used_before_the_agent_announces_itself() -> None:
     harness = FleetHarness()
     harness.deliver(report("a", 3, links=(link("b"),)))
     harness.deliver(report("a", 0, session="a-s2", links=(link("c"),)))
     assert harness.fleet.pairs() == [("a", "c")]
 
 
-def test_mqtt_last_will_of_replaced_session_is_ignored() -> None:
+def test_mqtt_last_will_of_an_earlier_session_is_ignored() -> None:
     harness = FleetHarness("a")
     harness.report("a")
     harness.deliver(presence("a", session="a-s2"))
@@ -174,7 +175,7 @@ def test_mqtt_last_will_of_replaced_session_is_ignored() -> None:
     assert not state.lost_connection
 
 
-def test_last_will_of_replaced_session_is_ignored_for_silent_node() -> None:
+def test_mqtt_last_will_of_an_earlier_session_is_ignored_even_if_the_node_is_silent() -> None:
     harness = FleetHarness("a")
     harness.report("a")
     harness.deliver(presence("a", session="a-s2"))
@@ -220,13 +221,13 @@ def test_older_session_is_accepted_when_newer_session_goes_silent() -> None:
     assert harness.fleet.nodes["a"].seq == 7
 
 
-def test_presence_is_restored_when_original_session_becomes_active_again() -> None:
+def test_peers_of_the_original_agent_apply_again_once_its_duplicate_is_silent() -> None:
     harness = FleetHarness("a")
     harness.deliver(presence("a", "b"))
     harness.deliver(report("a", 1))
     harness.deliver(presence("a", session="twin"))
     assert harness.fleet.nodes["a"].offers("b") is None
-    # The agent sees another machine's presence under its name and announces itself again.
+    # The original agent notices that another machine uses its name, and announces itself again.
     harness.deliver(presence("a", "b"))
     assert harness.fleet.nodes["a"].offers("b") is None
     harness.advance(12.0)
@@ -289,7 +290,7 @@ def test_configured_nodes_are_listed_in_order_before_they_report() -> None:
     assert unconfigured.fleet.pairs() == [("a", "b"), ("a", "c"), ("b", "c")]
 
 
-def test_pair_uses_common_paths_in_order_of_first_node() -> None:
+def test_pair_uses_the_paths_that_both_nodes_offer_in_the_order_of_the_first_node() -> None:
     def offers(peer: str, *paths: str) -> dict[str, object]:
         return {
             "paths": tuple(PathOffer(name=path) for path in paths),
@@ -315,14 +316,14 @@ def test_node_offline_at_startup_uses_paths_offered_by_its_peer(last_message: Ca
     assert harness.fleet.paths_of(("a", "b")) == [], "a is online and does not list b as a peer"
 
 
-def test_only_node_first_seen_after_startup_is_reported_as_joined() -> None:
+def test_node_is_reported_as_joined_only_if_it_appears_after_the_controller_started() -> None:
     harness = FleetHarness("a")
     harness.advance(60.0)
     harness.deliver(presence("b"))
     assert notice_kinds(harness) == ["joined"]
 
 
-def test_observed_message_from_older_session_is_ignored() -> None:
+def test_paths_reported_by_an_earlier_run_of_the_agent_are_ignored() -> None:
     harness = FleetHarness("a")
     harness.deliver(observed("a", generation=3))
     harness.deliver(presence("a", session="a-s2"))

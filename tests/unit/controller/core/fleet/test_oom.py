@@ -62,7 +62,7 @@ def test_configured_memory_threshold_replaces_the_default(
     assert cluster.summary[1] is severity
 
 
-def test_oom_kill_is_reported_and_ends_by_itself(cluster: EtcdHarness) -> None:
+def test_incident_about_an_oom_kill_ends_by_itself(cluster: EtcdHarness) -> None:
     cluster.add_report_fields("a", system=memory(kills=2))
     [opened] = cluster.collect_notifications(10)
     assert opened.startswith("[test] warning: out of memory on a")
@@ -140,7 +140,7 @@ def test_dead_overlay_incident_names_oom_kill_of_tailscaled(cluster: EtcdHarness
     assert link_incident.why.startswith(f"tailscaled on a was {KILLED} → overlay of a down")
 
 
-def test_service_failure_seen_by_peer_is_blamed_on_oom_kill(cluster: EtcdHarness) -> None:
+def test_failed_service_is_blamed_on_an_oom_kill_on_its_node(cluster: EtcdHarness) -> None:
     cluster.add_report_fields("b", services=(Service(name="db", peer="a", ok=True),))
     cluster.run(2)
     cluster.add_report_fields("a", system=memory(kills=1))
@@ -200,7 +200,7 @@ REBOOTED: dict[str, Any] = {"boot_id": "b2", "session": "s2"}
         *("reboot", "kill after a reboot", "process", "agent", "etcd hangs", "stopped before", "slow reports"),
     ],
 )
-def test_oom_kills_and_victims_are_derived_from_consecutive_reports(
+def test_oom_kills_are_detected_by_comparing_two_consecutive_reports(
     before: dict[str, Any], after: dict[str, Any], gap_s: float, kills: int, victims: list[str]
 ) -> None:
     history = OomHistory()

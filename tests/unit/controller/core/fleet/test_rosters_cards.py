@@ -30,7 +30,10 @@ TOKYO, ANNA = member("tokyo", 2), member("anna", 3)
 
 
 def settle_roster(other: Member, inherited: bool) -> tuple[tuple[Member, ...], list[str]]:
-    """Add `other` to a fleet with the node tokyo. Return the members and the nodes that caused a warning."""
+    """Add `other` to a fleet that has the node tokyo. Return the members, and the nodes that caused a warning.
+
+    With `inherited`, `other` comes from the previous leader's member list. Otherwise the node announces itself.
+    """
     rosters = Rosters("home", (), lambda _node: KEY)
     rosters.adopt((other, TOKYO) if inherited else (TOKYO,))
     if not inherited:

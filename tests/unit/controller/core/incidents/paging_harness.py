@@ -18,7 +18,7 @@ from vagus_lab.offline.notifications import NOON, channel
 
 
 class PagingHarness(ControllerHarness):
-    """An engine with one notification channel.
+    """A controller core with one notification channel.
 
     `extra` holds additional fields for each node's reports. Nodes in `mute` do not report, and nodes in `stopped` have
     shut down cleanly.

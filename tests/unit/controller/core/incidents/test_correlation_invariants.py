@@ -124,7 +124,7 @@ def test_dead_node_opens_exactly_one_incident_in_any_topology(count: int, sites:
     names = [f"n{number}" for number in range(count)]
     all_pairs = [(a, b) for index, a in enumerate(names) for b in names[index + 1 :]]
     pairs = data.draw(st.lists(st.sampled_from(all_pairs), min_size=count - 1, unique=True))
-    # Pick a victim that has at least one peer; otherwise no node could confirm that it is down.
+    # Kill a node that has at least one peer, because only a peer can confirm that a node is down.
     victim = data.draw(st.sampled_from(sorted({node for pair in pairs for node in pair})))
     members = data.draw(st.sampled_from(((), tuple(names[:3]), (names[0], victim))))
     nodes_by_site: dict[str, tuple[str, ...]] = {}

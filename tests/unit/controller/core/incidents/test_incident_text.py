@@ -86,7 +86,7 @@ class CausalChainHarness(IncidentHarness):
             self.run(6.0)
 
 
-def test_relayed_link_that_causes_etcd_elections_and_load_is_one_incident() -> None:
+def test_relayed_link_and_the_etcd_elections_and_load_it_causes_are_one_incident() -> None:
     harness = CausalChainHarness()
     harness.run(130.0)
     harness.relayed = {PAIR}
@@ -125,8 +125,8 @@ def test_load_from_process_named_like_etcd_is_a_separate_incident() -> None:
     assert len(harness.open) == 2
 
 
-def test_rewording_verdicts_does_not_change_incidents() -> None:
-    """Incidents must depend only on a verdict's state and facts, never on its text."""
+def test_incidents_do_not_depend_on_the_wording_of_detected_problems() -> None:
+    """Detectors describe a problem both in fields and in text. Incidents must be built from the fields alone."""
 
     class Reworded(CausalChainHarness):
         def transform_verdict(self, verdict: Verdict) -> Verdict:
@@ -145,7 +145,7 @@ def test_rewording_verdicts_does_not_change_incidents() -> None:
         harness.run(60.0)
         harness.etcd = dict.fromkeys(harness.names, "fails")
         harness.run(60.0)
-        # Remove duplicates, because a change of text alone can republish an incident with the same facts.
+        # Drop repeated entries: when only its text changes, an incident may be published again with the same data.
         return list(
             dict.fromkeys(
                 (view.id, view.state, view.severity, view.cause, view.quorum_lost) for view in harness.published
@@ -156,7 +156,7 @@ def test_rewording_verdicts_does_not_change_incidents() -> None:
 
 
 @pytest.mark.parametrize(("before", "root"), [(5.0, "load"), (60.0, "quorum")])
-def test_unexplained_load_is_root_cause_unless_quorum_failed_long_before(before: float, root: str) -> None:
+def test_load_of_unknown_origin_is_the_root_cause_unless_quorum_was_lost_much_earlier(before: float, root: str) -> None:
     harness = CausalChainHarness()
     harness.etcd = dict.fromkeys(harness.names, "fails")
     harness.run(before)
@@ -257,5 +257,5 @@ def test_quorum_incident_states_what_is_unknown_about_a_missing_member(reason: s
 
 
 @pytest.mark.parametrize(("wall", "expected"), [(0.0, "00:00:00"), (86_399.9, "23:59:59"), (-1.0, "23:59:59")])
-def test_time_of_day_formats_timestamps_as_hours_minutes_seconds(wall: float, expected: str) -> None:
+def test_time_of_day_is_formatted_as_hours_minutes_and_seconds(wall: float, expected: str) -> None:
     assert time_of_day(wall) == expected

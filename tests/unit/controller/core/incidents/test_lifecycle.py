@@ -30,7 +30,10 @@ def test_healthy_fleet_opens_no_incident() -> None:
 
 @pytest.mark.parametrize("subject", ["a--b/lte", "a--nobody/overlay"])
 def test_problem_on_a_link_that_is_not_configured_opens_no_incident(subject: str) -> None:
-    """A verdict on such a link may have been queued while the controller had no data. Its incident would never end."""
+    """A problem on such a link may have been queued before the controller knew which links exist.
+
+    Nothing would ever report that link as healthy, so its incident would never end.
+    """
     harness = IncidentHarness(THREE_NODES)
     harness.incidents.on_verdicts(
         [Verdict("link", subject, "unproven", Severity.WARNING, "never had a reply", (), harness.now)]
@@ -122,14 +125,16 @@ def test_overlay_outage_between_all_sites_counts_as_fleet_wide() -> None:
     ("nodes", "expected"),
     [(("tokyo-1",), "link tokyo-1/overlay down"), (("tokyo-1", "tokyo-2"), "link tokyo/overlay down")],
 )
-def test_overlay_outage_is_attributed_to_the_node_or_site(nodes: tuple[str, ...], expected: str) -> None:
+def test_overlay_outage_at_one_node_or_site_is_attributed_to_that_node_or_site(
+    nodes: tuple[str, ...], expected: str
+) -> None:
     harness = IncidentHarness(CITIES)
     harness.cut("overlay", *nodes)
     harness.run(30)
     assert harness.open_codes == [expected]
 
 
-def test_reporting_node_with_all_paths_down_is_one_incident() -> None:
+def test_node_that_still_reports_but_has_all_paths_down_is_one_incident() -> None:
     harness = IncidentHarness(CITIES)
     harness.cut("overlay", "tokyo-1")
     harness.cut("backup", "tokyo-1")
@@ -180,7 +185,7 @@ def test_link_that_fails_much_later_opens_a_separate_incident() -> None:
     assert {view.id for view in harness.published} == {1, 2}, "what was told of a and c goes on"
 
 
-def test_links_of_dying_nodes_do_not_widen_another_incident() -> None:
+def test_nodes_that_die_during_an_overlay_outage_get_incidents_of_their_own() -> None:
     """Until the two nodes are known to be down, nearly every link in the fleet looks dead on both paths."""
     harness = IncidentHarness({**THREE_NODES, "frankfurt": ("v",)})
     harness.cut("overlay")
@@ -195,7 +200,7 @@ def test_links_of_dying_nodes_do_not_widen_another_incident() -> None:
 
 
 @pytest.mark.parametrize("restart", [False, True])
-def test_outage_soon_after_node_recovery_is_not_blamed_on_node(restart: bool) -> None:
+def test_fleet_wide_outage_is_not_blamed_on_a_node_that_has_just_recovered(restart: bool) -> None:
     harness = IncidentHarness({**THREE_NODES, "frankfurt": ("v",)})
     harness.down = {"c"}
     harness.run(20)
@@ -212,7 +217,7 @@ def test_outage_soon_after_node_recovery_is_not_blamed_on_node(restart: bool) ->
     assert {incident_code(view) for view in harness.published if view.state == "merged"} == set()
 
 
-def test_path_flapping_during_node_recovery_stays_in_node_incident() -> None:
+def test_links_that_flap_while_their_node_recovers_belong_to_the_incident_of_that_node() -> None:
     """The node's router restarts: the node is running but unreachable, and then its tunnels return one by one."""
     harness = IncidentHarness({**THREE_NODES, "frankfurt": ("v",)})
     harness.mute = {"c"}
@@ -229,7 +234,7 @@ def test_path_flapping_during_node_recovery_stays_in_node_incident() -> None:
     assert len({link.id for link in harness.published}) == 1
 
 
-def test_link_that_failed_shortly_before_its_node_joins_node_incident() -> None:
+def test_link_that_fails_shortly_before_its_node_belongs_to_the_incident_of_that_node() -> None:
     """No peer was sending traffic to the node, so its links are detected as dead only after the node itself is."""
     harness = IncidentHarness({**THREE_NODES, "frankfurt": ("v",)})
     harness.dead = {(("b", "c"), "backup")}
@@ -304,7 +309,7 @@ def test_quick_agent_restart_opens_no_incident() -> None:
     assert harness.published == []
 
 
-def test_controller_that_hears_no_node_opens_only_controller_incident() -> None:
+def test_controller_that_hears_no_node_opens_an_incident_only_about_itself() -> None:
     harness = IncidentHarness(CITIES)
     harness.down = {*harness.names}
     harness.run(60)
@@ -350,7 +355,7 @@ def test_quorum_problem_without_other_cause_is_its_own_incident() -> None:
     assert harness.open_codes == ["quorum at-risk"]
 
 
-def test_quorum_problem_moves_to_the_incident_that_worsened_it() -> None:
+def test_quorum_loss_belongs_to_the_incident_that_caused_it_not_to_an_earlier_one() -> None:
     harness = IncidentHarness(THREE_NODES, members=("a", "b", "c"))
     harness.down = {"c"}
     harness.run(600)
@@ -383,7 +388,7 @@ def test_brief_problem_opens_incident_only_if_traffic_moved() -> None:
     assert harness.published[-1].state == "over"
 
 
-def test_recurring_fault_reopens_incident_and_doubles_the_wait_before_closing() -> None:
+def test_recurring_fault_reopens_its_incident_which_then_stays_open_longer() -> None:
     harness = IncidentHarness(CITIES)
     holds = []
     for _ in range(4):
@@ -461,7 +466,7 @@ def test_ended_incident_title_describes_the_whole_outage() -> None:
 
 
 def test_incident_keeps_its_title_until_the_cause_gets_worse() -> None:
-    """To the paged operator, a relayed link that is later called overloaded or slow is the same problem."""
+    """A link's state may change from "relayed" to "overloaded" or "slow", but for the operator it is one problem."""
     harness = IncidentHarness(CITIES)
     link = (("austin-1", "tokyo-1"), "overlay")
     path = Verdict("link", "austin-1--tokyo-1/overlay", "relayed", Severity.WARNING, "x", (), harness.now)
@@ -482,7 +487,7 @@ def test_incident_keeps_its_title_until_the_cause_gets_worse() -> None:
     assert incident_code(harness.published[-1]) == "link austin-1--tokyo-1/overlay down"
 
 
-def test_problem_moved_to_another_incident_leaves_no_trace_in_title() -> None:
+def test_incident_title_omits_a_problem_that_was_reassigned_to_another_incident() -> None:
     harness = IncidentHarness(FIVE_NODES, members=("a", "b", "c"))
     harness.busy = {"a", "b", "c", "d", "e"}
     harness.run(30)
@@ -528,7 +533,7 @@ def test_operator_can_acknowledge_annotate_and_resolve_an_incident() -> None:
         incidents.resolve(99, "x", "ines", harness.now, 8.0)
 
 
-def test_resolved_incident_reopens_when_the_fault_gets_worse() -> None:
+def test_manually_resolved_incident_reopens_when_the_fault_gets_worse() -> None:
     harness = IncidentHarness(CITIES)
     harness.link_states = {(("austin-1", "tokyo-1"), "overlay"): "degraded"}
     harness.run(20)
@@ -576,7 +581,7 @@ def test_incident_keeps_id_title_and_acknowledgement_across_restarts() -> None:
     assert harness.last_id == 1
 
 
-def test_incident_id_is_not_reused_when_the_store_lost_it() -> None:
+def test_incident_id_is_not_reused_even_if_the_database_lost_that_incident() -> None:
     """After a power failure, the saved state may contain an incident whose row is missing from the history store."""
     harness = IncidentHarness(CITIES)
     harness.down = {"tokyo-1"}

@@ -87,7 +87,7 @@ def test_controller_hearing_no_node_reports_only_its_own_problem() -> None:
 
 @settings(max_examples=examples(45))
 @given(st.lists(st.tuples(st.sampled_from(("deaf", "restart", "sleep", "run")), st.floats(0.5, 25.0)), max_size=5))
-def test_controller_side_faults_never_open_node_incidents(steps: list[tuple[str, float]]) -> None:
+def test_faults_of_the_controller_never_open_an_incident_about_a_node(steps: list[tuple[str, float]]) -> None:
     harness = IncidentHarness(CITIES, members=MEMBERS)
     for action, seconds in steps:
         if action == "deaf":

@@ -58,7 +58,7 @@ def test_notification_states_the_automatic_action_taken() -> None:
 
 @pytest.mark.parametrize("unprotected", [(Unprotected(code="masqueraded"),), None], ids=["containers", "not-checked"])
 @pytest.mark.parametrize(("path", "claims_no_loss"), [("overlay", False), ("backup", True)])
-def test_notification_claims_no_loss_only_when_all_traffic_is_protected(unprotected, path, claims_no_loss):
+def test_notification_says_no_traffic_is_lost_only_if_all_traffic_can_fail_over(unprotected, path, claims_no_loss):
     harness = NotificationHarness(incident_harness=IncidentHarness(CITIES))
     harness.incident_harness.unprotected["tokyo-1"] = unprotected
     harness.incident_harness.cut(path, "tokyo-1")
@@ -67,7 +67,7 @@ def test_notification_claims_no_loss_only_when_all_traffic_is_protected(unprotec
     assert ("no traffic is lost" in impact, "tokyo-1" in impact) == (claims_no_loss, not claims_no_loss)
 
 
-def test_successful_failover_is_only_a_warning_and_waits_for_quiet_hours_to_end() -> None:
+def test_notification_of_a_successful_failover_waits_for_quiet_hours_to_end() -> None:
     harness = NotificationHarness(
         channel(quiet=("* 11:00-12:05",)), channel("day"), incident_harness=IncidentHarness(CITIES)
     )
@@ -105,7 +105,9 @@ def test_stopped_agent_is_not_critical_unless_quorum_is_lost() -> None:
         ("backup", ("tokyo-1", "tokyo-2"), "a node of"),
     ],
 )
-def test_notification_names_the_node_on_which_to_run_doctor(path: str, nodes: tuple[str, ...], location: str) -> None:
+def test_notification_names_the_node_on_which_to_run_the_doctor_command(
+    path: str, nodes: tuple[str, ...], location: str
+) -> None:
     harness = NotificationHarness()
     harness.incident_harness.cut(path, *nodes)
     [notification] = harness.run(30)
@@ -122,7 +124,7 @@ def test_notification_of_an_outage_that_already_ended_suggests_no_action() -> No
     assert notification.text.startswith("Impact: already resolved\nvagus: moved 6 pairs to backup\nWhy: ")
 
 
-def test_recovery_notification_gives_duration_of_the_latest_occurrence() -> None:
+def test_recovery_notification_says_how_long_the_latest_outage_lasted() -> None:
     harness = NotificationHarness()
     for duration_s in (100, 50):
         harness.incident_harness.down = {"tokyo-1"}
@@ -133,7 +135,7 @@ def test_recovery_notification_gives_duration_of_the_latest_occurrence() -> None
     assert recovery.title == "[harbour] over after 50 s: tokyo-1 is down"
 
 
-def test_worsening_incident_is_notified_once_and_improvement_is_not() -> None:
+def test_incident_is_notified_again_when_it_gets_worse_but_not_when_it_improves() -> None:
     harness = NotificationHarness()
     pair = ("austin-1", "tokyo-1")
     harness.incident_harness.link_states = {(pair, "overlay"): "degraded"}
@@ -160,7 +162,7 @@ def test_recurring_incident_is_notified_as_happening_again() -> None:
     assert len({notification.incident for notification in harness.sent}) == 1
 
 
-def test_flapping_node_is_notified_until_acknowledged() -> None:
+def test_each_outage_of_a_flapping_node_is_notified_until_someone_acknowledges_it() -> None:
     harness = NotificationHarness()
 
     def flap(count: int) -> list[str]:
@@ -177,7 +179,7 @@ def test_flapping_node_is_notified_until_acknowledged() -> None:
     assert flap(3) == []
 
 
-def test_open_incident_reminders_repeat_until_acknowledged() -> None:
+def test_reminders_of_an_open_incident_repeat_until_it_is_acknowledged() -> None:
     harness = NotificationHarness(channel(repeat_s=60.0), channel("never", repeat_s=0.0))
     harness.incident_harness.down = {"tokyo-1"}
     harness.run(30)
@@ -203,13 +205,13 @@ def test_channel_filters_notifications_by_severity_kind_and_site(routing: dict[s
     assert harness.collect_codes(60) == expected
 
 
-def test_fleet_wide_incident_is_sent_to_every_site_channel() -> None:
+def test_fleet_wide_incident_is_sent_to_the_channel_of_every_site() -> None:
     harness = NotificationHarness(channel(sites=(" Tokyo",)), channel("a", sites=("austin",)))
     harness.incident_harness.cut("overlay")
     assert sorted(notification.channel for notification in harness.run(60)) == ["a", "ops"]
 
 
-def test_quiet_hours_pass_critical_notifications_and_delay_the_rest() -> None:
+def test_only_critical_notifications_are_sent_during_quiet_hours() -> None:
     harness = NotificationHarness(channel(quiet=("* 11:00-12:05",)))
     harness.incident_harness.busy = {"berlin-1"}
     harness.incident_harness.link_states = {(("austin-1", "tokyo-1"), "overlay"): "degraded"}
@@ -322,7 +324,7 @@ SCENARIOS: dict[str, list[tuple[int, str, list[str]]]] = {
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS)
-def test_each_fault_is_notified_once_per_occurrence_by_its_cause(scenario: str) -> None:
+def test_each_occurrence_of_a_fault_is_notified_exactly_once(scenario: str) -> None:
     members = ("austin-1", "berlin-1", "tokyo-1") if "member" in scenario else ()
     harness = NotificationHarness(incident_harness=IncidentHarness(CITIES, members=members))
     incident_harness = harness.incident_harness
@@ -371,7 +373,7 @@ def test_each_quorum_loss_is_blamed_on_dead_members_not_load(sites: dict[str, tu
         assert harness.collect_codes(60) == []
 
 
-def test_each_quorum_loss_is_notified_within_an_already_critical_incident() -> None:
+def test_quorum_loss_is_notified_even_if_its_incident_is_already_critical() -> None:
     harness = NotificationHarness(incident_harness=IncidentHarness(THREE_NODES, members=("a", "b", "c")))
     harness.incident_harness.down = {"a"}
     [first] = harness.run(60)
@@ -403,7 +405,7 @@ def test_quorum_loss_in_a_resolved_incident_is_notified() -> None:
     assert harness.collect_codes(60) == ["back: liveness a node down + quorum lost"]
 
 
-def test_quorum_loss_during_maintenance_reaches_quorum_and_site_channels() -> None:
+def test_quorum_loss_is_notified_even_during_a_maintenance_window() -> None:
     harness = NotificationHarness(
         channel("quorum", kinds=("quorum",)),
         channel("tokyo", sites=("tokyo",)),
@@ -434,7 +436,7 @@ def test_new_leader_notifies_only_a_recent_quorum_loss(lost_s: float, expected: 
 # --- Leader changes --------------------------------------------------------------------------------------------------
 
 
-def test_standby_controller_sends_nothing_and_repeats_nothing_after_takeover() -> None:
+def test_standby_controller_does_not_notify_old_incidents_when_it_takes_over() -> None:
     harness = NotificationHarness()
     harness.leads = False
     harness.incident_harness.down = {"tokyo-1"}

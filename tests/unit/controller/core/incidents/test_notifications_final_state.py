@@ -1,4 +1,4 @@
-"""Tests that incident titles and the last notification about each subject are correct once the fleet is stable."""
+"""Tests that once faults stop changing, incident titles and the latest notifications match the fleet's real state."""
 
 from __future__ import annotations
 
@@ -94,7 +94,9 @@ def test_a_fault_that_turns_into_another_is_notified(kind: str, subject: str, fi
 
 @pytest.mark.parametrize("state", ["blocked", "black-hole", "diverted"])
 @pytest.mark.parametrize("severity", [Severity.WARNING, Severity.CRITICAL])
-def test_notification_states_impact_when_path_answers_probes_but_drops_traffic(state: str, severity: Severity) -> None:
+def test_notification_states_the_impact_of_a_path_that_passes_probes_but_not_traffic(
+    state: str, severity: Severity
+) -> None:
     harness = VerdictFeedHarness()
     harness.set_verdict(
         "link", OVERLAY, state, severity, LinkFacts(brief="ufw on tokyo-1", remedy="run `ufw allow 2380`")
@@ -137,7 +139,7 @@ def test_notification_includes_the_cause_that_an_agent_found(path: str, defect: 
     assert defect["obstacle"] in notification.text
 
 
-def test_second_problem_on_a_node_is_notified_once_even_if_its_state_is_unchanged() -> None:
+def test_second_problem_on_a_node_is_notified_once() -> None:
     harness = VerdictFeedHarness()
     for problems in (("undervoltage",), ("undervoltage", "disk-full")):
         harness.set_verdict("machine", "tokyo-1", "undervoltage", facts=Facts(problems=problems))
@@ -147,7 +149,7 @@ def test_second_problem_on_a_node_is_notified_once_even_if_its_state_is_unchange
     assert harness.run(600) == []
 
 
-def test_link_flapping_during_open_incident_is_last_reported_as_down() -> None:
+def test_last_notification_about_a_flapping_link_says_that_it_is_down() -> None:
     harness = VerdictFeedHarness()
     harness.set_verdict("link", OVERLAY, "down")
     for _ in range(20):
@@ -162,7 +164,7 @@ def test_link_flapping_during_open_incident_is_last_reported_as_down() -> None:
 
 
 @pytest.mark.parametrize("ends_s", [10, 7200])
-def test_recovery_notice_held_for_quiet_hours_survives_a_restart(ends_s: int) -> None:
+def test_recovery_notification_delayed_by_quiet_hours_survives_a_restart(ends_s: int) -> None:
     harness = VerdictFeedHarness(channel(quiet=("* 12:05-15:00",)))
     harness.set_verdict("machine", "tokyo-1", "disk-full")
     harness.run(600)
@@ -200,7 +202,7 @@ def test_new_leader_sends_reminder_and_summary_of_open_incidents() -> None:
     assert harness.run(3600) == []
 
 
-def test_a_new_leader_sends_what_quiet_hours_held_back() -> None:
+def test_new_leader_sends_the_notifications_that_quiet_hours_delayed() -> None:
     harness = VerdictFeedHarness(channel(quiet=("* 11:00-12:20",)))
     harness.leads = False
     harness.set_verdict("machine", "tokyo-1", "disk-full")
@@ -241,7 +243,7 @@ def test_notifications_sent_by_release_0_2_are_not_repeated() -> None:
 
 @pytest.mark.parametrize("seed", range(12))
 def test_notifications_match_actual_faults_after_any_fault_sequence(seed: int) -> None:
-    """Unlike in the simulation tests, faults here last for minutes, the fleet has sites, and nodes may stay down."""
+    """Covers what the simulation tests do not: faults that last minutes, several sites, and nodes that stay down."""
     rng, harness = Random(seed), NotificationHarness()
     incident_harness = harness.incident_harness
     for _ in range(10):

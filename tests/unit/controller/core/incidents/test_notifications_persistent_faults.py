@@ -1,5 +1,6 @@
-"""Tests that long-lasting unknown states, expiring credentials and overheating are shown and notified with default
-settings.
+"""Tests that lasting problems are shown and notified with the default settings.
+
+Examples are an agent that stays silent, a certificate or key that expires, and a node that overheats.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ def test_a_fleet_whose_agents_all_stopped_is_notified() -> None:
     assert harness.collect_notifications(180)
 
 
-def test_a_reboot_is_shown_and_not_notified() -> None:
+def test_reboot_is_displayed_but_sends_no_notification() -> None:
     harness = PagingHarness()
     harness.stop("a")
     harness.run(90)
@@ -142,7 +143,7 @@ def test_an_outage_of_the_broker_is_not_blamed_on_nodes_or_quorum() -> None:
 
 
 @pytest.mark.parametrize("role", ["server", "ca", "client"])
-def test_expiring_certificate_is_announced_and_later_named_as_cause(role: str) -> None:
+def test_certificate_is_reported_before_it_expires_and_blamed_afterwards(role: str) -> None:
     harness = PagingHarness()
     harness.extra["a"] = {"certificates": (Certificate(role=role, where="there", expires_s=14.5 * DAY_S),)}
     assert not harness.collect_notifications(60)
@@ -161,7 +162,7 @@ def test_expiring_certificate_is_announced_and_later_named_as_cause(role: str) -
     assert not harness.incidents.open(harness.now)
 
 
-def test_broker_certificate_warning_is_sent_once_and_ignores_silent_nodes() -> None:
+def test_expiring_broker_certificate_is_notified_once_although_every_node_reports_it() -> None:
     harness = PagingHarness()
     harness.extra = {node: {"certificates": (Certificate(where="vps:8883", expires_s=DAY_S),)} for node in NODES}
     assert len(harness.collect_notifications(60)) == 1

@@ -73,7 +73,7 @@ def test_spike_with_a_different_cause_is_notified(facts: LoadFacts) -> None:
     assert spike(feed) == []
 
 
-def test_known_spike_is_notified_again_on_another_node_or_if_longer_or_months_later() -> None:
+def test_recurring_spike_is_notified_again_if_its_node_duration_or_timing_is_unusual() -> None:
     feed = VerdictFeedHarness()
     spike(feed)
     assert spike(feed, nodes=("berlin-1",)) == NOTIFIED

@@ -1,4 +1,4 @@
-"""Tests each suppression rule, and the order in which the rules apply."""
+"""Tests the rules that keep a notification from being sent, and the order in which they apply."""
 
 from __future__ import annotations
 
@@ -55,5 +55,5 @@ def test_first_matching_rule_is_reported_as_the_reason_for_suppression(
     assert suppression_reason(replace(due, **changes)) == expected
 
 
-def test_every_suppression_has_a_rule() -> None:
+def test_every_reason_to_suppress_a_notification_has_a_rule() -> None:
     assert [name for name, _ in RULES] == list(Suppression)

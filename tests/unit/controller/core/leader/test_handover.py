@@ -1,7 +1,7 @@
 """Tests the handover from one leading controller to the next.
 
-Plans continue, pauses stay in effect and drills are aborted. The plan tests crash the controller at every publish and
-save.
+Plans (moves of several pairs, in stages) continue, pauses stay in effect, and drills are aborted. The plan tests crash
+the controller in turn at each point where it publishes a message or saves its state.
 """
 
 from __future__ import annotations
@@ -40,10 +40,10 @@ class ControllerCrash(Exception):
 
 
 class CrashingOutbox(MemoryOutbox):
-    """An outbox that can crash the controller, and holds the state that survives the crash.
+    """Receives what the controller publishes and saves, and can crash the controller at one of these writes.
 
-    The broker's `retained` messages and the `disk` survive. `writes_left` is the number of publishes and saves before
-    the crash; None means no crash.
+    The broker's `retained` messages and the `disk` survive the crash. `writes_left` is the number of writes before the
+    crash; None means no crash.
     """
 
     def __init__(self) -> None:
@@ -119,7 +119,7 @@ class HandoverHarness(ControllerHarness):
         self.restarts += 1
         for entry in list(self.outbox.ledger.values()):
             if entry.outcome in OPEN:
-                # The real store marks unfinished ledger entries in the same way when it is opened.
+                # The real store does the same at startup: it marks the decisions that have no recorded outcome.
                 self.outbox.outcome(entry, "left open")
         will = self.engine.presence(online=False)
         self.outbox.retained[will[0]] = will[1]
@@ -202,7 +202,7 @@ def test_plan_completes_after_controller_crash_at_any_step(takeover: str) -> Non
 
 
 @pytest.mark.parametrize("takeover", ["standby", "disk", "bare"])
-def test_failing_plan_leaves_no_open_trial_after_controller_crash(takeover: str) -> None:
+def test_failing_plan_is_fully_rolled_back_after_a_controller_crash_at_any_step(takeover: str) -> None:
     for harness in crash_points(failing_node="b"):
         in_orders = harness.orders().plan is not None
         harness.replace_controller(takeover)
@@ -232,7 +232,7 @@ def test_plan_keeps_author_and_reason_across_two_takeovers() -> None:
     assert harness.is_settled("backup", "operator")
 
 
-def test_resumed_plan_stops_and_reports_unproven_target_path() -> None:
+def test_resumed_plan_stops_if_the_target_path_no_longer_works() -> None:
     harness = HandoverHarness()
     harness.plan("ann", path="backup", scope="fleet", reason="work")
     harness.cut("backup", "b--c")
@@ -249,7 +249,10 @@ def test_resumed_plan_stops_and_reports_unproven_target_path() -> None:
 
 
 def test_failover_takes_priority_over_a_resumed_plan() -> None:
-    """A waiting pair loses its overlay while no controller leads, so it fails over at once and leaves the plan."""
+    """While no controller leads, the overlay dies for a pair that is still queued in the plan.
+
+    The new leader fails that pair over at once and takes it out of the plan.
+    """
     harness = HandoverHarness()
     harness.plan("ann", path="backup", scope="fleet", reason="work")
     harness.cut("overlay", "b--c")
@@ -392,7 +395,7 @@ def test_maintenance_windows_set_on_web_page_pass_to_next_leader(takeover: str) 
     assert harness.engine.handover.pop_windows() is None
 
 
-def test_standby_shows_leader_pauses_and_refuses_pause_commands() -> None:
+def test_standby_shows_the_pauses_of_the_leader_but_refuses_to_change_them() -> None:
     harness = HandoverHarness()
     leader, outbox = harness.engine, harness.outbox
     harness.pause(for_s=600.0)
@@ -413,7 +416,7 @@ def test_standby_shows_leader_pauses_and_refuses_pause_commands() -> None:
     assert explain_pair(leader, "a--b", harness.now)[0].what != "leadership"
 
 
-def test_standby_snapshot_names_the_leader() -> None:
+def test_fleet_view_of_a_standby_controller_names_the_leader() -> None:
     harness = HandoverHarness()
     leader, outbox = harness.engine, harness.outbox
     assert EngineSnapshot(leader, harness.now).full_view().leads
@@ -460,7 +463,7 @@ def test_pause_with_forged_signature_does_not_block_failover(controller_name: st
     assert harness.pair("a--b").assigned == "backup"
 
 
-def test_handover_state_published_under_another_controllers_topic_is_rejected() -> None:
+def test_handed_over_state_is_rejected_on_the_topic_of_a_different_controller() -> None:
     harness = HandoverHarness()
     harness.pause()
     payload = harness.outbox.retained.pop(ORDERS)
@@ -487,7 +490,7 @@ def test_replayed_old_pause_is_ignored_and_overwritten() -> None:
         assert harness.orders().pauses == ()
 
 
-def test_handover_state_from_an_earlier_leader_is_rejected_with_a_warning() -> None:
+def test_handed_over_state_is_rejected_if_it_is_not_from_the_latest_leader() -> None:
     """Another controller has led in between, but the state that it should have handed over is missing.
 
     This happens if that controller ran an older release, or if someone with broker access deleted the message.
@@ -510,7 +513,7 @@ def test_handover_state_from_an_earlier_leader_is_rejected_with_a_warning() -> N
 
 
 @pytest.mark.parametrize("takeover", ["disk", "bare", "standby"])
-def test_new_leader_does_not_revive_ended_pause_from_replayed_message(takeover: str) -> None:
+def test_replayed_message_does_not_bring_back_a_pause_that_has_ended(takeover: str) -> None:
     harness = HandoverHarness()
     pause = harness.pause()
     old = harness.outbox.retained[ORDERS]
@@ -547,7 +550,7 @@ def test_finished_plan_is_not_restarted_by_replayed_message(takeover: str, endin
         assert harness.last_plan().who == "ann"
 
 
-def test_deposed_leader_adopts_new_pauses_and_reports_its_lost_ones() -> None:
+def test_leader_that_steps_down_replaces_its_pauses_with_those_of_the_new_leader() -> None:
     harness = HandoverHarness()
     harness.pause()
     rival = OrderLog("test", "zz", "zz", KEY)
@@ -570,7 +573,7 @@ def test_deposed_leader_adopts_new_pauses_and_reports_its_lost_ones() -> None:
     )
 
 
-def test_pause_lost_to_controller_with_same_name_is_reported() -> None:
+def test_pause_is_reported_as_dropped_when_a_controller_with_the_same_name_takes_over() -> None:
     harness = HandoverHarness()
     harness.pause()
     twin = OrderLog("test", harness.engine.config.name, "zz", KEY)
@@ -604,7 +607,7 @@ def test_pause_made_while_disconnected_is_published_on_reconnect() -> None:
 
 
 @pytest.mark.parametrize("takeover", ["disk", "bare", "standby"])
-def test_manual_switchover_survives_takeover_before_and_after_confirmation(takeover: str) -> None:
+def test_manual_switchover_survives_a_change_of_leader(takeover: str) -> None:
     for confirmed in (True, False):
         harness = HandoverHarness()
         harness.commands.switchover("a--b", "backup", harness.now, who="ann", reason="work")

@@ -1,6 +1,7 @@
-"""Tests how the controller rejects stale state, in virtual time.
+"""Tests how the controller rejects outdated state, in virtual time.
 
-The cases are two controllers with the same name, replayed `Desired` messages, and agents that lost their saved state.
+The cases are two controllers with the same name, replayed `Desired` messages (which assign paths to a node), and agents
+that lost their saved state.
 """
 
 from __future__ import annotations
@@ -70,7 +71,7 @@ class WarningOutbox(MemoryOutbox):
         self.warnings.append(f"{who}: {text}")
 
 
-def test_leader_republishes_presence_and_warns_about_duplicate_controller() -> None:
+def test_leader_warns_about_a_second_controller_with_its_name() -> None:
     outbox = WarningOutbox()
     harness = ControllerHarness(outbox)
     topic = topics.controller("test", harness.config.name)
@@ -85,7 +86,7 @@ def test_leader_republishes_presence_and_warns_about_duplicate_controller() -> N
     assert harness.engine.leadership.leads
 
 
-def test_controller_corrects_a_replay_of_its_old_presence_and_still_takes_over() -> None:
+def test_standby_still_takes_over_after_its_own_old_announcement_is_replayed() -> None:
     outbox = WarningOutbox()
     harness = ControllerHarness(outbox)
     own, other = topics.controller("test", harness.config.name), topics.controller("test", "other")
@@ -106,7 +107,10 @@ def test_controller_corrects_a_replay_of_its_old_presence_and_still_takes_over()
 
 
 def test_standby_announces_itself_rarely_while_a_leader_has_the_same_name() -> None:
-    """That leader answers every presence message, so the standby sends at most one every ten seconds."""
+    """The leader answers every announcement made under its name.
+
+    To avoid a rapid back and forth, the standby announces itself at most once every ten seconds.
+    """
     harness = ControllerHarness()
     topic = topics.controller("test", harness.config.name)
     twin = ControllerPresence(v=1, controller=harness.config.name, session="s9", online=True, leader=True, epoch=50)
@@ -124,7 +128,7 @@ def test_standby_announces_itself_rarely_while_a_leader_has_the_same_name() -> N
 # --- Replayed `Desired` messages -------------------------------------------------------------------------------------
 
 
-def test_controller_without_saved_state_ignores_replayed_desired_messages() -> None:
+def test_controller_without_saved_state_ignores_replayed_path_assignments() -> None:
     harness = ControllerHarness()
     desireds = [topics.node("test", node, "desired") for node in NODES]
     harness.commands.switchover("a--b", "backup", harness.now, who="ann", reason="work")
@@ -162,7 +166,7 @@ def test_agent_with_lost_or_outdated_saved_state_is_reported() -> None:
     assert older.startswith("fencing a: its saved state is older")
 
 
-def test_agents_own_move_is_accepted_only_if_it_follows_the_current_leader() -> None:
+def test_move_made_by_an_agent_is_ignored_if_the_agent_follows_an_earlier_leader() -> None:
     harness = ControllerHarness()
     harness.run(1)
     desired = harness.desired("a")

@@ -21,5 +21,5 @@ REASONS = {
 
 
 @pytest.mark.parametrize("cause", RoleCause)
-def test_role_reason_names_the_other_party_and_the_epochs(cause: RoleCause) -> None:
+def test_each_reason_for_leading_or_standing_by_has_the_expected_text(cause: RoleCause) -> None:
     assert text.describe(RoleReason(cause, who="c", theirs=8, ours=7)) == REASONS[cause]

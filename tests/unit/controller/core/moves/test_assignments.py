@@ -1,4 +1,7 @@
-"""Tests the assignments sent to nodes, their takeover from the previous leader, and why a pair waits."""
+"""Tests assignments, which tell a node the path to use for each peer.
+
+Covers how they are published, how a new leader inherits them, and the reason shown for a pair that cannot move.
+"""
 
 from __future__ import annotations
 
@@ -47,7 +50,7 @@ def test_peer_without_any_path_gets_no_assignment() -> None:
     assert open_desired(renewed[0].payload).assignments == {"c": Assignment(path="backup")}
 
 
-def test_move_is_published_as_trial_then_confirmed_with_its_origin() -> None:
+def test_move_is_published_first_as_a_trial_and_then_as_confirmed() -> None:
     harness = PolicyHarness()
     assignments = Assignments("t", "c", KEY)
     assignments.renew("a", harness.fleet, harness.failover, 3)
@@ -68,7 +71,7 @@ def test_move_is_published_as_trial_then_confirmed_with_its_origin() -> None:
 
 
 def predecessor_with(*entries: tuple[str, int, Assignment]) -> Predecessor:
-    """Return a `Predecessor` that has seen one `Desired` message per (node, generation, assignment)."""
+    """Return a record of the previous leader's assignments, with one message per (node, generation, assignment)."""
     predecessor = Predecessor()
     for node, generation, assignment in entries:
         peer = "b" if node == "a" else "a"
@@ -96,13 +99,13 @@ def test_new_leader_learns_who_chose_each_path(origin: Origin) -> None:
     assert harness.failover.intents[PAIR] == Intent(path="backup", origin=origin, reason="r", since=harness.now)
 
 
-def test_inherited_move_without_origin_counts_as_automatic() -> None:
+def test_inherited_move_counts_as_automatic_if_its_author_is_unknown() -> None:
     harness = PolicyHarness()
     predecessor_with(("a", 1, Assignment(path="backup"))).inherit(harness.fleet, harness.failover, harness.now)
     assert harness.failover.intents[PAIR].origin == "auto"
 
 
-def test_new_leader_inherits_newest_assignment_including_its_trial_state() -> None:
+def test_new_leader_inherits_the_newest_assignment_even_if_it_is_unconfirmed() -> None:
     harness = PolicyHarness()
     trial = Assignment(path="backup", origin="auto", trial=True)
     predecessor = predecessor_with(("a", 7, trial), ("b", 3, Assignment(path="overlay")))
@@ -138,7 +141,7 @@ def test_assignment_to_an_unknown_path_is_not_inherited() -> None:
     )
 
 
-def test_waiting_pair_has_a_brief_reason_until_it_recovers() -> None:
+def test_pair_that_cannot_move_shows_a_short_reason_until_it_recovers() -> None:
     harness = PolicyHarness()
     harness.report_both(DOWN, DOWN)
     harness.decide()

@@ -110,7 +110,7 @@ def test_drill_moves_to_backup_and_back_and_records_the_interruptions(harness: D
     assert harness.path() == "overlay"
 
 
-def test_drill_never_confirms_the_backup_path(harness: DrillHarness) -> None:
+def test_move_to_the_backup_during_a_drill_is_never_made_permanent(harness: DrillHarness) -> None:
     harness.drill()
     confirmed = set()
     for _ in range(40):
@@ -197,7 +197,7 @@ def test_pair_stays_on_backup_if_overlay_dies_during_a_drill(harness: DrillHarne
     assert harness.path() == "backup"
 
 
-def test_overlay_dying_during_drill_failback_triggers_immediate_failover(harness: DrillHarness) -> None:
+def test_pair_fails_over_at_once_if_the_overlay_dies_while_a_drill_moves_it_back(harness: DrillHarness) -> None:
     harness.drill()
     harness.answer()
     harness.run_until_failback()
@@ -262,7 +262,7 @@ def test_refused_drill_explains_why_and_what_to_do(harness: DrillHarness) -> Non
         harness.drill("pair", "a--c")
 
 
-def test_fleet_drill_skips_pairs_with_an_unproven_backup(harness: DrillHarness) -> None:
+def test_fleet_drill_skips_pairs_whose_backup_is_not_known_to_work(harness: DrillHarness) -> None:
     harness.dead.add(("a--b", "backup"))
     harness.run(3)
     harness.drill("fleet", "")
@@ -313,7 +313,7 @@ def test_last_drill_result_survives_a_controller_restart(harness: DrillHarness) 
     assert harness.last_result() == before
 
 
-def test_drill_schedule_fires_once_per_occurrence_in_utc() -> None:
+def test_scheduled_drill_is_due_once_at_each_scheduled_time() -> None:
     schedule = DrillSchedule("0 4 * * 0")
     assert not schedule.due(SUNDAY)
     assert not schedule.due(SUNDAY + 29)
@@ -331,7 +331,7 @@ def test_clock_jump_does_not_start_a_scheduled_drill() -> None:
 
 
 def test_drill_stops_immediately_when_both_paths_die(harness: DrillHarness) -> None:
-    """Two dead paths mean that a node has died, so there is nothing to wait for."""
+    """If both paths are dead, one of the nodes has probably died, so the drill does not wait for its answer."""
     harness.drill()
     harness.answer()
     harness.run(1)
@@ -375,7 +375,7 @@ def test_scheduled_drill_covers_the_whole_fleet(harness: DrillHarness) -> None:
     assert harness.path() == "backup"
 
 
-def test_scheduled_drill_during_pause_is_skipped_with_a_ledger_entry(harness: DrillHarness) -> None:
+def test_scheduled_drill_is_skipped_during_a_pause_and_the_skip_is_recorded(harness: DrillHarness) -> None:
     harness.commands.pause("fleet", "", harness.now, who="eva", reason="party", for_s=600)
     harness.commands.scheduled_drill(harness.now)
     assert harness.engine.drills.views(harness.now) == ()

@@ -1,4 +1,4 @@
-"""Tests the wording of the outcomes that plans record in the ledger."""
+"""Tests the text that records how a plan (a move of several pairs, in stages) ended."""
 
 from __future__ import annotations
 

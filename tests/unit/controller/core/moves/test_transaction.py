@@ -1,4 +1,8 @@
-"""Tests plans, stages and trials in virtual time: each trial ends exactly once, in time, with the right outcome."""
+"""Tests how moves are carried out, in virtual time.
+
+A plan moves pairs in stages. Each move starts as a trial, in which both ends test the new path. Every trial must end
+exactly once, in time, and with the right outcome.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +42,7 @@ def step(pair: Pair = AB, path: str = "backup", was: str = "overlay") -> Decisio
 class ExecutorHarness:
     """Wraps an `Executor`, answers its questions about the fleet, and records its actions.
 
-    Each trial is assigned under a new generation.
+    Each trial gets a new generation, the number by which the agents' results are matched to the trial.
     """
 
     now: float = 100.0
@@ -124,7 +128,7 @@ def test_a_trial_that_both_ends_verify_is_confirmed_at_once() -> None:
 
 
 @pytest.mark.parametrize("state", ["failed", "reverted"])
-def test_one_failed_end_rolls_back_trial_while_old_path_works(state: State) -> None:
+def test_move_is_rolled_back_if_it_fails_at_one_end_and_the_old_path_works(state: State) -> None:
     harness = ExecutorHarness()
     harness.start((step(),))
     harness.report_result("b", AB, "verified")
@@ -137,7 +141,7 @@ def test_one_failed_end_rolls_back_trial_while_old_path_works(state: State) -> N
     assert "no echo" in finished.stopped
 
 
-def test_a_service_check_that_fails_rolls_back_but_never_onto_a_dead_path() -> None:
+def test_failed_service_check_rolls_a_move_back_unless_the_old_path_is_dead() -> None:
     alive = ExecutorHarness()
     alive.start((step(),))
     rollback = alive.report_result("a", AB, "verified", checks=("web",))[0]
@@ -163,7 +167,7 @@ def test_trial_timeout_names_the_node_that_did_not_answer() -> None:
     assert "a " not in rollback.reason
 
 
-def test_one_verified_end_confirms_a_move_off_a_dead_path() -> None:
+def test_move_off_a_dead_path_is_confirmed_even_if_only_one_end_verifies_it() -> None:
     harness = ExecutorHarness(dead_paths={(AB, "overlay")})
     harness.start((step(),), urgent=True)
     harness.report_result("b", AB, "verified")
@@ -172,7 +176,7 @@ def test_one_verified_end_confirms_a_move_off_a_dead_path() -> None:
     assert "a has not answered" in confirmed.outcome
 
 
-def test_move_off_dead_path_waits_longer_for_first_response() -> None:
+def test_move_off_a_dead_path_waits_longer_for_the_first_answer_from_an_agent() -> None:
     harness = ExecutorHarness(dead_paths={(AB, "overlay")})
     harness.start((step(),), urgent=True)
     assert harness.wait(TRIAL_TIMEOUT_S + 1) == []
@@ -184,7 +188,7 @@ def test_move_off_dead_path_waits_longer_for_first_response() -> None:
     assert isinstance(other.wait(MAX_TRIAL_S - TRIAL_TIMEOUT_S)[0], RollBack)
 
 
-def test_trial_failing_at_both_ends_rolls_back_even_to_dead_path() -> None:
+def test_move_that_fails_at_both_ends_is_rolled_back_even_to_a_dead_path() -> None:
     """Neither path works. The rollback blocks the failed path for a while, so that a third path can be tried."""
     harness = ExecutorHarness(dead_paths={(AB, "overlay")})
     harness.start((step(),), urgent=True)
@@ -192,7 +196,7 @@ def test_trial_failing_at_both_ends_rolls_back_even_to_dead_path() -> None:
     assert isinstance(harness.report_result("b", AB, "failed")[0], RollBack)
 
 
-def test_unconfirmed_trial_rolls_back_when_the_old_path_recovers() -> None:
+def test_move_verified_by_only_one_end_is_rolled_back_if_the_old_path_recovers() -> None:
     harness = ExecutorHarness(dead_paths={(AB, "overlay")})
     harness.start((step(),), urgent=True)
     harness.report_result("a", AB, "verified")
@@ -201,7 +205,7 @@ def test_unconfirmed_trial_rolls_back_when_the_old_path_recovers() -> None:
 
 
 @pytest.mark.parametrize("dead", [True, False])
-def test_agents_without_trial_support_move_only_off_a_dead_path(dead: bool) -> None:
+def test_agents_that_cannot_verify_a_move_are_only_moved_off_a_dead_path(dead: bool) -> None:
     harness = ExecutorHarness(dead_paths={(AB, "overlay")} if dead else set())
     harness.start((step(),), urgent=dead)
     for node, peer in (AB, AB[::-1]):
@@ -242,13 +246,13 @@ def test_trial_does_not_wait_for_an_already_silent_node() -> None:
     assert "b is silent" in confirmed.outcome
 
 
-def test_failure_from_a_previously_silent_node_rolls_back_the_trial() -> None:
+def test_move_is_rolled_back_if_a_node_thought_to_be_silent_reports_a_failure() -> None:
     harness = ExecutorHarness(silent_nodes={"b"})
     harness.start((step(),))
     assert isinstance(harness.report_result("b", AB, "failed")[0], RollBack)
 
 
-def test_the_canary_goes_first_and_the_rest_after_it() -> None:
+def test_plan_moves_one_pair_first_and_the_others_after_it() -> None:
     harness = ExecutorHarness()
     (first,) = harness.start((step(AB),), (step(AC), step(BC)))
     assert isinstance(first, Try)
@@ -268,7 +272,7 @@ def test_the_canary_goes_first_and_the_rest_after_it() -> None:
     assert harness.executor.busy is None
 
 
-def test_a_canary_that_fails_stops_the_plan() -> None:
+def test_plan_stops_if_its_first_pair_fails_to_move() -> None:
     harness = ExecutorHarness()
     harness.start((step(AB),), (step(AC), step(BC)))
     rollback, finished = harness.report_result("a", AB, "failed", reason="no packet came back")
@@ -281,7 +285,7 @@ def test_a_canary_that_fails_stops_the_plan() -> None:
     assert harness.executor.recent[0].states[AC] == ("not begun", "")
 
 
-def test_failed_stage_rolls_back_all_pairs_except_onto_dead_paths() -> None:
+def test_failed_stage_rolls_back_every_pair_whose_old_path_still_works() -> None:
     harness = ExecutorHarness()
     harness.start((step(AB), step(AC), step(BC)))
     for pair in (AB, AC):
@@ -296,7 +300,7 @@ def test_failed_stage_rolls_back_all_pairs_except_onto_dead_paths() -> None:
     assert kinds == {AB: (RollBack, False), AC: (Confirm, None), BC: (RollBack, True)}
 
 
-def test_failed_preflight_stops_the_plan_before_the_next_stage() -> None:
+def test_plan_stops_if_the_checks_before_its_next_stage_fail() -> None:
     harness = ExecutorHarness()
     harness.start((step(AB),), (step(AC),))
     harness.preflight_errors[AC] = f"backup {wording.NOT_PROVEN}"
@@ -309,7 +313,7 @@ def test_failed_preflight_stops_the_plan_before_the_next_stage() -> None:
     assert "before stage 2" in finished.stopped
 
 
-def test_urgent_or_forced_plans_skip_the_preflight_check() -> None:
+def test_urgent_or_forced_plan_skips_the_checks_before_a_move() -> None:
     for urgent, force in ((True, False), (False, True)):
         harness = ExecutorHarness(preflight_errors={AB: "whatever"})
         assert isinstance(harness.start((step(),), urgent=urgent, force=force)[0], Try)
@@ -334,7 +338,7 @@ def test_pair_cannot_be_in_two_trials_at_once() -> None:
         harness.start((step(AB),), urgent=True)
 
 
-def test_trial_timeout_restarts_after_broker_reconnect() -> None:
+def test_trial_timeout_starts_over_after_the_controller_reconnects_to_the_broker() -> None:
     harness = ExecutorHarness()
     harness.start((step(AB),))
     harness.now += TRIAL_TIMEOUT_S * 3
@@ -382,7 +386,7 @@ EVENTS = st.lists(
 
 @given(EVENTS, st.booleans(), st.sets(st.sampled_from("abc"), max_size=2))
 @settings(max_examples=examples(400))
-def test_every_trial_ends_once_in_time_for_any_agent_responses(
+def test_every_trial_ends_exactly_once_and_in_time_whatever_the_agents_answer(
     events: list[tuple[object, ...]], urgent: bool, silent: set[str]
 ) -> None:
     pairs = (AB, AC, BC)

@@ -1,4 +1,4 @@
-"""Test helper: a real controller core that receives scripted reports from the five-node reference fleet with k3s."""
+"""Test helper: a real controller core that receives scripted reports from five k3s nodes, the "reference fleet"."""
 
 from __future__ import annotations
 
@@ -32,14 +32,14 @@ class SurvivalHarness:
         self.links: dict[tuple[str, str], dict[str, Any]] = {
             (pair, "backup"): {"transport": "relayed", "relayed_by": "vps"} for pair in RELAYED
         }
-        # Both map a node to fields that override the defaults of its presence or its reports.
+        # Per node, the fields to override in its `Presence` message (`presences`) and in its reports (`reports`).
         self.presences: dict[str, dict[str, Any]] = {}
         self.reports: dict[str, dict[str, Any]] = {"vps": {"broker": "127.0.0.1:8883"}}
-        # Maps (node, peer) to the state of their pod link. The default is "up".
+        # Maps (node, peer) to the state of the link between the pods of those two nodes. The default is "up".
         self.pod_states: dict[tuple[str, str], str] = {}
         self.pod_risks: dict[str, tuple[str, ...]] = {}
         self.other_subnets: dict[str, tuple[str, ...]] = {}
-        # The Kubernetes nodes that a1 reads from the API server.
+        # The Kubernetes node objects, as the agent on node a1 reads them from the API server.
         self.nodes = {name: self.node(name) for name in sites}
         self.error = ""
         self.now, self._seq = 1000.0, 0

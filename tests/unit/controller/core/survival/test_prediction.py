@@ -42,7 +42,7 @@ def test_the_reference_fleet_survives_each_failure() -> None:
     assert risks(harness, "overlay") == risks(harness, "a") == {}
 
 
-def test_pair_without_proven_backup_is_lost_only_if_tailscale_fails() -> None:
+def test_pair_without_a_working_backup_is_lost_only_if_tailscale_fails() -> None:
     harness = SurvivalHarness()
     harness.cut("backup", "a2--b1")
     scenario = harness.run().scenario("overlay")
@@ -110,7 +110,7 @@ def test_member_without_an_agent_makes_the_quorum_forecast_unknown() -> None:
     assert harness.survival().answer == "unknown"
 
 
-def test_a_cluster_on_addresses_that_vagus_does_not_move_fails_with_tailscale() -> None:
+def test_cluster_does_not_survive_a_tailscale_outage_if_vagus_cannot_move_its_addresses() -> None:
     harness = SurvivalHarness()
     for number, name in enumerate(SITES):
         harness.presences[name] = {"addresses": (f"10.118.0.{number}",)}
@@ -126,7 +126,7 @@ def test_a_cluster_on_addresses_that_vagus_does_not_move_fails_with_tailscale() 
     assert harness.scenario("b").answer == "yes"
 
 
-def test_paused_pair_fails_over_only_if_both_agents_may_always_move_traffic() -> None:
+def test_paused_pair_survives_only_if_both_agents_are_set_to_fail_over_by_themselves() -> None:
     harness = SurvivalHarness()
     harness.presences = {"a2": {"reflex": "always"}, "b1": {"reflex": "always"}}
     Commands(harness.run().engine).pause("node", "a2", harness.now, who="me", reason="moving house", for_s=600)
@@ -139,7 +139,7 @@ def test_no_pair_survives_overlay_failure_in_recommend_mode() -> None:
 
 
 @pytest.mark.parametrize(("max_moves", "surviving"), [(9, 0), (10, 10)])
-def test_survival_requires_move_limit_to_cover_all_pairs(max_moves: int, surviving: int) -> None:
+def test_only_as_many_pairs_survive_as_the_move_limit_allows(max_moves: int, surviving: int) -> None:
     assert SurvivalHarness(max_moves=max_moves).run().scenario("overlay").pairs.left == surviving
 
 
@@ -187,14 +187,14 @@ def test_pods_can_be_lost_while_their_hosts_survive(risk: str, code: str, surviv
 
 
 @pytest.mark.parametrize(("state", "answer"), [("down", "partly"), ("no-route", "partly"), ("unknown", "unknown")])
-def test_pod_traffic_survives_only_if_both_ends_have_proven_it(state: str, answer: str) -> None:
+def test_pod_traffic_survives_only_if_both_ends_have_tested_it_successfully(state: str, answer: str) -> None:
     harness = SurvivalHarness()
     harness.pod_states["b1", "a1"] = state
     scenario = harness.run().scenario("c")
     assert (scenario.answer, scenario.pods.left, scenario.lost_pod_pairs) == (answer, 5, ("a1--b1",))
 
 
-def test_unreported_pods_and_quorum_are_none_instead_of_zero() -> None:
+def test_forecast_has_no_figures_for_pods_or_quorum_if_no_node_reports_them() -> None:
     harness = SurvivalHarness()
     harness.members, harness.nodes = (), {}
     for name in SITES:
@@ -206,7 +206,7 @@ def test_unreported_pods_and_quorum_are_none_instead_of_zero() -> None:
     }
 
 
-def test_k3s_labels_name_the_members_where_no_agent_monitors_etcd() -> None:
+def test_etcd_members_are_taken_from_k3s_labels_if_no_agent_monitors_etcd() -> None:
     harness = SurvivalHarness()
     harness.members = ()
     harness.nodes["a2"] = harness.node("a2", etcd=True)

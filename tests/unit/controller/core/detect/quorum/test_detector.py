@@ -1,4 +1,7 @@
-"""Tests the etcd quorum verdict, built from each member's own endpoint, for clusters of 1 to 7 members."""
+"""Tests how the controller judges etcd's quorum, for clusters of 1 to 7 members.
+
+The judgement is based on what each node's agent reports about the etcd member on that node.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +38,7 @@ class QuorumHarness(FleetHarness):
         self.quorum = QuorumDetector(self.config)
 
     def report_etcd(self, node: str, **changes: Any) -> None:
-        """Report the node's etcd member, which answers and serves reads unless `changes` overrides that."""
+        """Send a report about the node's etcd member. By default the member is healthy; `changes` overrides fields."""
         link_reports = changes.pop("links", links(*self.peers(node)))
         self.report(node, etcd=member(node, *self.peers(node), **changes), links=link_reports)
 
@@ -78,7 +81,7 @@ def test_quorum_state_is_none_when_no_node_runs_etcd() -> None:
 
 
 @pytest.mark.parametrize(("size", "margin"), [(1, 0), (3, 1), (5, 2), (7, 3)])
-def test_healthy_cluster_reports_leader_voters_and_margin(size: int, margin: int) -> None:
+def test_healthy_cluster_shows_its_leader_and_how_many_members_may_fail(size: int, margin: int) -> None:
     harness = cluster(size)
     view = harness.view()
     assert view.verdict.state == "healthy"
@@ -93,7 +96,7 @@ def test_two_member_cluster_is_always_at_risk() -> None:
 
 
 @pytest.mark.parametrize("size", [1, 3, 5, 7])
-def test_quorum_state_and_margin_follow_the_number_of_failed_members(size: int) -> None:
+def test_quorum_state_depends_on_how_many_members_have_failed(size: int) -> None:
     majority = size // 2 + 1
     for failed in range(1, size + 1):
         harness = cluster(size)
@@ -120,7 +123,7 @@ def test_quorum_state_and_margin_follow_the_number_of_failed_members(size: int) 
             assert view.margin == margin
 
 
-def test_a_single_election_is_neither_churning_nor_lost() -> None:
+def test_single_election_is_not_reported_as_instability_or_lost_quorum() -> None:
     harness = cluster(3)
     harness.verdict()
     harness.advance(1.0)
@@ -171,7 +174,7 @@ def test_leader_returning_in_the_same_term_is_no_leader_change() -> None:
     assert harness.view().leader_changes_1h == 0
 
 
-def test_repeated_leader_changes_count_as_churning_until_they_stop() -> None:
+def test_cluster_is_unstable_while_its_leader_keeps_changing() -> None:
     harness = cluster(3)
     harness.verdict()
     for term in range(3, 6):
@@ -190,7 +193,7 @@ def test_repeated_leader_changes_count_as_churning_until_they_stop() -> None:
     assert harness.view().leader_changes_1h == 3
 
 
-def test_election_that_restores_quorum_does_not_count_as_churn() -> None:
+def test_election_that_restores_quorum_does_not_count_as_instability() -> None:
     harness = cluster(3)
     harness.verdict()
     for term in (3, 4, 5, 6):
@@ -216,7 +219,7 @@ def test_member_reporting_an_old_term_is_no_leader_change() -> None:
     assert harness.view().leader_changes_1h == 1
 
 
-def test_members_following_different_leaders_appear_in_the_evidence() -> None:
+def test_quorum_evidence_shows_when_members_follow_different_leaders() -> None:
     harness = cluster(3)
     harness.report_etcd("db-3", leader_id="id-db-3", term=2)
     assert any("split view" in line and "db-3 follows db-3" in line for line in harness.verdict().evidence)
@@ -254,7 +257,7 @@ def test_members_on_unreachable_hosts_count_as_failed() -> None:
     assert harness.voter("db-2").status is VoterStatus.NODE_DOWN
 
 
-def test_quorum_is_unknown_when_majority_is_silent_but_reachable() -> None:
+def test_quorum_is_unknown_when_most_agents_are_silent_but_their_hosts_answer() -> None:
     harness = cluster(3)
     for _ in range(5):
         harness.advance(2.0)
@@ -321,7 +324,7 @@ def test_member_without_an_agent_is_listed_by_its_etcd_name() -> None:
     assert harness.voter("elsewhere") == Voter("elsewhere", None, VoterStatus.NO_AGENT)
 
 
-def test_a_member_that_never_answered_is_found_by_its_peer_address() -> None:
+def test_member_that_never_answered_is_matched_to_its_node_by_address() -> None:
     harness = QuorumHarness("pi-1", "pi-2", "pi-3")
     members = tuple(
         EtcdMember(id=f"id-{number}", name=f"m{number}", peer_urls=(f"http://10.9.0.{number}:2380",))
@@ -376,7 +379,7 @@ def test_quorum_evidence_names_relayed_link_between_members() -> None:
 # --- Agents that cannot query their etcd member ----------------------------------------------------------------------
 
 NOT_QUERIED = Etcd(answering=False, absence="unasked", reason="etcd3 cannot be imported; install it: …")
-# Release 0.1 reports the same situation without the `absence` field.
+# Agents of release 0.1 do not send the `absence` field when they cannot query etcd.
 NOT_QUERIED_0_1 = Etcd(answering=False, reason="etcd3 cannot be imported, install vagus[etcd]: No module named 'etcd3'")
 NEVER = Etcd(answering=False, absence="never", reason="127.0.0.1:2379 refused the connection")
 GONE = Etcd(answering=False, absence="gone", reason="127.0.0.1:2379 refused the connection")
@@ -428,7 +431,7 @@ def test_new_controller_counts_members_that_died_before_it_started(suffix: str) 
     assert harness.verdict().state == "lost"
 
 
-def test_release_0_1_agents_without_etcd_library_make_quorum_unknown() -> None:
+def test_quorum_is_unknown_when_agents_of_release_0_1_lack_the_etcd_library() -> None:
     harness = cluster(3)
     harness.verdict()
     harness.advance(2.0)
@@ -451,7 +454,7 @@ def test_member_that_cannot_be_queried_does_not_count_as_failed() -> None:
 
 
 @pytest.mark.parametrize(("gone", "state"), [(1, "unknown"), (2, "lost")])
-def test_quorum_is_lost_only_if_unqueried_members_cannot_form_majority(gone: int, state: str) -> None:
+def test_quorum_is_not_called_lost_while_members_of_unknown_state_could_be_a_majority(gone: int, state: str) -> None:
     harness = cluster(3)
     harness.verdict()
     harness.advance(10.0)
@@ -515,7 +518,7 @@ ETCD_REPORTS = st.one_of(
 
 
 @given(st.lists(st.tuples(st.sampled_from(DB), ETCD_REPORTS, st.sampled_from((0.0, 2.0, 9.0))), max_size=30))
-def test_quorum_is_never_healthy_without_reads_for_any_report_sequence(steps: list[Any]) -> None:
+def test_quorum_is_never_healthy_unless_a_member_serves_reads(steps: list[Any]) -> None:
     harness = QuorumHarness(*DB)
     for node, etcd, pause in steps:
         harness.advance(pause)
@@ -533,7 +536,7 @@ def test_quorum_is_never_healthy_without_reads_for_any_report_sequence(steps: li
         assert view.margin is None or 0 <= view.margin <= max(view.voters - 1, 0)
 
 
-# --- Causes of quorum trouble ----------------------------------------------------------------------------------------
+# --- Causes of quorum problems ---------------------------------------------------------------------------------------
 
 
 def churn(harness: QuorumHarness, elections: int = 4, interval_s: float = 20.0, **changes: Any) -> Verdict:
@@ -574,7 +577,7 @@ def test_reason_for_frequent_elections_gives_their_rate_and_the_slow_links() -> 
     assert harness.quorum.findings.blamed == ("db-1--db-3/overlay", "db-2--db-3/overlay")
 
 
-def test_frequent_elections_are_blamed_on_loss_or_latency_beyond_the_timers() -> None:
+def test_frequent_elections_are_blamed_on_links_too_lossy_or_slow_for_etcd() -> None:
     harness = cluster(3)
     assert "12% lost" in churn(harness, links=link_builder(harness, "db-3", loss_10s=0.1, loss_60s=0.12)).reason
     assert harness.quorum.findings.blamed == ("db-1--db-3/overlay", "db-2--db-3/overlay")
@@ -598,7 +601,7 @@ def test_frequent_elections_are_blamed_on_loss_or_latency_beyond_the_timers() ->
         (("db-1-3f2a91bc",), QualityConfig(etcd_heartbeat_s=0.2, etcd_election_s=2.0), (0.2, 2.0)),
     ],
 )
-def test_k3s_member_names_select_longer_default_etcd_timers(
+def test_longer_etcd_timers_are_assumed_when_member_names_look_like_k3s(
     names: tuple[str, ...], settings: QualityConfig, timers: tuple[float, float]
 ) -> None:
     member_list = tuple(EtcdMember(id=str(number), name=name) for number, name in enumerate(names))
@@ -674,7 +677,7 @@ def test_a_dead_link_between_members_is_not_called_relayed() -> None:
 
 
 @pytest.mark.parametrize("size", [3, 5, 7])
-def test_lost_quorum_names_missing_members_and_paths_that_reach_them(size: int) -> None:
+def test_lost_quorum_names_each_missing_member_and_the_paths_that_still_reach_it(size: int) -> None:
     harness = cluster(size)
     gone = harness.names[size // 2 :]
     for _ in range(6):
@@ -699,7 +702,7 @@ def test_lost_quorum_names_missing_members_and_paths_that_reach_them(size: int) 
         assert f"{gone[-1]}: frozen, short of CPU, or unable to join, peers reach its node via backup" in verdict.reason
 
 
-def test_older_reply_on_metered_path_shows_member_host_is_reachable() -> None:
+def test_host_counts_as_reachable_over_a_metered_path_that_is_rarely_probed() -> None:
     harness = cluster(3)
     paths = (PathOffer(name="overlay"), PathOffer(name="backup", metered=True, idle_interval_s=5.0))
     for name in ("db-1", "db-2"):
@@ -799,7 +802,7 @@ DAY = 86_400.0
         (Certificate(where="x:2380"), Severity.OK, ""),
     ],
 )
-def test_etcd_certificate_severity_depends_on_expiry_and_addresses(
+def test_etcd_certificate_that_expires_soon_or_lacks_an_address_is_reported(
     certificate: Certificate, severity: Severity, expected_text: str
 ) -> None:
     harness = cluster(3)
@@ -832,7 +835,7 @@ def test_quorum_verdict_is_deterministic_and_recovers_from_any_sequence(steps: l
     assert (verdict.state, verdict.severity) == ("healthy", Severity.OK), verdict.reason
 
 
-# --- Foreign clusters, full disks and normal elections ---------------------------------------------------------------
+# --- Members of other clusters, full disks and normal elections ------------------------------------------------------
 
 
 def report_cluster_member(harness: QuorumHarness, name: str, cluster_id: str, *others: str, **changes: Any) -> None:
@@ -897,14 +900,14 @@ def test_new_cluster_id_is_accepted_when_most_nodes_report_it() -> None:
     assert describe(Stranger("db-3", "c1")) in view.verdict.reason
 
 
-def test_agents_reporting_no_cluster_id_are_not_treated_as_foreign() -> None:
+def test_member_that_reports_no_cluster_id_is_assumed_to_be_in_the_cluster() -> None:
     harness = QuorumHarness(*DB)
     for name, cluster_id in (("db-1", "c1"), ("db-2", ""), ("db-3", "")):
         report_cluster_member(harness, name, cluster_id, *harness.peers(name))
     assert harness.verdict().severity is Severity.OK
 
 
-def test_stopped_member_reason_names_its_full_file_system() -> None:
+def test_full_file_system_is_named_as_the_reason_why_a_member_stopped() -> None:
     harness = cluster(3)
     full = system(disks=(Disk(mount="/var", used=1.0, free_bytes=0),))
     harness.report("db-3", etcd=Etcd(answering=False, reason="127.0.0.1:2379 refused the connection"), system=full)
@@ -912,7 +915,7 @@ def test_stopped_member_reason_names_its_full_file_system() -> None:
 
 
 @pytest.mark.parametrize("interval_s", [2.0, 30.0, 300.0])
-def test_maximum_etcd_response_age_follows_the_agent_poll_interval(interval_s: float) -> None:
+def test_etcd_response_may_be_older_when_the_agent_polls_less_often(interval_s: float) -> None:
     harness = cluster(3)
     harness.report_etcd("db-3", age_s=interval_s + 1.0, patience_s=interval_s + 6.0)
     assert harness.verdict().severity is Severity.OK
@@ -949,7 +952,7 @@ def test_election_while_a_member_is_down_warns_immediately() -> None:
 
 
 def test_expired_certificate_is_named_for_a_member_that_stopped_answering() -> None:
-    """The expired certificate is why neither the member's agent nor its peers can connect to it."""
+    """Once a certificate has expired, neither the agent nor the other members can connect to that etcd member."""
     harness = cluster(3)
     expired = Certificate(where="10.1.0.3:2380", expires_s=-3600.0)
     refused = Etcd(answering=False, reason="127.0.0.1:2379: its certificate is out of date", certificates=(expired,))
@@ -1071,7 +1074,9 @@ def test_etcd_alarm_or_expiry_appears_in_incident_title_and_explanation(
         (("100.64.0.1", "100.64.0.2", "100.64.0.3"), True),
     ],
 )
-def test_certificate_needs_service_address_only_if_members_use_it(hosts: tuple[str, ...], warned: bool) -> None:
+def test_certificate_must_list_the_service_address_only_if_etcd_uses_that_address(
+    hosts: tuple[str, ...], warned: bool
+) -> None:
     harness = QuorumHarness(*DB[: len(hosts)])
     member_list = tuple(
         EtcdMember(id=f"id-{name}", name=name, peer_urls=(f"https://{host}:2380",))

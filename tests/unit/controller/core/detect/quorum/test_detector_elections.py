@@ -1,4 +1,4 @@
-"""Tests that every deadline for an etcd election scales with the cluster's timers."""
+"""Tests that the time which vagus allows for an etcd election grows with etcd's own timers."""
 
 from __future__ import annotations
 
@@ -57,7 +57,10 @@ def test_quorum_is_lost_immediately_when_a_majority_is_stopped() -> None:
 def test_endless_election_counts_as_lost_quorum_after_the_deadline(
     reported_s: float | None, lost_after_s: float
 ) -> None:
-    """A controller that has just started does not wait again if the agents report how long reads have failed."""
+    """If the agents report how long reads have been failing, that time counts towards the deadline.
+
+    A controller that has just started therefore does not have to wait for the whole deadline.
+    """
     cluster = EtcdHarness(K3S)
     cluster.set("abc", reads_failing_s=reported_s, **NO_LEADER)
     assert cluster.seconds_until_lost(60) == lost_after_s
@@ -84,7 +87,7 @@ def test_replaced_etcd_leader_gets_time_to_step_down_before_a_warning() -> None:
     assert cluster.engine.quorum_verdict.facts.problems == ("split",)
 
 
-def test_summary_reports_that_etcd_kept_its_leader_only_once_that_is_certain() -> None:
+def test_summary_says_etcd_kept_its_leader_only_after_an_election_would_have_shown() -> None:
     cluster = EtcdHarness(K3S)
     cluster.cut("overlay", "a--b")
     cut_at = cluster.now

@@ -48,7 +48,7 @@ def churn(cluster: EtcdHarness) -> None:
 
 
 def unknown(fields: dict[str, Any]) -> FaultStep:
-    """Return a test step after which only node a's agent can query its etcd member. That member reports `fields`."""
+    """Return a test step that leaves the state of the etcd members b and c unknown. Member a reports `fields`."""
 
     def apply(cluster: EtcdHarness) -> None:
         change("bc", answering=False, absence="unasked", reason="no certificate")(cluster)
@@ -110,8 +110,8 @@ PROBLEMS = (
         "unnamed", certificate(5, 90, "10.9.0.1"), WARNING, "service address", "the certificate of a", "unnamed"
     ),
 )
-# Pairs of problems that cannot occur together with three members. Two quorum states also exclude each other, except for
-# "churning" with a missing member.
+# Pairs of problems that cannot occur together in a cluster of three members. Pairs of quorum states are not listed: the
+# cluster has only one state at a time, although it can have frequent elections ("churning") while a member is missing.
 EXCLUSIVE = (
     *({state, "split"} for state in ("lost", "unknown, failing", "unknown", "stranger")),
     *({state, "stranger"} for state in ("unknown, failing", "unknown")),
@@ -204,7 +204,7 @@ def test_etcd_election_does_not_replace_an_existing_warning() -> None:
     assert cluster.summary[0] == "etcd needs attention: its members use Tailscale addresses, which cannot fail over"
 
 
-def test_unresponsive_etcd_learner_is_a_note_not_a_warning() -> None:
+def test_unresponsive_etcd_learner_is_mentioned_but_raises_no_warning() -> None:
     cluster = EtcdHarness({"learners": ("d",)})
     assert describe(Learner("d", None)) in cluster.engine.quorum_verdict.evidence
     assert cluster.summary[1] is Severity.OK

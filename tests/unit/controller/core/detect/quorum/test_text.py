@@ -1,4 +1,4 @@
-"""Tests the wording of the quorum verdict's reason and evidence."""
+"""Tests the texts that explain the state of etcd's quorum: the reason and the lines of evidence."""
 
 from __future__ import annotations
 
@@ -54,11 +54,11 @@ def test_evidence_describes_each_voter(status: VoterStatus, report: Etcd | None,
         (Learner("d", None), "d is a learner, does not answer: it does not vote"),
     ],
 )
-def test_note_names_the_member(note: EtcdNote, expected: str) -> None:
+def test_note_about_an_etcd_member_includes_its_name(note: EtcdNote, expected: str) -> None:
     assert text.describe(note) == expected
 
 
-def test_reason_without_a_leader_mentions_an_election() -> None:
+def test_reason_mentions_an_election_when_etcd_has_no_leader() -> None:
     assert reason(Tally(QuorumOutcome.LEADERLESS, leaderless_s=2.0), Voter("a", "a", VoterStatus.NO_LEADER)) == (
         "no leader for 2.0 s: an election is running, or quorum is being lost: a without a leader"
     )
@@ -85,7 +85,7 @@ def test_reason_calls_a_member_with_an_old_response_frozen() -> None:
     )
 
 
-def test_churn_reason_names_a_slow_disk_or_points_to_the_log() -> None:
+def test_reason_for_frequent_elections_names_a_slow_disk_or_points_to_the_etcd_log() -> None:
     assert reason(CHURNING, *READING).endswith("do not explain it: check etcd's log")
     causes = QuorumCauses(starved=(StarvedMember("b", "disk", 0.4, "mmcblk0"),))
     assert reason(CHURNING, *READING, causes=causes).endswith("b: its disk mmcblk0 takes 400 ms per request")
