@@ -38,7 +38,10 @@ gc.set_threshold(50_000)
 
 
 class _TierTimer:
-    """Records the duration of each test tier, from its first test's start to its last test's end, for scripts/test."""
+    """Records how long each test tier (unit, contract, lab and so on) took, so that scripts/test can print it.
+
+    A tier lasts from the start of its first test to the end of its last.
+    """
 
     def __init__(self, file: Path) -> None:
         self._file = file

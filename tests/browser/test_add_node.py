@@ -45,7 +45,7 @@ def enrolment(site: SiteHarness) -> FakeEnrolment:
     return fake
 
 
-def test_add_node_dialog_creates_and_copies_join_line(
+def test_add_node_dialog_shows_an_install_command_that_can_be_copied(
     page: Page, enrolment: FakeEnrolment, site: SiteHarness, browser_errors: list[str]
 ) -> None:
     page.context.grant_permissions(["clipboard-read", "clipboard-write"])
@@ -74,7 +74,7 @@ def test_add_node_dialog_creates_and_copies_join_line(
     assert page.evaluate("navigator.clipboard.readText()") == LINE
 
 
-def test_only_nodes_added_with_join_line_can_be_removed(
+def test_only_nodes_that_were_added_with_an_install_command_can_be_removed(
     page: Page, enrolment: FakeEnrolment, site: SiteHarness
 ) -> None:
     site.open(page, "/nodes/vps-fra")

@@ -40,7 +40,7 @@ def test_older_events_button_loads_the_next_page(page: Page, site: SiteHarness, 
     expect(events.last).to_contain_text("event 1.")
 
 
-def test_subject_filter_narrows_events_and_is_kept_in_url(page: Page, site: SiteHarness) -> None:
+def test_events_can_be_filtered_by_node_and_the_filter_is_kept_in_the_url(page: Page, site: SiteHarness) -> None:
     site.open(page, "/events")
     expect(page.locator("#events")).to_contain_text(VPS)
     page.get_by_label("Node or pair").fill(LISBON)

@@ -30,7 +30,7 @@ def test_recommended_move_is_listed_and_can_be_approved(page: Page, site: SiteHa
     expect(pending).to_be_hidden()
 
 
-def test_assignments_table_hides_pairs_on_primary_until_requested(
+def test_pairs_on_their_primary_path_are_hidden_until_a_box_is_ticked(
     page: Page, site: SiteHarness, operator: FakeOperator
 ) -> None:
     site.open(page, "/failover")
@@ -75,7 +75,7 @@ def test_moving_many_pairs_shows_dry_run_before_confirmation(
     expect(form).not_to_contain_text("nothing was moved")
 
 
-def test_refused_plan_shows_the_reason(
+def test_page_shows_why_a_move_of_many_pairs_was_refused(
     page: Page, site: SiteHarness, operator: FakeOperator, browser_errors: list[str]
 ) -> None:
     operator.refusal = "an incident is open; wait until it is over"
@@ -88,7 +88,9 @@ def test_refused_plan_shows_the_reason(
     browser_errors.clear()
 
 
-def test_plan_progress_updates_as_stages_complete(page: Page, site: SiteHarness, operator: FakeOperator) -> None:
+def test_page_shows_the_progress_of_a_staged_move_as_each_stage_ends(
+    page: Page, site: SiteHarness, operator: FakeOperator
+) -> None:
     plan = samples.plan("backup", f"{BERLIN}--{LISBON}", f"{BERLIN}--{VPS}")
     operator.plan_views = (plan,)
     site.open(page, "/failover")
@@ -105,7 +107,7 @@ def test_plan_progress_updates_as_stages_complete(page: Page, site: SiteHarness,
     expect(progress).to_contain_text("rolled back No answer over backup.")
 
 
-def test_drill_results_show_traffic_interruptions_and_new_drill_can_start(
+def test_page_shows_how_long_a_failover_drill_interrupted_traffic(
     page: Page, site: SiteHarness, operator: FakeOperator
 ) -> None:
     operator.drill_views = (samples.drill(f"{BERLIN}--{OSAKA}"),)

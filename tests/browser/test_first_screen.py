@@ -31,7 +31,9 @@ def show_scene(page: Page, site: SiteHarness, scene) -> None:
         (scenes.quorum_lost, ["etcd down", *["Down"] * 4], {"dead": 4, "direct": 4, "relayed": 2}),
     ],
 )
-def test_headline_map_and_all_nodes_fit_on_one_screen(page: Page, site: SiteHarness, scene, states, links) -> None:
+def test_top_of_the_fleet_page_shows_all_nodes_without_scrolling(
+    page: Page, site: SiteHarness, scene, states, links
+) -> None:
     show_scene(page, site, scene)
     expect(page.locator("#nodes tbody")).to_have_count(18)
     expect(page.locator("#nodes tbody").last).to_be_in_viewport(ratio=0.9)
@@ -80,7 +82,7 @@ def test_availability_chart_shows_how_long_tailscale_and_traffic_were_down(page:
     expect(beats.locator(".is-unknown").first).to_be_attached()
 
 
-def test_several_faults_fit_a_phone_screen_in_dark_mode(page: Page, site: SiteHarness) -> None:
+def test_page_with_several_faults_fits_a_phone_screen(page: Page, site: SiteHarness) -> None:
     show_scene(page, site, scenes.bad_day)
     page.set_viewport_size({"width": 360, "height": 740})
     page.emulate_media(color_scheme="dark")

@@ -30,7 +30,7 @@ def cell(page: Page, pair: str, path: str) -> Locator:
     return page.locator(f'#links tr[data-key="{pair}"] td[data-path="{path}"]')
 
 
-def test_fleet_page_shows_summary_quorum_links_nodes_and_ledger(page: Page) -> None:
+def test_fleet_page_shows_the_nodes_their_links_and_recent_decisions(page: Page) -> None:
     expect(page.get_by_role("heading", level=1)).to_have_text(samples.healthy().summary)
     vitals = page.locator("#vitals")
     expect(vitals).to_contain_text("4 of 4 nodes reporting")
@@ -81,7 +81,7 @@ def test_fleet_changes_appear_without_page_reload(page: Page, site: SiteHarness)
     assert page.evaluate("window.sameDocument") is True
 
 
-def test_phone_shows_fleet_status_and_advice_without_scrolling(page: Page, site: SiteHarness) -> None:
+def test_fleet_status_and_advice_fit_a_phone_screen_without_scrolling(page: Page, site: SiteHarness) -> None:
     page.set_viewport_size({"width": 390, "height": 844})
     expect(page.locator("#headline")).to_contain_text("What to do: nothing.")
     site.publish("fleet", samples.troubled())
@@ -95,7 +95,7 @@ def test_phone_shows_fleet_status_and_advice_without_scrolling(page: Page, site:
     expect(page.locator('#nodes [data-label="State"]')).to_have_text(["Unknown"] * 4)
 
 
-def test_quorum_panel_shows_how_many_members_may_fail_and_a_slow_disk(page: Page, site: SiteHarness) -> None:
+def test_quorum_panel_shows_how_many_etcd_members_may_fail(page: Page, site: SiteHarness) -> None:
     site.publish("fleet", samples.quorum_at_risk())
     quorum = page.get_by_role("region", name="Quorum")
     expect(quorum).to_contain_text("One more failure loses quorum.")
@@ -128,7 +128,7 @@ def test_fleet_page_lists_open_incidents(page: Page, site: SiteHarness) -> None:
     incidents = page.get_by_role("region", name="Open incidents")
     expect(incidents.get_by_role("link", name=incident.title)).to_have_attribute("href", f"/incidents/{incident.id}")
     expect(incidents).to_contain_text(incident.did, ignore_case=True)
-    # All current problems of this incident are part of its cause, so there are no related problems to show.
+    # The page calls a problem "related" if it follows from the incident's cause. This incident has none yet.
     expect(incidents).not_to_contain_text("related")
     site.publish("fleet", replace(samples.troubled(), incidents=(replace(incident, troubles=incident.causes + 7),)))
     expect(incidents).to_contain_text("7 related problems.")
@@ -162,7 +162,7 @@ def test_node_table_can_be_sorted_by_column(page: Page, site: SiteHarness) -> No
         expect(names.first).to_have_text(OSAKA)
 
 
-def test_node_row_keeps_keyboard_focus_when_reordered(page: Page, site: SiteHarness) -> None:
+def test_node_row_keeps_the_keyboard_focus_when_the_table_is_reordered(page: Page, site: SiteHarness) -> None:
     healthy = samples.ring(30)
     site.publish("fleet", healthy)
     names = page.locator("#nodes tbody .node-name")
@@ -175,7 +175,7 @@ def test_node_row_keeps_keyboard_focus_when_reordered(page: Page, site: SiteHarn
     expect(link).to_be_focused()
 
 
-def test_table_of_thousand_nodes_renders_rows_on_scroll(page: Page, site: SiteHarness) -> None:
+def test_table_of_a_thousand_nodes_renders_rows_as_the_user_scrolls(page: Page, site: SiteHarness) -> None:
     site.publish("fleet", samples.ring())
     expect(page.get_by_role("heading", level=1)).to_contain_text("1000 nodes")
     rows = page.locator("#nodes tbody")
@@ -187,7 +187,9 @@ def test_table_of_thousand_nodes_renders_rows_on_scroll(page: Page, site: SiteHa
     expect(rows).to_have_count(1)
 
 
-def test_resume_button_asks_for_confirmation(page: Page, site: SiteHarness, operator: FakeOperator) -> None:
+def test_resuming_automatic_failover_asks_for_confirmation(
+    page: Page, site: SiteHarness, operator: FakeOperator
+) -> None:
     site.publish("fleet", samples.troubled())
     expect(page.locator("#pauses")).to_contain_text("Site lisbon is paused. Router swap. By ines; ends in 4")
     page.get_by_role("button", name="Resume").click()
@@ -196,7 +198,7 @@ def test_resume_button_asks_for_confirmation(page: Page, site: SiteHarness, oper
     assert operator.calls == [("resume", 4)]
 
 
-def test_summary_says_standbys_are_proven_only_if_every_backup_works(page: Page, site: SiteHarness) -> None:
+def test_summary_says_that_backups_work_only_if_every_pair_has_a_working_one(page: Page, site: SiteHarness) -> None:
     network = page.locator("#vitals li[data-key=network]")
     expect(network).to_contain_text("All on primary, standbys proven.")
     site.publish("fleet", samples.stuck())
@@ -210,7 +212,7 @@ def test_summary_says_standbys_are_proven_only_if_every_backup_works(page: Page,
     expect(network).to_contain_text("3 without a proven standby")
 
 
-def test_blocked_move_is_shown_at_top_with_action_buttons(
+def test_blocked_failover_is_shown_at_the_top_with_a_button_to_move_by_hand(
     page: Page, site: SiteHarness, operator: FakeOperator
 ) -> None:
     blocked = page.locator("#pauses li")
@@ -235,7 +237,7 @@ def test_open_maintenance_window_is_shown_at_top_of_page(page: Page, site: SiteH
     expect(page.locator("#vitals li[data-key=deeds]")).to_contain_text("Paused")
 
 
-def test_background_tab_shows_severity_in_icon_and_title(page: Page, site: SiteHarness) -> None:
+def test_background_tab_shows_the_fleets_health_in_its_icon_and_title(page: Page, site: SiteHarness) -> None:
     icon = page.locator("link[rel=icon]")
     expect(icon).to_have_attribute("href", re.compile(r"/mark\.svg$"))
     page.evaluate(SET_TAB_HIDDEN, True)
@@ -274,7 +276,7 @@ def matrix(page: Page, name: str) -> Locator:
 
 
 @pytest.mark.parametrize("operator", [samples.one_site], indirect=True)
-def test_hundred_nodes_without_sites_are_shown_as_node_matrix(page: Page, site: SiteHarness) -> None:
+def test_links_of_a_hundred_nodes_without_sites_are_shown_as_a_matrix_of_nodes(page: Page, site: SiteHarness) -> None:
     expect(page.locator("#links .count")).to_contain_text("4950 pairs · 99 need attention")
     nodes = matrix(page, "Nodes by nodes")
     expect(nodes.locator("a.cell")).to_have_count(4950)
@@ -297,7 +299,9 @@ def test_hundred_nodes_without_sites_are_shown_as_node_matrix(page: Page, site: 
 
 
 @pytest.mark.parametrize("operator", [samples.site_per_node], indirect=True)
-def test_hundred_single_node_sites_are_shown_as_site_matrix(page: Page, site: SiteHarness) -> None:
+def test_links_of_a_hundred_sites_with_one_node_each_are_shown_as_a_matrix_of_sites(
+    page: Page, site: SiteHarness
+) -> None:
     sites = matrix(page, "Sites by sites")
     expect(sites.locator("button.cell")).to_have_count(4950)
     sites.locator('[data-a="home of austin-00"][data-b="home of austin-99"]').click()
@@ -306,7 +310,7 @@ def test_hundred_single_node_sites_are_shown_as_site_matrix(page: Page, site: Si
 
 
 @pytest.mark.parametrize("operator", [samples.large], indirect=True)
-def test_site_matrix_of_large_fleet_drills_down_to_node_matrix(page: Page, site: SiteHarness) -> None:
+def test_clicking_two_sites_in_the_matrix_shows_the_links_between_their_nodes(page: Page, site: SiteHarness) -> None:
     expect(page.locator("#links .count")).to_contain_text("4950 pairs · 294 need attention")
     rows = page.get_by_role("table", name="Pairs and their paths").locator("tbody tr")
     expect(rows).to_have_count(30)

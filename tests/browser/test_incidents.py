@@ -44,7 +44,7 @@ def test_incident_list_updates_without_reload(page: Page, site: SiteHarness) -> 
     expect(page.locator("#past")).to_contain_text("Overlay of pi-osaka is dead.")
 
 
-def test_incident_list_can_be_paged_and_filtered_by_subject(page: Page, site: SiteHarness) -> None:
+def test_incident_list_can_be_filtered_and_read_page_by_page(page: Page, site: SiteHarness) -> None:
     old = [replace(past_spike_incident(number), title=f"load spike {number}") for number in range(70, 0, -1)]
     site.operator.incident_views = [osaka_overlay_incident(100), *old]
     site.open(page, "/incidents")
@@ -62,7 +62,7 @@ def test_incident_list_can_be_paged_and_filtered_by_subject(page: Page, site: Si
     expect(page).to_have_url(f"{site.url}/incidents?subject={OSAKA}")
 
 
-def test_incident_page_shows_cause_with_collapsed_consequences(page: Page, site: SiteHarness) -> None:
+def test_incident_page_shows_the_cause_and_collapses_the_list_of_consequences(page: Page, site: SiteHarness) -> None:
     site.open(page, "/incidents")
     page.get_by_role("link", name="Overlay of pi-osaka is dead.").click()
     expect(page.get_by_role("heading", level=1)).to_have_text("Overlay of pi-osaka is dead")

@@ -22,7 +22,7 @@ def renamed_site(site: SiteHarness) -> SiteHarness:
     return site
 
 
-def test_page_links_work_for_nodes_named_by_address(page: Page, renamed_site: SiteHarness) -> None:
+def test_hyperlinks_work_for_nodes_that_are_named_by_their_address(page: Page, renamed_site: SiteHarness) -> None:
     renamed_site.open(page, f"/nodes/{ADDRESS}")
     expect(page.get_by_role("heading", level=1)).to_contain_text(ADDRESS)
     # Wait for late content, which would move the link away from the mouse.
@@ -34,7 +34,9 @@ def test_page_links_work_for_nodes_named_by_address(page: Page, renamed_site: Si
         expect(page.get_by_role("table", name=f"{PAIR} over {path}, both ends")).to_be_visible()
 
 
-def test_switchover_works_for_nodes_named_by_address(page: Page, renamed_site: SiteHarness) -> None:
+def test_operator_can_move_traffic_between_nodes_that_are_named_by_their_address(
+    page: Page, renamed_site: SiteHarness
+) -> None:
     renamed_site.open(page, f"/pairs/{PAIR}")
     page.get_by_role("button", name="Switch over to backup").click()
     dialog = page.get_by_role("dialog", name=f"Switch over {ADDRESS} ↔ {NAME} to backup")

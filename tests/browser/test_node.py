@@ -30,7 +30,8 @@ CHARTS = (
     "Loss, by link",
 )
 
-# JavaScript that counts the pixels in the colour of a chart's first series, between two fractions of the plot's width.
+# JavaScript that counts a chart's pixels that have the colour of its first series. It looks only at the part of the
+# plot between `from` and `until`, where 0 is the left edge and 1 the right edge.
 COUNT_SERIES_PIXELS = """(element, [from, until]) => {
   const colour = getComputedStyle(element.querySelector('.swatch')).color.match(/\\d+/g).map(Number);
   const canvas = element.querySelector('canvas');
@@ -100,7 +101,7 @@ def test_node_charts_are_drawn_and_match_api_values(osaka_page: Page, site: Site
     expect(row.get_by_role("cell").last).to_have_text(f"{highest:.2f}")
 
 
-def test_chosen_chart_range_is_requested_and_kept_in_url(osaka_page: Page) -> None:
+def test_charts_load_the_chosen_time_range_and_keep_it_in_the_url(osaka_page: Page) -> None:
     for range_s, text in ((3600, "1 h"), (86_400, "24 h"), (604_800, "7 d"), (2_592_000, "30 d")):
         with osaka_page.expect_request(lambda request: "/history?" in request.url) as request_info:
             osaka_page.get_by_text(text, exact=True).click()
@@ -112,7 +113,7 @@ def test_chosen_chart_range_is_requested_and_kept_in_url(osaka_page: Page) -> No
     expect(osaka_page.get_by_role("radio", name=text)).to_be_checked()
 
 
-def test_charts_of_new_fleet_default_to_one_hour_range(page: Page, site: SiteHarness) -> None:
+def test_charts_of_a_new_fleet_show_the_last_hour_by_default(page: Page, site: SiteHarness) -> None:
     site.charts.started_at = time.time() - 1200
     site.open(page, f"/nodes/{OSAKA}")
     expect(page.get_by_role("radio", name="1 h")).to_be_checked()
@@ -133,7 +134,7 @@ def test_chart_data_can_be_downloaded_as_csv(osaka_page: Page) -> None:
 
 
 def test_missing_data_is_drawn_as_gap_not_as_zero(osaka_page: Page) -> None:
-    """The sample data has a gap in the second sixth of the time range."""
+    """The sample history has no data between 1/6 and 2/6 of the chart's width."""
     load = chart(osaka_page, "Load per core")
     assert load.evaluate(COUNT_SERIES_PIXELS, [0.02, 0.15]) > 50
     assert load.evaluate(COUNT_SERIES_PIXELS, [0.19, 0.31]) == 0
@@ -220,7 +221,10 @@ def test_charts_are_redrawn_when_color_scheme_changes(osaka_page: Page) -> None:
 
 
 def test_new_chart_data_is_appended_to_existing_data(page: Page, site: SiteHarness) -> None:
-    """`joined` in overtime.js appends new time slots to the old ones, with nulls where either lacks a metric."""
+    """Tests `joined` in overtime.js, which appends newly fetched history to the history already shown.
+
+    If only one of the two has a metric, the other's time slots are filled with nulls.
+    """
     site.open(page, "/")
     result = page.evaluate(
         """async () => {
@@ -249,7 +253,7 @@ def test_new_chart_data_is_appended_to_existing_data(page: Page, site: SiteHarne
     ]
 
 
-def test_failed_history_request_shows_error_and_recovers(
+def test_charts_show_an_error_when_history_cannot_be_loaded_and_recover_later(
     page: Page, site: SiteHarness, browser_errors: list[str]
 ) -> None:
     broken = True
@@ -306,7 +310,7 @@ def test_node_page_shows_agent_settings_links_and_services(osaka_page: Page) -> 
         expect(osaka_page.locator("#overlay")).to_contain_text(text)
 
 
-def test_node_page_reports_route_drift_and_missing_route(page: Page, site: SiteHarness) -> None:
+def test_node_page_warns_when_the_kernel_routes_traffic_over_the_wrong_interface(page: Page, site: SiteHarness) -> None:
     healthy = samples.healthy()
     drifted = tuple(
         replace(node, drift=("10.70.0.3 goes by eth0, not by tailscale0",)) if node.name == OSAKA else node
@@ -321,7 +325,7 @@ def test_node_page_reports_route_drift_and_missing_route(page: Page, site: SiteH
     expect(page.locator("#links")).to_contain_text("no vagus route")
 
 
-def test_link_charts_show_worst_peers_until_one_is_selected(page: Page, site: SiteHarness) -> None:
+def test_link_charts_show_the_worst_peers_until_the_user_selects_a_peer(page: Page, site: SiteHarness) -> None:
     site.publish("fleet", samples.large(20))
     name = site.operator.view.nodes[3].name
     worst = {site.operator.view.nodes[number].name for number in (17, 18, 19)}
@@ -358,16 +362,14 @@ def test_other_nodes_can_be_added_to_charts_for_comparison(osaka_page: Page) -> 
     expect(chart(osaka_page, "CPU by state").locator("tbody tr")).to_have_count(3)
 
 
-def test_page_of_healthy_node_says_all_well_and_names_the_failing_peer(page: Page, site: SiteHarness) -> None:
+def test_page_of_a_healthy_node_blames_the_peer_whose_overlay_is_down(page: Page, site: SiteHarness) -> None:
     site.publish("fleet", samples.troubled())
     site.open(page, f"/nodes/{VPS}")
     expect(page.locator("#standing")).to_contain_text("All well: traffic to 1 of 3 peers is on backup.")
     expect(page.locator("#standing")).to_contain_text(f"The overlay of {OSAKA} is down. Not urgent.")
 
 
-def test_node_pause_requires_reason_and_is_shown_until_resumed(
-    page: Page, site: SiteHarness, operator: FakeOperator
-) -> None:
+def test_pausing_failover_for_a_node_requires_a_reason(page: Page, site: SiteHarness, operator: FakeOperator) -> None:
     healthy = samples.healthy()
     site.open(page, f"/nodes/{OSAKA}")
     page.get_by_role("button", name="Pause").click()

@@ -30,7 +30,7 @@ def test_pair_page_shows_both_ends_of_each_path(page: Page, site: SiteHarness) -
     expect(page.locator("#standing")).to_contain_text("On backup")
 
 
-def test_metered_path_warns_about_slower_failure_detection(page: Page, site: SiteHarness) -> None:
+def test_page_warns_that_a_cut_is_detected_later_on_a_metered_path(page: Page, site: SiteHarness) -> None:
     fleet = samples.healthy()
     [pair, *others] = sorted(fleet.pairs, key=lambda entry: entry.name != BERLIN_OSAKA)
     [overlay, backup] = pair.paths
@@ -55,7 +55,7 @@ def test_pair_page_updates_status_and_timeline_without_reload(page: Page, site: 
     expect(page.locator("#timeline li").first).to_contain_text("failback")
 
 
-def test_pair_charts_show_both_ends_and_how_long_each_path_was_used(page: Page, site: SiteHarness) -> None:
+def test_pair_charts_show_how_long_each_path_carried_the_traffic(page: Page, site: SiteHarness) -> None:
     site.open(page, f"/pairs/{BERLIN_OSAKA}?range=1h")
     charts = page.locator("#charts")
     for title in ("Round trip, by path and end", "Loss, by path and end", "Active path, share of time"):
@@ -137,7 +137,7 @@ def test_forced_switchover_requires_a_reason(page: Page, site: SiteHarness, oper
     assert operator.calls == [("switchover", BERLIN_OSAKA, "backup", "the probe port is blocked", True)]
 
 
-def test_failback_dialog_warns_when_primary_is_not_proven(
+def test_dialog_warns_before_returning_traffic_to_a_primary_path_that_may_not_work(
     page: Page, site: SiteHarness, operator: FakeOperator
 ) -> None:
     site.publish("fleet", samples.troubled())

@@ -78,7 +78,7 @@ def test_weekly_window_form_rejects_equal_start_and_end(
     expect(page.locator("#windows tbody")).to_contain_text("Mon-wed 22:00-24:00")
 
 
-def test_maintenance_window_defaults_to_browser_time_zone_and_uses_the_selected_one(
+def test_maintenance_window_uses_the_browsers_time_zone_unless_another_is_selected(
     browser: Browser, site: SiteHarness
 ) -> None:
     # Chromium may report this time zone by its old name, Asia/Calcutta.
@@ -140,7 +140,7 @@ def test_notification_channel_can_be_added_tested_edited_and_removed(
     expect(row).to_have_count(0)
 
 
-def test_thresholds_are_set_changed_and_exported(page: Page, site: SiteHarness) -> None:
+def test_thresholds_can_be_set_changed_and_exported(page: Page, site: SiteHarness) -> None:
     site.open(page, "/settings")
     form = page.locator("#threshold-form")
     form.get_by_label("Covers").select_option("site")
@@ -167,7 +167,7 @@ def test_thresholds_are_set_changed_and_exported(page: Page, site: SiteHarness) 
     expect(row).to_have_count(0)
 
 
-def test_numbers_are_saved_as_typed_or_refused(page: Page, site: SiteHarness) -> None:
+def test_threshold_form_accepts_decimal_commas_and_refuses_ambiguous_numbers(page: Page, site: SiteHarness) -> None:
     site.open(page, "/settings")
     form = page.locator("#threshold-form")
     form.get_by_label("Load").press_sequentially("1,5")
@@ -194,7 +194,7 @@ def test_threshold_for_an_unknown_site_shows_a_warning(page: Page, site: SiteHar
     expect(page.locator("#warnings p")).to_have_text(re.compile('"osaca" matches no node'))
 
 
-def test_the_heartbeat_is_set_tested_and_removed(page: Page, site: SiteHarness, webhook: WebhookReceiver) -> None:
+def test_heartbeat_url_can_be_set_tested_and_removed(page: Page, site: SiteHarness, webhook: WebhookReceiver) -> None:
     site.open(page, "/settings")
     status = page.locator("#heartbeat")
     page.get_by_label("Heartbeat URL").fill(webhook.http_url)

@@ -123,7 +123,9 @@ def wait_for_stream(page: Page, site: SiteHarness) -> None:
         expect(page.locator("#banners > *")).to_have_count(banners)
 
 
-def test_hidden_tab_notifies_of_new_incidents_after_opt_in(page: Page, site: SiteHarness) -> None:
+def test_hidden_tab_notifies_of_new_incidents_once_the_user_turns_notifications_on(
+    page: Page, site: SiteHarness
+) -> None:
     page.add_init_script(RECORD_NOTIFICATIONS)
     site.open(page, "/")
     unwanted, incident = (replace(osaka_overlay_incident(), id=number) for number in (20, 21))
@@ -147,7 +149,7 @@ def test_hidden_tab_notifies_of_new_incidents_after_opt_in(page: Page, site: Sit
     page.close()
 
 
-def test_page_shows_alert_while_controller_has_no_broker(page: Page, site: SiteHarness) -> None:
+def test_page_warns_while_the_controller_is_not_connected_to_a_broker(page: Page, site: SiteHarness) -> None:
     site.open(page, "/")
     site.publish("fleet", samples.broker_lost())
     alert = page.get_by_role("alert")
@@ -171,7 +173,7 @@ def test_header_links_to_pages_and_shows_fleet_health(page: Page, site: SiteHarn
     expect(page).to_have_url(site.url + "/")
 
 
-def test_first_tab_stop_skips_to_the_main_content(page: Page, site: SiteHarness) -> None:
+def test_first_press_of_the_tab_key_offers_to_skip_to_the_main_content(page: Page, site: SiteHarness) -> None:
     site.open(page, "/")
     page.keyboard.press("Tab")
     expect(page.get_by_role("link", name="Skip to the content")).to_be_focused()
@@ -196,7 +198,7 @@ def test_selected_theme_persists_across_pages(page: Page, site: SiteHarness) -> 
     expect(page.get_by_text("System", exact=True)).to_be_hidden()
 
 
-def test_static_files_are_immutable_and_compressed(context: BrowserContext, site: SiteHarness) -> None:
+def test_static_files_are_compressed_and_may_be_cached_forever(context: BrowserContext, site: SiteHarness) -> None:
     page = context.new_page()
     with page.expect_response("**/base.css") as response_info:
         page.goto(site.url + "/login")

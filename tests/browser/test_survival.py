@@ -11,7 +11,7 @@ from unit.controller.core.survival.survival_harness import SurvivalHarness
 from vagus_protocol.messages import KubernetesNode
 
 
-def test_survival_page_lists_failures_with_remedies_and_updates(
+def test_survival_page_lists_possible_failures_and_what_to_do_about_them(
     page: Page, site: SiteHarness, operator: FakeOperator
 ) -> None:
     site.open(page, "/survival")

@@ -11,7 +11,7 @@ from unit.controller.core.incidents.relay_harness import EIGHTEEN_NODES, RelayHa
 
 
 @pytest.mark.parametrize("operator", [lambda: RelayHarness().view(AT)], indirect=True)
-def test_fleet_page_links_to_relay_node_and_its_relayed_pairs(page: Page, site: SiteHarness) -> None:
+def test_user_can_click_through_to_a_relay_node_and_the_pairs_that_it_relays(page: Page, site: SiteHarness) -> None:
     site.open(page, "/")
     expect(page.locator("#links-count")).to_contain_text("none needs attention")
     for pair, expected in (("austin-1--austin-2", ["LAN", "LAN"]), ("lima-1--tokyo-1", ["via DERP fra", "via vps"])):
@@ -30,7 +30,7 @@ def test_fleet_page_links_to_relay_node_and_its_relayed_pairs(page: Page, site: 
 
 
 @pytest.mark.parametrize("operator", [lambda: RelayHarness(EIGHTEEN_NODES).view(AT)], indirect=True)
-def test_page_of_large_fleet_counts_lan_direct_and_relayed_links_by_site(page: Page, site: SiteHarness) -> None:
+def test_page_of_a_large_fleet_counts_how_many_links_of_each_site_are_relayed(page: Page, site: SiteHarness) -> None:
     site.open(page, "/")
     expect(page.locator("#links-transports")).to_contain_text("overlay: 28 LAN, 73 direct, 52 relayed")
     expect(page.locator("#links-pairs")).to_have_text("No pair needs attention.")

@@ -31,13 +31,13 @@ def start_upgrade(page):
     page.get_by_role("dialog").get_by_role("button", name="Upgrade").click()
 
 
-def test_upgrade_section_is_hidden_when_no_release_is_on_offer(page, site):
+def test_upgrade_section_is_hidden_when_there_is_no_release_to_install(page, site):
     site.open(page, "/settings")
     expect(page.locator("#heartbeat")).to_contain_text("Not set")
     expect(page.locator("#upgrades-card")).to_be_hidden()
 
 
-def test_a_refused_rollout_shows_why(page, site, tmp_path):
+def test_page_shows_why_an_upgrade_was_refused(page, site, tmp_path):
     offer_release(site, tmp_path, "99.0", "pi-osaka")
     site.open(page, "/settings")
     card = page.locator("#upgrades-card")
@@ -49,7 +49,7 @@ def test_a_refused_rollout_shows_why(page, site, tmp_path):
     assert serious_violations(page) == []
 
 
-def test_operator_can_stop_a_running_rollout(page, site, tmp_path):
+def test_operator_can_stop_a_running_upgrade(page, site, tmp_path):
     offer_release(site, tmp_path, "99.0", "pi-osaka", started=time.monotonic() + 600)
     site.open(page, "/settings")
     start_upgrade(page)

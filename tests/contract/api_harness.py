@@ -1,4 +1,4 @@
-"""Runs the real API server and store on an in-memory `Operator` that serves `browser.samples`."""
+"""Runs the real API server and store, with a fake controller behind them that serves `browser.samples`."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ TOKEN = "a-token-for-the-contract-tests"
 
 
 class MemoryOperator:
-    """An in-memory `views.Operator`.
+    """A fake of `views.Operator`, the interface through which the API reads the fleet and sends commands.
 
     `calls` records the commands received. If `refusal` is set, every command is refused with that text.
     """

@@ -1,7 +1,7 @@
 """Real file systems that can be made to reject or block writes.
 
-Each is mounted in a private mount namespace, which disappears when the helper process that keeps it open exits. So no
-mount is left behind.
+Each is mounted in a private mount namespace that a helper process keeps open. When that process exits, the namespace
+disappears, so no mount is left behind.
 """
 
 from __future__ import annotations

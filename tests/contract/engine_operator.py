@@ -1,4 +1,4 @@
-"""An `Operator` for API tests that gets its commands and views from a real controller core."""
+"""Connects the API to the controller's real decision logic (`Engine`) in tests, without a daemon or a broker."""
 
 from __future__ import annotations
 

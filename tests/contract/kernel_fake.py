@@ -204,7 +204,10 @@ class FakeKernel:
             raise SteeringError(f"cannot set route {route}: Invalid prefsrc address: is the service address on lo?")
 
     def _put(self, entry: KernelRoute) -> None:
-        """Add or replace a route. As on Linux, the key is table, destination and metric, and excludes the protocol."""
+        """Add a route, replacing any that has the same table, destination and metric.
+
+        As on Linux, the old route is replaced even if its protocol number is different.
+        """
         duplicates = [
             existing
             for existing in self._entries

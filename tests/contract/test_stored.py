@@ -122,8 +122,11 @@ def test_session_from_earlier_release_stays_valid(folder: Path, metadata: dict[s
     assert (session.name, session.role, access.problems) == (metadata["user"][0], "viewer", [])
 
 
-def test_account_file_fields_change_only_with_a_version_bump(folder: Path) -> None:
-    """Earlier releases drop unknown fields when they rewrite the file, but leave a file of a newer version alone."""
+def test_fields_of_the_account_files_change_only_together_with_their_format_version(folder: Path) -> None:
+    """After a downgrade, new fields would be lost unless the file's format version was raised too.
+
+    Earlier releases drop unknown fields when they rewrite a file, but leave a file with a newer version alone.
+    """
     for name, kind in ((files.ACCOUNTS_FILE, Accounts), (files.SESSIONS_FILE, SessionState)):
         stored = json.loads((folder / name).read_text())
         rewritten = json.loads(msgspec.json.encode(msgspec.convert(stored, kind)))
@@ -158,7 +161,7 @@ def test_the_secrets_file_is_read_plain_and_encrypted(release: Path, tmp_path: P
     assert secret_file.parse(file, decrypted) == parsed
 
 
-def test_manifest_and_install_record_of_earlier_release_are_readable(release: Path, tmp_path: Path) -> None:
+def test_files_that_describe_the_installation_of_an_earlier_release_are_readable(release: Path, tmp_path: Path) -> None:
     manifest = Release(release / "release")
     assert manifest.version.startswith(f"{release.name}.")
     for target in manifest.targets:
@@ -191,7 +194,7 @@ def joined_fleet(request: pytest.FixtureRequest, tmp_path: Path) -> dict[str, An
     return recording
 
 
-def test_joined_nodes_and_web_settings_of_earlier_release_are_shown(
+def test_nodes_and_settings_added_on_an_earlier_releases_web_page_are_still_shown(
     joined_fleet: dict[str, Any], tmp_path: Path
 ) -> None:
     loaded = json.loads(msgspec.json.encode(registry_file.read(tmp_path)))
@@ -221,8 +224,8 @@ def test_a_joined_node_keeps_its_peers_without_a_broker(joined_fleet: dict[str, 
         netns.ip(*(f"address add {address} dev lo" for address in config.addresses))
         netns.run(*agent, "tunnel", "up", *options)
         stack.callback(netns.run, *agent, "tunnel", "down", *options)
-        # Set wrong allowed IPs. The agent corrects them only if it reads from tunnel-peers.json that it added these
-        # peers.
+        # Give the WireGuard peers wrong allowed IPs. The agent corrects only peers that it added itself, so a
+        # correction proves that it could read their list from the old tunnel-peers.json.
         for number, key in enumerate(keys):
             netns.run("wg", "set", interface, "peer", key, "allowed-ips", f"192.0.2.{number}/32")
         stack.callback(
@@ -291,7 +294,9 @@ def test_backup_is_restored_and_the_controller_shows_its_content(release: Path, 
 
 
 @since_0_3
-def test_installer_recognizes_files_of_earlier_release_as_unedited(release: Path, tmp_path: Path) -> None:
+def test_installer_does_not_mistake_an_earlier_releases_files_for_hand_edited_ones(
+    release: Path, tmp_path: Path
+) -> None:
     recorded, system = json.loads((release / "joined.json").read_text()), LocalSystem(tmp_path)
     for name, content in (recorded["node"] | recorded["installed_files"]).items():
         system.path(name).parent.mkdir(parents=True, exist_ok=True)

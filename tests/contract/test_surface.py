@@ -53,7 +53,7 @@ def test_public_interface_of_earlier_release_is_still_supported(release: dict[st
     ] == []
 
 
-def test_every_listed_incompatibility_still_occurs() -> None:
+def test_list_of_accepted_incompatibilities_has_no_outdated_entries() -> None:
     problems = {message for file in RELEASES for message in incompatibilities(read_recording(file), current_surface())}
     assert set(ACCEPTED_CHANGES) <= problems
 

@@ -45,9 +45,10 @@ def load_recording(release: Path, name: str) -> Any:
 
 
 def decoding_differences(release: Path, protocol: Path, samples: list[list[str]]) -> Iterator[str]:
-    """Yield the differences in how `protocol` and the recorded release decode `samples`.
+    """Yield the differences in how the current code and an earlier release decode `samples`.
 
-    Only the message types and fields that the release knows have to agree.
+    `protocol` is the directory of the current protocol package, and `release` that of the earlier release's recording.
+    Only the message types and fields that the earlier release knows have to agree.
     """
     schemas = load_recording(release, "schemas")
     reader = SchemaDecoder(schemas)
@@ -92,7 +93,7 @@ def test_earlier_release_understands_current_messages(release: Path) -> None:
     assert forward_differences(release, PROTOCOL) == []
 
 
-def test_fresh_recording_is_compatible_with_current_protocol(tmp_path: Path) -> None:
+def test_messages_recorded_now_are_compatible_with_the_current_protocol(tmp_path: Path) -> None:
     record(tmp_path / "today")
     assert backward_differences(tmp_path / "today", PROTOCOL) == []
 
@@ -105,7 +106,8 @@ def test_packets_compressed_reports_and_upgrade_messages_keep_their_format(file:
             list(differences(sample["meaning"], datagrams.decode_sample(name, bytes.fromhex(sample["bytes"])), name))
             == []
         )
-        # JSON may gain fields and zlib versions pack differently, but the binary layouts are fixed.
+        # Compare only these formats byte for byte. The others may differ legitimately, because JSON can gain fields and
+        # zlib versions compress differently.
         if name.startswith(("ping", "probe", "topic", "token")):
             assert current[name].hex() == sample["bytes"], name
 
@@ -234,7 +236,7 @@ def test_member_list_of_earlier_release_survives_controller_upgrade(release: Pat
     assert body["members"] == json.loads(last_payloads(release)[topics.roster("test", "a")])["body"]["members"]
 
 
-def test_current_agent_follows_assignments_of_earlier_controller(release: Path) -> None:
+def test_current_agent_uses_the_paths_that_an_earlier_controller_assigns(release: Path) -> None:
     retained = last_payloads(release)
     payload = retained[topics.node("test", "a", "desired")]
     desired = open_sealed(payload, node_key(KEY, "a"), "test", "a")
@@ -250,7 +252,7 @@ def test_current_agent_follows_assignments_of_earlier_controller(release: Path) 
     assert (trial.assignments["c"].trial, trial.assignments["a"].trial) == (True, False)
 
 
-def test_earlier_agent_understands_assignments_of_current_controller(release: Path) -> None:
+def test_earlier_agent_understands_the_paths_that_the_current_controller_assigns(release: Path) -> None:
     """Check both the message that tells the agent to test a new path and the message that confirms the move."""
     harness = ControllerHarness()
     harness.cut("overlay", "a--b")

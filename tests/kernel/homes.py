@@ -122,8 +122,8 @@ class KernelFleet:
         return {peer: values[key] for peer, key in self.keys.items() if key in values}
 
     def transports(self, name: str) -> dict[str, str]:
-        """Return how each peer is reached (LAN, direct or relayed), according to the kernel instead of the agent's
-        report.
+        """Return how each peer is reached (LAN, direct or relayed), as the kernel shows it, not as the agent reports
+        it.
         """
         kinds = {"192": "lan", "198": "direct", "(no": ""}
         return {peer: kinds.get(endpoint[:3], "relayed") for peer, endpoint in self.wg(name, "endpoints").items()}

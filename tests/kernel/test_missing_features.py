@@ -1,4 +1,4 @@
-"""The agent's polls must not make the kernel start modprobe again and again for a feature that it lacks."""
+"""Tests that the agent's periodic checks do not make the kernel run modprobe over and over for a missing module."""
 
 from __future__ import annotations
 
@@ -55,7 +55,10 @@ def machine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[VirtualMachine
 
 
 def module_requests(machine: VirtualMachine, program: str, *missing: str) -> Counter[str]:
-    """Call the program's `poll()` repeatedly, and count the kernel's requests for each module."""
+    """Run the Python source `program`, call its `poll()` repeatedly, and count the kernel's requests for each module.
+
+    The modules named in `missing` fail to load.
+    """
     machine.write("/run/missing", "\n".join(missing))
     machine.write("/run/poll.py", f"{program}\nfor _ in range({POLLS}): poll()")
     machine.run(": >/run/requests; PYTHONPATH=/opt/vagus/current/bin python3 /run/poll.py")
@@ -67,10 +70,12 @@ def module_requests(machine: VirtualMachine, program: str, *missing: str) -> Cou
     [("net-pf-16-proto-4-type-2-17", 1), ("net-pf-16-proto-4-type-2-6", 1), ("net-pf-16-proto-4-type-2", 2)],
     ids=["udp_diag, as on a Raspberry Pi", "tcp_diag", "inet_diag"],
 )
-def test_sockets_are_listed_without_a_diag_module(machine: VirtualMachine, missing: str, times: int) -> None:
+def test_listing_sockets_does_not_keep_requesting_a_missing_kernel_module(
+    machine: VirtualMachine, missing: str, times: int
+) -> None:
     machine.run("modprobe --remove --all udp_diag tcp_diag inet_diag")
     assert module_requests(machine, SOCKETS, missing)[missing] == times
 
 
-def test_missing_interface_and_missing_wireguard_request_no_module(machine: VirtualMachine) -> None:
+def test_looking_up_a_missing_interface_does_not_request_a_kernel_module(machine: VirtualMachine) -> None:
     assert not module_requests(machine, INTERFACES, "net-pf-16-proto-16-family-wireguard")

@@ -37,12 +37,12 @@ def findings(fleet: KernelFleet, name: str) -> dict[str, str]:
     return {finding["code"]: finding["remedy"] for finding in fleet.doctor(name)["findings"]}
 
 
-def test_every_pair_gets_its_best_transport(fleet: KernelFleet) -> None:
+def test_every_pair_connects_in_the_most_direct_way_that_its_routers_allow(fleet: KernelFleet) -> None:
     for a, b in combinations(NODES, 2):
         until_connected(fleet, a, b, "lan" if a[0] == b[0] else "relayed" if b == "c" and a != "vps" else "direct")
 
 
-def test_systemd_units_configure_kernel_wireguard_key_and_peers(fleet: KernelFleet) -> None:
+def test_systemd_units_set_up_kernel_wireguard_with_its_key_and_peers(fleet: KernelFleet) -> None:
     assert "wg-vagus" in fleet.run("a1", "ip link show type wireguard")
     _, *device = fleet.run("a1", "wg show wg-vagus dump").splitlines()[0].split()
     assert device == [fleet.keys["a1"], "52002", "0x80000"]
@@ -72,7 +72,7 @@ print(json.dumps([found.key, peers]))
 """
 
 
-def test_device_spanning_several_netlink_messages_matches_wg_show(fleet: KernelFleet) -> None:
+def test_agent_reads_an_interface_with_many_peers_just_as_wg_show_does(fleet: KernelFleet) -> None:
     fleet.run("internet", "ip link add many type wireguard")
     key, peers = json.loads(fleet.python("internet", _MANY_PEERS))
     own, *rows = (line.split() for line in fleet.run("internet", "wg show many dump").splitlines())
@@ -81,7 +81,7 @@ def test_device_spanning_several_netlink_messages_matches_wg_show(fleet: KernelF
     assert (len(rows), rows[0][2], rows[0][7], rows[1][3]) == (63, "[2001:db8::1]:65535", "25", "10.1.0.0/16")
 
 
-def test_doctor_gets_transports_from_the_sandboxed_agent(fleet: KernelFleet) -> None:
+def test_doctor_learns_from_the_sandboxed_agent_how_each_peer_is_reached(fleet: KernelFleet) -> None:
     def reports_transports() -> bool:
         report = fleet.doctor("a1")
         # This fleet has no broker, so that is the only expected problem.
@@ -167,7 +167,7 @@ def test_pairs_follow_a_router_to_its_new_address(fleet: KernelFleet) -> None:
     assert fleet.wg("b", "endpoints")["a1"].startswith("198.18.1.2:")
 
 
-def test_the_agents_restore_interface_addresses_and_relay(fleet: KernelFleet) -> None:
+def test_agents_restore_the_interface_its_addresses_and_the_relay_rules(fleet: KernelFleet) -> None:
     fleet.run("vps", "ip link delete wg-vagus")
     fleet.run("c", "sh -ec 'ip link set wg-vagus mtu 1000 down; ip address flush wg-vagus; ip rule del pref 5190'")
     fleet.run("c", "ip address flush dev lo scope global")
@@ -187,7 +187,7 @@ def test_a_missing_kernel_module_is_named_and_the_remedy_works(fleet: KernelFlee
     until_connected(fleet, "b", "c", "relayed")
 
 
-def test_node_with_0_2_unit_is_relayed_and_reports_missing_capability(fleet: KernelFleet) -> None:
+def test_node_with_an_outdated_systemd_unit_reports_the_capability_that_it_lacks(fleet: KernelFleet) -> None:
     units = json.loads((REPOSITORY / "tests/contract/stored/0.2/joined.json").read_text())["units"]
     fleet.systemctl("stop", "vagus-agent", "b")
     fleet.machine.write("/etc/systemd/system/vagus-agent@b.service", units["vagus-agent.service"])

@@ -66,7 +66,7 @@ def test_service_account_token_lists_nodes_and_wrong_token_is_reported(server: A
     assert "rejects the credentials" in read_nodes(server, file)["error"]
 
 
-def test_a_kubelets_identity_is_refused_with_a_remedy(server: ApiServer) -> None:
+def test_agent_suggests_other_credentials_if_the_kubelets_may_not_list_nodes(server: ApiServer) -> None:
     result = read_nodes(server, server.kubeconfig("kubelet", "/O=system:nodes/CN=system:node:k-vps"))
     assert "use kube-proxy's" in result["error"]
 

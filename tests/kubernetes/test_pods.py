@@ -1,4 +1,4 @@
-"""Tests vagus on the reference fleet with the real kube-apiserver, kube-proxy, flannel and etcd 3.5 and 3.6."""
+"""Tests vagus on a VPS and four Pis with the real kube-apiserver, kube-proxy, flannel and etcd 3.5 and 3.6."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ def cluster(request, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterato
         yield lab, lab.start_kubernetes(proxy_mode), version
 
 
-def test_cluster_connections_survive_installation_failover_and_failback(
+def test_cluster_connections_stay_open_while_vagus_is_installed_and_moves_traffic(
     cluster: tuple[KubernetesLab, ApiServer, str],
 ) -> None:
     lab, api, version = cluster

@@ -13,7 +13,8 @@ import threading
 PORT = 7000
 _TRANSFER_BYTES = 50_000
 _TIMEOUT_S = 3.0
-# linux/in.h and linux/in6.h: the level, the option that reads the route's MTU, and the bytes of IP and UDP headers.
+# For each address family: the socket option level, the option that reads the route's MTU (from linux/in.h and
+# linux/in6.h), and the combined size of the IP and UDP headers in bytes.
 _MTU = {socket.AF_INET: (socket.IPPROTO_IP, 14, 28), socket.AF_INET6: (socket.IPPROTO_IPV6, 24, 48)}
 
 

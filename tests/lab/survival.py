@@ -11,9 +11,10 @@ from vagus_lab.harness import EtcdWatch, Lab
 
 
 def predicted(lab: Lab, name: str, *lost: str) -> Any:
-    """Wait until the forecast for the failure of `name` loses exactly the pairs `lost`, and return it.
+    """Wait until the controller predicts that a failure of `name` would cut off exactly the pairs `lost`.
 
-    Waiting is needed because paths are occasionally unproven on a busy machine.
+    Return that forecast. Waiting is needed because on a busy machine a path occasionally counts as unusable for a
+    moment, which changes the forecast.
     """
     scenarios: list[Any] = []
 

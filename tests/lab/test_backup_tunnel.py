@@ -1,4 +1,7 @@
-"""Tests a wg-quick tunnel as release 0.2 installed it: endpoint names and blocking Tailscale's packets."""
+"""Tests a wg-quick tunnel as release 0.2 installed it.
+
+The tunnel must resolve endpoints that are host names, and must not carry Tailscale's own packets.
+"""
 
 from __future__ import annotations
 
@@ -116,7 +119,9 @@ def nodes(tmp_path: Path) -> Iterator[tuple[WgQuickNode, WgQuickNode]]:
         two.close()
 
 
-def test_unresolved_endpoint_affects_only_its_peer_and_is_retried(nodes: tuple[WgQuickNode, WgQuickNode]) -> None:
+def test_endpoint_name_that_does_not_resolve_is_retried_without_affecting_other_peers(
+    nodes: tuple[WgQuickNode, WgQuickNode],
+) -> None:
     one, two = nodes
     two.configure(one="", two="")  # no endpoints, like a node behind a router
     two.run(["wg-quick", "up", "wg-vagus"])

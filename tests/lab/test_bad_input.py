@@ -67,7 +67,7 @@ MAX_WARNINGS = 10
 
 
 class StabilityCheck:
-    """Checks that no daemon has exited or logged an exception, and that no route or assignment has changed."""
+    """Checks that no daemon has exited or logged an exception, and that no traffic has moved to another path."""
 
     def __init__(self, lab: Lab) -> None:
         self._lab = lab
@@ -208,8 +208,8 @@ def test_fleet_recovers_from_messages_with_nonsensical_values(lab: Lab) -> None:
                 client.publish(topics.node(FLEET, "pi1", leaf), json.dumps(message).encode())
     for process in (lab.process("vps", "controller"), *(lab.process(name, "agent") for name in lab.hosts)):
         assert process.alive, process.tail()
-    # The garbage may have announced a made-up run of the agent. The controller believes in that run until it has been
-    # silent for five report intervals.
+    # A corrupted message may have looked as if the agent had restarted with a new session ID. The controller returns to
+    # the real session only after the made-up one has been silent for five report intervals.
     time.sleep(6 * REPORT_S)
     until_healthy(lab)
     stability.check()
@@ -261,8 +261,9 @@ def assert_refused(lab: Lab, payload: bytes, text: str) -> None:
     assert_holds(lambda: kernel_uses(lab, "pi1", "pi2", "overlay"), 1.0, "the agent applied the refused message")
     stability.check()
     after = node(lab, "pi1")
-    # Decisions are ordered by (epoch, generation). The generation must be unchanged, unless the leader raised its epoch
-    # because it saw another controller use the same one.
+    # The refused message must not make the controller issue a new decision. Decisions are numbered by epoch (the
+    # leader's term) and generation (a counter). The one exception is a new epoch, which the leader starts when it sees
+    # another controller use its current one.
     assert after["epoch"] > before["epoch"] or after["generation"] == before["generation"]
 
 
@@ -271,7 +272,7 @@ def term_of(lab: Lab) -> tuple[int, int]:
     return desired.epoch, desired.generation
 
 
-def test_replayed_assignment_is_refused_and_current_one_republished(lab: Lab) -> None:
+def test_agent_refuses_a_replayed_decision_and_the_controller_sends_the_current_one_again(lab: Lab) -> None:
     name = pair_name(*PAIR)
     old = retained(lab, "desired")["pi1"]
     lab.api("/api/v1/switchover", method="POST", body={"pair": name, "path": "backup", "reason": "for an old one"})
@@ -300,19 +301,22 @@ def observed(lab: Lab) -> Any:
 
 
 def desired_from_leader(lab: Lab, ahead: int, assignments: dict[str, str]) -> bytes:
-    """Return validly signed assignments for pi1, with a sequence number (generation) `ahead` of the leader's."""
+    """Return a validly signed message that assigns paths to pi1.
+
+    Its sequence number (the generation) is that of the leader's latest message plus `ahead`.
+    """
     current = open_desired(lab, "pi1", retained(lab, "desired")["pi1"])
     entries = {peer: Assignment(path=path, reason="madness") for peer, path in assignments.items()}
     forged = msgspec.structs.replace(current, generation=current.generation + ahead, assignments=entries)
     return seal(forged, node_key(lab.fleet_key, "pi1"))
 
 
-def test_forged_or_impossible_assignments_are_refused(lab: Lab) -> None:
+def test_forged_or_impossible_path_assignments_are_refused(lab: Lab) -> None:
     epoch, generation = term_of(lab)
     later = (epoch, generation + 1000)
     assert_refused(lab, rogue_desired(lab, "pi1", later, {"pi2": "backup"}, key=b"m" * 32), "signature does not match")
-    # This message is signed for another node. The agent does not repeat a warning within a minute, so check only that
-    # nothing changes.
+    # This message is signed for another node, so it would cause the same warning as the previous one. The agent does
+    # not repeat a warning within a minute, so check only that nothing changes.
     with LabMqttClient(lab) as client:
         client.publish(desired_topic("pi1"), rogue_desired(lab, "pi2", later, {"pi1": "backup"}))
     unknown_peer, unknown_path = {"nobody": "backup"}, {"pi2": "carrier-pigeon"}
@@ -330,7 +334,7 @@ def test_forged_or_impossible_assignments_are_refused(lab: Lab) -> None:
     }
 
 
-def test_absurd_epoch_claimed_by_a_node_does_not_break_failover(lab: Lab) -> None:
+def test_failover_still_works_after_a_node_claims_an_absurdly_high_decision_number(lab: Lab) -> None:
     before = fleet(lab)["epoch"]
     claim = Observed(
         v=1,

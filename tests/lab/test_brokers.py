@@ -115,7 +115,7 @@ def sites(lab: Lab) -> tuple[ControllerSite, ControllerSite]:
     return vps, new
 
 
-def test_controller_report_settings_apply_unless_node_overrides_them(
+def test_controller_decides_what_nodes_report_unless_a_node_overrides_it(
     sites: tuple[ControllerSite, ControllerSite],
 ) -> None:
     vps, _ = sites
@@ -165,10 +165,11 @@ def test_nodes_find_a_controller_that_was_restored_at_another_address(
     new.crash()
 
 
-def test_standby_takes_over_and_first_controller_learns_its_node_changes(
+def test_returning_controller_learns_which_nodes_the_standby_added_and_removed(
     lab: Lab, sites: tuple[ControllerSite, ControllerSite]
 ) -> None:
-    # The nodes know only the new address by now, and the old machine becomes the standby.
+    # After the previous test, the nodes know only the new machine's address. So the new machine runs the first
+    # controller here, and the old machine runs the standby.
     standby, first = sites
     for site, name in ((first, "brain"), (standby, "standby")):
         site.write(name=name, brokers=[first.address, standby.address])

@@ -65,7 +65,7 @@ def until_not_proven(lab: Lab, code: str, remedy: str) -> str:
     return until(lambda: re.search(remedy, unproven(lab, *PAIR)), lambda: unproven(lab, *PAIR)).group()
 
 
-def test_tcp_survives_failover_and_failback_without_cgnat_drop_rule(lab: Lab) -> None:
+def test_tcp_survives_failover_and_failback_when_tailscales_drop_rule_is_off(lab: Lab) -> None:
     since = HistorySince(lab)
     with TcpStream(lab, *PAIR) as tcp4, TcpStream(lab, *PAIR, ipv6=True) as tcp6:
         lab.cut("overlay")
@@ -89,7 +89,7 @@ def test_tcp_survives_failover_and_failback_without_cgnat_drop_rule(lab: Lab) ->
     assert ("failback", pair_name(*PAIR)) in since.moves(PAIR)
 
 
-def test_cgnat_drop_rule_keeps_backup_unproven_and_prevents_failover(lab: Lab) -> None:
+def test_no_failover_happens_while_tailscales_drop_rule_blocks_the_backup(lab: Lab) -> None:
     lab.set_cgnat_drop(True, "pi1")
     try:
         since = HistorySince(lab)
@@ -117,7 +117,7 @@ def test_cgnat_drop_rule_keeps_backup_unproven_and_prevents_failover(lab: Lab) -
     ("mode", "interface", "rules", "chain"),
     [("stopped", False, False, False), ("killed", False, True, True), ("logged out", True, True, False)],
 )
-def test_connections_survive_tailscale_stop_kill_or_logout(
+def test_connections_survive_when_tailscale_is_stopped_killed_or_logged_out(
     lab: Lab, mode: EndMode, interface: bool, rules: bool, chain: bool
 ) -> None:
     with TcpStream(lab, *PAIR) as tcp4, TcpStream(lab, *PAIR, ipv6=True) as tcp6:
@@ -141,7 +141,7 @@ def test_connections_survive_tailscale_stop_kill_or_logout(
             assert stream.connections() == 1
 
 
-def test_tailscale_drop_rule_remains_after_kill_but_not_after_clean_stop(lab: Lab) -> None:
+def test_tailscales_drop_rule_remains_after_a_kill_but_not_after_a_clean_stop(lab: Lab) -> None:
     """Only pi1 has the drop rule. It blocks pi1's backup after a kill, and a clean stop removes it."""
     lab.set_cgnat_drop(True, "pi1")
     try:
@@ -176,8 +176,8 @@ def test_missing_allowed_ip_is_reported_and_its_remedy_works(lab: Lab) -> None:
     until(lambda: not unproven(lab, *PAIR), lambda: unproven(lab, *PAIR))
 
 
-def test_blocked_ipv6_causes_a_warning_but_the_path_stays_proven(lab: Lab) -> None:
-    """Probes use IPv4, so the path stays proven although a failover would lose IPv6 traffic."""
+def test_backup_that_blocks_only_ipv6_causes_a_warning_but_still_counts_as_usable(lab: Lab) -> None:
+    """Probes use IPv4, so they succeed although a failover would lose IPv6 traffic."""
     key = lab["pi2"].key["backup"].public
     inner = f"{lab['pi2'].backup}/32,{lab['pi2'].backup6}/128"
     lab["pi1"].run(["wg", "set", "wg0", "peer", key, "allowed-ips", f"{inner},{lab['pi2'].service}/32"])
@@ -198,7 +198,7 @@ def _sysctl(lab: Lab, interface: str, value: str = "") -> str:
     return lab["pi1"].run(["sysctl", "-n", name] if not value else ["sysctl", "-w", f"{name}={value}"]).stdout.strip()
 
 
-def test_doctor_reports_cgnat_drop_rule_with_the_same_remedy(lab: Lab) -> None:
+def test_doctor_suggests_the_same_fix_for_tailscales_drop_rule_as_the_controller(lab: Lab) -> None:
     lab.set_cgnat_drop(True, "pi1")
     try:
         status, output = _doctor(lab)

@@ -1,6 +1,7 @@
 """Tests that installing, using and removing vagus breaks no connection of a running cluster.
 
-The reference fleet uses Tailscale's own addresses and all three kinds of pod network. bench/pods measures the timing.
+The fleet, a VPS and four Pis, uses Tailscale's own addresses and all three kinds of pod network. The benchmark in
+bench/pods measures how long the interruptions are.
 """
 
 from __future__ import annotations
@@ -16,13 +17,14 @@ from vagus_lab.fleet import CONTROLLER, pairs, until, until_healthy, until_settl
 from vagus_lab.harness import EtcdWatch
 from vagus_lab.tailscale.cluster import ClusterLab, TcpFlows
 
-# Each entry is (client, server, user of the client's NodePorts). They cover a LAN, a direct and a relayed pair.
+# The nodes of each test connection: (client, server, a third node that connects to the client's NodePorts). The first
+# client and server share a LAN, the second are connected directly, and the third through a relay.
 FLOW_ENDS = (("a2", "a1", "vps"), ("a1", "b1", "a2"), ("b1", "c1", "a1"))
 # The nodes on which Tailscale fails, one for each of its firewall modes.
 FAILING = ("a1", "c1")
 
 
-def test_no_connection_breaks_from_installation_to_removal() -> None:
+def test_no_connection_breaks_while_vagus_is_installed_used_and_removed() -> None:
     with ClusterLab(controller=CONTROLLER) as lab:
         lab.start_cluster()
         flows = TcpFlows(lab)
@@ -77,8 +79,8 @@ def assert_survives_four_failures(lab: ClusterLab, flows: TcpFlows) -> None:
         lab.tailscale(host, "up")
     wait_for_failback()
 
-    # Restarting flannel creates a new device bound to tailscale0. That resets NodePort connections, so use c1, which
-    # has none.
+    # Restarting flannel creates a new device bound to tailscale0, which resets the node's NodePort connections. So
+    # restart it on c1, whose NodePorts nobody uses.
     lab.start_flannel(lab["c1"], "vxlan")
     until(lambda: " dev lo " in lab["c1"].run(["ip", "-d", "link", "show", "flannel.1"]).stdout, "flannel.1 is on lo")
     for host in failing:

@@ -80,7 +80,8 @@ VICTIMS = ("agent of a", "agent of b", "controller", "broker")
 
 @pytest.fixture(scope="module")
 def lab() -> Iterator[Lab]:
-    # The overlay fails in every case, so disable flap damping to keep the cases independent.
+    # Every test case makes the overlay fail. Flap damping would penalize those repeated failures, so disable it to keep
+    # the cases independent.
     quick = {"failback_hold_s": 0.5, "damping": {"half_life_s": 1.0, "suppress": 100_000.0, "longest_hold_s": 0.5}}
     with running_fleet(THREE_HOSTS, controller={"failover": quick}) as lab:
         yield lab

@@ -37,7 +37,7 @@ def watched(lab: Lab) -> set[str]:
     return {pair["name"] for pair in fleet(lab)["pairs"] if pair["paths"][0]["idle_interval_s"] < 1}
 
 
-def test_outage_seen_on_one_busy_pair_fails_over_all_pairs_of_the_node(ten: Lab) -> None:
+def test_all_pairs_of_a_node_fail_over_even_if_only_one_of_them_carries_traffic(ten: Lab) -> None:
     until(lambda: not watched(ten), lambda: f"no pair is in use: {watched(ten)}")
     with TcpStream(ten, "pi01", "pi02") as stream:
         until(lambda: watched(ten) == {"pi01--pi02"}, lambda: f"the one in use is watched: {watched(ten)}")

@@ -40,7 +40,7 @@ def test_demo_runs_to_completion_and_all_its_checks_pass(tmp_path: Path) -> None
     assert max(map(len, result.stdout.splitlines())) <= 80
 
 
-def test_demo_cleans_up_processes_and_files_on_any_exit_signal(tmp_path: Path) -> None:
+def test_demo_cleans_up_its_processes_and_files_when_a_signal_ends_it(tmp_path: Path) -> None:
     """This must also work if the demo inherits an ignored SIGINT, as background jobs of a script do."""
     signals = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
     background = ["sh", "-c", 'trap "" INT; exec "$0" "$@"', ROOT / ".venv/bin/python", ROOT / "lab/vagus_lab/demo.py"]
@@ -71,7 +71,7 @@ def test_demo_cleans_up_processes_and_files_on_any_exit_signal(tmp_path: Path) -
             assert [entry.name for entry in (tmp_path / signum.name).iterdir()] == ["stderr"]
 
 
-def test_demo_prompt_cuts_and_restores_the_overlay() -> None:
+def test_user_can_cut_and_restore_the_overlay_at_the_demos_prompt() -> None:
     master, slave = os.openpty()
     try:
         demo = subprocess.Popen(
@@ -140,7 +140,7 @@ def test_demo_rejects_invalid_arguments_before_starting(arguments: list[str]) ->
     assert result.stderr.splitlines()[-1].startswith(f"scripts/demo: error: {' '.join(arguments)}: ")
 
 
-def test_demo_help_lists_fault_commands_within_80_columns() -> None:
+def test_demo_help_lists_the_commands_for_causing_faults_and_fits_80_columns() -> None:
     result = subprocess.run([ROOT / "scripts/demo", "--help"], capture_output=True, text=True, timeout=60, check=True)
     assert "overlay-cut" in result.stdout
     assert "overlay-restore" in result.stdout

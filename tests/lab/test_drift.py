@@ -1,4 +1,4 @@
-"""Tests that a live agent repairs external changes to its routes and rules, and reports foreign ones."""
+"""Tests that a running agent repairs its routes and rules when others change them, and reports others' rules."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def test_changes_to_our_routes_and_rules_are_repaired_and_reported(lab: Lab, dam
     assert not since.moves()
 
 
-def test_route_with_our_protocol_in_another_table_is_removed_and_reported(lab: Lab) -> None:
+def test_route_marked_as_ours_in_another_table_is_removed_and_reported(lab: Lab) -> None:
     since = HistorySince(lab)
     ip(lab, "pi1", "route add 10.99.99.99/32 dev lo table 300 proto 118", "route add 10.99.99.98/32 dev lo table 300")
     try:
@@ -71,7 +71,7 @@ def test_route_with_our_protocol_in_another_table_is_removed_and_reported(lab: L
     assert not since.moves()
 
 
-def test_foreign_rule_is_reported_with_its_owner_and_kept(lab: Lab) -> None:
+def test_another_programs_rule_is_reported_but_not_removed(lab: Lab) -> None:
     since = HistorySince(lab)
     address = lab["pi2"].service
     ip(lab, "pi1", f"route add {address} dev {BACKUP} table 77", "rule add pref 4000 lookup 77 protocol static")

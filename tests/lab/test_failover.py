@@ -123,7 +123,7 @@ def test_kernel_falls_back_by_itself_when_overlay_interface_disappears(lab: Lab)
     until_settled(lab, "overlay")
 
 
-def test_one_way_loss_moves_both_ends(lab: Lab) -> None:
+def test_both_ends_move_when_packets_are_lost_in_only_one_direction(lab: Lab) -> None:
     since = HistorySince(lab)
     lab.cut("overlay", *PAIR, one_way=True)
     until_settled(lab, "backup", [PAIR])
@@ -145,7 +145,7 @@ def test_pair_does_not_fail_over_while_backup_is_down_too(lab: Lab) -> None:
     until_settled(lab, "backup", [PAIR])
 
 
-def test_tailscale_routed_through_the_backup_is_flagged(lab: Lab) -> None:
+def test_controller_warns_when_tailscale_itself_runs_over_the_backup(lab: Lab) -> None:
     since = HistorySince(lab)
     file = lab["pi1"].directory / "localapi.json"
     status = json.loads(file.read_text())
@@ -164,7 +164,7 @@ def test_tailscale_routed_through_the_backup_is_flagged(lab: Lab) -> None:
     assert not since.moves(PAIR)
 
 
-def test_manual_switchover_stays_until_manual_failback(lab: Lab) -> None:
+def test_pair_moved_by_an_operator_stays_on_the_backup_until_the_operator_moves_it_back(lab: Lab) -> None:
     since = HistorySince(lab)
     name = pair_name(*PAIR)
     with TcpStream(lab, *PAIR) as stream:
@@ -189,7 +189,7 @@ def test_manual_switchover_stays_until_manual_failback(lab: Lab) -> None:
     assert since.ledger("switchover")[0]["reason"] == "maintenance in Tokyo"
 
 
-def test_switchover_to_an_unproven_backup_is_refused_and_force_needs_a_reason(lab: Lab) -> None:
+def test_move_to_a_backup_that_is_not_known_to_work_must_be_forced_with_a_reason(lab: Lab) -> None:
     since = HistorySince(lab)
     name = pair_name(*PAIR)
     lab.cut("backup", *PAIR)

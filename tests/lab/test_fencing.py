@@ -1,6 +1,7 @@
-"""Tests that lost state, stale leaders, replays and duplicate controllers cannot move traffic.
+"""Tests that lost state, former leaders, replayed messages and duplicate controllers cannot move traffic.
 
-The two ends of a pair may disagree only briefly, no old decision is applied again, and the events show what happened.
+In each case, the two ends of a pair may use different paths only briefly, no old decision may be applied again, and the
+events must show what happened.
 """
 
 from __future__ import annotations
@@ -37,8 +38,8 @@ from vagus_lab.harness.hosts import INTERFACE
 from vagus_lab.harness.services import CONTROLLER
 
 PAIR = ("pi1", "pi2")
-# Maximum seconds for which the two ends may disagree, generous for a busy machine. tests/sim checks a tight bound in
-# virtual time.
+# The longest time, in seconds, for which the two ends of a pair may use different paths. It is generous because the
+# machine may be busy; tests/sim checks a tight limit in virtual time.
 MAX_DISAGREEMENT_S = 9.0
 
 
@@ -153,7 +154,7 @@ def test_frozen_leader_that_resumes_after_takeover_changes_nothing(lab: Lab) -> 
 
 
 @pytest.mark.parametrize("while_nobody_leads", [False, True])
-def test_replaying_old_assignments_to_both_ends_changes_nothing(lab: Lab, while_nobody_leads: bool) -> None:
+def test_replaying_old_decisions_to_both_ends_changes_nothing(lab: Lab, while_nobody_leads: bool) -> None:
     move(lab, "backup")
     old = retained(lab, "desired")
     move(lab, "overlay")
@@ -197,7 +198,7 @@ def _power_off(lab: Lab, name: str) -> None:
 
 
 @pytest.mark.parametrize("with_reflex", [True, False])
-def test_agent_restored_from_old_image_gets_current_assignment_and_is_reported(lab: Lab, with_reflex: bool) -> None:
+def test_agent_restored_from_an_old_disk_image_returns_to_the_current_path(lab: Lab, with_reflex: bool) -> None:
     file = lab["pi1"].directory / "agent-state" / "state.json"
     move(lab, "backup")
     image = json.loads(file.read_bytes())
@@ -222,7 +223,7 @@ def test_agent_restored_from_old_image_gets_current_assignment_and_is_reported(l
     assert not since.moves(PAIR)
 
 
-def test_agent_with_lost_state_gets_current_assignment_and_is_reported(lab: Lab) -> None:
+def test_agent_that_lost_its_state_file_returns_to_the_current_path(lab: Lab) -> None:
     move(lab, "backup")
     since = HistorySince(lab)
     with PathWatcher(lab) as watch:

@@ -22,7 +22,7 @@ SPECS = (VPS, HostSpec("pi1", "tokyo"))
 FIX = "ufw allow in on wg0"
 
 
-def test_a_backup_behind_ufw_is_not_proven() -> None:
+def test_backup_does_not_count_as_usable_while_ufw_blocks_new_connections() -> None:
     services.require_program("ufw", "ufw")
     with Lab(SPECS, controller=SHARED_KERNEL) as lab:
         config_dir = lab["pi1"].directory / "ufw"

@@ -23,7 +23,7 @@ from vagus_lab.harness import Lab, TcpStream
 PAIR = ("pi1", "pi2")
 
 
-def test_pause_blocks_failover_with_its_reason_until_resumed(lab: Lab) -> None:
+def test_pair_does_not_fail_over_until_the_pause_is_ended(lab: Lab) -> None:
     since = HistorySince(lab)
     pause = lab.api(
         "/api/v1/pauses",
@@ -72,7 +72,7 @@ def test_recommend_mode_waits_for_an_operator_to_move_the_pair(lab: Lab) -> None
         lab.start_controller()
 
 
-def test_flap_damping_survives_controller_restart_until_manual_failback(lab: Lab) -> None:
+def test_flapping_pair_stays_on_the_backup_even_after_the_controller_restarts(lab: Lab) -> None:
     name = pair_name(*PAIR)
     damped = {"failover": {"damping": {"half_life_s": 300.0}}}
 
@@ -107,7 +107,7 @@ def test_flap_damping_survives_controller_restart_until_manual_failback(lab: Lab
         lab.start_controller()
 
 
-def test_relayed_overlay_is_reported_but_does_not_fail_over(lab: Lab) -> None:
+def test_relayed_overlay_is_reported_but_causes_no_failover(lab: Lab) -> None:
     since = HistorySince(lab)
     lab.degrade(*PAIR, delay_s=0.02, jitter_s=0.005)
     with TcpStream(lab, *PAIR):

@@ -72,12 +72,13 @@ def packets_sent(lab: Lab, name: str) -> int:
     return next(int(line.split(":")[1].split()[9]) for line in lines if line.strip().startswith("wan0:"))
 
 
-def test_every_udp_stream_measures_a_fleet_wide_cut(lab: Lab) -> None:
+def test_udp_test_streams_measure_the_interruption_when_the_overlay_is_cut(lab: Lab) -> None:
     with UdpStream(lab, "pi1", "pi2") as udp4, UdpStream(lab, "vps", "pi1", ipv6=True) as udp6:
         cut_at = lab.cut("overlay")
         before = {name: packets_sent(lab, name) for name in ("pi1", "vps")}
         time.sleep(0.3)
-        # A sender that gets no CPU during the cut would catch up afterwards and lose nothing.
+        # Keep the cut until both hosts have really sent packets into it. A sender that got no CPU during the cut would
+        # send them afterwards, and the stream would show no loss.
         until(lambda: all(packets_sent(lab, name) > sent + 60 for name, sent in before.items()), "both hosts send")
         restored_at = lab.restore("overlay")
         for stream in (udp4, udp6):
@@ -127,7 +128,7 @@ def test_fake_tailscale_api_rejects_wrong_host_header(lab: Lab) -> None:
         assert status in lab["pi1"].run([sys.executable, "-I", "-S", "-c", script, host]).stdout
 
 
-def test_etcd_watch_detects_a_frozen_member(lab: Lab) -> None:
+def test_labs_etcd_monitor_detects_a_frozen_member(lab: Lab) -> None:
     lab.start_etcd()
     with EtcdWatch(lab) as watch:
         until(

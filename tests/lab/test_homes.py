@@ -1,7 +1,7 @@
-"""Tests the five-node reference fleet from first start to the loss of Tailscale, controller, broker and VPS.
+"""Tests a VPS and four Pis from their first start until they have lost Tailscale, controller, broker and VPS.
 
-This is one test, because each step removes one more component. Every outcome must match the controller's forecast.
-bench/homes measures the timing.
+This is one test, because each step removes one more component. Every outcome must match the controller's forecast. The
+benchmark in bench/homes measures how long each step takes.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from vagus_lab.tailscale.reference import ReferenceLab
 LAN, DIRECT, RELAYED = ("a1", "a2"), ("a1", "b1"), ("b1", "c1")
 
 
-def test_backup_survives_successive_failures_as_forecast() -> None:
+def test_controller_correctly_predicts_what_survives_each_of_several_failures() -> None:
     with ReferenceLab() as lab, contextlib.ExitStack() as stack:
         assert_starts_without_incident(lab)
         streams = [stack.enter_context(TcpStream(lab, *pair, interval_s=0.25)) for pair in (LAN, DIRECT, RELAYED)]

@@ -64,7 +64,7 @@ def assert_only_critical(lab: Lab, number: int, seconds: float) -> None:
     assert_holds(is_only_critical, seconds, "")
 
 
-def test_killed_node_stays_one_incident_across_controller_crash(lab: Lab) -> None:
+def test_dead_node_causes_only_one_incident_even_if_the_controller_crashes(lab: Lab) -> None:
     before = len(notification_titles(lab))
     lab.kill_host("pi3")
     incident = first_critical(lab)
@@ -93,8 +93,8 @@ def test_killed_node_stays_one_incident_across_controller_crash(lab: Lab) -> Non
     assert notification_titles(lab)[-1].endswith(": pi3 is down")
 
 
-def test_fleet_wide_overlay_cut_is_one_warning_without_notification(lab: Lab) -> None:
-    """The incident is only a warning, because traffic has moved to the backup."""
+def test_overlay_outage_of_the_whole_fleet_opens_one_incident_that_is_only_a_warning(lab: Lab) -> None:
+    """The incident is only a warning because traffic has moved to the backup, so no notification is sent."""
     before = len(notification_titles(lab))
     lab.cut("overlay")
 

@@ -33,7 +33,7 @@ def failing_addresses(lab: HomesLab, name: str) -> list[str]:
     return lab[name].run([sys.executable, "-IS", str(PROGRAM), "send", *addresses]).stdout.split()
 
 
-def test_backup_is_proven_only_if_it_carries_full_size_packets() -> None:
+def test_backup_counts_as_usable_only_if_it_carries_full_size_packets() -> None:
     with HomesLab(SPECS, HOMES, controller=SHARED_KERNEL) as lab:
         drop(lab, "pppoe", "wan0", "meta length > 1492")
         # At this site only inbound IPv6 has a small MTU.
@@ -55,7 +55,8 @@ def test_backup_is_proven_only_if_it_carries_full_size_packets() -> None:
             until(lambda name=name: not failing_addresses(lab, name), lambda: describe_state(lab))
         assert lab.transports()["pi-lte", "pi-pppoe"] == "relayed"
 
-        # A full-size packet is 1340 bytes long on this line. Allow one byte less, which vagus must detect.
+        # With WireGuard's headers, a full-size packet is 1340 bytes long here. Make the limit one byte too small: vagus
+        # must detect that large packets are lost.
         drop(lab, "lte", "wan0", "meta length > 1339")
         until(
             lambda: pair(lab, "pi-lte", "vps")["paths"][1]["verdict"]["state"] == "black-hole",

@@ -1,4 +1,4 @@
-"""Tests that a node added with the join line coexists with a VPN, systemd-networkd and NetworkManager."""
+"""Tests that a node set up by the install command coexists with a VPN, systemd-networkd and NetworkManager."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def until_no_finding(lab: HomesLab) -> None:
     until(lambda: all(link["state"] == "up" and not link.get("obstacles") for link in links(lab)), lambda: links(lab))
 
 
-def test_traffic_bypasses_a_vpn_and_is_reported_when_the_vpn_captures_it(home: HomesLab) -> None:
+def test_traffic_to_peers_bypasses_a_full_tunnel_vpn_or_the_agent_reports_that_it_cannot(home: HomesLab) -> None:
     own, provider = tunnel_keys(2)
     conf, peer = home["pi1"].directory / "vpn0.conf", home["pi2"]
     services.write_private(
@@ -91,7 +91,8 @@ def test_traffic_bypasses_a_vpn_and_is_reported_when_the_vpn_captures_it(home: H
         sh(home, f"{down}; ip -6 rule add pref 100 to {peer.service6} blackhole")
         until(lambda: links(home)[0].get("diverted_to") == "unreachable", lambda: links(home))
         sh(home, "ip -6 rule del pref 100")
-        # A foreign rule that reroutes traffic but still delivers it must not be reported as "diverted".
+        # Another program's rule sends the traffic a different way, but it still arrives. The agent reports traffic as
+        # "diverted" only if it is lost, so it must not do that here.
         sh(home, f"ip route add {peer.service} via {peer.underlay} table 77; ip rule add pref 99 lookup 77")
         sh(home, f"nft insert rule inet firewall input ip saddr {home['pi1'].service} accept", "pi2")
         until(lambda: links(home)[0].get("obstacles") == ["rule-before-ours"], lambda: links(home))
@@ -126,7 +127,7 @@ def test_agent_restores_network_state_removed_by_other_programs(
     until_no_finding(home)
 
 
-def test_tunnel_down_command_is_reported_and_lasts_until_tunnel_up(home: HomesLab) -> None:
+def test_tunnel_taken_down_by_command_stays_down_until_it_is_brought_up_again(home: HomesLab) -> None:
     def tunnel(action: str) -> None:
         settings = str(home["pi1"].directory / "agent.toml")
         home["pi1"].run([*services.command("vagus-agent"), "tunnel", action, "--config", settings])

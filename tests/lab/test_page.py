@@ -192,7 +192,7 @@ def test_disconnected_page_warns_and_catches_up_without_reload(lab: Lab, page: P
     assert all(tab.evaluate("window.stays") for tab in tabs), "a tab reloaded the page"
 
 
-def test_page_shows_how_long_ago_controller_lost_its_broker(lab: Lab, page: Page) -> None:
+def test_page_shows_how_long_ago_the_controller_lost_its_broker(lab: Lab, page: Page) -> None:
     banner = alert(page)
     lost = re.compile(r"Controller lost its MQTT broker (\d+) s ago\. Automatic failover is off\.")
 
@@ -356,7 +356,7 @@ def test_cross_origin_page_cannot_act_with_the_session_cookie(
     visit(page, url + "/events")  # The forged logout had no effect.
 
 
-def test_expired_session_shows_notice_and_sign_in_returns_to_same_page(lab: Lab, page: Page, url: str) -> None:
+def test_user_whose_session_expired_returns_to_the_same_page_after_signing_in(lab: Lab, page: Page, url: str) -> None:
     visit(page, f"{url}/pairs/{NAME}")
     host = lab.host_with_role("controller")
     lab.process(host.name, "controller").stop()

@@ -194,7 +194,7 @@ def uses_path(lab: Lab, path: str) -> bool:
     return devices == {DEVICE[path]}
 
 
-def test_lan_traffic_fails_over_three_paths_in_order_and_back_keeping_tcp(three: FleetWithLan) -> None:
+def test_traffic_to_a_lan_fails_over_through_three_paths_without_breaking_connections(three: FleetWithLan) -> None:
     lab, since = three.lab, HistorySince(three.lab)
     with (
         three.tcp("pi1", "lan") as inward,
@@ -231,7 +231,7 @@ def test_lan_traffic_fails_over_three_paths_in_order_and_back_keeping_tcp(three:
     assert float(reason.partition(" for ")[2].partition(" s")[0]) >= FAILBACK_HOLD_S
 
 
-def test_forecast_names_firewall_rule_that_would_drop_lan_traffic_on_backup(three: FleetWithLan) -> None:
+def test_forecast_names_the_firewall_rule_that_would_drop_lan_traffic_on_the_backup(three: FleetWithLan) -> None:
     def risks():
         [scenario] = (entry for entry in three.lab.api("/api/v1/survival")["scenarios"] if entry["name"] == "overlay")
         return {entry["code"]: entry["text"] for entry in scenario["risks"] if entry["code"].startswith("forwarding")}
@@ -251,7 +251,7 @@ def test_api_reports_metered_path_with_its_longer_probe_interval(three: FleetWit
     assert not paths["backup"]["metered"]
 
 
-def test_node_reports_less_often_over_metered_path_and_stays_fresh(
+def test_node_reports_less_often_over_a_metered_path_without_being_considered_late(
     three: FleetWithLan,
 ) -> None:
     lab = three.lab
@@ -269,7 +269,7 @@ def test_node_reports_less_often_over_metered_path_and_stays_fresh(
         restart(lab, "pi1")
 
 
-def test_nat_entry_is_flushed_after_move_so_udp_stream_continues(three: FleetWithLan) -> None:
+def test_udp_stream_behind_nat_continues_after_a_move(three: FleetWithLan) -> None:
     lab, pi2 = three.lab, three.lab["pi2"]
     rules = [f"oifname {DEVICE[path]} ip saddr {LAN} snat to {pi2.tunnel_addresses(path)[0]}" for path in INTERFACE]
     chain = "type nat hook postrouting priority srcnat;"

@@ -1,4 +1,4 @@
-"""Tests quorum verdicts, and the moves that protect quorum, with three real etcd members."""
+"""Tests how the controller judges etcd's quorum and moves traffic to protect it, with three real etcd members."""
 
 from __future__ import annotations
 
@@ -27,15 +27,15 @@ PAIR = ("pi1", "pi2")
 @pytest.fixture(scope="module")
 def shared() -> Iterator[Lab]:
     """Yield a VPS with broker and controller, and three Pis with etcd. Each test must repair what it breaks."""
-    # By default, etcd members leave a relayed path after 10 s regardless of quorum (see the last test). Turn that off,
-    # because the move could happen before the test loses quorum.
+    # By default, traffic between etcd members is moved off a relayed path after 10 s, even while quorum is intact (see
+    # the last test). Turn that off, because the move could happen before a test has made etcd lose quorum.
     with running_fleet(
         FOUR_WITH_ETCD, etcd=True, controller={"failover": {"quality": {"members": "recommend"}}}
     ) as lab:
         yield lab
 
 
-def test_lost_quorum_is_reported_and_moves_a_relayed_pair_to_backup(lab: Lab) -> None:
+def test_pair_on_a_relayed_overlay_moves_to_the_backup_when_etcd_loses_quorum(lab: Lab) -> None:
     def until_quorum(state: str, reason_part: str = "") -> None:
         until(
             lambda: (current := fleet(lab)["quorum"]["verdict"])["state"] == state and reason_part in current["reason"],
@@ -65,17 +65,18 @@ def test_lost_quorum_is_reported_and_moves_a_relayed_pair_to_backup(lab: Lab) ->
     until_quorum("healthy")
 
 
-def test_etcd_members_leave_relayed_overlay_and_fail_back_once_direct(
+def test_etcd_members_leave_a_relayed_overlay_and_return_once_it_is_direct_again(
     lab: Lab,
 ) -> None:
     """This test must run last in the module, because the controller keeps the changed settings."""
-    # Restart the agents to clear their statistics, in which a lost probe lowers the link's quality for a minute.
+    # Restart the agents to clear their link statistics. A probe lost in an earlier test would otherwise make its link
+    # look worse for a minute.
     restart_agents(lab, *PAIR)
     lab.kill_controller()
     lab.start_controller(settings={"failover": {"quality": {"members": "auto", "for_s": 5.0}}})
     until_healthy(lab)
     since = HistorySince(lab)
-    # The delay is well above the backup's, even with the jitter of a busy machine, but within etcd's timeouts.
+    # Make the overlay clearly slower than the backup, even on a busy machine, but not so slow that etcd times out.
     lab.degrade(*PAIR, delay_s=0.035, jitter_s=0.005)
     until_settled(lab, "backup", [PAIR])
     reasons = [entry["reason"] for entry in since.ledger("failover", pair_name(*PAIR))]

@@ -37,7 +37,7 @@ def until_kernels_use(lab: Lab, path: str) -> None:
     until(lambda: both_ends_use(lab, path, pairs(lab)), f"all kernels on {path}")  # type: ignore[arg-type]
 
 
-def test_agents_fail_over_alone_and_restarted_controller_fails_back(lab: Lab) -> None:
+def test_agents_fail_over_without_the_controller_which_moves_them_back_after_its_restart(lab: Lab) -> None:
     since = HistorySince(lab)
     names = {pair_name(*item) for item in pairs(lab)}
     with TcpStream(lab, *PAIR) as tcp, UdpStream(lab, *PAIR, interval_s=0.02) as udp:
@@ -68,7 +68,7 @@ def test_agents_fail_over_alone_and_restarted_controller_fails_back(lab: Lab) ->
         assert udp.lost_s(orphaned_at) < MAX_LOSS_S
 
 
-def test_with_reflex_off_nothing_moves_until_the_controller_is_back(lab: Lab) -> None:
+def test_agents_that_may_not_move_by_themselves_wait_for_the_controller_to_return(lab: Lab) -> None:
     restart_agents(lab, settings={"reflex": "off"})
     try:
         until_healthy(lab)
@@ -145,7 +145,7 @@ def test_pair_without_controller_returns_to_overlay_when_backup_dies(lab: Lab) -
     lab.start_controller()
 
 
-def test_agents_set_to_always_move_fail_over_despite_a_pause(lab: Lab) -> None:
+def test_agents_that_may_always_move_by_themselves_fail_over_despite_a_pause(lab: Lab) -> None:
     restart_agents(lab, settings={"reflex": "always"})
     try:
         until_healthy(lab)

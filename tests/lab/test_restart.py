@@ -175,7 +175,7 @@ def test_standby_controller_takes_over_and_stays_leader_when_first_returns(lab: 
 # --- the broker ----------------------------------------------------------------------------------------------------
 
 
-def test_wiped_broker_is_repopulated_and_no_node_is_declared_down(lab: Lab) -> None:
+def test_no_node_is_declared_down_when_the_broker_restarts_without_its_data(lab: Lab) -> None:
     lab.cut("overlay", *PAIR)
     until_settled(lab, "backup", [PAIR])
     since = HistorySince(lab)
@@ -231,7 +231,7 @@ def test_agent_killed_on_backup_keeps_its_routes_after_restart(lab: Lab, keeps_i
     assert not since.events("drift", subject="pi1")
 
 
-def test_stopped_agent_leaves_traffic_on_backup_unless_configured_to_clear(lab: Lab) -> None:
+def test_stopped_agent_leaves_traffic_on_the_backup_unless_it_is_set_to_clear_its_routes(lab: Lab) -> None:
     name = pair_name(*PAIR)
     body = {"pair": name, "path": "backup", "reason": "a test"}
     lab.api("/api/v1/switchover", method="POST", body=body)

@@ -17,7 +17,7 @@ OPEN: Settings = {"peers": [], "roster": {"networks": ["10.118.0.0/24", "fd76::/
 def start(lab: Lab, *names: str) -> None:
     """Remove all WireGuard peers from each host's backup interface, then start its agent."""
     for host in map(lab.__getitem__, names):
-        # The agents must reach the controller's host before the backup has any peers.
+        # With no WireGuard peers, the agent has to reach the controller without the backup in order to learn them.
         host.run(["sh", "-ec", "for key in $(wg show wg0 peers); do wg set wg0 peer $key remove; done"])
         paths = [
             path | ({"endpoint": f"{host.underlay}:{PORT['backup']}"} if path["name"] == "backup" else {})
@@ -40,7 +40,7 @@ def pairs(lab: Lab) -> set[str]:
     return {pair["name"] for pair in fleet(lab)["pairs"] if all(path["proven"] for path in pair["paths"])}
 
 
-def test_nodes_discover_each_other_through_the_roster(lab: Lab) -> None:
+def test_nodes_learn_of_each_other_from_the_controller(lab: Lab) -> None:
     until(lambda: pairs(lab) == {"pi1--pi2", "pi1--vps", "pi2--vps"}, "three nodes are paired")
 
 
@@ -53,8 +53,8 @@ def test_new_node_pairs_with_all_others_without_changing_their_config(lab: Lab) 
     assert not since.unexplained_failovers()
 
 
-def test_agent_restores_removed_wireguard_peer_and_keeps_foreign_peers(lab: Lab) -> None:
-    """A peer can be removed by hand, or by a reload of wg-quick, which does not know the roster."""
+def test_agent_restores_a_removed_wireguard_peer_and_keeps_peers_that_others_added(lab: Lab) -> None:
+    """A peer can be removed by hand, or by a reload of wg-quick, whose settings do not list the fleet's nodes."""
     foreign = lab["vps"].key["overlay"].public
     removed = lab["pi2"].key["backup"].public
     lab["pi1"].run(["wg", "set", "wg0", "peer", foreign, "allowed-ips", "10.60.9.9/32"])
@@ -68,7 +68,7 @@ def test_agent_restores_removed_wireguard_peer_and_keeps_foreign_peers(lab: Lab)
     assert foreign in peers()
 
 
-def test_agent_restarted_without_broker_remembers_peers_and_keeps_routes(lab: Lab) -> None:
+def test_agent_remembers_its_peers_when_it_restarts_while_the_broker_is_down(lab: Lab) -> None:
     lab.cut("overlay", "pi1", "pi3")
     until(lambda: both_ends_use(lab, "backup", [("pi1", "pi3")]), "traffic has left the dead overlay")
     lab.kill_broker()

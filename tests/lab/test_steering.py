@@ -262,7 +262,7 @@ def test_with_every_path_gone_nothing_leaks_to_the_default_route(
         assert host1.sent("isp0") < before + _MANY, "the count may include the kernel's neighbour discovery"
 
 
-def test_watcher_restores_flushed_routes_and_deleted_rules(hosts: tuple[SteeringHost, SteeringHost]) -> None:
+def test_agent_restores_routes_and_rules_that_were_deleted(hosts: tuple[SteeringHost, SteeringHost]) -> None:
     host1, host2 = hosts
 
     async def work(first: Steering, second: Steering) -> None:
@@ -297,7 +297,7 @@ def test_watcher_restores_flushed_routes_and_deleted_rules(hosts: tuple[Steering
     run_with_steering(hosts, work)
 
 
-def test_other_protocols_routes_and_rules_are_never_touched(hosts: tuple[SteeringHost, SteeringHost]) -> None:
+def test_routes_and_rules_of_other_programs_are_never_touched(hosts: tuple[SteeringHost, SteeringHost]) -> None:
     host1, _ = hosts
     host1.netns.ip(
         "route add 10.99.0.0/24 dev backup0 table 5180 proto bgp metric 20",
@@ -343,7 +343,9 @@ asyncio.run(main())
 """
 
 
-def test_routes_survive_killed_agent_and_next_agent_adopts_them(hosts: tuple[SteeringHost, SteeringHost]) -> None:
+def test_routes_survive_when_the_agent_is_killed_and_the_next_agent_takes_them_over(
+    hosts: tuple[SteeringHost, SteeringHost],
+) -> None:
     host1, host2 = hosts
     install_routes((host2,))
     command = ["nsenter", f"--net={host1.netns.path}", sys.executable, "-c", _AGENT, pickle.dumps(host1.config).hex()]
@@ -400,7 +402,7 @@ class ProberRunner:
 
 
 @FAMILIES
-def test_verification_passes_only_on_the_path_that_the_kernel_routes_to(
+def test_move_is_verified_only_if_the_kernel_really_routes_over_the_new_path(
     hosts: tuple[SteeringHost, SteeringHost], family: int
 ) -> None:
     for host in hosts:
@@ -548,7 +550,7 @@ def test_doctor_reports_each_problem_with_its_remedy(
     assert problems(host1)["path overlay"] == ("interface overlay0 is down", "ip link set overlay0 up")
 
 
-def test_doctor_finds_tailscale_rule_that_drops_cgnat_service_addresses(
+def test_doctor_finds_the_tailscale_rule_that_would_drop_traffic_on_the_backup(
     hosts: tuple[SteeringHost, SteeringHost],
 ) -> None:
     host1, _ = hosts

@@ -17,7 +17,8 @@ from contract.netns import Netns
 from contract.systemd import NotifySocket
 from vagus_lab.polling import DEFAULT_TIMEOUT_S, until
 
-# Seconds to wait, long enough for an interruption in probing to mark the links as down.
+# How long to watch the links after a reload, in seconds. If the reload interrupted probing, they would be marked as
+# down within this time.
 WATCH_S = 2.0
 CONFIG = """
 fleet = "f"

@@ -25,7 +25,7 @@ NAMES = [node.name for node in samples.healthy().nodes]
 
 
 class RolloutOperator(MemoryOperator):
-    """An operator for a healthy fleet with no running plans. Tests set its drills through `drill_views`."""
+    """A fake controller whose fleet is healthy and has no moves in progress. Tests put its drills in `drill_views`."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -104,7 +104,9 @@ def incident_brief(number: int) -> IncidentBrief:
     )
 
 
-def test_rollout_orders_outdated_nodes_and_checks_batch_health(operator: RolloutOperator, api: dict[str, str]) -> None:
+def test_rollout_sorts_the_nodes_to_upgrade_and_checks_their_health_afterwards(
+    operator: RolloutOperator, api: dict[str, str]
+) -> None:
     arguments = {"nodes": NAMES, "version": NEW, "canary": NAMES[-1], "last": [NAMES[0]]}
     started = run_module("vagus_rollout", {"state": "begin", **arguments, **api})
     assert not started["failed"]
@@ -164,7 +166,8 @@ def test_rollout_explains_unreachable_controller_and_token_errors(api: dict[str,
     assert wording.UNKNOWN_TOKEN in wrong_token["msg"]
     missing = run_module("vagus_rollout", {**begin, **api, "token_file": str(tmp_path / "none")})
     assert "none: No such file or directory" in missing["msg"]
-    # While waiting for a batch, an unreachable controller means "not healthy" but does not fail the task.
+    # While the playbook waits for upgraded nodes to become healthy, an unreachable controller counts as "not healthy".
+    # It does not fail the task.
     gone = {"state": "wait", "versions": {NAMES[0]: NEW}, "timeout_s": 0, "url": "http://127.0.0.1:9"}
     unhealthy = run_module("vagus_rollout", {**gone, "token_file": api["token_file"]})
     assert (unhealthy["failed"], unhealthy["healthy"]) == (False, False)

@@ -117,7 +117,7 @@ def test_charts_survive_a_full_disk(small_disk: Path, caplog: pytest.LogCaptureF
     site.archive.stop()
 
 
-def test_a_join_line_expires_on_a_full_disk(small_disk: Path, tmp_path: Path) -> None:
+def test_expired_install_command_is_removed_once_a_full_disk_has_space_again(small_disk: Path, tmp_path: Path) -> None:
     registry_file.save(
         small_disk, Registry(nodes=(RegistryEntry(name="tokyo", line=JoinLine(secret="0" * 64, ends_at=1.0)),))
     )
@@ -136,7 +136,7 @@ def test_a_join_line_expires_on_a_full_disk(small_disk: Path, tmp_path: Path) ->
     assert registry_file.read(small_disk).nodes == ()
 
 
-def test_a_first_start_on_a_full_disk_leaves_no_empty_token(small_disk: Path) -> None:
+def test_first_start_on_a_full_disk_leaves_no_empty_token_file(small_disk: Path) -> None:
     fill_disk(small_disk / "ballast")
     assert load_token(str(small_disk / "token"))
     assert [file.name for file in small_disk.iterdir()] == ["ballast"]

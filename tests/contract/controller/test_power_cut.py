@@ -53,7 +53,7 @@ def publish_retained(folder: Path, text: str) -> None:
 
 
 @pytest.mark.parametrize("damage", DAMAGE)
-def test_broker_starts_and_persists_messages_after_database_damage(tmp_path: Path, damage: str) -> None:
+def test_broker_starts_and_stores_messages_again_after_its_database_was_damaged(tmp_path: Path, damage: str) -> None:
     database = tmp_path / "mosquitto.db"
     publish_retained(tmp_path, "before" * 100)
     damaged = DAMAGE[damage](database.read_bytes())
@@ -61,7 +61,8 @@ def test_broker_starts_and_persists_messages_after_database_damage(tmp_path: Pat
     publish_retained(tmp_path, "after")
     with run_broker(tmp_path) as client:
         assert subprocess.check_output(["mosquitto_sub", *client, "-C", "1"], timeout=DEFAULT_TIMEOUT_S) == b"after\n"
-    # Mosquitto can start with an empty or half-zeroed database, so only other damaged files are renamed.
+    # A database that Mosquitto cannot start with is set aside under another name. An empty or half-zeroed one does not
+    # keep it from starting.
     if damage not in ("empty", "half zeros"):
         assert (tmp_path / "mosquitto.db.damaged").read_bytes() == damaged
 

@@ -61,7 +61,9 @@ def controller(broker: Mosquitto, tmp_path: Path) -> Iterator[SupervisedControll
     controller.close()
 
 
-def test_reload_applies_settings_without_losing_leadership(broker: Mosquitto, controller: SupervisedController) -> None:
+def test_controller_remains_the_leader_while_it_reloads_its_settings(
+    broker: Mosquitto, controller: SupervisedController
+) -> None:
     presence = topics.controller("lab", "brain")
     with MqttRecorder(broker.port) as recorder:
         leader_message = recorder.wait_for(

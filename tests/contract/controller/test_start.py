@@ -11,7 +11,7 @@ from vagus_lab.mosquitto import Mosquitto
 from vagus_lab.polling import DEFAULT_TIMEOUT_S, until
 
 
-def test_port_in_use_logs_one_line_and_exits(tmp_path: Path) -> None:
+def test_controller_logs_one_line_and_exits_if_its_port_is_in_use(tmp_path: Path) -> None:
     with Mosquitto() as broker:
         controller = ControllerProcess(broker, tmp_path)
         controller.write_settings("")

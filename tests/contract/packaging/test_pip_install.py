@@ -113,7 +113,9 @@ def test_installed_demo_command_runs_a_fleet_that_fails_over(tools: Path, wheel:
     assert not list((tmp_path / "there").glob("vagus-demo-*"))
 
 
-def test_missing_extra_error_shows_the_pip_command(tools: Path, wheel: Path, tmp_path: Path) -> None:
+def test_error_about_a_missing_optional_dependency_shows_the_pip_command(
+    tools: Path, wheel: Path, tmp_path: Path
+) -> None:
     packages = install(tools, wheel, tmp_path / "node")
     for name in BASE_DEPENDENCIES:
         (packages / name).symlink_to(LIBRARIES / name)

@@ -88,7 +88,10 @@ def installed(template_install: Path, root: Path) -> None:
 
 
 def run(root: Path, release: Path | None, *arguments: str) -> subprocess.CompletedProcess[str]:
-    """Run `install-release` as a node does, with an unreachable index and misleading environment variables."""
+    """Run `install-release` as a node does.
+
+    The environment names an unreachable package index and sets other pip and Python variables that must be ignored.
+    """
     program = release or REPOSITORY
     script = program / "install-release" if release else REPOSITORY / "packaging/release/install_release.py"
     command = [sys.executable, str(script), "--root", str(root), *arguments]
@@ -165,7 +168,7 @@ def test_installed_files_are_world_readable_and_byte_compiled(root: Path) -> Non
 
 
 @pytest.mark.usefixtures("installed")
-def test_agent_without_etcd_part_reports_unknown_and_a_working_remedy(
+def test_agent_installed_without_etcd_support_explains_how_to_add_it(
     releases: dict[str, Path], root: Path, tmp_path: Path
 ) -> None:
     def run_program(*command: str) -> subprocess.CompletedProcess[str]:
@@ -185,7 +188,7 @@ def test_agent_without_etcd_part_reports_unknown_and_a_working_remedy(
     checked = run_program("vagus-agent", "check-config", "--no-files", "--config", str(settings))
     assert checked.returncode == 0, checked.stderr
     assert "note: etcd: this node's member cannot be monitored: etcd3 cannot be imported" in checked.stderr
-    # Reports from agents without the etcd part must not count as a lost quorum.
+    # Agents installed without etcd support cannot see the quorum. The controller must then call it unknown, not lost.
     imports = (
         "import msgspec; from vagus_agent.config import EtcdConfig; from vagus_agent.collectors.etcd import EtcdProbe\n"
     )
@@ -203,7 +206,9 @@ def test_agent_without_etcd_part_reports_unknown_and_a_working_remedy(
 
 
 @pytest.mark.usefixtures("installed")
-def test_agent_only_install_omits_controller_which_can_be_added_later(releases: dict[str, Path], root: Path) -> None:
+def test_controller_can_be_added_later_to_an_installation_of_only_the_agent(
+    releases: dict[str, Path], root: Path
+) -> None:
     packages = root / f"releases/1.0/lib/python{NODE.python}/site-packages"
     assert {"msgspec", "psutil", "paho", "pyroute2"} <= {path.name for path in packages.iterdir()}
     assert not (packages / "litestar").exists()
@@ -215,7 +220,7 @@ def test_agent_only_install_omits_controller_which_can_be_added_later(releases: 
     assert listed == {"version": "1.0", "whole": True, "parts": ["agent", "etcd", "controller", "oidc"]}
     for program in ("vagus-controller", "vagusctl"):
         subprocess.run([root / "current/bin" / program, "--help"], capture_output=True, timeout=60, check=True)
-    # Requesting fewer parts does not remove the installed ones.
+    # Asking for only the agent again does not remove the controller.
     assert install(root, releases["1.0"], *AGENT)["changed"] is False
 
 
@@ -264,7 +269,9 @@ STAGES = {
 
 
 @pytest.mark.usefixtures("installed")
-def test_killed_installation_stays_inactive_and_completes_on_rerun(releases: dict[str, Path], root: Path) -> None:
+def test_interrupted_installation_stays_inactive_and_completes_when_run_again(
+    releases: dict[str, Path], root: Path
+) -> None:
     """Each run starts from the leftovers of the previous run, which was killed one stage earlier."""
     arguments = ["--root", str(root), "--release", str(releases["2.0"]), *AGENT, "--activate"]
     for stage in STAGES.values():
@@ -305,7 +312,7 @@ def test_different_build_of_the_active_version_is_refused(
 
 
 @pytest.mark.usefixtures("installed")
-def test_environment_is_rebuilt_when_its_python_is_gone(releases: dict[str, Path], root: Path) -> None:
+def test_virtual_environment_is_rebuilt_when_its_python_is_gone(releases: dict[str, Path], root: Path) -> None:
     """A system upgrade can remove the interpreter that the environment links to."""
     python = root / "releases/1.0/bin/python"
     python.unlink()
@@ -316,7 +323,7 @@ def test_environment_is_rebuilt_when_its_python_is_gone(releases: dict[str, Path
 
 
 def test_installation_includes_packages_for_newer_python_versions(root: Path, tmp_path: Path) -> None:
-    """tests/ansible/test_system_upgrade.py runs such an installation on a newer Python."""
+    """This only checks that the packages are there. tests/ansible/test_system_upgrade.py also runs them."""
     wanted = targets([NODE.platform], PYTHONS[PYTHONS.index(NODE.python) :])
     release = build(
         make_wheelhouse(), copy_source_tree(tmp_path / "source", "1.0"), tmp_path, wanted, may_compile=False

@@ -76,7 +76,7 @@ def broker_files(root: Path) -> BrokerCertificates:
     return BrokerCertificates(root / "ca.crt", root / "broker.crt", root / "broker.key")
 
 
-def test_ca_expiry_considers_only_the_servers_own_chain(tmp_path: Path) -> None:
+def test_expiry_is_reported_only_for_cas_that_the_servers_certificate_depends_on(tmp_path: Path) -> None:
     def pem(name: str, days: int, issuer: str = "") -> str:
         return Path(issue_certificate(tmp_path, name, days, issuer, ca=name != "broker")).read_text()
 
@@ -97,7 +97,7 @@ def test_ca_expiry_considers_only_the_servers_own_chain(tmp_path: Path) -> None:
             assert (ca.role, ca.where, round(ca.left_s / DAY_S)) == ("ca", where, days)
 
 
-def test_expiring_broker_certificate_is_announced_before_during_and_after_the_outage(tmp_path: Path) -> None:
+def test_operator_is_notified_when_the_broker_certificate_nears_expiry_expires_and_is_renewed(tmp_path: Path) -> None:
     ca, webhook = issue_certificate(tmp_path, "ca", 900, ca=True), WebhookReceiver()
     issue_certificate(tmp_path, "broker", 3, "ca")
 

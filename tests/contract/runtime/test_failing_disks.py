@@ -91,7 +91,7 @@ def wait_until_written(path: Path) -> int:
     return state_mtime(path)
 
 
-def test_saver_detects_read_only_disk_and_its_recovery(tmpfs: TmpfsDisk) -> None:
+def test_agent_notices_when_its_disk_becomes_read_only_and_when_it_recovers(tmpfs: TmpfsDisk) -> None:
     def scenario(state_saver: StateSaver, wait: Callable[[str], None]) -> None:
         wait_until_written(tmpfs.path)
         wait("")
@@ -103,7 +103,7 @@ def test_saver_detects_read_only_disk_and_its_recovery(tmpfs: TmpfsDisk) -> None
     run_saver(tmpfs.path, scenario)
 
 
-def test_saver_detects_full_disk_and_saves_once_space_is_free(tmpfs: TmpfsDisk) -> None:
+def test_agent_saves_its_state_once_a_full_disk_has_space_again(tmpfs: TmpfsDisk) -> None:
     tmpfs.fill()
 
     def scenario(state_saver: StateSaver, wait: Callable[[str], None]) -> None:
@@ -115,7 +115,7 @@ def test_saver_detects_full_disk_and_saves_once_space_is_free(tmpfs: TmpfsDisk) 
     run_saver(tmpfs.path, scenario)
 
 
-def test_saver_detects_file_system_error_on_writable_mount(sd_card: SdCard) -> None:
+def test_agent_notices_when_a_file_system_error_makes_its_disk_reject_writes(sd_card: SdCard) -> None:
     def scenario(state_saver: StateSaver, wait: Callable[[str], None]) -> None:
         wait_until_written(sd_card.path)
         wait("")
@@ -244,7 +244,7 @@ def test_hanging_disk_blocks_only_a_limited_number_of_readers(
     store.stop()
 
 
-def test_disk_usage_is_found_among_many_pod_mounts(tmpfs: TmpfsDisk, folder: Path) -> None:
+def test_disk_usage_is_measured_even_if_pods_have_added_many_mounts(tmpfs: TmpfsDisk, folder: Path) -> None:
     pods = 'for pod in $(seq 150); do mkdir "$0/$pod"; mount -t tmpfs -o size=4k tmpfs "$0/$pod"; done'
     tmpfs.run("sh", "-ec", f'{pods}; echo >"$0/150/full"', str(folder))
     probe = (

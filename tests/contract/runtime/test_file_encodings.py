@@ -1,4 +1,7 @@
-"""Tests reading hand-edited files with a byte order mark, UTF-16 or CRLF, and password hashes from 0.1."""
+"""Tests reading hand-edited files that have a byte order mark, or use UTF-16 or CRLF.
+
+Also tests password hashes that release 0.1 made from such files.
+"""
 
 from __future__ import annotations
 
@@ -37,9 +40,9 @@ def write_private(file: Path, data: bytes) -> Path:
     [BOM + b"its correct-horse\n", b"its correct-horse \r\n", "its\u00a0correct–horse\n".encode()],
     ids=["byte-order mark", "trailing space", "en dash and no-break space"],
 )
-def test_password_file_works_despite_unnormalized_hash_from_release_0_1(line: bytes, tmp_path: Path) -> None:
+def test_password_from_a_file_still_works_if_an_old_release_stored_its_hash(line: bytes, tmp_path: Path) -> None:
     file = write_private(tmp_path / "password", line)
-    # Release 0.1 hashed the line without normalizing it.
+    # Release 0.1 hashed the file's line as it was, with any stray spaces or typographic characters.
     old = passwords._HASHER.hash(line.strip(b"\r\n"))
     user = {"name": "operator", "role": "operator", "password": old, "serial": "1", "made_at": 0}
     write_private(tmp_path / "accounts.json", json.dumps({"v": 1, "users": [user]}).encode())
@@ -50,7 +53,7 @@ def test_password_file_works_despite_unnormalized_hash_from_release_0_1(line: by
 
 
 @pytest.mark.parametrize("encoding", ENCODINGS)
-def test_accounts_and_state_are_read_with_bom_utf16_or_crlf(encoding: str, tmp_path: Path) -> None:
+def test_hand_edited_accounts_and_state_files_are_read_in_windows_encodings(encoding: str, tmp_path: Path) -> None:
     user = {"name": "ines", "role": "operator", "password": passwords.hash_password("a long password"), "serial": "1"}
     accounts = json.dumps({"v": 1, "users": [user | {"made_at": 0}]}, indent=1).encode()
     write_private(tmp_path / "accounts.json", ENCODINGS[encoding](accounts))
@@ -61,7 +64,7 @@ def test_accounts_and_state_are_read_with_bom_utf16_or_crlf(encoding: str, tmp_p
 
 
 @pytest.mark.parametrize("encoding", ENCODINGS)
-def test_piped_password_is_decoded_from_bom_utf16_or_crlf(encoding: str, tmp_path: Path) -> None:
+def test_password_on_standard_input_is_read_in_windows_encodings(encoding: str, tmp_path: Path) -> None:
     settings = tmp_path / "controller.toml"
     settings.write_text(
         f'fleet = "f"\nname = "c"\nfleet_key_file = "{tmp_path}/key"\n[http]\ntoken_file = "{tmp_path}/token"\n'

@@ -12,7 +12,7 @@ from vagus_lab.polling import DEFAULT_TIMEOUT_S
 from vagus_runtime import names
 
 
-def test_hanging_dns_times_out_and_cached_addresses_are_used(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cached_addresses_are_used_when_dns_hangs(monkeypatch: pytest.MonkeyPatch) -> None:
     addresses, dns_up, lookups = ["127.0.0.2", "127.0.0.1"], threading.Event(), []
 
     def resolve(host: str) -> list[str]:
@@ -34,7 +34,7 @@ def test_hanging_dns_times_out_and_cached_addresses_are_used(monkeypatch: pytest
                 connect(0.2)
         assert lookups == ["broker.example"]  # both attempts share one lookup
         dns_up.set()
-        assert connect() == "127.0.0.1"  # nothing listens on the first address
+        assert connect() == "127.0.0.1"  # The name resolves to 127.0.0.2 first, but nothing listens there.
         dns_up.clear()
         assert connect(1.0) == "127.0.0.1"
         assert asyncio.run(names.resolve("broker.example", 0.2)) == addresses

@@ -30,7 +30,7 @@ def test_expired_certificate_error_shows_the_local_time(tmp_path: Path) -> None:
     assert tls.clock_hint(error).startswith("the certificate has expired according to this machine's clock (20")
 
 
-def test_not_yet_valid_certificate_blames_the_local_clock() -> None:
+def test_error_about_a_certificate_that_is_not_yet_valid_blames_the_local_clock() -> None:
     error = ssl.SSLCertVerificationError(1, "certificate verify failed")
     error.verify_code = 9
     assert tls.clock_hint(error).startswith("this machine's clock is behind: it shows ")

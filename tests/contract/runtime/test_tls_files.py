@@ -45,7 +45,7 @@ def test_all_cas_in_a_bundle_are_loaded_in_any_encoding(encoding: str, files: Pa
     assert names == {"a", "b"}
 
 
-def test_unusable_tls_file_error_names_file_and_cause(files: Path, tmp_path: Path) -> None:
+def test_error_about_an_unusable_tls_file_names_the_file_and_the_cause(files: Path, tmp_path: Path) -> None:
     a, b, key = (str(files / name) for name in ("a.crt", "b.crt", "a.key"))
     binary, locked, broken = (str(tmp_path / name) for name in ("binary", "locked", "broken"))
     openssl("x509", "-in", a, "-outform", "der", "-out", binary)

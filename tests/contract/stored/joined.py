@@ -98,7 +98,8 @@ def record(folder: Path) -> None:
         history = {api_path: lab.api(api_path) for api_path in ("/api/v1/ledger", "/api/v1/users")}
         vps.run([*command("vagus-controller"), "backup", "/run/backup.tar.gz"])
         (folder / "backup.tar.gz").write_bytes(base64.b64decode(vps.run(["base64", "/run/backup.tar.gz"]).stdout))
-        # Add a node twice and remove it, so that nodes.json also contains a replaced join line and a removed node.
+        # Add a node twice and then remove it. That way the recorded nodes.json also contains an install command that
+        # was replaced by a newer one, and a removed node.
         for _ in range(2):
             lab.api("/api/v1/joining", method="POST", body={"name": "gone"})
         lab.api("/api/v1/joining/gone", method="DELETE")

@@ -122,7 +122,8 @@ def run_fleet(folder: Path) -> dict[str, Any]:
         for file in (lab["pi1"].directory / "agent-state").glob("*.json"):
             shutil.copy(file, folder / "agent")
         now = int(time.time())
-    # A controller adds entries whenever it starts. Limit the queries to the IDs that exist now, to leave those out.
+    # Every start of a controller adds events and decisions. Query only the IDs that exist now, so that the responses
+    # stay the same when a test later starts a controller on these files.
     events, decisions = (newest_id(folder, table) + 1 for table in ("events", "ledger"))
     return {
         "at": now,
@@ -183,7 +184,10 @@ def sign_in(url: str, user: str, password: str) -> str:
 
 @contextlib.contextmanager
 def run_controller(folder: Path, fleet_key: str, store: str = "", extra_settings: str = "") -> Iterator[Any]:
-    """Run a controller with a broker but no nodes on a copy of `folder`. `extra_settings` holds extra settings."""
+    """Run a controller with a broker but no nodes on a copy of `folder`.
+
+    `extra_settings` is TOML to add to the controller's settings file.
+    """
     from contract.controller_process import ControllerProcess
     from vagus_lab.mosquitto import Mosquitto
 
@@ -212,7 +216,8 @@ def run_controller(folder: Path, fleet_key: str, store: str = "", extra_settings
 def fetch_responses(process: Any, api_paths: list[str]) -> dict[str, Any]:
     """Request each API path and return the responses.
 
-    The texts and problem states of open incidents are removed, because a running controller computes them anew.
+    The descriptions of open incidents and the states of their problems are left out. A running controller computes
+    those anew, so they say nothing about what was stored.
     """
     from contract.controller_process import TOKEN
 

@@ -151,7 +151,7 @@ def _describe_click(command: Any, name: str) -> dict[str, Any]:
 
 
 def _next_argument(options: dict[str, Any]) -> str:
-    """Return the name of the next positional argument. These are identified by position."""
+    """Return the key for the next positional argument: "argument 1", "argument 2" and so on."""
     return f"argument {1 + sum(name.startswith('argument') for name in options)}"
 
 
@@ -276,7 +276,10 @@ def _extremes(name: str, example: dict[str, Any], key: str, kind: type) -> list[
 
 
 def describe_api() -> tuple[dict[str, Any], dict[str, list[str]]]:
-    """Return the routes with their schemas, and the metrics with their labels for a fleet that has them all."""
+    """Return the API's routes with their schemas, and each Prometheus metric with its labels.
+
+    The metrics are collected from a sample fleet that produces every one of them.
+    """
     import httpx
     from prometheus_client.core import GaugeMetricFamily
 

@@ -1,7 +1,7 @@
 """Samples of the formats that side.py does not cover.
 
-These are discovery pings, probes that get no echo ("beats"), full-size ("wide") probes, compressed reports and upgrade
-messages. Releases record them from 0.3 on, in datagrams.json.
+These are the pings that discover WireGuard endpoints, probes that get no reply ("beats"), full-size ("wide") probes,
+compressed reports and upgrade messages. Every release since 0.3 records its samples in datagrams.json.
 """
 
 from __future__ import annotations

@@ -23,7 +23,10 @@ class SchemaDecoder:
         self._named = cache(lambda name: self._type(schemas[name]))
 
     def decode(self, kind: str, payload: str) -> Any:
-        """Decode a payload, and return the same form as side.py does for ["read", kind, payload]."""
+        """Decode a message of type `kind` into JSON values, or return {"rejected": reason} if it is invalid.
+
+        The result has the same form as side.py's answer to a "read" request, so the two can be compared.
+        """
         try:
             return dump(msgspec.json.decode(payload, type=self._named(kind)))
         except msgspec.ValidationError as error:

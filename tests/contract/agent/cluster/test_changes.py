@@ -1,4 +1,4 @@
-"""Tests the host changes of the `[cluster]` settings against a real kernel and iptables.
+"""Tests the changes that the `[cluster]` settings make to a host, against a real kernel and iptables.
 
 The setup is a node with one pod, connected to a peer by two links.
 """
@@ -129,7 +129,9 @@ def can_echo(client: socket.socket, server: socket.socket) -> bool:
 
 
 @pytest.mark.parametrize("ipv6", [False, True], ids=["IPv4", "IPv6"])
-def test_pod_connections_survive_installation_path_changes_and_removal(harness: ClusterHarness, ipv6: bool) -> None:
+def test_pod_connections_stay_open_while_vagus_is_installed_moves_traffic_and_is_removed(
+    harness: ClusterHarness, ipv6: bool
+) -> None:
     family = socket.AF_INET6 if ipv6 else socket.AF_INET
     with ExitStack() as stack:
         listener = stack.enter_context(harness.peer.socket(family))
@@ -172,7 +174,9 @@ def test_pod_connections_survive_installation_path_changes_and_removal(harness: 
         assert "vagus" not in harness.shell("nft list ruleset")
 
 
-def test_backup_traffic_bypasses_tailscale_drop_but_not_host_firewall(harness: ClusterHarness) -> None:
+def test_backup_traffic_is_exempt_from_tailscales_drop_rule_but_not_from_the_hosts_firewall(
+    harness: ClusterHarness,
+) -> None:
     def arrives() -> bool:
         """Return whether a datagram sent over wg0 arrives.
 
@@ -227,7 +231,7 @@ def test_no_rule_is_added_to_a_chain_that_tailscale_flushed(harness: ClusterHarn
     assert "vagus" not in harness.shell("iptables -S")
 
 
-def test_flannel_devices_survive_tailscale0_removal_and_can_be_restored(harness: ClusterHarness) -> None:
+def test_flannel_devices_survive_when_the_tailscale_interface_is_deleted(harness: ClusterHarness) -> None:
     for name, own, peer, subnet, other in (
         ("flannel.1", OWN[0], PEER[0], "10.42.1.0/32", "10.42.2.0"),
         ("flannel-v6.1", OWN[1], PEER[1], "fd42:0:0:1::/128", "fd42:0:0:2::"),
@@ -270,7 +274,9 @@ def test_tailscale_may_reach_a_pod_by_tcp_but_not_by_udp(harness: ClusterHarness
     assert "Permission denied" in harness.shell(lookup.format("udp"))
 
 
-def test_rule_that_keeps_tailscale_from_pods_can_be_copied_to_another_priority(harness: ClusterHarness) -> None:
+def test_routing_rule_that_shields_pods_from_tailscale_can_be_copied_to_another_priority(
+    harness: ClusterHarness,
+) -> None:
     async def copy() -> bool:
         kernel = Netlink(harness.config.steering)
         await kernel.open()

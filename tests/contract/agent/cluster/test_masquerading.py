@@ -1,4 +1,4 @@
-"""IPv6 pod traffic gets vagus' SNAT only if flannel's rules in the kernel masquerade it."""
+"""Tests that vagus rewrites the source of IPv6 pod traffic (SNAT) only if flannel's own rules masquerade it."""
 
 from __future__ import annotations
 
@@ -30,7 +30,8 @@ def nftables(chain: str, rule: str) -> str:
 
 IPV4_RULES = iptables("iptables-nft", "10.42.0.0/16", "224.0.0.0/4")
 IPV6_RULES = iptables("ip6tables-nft", "fd42::/56", "ff00::/8")
-# When this table exists, only flannel's rules in nftables can prove that it does not use iptables-legacy.
+# Creates a NAT table in iptables-legacy. The agent then has to assume that flannel's rules may be there, unless it
+# finds rules of flannel in nftables.
 LEGACY_TABLE = "ip6tables-legacy -t nat -N OTHER\n"
 FORWARDING = "ip6tables-nft -N FLANNEL-FWD; ip6tables-nft -A FLANNEL-FWD -s fd42::/56 -j ACCEPT\n"
 POSTROUTING = "ip6tables-nft -t nat -A POSTROUTING"
@@ -52,7 +53,7 @@ CASES = {
 
 
 @pytest.mark.parametrize(("subnet_env", "rules", "masqueraded"), CASES.values(), ids=CASES)
-def test_ipv6_masquerading_follows_the_kernels_rules(
+def test_agent_learns_from_the_firewall_rules_whether_flannel_masquerades_ipv6(
     tmp_path: Path, subnet_env: str, rules: str, masqueraded: bool
 ) -> None:
     (tmp_path / "subnet.env").write_text(subnet_env)

@@ -188,7 +188,7 @@ def test_probe_reports_full_status_of_a_single_member(single_member: EtcdCluster
     )
 
 
-def test_probe_follows_etcd_starting_crashing_and_restarting(tmp_path: Path, start_probe: ProbeFactory) -> None:
+def test_probe_notices_when_etcd_starts_crashes_and_restarts(tmp_path: Path, start_probe: ProbeFactory) -> None:
     cluster = EtcdCluster(tmp_path, 1)
     recorder = start_probe(cluster.settings())
     endpoint = cluster.clients[0]
@@ -207,7 +207,7 @@ def test_probe_follows_etcd_starting_crashing_and_restarting(tmp_path: Path, sta
     assert [change.answering for change in recorder.changes][:4] == [False, True, False, True]
 
 
-def test_frozen_member_is_reported_as_timeout_without_blocking(
+def test_probe_reports_a_timeout_when_the_etcd_member_is_frozen(
     single_member: EtcdCluster, start_probe: ProbeFactory
 ) -> None:
     recorder = start_probe(single_member.settings())
@@ -235,7 +235,7 @@ def test_probe_stops_promptly_while_etcd_is_frozen(single_member: EtcdCluster) -
     assert recorder.latest().answering, "stopping the probe must not record a failure"
 
 
-def test_probe_follows_leader_change_quorum_loss_and_recovery(
+def test_probe_notices_a_new_leader_a_lost_quorum_and_the_recovery(
     three_members: EtcdCluster, start_probe: ProbeFactory
 ) -> None:
     first = start_probe(three_members.settings()).until(read_works, "a read")
@@ -309,10 +309,11 @@ def test_probe_recognizes_a_learner_member(
     assert "learner" in learner.read_error
 
 
-def test_the_space_alarm_names_its_member(
+def test_out_of_space_alarm_names_the_affected_member(
     tmp_path: Path, start_probe: ProbeFactory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    # The status response includes the alarms. Listing them instead would add an entry to every member's Raft log.
+    # Make the probe rely on the alarms in etcd's status response. A separate request to list the alarms would add an
+    # entry to every member's Raft log.
     monkeypatch.setattr(etcd_probe, "_MEMBER_LIST_EVERY", 10**9)
     with running_cluster(EtcdCluster(tmp_path, 1, flags=("--quota-backend-bytes", "20000"))) as cluster:
         recorder = start_probe(cluster.settings())
@@ -335,8 +336,11 @@ def test_probing_adds_no_entries_to_the_raft_log(
     assert recorder.latest().raft_index == before.raft_index
 
 
-def test_read_check_works_when_status_request_is_denied(start_probe: ProbeFactory) -> None:
-    """With authentication on, etcd 3.4.42, 3.5.28 and 3.6.0 respond like this to users other than root."""
+def test_probe_still_checks_reads_when_etcd_denies_the_status_request(start_probe: ProbeFactory) -> None:
+    """The fake server refuses requests as etcd 3.4.42, 3.5.28 and 3.6.0 do for users other than root.
+
+    They do so only if authentication is on.
+    """
 
     def refuse(code: grpc.StatusCode, message: str) -> grpc.RpcMethodHandler:
         return grpc.unary_unary_rpc_method_handler(lambda _, context: context.abort(code, f"etcdserver: {message}"))
@@ -393,7 +397,7 @@ def secured_cluster(three_members: EtcdCluster, tmp_path: Path) -> EtcdCluster:
     return three_members
 
 
-def test_user_without_permissions_can_still_detect_quorum(
+def test_probe_detects_quorum_as_an_etcd_user_without_permissions(
     secured_cluster: EtcdCluster, start_probe: ProbeFactory, tmp_path: Path
 ) -> None:
     settings = secured_cluster.settings(username="vagus", password_file=str(tmp_path / "password"))
@@ -409,7 +413,7 @@ def test_user_without_permissions_can_still_detect_quorum(
     recorder.until(read_works, "quorum again")
 
 
-def test_quorum_is_detected_with_wrong_password_or_no_user(
+def test_probe_detects_quorum_even_without_valid_etcd_credentials(
     secured_cluster: EtcdCluster, start_probe: ProbeFactory, tmp_path: Path
 ) -> None:
     wrong = start_probe(secured_cluster.settings(username="vagus", password_file=str(tmp_path / "wrong")))
@@ -526,7 +530,7 @@ def test_missing_or_inconsistent_tls_files_are_named_in_errors(
 
 
 def test_quorum_loss_is_attributed_to_expired_peer_certificate(tmp_path: Path, start_probe: ProbeFactory) -> None:
-    """As in k3s, the peers use a separate CA and reject the agent's certificate."""
+    """As in k3s, the etcd members use a separate CA among themselves, so their peer ports reject the agent."""
     issue_certificates(tmp_path, member_days=90)
     ca, peer = str(tmp_path / "ca.crt"), issue_certificate(tmp_path, "peer", 5, "other")
     flags = (
@@ -589,7 +593,9 @@ def test_an_expired_client_or_ca_certificate_is_named(tmp_path: Path, start_prob
     assert f"({file}) has expired" in pager.collect_notifications(60)[0]
 
 
-def test_timers_quota_and_duration_of_failing_reads_are_reported(tmp_path: Path, start_probe: ProbeFactory) -> None:
+def test_probe_reports_etcds_settings_and_how_long_reads_have_been_failing(
+    tmp_path: Path, start_probe: ProbeFactory
+) -> None:
     flags = ("--heartbeat-interval=150", "--election-timeout=1500", "--quota-backend-bytes=16777216")
     with running_cluster(EtcdCluster(tmp_path, 2, flags, prefix=f"member-{os.getpid()}")) as cluster:
         recorder = start_probe(cluster.settings())
@@ -603,7 +609,9 @@ def test_timers_quota_and_duration_of_failing_reads_are_reported(tmp_path: Path,
 
 
 @pytest.mark.parametrize(("path", "missing"), [("", ""), ("overlay", "10.118.0.1")], ids=["LAN", "Tailscale"])
-def test_peer_certificate_needs_no_service_address_on_a_lan(tmp_path: Path, path: str, missing: str) -> None:
+def test_etcd_certificate_need_not_list_the_service_address_if_members_talk_over_a_lan(
+    tmp_path: Path, path: str, missing: str
+) -> None:
     issue_certificates(tmp_path, member_days=90)
     flags = (
         *("--peer-cert-file", str(tmp_path / "member.crt"), "--peer-key-file", str(tmp_path / "member.key")),
@@ -616,7 +624,7 @@ def test_peer_certificate_needs_no_service_address_on_a_lan(tmp_path: Path, path
 
 
 @pytest.mark.parametrize(("service_address", "needed"), [("127.0.0.1", True), ("10.118.0.1", False)])
-def test_certificate_must_name_the_service_address_if_member_connects_from_it(
+def test_etcd_certificate_must_list_the_service_address_if_the_member_connects_from_there(
     service_address: str, needed: bool
 ) -> None:
     members = [EtcdMember(id=f"{n}", name=f"pi-{n}", peer_urls=(f"https://127.0.0.{n}:2380",)) for n in (2, 3)]

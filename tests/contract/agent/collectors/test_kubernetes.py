@@ -77,7 +77,7 @@ def first_report(probe: kubernetes.KubernetesProbe, folder: Path, kubeconfig: st
     return asyncio.run(run())
 
 
-def test_probe_uses_systemd_credentials_and_rarely_repeats_unchanged_nodes(probe, credentials) -> None:
+def test_probe_reads_the_kubernetes_nodes_with_credentials_from_systemd(probe, credentials) -> None:
     result = first_report(probe, credentials, K3S, ONE_NODE)
     assert result == Kubernetes(nodes=(KubernetesNode(name="pi", ready=False),))
     assert [probe.pop_update(KUBERNETES_REPEAT_S - 1), probe.pop_update(KUBERNETES_REPEAT_S)] == [None, result]

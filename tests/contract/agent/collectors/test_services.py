@@ -1,4 +1,4 @@
-"""Service checks against real sockets on loopback."""
+"""Tests the agent's TCP and HTTP service checks against real sockets on loopback."""
 
 from __future__ import annotations
 
@@ -19,7 +19,8 @@ from vagus_lab.polling import DEFAULT_TIMEOUT_S, eventually
 from vagus_lab.ports import free_port
 from vagus_protocol.messages import Service
 
-# The service addresses. The kernel would never choose 127.0.0.9 as a source by itself.
+# The node's own addresses, which checks must connect from. The kernel would never choose 127.0.0.9 as a source by
+# itself, so seeing it proves that the check chose it.
 SERVICE_ADDRESSES: tuple[Address, ...] = (ip_address("127.0.0.9"), ip_address("::1"))
 
 
@@ -68,7 +69,7 @@ async def check_service(
 
 
 @pytest.mark.parametrize(("host", "text", "own"), [("127.0.0.1", "127.0.0.1", "127.0.0.9"), ("::1", "[::1]", "::1")])
-def test_tcp_check_connects_from_service_address_of_matching_family(host: str, text: str, own: str) -> None:
+def test_tcp_check_connects_from_the_nodes_address_of_the_same_ip_version(host: str, text: str, own: str) -> None:
     async def main() -> None:
         async with serving(host=host) as server:
             service = await check_service(tcp=f"{text}:{server.port}", peer="pi-2")
@@ -195,7 +196,7 @@ def test_checks_run_independently_and_report_state_changes() -> None:
     asyncio.run(main())
 
 
-def test_verify_runs_peer_checks_at_once_and_reports_new_failures() -> None:
+def test_verifying_a_move_runs_the_peers_checks_and_reports_only_new_failures() -> None:
     async def main() -> None:
         results: list[tuple[str, ...]] = []
         async with serving(http_response("200 OK")) as web, serving(http_response("500 Oops")) as broken:
@@ -230,7 +231,7 @@ def test_verify_runs_peer_checks_at_once_and_reports_new_failures() -> None:
     asyncio.run(main())
 
 
-def test_empty_check_list_runs_until_cancelled() -> None:
+def test_checker_without_any_checks_keeps_running_until_it_is_cancelled() -> None:
     async def main() -> None:
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(0.05):

@@ -1,4 +1,4 @@
-"""Tests on a real kernel that `vagus-agent doctor` finds foreign and leftover routes and rules."""
+"""Tests on a real kernel that `vagus-agent doctor` finds leftover routes and rules, and other programs' rules."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def host() -> Iterator[Netns]:
 
 
 def run_doctor(host: Netns) -> FindingSet:
-    """Return the doctor's notes and problems, except for subjects that do not depend on the test."""
+    """Run the doctor and return its notes and problems, leaving out subjects that these tests do not control."""
     with host.inside():
         results = asyncio.run(doctor.run_checks(CONFIG))
     return {
@@ -106,7 +106,7 @@ def test_doctor_reports_leftover_routes_and_rules(host: Netns) -> None:
     }
 
 
-def test_doctor_reports_foreign_rule_that_captures_a_peer_prefix(host: Netns) -> None:
+def test_doctor_reports_another_programs_rule_that_diverts_traffic_to_a_peer(host: Netns) -> None:
     host.ip("route add default dev lan0 table 77", "rule add pref 4000 to 192.168.30.0/25 lookup 77 protocol static")
     rule = "IPv4 rule 4000: from all to 192.168.30.0/25 lookup 77"
     assert run_doctor(host) == {
@@ -120,7 +120,9 @@ def test_doctor_reports_foreign_rule_that_captures_a_peer_prefix(host: Netns) ->
     [("ipproto tcp", " ipproto 6"), ("fwmark 0x100/0x3f00", " fwmark 0x100/0x3f00")],
     ids=["protocol", "mark"],
 )
-def test_doctor_notes_earlier_rule_with_protocol_or_mark_condition(host: Netns, condition: str, expected: str) -> None:
+def test_doctor_only_notes_a_rule_that_diverts_just_one_protocol_or_packet_mark(
+    host: Netns, condition: str, expected: str
+) -> None:
     host.ip("route add default dev lan0 table 77", f"rule add pref 4000 {condition} lookup 77 protocol static")
     text = (
         f"IPv4 rule 4000: from all{expected} lookup 77 (protocol 4, static) comes before our rule: traffic that "
@@ -129,7 +131,7 @@ def test_doctor_notes_earlier_rule_with_protocol_or_mark_condition(host: Netns, 
     assert run_doctor(host) == {("note", "rule", text)}
 
 
-def test_doctor_reports_peer_prefix_overlapping_a_local_network(host: Netns) -> None:
+def test_doctor_reports_a_peer_address_range_that_overlaps_a_local_network(host: Netns) -> None:
     host.ip("addr add 192.168.30.5/25 dev lan0")
     text = (
         "its prefix 192.168.30.0/24 overlaps 192.168.30.0/25 on lan0: traffic for that local network goes to the peer"
@@ -182,7 +184,7 @@ def test_doctor_flags_etcd_member_whose_address_cannot_fail_over(
     assert ("cannot fail over" in finding.text) is (state == "problem")
 
 
-def test_agent_status_socket_is_root_only_and_closes_on_exit(host: Netns) -> None:
+def test_only_root_can_use_the_agents_status_socket(host: Netns) -> None:
     link = messages.Link(peer="tokyo", path="backup", state=messages.LinkState.UP, reason="x" * 1000)
     # Make the status larger than a socket buffer.
     agent_status = AgentStatus(links=(link,) * 500, faults={"backup": {"relay": "no"}}, silent=frozenset({"key"}))

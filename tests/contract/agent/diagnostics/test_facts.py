@@ -1,4 +1,7 @@
-"""Tests reading the host facts that explain obstacles, with a real kernel and firewall in a namespace."""
+"""Tests how the agent finds obstacles: settings of the host that keep a path from carrying traffic.
+
+The tests use a real kernel and firewall in a network namespace.
+"""
 
 from __future__ import annotations
 
@@ -55,7 +58,7 @@ def host() -> Iterator[Netns]:
 
 
 def read_facts(host: Netns, *, steer: bool = True) -> HostFacts:
-    """Install the routes if `steer` is set, then read the facts, as the agent does."""
+    """Read the host's network settings as the agent does. If `steer` is set, install the agent's routes first."""
 
     async def inside() -> HostFacts:
         if steer:
@@ -80,7 +83,7 @@ def obstacle_codes(host_facts: HostFacts, path: PathConfig = BACKUP) -> list[str
     return [obstacle.code for obstacle in find_for_link(CONFIG, PEER, path, host_facts)]
 
 
-def test_healthy_host_has_no_obstacles(host: Netns) -> None:
+def test_nothing_blocks_traffic_on_a_healthy_host(host: Netns) -> None:
     host_facts = read_facts(host)
     assert (obstacle_codes(host_facts, OVERLAY), obstacle_codes(host_facts, BACKUP)) == ([], [])
     assert host_facts.devices == {"overlay": DeviceState(True, 1500), "backup": DeviceState(True, 1500)}
@@ -118,7 +121,7 @@ def test_small_mtu_and_down_or_missing_interface_are_detected(host: Netns) -> No
     assert obstacle_codes(host_facts, OVERLAY) == []
 
 
-def test_tunnel_that_tailscale_could_route_through_is_detected(host: Netns) -> None:
+def test_agent_detects_that_tailscale_could_send_its_own_packets_through_the_backup(host: Netns) -> None:
     assert read_facts(host).tailscale_exits == {}, "LAN paths are not checked"
     host.ip("link del backup0", "tuntap add dev backup0 mode tun", "addr add 10.8.0.1/24 dev backup0")
     host.ip("link set backup0 up")
@@ -132,7 +135,7 @@ def test_tunnel_that_tailscale_could_route_through_is_detected(host: Netns) -> N
     assert (obstacle_codes(host_facts, OVERLAY), obstacle_codes(host_facts, BACKUP)) == ([], [])
 
 
-def test_foreign_rule_with_higher_priority_is_detected(host: Netns) -> None:
+def test_agent_detects_another_programs_rule_that_takes_precedence_over_its_own(host: Netns) -> None:
     host.ip("route add 100.64.0.2/32 dev overlay0 table 77", "rule add pref 100 lookup 77")
     host_facts = read_facts(host)
     assert obstacle_codes(host_facts) == ["rule-before-ours"]
@@ -140,7 +143,7 @@ def test_foreign_rule_with_higher_priority_is_detected(host: Netns) -> None:
     assert obstacle_codes(read_facts(host), OVERLAY) == [], "the foreign rule routes over this path too"
 
 
-def test_missing_routes_yield_the_route_refused_obstacle(host: Netns) -> None:
+def test_agent_detects_that_its_routes_to_a_peer_are_missing(host: Netns) -> None:
     read_facts(host)
     host.ip("route flush table 5180", "route add unreachable 100.64.0.2 table 5180 metric 9999 proto 118")
     assert "route-refused" in obstacle_codes(read_facts(host, steer=False))
@@ -153,7 +156,7 @@ def test_misplaced_or_missing_service_address_is_detected(host: Netns) -> None:
     assert "address-missing" in obstacle_codes(read_facts(host))
 
 
-def test_tailscale_cgnat_drop_rule_is_detected_when_active(host: Netns) -> None:
+def test_tailscales_drop_rule_is_reported_only_if_packets_can_reach_it(host: Netns) -> None:
     for command in (
         "nft add table ip filter",
         "nft add chain ip filter ts-input",
@@ -182,7 +185,9 @@ def test_tailscale_cgnat_drop_rule_is_detected_when_active(host: Netns) -> None:
         ("tokyo.example", ""),
     ],
 )
-def test_only_path_returns_the_path_that_an_address_is_tied_to(host: Netns, address: str, path: str) -> None:
+def test_agent_finds_out_whether_an_address_is_reachable_over_only_one_path(
+    host: Netns, address: str, path: str
+) -> None:
     host.ip(
         "link add lan0 type veth peer name lan0-far",
         "addr add 10.9.0.1/24 dev lan0",
@@ -193,9 +198,7 @@ def test_only_path_returns_the_path_that_an_address_is_tied_to(host: Netns, addr
         assert facts.only_path(CONFIG, address) == path
 
 
-def test_missing_firewall_tools_leave_firewall_unknown_without_error(
-    host: Netns, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_missing_firewall_tools_cause_no_error(host: Netns, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", "/nowhere")
     host_facts = read_facts(host)
     assert host_facts.firewall is None

@@ -26,7 +26,7 @@ def test_saved_agent_state_is_loaded_unchanged(tmp_path: Path) -> None:
     assert StateFile(str(tmp_path / "new")).load() == (state, "")
 
 
-def test_state_file_without_trials_field_is_loaded(tmp_path: Path) -> None:
+def test_state_file_that_lacks_the_list_of_unconfirmed_moves_can_be_loaded(tmp_path: Path) -> None:
     (tmp_path / "state.json").write_text('{"epoch":3,"generation":4,"assignments":{"b":"backup"},"reflex":{"c":"lte"}}')
     state, error = StateFile(str(tmp_path)).load()
     assert error == ""
@@ -42,7 +42,7 @@ def test_damaged_state_file_is_moved_aside_and_reported(tmp_path: Path) -> None:
     assert StateFile(str(tmp_path)).load() == (SelectorState(), "")
 
 
-def test_state_file_from_a_newer_release_still_yields_the_last_decision_number(tmp_path: Path) -> None:
+def test_number_of_the_last_decision_is_recovered_from_a_newer_releases_state_file(tmp_path: Path) -> None:
     """After a downgrade, the agent still rejects older decisions but accepts the latest one again."""
     newer = b'{"epoch":3,"generation":7,"author":"brain 1f","assignments":{"b":{"path":"backup"}},"moves":[]}'
     (tmp_path / "state.json").write_bytes(newer)

@@ -1,4 +1,4 @@
-"""Tests listing this machine's connections, and parsing traffic counters from both WireGuard variants."""
+"""Tests listing this machine's connections, and parsing the traffic counters of kernel WireGuard and wireguard-go."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def test_retransmitting_connection_is_distinguished_from_idle_one() -> None:
 
 
 @pytest.mark.usefixtures("either_source")
-def test_a_connected_udp_socket_and_an_ipv4_client_of_an_ipv6_server_are_seen() -> None:
+def test_connections_over_udp_and_to_dual_stack_servers_are_listed() -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as datagrams:
         datagrams.connect((REMOTE, 9))
         assert packed(REMOTE) in remote_addresses()
@@ -91,8 +91,11 @@ def test_listeners_and_used_ports_are_listed(family: socket.AddressFamily, addre
         assert usage.connections().established == {usage.PortTarget(address, address, 2380)}
 
 
-def test_a_missing_diag_module_is_queried_only_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Send the UDP queries with an unassigned protocol number, so that they fail as on a Raspberry Pi kernel."""
+def test_kernel_that_cannot_list_udp_sockets_is_asked_only_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A Raspberry Pi kernel lacks the udp_diag module, so queries for UDP sockets fail.
+
+    The test causes the same failure by sending those queries with an unassigned protocol number.
+    """
     protocols = []
 
     class Request(struct.Struct):
@@ -108,7 +111,7 @@ def test_a_missing_diag_module_is_queried_only_once(monkeypatch: pytest.MonkeyPa
     assert (protocols.count(socket.IPPROTO_UDP), protocols.count(socket.IPPROTO_TCP)) == (1, 6)
 
 
-def test_a_temporary_error_does_not_disable_sock_diag(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sockets_are_queried_again_after_a_temporary_error(monkeypatch: pytest.MonkeyPatch) -> None:
     def out_of_memory(*_: int) -> None:
         raise OSError(errno.ENOBUFS, "No buffer space available")
 
@@ -133,7 +136,7 @@ def test_wireguard_go_traffic_counters_are_parsed() -> None:
     ]
 
 
-def test_kernel_wireguard_peer_split_across_messages_is_merged() -> None:
+def test_wireguard_peer_that_the_kernel_splits_across_messages_is_merged() -> None:
     """pyroute2 encodes the messages, because the test machine's kernel may lack WireGuard."""
 
     def message(*allowed: str, **counts: int) -> bytes:

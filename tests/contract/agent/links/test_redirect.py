@@ -1,4 +1,7 @@
-"""Tests that a node without peers still receives the controller's redirect, and starts probing once it has peers."""
+"""Tests that a node without peers still receives a redirect, and starts probing once it has peers.
+
+A redirect is a datagram in which the controller suggests a broker to a node that cannot reach any.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ from vagus_lab.polling import eventually
 from vagus_lab.ports import free_port
 
 
-def test_node_without_peers_receives_a_redirect() -> None:
+def test_node_without_peers_can_still_be_told_which_broker_to_use() -> None:
     port = free_port()
     config = Config(
         fleet="home",

@@ -19,7 +19,7 @@ from vagus_agent.links.prober import Prober
 
 
 @pytest.mark.parametrize("address", ["127.0.0.1", "::1"])
-def test_socket_without_timestamp_support_logs_it_and_still_receives(
+def test_socket_still_receives_on_a_kernel_without_receive_timestamps(
     address: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     # Use an option number that no kernel supports.
@@ -36,7 +36,7 @@ def test_socket_without_timestamp_support_logs_it_and_still_receives(
     assert udp._parse_ancillary(own.version, ancillary) == (socket.if_nametoindex("lo"), 0.0)
 
 
-def test_receive_timestamp_gives_the_datagrams_queueing_time() -> None:
+def test_receive_timestamp_tells_how_long_a_datagram_waited_in_the_socket() -> None:
     with udp._open_socket(ip_address("127.0.0.1"), 0) as sock:
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as other:
             other.sendto(b"probe", sock.getsockname())
@@ -48,7 +48,7 @@ def test_receive_timestamp_gives_the_datagrams_queueing_time() -> None:
     assert 0 < hold < 5
 
 
-def test_32_bit_receive_timestamp_is_parsed() -> None:
+def test_receive_timestamp_of_a_32_bit_system_is_parsed() -> None:
     """32-bit systems such as armv7l use two 4-byte fields for the timestamp."""
     data = struct.pack("@ii", int(time.time()) - 1, 0)
     index, hold = udp._parse_ancillary(4, [(socket.SOL_SOCKET, udp._SO_TIMESTAMPNS, data)])
@@ -56,7 +56,7 @@ def test_32_bit_receive_timestamp_is_parsed() -> None:
     assert 1 <= hold < 3
 
 
-def test_wake_callback_runs_before_probes_are_sent() -> None:
+def test_wakeup_callback_is_called_before_any_probe_is_sent() -> None:
     config = Config(
         fleet="f",
         node="a",

@@ -84,7 +84,9 @@ def chunked(body: bytes) -> bytes:
         (b"HTTP/1.0 200 OK\r\n\r\n" + STATUS, False),
     ],
 )
-def test_status_is_read_with_every_kind_of_http_body_framing(socket_path: str, response: bytes, hold: bool) -> None:
+def test_status_is_read_however_the_end_of_the_http_body_is_marked(
+    socket_path: str, response: bytes, hold: bool
+) -> None:
     status, relays, request = asyncio.run(run_probe(socket_path, response, hold=hold))
     assert status == Tailscale(backend_state="Running", health=("a warning",))
     assert relays == {"pi-2": TailscaleConnection(Relay.RIDING_BACKUP)}
@@ -116,7 +118,7 @@ def test_status_is_read_with_every_kind_of_http_body_framing(socket_path: str, r
         (with_length(b'{"BackendState": 1}'), "cannot parse"),
     ],
 )
-def test_each_localapi_failure_gives_a_descriptive_error(
+def test_each_failure_to_query_tailscaled_gives_a_descriptive_error(
     socket_path: str, response: bytes | None, expected: str
 ) -> None:
     status, relays, _ = asyncio.run(run_probe(socket_path, response))
@@ -155,7 +157,7 @@ async def read_own_state(socket_path: str, responses: dict[bytes, bytes]) -> Tai
         return await read_self(config.TailscaleConfig(socket=socket_path, timeout_s=0.5))
 
 
-def test_own_tailscale_state_is_read_from_status_and_prefs(socket_path: str) -> None:
+def test_nodes_own_tailscale_state_is_read_from_tailscaled(socket_path: str) -> None:
     status = json.dumps({"BackendState": "Running", "Self": SELF}).encode()
     responses = {b"/localapi/v0/status?peers=false": status, b"/localapi/v0/prefs": json.dumps(PREFS).encode()}
     state = asyncio.run(read_own_state(socket_path, responses))
@@ -168,7 +170,9 @@ def test_own_tailscale_state_is_read_from_status_and_prefs(socket_path: str) -> 
 
 
 @pytest.mark.parametrize("prefs", [None, b"[]", b"{}", b"\xff", b'{"RouteAll": true, "AdvertiseRoutes": ["x"]}'])
-def test_own_tailscale_state_is_unknown_without_valid_prefs(socket_path: str, prefs: bytes | None) -> None:
+def test_nodes_own_tailscale_state_is_unknown_if_its_preferences_cannot_be_read(
+    socket_path: str, prefs: bytes | None
+) -> None:
     responses = {b"/localapi/v0/status?peers=false": b'{"BackendState": "Running"}'}
     responses |= {b"/localapi/v0/prefs": prefs} if prefs is not None else {}
     assert asyncio.run(read_own_state(socket_path, responses)) is None

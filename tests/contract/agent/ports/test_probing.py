@@ -29,7 +29,7 @@ both_families = pytest.mark.parametrize("target", [IPV4_TARGET, IPV6_TARGET], id
 
 @pytest.fixture
 def hosts() -> Iterator[HostPair]:
-    """Yield the client host, the server host and its listening socket. Both hosts route over ts0."""
+    """Yield the client host, the server host and the server's listening socket. Both hosts route over ts0."""
     with closing(Netns()) as client, closing(Netns()) as server:
         for device in ("ts0", "wg0"):
             ends = f"{device} address 02:00:00:00:00:01 type veth peer name {device} address 02:00:00:00:00:02"
@@ -59,7 +59,7 @@ def assert_probe_outcome(client: Netns, target: PortTarget, interface: str, outc
 
 
 @both_families
-def test_syn_probe_never_reaches_the_listening_service(hosts: HostPair, target: PortTarget) -> None:
+def test_port_probe_does_not_open_a_connection_to_the_listening_service(hosts: HostPair, target: PortTarget) -> None:
     client, _, listener = hosts
     assert_probe_outcome(client, target, "wg0", SynOutcome.OPEN)
     assert_probe_outcome(client, target._replace(port=2381), "wg0", SynOutcome.RESET)
@@ -93,7 +93,7 @@ FIREWALLS = [
 @pytest.mark.parametrize(
     ("target", "tunnel"), [(IPV4_TARGET, True), (IPV6_TARGET, False)], ids=["IPv4 tunnel", "IPv6 LAN"]
 )
-def test_blocking_firewall_is_identified_and_suggested_command_opens_it(
+def test_blocking_firewall_is_identified_and_the_suggested_command_opens_the_port(
     hosts: HostPair, tmp_path: Path, target: PortTarget, tunnel: bool, kind: str, outcome: SynOutcome, setup: str
 ) -> None:
     client, server, _ = hosts
@@ -117,14 +117,14 @@ def test_blocking_firewall_is_identified_and_suggested_command_opens_it(
 
 
 @pytest.mark.parametrize(("table", "kind"), [("firewalld", "firewalld"), ("mine", "")])
-def test_firewalld_is_known_by_its_table_and_harmless_rules_are_not_blamed(table: str, kind: str) -> None:
+def test_firewalld_is_recognized_and_its_harmless_rules_are_not_blamed(table: str, kind: str) -> None:
     with closing(Netns()) as host, host.inside():
         host.run("sh", "-c", nft("ct state invalid drop; tcp dport 22 drop; iifname eth0 drop", table=table))
         assert read_firewall("wg0", False, [2380], "input").kind == kind
 
 
 @both_families
-def test_ports_in_use_are_learned_only_on_the_client_side(hosts: HostPair, target: PortTarget) -> None:
+def test_only_the_client_of_a_connection_records_the_port_as_in_use(hosts: HostPair, target: PortTarget) -> None:
     client, server, listener = hosts
     with (
         client.inside(),

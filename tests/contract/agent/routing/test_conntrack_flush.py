@@ -183,7 +183,7 @@ def run_with_steering(net: NatNetwork, work: Callable[[Steering], Awaitable[None
 
 
 @pytest.mark.parametrize(("client", "overlay", "backup", "target"), FLOW_CASES)
-def test_nat_flow_gets_new_source_address_after_peer_moves(
+def test_nat_flow_gets_a_new_source_address_after_traffic_moves_to_another_path(
     net: NatNetwork, client: str, overlay: str, backup: str, target: str
 ) -> None:
     own, peer = ("fd99::1", "fd99::2") if ":" in target else ("10.99.0.1", "10.99.0.2")
@@ -219,9 +219,9 @@ def test_nat_flow_gets_new_source_address_after_peer_moves(
 
 
 def test_nat_entries_valid_on_every_path_are_not_flushed(net: NatNetwork) -> None:
-    """Keep entries that translate to our service address, or that lead from the peer into our LAN.
+    """Two kinds of NAT entry do not depend on the path, and recreating one would break its connection.
 
-    Recreating such an entry would break its connection.
+    One kind translates to the router's service address. The other leads from the peer into the router's LAN.
     """
     net.router.run(
         "nft", "insert", "rule", "inet", "t", "post", "udp", "sport", "5555", "snat", "ip", "to", "10.99.0.1"
@@ -295,7 +295,7 @@ asyncio.run(main())
 """
 
 
-def test_flush_without_net_admin_warns_and_keeps_running(net: NatNetwork) -> None:
+def test_agent_warns_and_keeps_running_if_it_may_not_flush_nat_entries(net: NatNetwork) -> None:
     drop = ["setpriv", "--bounding-set", "-net_admin", "--inh-caps", "-net_admin"]
     output = net.router.run(*drop, sys.executable, "-c", _UNPRIVILEGED, pickle.dumps(CONFIG).hex())
     reason = "not permitted: needs CAP_NET_ADMIN"

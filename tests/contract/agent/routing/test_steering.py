@@ -24,7 +24,8 @@ from vagus_agent.routing.layout import own_rule, wanted_routes
 from vagus_agent.routing.steering import Steering, SteeringOutcome, clear
 from vagus_lab.polling import DEFAULT_TIMEOUT_S, eventually
 
-# The periodic recheck never runs during a test, so every repair must come from a kernel event.
+# Make the interval so long that the periodic check of the routes never runs during a test. Every repair must then be
+# triggered by a kernel event.
 SETTINGS = SteeringConfig(recheck_s=3600.0)
 LOG = logging.getLogger("test")
 STATIC = 4  # RTPROT_STATIC, which these tests use for other daemons' routes
@@ -142,9 +143,9 @@ def host(request: pytest.FixtureRequest) -> Iterator[KernelHost]:
 
 
 async def wait_until_idle(steering: Steering) -> None:
-    """Wait until the watch task is between two checks.
+    """Wait until `Steering.watch`, which checks the kernel's routes in the background, is between two checks.
 
-    A change made during a check would be reported partly by that check and fully by the next.
+    A change made during a check would be reported twice: partly by that check, and fully by the next.
     """
     await asyncio.sleep(0.2)
     async with steering._lock:
@@ -193,7 +194,7 @@ def test_routes_can_be_added_read_back_and_removed_idempotently(host: KernelHost
 
 
 @pytest.mark.parametrize("host", [RealKernelHost], indirect=True)
-def test_route_mss_is_set_as_advmss(host: RealKernelHost) -> None:
+def test_route_can_limit_the_tcp_segment_size(host: RealKernelHost) -> None:
     async def work() -> None:
         for route in (VIA, VIA6):
             await host.kernel.replace(route)
@@ -221,7 +222,7 @@ def test_route_replaces_one_with_same_destination_and_metric(host: KernelHost) -
     run_on_host(host, work)
 
 
-def test_foreign_route_is_listed_separately_and_never_removed(host: KernelHost) -> None:
+def test_another_programs_route_is_listed_separately_and_never_removed(host: KernelHost) -> None:
     async def work() -> None:
         foreign = Route(4, "10.99.0.2/32", 100, device="overlay0")
         host.put_route(foreign, protocol=STATIC)
@@ -253,7 +254,7 @@ def test_invalid_route_raises_a_descriptive_steering_error(host: KernelHost, rou
     run_on_host(host, work)
 
 
-def test_link_down_removes_the_routes_on_that_interface(host: KernelHost) -> None:
+def test_routes_disappear_when_their_interface_goes_down(host: KernelHost) -> None:
     async def work() -> None:
         for route in ROUTES:
             await host.kernel.replace(route)
@@ -271,7 +272,7 @@ def test_link_down_removes_the_routes_on_that_interface(host: KernelHost) -> Non
     run_on_host(host, work)
 
 
-def test_rules_read_back_and_are_idempotent(host: KernelHost) -> None:
+def test_rules_can_be_added_and_read_back_idempotently(host: KernelHost) -> None:
     async def work() -> None:
         kernel = host.kernel
         before = await kernel.rules()
@@ -312,7 +313,7 @@ def test_lookup_returns_the_installed_route_with_lowest_metric(host: KernelHost)
     run_on_host(host, work)
 
 
-def test_drops_by_strict_reverse_path_filtering_are_predicted(host: KernelHost) -> None:
+def test_kernel_predicts_which_packets_strict_reverse_path_filtering_drops(host: KernelHost) -> None:
     async def work() -> None:
         kernel = host.kernel
         await kernel.add_rule(own_rule(SETTINGS, 4))
@@ -326,7 +327,7 @@ def test_drops_by_strict_reverse_path_filtering_are_predicted(host: KernelHost) 
     run_on_host(host, work)
 
 
-def test_kernel_events_report_external_changes_but_not_our_own(host: KernelHost) -> None:
+def test_only_changes_made_by_other_programs_are_reported_as_events(host: KernelHost) -> None:
     async def work() -> None:
         events: list[str] = []
 
@@ -391,7 +392,7 @@ def test_netlink_acknowledgements_do_not_accumulate_in_pyroute2() -> None:
         host.destroy()
 
 
-def test_permission_error_names_cap_net_admin() -> None:
+def test_permission_error_names_the_missing_capability() -> None:
     command = [
         "setpriv",
         "--bounding-set",
@@ -464,7 +465,7 @@ def test_reconcile_installs_all_routes_and_is_idempotent(host: KernelHost) -> No
     run_on_host(host, work)
 
 
-def test_mtu_is_added_to_old_routes_without_reporting_an_external_change(host: KernelHost) -> None:
+def test_agent_adds_an_mtu_to_its_existing_routes_without_blaming_another_program(host: KernelHost) -> None:
     async def work() -> None:
         await Steering(host.kernel, CONFIG, LOG).reconcile({"berlin": "backup"}, "start")
         steering = Steering(host.kernel, structs.replace(CONFIG, tailscale=TailscaleConfig()), LOG)
@@ -507,7 +508,7 @@ def test_moves_do_not_wait_for_a_busy_event_loop(host: KernelHost) -> None:
     run_on_host(host, work)
 
 
-def test_move_before_the_first_reconcile_installs_all_routes(host: KernelHost) -> None:
+def test_move_installs_all_routes_if_none_are_installed_yet(host: KernelHost) -> None:
     async def work() -> None:
         outcome = await Steering(host.kernel, CONFIG, LOG).override("berlin", "backup")
         assert outcome == SteeringOutcome(True, {"berlin": "backup", "oslo": "overlay"})
@@ -529,7 +530,7 @@ def test_move_to_a_missing_interface_fails_and_keeps_the_primary_route(host: Ker
     run_on_host(host, work)
 
 
-def test_failback_reinstalls_the_missing_primary_route(host: KernelHost) -> None:
+def test_return_to_the_primary_path_reinstalls_its_missing_route(host: KernelHost) -> None:
     async def work() -> None:
         steering = Steering(host.kernel, CONFIG, LOG)
         await steering.reconcile({"berlin": "backup"}, "start")
@@ -604,7 +605,9 @@ def test_our_leftover_routes_in_other_tables_are_removed_and_reported(host: Kern
     ],
     ids=["path", "gateway", "metric", "path6"],
 )
-def test_route_with_unconfigured_path_or_metric_is_removed_and_reported(host: KernelHost, stale: Route) -> None:
+def test_leftover_route_that_the_settings_do_not_call_for_is_removed_and_reported(
+    host: KernelHost, stale: Route
+) -> None:
     host.add_link("nobody0")
 
     async def work() -> None:
@@ -643,7 +646,7 @@ def test_restarted_agent_learns_from_the_kernel_which_peers_were_moved(host: Ker
     run_on_host(host, work)
 
 
-def test_conflicting_foreign_route_is_reported_but_not_replaced(host: KernelHost) -> None:
+def test_another_programs_conflicting_route_is_reported_but_not_replaced(host: KernelHost) -> None:
     async def work() -> None:
         foreign = Route(4, "10.99.0.2/32", 10, device="backup0")
         host.put_route(foreign, protocol=STATIC)
@@ -655,7 +658,7 @@ def test_conflicting_foreign_route_is_reported_but_not_replaced(host: KernelHost
     run_on_host(host, work)
 
 
-def test_foreign_rule_that_captures_peer_traffic_is_named(host: KernelHost) -> None:
+def test_another_programs_rule_that_diverts_traffic_to_a_peer_is_named(host: KernelHost) -> None:
     async def work() -> None:
         host.put_route(Route(4, "10.99.0.0/24", 1, device="backup0"), protocol=STATIC, table=77)
         capturing_rule = Rule(4, 100, 77, protocol=STATIC)
@@ -669,7 +672,7 @@ def test_foreign_rule_that_captures_peer_traffic_is_named(host: KernelHost) -> N
 
 
 @pytest.mark.parametrize("destination", ["10.99.0.2/32", "192.168.20.0/25"], ids=["better metric", "more specific"])
-def test_foreign_route_that_outranks_ours_is_reported_but_kept(host: KernelHost, destination: str) -> None:
+def test_another_programs_route_with_a_lower_metric_is_reported_but_kept(host: KernelHost, destination: str) -> None:
     foreign = Route(4, destination, 5, device="backup0")
     address = "10.99.0.2" if destination.endswith("/32") else "192.168.20.0/24"
 
@@ -687,7 +690,7 @@ def test_foreign_route_that_outranks_ours_is_reported_but_kept(host: KernelHost,
     run_on_host(host, work)
 
 
-def test_rule_capturing_a_prefix_is_reported_but_does_not_block_moves(host: KernelHost) -> None:
+def test_rule_that_diverts_traffic_to_a_peers_subnet_is_reported_but_does_not_block_moves(host: KernelHost) -> None:
     async def work() -> None:
         host.put_route(Route(4, "192.168.20.0/24", 1, device="backup0"), protocol=STATIC, table=77)
         steering = Steering(host.kernel, CONFIG, LOG)
@@ -706,8 +709,8 @@ def test_rule_capturing_a_prefix_is_reported_but_does_not_block_moves(host: Kern
     run_on_host(host, work)
 
 
-def test_watch_removes_our_route_when_it_appears_in_another_table(host: KernelHost) -> None:
-    """Restoring all routing tables can cause this. Routes of other protocols in that table must stay."""
+def test_agent_removes_a_route_of_its_own_that_appears_in_another_table(host: KernelHost) -> None:
+    """Such a route can appear when someone restores all routing tables. Other programs' routes there must stay."""
     own_route, foreign = Route(4, "10.99.0.9/32", 7, device="backup0"), Route(4, "10.99.0.8/32", 7, device="backup0")
 
     async def work() -> None:
@@ -733,7 +736,7 @@ def test_watch_removes_our_route_when_it_appears_in_another_table(host: KernelHo
     run_on_host(host, work)
 
 
-def test_watch_reports_when_a_capturing_rule_appears_and_disappears(host: KernelHost) -> None:
+def test_agent_reports_when_a_rule_starts_and_stops_diverting_its_traffic(host: KernelHost) -> None:
     async def work() -> None:
         host.put_route(Route(4, "10.99.0.0/24", 1, device="backup0"), protocol=STATIC, table=77)
         steering = Steering(host.kernel, CONFIG, LOG)
@@ -782,7 +785,7 @@ def test_ipv6_route_failure_does_not_block_ipv4_moves(host: KernelHost) -> None:
     run_on_host(host, work)
 
 
-def test_watch_repairs_external_changes_and_reports_them_once(host: KernelHost) -> None:
+def test_agent_repairs_routes_that_another_program_changed_and_reports_that_once(host: KernelHost) -> None:
     async def work() -> None:
         steering = Steering(host.kernel, CONFIG, LOG)
         outcomes: list[SteeringOutcome] = []
@@ -849,7 +852,7 @@ def test_routes_lost_when_a_tunnel_stops_are_not_reported_as_external_changes(ho
 
 
 @pytest.mark.parametrize("address", ["10.99.0.1", "fd99::1"])
-def test_lost_service_address_is_reported_and_its_return_restores_the_routes(host: KernelHost, address: str) -> None:
+def test_routes_are_restored_when_a_lost_service_address_comes_back(host: KernelHost, address: str) -> None:
     async def work() -> None:
         steering = Steering(host.kernel, CONFIG, LOG)
         outcomes: list[SteeringOutcome] = []
@@ -869,7 +872,7 @@ def test_lost_service_address_is_reported_and_its_return_restores_the_routes(hos
     run_on_host(host, work)
 
 
-def test_clear_removes_overrides_or_all_routes_but_never_foreign_ones(host: KernelHost) -> None:
+def test_clearing_the_routes_never_removes_those_of_other_programs(host: KernelHost) -> None:
     async def work() -> None:
         foreign = Route(4, "10.99.0.9/32", 50, device="overlay0")
         host.put_route(foreign, protocol=STATIC)
@@ -888,7 +891,7 @@ def test_clear_removes_overrides_or_all_routes_but_never_foreign_ones(host: Kern
     run_on_host(host, work)
 
 
-def test_disabled_steering_removes_its_routes_and_adds_none(host: KernelHost) -> None:
+def test_agent_removes_its_routes_and_adds_none_when_steering_is_turned_off(host: KernelHost) -> None:
     async def work() -> None:
         await Steering(host.kernel, CONFIG, LOG).reconcile({}, "on")
         off = Config(

@@ -73,7 +73,7 @@ def blocks_tailscale(node: SteeredNode) -> bool:
 
 
 @pytest.mark.parametrize("priority", [5180, 900])
-def test_rule_stays_ahead_of_a_reconnecting_vpn_and_leaves_no_duplicates(start_node, priority: int) -> None:
+def test_agents_routing_rule_stays_ahead_of_the_rules_of_a_vpn_that_reconnects(start_node, priority: int) -> None:
     node = start_node(priority=priority)
     before = node.ip("rule")
     for _ in range(12):
@@ -92,18 +92,18 @@ def test_rule_stays_ahead_of_a_reconnecting_vpn_and_leaves_no_duplicates(start_n
     assert "proto 118" not in node.ip("rule")
 
 
-def test_tailscale_is_kept_out_of_the_backup_even_if_a_vpn_started_first(start_node) -> None:
+def test_tailscale_cannot_route_through_the_backup_even_if_a_vpn_started_first(start_node) -> None:
     assert blocks_tailscale(start_node(*UP))
 
 
-def test_loose_rp_filter_is_not_blamed_for_a_blackhole_rule(start_node) -> None:
+def test_reverse_path_filter_is_not_blamed_when_a_blackhole_rule_drops_the_traffic(start_node) -> None:
     node = start_node("rule add pref 100 to 10.99.0.2 blackhole")
     node.sysctl("net.ipv4.conf.all.rp_filter", 2)
     [obstacle] = find_for_link(node.config, PEER, PATH, node.run(facts.read(node.config, node.kernel, [(PEER, PATH)])))
     assert (obstacle.code, "rule 100" in obstacle.text) == ("misrouted", True)
 
 
-def test_agent_gives_up_competing_for_rule_priority_after_nine_rounds(start_node) -> None:
+def test_agent_stops_moving_its_rule_ahead_of_a_competing_rule_after_nine_times(start_node) -> None:
     node = start_node()
     failed = [bool(node.reconcile_after(UP[0]).failed) for _ in range(12)]
     assert failed == [False] * 9 + [True] * 3
@@ -121,7 +121,7 @@ def test_agent_gives_up_competing_for_rule_priority_after_nine_rounds(start_node
         ({}, "100 prohibit", "unreachable"),
     ],
 )
-def test_foreign_rule_that_vagus_cannot_precede_is_named_when_traffic_is_lost(
+def test_lost_traffic_is_blamed_on_a_routing_rule_that_the_agent_cannot_get_ahead_of(
     start_node, settings, rule: str, device: str
 ) -> None:
     node = start_node(**settings)

@@ -1,4 +1,7 @@
-"""Masqueraded and forwarded traffic against the real kernel. Every prediction is compared with real packets."""
+"""Tests the agent's warnings about masqueraded and forwarded traffic that a move would cut.
+
+The tests use the real kernel, and compare each of the agent's predictions with what happens to real packets.
+"""
 
 from __future__ import annotations
 
@@ -58,7 +61,8 @@ MASQUERADING = {
         "iptables -t nat -A POSTROUTING -s 172.17.0.2 -d 172.17.0.2 -p tcp --dport 80 -j MASQUERADE; " + DOCKER,
         "172.17.0.0/16",
     ),
-    # An older connection gets another port after a move, unless the agent has adopted its conntrack entry.
+    # With random ports, a connection opened before vagus protected it would get another source port after a move. To
+    # prevent that, the agent has to take over the connection's conntrack entry.
     "random-ports": (DOCKER + " --random-fully", "172.17.0.0/16"),
     "docker-ipv6": ("ip6tables -t nat -A POSTROUTING -s fd17::/64 ! -o br0 -j MASQUERADE", "fd17::/64"),
     "docker-nftables": (
@@ -100,7 +104,8 @@ iptables -A ts-forward -m mark --mark 0x40000/0xff0000 -j ACCEPT
 iptables -A ts-forward -s 100.64.0.0/10 -o tailscale0 -j DROP; iptables -A ts-forward -o tailscale0 -j ACCEPT
 """
 REPLIES = "iptables -A FORWARD -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT\n"
-# Each case has rules that admit only the primary path, and the rule that the finding should name.
+# Each case has firewall commands that let only the primary path forward traffic, and the rule that the agent's warning
+# should blame.
 BLOCKING = {
     "policy": (TAILSCALE + "iptables -P FORWARD DROP", "the policy of chain FORWARD in table ip filter"),
     "outbound-only": (
@@ -230,7 +235,7 @@ def summarize(results):
 
 
 @pytest.mark.parametrize(("rules", "sources"), MASQUERADING.values(), ids=MASQUERADING)
-def test_masqueraded_connections_are_reported_and_survive_moves_once_protected(network, rules, sources):
+def test_masqueraded_connections_survive_moves_once_protection_is_turned_on(network, rules, sources):
     ipv6 = ":" in sources
     network.shell(rules)
     before = network.shell("nft -s list ruleset")
@@ -259,7 +264,7 @@ def test_connections_that_the_host_does_not_masquerade_keep_their_source(network
     assert network.connect(network.inner, network.peer, PEER[0])[2] == INNER[0]
 
 
-def test_peer_exempt_from_masquerading_gets_no_snat(network):
+def test_source_is_not_rewritten_for_a_peer_that_is_exempt_from_masquerading(network):
     network.shell(f"iptables -t nat -A POSTROUTING -d {PEER[0]} -j RETURN; {DOCKER}")
     network.check(PROTECTED)
     assert f"ip daddr {OTHER_PEER} snat" in network.shell("nft list table inet vagus-containers")
@@ -267,7 +272,7 @@ def test_peer_exempt_from_masquerading_gets_no_snat(network):
 
 
 @pytest.mark.parametrize("action", ["RETURN", "ACCEPT"])
-def test_port_exempt_from_masquerading_gets_no_snat(network, action):
+def test_source_is_not_rewritten_for_a_port_that_is_exempt_from_masquerading(network, action):
     network.shell(f"iptables -t nat -A POSTROUTING -p tcp --dport {PORT} -j {action}; {DOCKER}")
     network.check(PROTECTED)
     assert network.connect(network.inner, network.peer, PEER[0])[2] == INNER[0]
@@ -279,28 +284,28 @@ def test_users_own_snat_rule_causes_no_warning(network):
     assert network.check() == []
 
 
-def test_pod_networks_are_excluded_from_container_snat(network):
+def test_source_rewriting_for_containers_does_not_apply_to_pods(network):
     network.shell(DOCKER)
     network.connect(network.inner, network.peer, PEER[0])
     assert network.check(PROTECTED, pod_networks=(ip_network("172.17.0.0/16"),)) == []
     assert "vagus" not in network.shell("nft list tables")
 
 
-def test_connections_of_a_rule_that_cannot_be_evaluated_are_reported(network):
+def test_masqueraded_connections_are_reported_even_if_the_agent_cannot_evaluate_their_rule(network):
     network.shell(f"iptables -t nat -A POSTROUTING -p tcp --dport {PORT} -j MASQUERADE")
     assert network.check(PROTECTED) == []
     network.connect(network.inner, network.peer, PEER[0])
     assert summarize(network.check(PROTECTED)) == [("translated", "172.17.0.2/32")]
 
 
-def test_large_nftables_address_set_is_skipped(network):
+def test_rule_with_thousands_of_addresses_is_skipped(network):
     network.shell(nat_table("ip saddr 172.17.0.0/16 masquerade"))
     addresses = ", ".join(f"10.{number // 250}.{number % 250}.1" for number in range(5000))
     network.shell(f"nft -f - <<END\ninsert rule inet host post ip saddr {{ {addresses} }} masquerade\nEND")
     assert summarize(network.check()) == [("masqueraded", "172.17.0.0/16")]
 
 
-def test_container_snat_table_follows_new_networks_and_survives_flush(network):
+def test_snat_rules_for_containers_are_restored_after_the_firewall_is_flushed(network):
     check = FirewallCheck()
     network.check(PROTECTED, check)
     for _ in range(2):
@@ -309,7 +314,7 @@ def test_container_snat_table_follows_new_networks_and_survives_flush(network):
         assert "ip saddr 172.17.0.0/16" in network.shell("nft list table inet vagus-containers")
 
 
-def test_routes_show_lists_the_table_and_routes_clear_removes_it(network):
+def test_routes_command_can_show_and_remove_the_snat_rules_for_containers(network):
     def states(config):
         with network.node.inside():
             return [line.state for line in changes.list_changes(config) if line.setting == "cluster.snat_containers"]
@@ -324,7 +329,7 @@ def test_routes_show_lists_the_table_and_routes_clear_removes_it(network):
 
 
 @pytest.mark.parametrize(("rules", "blamed"), BLOCKING.values(), ids=BLOCKING)
-def test_the_rule_that_drops_a_prefix_is_named_and_the_remedy_works(network, rules, blamed):
+def test_rule_that_blocks_forwarding_over_the_backup_is_named_with_a_fix_that_works(network, rules, blamed):
     network.shell(rules)
     assert network.forwards_both_ways()
     [finding] = network.check_prefix()
@@ -346,7 +351,7 @@ def test_a_firewall_that_forwards_on_both_paths_needs_no_warning(network, rules)
     assert network.forwards_both_ways()
 
 
-def test_forwarding_warning_stays_after_tailscale_removes_its_rules(network):
+def test_agent_still_warns_about_blocked_forwarding_while_tailscale_is_down(network):
     network.shell("iptables -P FORWARD DROP; ip link delete tailscale0")
     assert summarize(network.check_prefix()) == [("forwarding-blocked", INNER_NETWORK[0])]
 
@@ -364,7 +369,7 @@ def test_node_with_ip_forwarding_off_is_reported(network):
     assert network.check(prefixes={"b": (ip_network("172.17.0.1/32"),)}) == [], "this address needs no forwarding"
 
 
-def test_tailscales_subnet_nat_is_reported_unless_the_backup_has_one_too(network):
+def test_agent_warns_if_tailscale_masquerades_traffic_to_a_subnet_but_the_backup_does_not(network):
     assert summarize(network.check_prefix(tailscale_snat=True)) == [("forwarding-return-route", INNER_NETWORK[0])]
     network.shell(nat_table("iifname wg0 oifname br0 masquerade"))
     assert network.check_prefix(tailscale_snat=True) == []
@@ -381,7 +386,7 @@ def test_tailscales_subnet_nat_is_reported_unless_the_backup_has_one_too(network
         ("ListenAddress 172.17.0.1:2222\n", ("172.17.0.1", 2222), "tailscale-ssh"),
     ],
 )
-def test_a_node_without_another_ssh_server_is_reported(network, tmp_path, sshd_config, listens, code):
+def test_agent_warns_if_tailscale_ssh_is_the_only_way_to_log_in(network, tmp_path, sshd_config, listens, code):
     (tmp_path / "etc/ssh/sshd_config.d").mkdir(parents=True)
     (tmp_path / "etc/ssh/sshd_config.d/local.conf").write_text(sshd_config)
     with network.node.inside(), socket.socket() as server:

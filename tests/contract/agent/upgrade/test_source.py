@@ -1,4 +1,4 @@
-"""Tests how a node fetches releases and upgrade orders from its controller over real TLS."""
+"""Tests how a node fetches releases, and requests to install them, from its controller over real TLS."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ def upgrade_server(tmp_path):
     thread.join(DEFAULT_TIMEOUT_S)
 
 
-def test_node_can_fetch_only_verified_files_of_the_offered_release(upgrade_server):
+def test_node_can_fetch_only_verified_files_of_the_release_that_the_controller_offers(upgrade_server):
     source = upgrade_server.source()
     offer = source.query()
     assert (offer.version, source.fetch("SHA256SUMS", offer.digest)) == ("9.9", b"00  release.json\n")
@@ -96,7 +96,7 @@ def test_node_can_fetch_only_verified_files_of_the_offered_release(upgrade_serve
         source.fetch("../join.pem", hashlib.sha256(upgrade_server.authority.read_bytes()).hexdigest())
 
 
-def test_upgrade_order_goes_only_to_its_node_on_request(upgrade_server):
+def test_only_the_node_that_should_upgrade_receives_the_upgrade_request(upgrade_server):
     tokyo, berlin = upgrade_server.source(), upgrade_server.source("berlin")
     assert tokyo.query(State()).order is None
     upgrade_server.upgrades.order("tokyo", ORDER, "ann", time.monotonic())
@@ -111,7 +111,7 @@ def test_wrong_key_or_unknown_node_is_refused(upgrade_server, node, key_of):
             request()
 
 
-def test_replayed_or_tampered_upgrade_order_is_refused(upgrade_server, monkeypatch):
+def test_replayed_or_tampered_upgrade_request_is_refused(upgrade_server, monkeypatch):
     source, real_answer, recorded = upgrade_server.source(), upgrade_server.upgrades.answer, []
     source.query(State())
     upgrade_server.upgrades.order("tokyo", ORDER, "ann", time.monotonic())
@@ -126,7 +126,7 @@ def test_replayed_or_tampered_upgrade_order_is_refused(upgrade_server, monkeypat
         source.query(State())
 
 
-def test_upgrade_server_signed_by_another_ca_is_refused(upgrade_server):
+def test_upgrade_server_with_a_certificate_from_another_ca_is_refused(upgrade_server):
     with pytest.raises(UpgradeError, match="certificate"):
         upgrade_server.source(authority=create_certificate(upgrade_server.folder / "other.pem")).query()
 

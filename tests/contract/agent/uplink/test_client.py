@@ -1,4 +1,4 @@
-"""Tests the agent's MQTT uplink against a real Mosquitto."""
+"""Tests the uplink, which is the agent's connection to its MQTT broker, against a real Mosquitto."""
 
 import asyncio
 import queue
@@ -162,7 +162,7 @@ def test_uplink_publishes_and_receives_every_message_type(protocol: Literal["5",
         assert agent.controllers.get(timeout=DEFAULT_TIMEOUT_S) == (topics.controller("lab", "brain"), b"{}")
 
 
-def test_lost_connection_publishes_will_and_clean_stop_publishes_goodbye() -> None:
+def test_agent_is_shown_as_offline_after_a_lost_connection_and_after_a_clean_stop() -> None:
     with Mosquitto() as broker, MqttRecorder(broker.port) as watcher:
         with UplinkHarness(local_broker(broker.port)) as agent:
             agent.wait_for_session()
@@ -199,7 +199,7 @@ def test_retained_messages_are_republished_after_broker_restart() -> None:
         assert {item.topic: item.payload for item in message} == {PRESENCE: encode(BIRTH), OBSERVED: b"observed 2"}
 
 
-def test_event_backlog_keeps_order_and_age_and_drops_the_oldest() -> None:
+def test_events_queued_while_offline_are_sent_in_order_and_the_oldest_are_dropped() -> None:
     with (
         Mosquitto() as broker,
         MqttRecorder(broker.port) as watcher,
@@ -222,7 +222,7 @@ def test_event_backlog_keeps_order_and_age_and_drops_the_oldest() -> None:
         assert ages[3] < min(ages[:3])
 
 
-def test_unacknowledged_events_go_to_next_broker_when_first_freezes() -> None:
+def test_unacknowledged_events_are_sent_to_the_next_broker_when_the_first_freezes() -> None:
     with (
         Mosquitto() as first,
         Mosquitto() as second,
@@ -246,9 +246,10 @@ def test_unacknowledged_events_go_to_next_broker_when_first_freezes() -> None:
 
 @pytest.mark.parametrize("named", [False, True])
 def test_uplink_skips_a_broker_address_that_drops_packets(named: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The dead address comes first in the broker list or in a name's DNS results, like broken home IPv6.
+    """The dead address comes first in the broker list or in a name's DNS results, as when a home's IPv6 is broken.
 
-    A listener with a full queue simulates it: the kernel drops further SYNs, and a connect would retry for minutes.
+    A listener with a full queue simulates the dead address: the kernel drops further SYNs, so an attempt to connect
+    would go on for minutes.
     """
     with Mosquitto() as broker, socket.socket() as blackhole:
         address = ("127.0.0.2", broker.port)
@@ -271,7 +272,7 @@ def test_uplink_skips_a_broker_address_that_drops_packets(named: bool, monkeypat
             filler.close()
 
 
-def test_path_down_switches_broker_address_and_node_stays_online() -> None:
+def test_agent_switches_to_another_broker_address_when_a_path_goes_down() -> None:
     """Both addresses lead to the same broker, so the new session replaces the old one."""
     with Mosquitto(listeners=2) as broker, MqttRecorder(broker.port) as watcher:
         backup, overlay = (
@@ -287,7 +288,9 @@ def test_path_down_switches_broker_address_and_node_stays_online() -> None:
         watcher.wait_for(is_presence(False), "goodbye")
 
 
-def test_uplink_returns_to_preferred_broker_address_once_reachable(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_agent_returns_to_the_preferred_broker_address_once_it_is_reachable_again(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """The session moves from the broker's second address to its first without losing messages."""
     monkeypatch.setattr(brokers, "RETURN_S", 1.0)
     with Mosquitto(listeners=2) as broker, MqttRecorder(broker.ports[1]) as watcher:
@@ -391,7 +394,7 @@ def test_untrusted_broker_certificate_is_rejected_and_logged(caplog: pytest.LogC
     assert any("TLS failed" in record.getMessage() and "ca_file" in record.getMessage() for record in caplog.records)
 
 
-def test_callback_exception_is_logged_and_session_continues(caplog: pytest.LogCaptureFixture) -> None:
+def test_exception_in_a_callback_is_logged_and_the_session_continues(caplog: pytest.LogCaptureFixture) -> None:
     def fail(payload: bytes) -> None:
         raise ValueError(f"cannot take {len(payload)} bytes")
 
@@ -410,7 +413,7 @@ def test_callback_exception_is_logged_and_session_continues(caplog: pytest.LogCa
     assert any("cannot take 1 bytes" in record.getMessage() for record in caplog.records)
 
 
-def test_publish_denied_by_acl_is_logged(caplog: pytest.LogCaptureFixture, tmp_path: Path) -> None:
+def test_agent_logs_when_the_brokers_acl_refuses_a_message(caplog: pytest.LogCaptureFixture, tmp_path: Path) -> None:
     (tmp_path / "password").write_text("p")
     acl = f"user pi\ntopic readwrite {PRESENCE}\n"
     with (
@@ -452,7 +455,9 @@ def report_topics(agent: UplinkHarness, watcher: MqttRecorder) -> list[str]:
 @pytest.mark.parametrize(
     ("protocol", "allowed", "later"), [("5", True, COMPRESSED), ("5", False, REPORT), ("3.1.1", True, REPORT)]
 )
-def test_reports_are_compressed_only_after_broker_accepts_the_topic(protocol, allowed, later) -> None:
+def test_reports_are_compressed_only_if_the_broker_allows_the_topic_for_compressed_reports(
+    protocol, allowed, later
+) -> None:
     written = (REPORT, EVENT, PRESENCE, *[COMPRESSED] * allowed)
     acl = "topic read #\n" + "".join(f"topic write {topic}\n" for topic in written)
     with (
@@ -464,7 +469,7 @@ def test_reports_are_compressed_only_after_broker_accepts_the_topic(protocol, al
         assert report_topics(agent, watcher) == [REPORT, later, later]
 
 
-def test_compression_stays_off_if_the_session_ended_while_testing_it() -> None:
+def test_compression_stays_off_if_the_broker_dies_before_accepting_a_compressed_message() -> None:
     with Mosquitto() as broker, UplinkHarness(local_broker(broker.port)) as agent:
         agent.wait_for_session()
         broker.freeze()
@@ -478,7 +483,9 @@ def test_compression_stays_off_if_the_session_ended_while_testing_it() -> None:
 
 
 @pytest.mark.parametrize(("host", "family"), [("127.0.0.1", socket.AF_INET), ("::1", socket.AF_INET6)])
-def test_broker_connection_limits_tcp_segment_size_for_small_mtus(host: str, family: socket.AddressFamily) -> None:
+def test_connection_to_the_broker_uses_tcp_segments_that_fit_a_small_mtu(
+    host: str, family: socket.AddressFamily
+) -> None:
     with (
         socket.create_server((host, 0), family=family) as server,
         UplinkHarness(config.BrokerConfig(host=host, port=server.getsockname()[1])),

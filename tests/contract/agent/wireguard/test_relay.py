@@ -1,7 +1,7 @@
-"""Tests endpoint discovery and the relay against the real kernel and wireguard-go.
+"""Tests how nodes find each other's WireGuard endpoints, and how a third node relays between them if need be.
 
-Three nodes are configured as each other's peers, without a broker or controller. `a` and `b` cannot reach each other
-directly until a test allows it. All host firewalls drop by default.
+The tests use the real kernel and wireguard-go. Three nodes are configured as each other's peers, without a broker or
+controller. `a` and `b` cannot reach each other directly until a test allows it. All host firewalls drop by default.
 """
 
 from __future__ import annotations
@@ -140,7 +140,7 @@ def nodes(internet, tmp_path):
         yield members
 
 
-def test_relay_carries_any_packet_size_is_repaired_and_outlives_the_agents(nodes):
+def test_relay_forwards_packets_of_any_size_and_keeps_working_after_the_agents_stop(nodes):
     vps, a, b = nodes
     assert a.wireguard.transport("b", "backup") == ("relayed", "vps")
     for size in (1332, 1392, 20_000):
@@ -158,7 +158,7 @@ def test_relay_carries_any_packet_size_is_repaired_and_outlives_the_agents(nodes
     until(lambda: a.reaches(b), "it works without agents")
 
 
-def test_reachable_peer_without_wireguard_session_is_recreated(nodes):
+def test_wireguard_peer_is_recreated_if_it_is_reachable_but_no_handshake_succeeds(nodes):
     vps, a, b = nodes
     for node in (a, b):
         node.stop()
@@ -174,7 +174,8 @@ def test_relay_forwards_only_for_fleet_members(nodes):
     vps, a, b = nodes
     alias = {node: str(ALIASES.alias_for(ip_address(node.inner))) for node in nodes}
     assert until(lambda: a.reaches(b, destination=alias[b])) == alias[a]
-    # Remove `a` from the fleet, but leave it on the interface as if it had been added by hand.
+    # Remove `a` from the relay's fleet, but leave it a peer of the relay's WireGuard interface, as if an administrator
+    # had added it by hand.
     vps.stop()
     (vps.directory / "tunnel-peers.json").write_text(f'{{"{vps.interface}": ["{b.key}"]}}')
     other = a.peer(key=wireguard.public_key(bytes(range(32))))

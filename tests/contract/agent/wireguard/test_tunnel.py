@@ -1,6 +1,6 @@
 """Tests `vagus-agent tunnel` and peer management against the real wireguard-go.
 
-Kernel WireGuard serves the same calls over netlink, but the test machine's kernel may lack it.
+Kernel WireGuard offers the same operations over netlink. It is not used here, because the test machine may lack it.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ def tunnel(netns: Netns, tmp_path: Path) -> Iterator[TunnelHarness]:
     harness.command("down")
 
 
-def test_tunnel_up_and_down_are_idempotent_and_manage_rules(netns: Netns, tunnel: TunnelHarness) -> None:
+def test_tunnel_up_and_down_commands_can_be_repeated_safely(netns: Netns, tunnel: TunnelHarness) -> None:
     for _ in range(2):
         assert "up, with 10.88.0.4 and fd88::4, UDP port 51999" in tunnel.command("up")
     output = netns.ip(f"-br address show dev {tunnel.interface}")
@@ -166,9 +166,10 @@ def test_derived_public_key_matches_wg_pubkey(netns: Netns) -> None:
 def restore(
     netns: Netns, tunnel: TunnelHarness, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> Callable[[], list[str]]:
-    """Return a function that runs one restore pass, after a first pass on an intact host.
+    """Return a function that puts back a missing tunnel or service address, and lists what it restored.
 
-    A systemd unit counts as running while a file with its name exists in `tmp_path`.
+    The function has already run once, while the host was intact. A systemd unit counts as running while a file with its
+    name exists in `tmp_path`.
     """
     monkeypatch.setattr("vagus_agent.kernel.host._RUNNING_UNIT_PREFIX", f"{tmp_path}/")
     netns.ip("address add 10.99.0.4 dev lo")
@@ -203,7 +204,9 @@ def test_the_tunnel_is_restored_without_its_key_file(
     assert restore() == []
 
 
-def test_restorer_does_not_undo_changed_settings(netns: Netns, tunnel: TunnelHarness, restore, tmp_path: Path) -> None:
+def test_old_tunnel_and_address_are_not_restored_after_the_settings_change(
+    netns: Netns, tunnel: TunnelHarness, restore, tmp_path: Path
+) -> None:
     file = tmp_path / "agent.toml"
     file.write_text(file.read_text().replace("port = 51999", "mtu = 1300").replace("10.99.0.4", "10.99.0.5"))
     tunnel.command("up")
@@ -212,18 +215,23 @@ def test_restorer_does_not_undo_changed_settings(netns: Netns, tunnel: TunnelHar
 
 
 @pytest.mark.parametrize("unit", ["vagus-address@10.99.0.4.service", "vagus-addresses.service"])
-def test_a_service_address_is_restored_until_its_unit_stops(netns: Netns, restore, tmp_path: Path, unit: str) -> None:
+def test_deleted_service_address_is_restored_only_while_its_systemd_unit_runs(
+    netns: Netns, restore, tmp_path: Path, unit: str
+) -> None:
     (tmp_path / unit).touch()
     netns.ip("address del 10.99.0.4/32 dev lo")
     assert restore() == ["service address 10.99.0.4 on lo"]
-    # On a slow machine, the unit's own ExecStop removes the address before the unit shows as stopped.
+    # Stop the unit. On a slow machine, the agent may already have put back the address that the unit's own ExecStop
+    # removed, so the agent has to remove that address again.
     (tmp_path / unit).unlink()
     for _ in range(3):
         assert restore() == []
         assert "10.99.0.4" not in netns.ip("address")
 
 
-def test_a_relay_that_cannot_be_installed_backs_off(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_installation_of_the_relay_rules_is_retried_at_growing_intervals(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     attempts = []
 
     def refuse(*_: object) -> None:

@@ -69,7 +69,7 @@ ClientFactory = Callable[[], httpx.Client]
 # --- Signing in and out ----------------------------------------------------------------------------------------------
 
 
-def test_session_cookie_authorizes_commands_only_from_same_origin(
+def test_session_cookie_authorizes_commands_only_from_the_controllers_own_page(
     api_server: ApiServer, new_browser: ClientFactory
 ) -> None:
     client = new_browser()
@@ -338,7 +338,7 @@ def test_changing_own_password_ends_other_sessions(new_browser: ClientFactory) -
 # --- API tokens -----------------------------------------------------------------------------------------------------
 
 
-def test_api_token_is_shown_once_tracks_last_use_and_can_be_revoked(
+def test_api_token_is_shown_only_once_and_works_until_it_is_revoked(
     api_server: ApiServer, new_browser: ClientFactory, tmp_path: Path
 ) -> None:
     operator = signed_in(new_browser())
@@ -365,7 +365,9 @@ def test_api_token_is_shown_once_tracks_last_use_and_can_be_revoked(
     ]
 
 
-def test_api_token_stops_working_on_expiry_or_owner_removal(api_server: ApiServer, new_browser: ClientFactory) -> None:
+def test_api_token_stops_working_when_it_expires_or_its_owner_is_removed(
+    api_server: ApiServer, new_browser: ClientFactory
+) -> None:
     operator, viewer = signed_in(new_browser()), signed_in(new_browser(), VIEWER, VIEWER_PASSWORD)
     body = {"name": "short", "expires_in_s": 3600}
     short_lived = {
@@ -533,7 +535,9 @@ def test_initial_password_is_logged_only_on_first_start(tmp_path: Path, caplog: 
         signed_in(client, "operator", password)
 
 
-def test_password_file_sets_and_locks_the_operator_password(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_password_that_comes_from_a_file_cannot_be_changed_through_the_api(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     file = tmp_path / "password"
     file.touch(0o600)
     for password in ("the first one", "the second one"):
@@ -558,7 +562,7 @@ def test_password_file_sets_and_locks_the_operator_password(tmp_path: Path, capl
 
 
 @pytest.mark.parametrize("damage", ["", "{", '{"users":[{"name":1}]}', "\x00" * 100])
-def test_corrupt_accounts_file_is_preserved_and_token_still_works(tmp_path: Path, damage: str) -> None:
+def test_api_token_still_works_when_the_accounts_file_is_corrupt(tmp_path: Path, damage: str) -> None:
     file = tmp_path / "accounts.json"
     file.touch(0o600)
     file.write_text(damage)
@@ -574,7 +578,7 @@ def test_corrupt_accounts_file_is_preserved_and_token_still_works(tmp_path: Path
     assert file.read_text() == damage
 
 
-def test_accounts_from_newer_release_are_preserved_and_operator_can_sign_in(
+def test_accounts_written_by_a_newer_release_survive_a_downgrade(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Simulate a rollback to an older release, a restart, and then another upgrade to the newer release."""
@@ -713,7 +717,7 @@ def test_users_command_can_add_only_operators_before_first_start(console: Callab
 # --- Reverse proxies and security headers ----------------------------------------------------------------------------
 
 
-def test_behind_proxy_cookie_is_secure_and_client_address_is_logged(tmp_path: Path) -> None:
+def test_session_cookie_is_marked_secure_behind_a_reverse_proxy(tmp_path: Path) -> None:
     http = {"url": "https://vagus.example.org", "proxies": ("127.0.0.1",)}
     with ApiServer(tmp_path / "vagus.db", **http) as api_server, httpx.Client(base_url=api_server.url) as client:
         proxy_headers = {"X-Forwarded-Proto": "https", "X-Forwarded-For": "203.0.113.7"}

@@ -1,4 +1,4 @@
-"""Tests the API over loopback, with the real application, server and store and an in-memory operator."""
+"""Tests the API over loopback, with the real application, server and store and a fake controller behind them."""
 
 from __future__ import annotations
 
@@ -70,12 +70,14 @@ def test_get_routes_also_answer_head_requests(
 # --- Read-only endpoints ---------------------------------------------------------------------------------------------
 
 
-def test_fleet_response_decodes_to_the_original_view(api_server: ApiServer, client: httpx.Client) -> None:
+def test_fleet_endpoint_returns_the_fleets_state_unchanged(api_server: ApiServer, client: httpx.Client) -> None:
     response = client.get("/api/v1/fleet")
     assert msgspec.json.decode(response.content, type=FleetView) == api_server.operator.view
 
 
-def test_sub_resources_match_their_part_of_the_fleet_view(api_server: ApiServer, client: httpx.Client) -> None:
+def test_node_link_and_quorum_endpoints_agree_with_the_fleet_endpoint(
+    api_server: ApiServer, client: httpx.Client
+) -> None:
     view = api_server.operator.view
     document = json.loads(msgspec.json.encode(view))
     for path, expected in (
@@ -144,7 +146,9 @@ def test_node_and_link_lists_are_paginated(api_server: ApiServer, client: httpx.
         assert query.partition("=")[0] in assert_problem(client.get(f"/api/v1/{path}?{query}"), 400)
 
 
-def test_why_endpoint_returns_verdicts_decisions_and_events(api_server: ApiServer, client: httpx.Client) -> None:
+def test_why_endpoint_returns_the_current_state_with_related_decisions_and_events(
+    api_server: ApiServer, client: httpx.Client
+) -> None:
     api_server.record_decision(PAIR)
     api_server.record_event(f"{PAIR}/overlay", "the overlay is down")
     api_server.record_event("someone-else", "unrelated")
@@ -200,7 +204,9 @@ def test_openapi_document_lists_routes_and_no_external_urls(client: httpx.Client
 # --- Commands --------------------------------------------------------------------------------------------------------
 
 
-def test_switchover_and_failback_requests_reach_the_operator(api_server: ApiServer, client: httpx.Client) -> None:
+def test_requests_to_move_traffic_and_move_it_back_reach_the_controller(
+    api_server: ApiServer, client: httpx.Client
+) -> None:
     body = {"pair": PAIR, "path": "backup", "reason": "new router", "force": True}
     response = client.post("/api/v1/switchover", json=body, headers={"X-Vagus-Who": "ines@desk\x1b[31m" + "x" * 99})
     assert response.status_code == 202
@@ -214,7 +220,7 @@ def test_switchover_and_failback_requests_reach_the_operator(api_server: ApiServ
     assert failback == ("failback", PAIR, "the API", "")
 
 
-def test_plan_can_be_created_or_dry_run(api_server: ApiServer, client: httpx.Client) -> None:
+def test_move_of_many_pairs_can_be_started_or_previewed(api_server: ApiServer, client: httpx.Client) -> None:
     reversed_pair = "--".join(reversed(PAIR.split("--")))
     body = {"path": "backup", "pairs": [reversed_pair], "reason": "router", "dry_run": True}
     response = client.post("/api/v1/plans", json=body)
@@ -371,7 +377,7 @@ def test_plan_request_accepts_up_to_1000_pair_names(api_server: ApiServer, clien
     assert api_server.operator.calls == []
 
 
-def test_unknown_method_or_path_returns_problem_json(client: httpx.Client) -> None:
+def test_request_to_move_many_pairs_accepts_up_to_1000_names(client: httpx.Client) -> None:
     response = client.put("/api/v1/pauses")
     assert "openapi.json" in assert_problem(response, 405)
     assert set(response.headers["allow"].split(", ")) == {"GET", "POST", "OPTIONS"}
@@ -501,7 +507,7 @@ def test_metrics_parse_with_the_official_prometheus_parser(api_server: ApiServer
     assert len(families["vagus_node_temperature_celsius"].samples) == len(with_temperature)
 
 
-def test_metrics_of_a_large_mesh_are_bounded() -> None:
+def test_prometheus_metrics_of_a_large_fleet_leave_out_the_series_for_each_pair() -> None:
     large = samples.large()
     assert len(large.pairs) > MAX_PAIRS
     text = render_metrics(large, 0, 0).decode()
@@ -560,7 +566,8 @@ def test_stream_is_gzipped_only_if_the_client_accepts_gzip(api_server: ApiServer
             lines = response.iter_lines()
             assert read_events(lines, 1)[0][2]["fleet"] == "harbour"
             api_server.publish("event", api_server.record_event("pi-1", "news"))
-            # The first snapshot may come from the previous client's cache, so changes made since then may arrive first.
+            # The stream starts with the full state of the fleet, which may have been cached for the previous client.
+            # Any changes since then can arrive before the event, so skip them.
             while (message := read_events(lines, 1)[0])[0] == "change":
                 pass
             assert message[2]["text"] == "news"
@@ -593,7 +600,9 @@ def test_malformed_last_event_id_is_ignored(mark: str) -> None:
     assert parse_marks(mark) is None
 
 
-def test_an_idle_stream_pings(api_server: ApiServer, client: httpx.Client, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_idle_event_stream_sends_pings(
+    api_server: ApiServer, client: httpx.Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(stream, "PING_AFTER_S", 0.05)
     with client.stream("GET", "/api/v1/stream") as response:
         lines = response.iter_lines()
@@ -601,7 +610,7 @@ def test_an_idle_stream_pings(api_server: ApiServer, client: httpx.Client, monke
         assert next(line for line in lines if line.startswith("event")) == "event: ping"
 
 
-def test_stream_limit_is_enforced_and_closed_streams_are_released(
+def test_number_of_open_event_streams_is_limited(
     api_server: ApiServer, client: httpx.Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(stream, "MAX_SUBSCRIBERS", 1)
@@ -678,7 +687,7 @@ def numbered_fleet(number: int) -> FleetView:
 
 
 def fleet_summaries(data: bytes) -> list[tuple[str, str]]:
-    """Return (topic, summary) for each fleet snapshot or change message in `data`."""
+    """Return (topic, summary) for each message in `data` that holds the fleet's full state or a change to it."""
     summaries = []
     for message in data.decode().split("\n\n"):
         topic, _, body = message.partition("\ndata: ")
@@ -713,7 +722,7 @@ def test_fleet_changes_are_throttled_but_the_last_is_delivered() -> None:
     run_with_fake_clock(run)
 
 
-def test_no_snapshot_is_built_without_subscribers() -> None:
+def test_fleet_state_is_not_computed_while_no_client_is_listening() -> None:
     async def run(loop: asyncio.AbstractEventLoop) -> None:
         ChangeFeed().schedule_poll(lambda: pytest.fail("drawn for nobody"))
         await asyncio.sleep(1)
@@ -721,7 +730,7 @@ def test_no_snapshot_is_built_without_subscribers() -> None:
     run_with_fake_clock(run)
 
 
-def test_feed_keeps_its_cache_briefly_after_last_client_leaves() -> None:
+def test_fleet_state_stays_cached_for_a_while_after_the_last_client_leaves() -> None:
     class CountingSnapshot(StaticSnapshot):
         drawn = 0
 
@@ -756,7 +765,7 @@ def test_feed_keeps_its_cache_briefly_after_last_client_leaves() -> None:
     run_with_fake_clock(run)
 
 
-def test_changes_during_snapshot_compression_are_delivered_afterwards() -> None:
+def test_changes_made_while_the_full_state_is_being_compressed_are_delivered_afterwards() -> None:
     summary = random.Random(1).randbytes(600_000).hex()
 
     async def run() -> None:
@@ -799,7 +808,7 @@ def test_delivered_messages_are_freed_while_client_stays_connected() -> None:
     run_with_fake_clock(run)
 
 
-def test_lagging_client_gets_a_full_snapshot_instead_of_changes() -> None:
+def test_client_that_falls_behind_gets_the_full_state_instead_of_each_change() -> None:
     async def run(loop: asyncio.AbstractEventLoop) -> None:
         feed, slow, quick = ChangeFeed(), StreamSubscriber(), StreamSubscriber()
         for subscriber in (slow, quick):
@@ -815,13 +824,13 @@ def test_lagging_client_gets_a_full_snapshot_instead_of_changes() -> None:
             ("fleet", "picture 77")
         ]
         assert not slow.needs_snapshot
-        # Building the slow client's snapshot found new changes, which the other client must receive too.
+        # Computing the full state for the slow client revealed new changes, which the quick client must get too.
         assert fleet_summaries(quick.drain()) == [("change", "picture 77")]
 
     run_with_fake_clock(run)
 
 
-def test_clients_connecting_close_together_share_one_snapshot() -> None:
+def test_full_state_is_computed_once_for_clients_that_connect_close_together() -> None:
     async def run(loop: asyncio.AbstractEventLoop) -> None:
         feed, first, second, later = ChangeFeed(), StreamSubscriber(), StreamSubscriber(), StreamSubscriber()
         for subscriber in (first, second, later):
@@ -842,7 +851,7 @@ def test_clients_connecting_close_together_share_one_snapshot() -> None:
     run_with_fake_clock(run)
 
 
-def test_client_with_full_queue_is_dropped_but_keeps_its_last_event_id() -> None:
+def test_client_is_dropped_when_too_many_messages_are_waiting_for_it() -> None:
     async def run(loop: asyncio.AbstractEventLoop) -> None:
         feed, subscriber = ChangeFeed(), StreamSubscriber()
         feed.subscribe(subscriber)

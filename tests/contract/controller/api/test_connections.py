@@ -45,7 +45,7 @@ def test_idle_authenticated_connections_do_not_block_new_requests(api_server: Ap
         assert client.get("/api/v1/fleet").status_code == 200
 
 
-def test_number_of_oversized_pending_requests_is_limited(api_server: ApiServer) -> None:
+def test_only_a_limited_number_of_large_unfinished_requests_are_kept_open(api_server: ApiServer) -> None:
     with idle_clients(
         api_server.port, connections.MAX_LARGE_REQUESTS + 5, UNFINISHED["headers"] + b"Cookie: " + b"x" * 70_000
     ) as idle:
@@ -53,7 +53,7 @@ def test_number_of_oversized_pending_requests_is_limited(api_server: ApiServer) 
         assert not all(map(is_closed, idle))
 
 
-def test_unfinished_requests_expire_and_streams_do_not(
+def test_unfinished_requests_time_out_but_event_streams_do_not(
     api_server: ApiServer, client: httpx.Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with client.stream("GET", "/api/v1/stream") as stream, ExitStack() as stack:

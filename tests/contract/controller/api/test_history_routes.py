@@ -157,7 +157,7 @@ def test_history_rejects_unknown_names_and_anonymous_clients(api_server: ApiServ
     assert TOKEN
 
 
-def test_events_and_ledger_can_be_filtered_by_time(api_server: ApiServer, client: httpx.Client) -> None:
+def test_events_and_decisions_can_be_filtered_by_time(api_server: ApiServer, client: httpx.Client) -> None:
     first, second = api_server.record_event(A, "one"), api_server.record_event(A, "two")
     decision = api_server.record_decision(PAIR)
     at = second.at
@@ -172,7 +172,7 @@ def test_events_and_ledger_can_be_filtered_by_time(api_server: ApiServer, client
     assert "since" in assert_problem(client.get("/api/v1/events", params={"since": "soon"}), 400)
 
 
-def test_controller_charts_mqtt_reports_and_keeps_them_across_restart(tmp_path: Path) -> None:
+def test_chart_data_from_agents_reports_survives_a_controller_restart(tmp_path: Path) -> None:
     def chart() -> Any:
         with contextlib.suppress(httpx.TransportError):
             url = f"http://127.0.0.1:{controller.port}/api/v1/nodes/pi/history?range=1h"

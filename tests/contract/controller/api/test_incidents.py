@@ -129,7 +129,7 @@ def test_vagusctl_lists_shows_and_updates_incidents(api_server: ApiServer, ctl: 
     assert msgspec.json.decode(ctl("incidents", "--json").stdout)[0]["id"] == OPEN_ID
 
 
-def test_store_keeps_latest_incident_version_and_allocates_increasing_ids(api_server: ApiServer) -> None:
+def test_store_keeps_only_the_latest_version_of_each_incident(api_server: ApiServer) -> None:
     first = incident_samples.osaka_overlay_incident()
     later = msgspec.structs.replace(first, state="over", ended_at=5.0, severity=Severity.WARNING)
     api_server.store.record_incident(first)

@@ -1,4 +1,7 @@
-"""Tests the HTTPS server through which new machines join the fleet, using real TLS and curl."""
+"""Tests the HTTPS server through which new machines join the fleet, using real TLS and curl.
+
+A join line is the one-time install command that an operator runs on a new machine.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +46,7 @@ MACHINE, OTHER = ("1" * 64, "2" * 64)
 
 
 class JoinServer:
-    """A controller's join server. Tests set its clock through `now`; `ledger` collects its ledger entries."""
+    """A controller's join server. Tests set its clock through `now`; `ledger` collects the actions that it records."""
 
     def __init__(self, directory: Path) -> None:
         self.now = 1000.0
@@ -201,7 +204,7 @@ def test_download_of_a_file_that_shrinks_is_cut_off(join_server: JoinServer) -> 
     [(b'{"x":' + b"[" * 16000, b"nested too deeply"), (b'{"claimant":"\xff"}', b"UTF-8")],
     ids=["deep", "not UTF-8"],
 )
-def test_malformed_claim_is_refused_with_status_400(
+def test_malformed_join_request_is_refused_with_status_400(
     join_server: JoinServer, tmp_path: Path, body: bytes, reason: bytes
 ) -> None:
     (tmp_path / "body").write_bytes(body)
@@ -227,7 +230,7 @@ def test_join_command_downloads_script_only_if_the_server_key_matches(join_serve
     assert curl(line.replace(pin, "A" * 43))[0] == 90, "curl's own number for another key"
 
 
-def test_expired_join_line_returns_a_script_that_prints_the_error(join_server: JoinServer) -> None:
+def test_expired_install_command_downloads_a_script_that_prints_the_error(join_server: JoinServer) -> None:
     line = join_server.create_line("tokyo")
     join_server.now += LINE_LIFETIME_S
     result = subprocess.run(["sh"], input=curl(line)[1], capture_output=True, check=False)
@@ -235,7 +238,7 @@ def test_expired_join_line_returns_a_script_that_prints_the_error(join_server: J
     assert result.stderr.startswith(b"vagus: nothing was changed: this line has expired: it is valid for an hour; ")
 
 
-def test_join_line_fails_when_the_controller_is_unreachable(join_server: JoinServer) -> None:
+def test_install_command_fails_when_the_controller_is_unreachable(join_server: JoinServer) -> None:
     line = join_server.create_line("tokyo")
     join_server.stop()
     result = subprocess.run(line.replace("sudo ", ""), shell=True, capture_output=True, check=False)
@@ -282,13 +285,13 @@ def test_joined_nodes_are_remembered_after_controller_restart(join_server: JoinS
     assert restarted.progress(secret).heard
 
 
-def test_invalid_or_oversized_claim_is_rejected_with_explanation(join_server: JoinServer) -> None:
+def test_invalid_or_oversized_join_request_is_rejected_with_an_explanation(join_server: JoinServer) -> None:
     line = join_server.create_line("tokyo").replace("-fsSk", "-sSk")
     assert b"invalid join request" in curl(line, "/claim", "--data", "{")[1]
     assert b"is limited to" in curl(line, "/claim", "--data", "x" * 20_000)[1]
 
 
-def test_join_line_requires_a_release_and_join_settings(join_server: JoinServer) -> None:
+def test_install_command_cannot_be_created_without_a_release_and_join_settings(join_server: JoinServer) -> None:
     (Path(join_server.join.release) / "SHA256SUMS").unlink()
     with pytest.raises(Refused, match="there is no release for new nodes"):
         join_server.create_line("tokyo")
@@ -299,7 +302,9 @@ def test_join_line_requires_a_release_and_join_settings(join_server: JoinServer)
         joiner.add("tokyo", "", "", again=False, who="ann")
 
 
-def test_broker_users_follow_added_removed_and_expired_nodes(join_server: JoinServer, tmp_path: Path) -> None:
+def test_broker_users_are_updated_when_nodes_are_added_removed_or_expire(
+    join_server: JoinServer, tmp_path: Path
+) -> None:
     def users() -> list[str]:
         provision.provision(join_server.config, tmp_path, (), lambda _text: None)
         return [line.partition(":")[0] for line in (tmp_path / "broker/passwords").read_text().splitlines()]
@@ -332,7 +337,7 @@ def test_join_command_contains_the_hash_of_the_servers_public_key(join_server: J
     assert f"sha256//{pin}" in join_server.create_line("tokyo")
 
 
-def test_join_line_is_refused_for_an_unusable_endpoint(join_server: JoinServer) -> None:
+def test_node_with_an_unusable_wireguard_endpoint_cannot_be_added(join_server: JoinServer) -> None:
     for endpoint, expected in (
         ("192.0.2.10:", "expected HOST:PORT"),
         ("100.64.0.5:51820", "inside Tailscale's network"),
@@ -343,12 +348,12 @@ def test_join_line_is_refused_for_an_unusable_endpoint(join_server: JoinServer) 
 
 
 @pytest.mark.parametrize(("name", "site"), [("controller", ""), ("homeassistant", ""), ("pi", "New\u00a0York")])
-def test_join_line_is_refused_for_reserved_name_or_invalid_site(join_server: JoinServer, name, site) -> None:
+def test_node_with_a_reserved_name_or_an_invalid_site_cannot_be_added(join_server: JoinServer, name, site) -> None:
     with pytest.raises(Refused):
         join_server.joiner.add(name, site, "", again=False, who="ann")
 
 
-def test_changed_join_address_renews_certificates_but_keeps_the_public_key(
+def test_server_keeps_its_public_key_when_a_new_address_requires_new_certificates(
     join_server: JoinServer, tmp_path: Path
 ) -> None:
     file = Path(join_server.join.certificate_file)

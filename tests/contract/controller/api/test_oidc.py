@@ -102,7 +102,7 @@ def test_oidc_user_without_a_role_is_rejected(
     assert SESSION_COOKIE not in client.cookies
 
 
-def test_providers_refusal_reason_is_shown_escaped(
+def test_reason_why_the_provider_refused_a_sign_in_is_shown_with_html_escaped(
     api_server: ApiServer, client: httpx.Client, provider: FakeOidcProvider
 ) -> None:
     provider.refusal = "not at <b>night</b>"
@@ -238,7 +238,9 @@ def test_role_can_come_from_groups_in_userinfo(provider: FakeOidcProvider, tmp_p
         assert client.get("/api/v1/me").json()["role"] == "viewer"
 
 
-def test_changing_oidc_settings_revokes_its_sessions_and_tokens(provider: FakeOidcProvider, tmp_path: Path) -> None:
+def test_changing_the_oidc_settings_revokes_the_sessions_and_tokens_of_oidc_users(
+    provider: FakeOidcProvider, tmp_path: Path
+) -> None:
     http = oidc_settings(provider, tmp_path)
     with ApiServer(tmp_path / "vagus.db", **http) as api_server, httpx.Client(base_url=api_server.url) as client:
         follow_sign_in(api_server, client)
@@ -292,7 +294,9 @@ OIDC = OidcConfig(issuer="https://id.example.org", client_id="vagus", operators=
         ({"sub": "x" * 500}, "x" * 64 + "@id.example.org"),
     ],
 )
-def test_user_name_is_the_verified_email_or_includes_the_issuer(claims: dict[str, Any], name: str) -> None:
+def test_user_is_named_by_verified_email_or_else_by_a_name_that_includes_the_provider(
+    claims: dict[str, Any], name: str
+) -> None:
     assert name_from_claims(OIDC, claims) == name
 
 

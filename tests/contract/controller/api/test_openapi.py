@@ -31,7 +31,7 @@ SCHEMATHESIS_CONFIG = {"checks": {"negative_data_rejection": {"expected-statuses
 
 
 def leading_operator() -> EngineOperator:
-    """Return an operator whose controller leads the nodes a, b and c."""
+    """Return an `EngineOperator` whose controller is the active one (not a standby) for the nodes a, b and c."""
     operator = EngineOperator()
     operator.harness = ControllerHarness()
     return operator
@@ -79,7 +79,7 @@ def test_every_response_conforms_to_the_openapi_document(
             except (FailureGroup, Failure, Unsatisfiable) as failure:
                 failures.append(f"{operation.label} ({mode.value}): {failure}")
         if isinstance(operator, EngineOperator):
-            # Advance the clock so that running moves finish and multi-stage plans reach their next stage.
+            # Advance the clock, so that moves in progress finish and moves of many pairs reach their next stage.
             operator.harness.run(1)
     assert not failures, "\n\n".join(failures)
 

@@ -76,7 +76,9 @@ def test_each_route_accepts_only_the_allowed_callers(callers: Callers) -> None:
                     assert (reply.status_code not in (401, 403)) == (name in allowed), (route, name)
 
 
-def test_api_token_can_restore_only_settings_it_may_change(callers: Callers, webhook: WebhookReceiver) -> None:
+def test_api_token_cannot_restore_old_settings_that_it_may_not_change_directly(
+    callers: Callers, webhook: WebhookReceiver
+) -> None:
     operator, token = callers["operator"], callers["operator token"]
     for method, path, body, status in (
         ("POST", "notifications", {"name": "ops", "url": webhook.url}, 403),
@@ -92,7 +94,7 @@ def test_api_token_can_restore_only_settings_it_may_change(callers: Callers, web
     assert operator.post("settings/restore", json={"version": 1}).status_code == 200
 
 
-def test_account_entries_in_ledger_and_stream_are_hidden_from_viewers(api_server: ApiServer, callers: Callers) -> None:
+def test_viewers_cannot_see_the_records_of_account_activity(api_server: ApiServer, callers: Callers) -> None:
     api_server.store.record_ledger(
         at=time.time(), who="ann", action="accounts", subject="user ines", reason="made", evidence=(), outcome="done"
     )

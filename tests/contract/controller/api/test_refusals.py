@@ -29,7 +29,7 @@ from vagus_protocol.messages import ControllerPresence
 
 
 class _StoringOutbox(EventLog, MemoryOutbox):
-    """Writes the ledger and events to the store like the daemon, and keeps all other output in memory."""
+    """Writes decisions and events to the store like the daemon, and keeps all other output in memory."""
 
     def __init__(self, api_server: ApiServer) -> None:
         MemoryOutbox.__init__(self)
@@ -76,7 +76,7 @@ class RefusalHarness:
         return CtlResult(result.exit_code, result.stdout, result.stderr)
 
     def assert_refused(self, arguments: str, path: str, body: dict[str, Any], *phrases: str, status: int = 409) -> None:
-        """Assert that `vagusctl` and the API both refuse a command with `phrases`, and that the ledger is unchanged."""
+        """Assert that `vagusctl` and the API both refuse a command with `phrases`, and that no decision is recorded."""
         before = self.client.get("/ledger?limit=1000").json()
         result = self.ctl(*arguments.split())
         assert (result.returncode, result.stdout) == (1, ""), result
@@ -125,7 +125,7 @@ def test_commands_for_unknown_pairs_or_nodes_return_404(harness: RefusalHarness)
     )
 
 
-def test_switchover_to_unavailable_or_current_path_is_refused(harness: RefusalHarness) -> None:
+def test_move_to_an_unavailable_path_or_to_the_current_path_is_refused(harness: RefusalHarness) -> None:
     phrases = ("'lte' is not a path between a and b; available: overlay, backup",)
     harness.assert_refused("switchover a--b --to lte", "/switchover", {"pair": "a--b", "path": "lte"}, *phrases)
     harness.assert_refused(
@@ -140,7 +140,7 @@ def test_switchover_to_unavailable_or_current_path_is_refused(harness: RefusalHa
     assert harness.client.post("/switchover", json=body).status_code in (202, 409)
 
 
-def test_plans_with_nothing_to_move_or_ambiguous_scope_are_refused(harness: RefusalHarness) -> None:
+def test_move_of_many_pairs_is_refused_if_it_selects_none_or_is_ambiguous(harness: RefusalHarness) -> None:
     body = {"path": "overlay", "scope": "fleet"}
     harness.assert_refused("switchover --fleet --to overlay", "/plans", body, "nothing to move to overlay", "already")
     harness.assert_refused("failback a--b", "/failback", {"pair": "a--b"}, "a--b is already on primary (overlay)")
@@ -160,7 +160,7 @@ def test_plans_with_nothing_to_move_or_ambiguous_scope_are_refused(harness: Refu
         assert (response.status_code, response.json()["detail"]) == (404, "no site ''; available: a, b")
 
 
-def test_switchover_to_unproven_backup_needs_force_and_a_recorded_reason(
+def test_move_to_a_backup_that_is_not_known_to_work_must_be_forced_with_a_reason(
     harness: RefusalHarness,
 ) -> None:
     harness.controller.cut("backup", "a--b")
@@ -262,7 +262,7 @@ def test_conflicting_or_invalid_pauses_are_refused(harness: RefusalHarness) -> N
     assert "no pause 77; active pauses: 1, 2" in harness.ctl("resume", "77").stderr
 
 
-def test_approve_is_refused_without_a_recommendation(harness: RefusalHarness) -> None:
+def test_approval_is_refused_if_no_move_has_been_recommended(harness: RefusalHarness) -> None:
     phrases = ("nothing is recommended for a--b", "use a switchover")
     harness.assert_refused("approve a--b", "/pairs/a--b/approve", {}, *phrases)
 
@@ -282,7 +282,7 @@ def test_standby_controller_refuses_commands_and_names_the_leader(harness: Refus
         assert phrase in harness.ctl("resume", "1").stderr
 
 
-def test_ledger_records_each_command_with_its_author(harness: RefusalHarness) -> None:
+def test_each_command_is_recorded_with_its_author(harness: RefusalHarness) -> None:
     assert harness.ctl("pause", "--node", "a", "--for", "2h", "--reason", "new disk").returncode == 0
     assert harness.ctl("resume", "1").returncode == 0
     assert harness.ctl("switchover", "a--b", "--to", "backup", "--reason", "new keys").returncode == 0

@@ -77,7 +77,7 @@ def test_maintenance_window_can_be_added_and_removed(api_server: ApiServer, api:
         ({"scope": "node"}, 404, "no node 'osaka'"),
     ],
 )
-def test_invalid_window_is_rejected_with_a_specific_error(
+def test_invalid_maintenance_window_is_rejected_with_a_specific_error(
     api: httpx.Client, change: dict[str, str], status: int, expected: str
 ) -> None:
     refused = api.post("/windows", json=WINDOW | change)
@@ -118,7 +118,7 @@ def test_vagusctl_adds_removes_and_restores_maintenance_windows(
 CHANNEL = {"name": "ops", "severities": ["critical"], "quiet": ["* 22:00-06:00"]}
 
 
-def test_channel_url_is_stored_privately_and_never_returned(
+def test_url_of_a_notification_channel_is_stored_privately_and_never_returned(
     api_server: ApiServer, api: httpx.Client, tmp_path: Path
 ) -> None:
     url = f"json://127.0.0.1:9/{SECRET}"
@@ -214,7 +214,7 @@ def test_thresholds_can_be_set_exported_and_removed(
     assert "the thresholds for the fleet" in api.put("/thresholds", json={"disk_used": 0.8}).text
 
 
-def test_names_hours_and_numbers_are_normalized_from_user_input(
+def test_api_accepts_names_times_and_numbers_in_the_forms_that_people_type(
     api_server: ApiServer,
     api: httpx.Client,
     ctl: Callable[..., subprocess.CompletedProcess[str]],

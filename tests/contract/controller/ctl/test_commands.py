@@ -37,7 +37,7 @@ def with_open_session(view):
 # --- Read-only commands ----------------------------------------------------------------------------------------------
 
 
-def test_status_shows_fleet_summary_problems_and_standby(api_server: ApiServer, ctl: CtlRunner) -> None:
+def test_status_command_shows_a_summary_of_the_fleet_and_its_problems(api_server: ApiServer, ctl: CtlRunner) -> None:
     healthy = ctl("status")
     assert healthy.returncode == 0
     assert samples.healthy().summary in healthy.stdout
@@ -215,7 +215,7 @@ def test_switchover_and_failback_commands_reach_the_controller(api_server: ApiSe
     assert failback[:2] == ("failback", PAIR)
 
 
-def test_switchover_of_many_pairs_creates_or_previews_a_plan(api_server: ApiServer, ctl: CtlRunner) -> None:
+def test_switchover_command_can_move_many_pairs_or_preview_the_move(api_server: ApiServer, ctl: CtlRunner) -> None:
     dry = ctl("switchover", "--fleet", "--to", "backup", "--dry-run")
     assert dry.returncode == 0
     canary, other = (pair.name for pair in api_server.operator.view.pairs[:2])
@@ -265,7 +265,7 @@ def test_drill_command_starts_drills_and_results_are_listed(api_server: ApiServe
         ("failback", PAIR),
     ],
 )
-def test_a_move_prints_its_warnings_and_does_not_stop_a_script(api_server, ctl, command):
+def test_move_started_by_a_script_prints_its_warnings_without_asking_for_confirmation(api_server, ctl, command):
     assert "Warning" not in ctl(*command).stderr
     api_server.operator.view = with_open_session(api_server.operator.view)
     result = ctl(*command)
@@ -273,7 +273,7 @@ def test_a_move_prints_its_warnings_and_does_not_stop_a_script(api_server, ctl, 
 
 
 @pytest.mark.parametrize(("reply", "moves"), [("y", 1), ("n", 0), ("", 0)])
-def test_user_in_a_terminal_must_confirm_a_move_that_resets_a_session(api_server, reply, moves):
+def test_user_in_a_terminal_must_confirm_a_move_that_would_cut_a_connection(api_server, reply, moves):
     api_server.operator.view = with_open_session(api_server.operator.view)
     leader, follower = pty.openpty()
     with open(leader, "wb", 0) as keyboard, open(follower) as terminal:
@@ -375,7 +375,7 @@ def test_help_does_not_truncate_command_summaries(ctl: CtlRunner) -> None:
     assert "..." not in result.stdout.partition("Commands:")[2]
 
 
-def test_empty_result_for_unknown_name_mentions_the_name(ctl: CtlRunner) -> None:
+def test_command_says_so_when_it_finds_nothing_about_the_given_name(ctl: CtlRunner) -> None:
     assert "no events about nobody; `vagusctl nodes`" in ctl("events", "nobody").stdout
     assert "no incident about nobody" in ctl("incidents", "nobody").stdout
 
@@ -431,7 +431,7 @@ def test_error_hints_at_wrong_url_when_server_is_not_a_controller(ctl: CtlRunner
             thread.join()
 
 
-def test_missing_route_and_redirect_errors_are_explained(ctl: CtlRunner) -> None:
+def test_vagusctl_explains_an_unknown_api_route_and_an_http_redirect(ctl: CtlRunner) -> None:
     class OldControllerHandler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
             moved = self.path.endswith("fleet")
@@ -538,7 +538,7 @@ def test_viewer_token_can_read_but_not_send_commands(api_server: ApiServer, ctl:
     assert api_server.operator.calls == []
 
 
-def test_token_errors_are_explained_and_token_file_takes_precedence(ctl: CtlRunner, tmp_path: Path) -> None:
+def test_missing_or_wrong_token_is_explained(ctl: CtlRunner, tmp_path: Path) -> None:
     assert wording.UNKNOWN_TOKEN in assert_ctl_error(ctl("status", VAGUS_TOKEN="another-token-altogether"), 4)
     assert "contains spaces or non-ASCII" in assert_ctl_error(ctl("status", VAGUS_TOKEN="zwei wörter"), 4)
     file = tmp_path / "token"
@@ -596,7 +596,7 @@ def watch(api_server: ApiServer) -> Iterator[Callable[..., WatchProcess]]:
         process.close()
 
 
-def test_watch_prints_updates_and_reconnects_after_restart(
+def test_watch_reconnects_after_the_controller_restarts(
     api_server: ApiServer, watch: Callable[..., WatchProcess]
 ) -> None:
     watcher = watch()

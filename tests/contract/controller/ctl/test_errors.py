@@ -109,7 +109,7 @@ def test_ctrl_c_exits_quietly_while_the_server_hangs() -> None:
     assert (process.returncode, output[0].strip(), output[1].strip()) == (130, "", "")
 
 
-def test_full_or_closed_output_causes_no_traceback(api_server: ApiServer) -> None:
+def test_output_to_a_full_disk_or_a_closed_pipe_causes_no_traceback(api_server: ApiServer) -> None:
     def shell(line: str) -> tuple[int, str]:
         result = subprocess.run(
             ["bash", "-c", line],
@@ -192,7 +192,7 @@ def test_invalid_values_print_an_error_and_change_nothing(
 
 
 @pytest.mark.parametrize("program", ["vagus-agent", "vagus-controller"])
-def test_daemon_commands_handle_full_or_closed_output(program: str) -> None:
+def test_agent_and_controller_commands_cope_with_unwritable_output(program: str) -> None:
     def shell(line: str) -> tuple[int, str]:
         command = str(Path(PROGRAM).with_name(program))
         result = subprocess.run(

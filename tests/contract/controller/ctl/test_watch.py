@@ -97,7 +97,7 @@ def terminal(api_server: ApiServer) -> Iterator[Callable[..., Terminal]]:
         process.close()
 
 
-def test_watch_screen_follows_fleet_changes_resizes_and_restarts(
+def test_watch_redraws_when_the_fleet_changes_or_the_terminal_is_resized(
     api_server: ApiServer, terminal: Callable[..., Terminal]
 ) -> None:
     api_server.record_event("pi-1", "before anybody looked")
@@ -163,7 +163,7 @@ def test_watch_respects_the_no_color_variable(api_server: ApiServer, terminal: C
 
 
 @pytest.mark.parametrize(("arguments", "environ"), [(("--lines",), {}), ((), {"TERM": "dumb"})])
-def test_watch_prints_plain_lines_on_request_or_dumb_terminal(
+def test_watch_prints_plain_lines_when_asked_to_or_on_a_dumb_terminal(
     api_server: ApiServer, terminal: Callable[..., Terminal], arguments: tuple[str, ...], environ: dict[str, str]
 ) -> None:
     watcher = terminal("watch", *arguments, **environ)

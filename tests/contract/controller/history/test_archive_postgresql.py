@@ -1,4 +1,7 @@
-"""Runs the chart archive's SQLite tests against a real PostgreSQL, and checks its size limit there."""
+"""Runs the unit tests of the archive (the stored chart data) against a real PostgreSQL instead of SQLite.
+
+Also checks that the archive keeps to its size limit there.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ from vagus_controller.history.rollup import LEVELS, MINUTE, RAW
 
 __all__ = ["_no_write_pauses", "make_harness"]
 
-# Tests that concern files and disks run only in tests/unit.
+# The unit tests to repeat on PostgreSQL. Those about files and disks apply only to SQLite and are left out.
 SUITE: tuple[Callable[..., None], ...] = (
     suite.test_ten_second_samples_are_readable_before_and_after_being_written,
     suite.test_samples_are_rolled_up_into_minutes_and_hours,
@@ -35,7 +38,7 @@ SUITE: tuple[Callable[..., None], ...] = (
 globals().update({test.__name__: test for test in SUITE})
 
 
-def test_archive_size_stays_bounded_in_postgresql(postgresql: PostgreSQL) -> None:
+def test_chart_data_stays_within_its_size_limit_in_postgresql(postgresql: PostgreSQL) -> None:
     """The test server has autovacuum off, so the archive must reclaim space by itself."""
     database = PostgresDatabase(postgresql)
     archive = Archive(database.url, HistoryConfig(raw_hours=200.0, minute_days=9.0))
@@ -55,8 +58,8 @@ def test_archive_size_stays_bounded_in_postgresql(postgresql: PostgreSQL) -> Non
             at += 60_000
             archive._prune(at)
             sizes.append(sum(database.relation_size(f"history_{level.name}") for level in LEVELS))
-        # The test wrote about three times `max_bytes`, in twelve rounds. The margin allows for the data of one round,
-        # which arrives before the archive prunes again.
+        # The test wrote about three times `max_bytes`, in twelve rounds. Old rows are deleted only after each round, so
+        # the size may exceed the limit by one round's data. The factor of 1.4 allows for that.
         assert max(sizes) <= 1.4 * max_bytes
         assert archive._used_bytes() <= max_bytes
         [(oldest, newest)] = database.query("select min(id), max(id) from history_raw")

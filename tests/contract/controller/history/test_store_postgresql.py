@@ -18,7 +18,7 @@ from vagus_lab.polling import until
 
 __all__ = ["opened"]
 
-# Tests that concern files and disks run only in tests/unit.
+# The unit tests to repeat on PostgreSQL. Those about files and disks apply only to SQLite and are left out.
 SUITE: tuple[Callable[..., None], ...] = (
     suite.test_recorded_entries_are_readable_immediately_and_after_restart,
     suite.test_rows_are_written_to_disk_without_stopping_the_store,
@@ -46,7 +46,7 @@ def own_database(postgresql: PostgreSQL) -> PostgresDatabase:
     return PostgresDatabase(postgresql)
 
 
-def test_store_reports_database_outage_buffers_rows_and_recovers(
+def test_store_buffers_rows_during_a_database_outage_and_writes_them_afterwards(
     opened: StoreOpener, own_database: PostgresDatabase, caplog: pytest.LogCaptureFixture
 ) -> None:
     store = opened(own_database)
@@ -104,7 +104,7 @@ def test_store_recovers_once_missing_database_is_created(opened: StoreOpener, ow
     assert own_database.query("select count(*) from events") == [(1,)]
 
 
-def test_missing_create_permission_is_reported_with_a_remedy(
+def test_missing_permission_to_create_tables_is_reported_with_a_remedy(
     opened: StoreOpener, own_database: PostgresDatabase
 ) -> None:
     own_database.server.query("postgres", "drop role if exists guest")

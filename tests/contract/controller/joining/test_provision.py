@@ -44,7 +44,7 @@ def run_provision(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ProvisionR
 
 
 def unpack_node(directory: Path, node: str) -> dict[str, tarfile.TarInfo]:
-    """Extract a node's archive into DIRECTORY/on-NODE, and return its members by name."""
+    """Extract the tar file that `provision` wrote for a node into DIRECTORY/on-NODE, and return its members by name."""
     file, root = directory / f"nodes/{node}.tar", directory / f"on-{node}"
     root.mkdir()
     subprocess.run(["tar", "-x", "-C", str(root), "-f", str(file)], check=True)
@@ -97,7 +97,7 @@ def test_acl_limits_each_node_to_its_own_topics(broker: int, tmp_path: Path) -> 
     assert can_publish(broker, tmp_path, "controller", "controller", "vagus/1/home/nodes/austin/desired")
 
 
-def test_broker_certificate_names_all_addresses_and_is_valid_from_2000(
+def test_broker_certificate_lists_all_addresses_and_is_valid_from_the_year_2000(
     run_provision: ProvisionRunner, tmp_path: Path
 ) -> None:
     assert run_provision("broker.example.org", "10.88.0.2", "fd88::2") == 0
@@ -113,7 +113,7 @@ def test_broker_certificate_names_all_addresses_and_is_valid_from_2000(
     assert set(re.findall(r"(?:DNS|IP Address):(\S+?)(?:,|\s)", output)) == names
 
 
-def test_node_archive_contains_the_files_that_example_settings_reference(
+def test_tar_file_for_a_node_contains_the_files_that_the_example_settings_refer_to(
     run_provision: ProvisionRunner, tmp_path: Path
 ) -> None:
     assert run_provision("10.88.0.2") == 0
@@ -136,7 +136,7 @@ def read_tree(directory: Path) -> dict[str, bytes]:
     return {str(file.relative_to(directory)): file.read_bytes() for file in directory.rglob("*") if file.is_file()}
 
 
-def test_provision_is_idempotent_and_new_node_leaves_others_unchanged(
+def test_provisioning_a_new_node_leaves_the_files_of_other_nodes_unchanged(
     run_provision: ProvisionRunner, tmp_path: Path
 ) -> None:
     assert run_provision("10.88.0.2") == 0
@@ -200,7 +200,9 @@ def test_provision_refuses_a_broker_managed_by_ansible(
     assert set(read_tree(tmp_path)) == {"controller.toml", "broker/acl"}
 
 
-def test_joined_node_is_added_to_ansible_managed_broker_users(run_provision: ProvisionRunner, tmp_path: Path) -> None:
+def test_joined_node_gets_a_user_on_a_broker_that_ansible_manages(
+    run_provision: ProvisionRunner, tmp_path: Path
+) -> None:
     assert run_provision("10.88.0.2") == 0
     passwords, acl = tmp_path / "broker/passwords", tmp_path / "broker/acl"
     provisioned = dict(line.split(":", 1) for line in passwords.read_text().splitlines())

@@ -1,6 +1,6 @@
 """Tests backups and bug reports of the real controller.
 
-tests/ansible/test_maintenance.py covers them on booted hosts.
+tests/ansible/test_maintenance.py tests both again on hosts that run systemd.
 """
 
 from __future__ import annotations
@@ -129,7 +129,7 @@ def foreign_archive(_data: bytes) -> bytes:
         ),
     ],
 )
-def test_restore_refuses_corrupt_foreign_or_newer_backups(
+def test_restore_refuses_a_file_that_is_corrupt_not_a_backup_or_from_a_newer_release(
     backup: Path, tmp_path: Path, change: Callable[[bytes], bytes], expected: str
 ) -> None:
     file = tmp_path / "bad.tar.gz"
@@ -215,7 +215,9 @@ def test_agent_bug_report_works_with_broken_settings(
     assert agent(["bug-report", str(tmp_path / "missing/report.txt")]) == 1
 
 
-def test_controller_bug_report_hides_misplaced_secrets(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bug_report_hides_secrets_that_were_put_in_the_wrong_place(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     settings, report = tmp_path / "controller.toml", tmp_path / "report.txt"
     settings.write_text(
         f'fleet = "home"\nname = "brain"\nfleet_key_file = "{tmp_path}/fleet.key"\n'
@@ -223,7 +225,8 @@ def test_controller_bug_report_hides_misplaced_secrets(tmp_path: Path, monkeypat
         'mqtt = { brokers = [{ host = "127.0.0.1" }], pasword = "battery staple" }\n'
         'notify.channel = [{ name = "ops", url_file = "tgram://123456:secret-of-the-bot/42" }]\n'
     )
-    # Release 0.3 logged lines like these. The second secret appears only in the log, not in the settings.
+    # Simulate a log in which an older release (0.3) wrote secrets. The second secret appears only in this log, so the
+    # bug report cannot learn it from the settings.
     (tmp_path / "log").write_text(
         f'{settings}: notify.channel[1] "ops".url_file: tgram:/123456:secret-of-the-bot/42: does not exist\n'
         f'{settings}: mqtt.password_file: must be an absolute path, not "correct horse"\n'
@@ -248,8 +251,9 @@ def test_controller_bug_report_hides_misplaced_secrets(tmp_path: Path, monkeypat
 
 
 def only_programs(run: Callable[[Sequence[str]], str], *programs: str) -> Callable[[Sequence[str]], str]:
-    """Wrap `run` so that it runs only `programs`.
+    """Wrap `run` so that it skips every command except those of `programs`.
 
-    With broken settings, `vagusctl` would contact whatever listens on the default port.
+    This keeps a bug report from running `vagusctl`, which with broken settings would contact whatever listens on the
+    default port.
     """
     return lambda command: run(command) if Path(command[0]).name in programs else ""

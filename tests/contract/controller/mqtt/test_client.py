@@ -88,7 +88,7 @@ async def broker_session(
 
 
 @pytest.mark.parametrize("protocol", ["5", "3.1.1"])
-def test_barrier_waits_until_all_retained_messages_have_arrived(protocol: Literal["5", "3.1.1"]) -> None:
+def test_controller_can_wait_until_all_retained_messages_have_arrived(protocol: Literal["5", "3.1.1"]) -> None:
     async def run() -> None:
         async with broker_session(local_broker(broker.port), protocol=protocol) as (session, recorder):
             await asyncio.wait_for(session.barrier(), DEFAULT_TIMEOUT_S)
@@ -108,7 +108,7 @@ def test_barrier_waits_until_all_retained_messages_have_arrived(protocol: Litera
 
 
 @pytest.mark.parametrize("protocol", ["5", "3.1.1"])
-def test_largest_handover_message_is_retained_for_the_next_leader(
+def test_broker_keeps_the_largest_state_that_a_leader_can_leave_for_its_successor(
     protocol: Literal["5", "3.1.1"],
 ) -> None:
     orders = b"x" * MAX_ORDERS
@@ -204,7 +204,7 @@ def test_last_will_is_published_on_crash_but_not_clean_stop() -> None:
         asyncio.run(run())
 
 
-def test_session_reconnects_and_republishes_presence_after_broker_restart() -> None:
+def test_controller_announces_itself_again_after_the_broker_restarts() -> None:
     async def run() -> None:
         async with broker_session(local_broker(broker.port)) as (session, recorder):
             await asyncio.wait_for(session.barrier(), DEFAULT_TIMEOUT_S)
@@ -216,7 +216,7 @@ def test_session_reconnects_and_republishes_presence_after_broker_restart() -> N
             broker.start()
             await asyncio.wait_for(session.barrier(), DEFAULT_TIMEOUT_S)
             assert recorder.connect_count() == 2
-            # The session republished its latest presence message.
+            # After reconnecting, the session repeated the message in which the controller announces that it is online.
             assert recorder.messages[-1] == (PRESENCE, b"presence", False)
 
     with Mosquitto() as broker:
@@ -276,7 +276,7 @@ def test_session_returns_to_preferred_address_of_the_same_broker(monkeypatch: py
         asyncio.run(run())
 
 
-def test_message_handler_exception_is_logged_once_and_session_continues(caplog: pytest.LogCaptureFixture) -> None:
+def test_session_continues_after_a_message_handler_raises_an_exception(caplog: pytest.LogCaptureFixture) -> None:
     class FailingRecorder(SessionRecorder):
         def message(self, topic: str, payload: bytes, retained: bool) -> None:
             super().message(topic, payload, retained)
@@ -297,7 +297,7 @@ def test_message_handler_exception_is_logged_once_and_session_continues(caplog: 
     assert len(lines) == 1
 
 
-def test_message_burst_is_fully_processed_without_starving_the_loop() -> None:
+def test_flood_of_messages_is_processed_without_starving_the_event_loop() -> None:
     class SlowRecorder(SessionRecorder):
         def message(self, topic: str, payload: bytes, retained: bool) -> None:
             super().message(topic, payload, retained)
@@ -322,7 +322,7 @@ def test_message_burst_is_fully_processed_without_starving_the_loop() -> None:
 
 
 @pytest.mark.parametrize("protocol", ["5", "3.1.1"])
-def test_tls_session_with_private_ca_carries_large_payloads(protocol: Literal["5", "3.1.1"], tmp_path: Path) -> None:
+def test_large_payloads_arrive_intact_over_tls(protocol: Literal["5", "3.1.1"], tmp_path: Path) -> None:
     files = create_certificates(tmp_path)
 
     async def run() -> None:

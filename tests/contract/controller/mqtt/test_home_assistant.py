@@ -68,7 +68,9 @@ def is_leader_presence(message: RecordedMessage) -> bool:
     return message.topic == PRESENCE and bool(json.loads(message.payload).get("leader"))
 
 
-def test_discovery_entities_are_published_updated_and_removed(broker: Mosquitto, controller: ControllerProcess) -> None:
+def test_home_assistant_entities_are_published_updated_and_removed(
+    broker: Mosquitto, controller: ControllerProcess
+) -> None:
     with MqttRecorder(broker.port) as recorder:
         for node, peer in (("a", "b"), ("b", "a")):
             recorder.publish(topics.node("lab", node, "presence"), encode(presence(node, peer)), retain=True)
@@ -119,7 +121,7 @@ def is_available(assistant_broker: Mosquitto) -> bool:
     return jinja2.Template(config["availability_template"]).render(value_json=value) == "online"
 
 
-def test_documented_bridge_forwards_entities_to_home_assistant_broker(
+def test_bridge_from_the_documentation_forwards_entities_to_home_assistants_broker(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The vagus broker uses the certificate, users and ACL that `provision` creates."""

@@ -78,7 +78,7 @@ def test_notification_arrives_once_with_title_text_and_type(
 def test_notification_with_empty_text_does_not_block_the_queue(
     webhook: WebhookReceiver, make_harness: Callable[..., DispatcherHarness]
 ) -> None:
-    """The text is empty when an incident ends without any move and `http.url` is not set."""
+    """A notification has no text if its incident ended without any move and `http.url` gives no page to link to."""
     harness = make_harness(Channel(name="ops", url=webhook.url))
     harness.dispatcher.send([make_notification(1, "over", text=""), make_notification(2)])
     until(lambda: len(harness.sent) == 2 or harness.view.failed)
@@ -126,7 +126,7 @@ def test_hanging_channel_does_not_delay_other_channels(
         other.stop()
 
 
-def test_incident_that_ends_before_delivery_sends_only_its_resolution(
+def test_only_the_end_of_an_incident_is_sent_if_its_start_could_not_be_delivered(
     webhook: WebhookReceiver, make_harness: Callable[..., DispatcherHarness]
 ) -> None:
     webhook.mode = "fails"
@@ -141,7 +141,7 @@ def test_incident_that_ends_before_delivery_sends_only_its_resolution(
     assert harness.view.waiting == 0
 
 
-def test_full_notification_queue_drops_the_oldest(
+def test_full_queue_drops_the_oldest_notification(
     webhook: WebhookReceiver, make_harness: Callable[..., DispatcherHarness]
 ) -> None:
     webhook.mode = "hangs"
@@ -165,7 +165,7 @@ def test_notification_in_flight_still_counts_as_unsent(
     assert [notification.incident for notification in harness.dispatcher.unsent()] == [1, 2]
 
 
-def test_channel_test_reports_success_or_failure(
+def test_sending_a_test_notification_reports_success_or_failure(
     webhook: WebhookReceiver, make_harness: Callable[..., DispatcherHarness]
 ) -> None:
     harness = make_harness(Channel(name="ops", url=webhook.url))
@@ -200,7 +200,7 @@ def test_channel_url_file_must_not_be_world_readable(
     assert harness.dispatcher.test("ops").result(30).delivered
 
 
-def test_changed_or_deleted_url_file_leaks_no_url_and_sender_survives(
+def test_error_does_not_reveal_a_channels_url_after_its_file_is_changed_or_deleted(
     webhook: WebhookReceiver, make_harness: Callable[..., DispatcherHarness], tmp_path: Path
 ) -> None:
     file = tmp_path / "hook"
@@ -234,7 +234,7 @@ def test_invalid_channel_url_error_omits_its_secrets(url: str, expected: str) ->
     assert "hunter2" not in str(caught.value)
 
 
-def test_error_text_is_scrubbed_of_url_host_and_password() -> None:
+def test_host_and_password_of_a_channels_url_are_removed_from_error_messages() -> None:
     url = "mailto://ines:p%40ssword@mail.example.org?to=ops@example.org"
     error = f"could not reach mail.example.org as ines: {url}: p@ssword refused\nTraceback"
     redacted = redact(error, url)

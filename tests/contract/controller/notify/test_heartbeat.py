@@ -1,4 +1,4 @@
-"""Tests the controller's heartbeat against a monitor on loopback."""
+"""Tests the heartbeat, a periodic HTTP request that tells an outside monitor that the controller is working."""
 
 from __future__ import annotations
 
@@ -56,13 +56,14 @@ def test_controller_sends_heartbeat_only_while_it_has_a_broker(
         controller.stop(crash=True)
 
 
-def test_heartbeat_waits_for_stable_controller_and_retries_failures(webhook: WebhookReceiver) -> None:
+def test_heartbeat_is_sent_only_after_the_controller_has_worked_for_a_few_seconds(webhook: WebhookReceiver) -> None:
     async def run() -> list[int]:
         sender, sent = HeartbeatSender(time.time), []
         sender.reconfigure(HeartbeatConfig(url=webhook.http_url))
         for now in range(220):
             webhook.mode = "fails" if now == 35 else "takes"
-            # The controller works, loses its broker, flaps, and then works again.
+            # The controller works for 60 s and then has no broker until 120 s. After that it fails every fourth second,
+            # and from 200 s it works steadily again.
             sender.tick(now, working=now < 60 or (now > 120 and now % 4 != 3) or now >= 200)
             if requests := asyncio.all_tasks() - {asyncio.current_task()}:
                 await asyncio.wait(requests)

@@ -66,7 +66,7 @@ def receive_mail(server: socket.socket) -> Any:
 
 
 @pytest.mark.parametrize(("option", "subtype"), [("", "plain"), ("&format=html", "html")])
-def test_mail_keeps_lines_and_text(option: str, subtype: str) -> None:
+def test_email_keeps_the_text_and_its_line_breaks(option: str, subtype: str) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server, ThreadPoolExecutor() as pool:
         server.settimeout(DEFAULT_TIMEOUT_S)
         received = pool.submit(receive_mail, server)
@@ -125,8 +125,8 @@ FILE_READING_URLS = {
 }
 
 
-def test_all_apprise_plugins_that_read_files_are_covered() -> None:
-    """A new Apprise version may add more plugins that read files."""
+def test_list_of_apprise_plugins_that_read_local_files_is_complete() -> None:
+    """Fails if a new Apprise version has a plugin that reads files and is missing from `FILE_READING_URLS`."""
     plugins = Path(apprise.__file__).with_name("plugins")
     file_readers = (
         file for file in plugins.rglob("*.py") if re.search(r"Apprise(Attachment|P..Controller)\(", file.read_text())
@@ -151,7 +151,10 @@ def test_api_rejects_channel_urls_that_reference_local_files(
 
 
 def test_only_urls_from_the_settings_file_may_read_local_files(chat: WebhookReceiver, tmp_path: Path) -> None:
-    """Release 0.2 accepted some such URLs through the API, and restoring a backup can reintroduce them."""
+    """A channel added through the API is checked again when it sends.
+
+    Release 0.2 let the API store some URLs that read local files, and restoring a backup can bring them back.
+    """
     (tmp_path / "template").write_text('{"content": "from the template"}')
     url, settings = f"{DISCORD}?template={tmp_path}/template", make_settings_store(tmp_path)
     asyncio.run(settings.add_channel(Channel(name="ops", url=url), who="ann"))
