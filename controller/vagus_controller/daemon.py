@@ -69,8 +69,8 @@ from vagus_runtime.sdnotify import Notifier
 log = logging.getLogger("vagus")
 
 HOME_ASSISTANT_INTERVAL_S: Final = 5.0
-# Seconds between updates of systemd's status line. It is not updated on every tick, because building it examines every
-# faulty pair.
+# Seconds between updates of the status line in `systemctl status`. Building that line examines every faulty pair, which
+# is too slow to do on every tick.
 _STATUS_INTERVAL_S: Final = 2.0
 # Removing a node restarts the controller. It first waits this many seconds, so that all clients learn of the removal.
 _RESTART_DELAY_S: Final = 3.0
@@ -95,7 +95,7 @@ def run(file: Path, config: Config, fleet_key: bytes) -> int:
 
 
 class _DaemonOutbox(EventLog):
-    """The engine's outbox: records history in the event log, and routes all other output to the controller's parts."""
+    """Carries out the engine's side effects: history goes to the event log, and the rest to the controller's parts."""
 
     def __init__(self, store: HistoryStore, feed: ChangeFeed, controller: Controller) -> None:
         super().__init__(store, feed.publish, controller.clock)
@@ -240,7 +240,8 @@ class Controller:
         for signum in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(signum, self._stop.set)
         loop.add_signal_handler(signal.SIGHUP, self._reload_requested.set)
-        # Use enough threads that readers stuck on a hanging disk cannot exhaust the pool.
+        # Have more threads than there can be database readers, so that readers stuck on a hanging disk cannot use them
+        # all.
         loop.set_default_executor(ThreadPoolExecutor(4 * MAX_READERS))
         self._store.start()
         self.clock.start()

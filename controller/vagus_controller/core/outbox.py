@@ -29,7 +29,7 @@ class Outbox(Protocol):
         """Record each notice as an event in the history."""
 
     def warn(self, who: str, text: str) -> None:
-        """Warn about bad input. This may be called very often, so recording it once a minute is enough."""
+        """Warn about bad input. Callers may repeat a warning very often; it need only be recorded once a minute."""
 
     def decision(
         self, who: str, action: str, subject: str, reason: str, *, evidence: Sequence[str] = (), outcome: str = ...
@@ -40,10 +40,10 @@ class Outbox(Protocol):
         """Update a ledger entry with the outcome of its decision."""
 
     def verdicts(self, verdicts: Iterable[Verdict]) -> None:
-        """Report current verdicts, which may or may not have changed."""
+        """Report the detectors' current judgements of nodes, links and the quorum. Some may be unchanged."""
 
     def save(self) -> None:
-        """Write the result of `Engine.dump_state` to disk, because it has a change that must survive a restart."""
+        """Write the engine's state (`Engine.dump_state`) to disk, after a change that must survive a restart."""
 
     def changed(self) -> None:
-        """Signal that the fleet's state has changed, so that live views take a new snapshot."""
+        """Signal that the fleet's state has changed, so that the web page and other live views are refreshed."""

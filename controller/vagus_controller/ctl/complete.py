@@ -111,7 +111,7 @@ class Completions:
 
 
 def _matching(incomplete: str, entries: Iterable[Completion]) -> list[Completion]:
-    """Return the shell-safe names that start with `incomplete`, each once and with a sanitised description."""
+    """Return the names that start with `incomplete` and are safe in a shell, each with a sanitised description."""
     matches = {
         name: description for name, description in entries if name.startswith(incomplete) and _SAFE_NAME.fullmatch(name)
     }

@@ -16,7 +16,7 @@ from rich.text import Text
 
 _GAP: Final = 2
 _INDENT: Final = 2
-# Minimum readable width for a column of sentences. With less room, the text goes beneath its row.
+# A column of sentences needs at least this many characters of width. With less, its text goes beneath the row.
 _MIN_READABLE_WIDTH: Final = 24
 _MIN_COLUMN_WIDTH: Final = 8
 # The positions at which a pair's name may be split across lines.

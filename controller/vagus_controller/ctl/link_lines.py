@@ -19,9 +19,9 @@ from vagus_controller.models.views import FleetView, PairView, PathView
 _MAX_NAME_WIDTH: Final = 40
 _MIN_CELL_WIDTH, _MAX_CELL_WIDTH = 13, 28
 _STATUS_WIDTH: Final = 17
-# Minimum spare width for showing the "why" column.
+# The "why" column is shown only if at least this many characters of width are left over.
 _MIN_REASON_WIDTH: Final = 30
-# Minimum number of lines for showing the site matrix.
+# The site-by-site matrix is shown only if the section has at least this many lines.
 _MIN_MATRIX_LINES: Final = 8
 _MAX_SITE_WIDTH: Final = 12
 

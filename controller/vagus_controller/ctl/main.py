@@ -453,7 +453,7 @@ def resume(
         if not json:
             typer.echo(f"pause {ended_id} has ended")
     if json:
-        # Print the remaining pauses.
+        # With --json, print the pauses that are still active.
         typer.echo(client.request("GET", "/pauses").decode())
     elif not ids:
         typer.echo("no pause is active")

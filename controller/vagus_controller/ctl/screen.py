@@ -25,7 +25,8 @@ from vagus_controller.models.views import EventEntry, FleetView, QuorumView
 
 # Seconds without a message before the data is marked as stale. The controller sends at least every 3 s.
 STALE_AFTER_S: Final = 6.0
-# An etcd read that takes this long is flagged. etcd's heartbeat is 100 ms, so a disk this slow causes elections.
+# Warn if an etcd read takes this many seconds. That is etcd's whole heartbeat interval (100 ms), so a disk this slow
+# causes leader elections.
 _SLOW_READ_S: Final = 0.1
 _BUSY_DISK_SHARE: Final = 0.9
 _SUMMARY_LINES: Final = 2
@@ -34,7 +35,7 @@ _LINES_PER_INCIDENT: Final = 8
 _LINES_PER_PAUSE: Final = 12
 # A terminal with at least this many lines also shows what is fine, such as healthy etcd members.
 _TALL_HEIGHT: Final = 32
-# Free lines are dealt out to the sections in turns. These are the lines that each section gets per turn.
+# Free screen lines are handed to the sections in turns. This is how many lines each section gets per turn.
 _LINKS_STEP, _NODES_STEP, _ENTRIES_STEP = 2, 1, 1
 
 

@@ -18,8 +18,8 @@ from vagus_controller.upgrade import health_gate
 from vagus_protocol.upgrades import TRIAL_S, Action, Order, State
 
 _POLL_INTERVAL_S: Final = 2.0
-# An upgrade counts as stalled once the controller has not listed the node for this many seconds. A node polls for
-# upgrade commands every 10 s, and the controller stops listing it a minute after its last poll.
+# An upgrade counts as stalled once the node has been missing from the controller's list of upgradable nodes for this
+# many seconds. A node polls for upgrade commands every 10 s, and drops off that list a minute after its last poll.
 _STALL_TIMEOUT_S: Final = 30.0
 _ORDER_TIMEOUT_S: Final = 3600.0
 _AUTO_ROLLBACK_NOTE: Final = f"rolls back by itself within {TRIAL_S / 60 + 1:.0f} minutes"
@@ -134,7 +134,8 @@ class RolloutRunner:
     def _plan_rollback(self, names: list[str], states: dict[str, State]) -> tuple[list[str], list[str]]:
         """Return the nodes to roll back, and the nodes that must be skipped.
 
-        A controller's machine is skipped, because the previous release may not support remote upgrades.
+        A machine that runs a controller is skipped, because the release that it would return to may not support remote
+        upgrades.
         """
         skipped = [name for name in names if name not in states or states[name].controller]
         eligible = [name for name in names if name not in skipped]

@@ -32,8 +32,8 @@ _MESSAGE_TYPES: Final[dict[str, type[FleetView | FleetChange | HistoryEntry]]] =
     "ledger": LedgerEntry,
 }
 _INITIAL_ENTRIES: Final = 100
-# Seconds between redraws when there is new data, between redraws that only update ages, and between checks for a
-# resized terminal.
+# Three intervals in seconds: between redraws while new data arrives, between redraws that only update the displayed
+# ages, and between checks of the terminal's size.
 _REDRAW_INTERVAL_S: Final = 0.5
 _AGE_REFRESH_S: Final = 1.0
 _POLL_INTERVAL_S: Final = 0.1

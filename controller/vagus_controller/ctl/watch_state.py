@@ -25,7 +25,8 @@ class WatchState(Struct, frozen=True, kw_only=True):
     """
 
     fleet: FleetView | None = None
-    # When the fleet-wide fields, each node and each pair were last updated. Displayed ages advance from these times.
+    # When the fleet-wide fields, each node and each pair were last updated. The screen adds the time since then to the
+    # ages that the controller sent.
     head_at: float = 0.0
     nodes_at: Mapping[str, float] = {}
     pairs_at: Mapping[str, float] = {}

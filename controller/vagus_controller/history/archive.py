@@ -59,7 +59,8 @@ _YIELD_S: Final = 0.0005
 _SAMPLES_PER_YIELD: Final = 5
 _BATCH: Final = 50
 _PRUNE_INTERVAL_S: Final = 600.0
-# After the wall clock jumps by more than `_JUMP_S`, no old rows are pruned until it has been steady for `_TRUST_S`.
+# After the wall clock jumps by more than `_JUMP_S`, no old rows are deleted until the clock has been steady for
+# `_TRUST_S`. A wrong clock could otherwise expire rows that should be kept.
 _JUMP_S: Final = 60.0
 _TRUST_S: Final = 590.0
 _SHRINK_FACTOR: Final = 0.9
@@ -117,7 +118,7 @@ class _SampleShift(NamedTuple):
 
 
 class Archive:
-    """Writes chart data, and reads it as a `ChartSource`. Call `start` before use and `stop` to flush."""
+    """Writes chart data to the database and reads it back. Call `start` before use, and `stop` to flush."""
 
     def __init__(self, store_url: str, settings: HistoryConfig) -> None:
         self._database = Database(archive_url(store_url), _metadata, _schema, SCHEMA_VERSION)
@@ -127,8 +128,8 @@ class Archive:
             HOUR: settings.hour_days * 86400,
         }
         self._max_bytes = settings.max_mb * 1_000_000
-        # Returns the latest time that may be used to expire rows. This protects old rows if the wall clock given to
-        # `collect` is ahead.
+        # Returns an upper bound for the current time when deleting old rows, so that a wall clock that runs ahead does
+        # not expire rows too early.
         self.expiry_clock: Callable[[], float] = lambda: math.inf
         self._engine: Engine | None = None
         # Used only by the event loop.
@@ -156,7 +157,8 @@ class Archive:
         self._shifts: list[_SampleShift] = []
         self._restored = False
         self._prune_at = 0.0
-        # The fraction of the configured retention that is kept. It drops below 1 when the size limit is reached.
+        # The fraction of the configured retention time for which rows are kept. It drops below 1 when the database
+        # reaches its size limit.
         self._retention_share = 1.0
         self._lost = 0
         self._problem = ""
@@ -169,7 +171,7 @@ class Archive:
 
     @property
     def note(self) -> str:
-        """Where chart data is kept while a newer release's database is left untouched; "" in the normal case."""
+        """A note on where chart data is stored after a downgrade, when the usual database is too new; otherwise ""."""
         return self._database.rollback_note("charts are")
 
     # --- starting and stopping ---------------------------------------------------------------------------------------
@@ -182,7 +184,7 @@ class Archive:
         try:
             self._open()
         except Exception as error:
-            # Catch everything here. The writer retries, and then tells bugs apart from disk errors.
+            # Catch every error here. The writer thread tries again, and only then distinguishes bugs from disk errors.
             self._on_failure(error)
 
     def stop(self) -> None:
@@ -303,7 +305,10 @@ class Archive:
                     self._sparks.setdefault(item.node, charts.SparkBuffer()).add(item.at, values["load"])
 
     def _apply_shifts(self) -> None:
-        """Apply pending clock corrections: shift the raw rows, and delete their rollups so that they are rebuilt."""
+        """Apply pending clock corrections to the stored samples.
+
+        The minute and hour averages of the affected time are deleted, so that they are rebuilt.
+        """
         while self._shifts:
             since, until, by_s = self._shifts[0]
             since = max(since, until - int(self._keep_s[RAW]))
@@ -387,7 +392,8 @@ class Archive:
         This is idempotent. If the clock was set back and two rows cover the same time, the row with more samples wins.
         """
         until -= until % level.row_s
-        # `_rolled_until` can lie in the future if a clock that ran ahead was corrected.
+        # The time up to which rows have been aggregated can lie in the future, if the clock was ahead and has been
+        # corrected.
         range_start = self._rolled_until[level] = min(self._rolled_until[level], until)
         if range_start == until:
             return
@@ -482,7 +488,8 @@ class Archive:
             )
             if file_bytes <= self._max_bytes:
                 return file_bytes
-            # The files include free space, so estimate the live size from the rows, their index and page overhead.
+            # PostgreSQL's files include free space, so estimate the data's size from the rows, their index and page
+            # overhead.
             sizes = [
                 connection.scalar(sa.select(sa.func.sum(sa.func.pg_column_size(table.c.data) + _ROW_BYTES)))
                 for table in _rows.values()
@@ -496,7 +503,10 @@ class Archive:
         return node in self._group_of or node in self._node_ids
 
     def best_step(self, start: int, end: int) -> int:
-        """Return the smallest chart step whose data is still kept at `start` and gives at most `MAX_SLOTS` points."""
+        """Return the finest resolution, in seconds per point, for a chart from `start` to `end`.
+
+        Data of that resolution must still be stored for `start`, and the chart must have at most `MAX_SLOTS` points.
+        """
         wall, _ = self._clock
         for level in LEVELS:
             fits = (end - start) / level.record_s <= MAX_SLOTS
@@ -535,7 +545,7 @@ class Archive:
         This uses the coarsest rows that are fine enough for `step_s`, finer rows for the time not yet rolled up, and
         the samples that are still in memory.
         """
-        # Read memory first, so that a sample that is written meanwhile is seen twice instead of missed.
+        # Read memory before the disk, so that a sample that is written in between is seen twice instead of missed.
         with self._lock:
             waiting = list(self._waiting.get(node, ()))
             number, until, engine = self._node_ids.get(node), dict(self._rolled_until), self._engine

@@ -28,8 +28,8 @@ RANGES: Final = {"24h": (48, SLOT_S), "30d": (60, 24 * SLOT_S)}
 _MAX_SLOTS: Final = 31 * 48
 # If two ticks are more than this many seconds apart, the time between them counts as not observed.
 _MAX_TICK_GAP_S: Final = 5.0
-# A pair that carries traffic detects an outage within this many seconds. If its last reply is older than that, the pair
-# was idle and lost no traffic in the meantime.
+# Nodes that exchange traffic detect an outage within this many seconds. If the last probe reply is older than that, the
+# pair was idle and lost no traffic in the meantime.
 _DETECTION_S: Final = 1.0
 
 
@@ -46,7 +46,7 @@ def _total(samples: Iterable[AvailabilitySample]) -> AvailabilitySample:
 
 
 class AvailabilityMeter:
-    """Turns the controller's verdicts into samples."""
+    """Measures how long the overlay, the traffic and the nodes were down since the previous sample."""
 
     def __init__(self) -> None:
         self._at = -math.inf
@@ -82,7 +82,7 @@ class AvailabilityMeter:
         if down:
             overlay_s = now - max(self._overlay_until, min(previous_at if self._down else now, outage_start))
             self._overlay_until = now
-        # A move may finish between two ticks, so the pair never appears in `_interrupted`.
+        # Include the pairs that failed and were moved between two ticks, which never appear in `_interrupted`.
         restored = (self._interrupted | (down - self._down)) & moved - interrupted
         end = (
             now
@@ -122,7 +122,7 @@ def _last_reply(engine: Engine, pair: Pair, path: str) -> float:
 
 
 def _paths_in_use(engine: Engine, pair: Pair) -> set[str]:
-    """Return the paths that the reporting ends' kernels use, or the assigned path if neither end reports."""
+    """Return the paths that the pair's nodes report using, or the assigned path if neither node is reporting."""
     paths = set()
     for node, peer in (pair, pair[::-1]):
         state, verdict = engine.fleet.nodes.get(node), engine.liveness.verdicts.get(node)
@@ -156,7 +156,8 @@ class Availability:
         slot = int(at // SLOT_S)
         self._slots[slot] = _total((self._slots.get(slot, AvailabilitySample()), sample))
         if len(self._slots) > _MAX_SLOTS:
-            # Drop the slot that was written first. If the clock was ahead, it may not be the earliest in time.
+            # Drop the half hour that was written first. That need not be the earliest one, if the clock was ahead for a
+            # while.
             del self._slots[next(iter(self._slots))]
 
     def view(self, range_: str, at: float) -> AvailabilityView:

@@ -90,7 +90,10 @@ class Database:
 
     @contextmanager
     def opened(self) -> Iterator[tuple[Engine, Connection]]:
-        """Yield a new engine and a transaction in which all tables exist. The engine is disposed of only on error."""
+        """Open the database, and yield a new engine and a transaction in which all tables exist.
+
+        The engine is closed if an error occurs. Otherwise it stays open for the caller.
+        """
         self._newer_version = self._detect_newer_version()
         engine = self._create_engine(fallback=self._newer_version > 0)
         try:
@@ -123,7 +126,10 @@ class Database:
         return version if version > self._version else 0
 
     def newest_id(self, table: sa.Table) -> int:
-        """Return the highest ID in a newer release's database, so that new rows continue from it; 0 if none."""
+        """After a downgrade, return the highest ID in the newer release's database, so that IDs are not reused.
+
+        Return 0 if there is no such database.
+        """
         return self._query_configured(sa.select(sa.func.max(table.c.id))) if self._newer_version else 0
 
     def _query_configured(self, query: sa.Select[Any]) -> int:
@@ -166,7 +172,8 @@ class Database:
         self._version_table.create(connection, checkfirst=True)
         version = connection.scalar(sa.select(sa.func.max(self._version_table.c.version)))
         if version is not None and version > self._version:
-            # The earlier version check found the database locked, or another program has migrated it since.
+            # `_detect_newer_version` normally catches this case. It misses it if the database was locked at that
+            # moment, or if a newer release has migrated the database since.
             raise UnusableDatabase(f"a newer release has just migrated it to schema {version}")
         self._tables.create_all(connection)
         if version is None:

@@ -35,7 +35,7 @@ class EventLog:
         self._broadcast = broadcast
         self._changes = 0
         self._verdicts: dict[tuple[str, str], Verdict] = {}
-        # The subjects, such as nodes and links, for which no verdict has been recorded as an event yet.
+        # The nodes, links and other subjects whose state has not been recorded as an event yet.
         self._unrecorded: set[tuple[str, str]] = set()
         self._warning_limiter = RateLimiter("; suppressing further messages about this sender for a minute")
 
@@ -82,10 +82,10 @@ class EventLog:
         self._broadcast(HistoryUpdate(self._changes, "ledger", msgspec.structs.replace(entry, outcome=outcome)))
 
     def verdicts(self, verdicts: Iterable[Verdict]) -> None:
-        """Record an event for each verdict whose state or severity changed.
+        """Record an event for each node, link or other subject whose state or severity changed.
 
-        A subject's first verdict is recorded only if it is a warning or critical. An OK verdict is recorded only if an
-        earlier verdict on the same subject was. The caller may omit unchanged verdicts.
+        A subject's first state is recorded only if it is a warning or critical. A return to OK is recorded only if an
+        earlier state of the same subject was recorded. The caller may omit unchanged subjects.
         """
         for verdict in verdicts:
             key = (verdict.kind, verdict.subject)

@@ -67,7 +67,7 @@ E = TypeVar("E", bound=EventEntry | LedgerEntry | IncidentView)
 
 
 def _concerns(subject: sa.ColumnElement[str], name: str) -> sa.ColumnElement[bool]:
-    """Return the SQL equivalent of `views.concerns`."""
+    """Return an SQL condition that matches `name` itself and its pairs and links, like `views.concerns`."""
     return sa.or_(
         subject == name,
         subject.startswith(f"{name}/", autoescape=True),
@@ -78,11 +78,11 @@ def _concerns(subject: sa.ColumnElement[str], name: str) -> sa.ColumnElement[boo
 
 
 def _is_about(table: sa.Table, name: str) -> sa.ColumnElement[bool]:
-    """Return the SQL equivalent of `views.is_about`."""
+    """Return an SQL condition that matches the rows about the node or pair `name`, like `views.is_about`."""
     condition = _concerns(table.c.subject, name)
     if table is not incidents:
         return condition
-    # Search the JSON text for the subjects of the incident's troubles. Node names need no JSON escaping.
+    # Find the subject among the incident's problems by searching the JSON text. Node names need no JSON escaping.
     key = '"subject": "'
     parts = (f'{key}{name}"', f"{key}{name}/", f"{key}{name}--", f'--{name}"', f"--{name}/")
     body = sa.cast(table.c.body, sa.String)

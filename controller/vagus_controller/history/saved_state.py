@@ -45,7 +45,10 @@ class StatePersistence:
         return self._store.wait_for_state("incidents", timeout_s)
 
     def save_baselines(self, now: float) -> None:
-        """Save load baselines and availability. They change constantly, so they are saved separately and rarely."""
+        """Save each node's usual load and the availability totals.
+
+        Both change constantly, so they are saved apart from the other state, and less often.
+        """
         self._baselines_due = now + _BASELINE_SAVE_INTERVAL_S
         self._store.save_state("load", self._engine.load.dump_state(now))
         self._store.save_state("availability", self._availability.dump())

@@ -34,7 +34,7 @@ MAX_LIMIT: Final = 1000
 _BATCH: Final = 1000
 # Seconds to wait for more rows before a commit. Fewer commits reduce the wear on an SD card.
 _COMMIT_DELAY_S: Final = 0.1
-# Database pages (4 MB in total) to release per vacuum step.
+# The number of free database pages to release per vacuum step, which is about 4 MB.
 _VACUUM_PAGES: Final = 1000
 _STOP_WAIT_S: Final = 5.0
 _PRUNE_INTERVAL_S: Final = 600.0
@@ -43,10 +43,10 @@ _RETRY_S: Final = 2.0
 
 
 class _RowShift(NamedTuple):
-    """A clock correction for the rows with IDs from `first` up to `end` (one value per table).
+    """A clock correction for a range of rows.
 
-    Rows with a time later than `later_than` are shifted by `by_s` seconds. The incidents in `skip_incidents` are
-    skipped.
+    `first` and `end` give the range of IDs, with one value per table. Within it, rows with a time later than
+    `later_than` are shifted by `by_s` seconds, except for the incidents in `skip_incidents`.
     """
 
     first: tuple[int, ...]
@@ -64,7 +64,7 @@ class HistoryStore:
 
     def __init__(self, url: str, keep_days: float, keep_rows: int) -> None:
         """`keep_rows` limits each table (events, ledger, incidents) separately."""
-        # The clock against which rows expire.
+        # Returns the current Unix time, which decides when rows are old enough to delete.
         self.clock: Callable[[], float] = time.time
         self._database = Database(make_url(url), journals.metadata, journals.schema, SCHEMA_VERSION)
         self._keep_s = keep_days * 86400
@@ -94,7 +94,7 @@ class HistoryStore:
 
     @property
     def note(self) -> str:
-        """Where history is kept while a newer release's database is left untouched; "" in the normal case."""
+        """A note on where history is stored after a downgrade, when the usual database is too new; otherwise ""."""
         return self._database.rollback_note("events, decisions and incidents are")
 
     # --- starting and stopping ---------------------------------------------------------------------------------------
@@ -107,7 +107,7 @@ class HistoryStore:
         try:
             self._open()
         except Exception as error:
-            # Catch everything here. The writer retries, and then tells bugs apart from disk errors.
+            # Catch every error here. The writer thread tries again, and only then distinguishes bugs from disk errors.
             self._on_failure(error)
 
     def stop(self) -> None:
@@ -224,7 +224,7 @@ class HistoryStore:
             self._wake.notify()
 
     def correct_later_than(self, at: float) -> None:
-        """Move rows with a time later than `at` back in time, so that they follow the row before them.
+        """Repair the rows that are dated after `at`, by shifting them back to the time of the last correct row.
 
         An earlier release may have written such rows while the clock was ahead.
         """
@@ -261,7 +261,10 @@ class HistoryStore:
             self._wake.notify()
 
     def close_open_outcomes(self, open_outcomes: Collection[str], outcome: str) -> None:
-        """Set `outcome` on recent ledger entries that a previous run left unfinished (in one of `open_outcomes`)."""
+        """Give `outcome` to the recent ledger entries that were still unfinished when the controller last stopped.
+
+        An entry is unfinished if its outcome is one of `open_outcomes`.
+        """
         ledger = journals.ledger.c
         newest = sa.select(ledger.id, ledger.outcome).order_by(ledger.id.desc()).limit(journals.MAX_WAITING)
         for row in self._read(newest):
@@ -301,7 +304,7 @@ class HistoryStore:
 
     def _list(self, journal: Journal[E], wanted: HistoryQuery) -> list[E]:
         wanted = wanted._replace(limit=max(1, min(wanted.limit, MAX_LIMIT)))
-        # Read memory first, so that a row that is written meanwhile is seen twice instead of missed.
+        # Read memory before the disk, so that a row that is written in between is seen twice instead of missed.
         with self._lock:
             waiting = journal.select_waiting(wanted)
             outcomes = dict(journal.outcomes)
@@ -360,7 +363,7 @@ class HistoryStore:
         self._on_recovery()
 
     def _write_state(self) -> None:
-        """Write the pending state. Long operations also call this between their steps."""
+        """Write the values queued by `save_state`. Slow operations call this between steps, so as not to delay them."""
         with self._database.track_wait():
             self._write_unsaved()
 
@@ -396,7 +399,7 @@ class HistoryStore:
                 (journal, list(journal.waiting.values())[:_BATCH]) for journal in self._journals
             ]
             newest = {entry.id for _, entries in batches for entry in entries if isinstance(entry, LedgerEntry)}
-            # Update an outcome only once its ledger row is on disk or in this batch.
+            # A decision's outcome can be written only once the decision's own row is on disk or in this batch.
             outcomes = {
                 entry_id: outcome
                 for entry_id, outcome in self._ledger.outcomes.items()
@@ -470,7 +473,7 @@ class HistoryStore:
         self._prune_rows = 0
 
     def _delete(self, table: sa.Table, condition: sa.ColumnElement[bool]) -> None:
-        """Delete rows in small transactions, so that state and new rows need not wait for one large transaction."""
+        """Delete rows in small transactions, so that other writes need not wait for one large transaction."""
         assert self._engine is not None
         count = _BATCH
         while count == _BATCH:

@@ -28,7 +28,7 @@ from vagus_install import bundle, names
 from vagus_protocol.signing import broker_password
 
 _PIN: Final = re.compile(r"sha256//[A-Za-z0-9+/]{43}=")
-# Seconds after a change at which the registry file is written again. systemd watches that file to create the nodes'
+# Write the registry file again this many seconds after each change. systemd watches that file to create the nodes'
 # broker users, but misses a write that happens while it is still handling the previous one.
 _REWRITE_DELAYS_S: Final = (5.0, 30.0)
 _SCRIPT: Final = """\
@@ -185,7 +185,7 @@ class Joiner:
         return self._registry.removed
 
     def tick(self, now: float) -> None:
-        """Expire old join lines and their broker users, and repeat pending writes. `now` is a monotonic time."""
+        """Expire old join commands and their broker users, and rewrite the registry file if due. `now` is monotonic."""
         if (remaining := registry.expire(self._registry, self._clock())) is not self._registry:
             self._registry, self._rewrite_at = remaining, [now + wait for wait in (0.0, *_REWRITE_DELAYS_S)]
         elif self._changed:
@@ -258,7 +258,7 @@ class Joiner:
             current_addresses=claim.addresses,
             ipv6=claim.ipv6,
             # Nodes expect the first broker at the first address of the backup network. A node on the controller's
-            # machine gets that address only if this controller runs the first broker.
+            # machine therefore gets that address only if this controller runs the first broker.
             is_local=is_local and join.brokers[:1] in ((), (join.address,)),
             keep_addresses=claim.tailscale_addresses if join.keep_addresses else None,
         )

@@ -14,7 +14,7 @@ from vagus_controller.views.snapshot import EngineSnapshot
 
 
 class FleetMembership:
-    """Implements `Enrolment` for the API. `restart` asks the daemon to restart after a node was removed."""
+    """Adds and removes nodes for the API. `restart` asks the daemon to restart after a node was removed."""
 
     def __init__(self, engine: Engine, joiner: Joiner, replica: RegistryReplica, restart: Callable[[], None]) -> None:
         self._engine = engine
@@ -40,7 +40,7 @@ class FleetMembership:
         self._remove_and_restart(name)
 
     def tick(self, now: float) -> None:
-        """Advance the joiner, and apply the additions and removals that other controllers made."""
+        """Expire old join commands, and apply the node additions and removals that other controllers made."""
         self._joiner.tick(now)
         added, removed = self._joiner.replicate(self._replica)
         for name in added:

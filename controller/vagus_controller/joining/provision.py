@@ -40,7 +40,7 @@ def provision(config: Config, directory: Path, addresses: Sequence[str], echo: P
     """Create the missing secrets and regenerate the files derived from them.
 
     `addresses` lists where nodes reach the broker. If it is empty, the addresses in the broker's current certificate
-    and `join.address` are used. Failed is raised before anything is written.
+    and `join.address` are used. If a precondition is not met, `InstallError` is raised before anything is written.
     """
     broker, nodes = directory / "broker", directory / "nodes"
     join = config.join
@@ -59,7 +59,7 @@ def provision(config: Config, directory: Path, addresses: Sequence[str], echo: P
     _write(plans.broker_plan(BrokerSpec(), str(broker)).files, owners)
     if not (broker / "ca.key").exists():
         new_ca = authority.create_ca()
-        # Write the key last, so that its presence proves that the CA is complete.
+        # Write the CA's key last. If the key exists, the rest of the CA therefore exists too.
         _write(
             [
                 PlannedFile(f"{broker}/ca.pem", new_ca["certificate"]),

@@ -201,7 +201,7 @@ def claim(
         )
         entry = replace(entry, addresses=addresses, inner=inner)
     if keep_addresses is not None:
-        # Tailscale gives a machine with a new disk new addresses.
+        # If the machine's disk was replaced, Tailscale has given it new addresses, so pick them again.
         addresses = _pick_own_addresses(keep_addresses, networks[0], used - set(entry.addresses))
         entry = replace(
             entry,

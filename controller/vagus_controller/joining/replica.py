@@ -40,7 +40,7 @@ def with_standbys(config: Config) -> MqttConfig:
 
 
 def with_timestamps(before: Registry, after: Registry, now: float) -> Registry:
-    """Return `after` with a timestamp for each node that changed.
+    """Return the registry `after` with a new timestamp on each node that has changed.
 
     A new timestamp is always later than the one it replaces, even if the controllers' clocks disagree.
     """

@@ -100,9 +100,9 @@ def _is_gzip_or_empty(file: Path) -> bool:
 
 
 def _read_consistently(settings: Path, config: Config) -> dict[str, bytes]:
-    """Read all files to back up as one consistent snapshot.
+    """Read all files to back up, as they were at a single moment.
 
-    Every file is replaced atomically, so two identical readings in a row show the state of a single moment.
+    Every file is replaced atomically, so it is enough to read them all until two readings in a row are identical.
     """
     previous = None
     for _ in range(_MAX_ATTEMPTS):

@@ -107,7 +107,7 @@ def rotate(settings: Path, echo: Printer, *, user: str | None, skip: Collection[
 
 
 def receive(settings: Path, data: bytes) -> None:
-    """Install the keys that `rotate` sent to this standby, and leave its controller stopped."""
+    """On a standby's machine, install the keys that `rotate` sent. The standby controller is left stopped."""
     config = _load_checked(settings)
     try:
         keys = from_json(data, FleetKeys)
@@ -276,7 +276,7 @@ def _install(settings: Path, config: Config, keys: FleetKeys) -> None:
     durable.write(broker / "ca.key", keys.authority_key.encode(), 0o600)
     key_file = Path(config.fleet_key_file)
     durable.write(key_file, f"{keys.fleet_key}\n".encode(), os.stat(key_file).st_mode & 0o777)
-    # Delete the server keys that the old authority certified; `provision` creates new ones.
+    # Delete the TLS credentials that the old certificate authority signed. `provision` creates new ones.
     (broker / "key.pem").unlink(missing_ok=True)
     if config.join is not None:
         Path(config.join.certificate_file).unlink(missing_ok=True)

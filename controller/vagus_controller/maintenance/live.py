@@ -14,7 +14,8 @@ from vagus_controller.models.records import Refused
 from vagus_controller.models.views import FleetView, LineView, NodeView
 from vagus_runtime.settings import ConfigError, read_line
 
-# Seconds to wait for the controller or the nodes. A node whose password was refused retries within a minute.
+# Seconds to wait for the controller or the nodes. This allows for a node whose broker password was refused, which tries
+# again within a minute.
 WAIT_S: Final = 90.0
 
 

@@ -211,7 +211,7 @@ def _is_release(folder: Path) -> bool:
 
 
 def _back_up_existing(settings: Path, echo: Printer, *, force: bool) -> None:
-    """Back up the existing controller before replacing it, in case the user named the wrong file."""
+    """Back up the existing controller before replacing it, in case the user is restoring the wrong backup."""
     if not settings.exists():
         return
     backup_path = _BACKUPS / f"vagus-before-restore-{time.strftime('%Y%m%d-%H%M%S', time.gmtime())}.tar.gz"

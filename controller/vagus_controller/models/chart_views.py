@@ -63,7 +63,7 @@ class Shares(View, frozen=True, kw_only=True):
 
 
 class Ways(View, frozen=True, kw_only=True):
-    """The same fractions of time as in `Shares` (direct, relayed, backup), for each slot."""
+    """For each time slot, the fractions of time that traffic went directly, through a relay, or over a backup."""
 
     direct: list[float | None]
     relayed: list[float | None]

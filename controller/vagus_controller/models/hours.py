@@ -129,7 +129,8 @@ def _parse_hour_range(start: str, end: str) -> tuple[int, int]:
         # A range with am or pm on only one side, such as "9-11pm", is ambiguous.
         ambiguous = not (first.unambiguous and last.unambiguous)
     elif first.unambiguous or last.unambiguous:
-        # Only one time is unambiguous. "09:00-5:00" could end at 5 pm, but "22:00-6:00" clearly ends at 6 am.
+        # Only one of the two times is clearly am or pm. "09:00-5:00" could end at 5 pm and is rejected, but
+        # "22:00-6:00" clearly ends at 6 am.
         ambiguous = last.minute < min(first.minute, 10 * 60) and first.minute < 13 * 60 and not last.unambiguous
     else:
         # Either time could be am or pm. Reject bare hours ("2-4") and an end that probably means pm ("9:00-5:00"), but

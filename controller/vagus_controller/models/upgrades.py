@@ -23,11 +23,11 @@ class RolloutView(View, frozen=True, kw_only=True):
 
 
 class UpgradesView(View, frozen=True, kw_only=True):
-    """The release on offer, and the nodes that can be upgraded to it.
+    """The release that the controller offers for upgrades, and the nodes that can be upgraded to it.
 
-    `version` is the release that the controller offers, or "" if there is none. `nodes` are those that allow remote
-    upgrades and have polled the controller within the last minute. After the controller starts, that list may be
-    incomplete for another `complete_in_s` seconds. `rollout` is the latest rollout since this controller started.
+    `version` is that release, or "" if there is none. `nodes` are those that allow remote upgrades and have polled the
+    controller within the last minute. After the controller starts, that list may be incomplete for another
+    `complete_in_s` seconds. `rollout` is the latest rollout since this controller started.
     """
 
     version: str

@@ -88,8 +88,9 @@ class NodeView(View, frozen=True, kw_only=True):
     # The verdict on the node's disk, voltage and temperature, or None if it reports none of these.
     machine: VerdictView | None = None
     relaying: tuple[RelayView, ...] = ()
-    # `severity` is that of the node's worst problem, including the faults attributed to the node. `label` names that
-    # problem in a word or two. A controller before release 0.4 sends neither these nor the fields that follow.
+    # `severity` is that of the node's worst problem, including fleet problems that are blamed on the node. `label`
+    # names that problem in a word or two. A controller before release 0.4 sends neither these nor the fields that
+    # follow.
     severity: Severity | None = None
     label: str = ""
     # Whether the node has stopped, is down or has long been silent. If so, `report`, `load` and `machine` describe its
@@ -120,7 +121,7 @@ class PathSetting(View, frozen=True, kw_only=True):
 class PeerSetting(View, frozen=True, kw_only=True):
     name: str
     addresses: tuple[str, ...]
-    # Networks behind the peer, whose routes move together with the peer's.
+    # Networks that are reached through the peer. Their routes move together with the route to the peer.
     prefixes: tuple[str, ...]
     paths: tuple[str, ...]
 
@@ -188,8 +189,8 @@ class PathView(View, frozen=True, kw_only=True):
     relayed_by: str = ""
     # Whether some or all of the pair's traffic would be lost on this path.
     unusable: bool = False
-    # How serious the path's state is for the pair's traffic. A dead path that the pair can do without is only a warning
-    # here, although `verdict` calls it critical. None from a controller before release 0.4.
+    # How serious the path's state is for the pair's traffic. If the pair can do without a dead path, this is only a
+    # warning, although the `verdict` field says critical. None from a controller before release 0.4.
     severity: Severity | None = None
 
 
@@ -404,7 +405,7 @@ class FleetView(View, frozen=True, kw_only=True):
     # A one-line summary of the fleet's health.
     summary: str
     severity: Severity
-    # The controller's verdict on itself: whether it has a broker session and contact with the fleet.
+    # The controller's assessment of its own state: whether it is connected to the broker and hears from the fleet.
     observer: VerdictView
     broker: str
     uptime_s: float
@@ -420,7 +421,7 @@ class FleetView(View, frozen=True, kw_only=True):
     standing: str = ""
     # The maintenance windows that are open now. They block automatic moves for the nodes that they cover.
     windows: tuple[WindowView, ...] = ()
-    # The verdict on the MQTT certificates: valid, expiring or expired.
+    # Whether the MQTT certificates are valid, expiring or expired.
     certificates: VerdictView | None = None
     # The current problems, one per cause, most severe first. `summary` is built from the first three.
     faults: tuple[FaultView, ...] = ()

@@ -48,7 +48,7 @@ class _BufferedMqttClient(MqttConnection):
         super().__init__(protocol, client_id)
         self.subscribed = False
         self.refused_filters: list[int] = []
-        # Set by `BrokerSession` while the next batch of messages is already scheduled in the event loop.
+        # True while `BrokerSession` has already scheduled a call to handle the next batch of messages.
         self.resuming = False
         self.on_subscribe = self._record_suback
         self._deliver = on_message
@@ -227,8 +227,9 @@ class BrokerSession:
     async def barrier(self) -> None:
         """Wait until there is a session and its broker has delivered all retained messages.
 
-        After SUBACK, the session republishes the controller's last presence message. The retained messages were queued
-        earlier at the same QoS, so they all arrive before its echo.
+        MQTT has no signal for that. So after subscribing, the session republishes the controller's own status message
+        and waits for the broker to echo it. The retained messages were queued earlier at the same QoS, so they all
+        arrive before the echo.
         """
         await self._settled.wait()
 
@@ -279,10 +280,10 @@ class BrokerSession:
         return client
 
     async def _serve(self, index: int, client: _BufferedMqttClient) -> tuple[int, _BufferedMqttClient | None]:
-        """Run one session until it ends.
+        """Run one MQTT session until it ends.
 
-        Return the broker index and client of the session that replaces it. The client is None if there is no
-        replacement.
+        If a connection to a more preferred broker replaces it, return that broker's index and the new client. Otherwise
+        the returned client is None.
         """
         broker = self._settings.brokers[index]
         label = f"broker {broker.host}:{broker.port}"

@@ -17,8 +17,8 @@ class ReportExpander:
         self._engine = engine
         self._publish = publish
         self.subscriptions = ((topics.compressed(engine.config.fleet, "+"), 0),)
-        # The last decompressed report per topic. The leader republishes each one, and this lets us recognize that copy
-        # when the broker delivers it, so that no report is processed twice.
+        # The last decompressed report per topic. The leader republishes each one for other subscribers, and the broker
+        # echoes it back. Recognising the echo keeps the report from being processed twice.
         self._expanded: dict[str, bytes] = {}
 
     def receive(self, topic: str, payload: bytes, now: float) -> bool:

@@ -124,7 +124,7 @@ def _messages(view: FleetView, prefix: str, retained_topics: Container[str]) -> 
             )
             if sensor.unit.device_class:
                 payload["device_class"] = sensor.unit.device_class
-            # Once announced, an entity stays while its node is silent or a reading is missing.
+            # Keep a sensor that Home Assistant already knows, even while its node is silent or the reading is missing.
             if sensor.name in values or topic in retained_topics:
                 yield topic, payload
     for pair in view.pairs if len(view.pairs) <= MAX_PAIRS else ():

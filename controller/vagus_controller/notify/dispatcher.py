@@ -237,7 +237,8 @@ class _ChannelWorker:
 
     def _deliver(self, notification: Notification) -> None:
         if not self._failures:
-            # Save the state before sending, so that the recovery notification still follows if the controller restarts.
+            # Save the state before sending. If the controller restarts right afterwards, it then still knows that this
+            # notification must be followed by one about the recovery.
             self._persist()
         waited = 0.0 if notification.at is None else self._clock() - notification.at
         delay_note = (f"\n(Delivery was delayed by {seconds(waited)}.)") if waited >= _LATE_S else ""

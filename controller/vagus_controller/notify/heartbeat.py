@@ -92,8 +92,8 @@ class HeartbeatSender:
 
     async def _send(self, settings: HeartbeatConfig) -> None:
         try:
-            # Read the URL file and CA certificates outside the timeout. If the disk hangs, one thread then blocks,
-            # instead of a new thread for each timed-out attempt.
+            # Read the URL file and CA certificates before the timeout starts. A hanging disk then blocks only one
+            # thread. Inside the timeout, every attempt would leave another blocked thread behind.
             url, tls = await threads.run("heartbeat", lambda: (heartbeat_url(settings), _load_http_client()))
             async with asyncio.timeout(TIMEOUT_S):
                 failure = await _ping(url, tls)

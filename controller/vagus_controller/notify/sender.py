@@ -16,7 +16,8 @@ from vagus_runtime.settings import ConfigError, read_line
 
 TIMEOUT_S: Final = 10.0
 _MAX_ERROR_LENGTH: Final = 200
-# Parts of a URL that are shorter than this are treated as ordinary words, not as secrets to redact.
+# When a channel's URL is redacted from an error message, parts with fewer characters than this are kept. They are
+# ordinary words rather than secrets.
 _MIN_SECRET_LENGTH: Final = 6
 LOCAL_FILE_ERROR: Final = "refers to a local file, which is only allowed in the settings file"
 # Matches the names of Apprise plugin arguments that refer to a local file.
@@ -26,8 +27,8 @@ _TEMPLATE_IS_ID: Final = {
     *("AWSWhatsApp", "Gupshup", "Kaleyra", "MSG91", "Notifyre"),
     *("OneSignal", "Pushplus", "SendGrid", "SendPulse", "WhatsApp"),
 }
-# Matches the files in which `settings/store.py` keeps URLs that were set through the API. The file name identifies such
-# a URL even after `vagusctl settings export` has moved its channel to the settings file.
+# Matches the files in which `settings/store.py` keeps channel URLs that were set through the API. Such URLs must not
+# open local files, even after `vagusctl settings export` has moved their channel to the settings file.
 _API_URL_FILE: Final = re.compile(r".*/channels/[^/]+-[0-9a-f]{8}")
 _NOTIFY_TYPES: Final = {
     Severity.OK: "success",

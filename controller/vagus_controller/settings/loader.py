@@ -301,8 +301,8 @@ def _check_history(history: HistoryConfig, report_error: ErrorSink) -> None:
 
 
 def _check_liveness(liveness: LivenessConfig, report_error: ErrorSink) -> None:
-    # With a limit of one interval or less, a punctual node would count as late. With a `blind_share` of 0, the
-    # controller would always suspect its own connection, and so never act.
+    # If `late_intervals` or `silent_intervals` were 1 or less, a punctual node would count as late. `blind_share` is
+    # the share of silent nodes at which the controller suspects its own connection. At 0, it would never act.
     within({"late_intervals": (1.1, 1000), "silent_intervals": (1.1, 1000), "blind_share": (0.01, 1)})(
         liveness, report_error
     )
@@ -364,8 +364,8 @@ def _check_damping(damping: DampingConfig, report_error: ErrorSink) -> None:
 
 
 def _check_quality(quality: QualityConfig, report_error: ErrorSink) -> None:
-    # With `for_s` below 5 s, a brief disturbance would count as poor quality. A `margin` of 0 would move pairs back and
-    # forth between equally good paths.
+    # `for_s` is how long a path must be poor before it counts; below 5 s, a brief disturbance would be enough. `margin`
+    # is how much faster the other path must be; at 0, pairs would move back and forth between equal paths.
     within(
         {
             "for_s": (5, 3600),
@@ -495,8 +495,8 @@ def _check_home_assistant(section: HomeAssistantConfig, report_error: ErrorSink)
 
 def _check_report(report: ReportConfig, report_error: ErrorSink) -> None:
     if report.interval_s is not None:
-        # Limit the interval, because an agent finishes its current interval before it applies a new one. A very long
-        # interval would take as long to undo.
+        # Limit the report interval, because an agent applies a new interval only after the current one has passed. A
+        # very long interval set by mistake would take that long to undo.
         within({"interval_s": (0.5, 300)})(report, report_error)
     checks.check_reported(report.mounts or (), report.processes or (), report_error)
     for key in ("mounts", "processes"):

@@ -10,7 +10,8 @@ from vagus_controller.config import Config
 from vagus_runtime.reload import ReloadPlan, changed_keys
 
 # Settings that a reload applies at once. All others need a restart, because sessions, sockets and databases were opened
-# with them. So does `failover.quality`, although `failover` is listed: minutes of collected measurements depend on it.
+# with them. `failover.quality` is an exception within `failover`: it needs a restart too, because the measurements of
+# the last minutes were collected under its old values.
 _RELOADABLE: Final = frozenset(
     {"liveness", "load", "thresholds", "failover", "drill", "report", "notify", "heartbeat", "log_level"}
 )

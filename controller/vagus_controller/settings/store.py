@@ -290,8 +290,8 @@ class SettingsStore:
 
     async def follow(self, controller: str, orders: tuple[WindowOrder, ...]) -> None:
         """Adopt the maintenance windows of `controller`, the current or most recent leader."""
-        # Ignore the windows that this controller itself published before a restart, if it has settings on disk. Those
-        # settings may be newer.
+        # These may be the windows that this controller itself published before a restart. If it has settings on disk,
+        # keep those, because they may be newer.
         if orders == self.window_orders or (controller == self.file_config.name and self._versions.kept):
             return
         try:

@@ -15,10 +15,10 @@ from typing import Any
 
 ApiSnapshot = dict[str, Any]
 
-# Empty baseline for when no snapshot was taken before the upgrade. With it, only the upgraded nodes are checked.
+# Stands in for the fleet's state before the upgrade if that was not recorded. Only the upgraded nodes are then checked.
 EMPTY_BASELINE: ApiSnapshot = {"sessions": {}, "versions": {}, "there": [], "incidents": None, "pairs": {}}
-# The Ansible variable `vagus_rollout_force` must state why a rollout is forced. The first values below give no reason
-# and are rejected; the others mean "not forced".
+# The Ansible variable `vagus_rollout_force` must state why a rollout is forced. The values in `_NO_REASON` state no
+# reason and are rejected. Those in `_NOT_FORCED` mean that the rollout is not forced.
 _NO_REASON = ("true", "yes", "y", "on", "1", "force")
 _NOT_FORCED = ("", "false", "no", "n", "off", "0", "none", "null")
 
@@ -37,7 +37,10 @@ def parse_force_reason(value: Any) -> tuple[str, str]:
 
 
 def upgrade_order(nodes: list[str], canary: str, last: list[str]) -> list[str]:
-    """Return the nodes in upgrade order: the canary first, and hosts of a controller or broker (`last`) at the end."""
+    """Return the nodes in upgrade order: the canary (a test node) first, and the nodes in `last` at the end.
+
+    `last` names the hosts of a controller or broker.
+    """
     return sorted(nodes, key=lambda node: (node != canary, node in last, nodes.index(node)))
 
 
@@ -87,9 +90,9 @@ def outdated(snapshot: ApiSnapshot, nodes: list[str], version: str) -> list[str]
 
 
 def make_baseline(snapshot: ApiSnapshot) -> dict[str, Any]:
-    """Return the baseline against which later snapshots are compared.
+    """Summarise the fleet's state before an upgrade, for comparison with its state afterwards.
 
-    It is passed through Ansible, so it must be small and plain JSON.
+    The result is passed through Ansible, so it must be small and plain JSON.
     """
     fleet = snapshot["fleet"]
     return {
@@ -180,7 +183,7 @@ def _absence_reason(node: dict[str, Any]) -> str:
 
 
 def _session_id(node: dict[str, Any]) -> str:
-    """Return the agent's session ID from the node's newest report, or "" if there is no report."""
+    """Return the ID of the agent's current process from the node's newest report, or "" if there is no report."""
     report = node["report"]
     return report["session"] if report else ""
 

@@ -50,7 +50,8 @@ class Upgrades:
         self._fleet_key = fleet_key
         self._names = names
         self._record = record
-        # Each node polls every 10 s, so all nodes should be known 15 s after startup.
+        # When the list of upgradable nodes can be trusted to be complete. Each node polls every 10 s, so 15 s after
+        # startup is enough.
         self._complete_at = now + 15.0
         self._states: dict[str, tuple[State, float]] = {}
         self._orders: dict[str, tuple[Order, float]] = {}

@@ -29,9 +29,10 @@ _ROUND_S: Final = 5.0
 _MAX_PER_POLL: Final = 300
 # A fleet with at most this many nodes has them all checked on every poll. The same limit applies to pairs.
 _SMALL_FLEET: Final = 60
-# A value higher than any real change counter, used to fetch the current counter without any changes.
+# Passing this to `Snapshot.changed_since` returns the current change counter and no changes, because it is higher than
+# any real counter.
 _LATEST_CURSOR: Final = 2**63
-# The smallest changes of round-trip time (relative and absolute) and of loss that a user would notice.
+# The smallest changes that a user would notice: in round-trip time (as a fraction and in seconds), and in packet loss.
 _RTT_SHARE: Final = 0.1
 _RTT_S: Final = 0.001
 _LOSS: Final = 0.01
@@ -67,7 +68,7 @@ class Deltas:
         self._head_at = 0.0
         self._change_cursor = 0
         self._polled_at = 0.0
-        # The positions at which the rotating check of all nodes and pairs continues.
+        # Each poll checks a few more nodes and pairs in turn. These are the indexes at which the next poll continues.
         self._next_node = self._next_pair = 0
 
     def poll(self, snapshot: Snapshot, now: float) -> FleetChange | None:
@@ -79,9 +80,11 @@ class Deltas:
         name_batch, self._next_node = _next_batch(snapshot.names, self._next_node, share)
         pair_batch, self._next_pair = _next_batch(snapshot.pairs, self._next_pair, share)
         head = snapshot.head
-        # A fault can change a node's severity although nothing about the node itself has changed.
+        # Also check the nodes that the fleet's current problems are blamed on. Their severity can change even if
+        # nothing about the node itself has changed.
         affected = (name for fault in head.faults for name in fault.nodes if name in self._nodes)
-        # Each poll also checks the next few nodes and pairs in turn, so those beyond `_MAX_PER_POLL` are only delayed.
+        # Check at most `_MAX_PER_POLL` changed nodes and pairs. The rest are not lost, because every poll also checks a
+        # few others in turn.
         nodes = dict.fromkeys((*islice((*names, *self._unhealthy_nodes, *affected), _MAX_PER_POLL), *name_batch))
         links = dict.fromkeys((*islice((*pairs, *self._unhealthy_pairs), _MAX_PER_POLL), *pair_batch))
         return self._compare(snapshot, head, nodes, links, gone, now)
@@ -94,11 +97,12 @@ class Deltas:
         names = tuple(islice((name for name in snapshot.names if name not in self._nodes), limit))
         pairs = tuple(islice((pair for pair in snapshot.pairs if pair not in self._pairs), limit))
         if self._head is None:
-            # This first backfill builds every view, so the next poll need not rebuild them. Count it as a poll.
+            # Nothing has been sent yet, so backfilling will build every view. Count that as a poll, so that the next
+            # poll does not build them again.
             self._polled_at = now
             *_, self._change_cursor = snapshot.changed_since(_LATEST_CURSOR)
-        # While there are batches to send, reuse the recently sent fleet-wide fields, because building them visits every
-        # node.
+        # While nodes or pairs remain to be sent, reuse the recently sent fleet-wide fields, because building those
+        # visits every node.
         recent_head = self._head if now - self._head_at < _MIN_INTERVAL_S and (names or pairs) else None
         head = recent_head or snapshot.head
         return self._compare(snapshot, head, names, pairs, self._prune_removed(snapshot), now)

@@ -17,7 +17,7 @@ class TunnelConnection(NamedTuple):
     """How a pair is connected over one path.
 
     `transport` is "" if unknown. `relays` holds the sorted relay names; the two ends may use different relays.
-    `tailscale_relay` is the kind of relay if it is Tailscale's.
+    `tailscale_relay` is set only if Tailscale relays the traffic, and says which kind of relay it uses.
     """
 
     transport: Literal["", "lan", "direct", "relayed"] = ""

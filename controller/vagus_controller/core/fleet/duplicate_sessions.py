@@ -14,13 +14,15 @@ from __future__ import annotations
 import math
 from typing import Final
 
-# A duplicate is certain after the replaced session has alternated with the current one this many times. The count
-# restarts after `_WITHIN_S` without a message from the replaced session.
+# Two agents certainly share the name once the old session and the current one have taken turns to report this many
+# times. The count restarts after `_WITHIN_S` without a message from the old session.
 _MIN_ALTERNATIONS: Final = 3
 _WITHIN_S: Final = 60.0
-# A duplicate is over once the second agent has been silent for `_MIN_TIMEOUT_S`, which is well above the 5 s that an
-# agent waits at most between reconnects. If the agent appears less often, the timeout grows to twice the time between
-# its appearances: the two agents may be on different brokers, and collide only when one retries its preferred broker.
+# The name conflict counts as over once the second agent has been silent for `_MIN_TIMEOUT_S`. That is well above the
+# longest time that an agent waits between reconnects (5 s).
+#
+# If the second agent appears less often, the timeout grows to twice the time between its appearances. This happens when
+# the agents are on different brokers, and collide only when one retries its preferred broker.
 _MIN_TIMEOUT_S: Final = 20.0
 _MAX_TIMEOUT_S: Final = 100.0
 _TIMEOUT_INTERVALS: Final = 4.0
@@ -44,7 +46,7 @@ class DuplicateSessions:
         self._timeout_s = _MIN_TIMEOUT_S
 
     def record(self, since: float, other_boot: bool, now: float) -> bool:
-        """Record a message from the replaced session and return whether a duplicate is certain.
+        """Record a message from the old session, and return whether two agents certainly share the name.
 
         `since` is the time at which the current session took over.
         """
@@ -59,7 +61,7 @@ class DuplicateSessions:
         return self._confirmed
 
     def confirm(self) -> None:
-        """Mark the duplicate as certain: the replaced session has resumed while the current one is silent."""
+        """Record that two agents certainly share the name: the old session is back, and the current one is silent."""
         self.sent_last, self._confirmed = False, True
 
     def is_active(self, interval_s: float, now: float) -> bool:

@@ -44,7 +44,8 @@ Pair = tuple[str, str]
 _REPEAT_S: Final = 60.0
 _MAX_OLD_SESSIONS: Final = 8
 _MAX_RATE_LIMITED: Final = 4096
-# Retained presence messages arrive within this time after connecting. They do not mean that a node just joined.
+# The broker delivers its retained "online" messages within this many seconds after the controller connects. Such a
+# message is old, so it does not mean that the node has just joined.
 _RETAINED_S: Final = 5.0
 
 
@@ -125,7 +126,7 @@ class Fleet:
             self._mark_dirty(name)
 
     def on_sleep(self, slept_s: float, now: float) -> None:
-        """Treat a pause of the controller process like a reconnect, because the next messages were queued meanwhile."""
+        """Treat a pause of the controller process like a reconnect, so that no node is blamed for the silence."""
         if self.connected:
             self.session_at, self.session_reason = now, text.after_stall(slept_s)
 
@@ -190,7 +191,8 @@ class Fleet:
         if previous == presence:
             return tuple(notices)
         if presence.session in state._old_sessions and not presence.online:
-            return tuple(notices)  # the last will of a replaced session
+            # This agent process has already been replaced, so its going offline says nothing about the node.
+            return tuple(notices)
         if not self._accept_session(state, presence.session, NO_SEQ, presence.boot_id, now, notices):
             state._duplicate_presence = presence
             return tuple(notices)
@@ -238,9 +240,9 @@ class Fleet:
         if state is None:
             return tuple(notices)
         last = state.observed
-        # Accept a message from a replaced session if its (epoch, generation) is higher than the last one's. A message
-        # that is merely late never is, so the old session must be the real agent and the newer one is only using its
-        # name.
+        # Normally, ignore messages from an agent process that a newer one has replaced. The exception is a message with
+        # a higher (epoch, generation) than any before, which cannot be a late delivery. Its sender must be the real
+        # agent, and the newer process is only using the same name.
         newer = last is None or (observed.epoch, observed.generation) > (last.epoch, last.generation)
         if newer or observed.session not in state._old_sessions:
             state.observed = observed
@@ -377,7 +379,7 @@ class Fleet:
     def _admit(self, name: str, now: float, notices: list[Notice]) -> NodeState | None:
         """Return the node's state, creating it when the node is first seen.
 
-        If the configuration lists nodes but not this one, add a notice and return None.
+        If the configuration has a list of nodes and this node is not on it, add a notice and return None.
         """
         state = self._nodes.get(name)
         if state is None:
@@ -398,7 +400,7 @@ class Fleet:
     def _accept_session(
         self, state: NodeState, session: str, seq: int, boot_id: str, now: float, notices: list[Notice]
     ) -> bool:
-        """Return whether a message from `session` should be accepted, and switch the node to that session if so."""
+        """Return whether to accept a message from `session` (one run of an agent). If so, make that session current."""
         returning = session != state.session and session in state._old_sessions
         if returning:
             is_new = seq > state._old_sessions[session]
@@ -447,7 +449,7 @@ class Fleet:
     def _record_duplicate(
         self, state: NodeState, session: str, boot_id: str, now: float, notices: list[Notice]
     ) -> None:
-        """Handle a new message from a replaced session, which suggests two agents with the same name."""
+        """Handle a new message from an agent process that was already replaced. Two agents may be sharing one name."""
         if state.duplicates is None:
             state.duplicates = DuplicateSessions()
         other_boot = bool(boot_id and state.boot_id and boot_id != state.boot_id)
@@ -511,13 +513,13 @@ class Fleet:
         self._sorted_pairs = None
 
     def _update_clones(self, before: Presence | None, after: Presence) -> None:
-        """Update `clones` after a node's presence changed.
+        """Update `clones`, the machines that share a machine ID, after a node sent an online or offline message.
 
         Two agents on the same machine also share a boot ID, so they do not count as clones.
         """
         for machine in {before.machine if before is not None else "", after.machine} - {""}:
-            # `_machines` may lack this ID, because a presence that was set aside as a duplicate's can become current
-            # later without a call to this method.
+            # `_machines` may lack this ID. If two agents share a name, the second one's online message is set aside,
+            # and can become current later without a call to this method.
             names = self._machines.setdefault(machine, set())
             if machine == after.machine:
                 names.add(after.node)

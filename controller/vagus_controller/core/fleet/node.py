@@ -15,8 +15,8 @@ DEFAULT_INTERVAL_S: Final = 2.0
 # 1e9 never.
 _MIN_INTERVAL_S: Final = 0.2
 _MAX_INTERVAL_S: Final = 300.0
-# The sequence number before a session's first report. It is -2 rather than -1, so that report 0 does not look like the
-# next report of a known session.
+# The value of `seq` before an agent process has sent its first report. With -1, report 0 would look like the next
+# report of a process that is already known.
 NO_SEQ: Final = -2
 
 
@@ -72,7 +72,7 @@ class NodeState:
         # None if the node is configured but has never sent a message.
         self.first_seen: float | None = None
         self.session = ""
-        # When `session` became the node's current session.
+        # When `session`, the ID of one run of the agent, became the node's current session.
         self.session_at = 0.0
         self.boot_id = ""
         # The sequence number of the latest report in `session`.
@@ -85,9 +85,9 @@ class NodeState:
         # replaced session → the sequence number of its last report
         self._old_sessions: dict[str, int] = {}
         self._old_boots: tuple[str, ...] = ()
-        # The latest presence of a replaced session, kept in case that session becomes current again.
+        # The latest online or offline message from a replaced session, kept in case that session becomes current again.
         self._duplicate_presence: Presence | None = None
-        # None until a replaced session sends a new message.
+        # Evidence that two agents use this node's name. None until a replaced session sends a new message.
         self.duplicates: DuplicateSessions | None = None
         # When a quick, unannounced reboot was detected. `away_s` is how long the node was silent during it.
         self.rebooted_at: float | None = None
@@ -96,7 +96,7 @@ class NodeState:
         # The latest report as received. `_report` caches the decoded form on first use.
         self.payload = b""
         self._report: Report | None = None
-        # The latest report that differed from the one before it in more than its measurements.
+        # The last report that changed more than measurements. New reports are compared with it to detect changes.
         self._reference: Report | None = None
         # Seconds between the node's reports.
         self.interval_s = DEFAULT_INTERVAL_S
@@ -141,7 +141,7 @@ class NodeState:
 
     @property
     def lost_connection(self) -> bool:
-        """Whether the broker published the node's last will and no report has arrived since.
+        """Whether the broker announced that the agent's connection broke (MQTT last will), with no report since.
 
         This suggests that the node is down, but does not prove it.
         """

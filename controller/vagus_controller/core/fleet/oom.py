@@ -16,10 +16,10 @@ AGENT: Final = "vagus-agent"
 # This prefix keeps the name of a service check apart from a process of the same name.
 SERVICE: Final = "service:"
 
-# A stop and an OOM kill within this many seconds count as related. This leaves room for the slowest probe, a service
-# check, which by default notices a stop after 12 s.
+# A program that stops within this many seconds of an OOM kill is a likely victim. The value allows for service checks,
+# which are the slowest to notice a stop (12 s by default).
 _SIMULTANEOUS_S: Final = 30.0
-# Kills that are closer together than this belong to one episode, which ends this long after the last kill.
+# OOM kills that are fewer than this many seconds apart form one episode. It ends this long after the last kill.
 _EPISODE_S: Final = 300.0
 # If two reports are more than this many seconds apart, it is impossible to tell whether an OOM kill between them was
 # recent.
@@ -47,7 +47,7 @@ class OomHistory:
         self._still_down: set[str] = set()
 
     def is_recent(self, now: float) -> bool:
-        """Return whether the OOM episode is still going on. It does not end while the killed etcd member is down."""
+        """Return whether there was an OOM kill in the last `_EPISODE_S`, or etcd was killed and is still down."""
         return self._killed_at is not None and (now - self._killed_at < _EPISODE_S or self.is_still_down(ETCD))
 
     def is_still_down(self, name: str) -> bool:
@@ -69,7 +69,7 @@ class OomHistory:
             self._reset_programs()
         elif report.session != self._session:
             self.track(AGENT, now, running=False)
-            # A new agent lists no processes in its first report.
+            # A restarted agent lists no processes in its first report, which must not look as if they had all stopped.
             self._processes.clear()
         self._boot_id, self._session, self._report_at = report.boot_id, report.session, now
         self._count_kills(system.oom_kills, now)
@@ -113,7 +113,7 @@ class OomHistory:
         elif report.etcd.answering or report.etcd.fault == "refused":
             running[ETCD] = report.etcd.answering
         else:
-            # A member that hangs has neither stopped nor recovered.
+            # An etcd member that hangs has neither stopped nor recovered, so leave its recorded state alone.
             running.pop(ETCD, None)
         for name, runs in running.items():
             self.track(name, now, running=runs)

@@ -16,7 +16,7 @@ def parse_pair(name: str) -> Pair | None:
 
 
 def subject(node: str, peer: str, path: str) -> str:
-    """Return the subject that verdicts use for a node ("a"), a pair ("a--b") or a link ("a--b/path")."""
+    """Return the name of a node ("a"), of a pair ("a--b") or of a link ("a--b/path"), depending on what is given."""
     if not peer:
         return node
     name = "--".join(ordered(node, peer))

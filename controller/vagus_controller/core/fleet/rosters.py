@@ -44,16 +44,16 @@ class Rosters:
         self.sent: dict[str, bytes] = {}
 
     def adopt(self, members: tuple[Member, ...]) -> None:
-        """Adopt the members from another leader or a previous run.
+        """Take over the member list that another controller published, or that was saved before a restart.
 
-        They are validated again, because release 0.2 did not validate them.
+        The members are validated again, because release 0.2 did not validate them.
         """
         checked = [
             (each, cards.validate(each)) for each in members if not self._expected or each.name in self._expected
         ]
         self.members, self._faults = (), []
-        # If two members claim the same address in different spellings, admit the one with the canonical spelling first.
-        # Real agents always use that spelling.
+        # Two members may claim the same address, written in different ways. Admit the one that uses the canonical form
+        # first, because real agents always write addresses that way.
         checked.sort(key=lambda each: _claims(each[0]) != _claims(each[1].member or each[0]))
         for member, result in checked:
             self._admit(member.name, result)
@@ -89,12 +89,12 @@ class Rosters:
         return seal_roster(final_roster, self._key(name))
 
     def start_epoch(self) -> None:
-        """Start a new epoch (leadership term), in which every node must be sent its roster again."""
+        """Forget which member lists were sent. A new leadership term (epoch) must send them all again."""
         self._generation = 0
         self.sent.clear()
 
     def process_cards(self) -> Iterator[tuple[str, str]]:
-        """Process the cards received since the last call, and yield (node, reason) for each error in them."""
+        """Process the newly received cards (a node's signed addresses and keys). Yield (node, reason) per error."""
         previous, new, self._cards = self.members, self._cards, {}
         for name, member in sorted(new.items()):
             self._admit(name, cards.validate(member))

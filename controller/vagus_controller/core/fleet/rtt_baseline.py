@@ -17,22 +17,22 @@ from vagus_controller.core.fleet.connection import UNKNOWN, TunnelConnection
 _FALL_S: Final = 30.0
 _RISE_S: Final = 6 * 3600.0
 _LEARN_S: Final = 120.0
-# Samples that are further apart than this give no information about the time between them.
+# If two samples are more than this many seconds apart, the round-trip time between them counts as unknown.
 _MAX_STEP_S: Final = 60.0
 # Minimum rise in round-trip time that counts. Doubling from 2 ms to 4 ms harms nobody.
 MIN_EXCESS_S: Final = 0.03
-# Seconds after which a relay counts as the pair's normal connection. A higher value keeps incidents open for pairs that
-# work. With a lower one, the incident could close before the relay is identified as the cause of etcd leader changes,
-# which are counted over five minutes.
+# Seconds after which a relay counts as the pair's normal connection. A higher value would keep incidents open for pairs
+# that work. A lower one could close the incident before the relay is recognised as the cause of etcd leader changes,
+# because those are counted over five minutes.
 FALLBACK_S: Final = 300.0
 
 
 class RttBaseline:
-    """The round-trip baseline of one link.
+    """The usual round-trip time of one link, and whether the current one is far above it.
 
-    `high` turns on at `rtt_enter` times the baseline and off below `rtt_exit` times the baseline. `connection` is the
-    last known connection. `lost_direct` is true if the link was direct and now uses Tailscale's relay. `slowed` is true
-    if a recent fallback to the relay raised the round-trip time.
+    `high` becomes true when the round trip reaches `rtt_enter` times the baseline, and false again below `rtt_exit`
+    times the baseline. `connection` is the last known connection. `lost_direct` is true if the link was direct and now
+    uses Tailscale's relay. `slowed` is true if a recent fallback to the relay raised the round-trip time.
     """
 
     __slots__ = (

@@ -30,12 +30,12 @@ def findings_for_pair(fleet: Fleet, pair: Pair) -> list[UnprotectedAt]:
 
 
 def open_sessions(fleet: Fleet, pair: Pair) -> list[UnprotectedAt]:
-    """Return the pair's open connections that end inside tailscaled. Any move resets them."""
+    """Return the pair's open connections that tailscaled itself serves, such as Tailscale SSH. A move resets them."""
     return [each for each in findings_for_pair(fleet, pair) if each.finding.code == UnprotectedCode.TAILSCALE_SESSION]
 
 
 def unproven_ends(fleet: Fleet, pair: Pair) -> tuple[str, ...]:
-    """Return the ends of the pair whose traffic is not known to survive a move completely."""
+    """Return the nodes of the pair on which a move might cut some traffic, or for which that is unknown."""
     at_risk = {each.node for each in findings_for_pair(fleet, pair)}
     for name in pair:
         report = fleet.nodes[name].report if name in fleet.nodes else None

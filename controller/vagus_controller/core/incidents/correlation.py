@@ -53,7 +53,7 @@ from vagus_controller.models.phrases import join_limited
 _QUORUM_SETTLE_S: Final = 30.0
 # A link that failed up to this many seconds before a dead node's last report is blamed on that node.
 _BEFORE_LAST_REPORT_S: Final = 60.0
-# A problem that began up to this many seconds before an etcd quorum problem may be its cause.
+# A problem that began up to this many seconds before an etcd quorum problem may have caused the quorum problem.
 _QUORUM_AFTER_S: Final = 300.0
 _ORDER: Final = ("controller", "store", "certificate", "liveness", "machine", "link", "load", "stuck", "quorum")
 # Links of several pairs that fail within this many seconds may be one network partition. If more than
@@ -69,8 +69,8 @@ _HARMLESS: Final = ("up", "unproven", "riding-backup", "overloaded")
 # Processes that work harder when a link is bad or etcd keeps electing leaders. Their load is a consequence and not a
 # cause, and so is load from TCP retransmissions.
 _CLUSTER_PROCESSES: Final = re.compile(r"etcd|k3s\S*|kube-\S+|tailscaled|wireguard\S*|nebula")
-# Load from unknown processes is blamed on a link or quorum problem only if that began at least this many seconds
-# earlier.
+# If it is unknown which processes cause a node's load, a link or quorum problem must have begun at least this many
+# seconds before the load to count as its cause.
 _LONG_BEFORE_S: Final = 30.0
 
 
@@ -97,7 +97,7 @@ class Correlation:
         self._members = members
         self._missing = missing
         self._by_cause: dict[IncidentCause, Incident] = {}
-        # The subset of `_by_cause` that is about network partitions (scope "apart").
+        # The incidents about network partitions: the entries of `_by_cause` whose scope is "apart".
         self._partitions: dict[IncidentCause, Incident] = {}
         self._incident_by_key: dict[Key, Incident] = {}
 
@@ -105,17 +105,17 @@ class Correlation:
         return self._incident_by_key.get(key)
 
     def active_trouble(self, key: Key) -> Trouble | None:
-        """Return the trouble with this key if it is still active, else None."""
+        """Return the ongoing problem with this (kind, subject) key, or None if it has ended or is unknown."""
         incident = self._incident_by_key.get(key)
         trouble = incident.troubles[key] if incident is not None else None
         return trouble if trouble is not None and trouble.ended_at is None else None
 
     def link_keys(self) -> list[Key]:
-        """Return the keys of all troubles about links and about pairs that cannot fail over."""
+        """Return the keys of all problems with links, and with pairs that cannot fail over."""
         return [key for key in self._incident_by_key if key[0] in ("link", "stuck")]
 
     def detach(self, key: Key) -> None:
-        """Forget an ended trouble, so that a new trouble with the same key is treated as unrelated."""
+        """Forget a problem that has ended, so that a new problem with the same key is treated as unrelated."""
         del self._incident_by_key[key]
 
     def drop(self, incident: Incident) -> None:
@@ -132,7 +132,7 @@ class Correlation:
         if incident.cause.scope == "apart":
             self._partitions[incident.cause] = incident
         for key, trouble in incident.troubles.items():
-            # A trouble that has ended in this incident may be active again in another one.
+            # A problem that has ended in this incident may be active again in another incident.
             if self.active_trouble(key) is None:
                 self._incident_by_key[key] = incident
             self.scopes.add(trouble, now, explained=True)
@@ -169,7 +169,7 @@ class Correlation:
             self._reassign_quorum(quorum, now, at)
 
     def release(self, source: Incident, troubles: list[Trouble], now: float, at: float) -> None:
-        """Remove troubles that have outlasted their incident's cause, and assign them again as if they were new."""
+        """Take problems that have outlasted their cause out of its incident, and assign them as if they were new."""
         for trouble in troubles:
             self.scopes.remove(trouble)
             source.remove_trouble(trouble.key, belonged=True)
@@ -182,7 +182,7 @@ class Correlation:
             source.add_event(IncidentEvent.RELEASED, at, detail=join_limited(released))
 
     def has_new_cause(self, trouble: Trouble) -> bool:
-        """Return whether a trouble that ended and has begun again now has a different cause."""
+        """Return whether a problem that ended and has begun again now has a different cause."""
         incident = self._incident_by_key[trouble.key]
         if incident.no_longer_explains(trouble):
             return True
@@ -193,7 +193,7 @@ class Correlation:
         )
 
     def on_changed(self, trouble: Trouble, now: float, at: float) -> None:
-        """Reconsider which incident a trouble belongs to, after its state changed."""
+        """Reconsider which incident a problem belongs to, after the problem's state changed."""
         if trouble.ended_at is not None or not trouble.counted:
             trouble.ended_at = None
             self.scopes.remove(trouble)
@@ -215,14 +215,14 @@ class Correlation:
                 self._move_to_busy_node(trouble, self._incident_by_key[busy], at)
 
     def on_cause_found(self, quorum: Trouble, now: float, at: float) -> None:
-        """Reassign the quorum trouble, because its cause became known while its state stayed the same."""
+        """Move etcd's quorum problem to the right incident, now that its cause is known."""
         self._reassign_quorum(quorum, now, at)
 
     def on_ended(self, trouble: Trouble, at: float) -> None:
-        """Handle the end of a trouble.
+        """Handle the end of a problem.
 
-        If a node or pair has recovered, move its remaining troubles to a wider incident that explains them, such as an
-        overlay that is dead everywhere.
+        If a node or pair has recovered, move its remaining problems to the incident of a wider outage that explains
+        them, such as an overlay that is dead everywhere.
         """
         self.scopes.remove(trouble)
         incident = self._incident_by_key[trouble.key]
@@ -235,7 +235,7 @@ class Correlation:
         self._move_to_wider(incident, at)
 
     def _move_to_wider(self, incident: Incident, at: float) -> None:
-        """Move the incident's active troubles to the wider incidents that explain them."""
+        """Move the incident's ongoing problems to any wider outage (such as a whole site's) that explains them."""
         for trouble in incident.active_troubles():
             wider = self._wider_incident(trouble, exclude=incident) if trouble.key[0] in ("link", "load") else None
             if trouble.relays:
@@ -262,7 +262,7 @@ class Correlation:
         return self._wider_incident(trouble) or recovering or self._get_or_create(own_cause(trouble.key), now, at)
 
     def _recovering_incident(self, trouble: Trouble, now: float) -> Incident | None:
-        """Return the open incident of an end or relay that has just come back, or None.
+        """Return the open incident of a node that has just come back and is an end or relay of the link, or None.
 
         The paths of such a node recover one by one and may flap.
         """
@@ -294,9 +294,9 @@ class Correlation:
     # --- dependencies between troubles -------------------------------------------------------------------------------
 
     def _possible_causes(self, trouble: Trouble, unplaced: Collection[Key] = ()) -> Iterator[tuple[Key, Because]]:
-        """Yield the possible causes of a trouble as (key, reason), most likely first.
+        """Yield the possible causes of a problem as (key, reason), most likely first.
 
-        `unplaced` holds the troubles that began at the same time and have no incident yet.
+        `unplaced` holds the problems that began at the same time and have no incident yet.
         """
         kind, subject = trouble.key
         if kind == "quorum":
@@ -332,7 +332,7 @@ class Correlation:
                 yield key, "silent node"
 
     def _troubled_links(self, paths: Iterable[str], *pairs: Pair) -> Iterator[tuple[Key, Because]]:
-        """Yield the pairs' links that have an active trouble. A path of "" matches every path."""
+        """Yield the links of these pairs that currently have a problem. A path of "" matches every path."""
         for path in paths:
             for pair in pairs:
                 for link_path in [path] if path else self._fleet.paths_of(pair):
@@ -341,9 +341,9 @@ class Correlation:
                         yield key, "bad path"
 
     def _load_causes(self, trouble: Trouble) -> Iterator[tuple[Key, Because]]:
-        """Yield the earlier troubles that can explain a node's load: its etcd quorum, or one of its links.
+        """Yield the earlier problems that can explain a node's load: those of etcd's quorum or of the node's links.
 
-        Load from processes unrelated to etcd, Kubernetes or the network is not explained by either.
+        Neither explains load from processes that have nothing to do with etcd, Kubernetes or the network.
         """
         node, facts = trouble.key[1], trouble.facts
         processes = facts.takers if isinstance(facts, LoadFacts) else ()
@@ -395,7 +395,8 @@ class Correlation:
                 continue
             recent = trouble.detected_at - _QUORUM_AFTER_S <= candidate.started_at
             if recent or key[0] == "liveness":
-                # A dead member explains the quorum trouble better than its earlier link or load problems.
+                # If an etcd member is dead, that explains the quorum problem better than its earlier link or load
+                # problems.
                 candidates.append(
                     (
                         not recent,
@@ -422,7 +423,7 @@ class Correlation:
         yield from ((key, "etcd member") for *_, key in sorted(candidates))
 
     def _can_cause(self, trouble: Trouble, now: float) -> bool:
-        """Return whether the trouble can cause other troubles.
+        """Return whether this problem can cause other problems.
 
         A link qualifies only if it is unusable, or if it is impaired and carries traffic now or did recently.
         """
@@ -444,10 +445,10 @@ class Correlation:
         return incident
 
     def _move(self, trouble: Trouble, target: Incident, at: float, *, belonged: bool = False) -> None:
-        """Move a trouble to the incident `target`.
+        """Move a problem to the incident `target`.
 
-        `belonged` is true if the trouble rightly belonged to its old incident until now, and false if it was
-        misassigned.
+        `belonged` is true if the problem rightly belonged to its old incident until now, and false if it was put there
+        by mistake.
         """
         source = self._incident_by_key.get(trouble.key)
         if source is not None:
@@ -498,7 +499,7 @@ class Correlation:
     def _gather(
         self, cause: IncidentCause, keys: Iterable[Key], unplaced: dict[Key, Trouble], now: float, at: float
     ) -> Incident:
-        """Move the troubles in `keys`, which began together, to the incident for `cause`, and return that incident."""
+        """Move the problems in `keys`, which began together, to the incident for `cause`, and return that incident."""
         target = self._get_or_create(cause, now, at)
         sources: dict[int, Incident] = {}
         for key in keys:
@@ -513,12 +514,14 @@ class Correlation:
         return target
 
     def _reassign_quorum(self, quorum: Trouble, now: float, at: float) -> None:
-        """Choose the incident of the etcd quorum problem again, after its state changed or a possible cause appeared.
+        """Choose again which incident etcd's quorum problem belongs to.
 
-        The problem stays in its incident as long as the incident explains it and nothing new has failed. A quorum that
-        is lost after the incident's cause has ended gets its own incident. The old incident keeps the peak severity
-        that the quorum problem gave it, unless the problem was assigned to it by mistake before the real cause was
-        known.
+        Call this when the quorum's state changed or a possible cause appeared. The problem stays in its incident as
+        long as the incident explains it and nothing new has failed. A quorum that is lost after the incident's cause
+        has ended gets its own incident.
+
+        If the problem moves, the old incident keeps its peak severity, unless the problem had been put there by
+        mistake.
         """
         incident, causes = self._incident_by_key[quorum.key], [key for key, _ in self._quorum_causes(quorum)]
         if causes:
@@ -540,7 +543,7 @@ class Correlation:
             self._merge(incident, better, at)
 
     def _move_to_busy_node(self, trouble: Trouble, target: Incident, at: float) -> None:
-        """Move a slow link's trouble to the incident of the overloaded node at one of its ends."""
+        """Move a slow link's problem to the incident of the overloaded node at one end of the link."""
         source, trouble.because = self._incident_by_key[trouble.key], "busy node"
         self.scopes.mark_explained(trouble)
         self._move(trouble, target, at)
@@ -548,7 +551,7 @@ class Correlation:
             self._merge(source, target, at)
 
     def _absorb_overloaded(self, load: Trouble, target: Incident, at: float) -> None:
-        """Move the node's links that were slow before its load spike was detected into the spike's incident."""
+        """Move a node's slow links into the incident of its load spike, if they were slow before it was detected."""
         for pair in self._fleet.pairs_of(load.key[1]):
             for path in self._fleet.paths_of(pair):
                 trouble = self.active_trouble(("link", f"{'--'.join(pair)}/{path}"))
@@ -560,7 +563,7 @@ class Correlation:
                     self._move_to_busy_node(trouble, target, at)
 
     def _absorb_consequences(self, trouble: Trouble, target: Incident, at: float) -> None:
-        """Move a silent node's link and load troubles into its incident. They began before the silence was detected."""
+        """Move the link and load problems that began before a node was found silent into that node's incident."""
         node = trouble.key[1]
         keys: list[Key] = [("load", node)]
         for pair in self._fleet.pairs_of(node):
@@ -587,7 +590,7 @@ class Correlation:
             self._merge(source, target, at, whole=whole)
 
     def _narrow(self, incident: Incident, at: float) -> None:
-        """Give an incident its previous cause back if the outage only looked wider because of a dead node's links."""
+        """Undo the widening of an incident's cause if the outage only looked wider because a node had died."""
         remaining, former = (
             [trouble for trouble in incident.active_troubles() if trouble.key[0] == "link"],
             incident.former,
@@ -609,7 +612,7 @@ class Correlation:
             incident.narrow(former)
 
     def _merge(self, source: Incident, target: Incident, at: float, *, whole: bool = False) -> None:
-        """Merge `source` into `target` if the troubles that caused `source` have ended or moved to another incident.
+        """Merge `source` into `target` if the problems that caused `source` have ended or moved to another incident.
 
         If `whole` is true, merge unconditionally.
         """

@@ -1,4 +1,4 @@
-"""A single incident with its troubles, timeline, title and explanation."""
+"""A single incident: the problems that belong to it, and its timeline, title and explanation."""
 
 from __future__ import annotations
 
@@ -60,13 +60,13 @@ class IncidentRecord(msgspec.Struct, kw_only=True):
     ended_at: float | None = None
     worst: Severity = Severity.OK
     title: str = ""
-    # `called` is the state that the title names, and `called_as` is that state's severity. `most` is the highest number
-    # of troubles that were part of the cause at one time.
+    # `called` is the state that appears in the title, such as "node down", and `called_as` is that state's severity.
+    # `most` is the highest number of problems that made up the root cause at one time.
     called: str = ""
     called_as: Severity = Severity.OK
     most: int = 0
-    # How bad the incident was at its worst, as (severity rank, severity rank of the cause, number of troubles). The
-    # `peak_*` fields hold the title and explanation from that moment.
+    # How bad the incident was at its worst, as (rank of its severity, rank of its root cause's severity, number of
+    # problems). The `peak_*` fields hold the title and explanation from that moment.
     peak: tuple[int, int, int] = (0, 0, 0)
     peak_title: str = ""
     peak_called: str = ""
@@ -84,9 +84,10 @@ class IncidentRecord(msgspec.Struct, kw_only=True):
     # The incident's severity when an operator resolved it.
     resolved_as: Severity = Severity.OK
     merged_into: int | None = None
-    # For a load spike that harmed neither etcd nor a link: its causes, which identify the spike if it recurs.
+    # If the incident is a load spike that harmed neither etcd nor a link: the spike's causes. A later spike with the
+    # same causes reuses this incident.
     spike_causes: tuple[str, ...] = ()
-    # How many of the reopenings in `reopened` were recurrences of a load spike.
+    # How often the incident was reopened because a load spike came back. `reopened` includes these.
     recurred: int = 0
     timeline: list[IncidentStep] = []
     notes: list[NoteView] = []
@@ -125,18 +126,19 @@ class Incident:
         # When the last active trouble ended; None while any trouble is active.
         self.quiet_since: float | None = None
         self.severity = Severity.OK
-        # The number of active troubles that are part of the cause, as opposed to consequences.
+        # How many ongoing problems are part of the root cause, as opposed to its consequences.
         self.causes = 0
         # The incident's faulty links that currently carry traffic.
         self.in_use: set[Key] = set()
-        # When the state named in the title was last seen.
+        # When a problem was last in the state that the title mentions, such as "node down".
         self.title_state_seen_at = now
         # `acted` is true if vagus moved traffic for this incident. `joined` is true if the incident gained new problems
         # after an operator resolved it.
         self.acted = False
         self.joined = False
         self.changed = False
-        # The incident's previous cause, if a wider cause replaced it.
+        # The incident's previous cause, if a wider one replaced it (for example, when an outage spread to a whole
+        # site).
         self.former: IncidentCause | None = None
         # Steps not yet on the timeline, grouped by (kind, topic) so that similar steps can become one entry.
         self._steps: dict[tuple[StepKind, str], list[IncidentStep]] = {}
@@ -159,7 +161,7 @@ class Incident:
         return [trouble for trouble in self.troubles.values() if trouble.ended_at is None]
 
     def lost_quorum(self) -> Trouble | None:
-        """Return the trouble for a quorum that is currently lost, or None."""
+        """Return the incident's etcd quorum problem if the quorum is lost right now, else None."""
         lost = (trouble for key, trouble in self.troubles.items() if key[0] == "quorum" and trouble.state == "lost")
         return next((trouble for trouble in lost if trouble.ended_at is None), None)
 
@@ -169,13 +171,13 @@ class Incident:
         return self.cause in trouble.scopes or own_cause(trouble.key) == self.cause
 
     def no_longer_explains(self, trouble: Trouble) -> bool:
-        """Return whether this incident's silent node is back, so that it cannot be the cause if `trouble` recurs."""
+        """Return whether this incident is about a silent node that is back, and so no longer explains `trouble`."""
         return self.cause.kind == "liveness" and not (
             self.is_cause(trouble) or any(map(self.is_cause, self.active_troubles()))
         )
 
     def orphans(self) -> list[Trouble]:
-        """Return the troubles that are still active although their cause has ended."""
+        """Return the problems that continue although their cause has ended."""
         active = self.active_troubles()
         if not any(map(self.is_cause, active)):
             return active
@@ -185,7 +187,7 @@ class Incident:
         return [trouble for trouble in active if trouble.nodes and silent.isdisjoint(trouble.nodes)]
 
     def recovered_at(self) -> float:
-        """Return the latest time at which a trouble that is part of the cause ended."""
+        """Return when the last of the problems that make up the root cause ended."""
         ends = (
             trouble.ended_at
             for trouble in self.troubles.values()
@@ -205,9 +207,9 @@ class Incident:
         self.changed = True
 
     def remove_trouble(self, key: Key, *, belonged: bool) -> None:
-        """Remove a trouble that moves to another incident.
+        """Remove a problem that moves to another incident.
 
-        If `belonged` is false, the trouble was misassigned, so the peak severity and title are reset.
+        If `belonged` is false, the problem was put here by mistake, so the peak severity and title are reset.
         """
         del self.troubles[key]
         # A node outage keeps its recorded worst state and title, even if the node's links move to another incident.
@@ -257,7 +259,8 @@ class Incident:
             if not record.title or any(trouble.verdict is not None for trouble in self.troubles.values()):
                 record.title = self._title(active)
             if not record.why or all(trouble.verdict is not None for trouble in active):
-                # Troubles restored after a restart have no verdict yet, so their saved explanation is kept.
+                # Problems that were restored after a restart have not been judged again yet, so keep the saved
+                # explanation.
                 record.why = text.cause_chain(self.cause, active, self.is_cause, self._format_time)
                 record.doubts = text.doubts(fleet, self.cause, active, self.is_cause)
                 if killed := self._tailscale_killed_on(fleet):
@@ -265,8 +268,8 @@ class Incident:
             causes = [SEVERITY_ORDER.index(trouble.severity) for trouble in active if self.is_cause(trouble)]
             lost = self.lost_quorum() is not None
             height = (SEVERITY_ORDER.index(self.severity) + lost, max(causes, default=0), len(active))
-            # Record the incident's worst moment. A moment when the cause is active always outranks one when only its
-            # consequences remain, even if those are more severe.
+            # Remember the incident's worst moment, which provides its final title. Any moment while the root cause is
+            # active counts as worse than one with only consequences left, even if those are more severe.
             replaces = self.cause.kind == "machine" or record.called == "node down"
             renamed = replaces and height[:2] == record.peak[:2] and record.called != record.peak_called
             explained = height == record.peak and bool(self._tailscale_killed_on(fleet))
@@ -294,7 +297,7 @@ class Incident:
         }
 
     def review(self, carries: Callable[[tuple[str, str], str], bool], now: float) -> None:
-        """Detect changes that no verdict reports: traffic that moved, and a title that is out of date."""
+        """Mark the incident as changed if traffic has moved or the title is out of date. No detector reports these."""
         states = {trouble.state for trouble in self.active_troubles() if self.is_cause(trouble)}
         if not states or self.record.called in states:
             self.title_state_seen_at = now
@@ -303,10 +306,10 @@ class Incident:
         self.changed = self.changed or self.in_use != self._in_use(carries)
 
     def _choose_title_state(self, active: list[Trouble]) -> None:
-        """Choose the state that the incident's title names.
+        """Choose which state, such as "node down", appears in the incident's title.
 
-        Once an incident is announced, the named state changes only if the cause gets worse or the state no longer
-        applies. A one-way outage that turns out to affect both directions counts as worse.
+        Once an incident is announced, that state changes only if the cause gets worse or the state no longer applies. A
+        one-way outage that turns out to affect both directions counts as worse.
         """
         record, causes = self.record, [trouble for trouble in active if self.is_cause(trouble)]
         if causes:
@@ -385,7 +388,7 @@ class Incident:
         )
 
     def _max_severity(self) -> Severity:
-        """Return the highest severity of the active troubles, whether or not they affect traffic."""
+        """Return the highest severity of the ongoing problems, whether or not they affect traffic."""
         return max(
             (trouble.severity for trouble in self.active_troubles()), key=SEVERITY_ORDER.index, default=Severity.OK
         )
@@ -414,7 +417,7 @@ class Incident:
         )
 
     def add_verdict_step(self, trouble: Trouble, at: float) -> None:
-        """Queue a timeline step for a trouble that is new or has changed state."""
+        """Queue a timeline entry for a problem that is new or has changed state."""
         kind, subject = trouble.key
         reason = trouble.verdict.reason if trouble.verdict is not None else ""
         self.add_step("verdict", f"{kind} {trouble.state}", subject, f"{trouble.state}: {reason}", trouble.severity, at)
@@ -528,11 +531,11 @@ class Incident:
 
 
 def _reported_grade(trouble: Trouble) -> str:
-    """Return the trouble's state and problem codes as one string. A channel gets an update when the string changes."""
+    """Return the problem's state and codes as one string. When the string changes, an update is notified."""
     parts = {trouble.grade, *trouble.problems}
     if isinstance(trouble.facts, QuorumFacts) and trouble.facts.finding_leads and trouble.state != "healthy":
-        # The title currently names an etcd finding, such as an alarm, instead of the quorum's state. Record that, so
-        # that channels get an update when the title changes back, even if state and severity stay the same.
+        # The title currently names an etcd finding, such as an alarm, instead of the quorum's state. Add a marker for
+        # that, so that an update is notified when the title changes back, even if state and severity stay the same.
         parts.add("finding-leads")
     return "+".join(sorted(parts))
 

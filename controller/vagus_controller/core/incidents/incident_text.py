@@ -77,10 +77,10 @@ _QUORUM_PHRASES: Final = {
 def title(
     cause: IncidentCause, state: str, peak_count: int, active: list[Trouble], causes: list[Trouble], *, whole: bool
 ) -> str:
-    """Return an incident's title, with the most serious loss first.
+    """Return an incident's title, with the most serious effect first.
 
-    `state` is the state that the incident is named after, and `peak_count` the number of troubles in that state.
-    `active` are the active troubles, and `causes` all troubles that make up the root cause. With `whole`, the title
+    `state` is the state that the incident is named after, and `peak_count` the number of problems in that state.
+    `active` holds the ongoing problems, and `causes` all problems that make up the root cause. With `whole`, the title
     describes the cause as if no part of it had recovered.
     """
     active_causes = list(filter(set(active).__contains__, causes))
@@ -201,7 +201,7 @@ def between(cause: IncidentCause) -> str:
 def describe_cause(cause: IncidentCause, state: str, total: int, first: Trouble | None) -> str:
     """Describe an incident's cause in a few words.
 
-    `total` is the number of its troubles, and `first` is one of them, or None if none is known.
+    `total` is the number of problems that make up the cause. `first` is one of them, or None if none is known.
     """
     if cause.kind == "link":
         return (
@@ -253,7 +253,8 @@ def cause_chain(
     """
     roots = [trouble for trouble in troubles if is_cause(trouble)]
     steps = [_describe_root(cause, roots, clock)] if roots else []
-    # Omit a dead node's load, which was measured before it died, and the obvious fact that its pairs cannot fail over.
+    # Leave out two things about a dead node: its load, which was measured before it died, and the obvious fact that its
+    # pairs cannot fail over.
     down = {trouble.key[1] for trouble in troubles if trouble.key[0] == "liveness"}
     rest: dict[tuple[str, str], list[Trouble]] = {}
     for trouble in sorted(troubles, key=lambda trouble: (_ORDER.index(trouble.key[0]), trouble.started_at)):
@@ -272,7 +273,7 @@ def after_tailscale_oom(nodes: list[str], chain: str) -> str:
 
 
 def _cause_start(cause: IncidentCause, roots: list[Trouble]) -> float:
-    """Return when the cause began: at its first trouble or, if it covers all paths, when the last path failed."""
+    """Return when the cause began: with its first problem or, for an outage of all paths, when the last path failed."""
     first: dict[str, float] = {}
     for trouble in roots:
         path = parse_link(trouble.key[1])[1] if (cause.kind, cause.path) == ("link", "") else ""

@@ -40,19 +40,20 @@ from vagus_protocol.metrics import SENSORS
 
 # Seconds before a new incident is announced. A higher value groups more consequences; a lower one alerts sooner.
 SETTLE_S: Final = 5.0
-# Maximum seconds that an announcement waits for a node's report. A metered node may report only every 5 minutes.
+# Maximum seconds that announcing an incident waits for the next report of a node involved. The limit is needed because
+# a node on a metered connection may report only every 5 minutes.
 MAX_SETTLE_S: Final = 30.0
 # Seconds to wait before alerting on nodes that have never reported. In a new installation, the controller runs for
 # minutes before the agents do.
 _INSTALL_S: Final = 900.0
-# Seconds to delay the announcement of a lost quorum, to learn whether members with overdue reports are dead. A dead
-# node is detected in about 10 s.
+# Seconds to delay the announcement of a lost quorum, to learn whether etcd members with overdue reports are dead.
+# Detecting a dead node takes about 10 s.
 _VERDICT_WAIT_S: Final = 15.0
 HOLD_S: Final = 30.0
 MAX_HOLD_S: Final = 900.0
 REOPEN_S: Final = 900.0
-# Seconds after a controller restart before slow detectors can confirm a recovery. etcd's leader changes are counted
-# over five minutes, and a high temperature is reported after four minutes.
+# After a controller restart, wait this many seconds before believing that a slowly measured problem is over. etcd's
+# leader changes are counted over five minutes, and a high temperature is reported only after four.
 _CHURN_S: Final = 300.0
 # Seconds that a consequence may outlast its cause before it gets its own incident, since tunnels recover one by one.
 # The longer `_LINGERS_S` applies to packet loss and load, which are measured over a minute.
@@ -136,9 +137,9 @@ class Incidents:
         # ID → ended incident, oldest first
         self._ended: dict[int, Incident] = {}
         self._pending: dict[Key, Verdict] = {}
-        # After a restart, slow detectors report "good" until they have enough data. `_unconfirmed` holds the restored
-        # troubles that depend on such detectors. `_deferred` holds back their good verdicts until `_CHURN_S` seconds
-        # after `_restored_at`.
+        # After a restart, detectors that measure over minutes report "good" until they have enough data, which would
+        # end the restored problems too early. `_unconfirmed` holds those problems. Their "good" results wait in
+        # `_deferred` until `_CHURN_S` seconds after `_restored_at`.
         self._unconfirmed: set[Key] = set()
         self._deferred: dict[Key, Verdict] = {}
         self._restored_at = -math.inf
@@ -159,12 +160,12 @@ class Incidents:
             self._pending[(verdict.kind, verdict.subject)] = verdict
 
     def on_action(self, entry: LedgerEntry, now: float) -> None:
-        """Queue a new or updated ledger entry for the timeline of the incident that it concerns."""
+        """Queue a decision from the ledger, such as a move, for the timeline of the incident that it concerns."""
         if entry.action in _ACTIONS and "--" in entry.subject and len(self._actions) < _MAX_ACTIONS:
             self._actions.append((now, entry))
 
     def tick(self, now: float, at: float) -> list[IncidentReport]:
-        """Process the pending verdicts and return the incidents that are new or changed.
+        """Process the detectors' latest results, and return the incidents that are new or changed.
 
         `at` is the Unix time, used only for display.
         """
@@ -187,7 +188,7 @@ class Incidents:
             if self._topology != self._fleet.topology:
                 self._topology = self._fleet.topology
                 self._end_removed_links(now, at)
-        # Skip verdicts about links that have since been removed from the configuration.
+        # Skip problems of links that have since been removed from the configuration.
         self._correlation.assign([trouble for trouble in new_troubles if not self._is_removed(trouble.key)], now, at)
         if not (self._no_contact or self._pending):
             self._review(now, at)
@@ -260,7 +261,7 @@ class Incidents:
             incident.add_step("verdict", heading, key[1], line, Severity.OK, at)
 
     def _check_stuck_pairs(self, new_troubles: list[Trouble], now: float, at: float) -> None:
-        """Create verdicts for the pairs that cannot fail over or failed their last drill. No detector reports these."""
+        """Report a problem for each pair that cannot fail over or failed its last rehearsal. No detector does this."""
         stuck = {"--".join(pair): pair for pair in self._failover.stuck()}
         unfit = {"--".join(pair): failure for pair, failure in self._unfit().items()}
         for name in sorted(self._stuck.keys() - stuck.keys() - unfit.keys()):
@@ -287,7 +288,7 @@ class Incidents:
             self._apply_verdict(verdict, new_troubles, now, at)
 
     def _end_removed_links(self, now: float, at: float) -> None:
-        """End the troubles of links that have been removed from the configuration."""
+        """End the problems of links that have been removed from the configuration."""
         for key in self._correlation.link_keys():
             if self._is_removed(key):
                 self._end_trouble(key, Ending.UNCONFIGURED, now, at)
@@ -301,7 +302,7 @@ class Incidents:
     # --- announcing and closing incidents ----------------------------------------------------------------------------
 
     def _review(self, now: float, at: float) -> None:
-        """Reassign the troubles that have outlasted their cause to other incidents.
+        """Move problems that have outlasted their cause to other incidents.
 
         Announced incidents are checked every `_REVIEW_S`, and those about to be announced on every tick.
         """
@@ -334,7 +335,7 @@ class Incidents:
                     incident.quiet_since = incident.recovered_at()
 
     def _end_removed_nodes(self, incident: Incident, now: float, at: float) -> None:
-        """End the restored troubles of nodes that have left the fleet, because no verdict will ever end them."""
+        """End the problems restored from disk whose node has left the fleet, because no detector will ever end them."""
         if now - self._restored_at < MAX_SETTLE_S:
             return
         for trouble in incident.active_troubles():
@@ -394,8 +395,8 @@ class Incidents:
             wait = _INSTALL_S if self._awaits_installation(incident, now) else MAX_SETTLE_S
             return incident.severity is Severity.UNKNOWN and age_s >= wait
         if incident.cause.kind == "controller":
-            # The controller briefly loses contact whenever it or the broker starts. Count only the time since the
-            # latest loss of contact, so that several short ones do not add up to an alert.
+            # The controller briefly loses contact with the fleet whenever it or the broker starts. Count only the time
+            # since the latest loss of contact, so that several short ones do not add up to an alert.
             return now - max(trouble.detected_at for trouble in incident.active_troubles()) >= MAX_SETTLE_S
         max_wait_s = MAX_SETTLE_S if incident.lost_quorum() is None else _VERDICT_WAIT_S
         return age_s >= max_wait_s or not self._awaits_reports(incident)
@@ -408,7 +409,7 @@ class Incidents:
         )
 
     def _awaits_reports(self, incident: Incident) -> bool:
-        """Return whether a node involved has neither reported since the incident began nor received a verdict."""
+        """Return whether a node involved has neither reported since the incident began nor been judged silent."""
         nodes: set[str] = set()
         for (kind, subject), trouble in incident.troubles.items():
             if kind in ("link", "stuck"):
@@ -426,7 +427,7 @@ class Incidents:
         return False
 
     def _is_undecided(self, incident: Incident, now: float) -> bool:
-        """Return whether quorum is lost and the cause may still be a member whose reports are overdue."""
+        """Return whether etcd has just lost its quorum, and a member whose reports are late may turn out to be dead."""
         quorum = incident.lost_quorum()
         return (
             quorum is not None
@@ -553,7 +554,7 @@ class Incidents:
         return self._commit(incident, now)
 
     def resolve(self, incident_id: int, note: str, who: str, now: float, at: float) -> IncidentView:
-        """Close an incident by hand, even if its troubles continue. A new or worse trouble reopens it."""
+        """Close an incident by hand, even if its problems continue. A new or worse problem reopens it."""
         incident = self._get_open(incident_id)
         incident.resolve(who, note, now, at)
         return self._commit(incident, now)
@@ -627,7 +628,7 @@ class Incidents:
     # --- saving and restoring state ----------------------------------------------------------------------------------
 
     def unannounced(self) -> frozenset[IncidentCause]:
-        """Return the causes of unannounced incidents that vagus has acted on.
+        """Return the causes of incidents for which vagus has moved traffic, but which are not announced yet.
 
         Operators are notified of such an incident however short it was, so it has to survive a restart.
         """
@@ -649,7 +650,7 @@ class Incidents:
         except msgspec.MsgspecError as error:
             return str(error)
         self._restored_at = now
-        # The saved state may contain incident IDs that never reached the history store.
+        # Continue after the highest restored ID, which may never have been written to the history database.
         self._last_id = max((entry.kept.id for entry in entries), default=0)
         for entry in entries:
             incident = Incident(entry.kept.cause, now - entry.age_s, entry.kept.at)
@@ -701,7 +702,7 @@ def _facts_differ(old: Facts, new: Facts) -> bool:
 
 
 def _title_facts(facts: QuorumFacts) -> tuple[object, ...]:
-    """Return the facts that determine an etcd incident's title, and how soon a notification about a change is sent."""
+    """Return the facts about etcd that affect an incident's title or the urgency of its notifications."""
     return facts.finding_leads, facts.write_alarms, facts.oom_killed
 
 
@@ -735,7 +736,7 @@ def _is_recurrence(incident: Incident, past: Incident) -> bool:
 def _was_only_unknown(incident: Incident) -> bool:
     """Return whether the incident only ever had "unknown" states, as happens while agents start.
 
-    Such an incident is dropped at once, so that a later trouble is not blamed on it.
+    Such an incident is dropped at once, so that a later problem is not blamed on it.
     """
     return not incident.acted and all(trouble.state == "unknown" for trouble in incident.troubles.values())
 

@@ -20,7 +20,8 @@ from vagus_controller.core.outbox import Outbox
 from vagus_controller.models.records import IncidentView
 from vagus_protocol.json_text import from_json
 
-# Minimum seconds between saving and publishing minor changes. A large incident takes 60 kB each time.
+# Minor changes to incidents are saved and published at most once in this many seconds, because a large incident amounts
+# to 60 kB each time.
 _SAVE_INTERVAL_S: Final = 2.0
 
 
@@ -50,7 +51,7 @@ class _SavedIncidentState(msgspec.Struct):
 
 
 class IncidentManager:
-    """Advances the incidents in `tracker`, sends the notifications that `policy` chooses, and saves both."""
+    """Updates the incidents (`tracker`), sends the notifications that are due (`policy`), and saves both."""
 
     def __init__(self, tracker: Incidents, policy: NotificationPolicy, outbox: IncidentOutbox) -> None:
         self.tracker = tracker
@@ -61,7 +62,8 @@ class IncidentManager:
         # incident ID → its significant fields (see `_significant_fields`) when it was last published
         self._published: dict[int, tuple[object, ...]] = {}
         self._save_due = 0.0
-        # The epoch and the unannounced incidents as of the last tick. A change to either triggers a save.
+        # The leadership term (epoch) and the not yet announced incidents, as of the last tick. A change to either
+        # triggers a save.
         self._pending: tuple[object, ...] = ()
 
     def tick(self, now: float, wall: float | None, *, leads: bool, epoch: int) -> None:
@@ -90,7 +92,7 @@ class IncidentManager:
     # --- Saving and restoring state ----------------------------------------------------------------------------------
 
     def save(self, now: float, *, final: bool = False) -> None:
-        """Save the state and publish the changed incidents. `final` means that this run will send nothing more."""
+        """Save the state and publish the changed incidents. `final` means that no more notifications will follow."""
         saved = _SavedIncidentState(
             incidents=msgspec.Raw(self.tracker.dump_state(now)),
             notices=self.policy.snapshot(now, final=final),
@@ -143,5 +145,5 @@ class IncidentManager:
 
 
 def _significant_fields(view: IncidentView) -> tuple[object, ...]:
-    """Return the fields whose change is saved and published at once."""
+    """Return the incident's fields that matter enough for a change to be saved and published at once."""
     return (view.state, view.severity, view.title, view.did, view.acknowledged_by, len(view.notes))

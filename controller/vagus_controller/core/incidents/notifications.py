@@ -62,7 +62,8 @@ _QUORUM: Final = ""
 _NEW_FAULT_DELAY_S: Final = 30.0
 _RECOVERY_DELAY_S: Final = 120.0
 _CONFIRM_S: Final = 300.0
-# A special key in `_differs_since`. It means that the incident is now less severe than its last notification said.
+# A special key among the faults in `_differs_since`. It records that the incident as a whole is now less severe than
+# its last notification said.
 _MILDER: Final = ""
 
 
@@ -106,9 +107,9 @@ class _SentRecord(Struct, kw_only=True):
 class NotificationState(Struct, kw_only=True):
     """The notification state that is saved across restarts.
 
-    `sent` holds (channel, incident ID, what was sent). `quorum` maps each notified loss (see `_loss_key`) to the
-    seconds since it was last seen. `ended` holds the incidents whose recovery notification is still delayed. The other
-    fields mirror attributes of `NotificationPolicy`.
+    `sent` holds (channel, incident ID, what was sent). Despite its name, `quorum` covers every outage that was
+    notified, such as a dead node: it maps `_loss_key` to the seconds since the outage was last seen. `ended` holds the
+    incidents whose recovery notification is still delayed. The other fields mirror attributes of `NotificationPolicy`.
     """
 
     sent: list[tuple[str, int, _SentRecord]] = msgspec.field(name="told", default=[])
@@ -145,7 +146,7 @@ class NotificationPolicy:
         self._active_faults: dict[str, int] = {}
         # Recent notifications that this standby controller assumes the leader has sent, with their times.
         self._assumed: dict[tuple[str, int], tuple[float, Notification]] = {}
-        # channel → the time at which its summary is due
+        # channel → the time at which to send it a summary of all open incidents
         self._summaries: dict[str, float] = {}
         self._spikes = Spikes()
         self._leads_since = math.inf
@@ -188,7 +189,7 @@ class NotificationPolicy:
         )
 
     def on_dropped(self, notification: Notification, now: float) -> None:
-        """Record that a notification was dropped because its channel's queue was full, and schedule a summary."""
+        """Record that a channel's full queue dropped a notification, and schedule a summary of the open incidents."""
         self._summaries[notification.channel] = now + _CONFIRM_S
         if sent := self._sent.get((notification.channel, notification.incident)):
             sent.unconfirmed, sent.at = True, now
@@ -253,7 +254,7 @@ class NotificationPolicy:
     def _notify(
         self, channel: config.Channel, view: IncidentReport, kind: NotificationKind, now: float, wall: float | None
     ) -> Notification | None:
-        """Record the incident's state as sent, and return the notification if this controller must send it."""
+        """Record the incident's state as sent. Return the notification if this controller is the one to send it."""
         key = (channel.name, view.id)
         sent = self._sent.setdefault(key, _SentRecord(severity=view.severity, at=now, over=True, ours=False))
         previous, faults = sent.faults or {}, _reported_faults(view)
@@ -296,9 +297,10 @@ class NotificationPolicy:
         return None
 
     def _is_still_active(self, channel: str, fault: str, *, closing: bool) -> bool:
-        """Return whether the fault should stay on the channel's list of active faults.
+        """Return whether the channel should still regard the fault as active.
 
-        When an incident closes, its fault stays only if another incident has also reported it to the channel.
+        When an incident is `closing`, its fault stays active only if another incident has also reported it to the
+        channel.
         """
         if fault not in self._active_faults or not closing:
             return fault in self._active_faults
@@ -527,7 +529,11 @@ def _is_covered(fault: IncidentFault, view: IncidentReport, sent: _SentRecord, n
 
 
 def _losses(view: IncidentReport) -> list[str]:
-    """Return what the incident has currently lost: `_QUORUM`, nodes, pairs ("a--b") or the controller's contact."""
+    """Return the incident's current outages, which are always notified.
+
+    These are a lost quorum (`_QUORUM`), dead nodes, pairs ("a--b") that cannot fail over, the controller's loss of
+    contact with the fleet, and the results of `_etcd_losses`.
+    """
     if view.state != "open":
         return []
     kinds = ("liveness", "controller", *(["stuck"] if view.cause.kind != "liveness" else []))
@@ -540,7 +546,7 @@ def _losses(view: IncidentReport) -> list[str]:
 
 
 def _etcd_losses(view: IncidentReport) -> list[str]:
-    """Return the etcd alarms that stop writes and the OOM-killed members. These are too urgent for a normal update."""
+    """Return etcd's write-blocking alarms and OOM-killed members, which are too urgent to wait for an update."""
     return [
         f"etcd:{lost}"
         for fault in view.faults.values()
@@ -550,8 +556,8 @@ def _etcd_losses(view: IncidentReport) -> list[str]:
 
 
 def _loss_key(channel: str, loss: str) -> str:
-    """Return the key under which a channel's notification of `loss` is remembered.
+    """Return the key for remembering that `channel` was notified of an outage, such as a dead node.
 
-    For a lost quorum, the key is just the channel's name.
+    For a lost quorum, `loss` is empty and the key is just the channel's name.
     """
     return f"{channel}\n{loss}" if loss else channel

@@ -159,7 +159,10 @@ def impact(view: IncidentReport) -> str:
 
 
 def _impact_of_move(links: Sequence[IncidentFault]) -> str:
-    """Describe the impact of dead paths that carry no traffic. Claim that nothing is lost only if agents checked it."""
+    """Describe the impact of dead paths that the traffic has already left.
+
+    The text says that no traffic is lost only if the agents have checked that all traffic survives a move.
+    """
     nodes = sorted(
         {node for fault in links if isinstance(fault.facts, LinkFacts) for node in fault.facts.unproven_ends}
     )

@@ -14,7 +14,7 @@ NotificationKind = Literal["began", "worse", "back", "update", "lasts", "over", 
 
 
 class IncidentFault(Struct, frozen=True, gc=False):
-    """An ongoing problem of one node, link or the quorum, as notifications see it.
+    """An ongoing problem of one node, link or the quorum, with the details that notifications need.
 
     `grade` is its simplified state (`Trouble.grade`) combined with its problem codes. `lingers` is true if it is
     measured over minutes and therefore clears slowly. `in_use` is true for a link that carries traffic. `implied` is
@@ -34,10 +34,10 @@ class IncidentFault(Struct, frozen=True, gc=False):
 
 
 class IncidentReport(IncidentView, frozen=True, kw_only=True):
-    """An incident view with the extra data that notifications need.
+    """An `IncidentView` with the extra data that notifications need.
 
-    `faults` holds all active troubles by "kind:subject", whereas a view lists only the first few. `harmless` is true
-    for a load spike that has affected neither etcd nor a link.
+    `faults` holds all ongoing problems by "kind:subject", whereas a plain view lists only the first few. `harmless` is
+    true for a load spike that has affected neither etcd nor a link.
     """
 
     faults: dict[str, IncidentFault]
@@ -49,7 +49,7 @@ class IncidentReport(IncidentView, frozen=True, kw_only=True):
 
 
 class ResponseCounts(NamedTuple):
-    """Counts of pairs by what vagus did about an incident. `moved` counts them by the path that they use now."""
+    """How many pairs got each kind of response from vagus during an incident. `moved` is keyed by their new path."""
 
     moved: dict[str, int]
     on_trial: int

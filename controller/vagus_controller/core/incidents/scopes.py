@@ -1,13 +1,12 @@
-"""Uses the fleet's topology to find the bad verdicts that share a cause.
+"""Uses the fleet's topology to find problems that share a cause.
 
-A trouble is an ongoing bad verdict. Troubles that began within `SIMULTANEOUS_S` of each other share a cause if they
-cover nearly all of a scope, such as all links of a node over one path, or all nodes of a site. If several scopes
-qualify, the one with the most troubles is the cause, and the smallest scope wins a tie. Troubles belong to these
-scopes:
+A "trouble" is an ongoing problem of one node, link or the etcd quorum. A "scope" is a set of things that can fail
+together, such as all links of a node over one path, or all nodes of a site. Troubles that began within `SIMULTANEOUS_S`
+of each other share a cause if they cover nearly all of a scope. If several scopes qualify, the one with the most
+troubles is the cause, and the smallest scope wins a tie. Troubles belong to these scopes:
 
-    link a--b/overlay   →  every path between a and b; the overlay of a, of b, of either site, of the
-                           fleet, and between the two sites; and the same over every path. A relayed
-                           link also belongs to its relay
+    link a--b/overlay   →  every path between a and b; the overlay of a, of b, of either site, of the fleet, and
+                           between the two sites; and the same over every path. A relayed link also belongs to its relay
     node                →  its site
     load of a node      →  its site; the fleet
 
@@ -37,9 +36,9 @@ _SCOPES: Final = ("pair", "node", "site", "fleet", "sites")
 
 CauseKind = Literal["controller", "liveness", "link", "load", "quorum", "stuck", "machine"]
 CauseScope = Literal["pair", "node", "site", "fleet", "sites", "apart"]
-# A trouble's key: the (kind, subject) of its verdict.
+# Identifies a problem as (kind, subject), such as ("link", "austin--tokyo/backup").
 Key = tuple[str, str]
-# Why a trouble is a consequence of another one; "" if it is part of the cause itself.
+# Why a problem is a consequence of another one; "" if it is part of the root cause itself.
 Because = Literal["", "silent node", "busy node", "bad path", "etcd member", "extra work", "load"]
 
 
@@ -56,7 +55,7 @@ class IncidentCause(NamedTuple):
 
     @property
     def subject(self) -> str:
-        """The cause's subject in the form that verdicts use; "" means the whole fleet."""
+        """The name of what failed, such as "austin" or "austin--tokyo/backup"; "" means the whole fleet."""
         if self.scope in ("sites", "apart"):
             return ""
         return f"{self.target}/{self.path}" if self.scope == "pair" and self.path else self.target
@@ -116,12 +115,12 @@ class Trouble:
 
     @property
     def facts(self) -> Facts:
-        """The verdict's facts. They are empty for a restored trouble until a new verdict arrives."""
+        """The detector's facts about the problem. After a restart they are empty until the detector reports again."""
         return self.verdict.facts if self.verdict is not None else Facts()
 
     @property
     def relays(self) -> tuple[str, ...]:
-        """The nodes that relay the link; empty for other kinds of trouble."""
+        """The nodes that relay the link; empty if the problem is not about a link."""
         facts = self.facts
         return facts.relays if isinstance(facts, LinkFacts) else ()
 
@@ -131,12 +130,12 @@ class Trouble:
 
     @property
     def lingers(self) -> bool:
-        """Whether the trouble is measured over minutes, and therefore outlasts its cause for a while."""
+        """Whether the problem is measured over minutes, and therefore outlasts its cause for a while."""
         return self.key[0] in ("load", "machine") or self.grade in ("impaired", "churning")
 
     @property
     def nodes(self) -> tuple[str, ...]:
-        """The nodes whose failure would explain this trouble."""
+        """The nodes whose failure would explain this problem."""
         kind, subject = self.key
         if kind in ("link", "stuck"):
             return (*parse_link(subject)[0], *self.relays)
@@ -155,9 +154,9 @@ def grade(kind: str, state: str) -> str:
 
 
 def classify_verdict(verdict: Verdict) -> Literal["bad", "good", "unsure"]:
-    """Classify a verdict as "bad", "good" or "unsure".
+    """Classify a detector's result as "bad", "good" or "unsure".
 
-    "unsure" means that data is missing or it is too early to tell. It neither begins nor ends a trouble.
+    "unsure" means that data is missing or it is too early to tell. It neither begins nor ends a problem.
     """
     state = verdict.state
     if verdict.kind == "controller":
@@ -181,7 +180,7 @@ def parse_link(subject: str) -> tuple[Pair, str]:
 
 
 def own_cause(key: Key) -> IncidentCause:
-    """Return the cause to use for a trouble that shares its cause with no other trouble."""
+    """Return the cause for a problem that is unrelated to any other, and so gets an incident of its own."""
     kind, subject = key
     if kind == "link":
         pair, _, path = subject.partition("/")
@@ -202,7 +201,7 @@ def own_cause(key: Key) -> IncidentCause:
 
 
 class Scopes:
-    """Counts the troubles in each scope, to find the scopes that have failed as a whole."""
+    """Counts the problems in each scope (such as all links of a site), to find the scopes that failed as a whole."""
 
     def __init__(self, fleet: Fleet) -> None:
         self._fleet = fleet
@@ -235,7 +234,7 @@ class Scopes:
         trouble.counted = ()
 
     def mark_explained(self, trouble: Trouble) -> None:
-        """Stop using the trouble as evidence of a shared cause, because it is old or another trouble explains it."""
+        """Stop counting the problem as evidence of a wider outage, because it is old or another problem explains it."""
         for scope in trouble.scopes:
             fresh = self._fresh.get(scope)
             if fresh is not None:
@@ -246,27 +245,27 @@ class Scopes:
     def expire(self, now: float) -> None:
         while self._ages and now - self._ages[0][0] > SIMULTANEOUS_S:
             at, trouble = self._ages.popleft()
-            # Skip a trouble that was detected again since this entry was queued, because it is recent again.
+            # Skip a problem that was detected again after this entry was queued, because it no longer counts as old.
             if trouble.detected_at <= at:
                 self.mark_explained(trouble)
 
     def has_failed(self, scope: IncidentCause) -> bool:
-        """Return whether the scope has several troubles and they cover nearly all of it."""
+        """Return whether the scope (such as a site's links) has several problems that cover nearly all of it."""
         return self._counts[scope] > 1 and self._counts[scope] >= MIN_SCOPE_SHARE * self._size(scope)
 
     def is_covered_by(self, scope: IncidentCause, own: int) -> bool:
-        """Return whether an incident with `own` troubles covers nearly all of the scope.
+        """Return whether one incident's problems cover nearly all of the scope. `own` is the number of those problems.
 
         The parts of the scope that other causes explain are ignored.
         """
         return own >= MIN_SCOPE_SHARE * (self._size(scope) - (self._counts[scope] - own))
 
     def fresh(self, scope: IncidentCause) -> list[Key]:
-        """Return the scope's troubles that began recently and have no other explanation."""
+        """Return the scope's problems that began recently and have no other explanation."""
         return list(self._fresh.get(scope, ()))
 
     def cause(self, trouble: Trouble) -> IncidentCause | None:
-        """Return the failed scope, such as a site, that explains this trouble and others like it, or None."""
+        """Return the failed scope, such as a site, that explains this problem and others like it, or None."""
         candidates = [
             (len(fresh), -_SCOPES.index(scope.scope), scope.path != "", scope)
             for scope in trouble.scopes
@@ -277,7 +276,8 @@ class Scopes:
         best = max(candidates)
         same = [candidate for candidate in candidates if candidate[:3] == best[:3]]
         if best[3].scope == "site" and len(same) > 1:
-            # If both sites fit equally well, blame the fleet instead of picking one.
+            # If the sites at both ends of the link explain the problem equally well, blame the fleet instead of picking
+            # one.
             wider = [candidate for candidate in candidates if candidate[0] == best[0] and candidate[3].scope == "fleet"]
             return max(wider, default=best)[3]
         return best[3]
@@ -285,7 +285,7 @@ class Scopes:
     # --- topology ----------------------------------------------------------------------------------------------------
 
     def _scopes(self, trouble: Trouble) -> tuple[tuple[IncidentCause, ...], tuple[IncidentCause, ...]]:
-        """Return all scopes that the trouble belongs to, and those in which it counts as evidence of a shared cause."""
+        """Return all scopes that the problem belongs to, and those whose failure it is evidence for."""
         kind, subject = trouble.key
         nodes = self._fleet.nodes
         if kind == "link":
@@ -324,7 +324,7 @@ class Scopes:
         return self._sizes[scope]
 
     def _refresh_sizes(self) -> None:
-        """Compute the size of each site and fleet scope, once per topology change."""
+        """Count the links or nodes in each site-wide and fleet-wide scope, once per topology change."""
         if self._topology == self._fleet.topology:
             return
         self._topology = self._fleet.topology

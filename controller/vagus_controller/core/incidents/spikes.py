@@ -1,4 +1,7 @@
-"""Suppresses recurring load spikes, such as a nightly backup. Each cause on a node is notified once per channel."""
+"""Keeps quiet about recurring load spikes, such as a nightly backup.
+
+Each channel is notified only the first time that a given cause produces a spike on a given node.
+"""
 
 from __future__ import annotations
 
@@ -57,8 +60,8 @@ class Spikes:
         keys = [(channel, fault.subject, cause) for cause in fault_causes]
         known = [self._known[key] for key in keys if key in self._known]
         if fault_causes == _UNNAMED:
-            # CPU load that no process explains may be work that piled up because of a known cause earlier in this
-            # spike.
+            # CPU load that no process explains may be a backlog of work from earlier in this spike. Treat it as known
+            # if a known cause has been seen since the spike began.
             of_node = (entry for key, entry in self._known.items() if key[:2] == (channel, fault.subject))
             known += [entry for entry in of_node if entry[0] >= fault.began]
         # After a controller restart, a spike has no cause until the node reports again.
@@ -88,5 +91,5 @@ class Spikes:
 
 
 def _causes(fault: IncidentFault, *, include_all: bool = False) -> tuple[str, ...]:
-    """Return a fault's causes. Heat from a spike counts as a cause, because it recurs with the spike."""
+    """Return the causes of a load spike. Heat from a spike counts as a cause too, because it recurs with the spike."""
     return (fault.grade,) if fault.kind == "machine" else causes(fault.facts, include_all=include_all)

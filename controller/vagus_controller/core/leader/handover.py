@@ -48,9 +48,9 @@ _NO_WORK = InheritedWork()
 
 
 class Handover:
-    """Keeps this controller's state and the published handover state (the standing orders) in sync.
+    """Publishes the state that the next leader needs (the "orders"), and applies the state that others publish.
 
-    `invalidate_old_orders()` sends a node a new `Desired` message. That message names the current orders, so that a
+    `invalidate_old_orders()` sends a node a new `Desired` message. That message refers to the current orders, so that a
     later leader can recognise all earlier ones as outdated.
     """
 
@@ -73,20 +73,20 @@ class Handover:
         self._rosters = rosters
         self._outbox = outbox
         self._invalidate_old_orders = invalidate_old_orders
-        # The previous leader's unfinished work, or None once this controller has taken it over.
+        # The previous leader's unfinished plan and drill, or None once this controller has taken them over.
         self._inherited: InheritedWork | None = None
-        # `windows` is set by the owner of the maintenance windows. `_inherited_windows` holds the previous leader's
-        # windows until `pop_windows` is called.
+        # `windows` holds the maintenance windows to publish for the next leader, and is set from outside this class.
+        # `_inherited_windows` holds the previous leader's windows until `pop_windows` is called.
         self.windows: tuple[WindowOrder, ...] = ()
         self._inherited_windows: tuple[str, tuple[WindowOrder, ...]] | None = None
-        # Newer orders from another controller that arrived while this one was leading.
+        # Newer handover state from another controller that arrived while this one was leading.
         self._newer: Orders | None = None
         self._overwritten = False
-        # True if a published pause, window, plan or drill has ended, and the orders that still contain it have not been
-        # invalidated yet.
+        # True if a published pause, maintenance window, plan or drill has ended, and `invalidate_old_orders` has not
+        # been called since. Until then, a later leader could mistake the older state for the current one.
         self._ended = False
 
-    # --- publishing orders -------------------------------------------------------------------------------------------
+    # --- publishing the handover state -------------------------------------------------------------------------------
 
     def orders(self, now: float) -> Orders:
         """Return the current handover state, for saving to disk."""
@@ -126,16 +126,16 @@ class Handover:
         return OrdersContent(tuple(self._pauses.active), plan, drill, self._rosters.members, self.windows)
 
     def pop_windows(self) -> tuple[str, tuple[WindowOrder, ...]] | None:
-        """Return the previous leader's name and maintenance windows once, so that this controller can adopt them."""
+        """Return the previous leader's name and maintenance windows, for adoption. Later calls return None."""
         others, self._inherited_windows = self._inherited_windows, None
         return others
 
-    # --- receiving orders --------------------------------------------------------------------------------------------
+    # --- receiving the handover state --------------------------------------------------------------------------------
 
     def on_orders(self, controller: str, payload: bytes, now: float) -> None:
         """Handle handover state that arrives from the broker.
 
-        The newest orders win. If this controller's retained orders were overwritten, `tick` publishes them again.
+        The newest state wins. If this controller's retained message was overwritten, `tick` publishes it again.
         """
         is_own = controller == self._order_log.controller
         if is_own and payload == self._order_log.payload:
@@ -155,7 +155,7 @@ class Handover:
         self._overwritten = self._overwritten or is_own
 
     def adopt(self, orders: Orders, now: float) -> None:
-        """Replace the local state with the orders from another leader or a previous run."""
+        """Replace the local state with handover state from another leader, or from before a restart."""
         if self._order_log.is_own:
             same_name = orders.controller == self._order_log.controller
             for pause in self._pauses.active:
@@ -183,9 +183,9 @@ class Handover:
             self.adopt(self._newer, now)
 
     def inherit(self, newest_term: Term, now: float) -> InheritedWork:
-        """Start leading: publish the standing orders under the new epoch and return the inherited work.
+        """Start leading: publish the handover state under the new epoch, and return the previous leader's work.
 
-        `newest_term` is the newest (epoch, generation) of orders that any node's `Desired` message refers to.
+        `newest_term` is the newest (epoch, generation) of handover state that any node's `Desired` message refers to.
         """
         if self._newer is not None:
             self.adopt(self._newer, now)
@@ -196,9 +196,9 @@ class Handover:
         return self._inherited or _NO_WORK
 
     def _validate_inherited(self, inherited: InheritedWork, newest_term: Term, now: float) -> None:
-        """Record the inherited pauses in the ledger, or discard them and the plan if the orders are outdated.
+        """Record the previous leader's pauses in the ledger, or discard its pauses and plan if they are outdated.
 
-        Orders are outdated if another controller has led since, or if old orders were published again.
+        They are outdated if another controller has led since, or if an old handover message was published again.
         """
         if self._order_log.term >= newest_term:
             for pause in self._pauses.active:
@@ -213,7 +213,7 @@ class Handover:
         self._inherited = _NO_WORK
 
     def resume_plan(self, fleet: Fleet, failover: FailoverPolicy, now: float) -> None:
-        """Continue the inherited plan. No further stage begins if a pause covers a waiting pair."""
+        """Continue the previous leader's plan. It stops before its next stage if a pair still to be moved is paused."""
         plan = (self._inherited or _NO_WORK).plan
         if plan is not None and not plan.steps:
             self._plans.give_up(plan, text.PLAN_TOO_LARGE, plan.done)

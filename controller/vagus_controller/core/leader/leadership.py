@@ -1,15 +1,15 @@
 """Leader election: decides which controller leads, and under which epoch.
 
 An epoch is a leadership term and also the fencing token: an agent accepts a `Desired` message only if its (epoch,
-generation) is greater than the last one that it accepted. The sources of truth are the controllers' retained presence
-messages, the retained `Desired` messages, and the epochs that agents report as accepted.
+generation) is greater than the last one that it accepted. The election uses the controllers' retained presence (online
+or offline) messages, the retained `Desired` messages, and the epochs that agents report as accepted.
 
 A controller leads under an epoch greater than any that it has seen. If it sees another leader with a greater epoch, it
 stands by until that leader is gone. If two leaders have the same epoch, the greater session ID wins.
 
-A retained presence with this controller's name and another session comes from its own previous run, and causes no wait.
-A live presence with the same name comes from a twin: a second controller that was given that name by mistake. A twin is
-treated like any other controller.
+A retained presence message with this controller's name but another session ID is left over from before a restart, so
+the controller does not wait for that session. A live one with the same name comes from a "twin": a second controller
+that was given that name by mistake. A twin is treated like any other controller.
 """
 
 from __future__ import annotations
@@ -49,8 +49,8 @@ class Leadership:
         self.grounds = RoleReason(RoleCause.STARTING)
         self._max_epoch = 0
         self._others: dict[str, ControllerPresence] = {}
-        # The controllers that sent a live presence in this broker session. The others are known only from retained
-        # messages.
+        # The controllers that have announced themselves since this one connected to the broker. The others are known
+        # only from retained messages, which may be out of date.
         self._fresh: set[str] = set()
         self._vacant_since: float | None = None
 
@@ -77,7 +77,7 @@ class Leadership:
         self._fresh.clear()
 
     def on_presence(self, presence: ControllerPresence, *, fresh: bool = True) -> RoleChange | None:
-        """Handle the presence of another controller or session.
+        """Handle an online or offline message from another controller, or from an earlier run of this one.
 
         `fresh` is true for a live message and false for a retained one.
         """
@@ -97,7 +97,7 @@ class Leadership:
         return None
 
     def demote_twin(self) -> None:
-        """Assume that another controller with this controller's name does not lead, until it says so again.
+        """If a second controller has the same name as this one, assume that it does not lead until it says so again.
 
         That controller has just been told that this one is running, and will answer if it leads.
         """
@@ -115,7 +115,7 @@ class Leadership:
         return self._lead(RoleReason(RoleCause.ORPHANED_EPOCH, theirs=accepted_epoch))
 
     def on_shared_epoch(self, node: str) -> RoleChange | None:
-        """Start a new epoch, because a node accepted a message under this epoch from another controller or run."""
+        """Start a new epoch (leadership term), because `node` obeys another controller process in the current one."""
         return self._lead(RoleReason(RoleCause.SHARED_EPOCH, node, self.epoch)) if self.leads else None
 
     def tick(self, now: float, connected: bool) -> RoleChange | None:
@@ -131,7 +131,8 @@ class Leadership:
         if self._vacant_since is None:
             self._vacant_since = now
         others = [other for name, other in self._others.items() if name != self.name or self._has_twin()]
-        # Stagger the takeover by session ID, or two standbys that wait equally long would both lead.
+        # Each standby waits longer the more controllers have a higher session ID. Otherwise two standbys would take
+        # over at the same moment.
         ahead = sum(other.online and other.session > self.session for other in others)
         if others and now - self._vacant_since < TAKEOVER_S * (1 + ahead):
             return None

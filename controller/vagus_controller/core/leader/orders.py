@@ -70,16 +70,16 @@ class OrderLog:
         self._published_at = _NEVER
 
     def orders(self, content: OrdersContent, now: float) -> Orders:
-        """Return the orders in the form that is saved to disk."""
+        """Return the handover state in the form that is saved to disk."""
         return self._orders(content, self.term, self.author, now)
 
     def start_epoch(self, epoch: int) -> None:
-        """Start a new epoch, in which the orders must be published again."""
+        """Start a new epoch (leadership term), in which the handover state must be published again."""
         self.term, self.author, self.is_own = (epoch, 0), self.controller, True
         self.payload, self._published_at = b"", _NEVER
 
     def renew(self, content: OrdersContent, now: float) -> bytes | None:
-        """Return the signed orders to publish, or None if the published ones are up to date."""
+        """Return the signed handover state to publish, or None if the published one is up to date."""
         stale = bool(content.pauses) and now - self._published_at >= REFRESH_S
         if self.payload and content == self.published and not stale:
             return None
@@ -92,7 +92,7 @@ class OrderLog:
         return self.payload
 
     def open(self, controller: str, payload: bytes) -> Orders | Rejected:
-        """Verify and decode the orders that `controller` published."""
+        """Verify and decode the handover state that `controller` published."""
         orders = open_orders(payload, self._key, self.fleet)
         if isinstance(orders, Orders) and orders.controller != controller:
             return Rejected(text.wrong_author(orders.controller, controller))
@@ -102,7 +102,7 @@ class OrderLog:
         return (orders.epoch, orders.generation) > self.term
 
     def adopt(self, orders: Orders) -> None:
-        """Record `orders` as the newest known orders."""
+        """Record `orders` as the newest known handover state."""
         self.term, self.author, self.is_own = (orders.epoch, orders.generation), orders.controller, False
 
     def _orders(self, content: OrdersContent, term: Term, controller: str, now: float) -> Orders:

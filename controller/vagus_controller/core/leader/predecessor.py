@@ -61,7 +61,10 @@ class Predecessor:
 
 
 def _intent_from(assignment: Assignment, previous: Intent | None, paths: list[str], now: float) -> Intent | None:
-    """Convert an assignment to an `Intent`. Return None if the pair is simply on its primary path by default."""
+    """Convert a path that the previous leader assigned to an `Intent`, this controller's record of a pair's path.
+
+    Return None if the pair is simply on its primary path by default.
+    """
     is_primary = assignment.path == paths[0]
     # Controllers of older releases do not send the origin (who chose the path), so assume an automatic move.
     origin: Origin = "auto" if assignment.origin == "default" and not is_primary else assignment.origin
@@ -77,8 +80,8 @@ def _intent_from(assignment: Assignment, previous: Intent | None, paths: list[st
         )
     if previous is not None and same and previous.trial_from:
         return previous
-    # Work out the path to return to if the trial fails. For a drill that is always the primary path, even while the
-    # drill is moving back to it.
+    # Work out the path to return to if the move cannot be verified. In a drill (a rehearsed failover) that is always
+    # the primary path, even while the drill is moving back to it.
     source = Intent(
         path=paths[0]
         if assignment.drill

@@ -39,8 +39,8 @@ class Assignments:
         self._generation = 0
         self.sent: dict[str, SentDesired] = {}
         self._report: ReportSettings | None = None
-        # The nodes that were sent settings for their reports. When those settings are removed, these nodes need a new
-        # message even if they have no peers.
+        # The nodes that were sent the fleet's report settings. If the operator removes those settings, these nodes need
+        # a new message even if they have no peers.
         self.reporting: set[str] = set()
 
     def set_report(self, report: ReportConfig) -> bool:
@@ -71,7 +71,8 @@ class Assignments:
         assignments = {}
         for peer in state.presence.peers:
             if not peer.paths:
-                # Agents never offer a peer without paths, but a malformed presence must not crash the controller.
+                # A real agent lists at least one path for each peer, but a malformed message must not crash the
+                # controller.
                 continue
             pair = ordered(node, peer.name)
             intent = failover.intent(fleet, pair)
@@ -116,7 +117,8 @@ class Assignments:
     def is_contested(self, observed: Observed, epoch: int) -> bool:
         """Return whether the node follows another controller under the same `epoch`, and so ignores this one.
 
-        An epoch can be used twice if both the controller and the broker forgot it, or if the controller was cut off.
+        An epoch (leadership term) can be used twice if both the controller and the broker forgot it, or if the
+        controller was cut off.
         """
         sent = self.sent.get(observed.node)
         if sent is None or not observed.epoch == sent.term[0] == epoch:

@@ -63,7 +63,7 @@ class _PairProgress:
     gap_s: float | None = None
     gap_back_s: float | None = None
     entry: LedgerEntry | None = None
-    # True if the ends could not verify the standby path.
+    # True if the two nodes could not verify the standby path.
     unfit: bool = False
     # A problem seen on the primary path while the pair's traffic was on the standby.
     primary_problem: LinkStatus | None = None
@@ -205,7 +205,7 @@ class Drills:
         return self._fleet_problem(now)
 
     def _fleet_problem(self, now: float, drilled: Pair | None = None) -> DrillBlocker | None:
-        """Return a problem in the fleet that forbids drills, ignoring the pair being drilled, or None."""
+        """Return a problem in the fleet that forbids drills, or None. The pair being drilled is ignored."""
         situation = self._situation(now)
         controller, quorum = situation.controller, situation.quorum
         if controller.state != "connected":
@@ -275,8 +275,8 @@ class Drills:
             return
         standby_problem = self._failing_link(pair, (progress.path,), now)
         if primary_problem and not standby_problem and not primary_problem.unusable:
-            # The primary path may be about to fail, so do not send traffic back yet. The trial's timeout ends this wait
-            # at the latest.
+            # The primary path may be about to fail, so do not send traffic back to it yet. The wait ends at the latest
+            # when the move to the standby times out.
             progress.primary_problem = primary_problem
             return
         problem = primary_problem or progress.primary_problem or standby_problem or self._fleet_problem(now, pair)
@@ -309,7 +309,7 @@ class Drills:
     def revert_inherited(self, order: DrillOrder | None, now: float) -> None:
         """On becoming leader, roll back every pair that any controller left in the middle of a drill.
 
-        `order` is the drill that the previous leader published, if any. It is recorded as aborted.
+        `order` describes the drill that the previous leader was running, if any. That drill is recorded as aborted.
         """
         self.interrupt(text.NEW_TERM, now)
         pairs = {
@@ -382,8 +382,8 @@ class Drills:
             was=progress.primary,
         )
         executor = self._plans.executor
-        # Mark the way back as urgent, which skips the preflight checks: traffic must return to the primary path in any
-        # case.
+        # Mark the move back as urgent, so that the usual checks before a move are skipped. Traffic must return to the
+        # primary path in any case.
         plan = MovePlan(
             id=executor.new_id(), who=drill.who, reason=drill.reason, stages=((step,),), urgent=True, drill="back"
         )

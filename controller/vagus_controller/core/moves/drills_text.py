@@ -87,7 +87,7 @@ def series(pairs: int, reason: str) -> str:
 
 
 def way_out(path: str, reason: str) -> tuple[str, str]:
-    """Return two reasons for a drill's move to the standby: one for the ledger, one for the path assignment."""
+    """Return two texts that explain a drill's move to the standby: one for the ledger, one for the pair's path."""
     return f"to {path} for {HOLD_S:.0f} s, and back: {reason}", f"a drill: {reason}"
 
 

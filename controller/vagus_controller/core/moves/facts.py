@@ -13,13 +13,13 @@ from vagus_controller.core.failover.pauses import Pause
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.fleet.unprotected import UnprotectedAt
 
-# One end's status in a trial. "" means no answer yet. "applied" means that the agent changed its route but does not
-# support trials.
+# One node's progress in verifying a move (a "trial"). "" means no answer yet. "applied" means that the agent changed
+# its route, but does not support verification.
 EndState = Literal["", "under way", "applied", "verified", "failed", "reverted", "refused"]
 
 
 class TrialAnswer(NamedTuple):
-    """One end's answer to a trial. `reason` is the text that its agent sent."""
+    """One node's answer when asked to verify a move. `reason` is the text that its agent sent."""
 
     node: str
     state: EndState
@@ -28,28 +28,28 @@ class TrialAnswer(NamedTuple):
 
 
 class TrialVerified(NamedTuple):
-    """The trial succeeded: every end that was expected to answer verified the path."""
+    """The move was verified by every node that was expected to answer."""
 
     nodes: tuple[str, ...]
     after_s: float
 
 
 class TrialFailed(NamedTuple):
-    """The trial failed. `answers` come from the ends that did not verify the path."""
+    """The move could not be verified. `answers` come from the nodes that did not verify the new path."""
 
     answers: tuple[TrialAnswer, ...]
     lasted_s: float
 
 
 class TrialTolerated(NamedTuple):
-    """The trial failed, but the move was confirmed anyway because the old path is dead."""
+    """The move could not be verified, but was confirmed anyway because the old path is dead."""
 
     failure: TrialFailed
     after_s: float
 
 
 class TrialUnreachable(NamedTuple):
-    """The trial could not be sent to either end."""
+    """The move could not be sent to either node of the pair."""
 
     pair: Pair
 

@@ -42,7 +42,7 @@ from vagus_controller.models.records import LedgerEntry, PlanView, Severity, Sta
 from vagus_protocol.messages import Observed, PlanOrder
 
 UNDER_WAY: Final = "under way"
-# The ledger outcomes that mean that a move or plan has not finished.
+# The outcome texts that mark a move or plan in the ledger as still unfinished.
 OPEN: Final = (text.ON_TRIAL, UNDER_WAY)
 _MAX_INHERITED: Final = 10
 
@@ -72,13 +72,13 @@ class Plans:
         # Called for each action of a drill, because drills write their own ledger entries. It returns the follow-up
         # actions.
         self.on_drill: Callable[[Action, float], list[Action]] = lambda _action, _now: []
-        # pair on trial → its ledger entry
+        # pair whose move is still being verified → its ledger entry
         self._entries: dict[Pair, LedgerEntry] = {}
         # ID of an operator's multi-step plan → its ledger entry
         self._plan_entries: dict[int, LedgerEntry] = {}
-        # The pairs whose trial is confirmed but whose ends have not been sent the confirmation yet.
+        # The pairs whose move has been verified, but whose nodes have not been sent the confirmation yet.
         self._unsent: set[Pair] = set()
-        # The number of consecutive failed automatic plans, the end of the resulting cool-down, and its reason.
+        # How many automatic plans have failed in a row, and until when and why new ones are therefore delayed.
         self._failure_streak = 0
         self._cooldown_until = 0.0
         self._cooldown_reason = ""
@@ -86,13 +86,16 @@ class Plans:
         self._inherited: deque[PlanView] = deque(maxlen=_MAX_INHERITED)
 
     def busy(self, now: float) -> PlanSummary | CoolDown | None:
-        """Return the running plan or cool-down that blocks new non-urgent automatic plans, or None."""
+        """Return what keeps a non-urgent automatic plan from starting, or None.
+
+        That is either a running plan, or the waiting time (cool-down) after a failed one.
+        """
         if self.executor.busy or now >= self._cooldown_until:
             return self.executor.busy
         return CoolDown(self._cooldown_reason, self._cooldown_until - now)
 
     def is_moving(self, pair: Pair) -> bool:
-        """Return whether the pair is on trial, or its confirmation has not been sent yet."""
+        """Return whether the pair's move is still being verified, or its confirmation has not been sent yet."""
         return self.executor.on_trial(pair) is not None or pair in self._unsent
 
     # --- starting and stopping plans ---------------------------------------------------------------------------------
@@ -130,11 +133,11 @@ class Plans:
         self._start([plan], now)
 
     def cancel(self, pair: Pair, reason: str, now: float) -> None:
-        """Cancel a pair's trial and stop its plan."""
+        """Cancel the pair's move while it is still being verified, and stop its plan."""
         self._apply(self.executor.cancel(pair, reason, now), now)
 
     def watch(self, fleet: Fleet, pairs: Iterable[Pair], now: float) -> None:
-        """Fail the trials whose new path has become unusable, unless the old path is even worse."""
+        """Fail the unconfirmed moves whose new path has become unusable, unless their old path is dead."""
         for pair in pairs:
             plan = self.executor.on_trial(pair)
             if plan is None or plan.drill or plan.force:
@@ -145,13 +148,13 @@ class Plans:
                 self._apply(self.executor.fail(pair, f"{step.path} {failure(tried)[0]}", now), now)
 
     def resume(self, trials: Iterable[Decision], now: float) -> None:
-        """Resume the trials that a previous leader or run started, each pair in its own plan."""
+        """Continue verifying the moves that were left unconfirmed by a previous leader or a restart, one plan each."""
         plans = [self._plan(((trial,),), urgent=True, resumed=True) for trial in trials]
         if plans:
             self._start(plans, now)
 
     def halt(self, covers: Callable[[Pair], bool], reason: str, now: float) -> None:
-        """Stop each plan before its next stage if `covers` matches one of its waiting pairs."""
+        """Stop a plan before its next stage if `covers` is true for any pair that the plan has yet to move."""
         self._apply(self.executor.halt(covers, reason, now), now)
 
     @property
@@ -161,7 +164,7 @@ class Plans:
         return plan_order(run) if run is not None else None
 
     def resume_inherited(self, order: PlanOrder, remaining: Unfinished, paused: Pause | None, now: float) -> None:
-        """Continue a plan from a previous leader or run. `paused` is a pause that covers a waiting pair, if any."""
+        """Continue a plan after a takeover or restart. `paused` is a pause on a pair that has yet to move, if any."""
         stages = tuple(stage for stage in (remaining.on_trial, remaining.waiting) if stage)
         if stages == (remaining.waiting,) and not remaining.moved:
             stages = split_into_stages(remaining.waiting)
@@ -189,7 +192,7 @@ class Plans:
             self.halt(waiting.__contains__, stops_plan(paused, inherited=True), now)
 
     def give_up(self, order: PlanOrder, reason: str, moved: int) -> None:
-        """Record that a plan from a previous leader or run will not be continued."""
+        """Record that a plan from before a takeover or restart will not be continued."""
         self._record_inherited(order, text.given_up(moved, order.count, reason), "stopped")
 
     def _record_inherited(self, order: PlanOrder, message: str, state: Literal["done", "stopped"]) -> None:
@@ -227,8 +230,8 @@ class Plans:
     def _start(self, plans: list[MovePlan], now: float) -> None:
         unconfirmed = [step.pair for plan in plans for step in plan.steps if step.pair in self._unsent]
         for node in sorted({node for pair in unconfirmed for node in pair}):
-            # First send the confirmation of the previous move. Otherwise, if the new trial failed, the agent would roll
-            # back to the path from before that move.
+            # First send the confirmation of the previous move. Otherwise, if the new move failed, the agent would roll
+            # back to the path from before the previous one.
             self._publish_desired(node)
         self._apply([action for plan in plans for action in self.executor.start(plan, now)], now)
 
@@ -242,7 +245,7 @@ class Plans:
         self.flush()
 
     def flush(self) -> None:
-        """Send the pending confirmations of successful trials to the nodes."""
+        """Send the nodes the pending confirmations of moves that were verified."""
         if not self._unsent:
             return
         for node in sorted({node for pair in self._unsent for node in pair}):
@@ -310,7 +313,7 @@ class Plans:
             self._record_finish(action)
 
     def _update_cooldown(self, action: Finished, failed: bool, now: float) -> None:
-        """Start a cool-down after a failed automatic plan, or reset the backoff after a successful one."""
+        """Delay further automatic plans after one has failed, or reset the backoff after a successful one."""
         if action.plan.urgent or not action.plan.automatic:
             return
         if not failed:
@@ -355,7 +358,7 @@ class Plans:
 
 
 def split_into_stages(steps: tuple[Decision, ...], dead: Collection[Pair] = ()) -> tuple[tuple[Decision, ...], ...]:
-    """Split moves into stages: first the pairs whose path is dead, then one canary pair, then the rest."""
+    """Split moves into stages: first the pairs whose path is dead, then a single pair as a test, then the rest."""
     lost = tuple(step for step in steps if step.pair in dead)
     others = tuple(step for step in steps if step.pair not in dead)
     return tuple(stage for stage in (lost, others[:1], others[1:]) if stage)

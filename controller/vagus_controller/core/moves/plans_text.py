@@ -34,7 +34,7 @@ _SKIP_REASONS: Final = {
 
 
 def outcome(step: Decision, facts: TrialOutcome | None) -> str:
-    """Describe how a step's trial ended. `facts` is None if the step was confirmed before its trial finished."""
+    """Describe how the verification of a move ended. `facts` is None if the move was confirmed before that."""
     match facts:
         case TrialVerified(nodes, after_s):
             after = f"after {after_s * 1000:.0f} ms"

@@ -40,10 +40,11 @@ from vagus_controller.core.moves.facts import (
 )
 from vagus_protocol.messages import Observed, ObservedState
 
-# Trial timeout in seconds. It is shorter than the agents' own timeout, so that they learn the result before they give
-# up.
+# Seconds that both nodes have to verify a move (a "trial"). This is shorter than the timeout after which agents roll
+# back by themselves, so that they learn the result first.
 TRIAL_TIMEOUT_S: Final = 5.0
-# Trial timeout when the old path is dead and neither end has answered. It is longer than the agents' own timeout.
+# Seconds to wait for verification if the old path is dead and neither node has answered. This is longer than the
+# timeout after which agents roll back by themselves.
 MAX_TRIAL_S: Final = 12.0
 # A drill stays on the standby for `HOLD_S` after verification, so that the agents can finish measuring the interruption
 # of traffic. `MAX_DRILL_S` limits the total time on the standby, so that the agents are sent back before they roll back
@@ -52,8 +53,8 @@ HOLD_S: Final = 5.0
 MAX_DRILL_S: Final = 8.0
 # The number of finished plans to keep. Urgent plans are counted separately, because a major outage creates hundreds.
 _MAX_FINISHED_PLANS: Final = 30
-# Seconds that a plan from a previous leader waits for its preflight checks to pass. After a takeover, the nodes must
-# first report and the controller must confirm its own connection.
+# Seconds for which a plan taken over from a previous leader waits for the checks before a move to pass. After a
+# takeover, the nodes must first report and the controller must confirm its own connection.
 RESUME_TIMEOUT_S: Final = 30.0
 
 StepState = Literal["waits", "on trial", "confirmed", "rolled back", "refused", "not begun", "taken out"]
@@ -62,9 +63,10 @@ StepState = Literal["waits", "on trial", "confirmed", "rolled back", "refused", 
 class MovePlan(Struct, frozen=True, kw_only=True):
     """A sequence of stages that move pairs, and who requested it.
 
-    `urgent` plans skip the preflight checks, because the old path is unusable or the traffic is moving anyway. `force`
-    means that an operator overrides those checks. `resumed` is true if the plan began under an earlier epoch, and
-    `before` counts the pairs that it moved then. `drill` names the leg if the plan is part of a drill.
+    `urgent` plans skip the checks before a move, because the old path is unusable or the traffic is moving anyway.
+    `force` means that an operator overrides those checks. `resumed` is true if the plan began before a takeover or
+    restart, and `before` counts the pairs that it had moved by then. If the plan is part of a drill, `drill` is "out"
+    or "back".
     """
 
     id: int
@@ -98,7 +100,7 @@ class MovePlan(Struct, frozen=True, kw_only=True):
 
 
 class Try(Struct, frozen=True):
-    """Action: put the steps on trial, send them to both ends, then call `Executor.mark_sent`."""
+    """Action: send the moves to their nodes for verification, then call `Executor.mark_sent`."""
 
     plan: MovePlan
     steps: tuple[Decision, ...]
@@ -139,7 +141,7 @@ class RollBack(Struct, frozen=True):
 
 
 class Refuse(Struct, frozen=True):
-    """Action: record that the step failed its preflight check and will not start."""
+    """Action: record that the step will not start, because a check before the move failed."""
 
     plan: MovePlan
     step: Decision
@@ -171,10 +173,10 @@ class Checks(Protocol):
 
 @dataclass(slots=True)
 class _TrialEnd:
-    """The status of one end of a trial.
+    """One node's progress in verifying a move.
 
-    `awaited` is true if the trial expects this end to answer. `term` is the (epoch, generation) of the message that
-    started the trial at this end, or None if it could not be sent. Answers to older messages are ignored.
+    `awaited` is true if this node is expected to answer. `term` is the (epoch, generation) of the message that asked
+    the node to move, or None if it could not be sent. Answers to older messages are ignored.
     """
 
     node: str
@@ -235,7 +237,10 @@ class _TrialEnd:
 
 @dataclass(slots=True)
 class _Trial:
-    """One pair's trial. `started_at` is when it was sent, and `since` is when its timeout last started."""
+    """One pair's move while it is being verified.
+
+    `started_at` is when the move was sent, and `since` is when its timeout was last started.
+    """
 
     step: Decision
     ends: tuple[_TrialEnd, ...]
@@ -283,7 +288,7 @@ class Executor:
         self._finished: deque[PlanRun] = deque(maxlen=_MAX_FINISHED_PLANS)
         self._finished_urgent: deque[PlanRun] = deque(maxlen=_MAX_FINISHED_PLANS)
         self._by_pair: dict[Pair, PlanRun] = {}
-        # node → the pairs on trial that include this node
+        # node → its pairs whose move is being verified
         self._by_node: dict[str, dict[Pair, PlanRun]] = {}
         self._next_id = 1
 
@@ -314,11 +319,11 @@ class Executor:
 
     @property
     def multi_pair_run(self) -> PlanRun | None:
-        """The running non-urgent plan with several pairs, or None. There is at most one."""
+        """The running non-urgent plan that moves several pairs, or None. Only one such plan runs at a time."""
         return next((run for run in self._non_urgent.values() if run.plan.count > 1), None)
 
     def on_trial(self, pair: Pair) -> MovePlan | None:
-        """Return the plan in which the pair is on trial, or None."""
+        """Return the plan under which the pair's move is being verified, or None."""
         run = self._by_pair.get(pair)
         return run.plan if run is not None and pair in run.trials else None
 
@@ -343,13 +348,13 @@ class Executor:
         return self._advance(run, now)
 
     def mark_sent(self, pair: Pair, terms: Mapping[str, Term | None]) -> None:
-        """Record the (epoch, generation) under which each end was sent the trial; None if it could not be sent."""
+        """Record the (epoch, generation) of the message that sent the move to each node; None if it was not sent."""
         run = self._by_pair[pair]
         for end in run.trials[pair].ends:
             end.term = terms.get(end.node)
 
     def on_observed(self, observed: Observed, now: float) -> list[Action]:
-        """Apply a node's `Observed` message to its trials, and return the resulting actions."""
+        """Update the moves being verified from a node's `Observed` message, and return the resulting actions."""
         node_trials = self._by_node.get(observed.node)
         if not node_trials:
             return []
@@ -379,7 +384,10 @@ class Executor:
             del self._by_pair[pair]
 
     def halt(self, covers: Callable[[Pair], bool], reason: str, now: float) -> list[Action]:
-        """Stop each plan before its next stage if `covers` matches a waiting pair. Running trials still finish."""
+        """Stop a plan before its next stage if `covers` is true for any pair that the plan has yet to move.
+
+        Moves that are already being verified still finish.
+        """
         actions: list[Action] = []
         for run in list(self._non_urgent.values()):
             if any(state == "waits" and covers(pair) for pair, (state, _) in run.states.items()):
@@ -403,7 +411,7 @@ class Executor:
         return [action, self._finish(run, reason)]
 
     def fail(self, pair: Pair, reason: str, now: float) -> list[Action]:
-        """Fail a trial at once because both ends report its path as dead, without waiting for its timeout."""
+        """Fail an unconfirmed move without waiting for its timeout, because both nodes report the new path as dead."""
         run = self._by_pair[pair]
         for end in run.trials[pair].ends:
             end.state, end.reason = "failed", reason
@@ -430,7 +438,7 @@ class Executor:
     def _advance(self, run: PlanRun, now: float) -> list[Action]:
         """Start the plan's next stage, or finish the plan.
 
-        A resumed plan waits up to `RESUME_TIMEOUT_S` for its preflight checks to pass.
+        A plan that was resumed after a takeover waits up to `RESUME_TIMEOUT_S` for the checks before a move to pass.
         """
         plan = run.plan
         while (run.stage + 1) < len(plan.stages):
@@ -576,7 +584,7 @@ def _refused_term(observed: Observed) -> Term:
 
 
 def _is_still_measuring(plan: MovePlan, trial: _Trial, awaited: list[_TrialEnd], now: float) -> bool:
-    """Return whether a drill's verified trial must continue so that the ends can finish measuring."""
+    """Return whether a drill must wait after a verified move, because its nodes are measuring the interruption."""
     if plan.drill == "back":
         return trial.gap_s is None and now - trial.since < TRIAL_TIMEOUT_S
     return now < min(max(end.at for end in awaited) + HOLD_S, trial.started_at + MAX_DRILL_S)

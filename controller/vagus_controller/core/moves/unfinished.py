@@ -1,6 +1,7 @@
-"""Reconstructs the open trials and remaining plan steps that a previous leader or run left behind.
+"""Reconstructs the unconfirmed moves and remaining plan steps that were left by a takeover or restart.
 
-The sources are the plan as that leader published it (`leader/orders.py`) and the paths that it assigned to the nodes.
+The sources are the plan as the previous leader published it (`leader/orders.py`) and the paths that it assigned to the
+nodes.
 """
 
 from __future__ import annotations
@@ -27,10 +28,10 @@ _KIND_BY_ORIGIN: Final[dict[Origin, DecisionKind]] = {
 
 
 class Unfinished(NamedTuple):
-    """The remaining work of an inherited plan.
+    """What remains of a previous leader's plan.
 
-    `on_trial` holds the steps on trial, and `waiting` those not yet started. `moved` counts the pairs already moved.
-    `skipped` holds the pairs that are skipped, with the reasons.
+    `on_trial` holds the moves still being verified, and `waiting` those not yet started. `moved` counts the pairs
+    already moved. `skipped` holds the pairs that are skipped, with the reasons.
     """
 
     on_trial: tuple[Decision, ...]

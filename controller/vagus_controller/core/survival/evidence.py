@@ -67,7 +67,7 @@ def _node(engine: Engine, state: NodeState, relaying: Collection[str], now: floa
 
 
 def _pod_links(state: NodeState) -> dict[str, list[PodLink]] | None:
-    """Return a node's pod links by peer, or None if it has no pod network of a kind that the agent recognises."""
+    """Return the state of pod traffic from this node to each peer, or None if no known pod network was found."""
     if state.report is None or all(network.backend == "unknown" for network in state.report.pods):
         return None
     by_peer: dict[str, list[PodLink]] = {}
@@ -95,7 +95,8 @@ def _connection(
     }
     links = []
     for candidate in candidates:
-        # If Tailscale's packets travel through the backup, that link also depends on the backup's relay.
+        # If Tailscale's own packets travel through the backup tunnel, the Tailscale link also depends on the backup's
+        # relay.
         relay_sets = (
             relays.values() if candidate.link.condition is Condition.RIDING_BACKUP else [relays[candidate.link.path]]
         )

@@ -136,7 +136,7 @@ class Forecast:
 
 
 def _unprotected_risks(outcome: Prediction) -> Iterator[RiskView]:
-    """Yield one risk for each kind of finding, so that a setting that all nodes share does not fill the page."""
+    """Yield one risk per kind of traffic that a move would cut, so that a fleet-wide problem is listed only once."""
     by_code: dict[str, list[UnprotectedAt]] = {}
     for located in sorted(outcome.unprotected, key=lambda located: (located.finding.code in HARMLESS, located.node)):
         by_code.setdefault(located.finding.code, []).append(located)

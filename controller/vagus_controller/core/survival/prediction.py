@@ -23,7 +23,7 @@ from vagus_protocol.messages import Unprotected
 Answer = Literal["yes", "partly", "no", "unknown"]
 PodState = Literal["up", "down", "unknown"]
 
-# The risk codes (`PodNetwork.risks`) with which a node's pods are cut off when the primary path fails. With
+# If a node reports one of these codes in `PodNetwork.risks`, its pods are cut off when the primary path fails. With
 # `RESETS_PODS`, the pods only lose their open connections to other nodes.
 _CUT_PODS: Final = ("pods-not-steered", "pods-not-routed", "vxlan-bound")
 RESETS_PODS: Final = "pods-masqueraded"
@@ -37,12 +37,12 @@ class NodeEvidence(Struct, frozen=True, kw_only=True):
     relays: frozenset[str] = frozenset()
     # The path on which the node's broker connection depends, or "" if it does not depend on a single one.
     broker_path: str = ""
-    # The path on which the address of the node's Kubernetes Node depends, or "" if it is not tied to one.
+    # The only path over which the node's address in Kubernetes is reachable, or "" if it is not tied to one path.
     cluster_path: str = ""
     runs_api_server: bool = False
-    # The risk codes that the node reports in `PodNetwork.risks`.
+    # The codes for what a failover would break in the node's pod network (`PodNetwork.risks`).
     pod_risks: frozenset[str] = frozenset()
-    # The node's other traffic that would not survive a move, or None if its agent has not checked.
+    # Traffic other than pods' that would not survive a move, or None if the node's agent has not checked.
     unprotected: tuple[Unprotected, ...] | None = ()
 
 
@@ -168,7 +168,7 @@ class Prediction(Struct, frozen=True, kw_only=True):
     quorum: QuorumPrediction | None
     api_server_lost: bool
     controlled: bool
-    # Other traffic that the failover would cut, mapped to the surviving pairs that it belongs to.
+    # Traffic other than pods' that the failover would cut, mapped to the surviving pairs that it belongs to.
     unprotected: Mapping[UnprotectedAt, tuple[Pair, ...]] = {}
 
     @property
@@ -278,7 +278,8 @@ class _FleetAfterFailure:
             if self._works(pair, current):
                 return None
             if not current.proven and not current.unusable:
-                # vagus never leaves a path that is not known to be bad, so the pair would stay on this unproven one.
+                # vagus leaves a path only if it is known to be bad. The pair would stay on this one, although nothing
+                # shows that it works.
                 return Loss(LossCause.UNPROVEN, current.path)
         if any(self._works(pair, link) for link in links):
             return self._move_blocker(pair)
@@ -322,7 +323,7 @@ class _FleetAfterFailure:
         return None if state == "up" else Loss(LossCause.PODS_DOWN if state == "down" else LossCause.PODS_UNPROVEN)
 
     def has_risk(self, pair: Pair, risk: str) -> bool:
-        """Return whether the pair's primary path fails and one of its nodes has the pod risk `risk`."""
+        """Return whether the pair's primary path fails, and one of its nodes reports the pod problem `risk`."""
         primary = self._evidence.pairs[pair].links[0].path
         return self._fails(primary) and any(risk in self._evidence.nodes[name].pod_risks for name in pair)
 

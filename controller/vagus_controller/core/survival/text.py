@@ -46,7 +46,7 @@ def title(failure: Failure, *, tailscale: bool) -> str:
 
 
 def summary(answer: Answer, subjects: Sequence[str]) -> str:
-    """Return the forecast's overall answer. `subjects` names what fails in the scenarios with that answer."""
+    """Return one sentence that sums up the forecast. `subjects` are the failures that lead to `answer`."""
     names = (
         join_limited(subjects, 4)
         if len(subjects) > 4
