@@ -32,7 +32,8 @@ SENDER: Final = "a1"
 # Maps each peer to its round-trip time from the sender, in milliseconds.
 PEERS: Final = {"a2": 0, "vps": 40, "b1": 160, "c1": 280}
 _HOMES: Final = {**HOMES, "b": replace(HOMES["b"], delay_s=0.065), "c": replace(HOMES["c"], delay_s=0.125)}
-# Shorten the failback hold and disable flap damping, so that a run takes minutes. Other timers keep their defaults.
+# Shorten the wait before traffic returns to the overlay, and disable flap damping, so that a run takes only minutes.
+# Other timers keep their defaults.
 _HOLD_S: Final = 2.0
 _DAMPING: Final = {"half_life_s": 1.0, "longest_hold_s": _HOLD_S}
 _CONTROLLER: Final = {

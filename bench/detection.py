@@ -138,7 +138,8 @@ class NotificationPipeline:
         if verdict.state == "spike":
             self._spike_at = at
         elif at - self._spike_at > 120.0 and at - self._ticked_at < 60.0:
-            # Long after a spike, one tick per minute is enough and keeps the benchmark fast.
+            # More than two minutes after a spike, run the incident logic only once a minute, to keep the benchmark
+            # fast.
             return
         self._ticked_at = at
         world = self._harness.incident_harness
@@ -244,8 +245,8 @@ def run_node(job: tuple[str, int], seed: int, days: float, only: str = "") -> di
     node = load_traces.generate_trace(job[0], seed, job[1], days)
     results = {}
     for name, counts in VAGUS_VARIANTS.items():
-        # Nodes lack task counts only in containers. That is rare, so the variant that uses only the one-minute load
-        # average runs on just one kind of machine.
+        # The detector variant without task counts uses only the one-minute load average. Real nodes need it only in
+        # containers, which is rare, so run it on just one kind of machine.
         if only in ("", name) and (counts or job[0] == next(iter(MACHINES))):
             channel = NotificationPipeline()
             alerts = run_detector(node, counts=counts, channel=channel)

@@ -41,12 +41,13 @@ _VPS = HostSpec("vps", "frankfurt", frozenset({"broker", "controller"}))
 _PIS = (("pi1", "tokyo"), ("pi2", "austin"), ("pi3", "berlin"))
 _PLAIN = (_VPS, *(HostSpec(name, site) for name, site in _PIS))
 _ETCD = (_VPS, *(HostSpec(name, site, frozenset({"etcd"})) for name, site in _PIS))
-# Monitor the load generators by name, as an operator would do for known heavy processes.
+# Have the agents monitor the load generators ("hog" and "writer") by name, as an operator would do for processes that
+# are known to be heavy.
 _AGENT = {"report": {"processes": ["tailscaled", "wireguard-go", "etcd", "hog", "writer"]}}
 _CHANNEL = {"name": "ops", "url": f"json://127.0.0.1:{_HOOK_PORT}/hook", "severities": ["critical", "warning"]}
 _CONTROLLER: dict[str, Any] = {
     "failover": {"failback_hold_s": 2.0, "max_moves": 100_000, "damping": {"half_life_s": 1.0, "longest_hold_s": 2.0}},
-    # All lab hosts share one kernel, so each node reports the load of all the lab's daemons together.
+    # Raise the load threshold. All lab hosts share one kernel, so each node reports the load of the whole lab.
     "load": {"enter_per_core": 4.0},
     "http": {"url": "https://vagus.example"},
     "notify": {"channel": [_CHANNEL]},
@@ -520,7 +521,8 @@ def run(cases: Sequence[Case | Scenario], quiet_s: float, end: float) -> Iterato
                     yield _run_case(lab, case) if isinstance(case, Case) else _run_scenario(lab, case)
                     _wait_until_healthy(lab, etcd, 1.0)
                 except TimeoutError as error:
-                    # Stop using this lab, so that leftovers from one fault are not attributed to the next.
+                    # The fleet did not recover. Inject no more faults here, because the remaining damage would be
+                    # blamed on the next fault.
                     left = f"; {len(chosen) - number - 1} faults were not judged on this lab, --missing does them"
                     print(f"  {case.name}: {error}{left}", file=sys.stderr, flush=True)
                     break
@@ -569,7 +571,7 @@ def _run_case(lab: Lab, case: Case) -> Result:
 
 
 def _new_alert_titles(lab: Lab, before: int) -> list[str]:
-    """Return the notification titles after the first `before`, leaving out recoveries."""
+    """Return the titles of the notifications, skipping the first `before` notifications and all recoveries."""
     return [
         _TITLE_PREFIX.sub("", title)
         for title in _notification_titles(lab)[before:]

@@ -151,8 +151,8 @@ def measure_cuts(
 ) -> dict[str, list[float]]:
     """Measure the interruption for pairs of etcd members, and for a busy server's pairs with workers.
 
-    Each pair is cut only once, to avoid flap damping. An agent probes only its four busiest pairs at full rate, so
-    extra streams take up those four places, and the measured worker pairs are probed more slowly.
+    Each pair is cut only once, to avoid flap damping. An agent probes only its four busiest peers at full rate. To
+    measure the worse case, extra streams keep four other peers busier than the measured workers.
     """
     rng = random.Random()
 
@@ -197,7 +197,7 @@ def measure_outage(lab: Lab) -> dict[str, Any]:
     with overlay_cut(lab) as at:
         time.sleep(OUTAGE_S)
     back_s = None
-    # No pair fails back before the hold time ends, and polling earlier would only add load.
+    # Pairs wait this long before they return to the overlay, so polling any earlier would only add load.
     time.sleep(FAILBACK_HOLD_S)
     try:
         until(lambda: is_settled(lab), "all pairs are back on primary", TIMEOUT_S - FAILBACK_HOLD_S)
@@ -221,7 +221,8 @@ def measure_outage(lab: Lab) -> dict[str, Any]:
 def is_settled(lab: Lab) -> bool:
     """Return whether every pair is on the overlay with all paths proven.
 
-    This sleeps first, because answering a query about 153 pairs costs more CPU than running an agent.
+    This sleeps first to limit how often callers poll, because the query about 153 pairs is expensive: the controller
+    would use more CPU to answer it than an agent uses in total.
     """
     time.sleep(4.0)
     pairs, nodes = fleet(lab)["pairs"], len(lab.hosts)

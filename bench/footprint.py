@@ -97,8 +97,8 @@ def read_usage(pid: int) -> Usage:
         pss=_parse_kilobytes(memory["Pss"]),
         anonymous=_parse_kilobytes(status["RssAnon"]),
         threads=int(status["Threads"]),
-        # This is the clock ID that clock_getcpuclockid(3) returns. It includes finished threads, which matters because
-        # the agent starts several threads per second.
+        # The expression computes the ID of the process's CPU clock, as clock_getcpuclockid(3) does. That clock includes
+        # finished threads, which matters because the agent starts several threads per second.
         cpu_s=time.clock_gettime(~pid << 3 | 2),
         switches=switches,
     )

@@ -230,7 +230,8 @@ def measure(nodes: int, requests: int, seed: int) -> dict[str, Any]:
 def measure_cost(folder: Path, nodes: int, seed: int) -> dict[str, float]:
     """Measure the CPU microseconds per sample, over 20 simulated minutes with `nodes` reporting nodes.
 
-    The event loop and the writer are measured separately. The writer's share includes all work on disk.
+    Work on the controller's event loop is measured separately from the database writer's, which includes all disk
+    access.
     """
     store, fleet = archive.Archive(f"sqlite:///{folder}/cost.db", HistoryConfig()), Fleet(_CONFIG)
     store._open()

@@ -289,8 +289,8 @@ def measure_relay(lab: ReferenceLab, results: Results) -> None:
     nebula = start_nebula(lab)
     until_settled(lab, "backup")
     speeds: dict[str, list[float]] = {"vagus": [], "Nebula": []}
-    # The relay probes b1 at full rate only while they exchange traffic, so keep a connection open. Those probes share
-    # the tunnel with the load.
+    # Keep a connection open between b1 and the relay, because the relay probes b1 at full rate only while they exchange
+    # traffic. We measure those probes, which share the tunnel with the relayed load.
     with TcpStream(lab, "b1", "vps"), LabMqttClient(lab, "controller", topics.node(FLEET, "vps", "report")) as wire:
         time.sleep(6)
         captured = {"idle": wire.received[-2:], "loaded": []}
@@ -315,7 +315,8 @@ def measure_relay(lab: ReferenceLab, results: Results) -> None:
             f"the relay's own probes, {name}",
             "at most {late_ms:.0f} ms late, round trip {rtt_ms:.1f} ms, {loss:.0%} lost",
             "on time",
-            # The agent does not report how late it runs if that is below 10 ms, so use 10 ms as the minimum.
+            # `lag_s` is how late the agent's event loop runs. Agents do not report a lag below 10 ms, so use that as
+            # the minimum.
             late_ms=max(10.0, *(1000 * item.lag_s for item in reports)),
             rtt_ms=1000 * statistics.median(link.rtt_s or 0.0 for link in links),
             loss=max(link.loss_10s or 0.0 for link in links),

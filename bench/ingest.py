@@ -131,7 +131,7 @@ class SyntheticNode:
         return self.event(links, f"overlay to {peer} is {state.value}")
 
     def link_down_event(self) -> bytes:
-        """Return an MQTT packet with the event that the overlay to the last peer is down at both ends."""
+        """Return an MQTT packet that reports the overlay link to this node's last peer as down at both ends."""
         peer = self.peers[-1]
         return self.event(
             (self._link(peer, "overlay", LinkState.DOWN, LinkState.DOWN), self._link(peer, "backup")),
@@ -175,7 +175,7 @@ class SyntheticNode:
         )
 
     def _build_template(self, degraded_peer: str = "") -> tuple[bytes, bytes, bytes]:
-        """Return a report packet split at its two sequence numbers.
+        """Return a report packet in three pieces, between which the caller inserts the two sequence numbers.
 
         The report shows the overlay path to `degraded_peer` as degraded.
         """
@@ -294,7 +294,7 @@ class Publisher:
 
     @contextlib.contextmanager
     def pace(self) -> Iterator[None]:
-        """Publish every node's reports at their normal interval while the context is open, and at least once."""
+        """Publish reports at their normal interval while the context is open. Every node sends at least one."""
         stopped = threading.Event()
 
         def run() -> None:

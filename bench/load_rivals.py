@@ -1,7 +1,7 @@
 """Common load alerting rules, for comparison with vagus. Each returns the times at which it would alert.
 
-The static rules work as they are usually deployed: on load1 per core, with a minimum duration. The two statistical
-detectors get the task count instead, which works in their favour.
+The static rules work as they are usually deployed: on the one-minute load average (load1) per core, with a minimum
+duration. The two statistical detectors get the task count instead, which works in their favour.
 """
 
 from __future__ import annotations
@@ -15,16 +15,17 @@ from load_traces import REPORT_S, NodeTrace
 from vagus_controller.core.detect.verdict import Hysteresis
 
 Array = Any
-# Static rules as (load1 per core, minimum seconds). Beszel's shortest average is one minute, and the node-exporter
-# mixin's NodeSystemSaturation alert waits for 15 minutes.
+# Static rules as (load1 per core, minimum seconds). The durations come from real tools: one minute is the shortest that
+# the Beszel monitor offers, and Prometheus's NodeSystemSaturation alert waits for 15 minutes.
 RULES: Final = {"load1 over the cores, 1 min": (1.0, 60.0), "load1 over 2 × cores, 15 min": (2.0, 900.0)}
 _LEAVE_S: Final = 20.0
-# The EWMA detector averages mean and variance over about an hour, and alerts after three samples above three sigma.
+# The EWMA detector keeps an exponentially weighted mean and variance over about an hour. It alerts after three samples
+# that are more than three standard deviations above the mean.
 _EWMA_SHARE: Final = REPORT_S / 3600.0
 _SIGMAS: Final = 3.0
 _SIGMAS_DWELL_S: Final = 4.0
-# The modified z-score of Iglewicz and Hoaglin (1993): alert above 3.5 × 1.4826 × MAD. The MAD covers the last hour and
-# is recomputed every minute.
+# The modified z-score of Iglewicz and Hoaglin (1993): alert when a sample exceeds the median by 3.5 × 1.4826 × MAD. The
+# MAD (median absolute deviation) covers the last hour and is recomputed every minute.
 _MODIFIED_Z: Final = 3.5
 _WINDOW: Final = 1800
 _RECOMPUTE_EVERY: Final = 30

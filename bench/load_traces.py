@@ -250,8 +250,8 @@ def _add_background(rng: Any, tasks: _Tasks, span: float, means: tuple[float, fl
     at = rng.uniform(0.0, span, rng.poisson(mean / length * (1 + swing) * span))
     day = 1 + swing * np.cos((at - noon) / DAY_S * 2 * np.pi)
     if hours:
-        # Working-hours load stays below the size of a spike: no detector could tell a larger daily rise from a spike
-        # until it had seen it repeat.
+        # Keep the rise during working hours smaller than a spike. No detector could tell a larger daily rise from a
+        # spike before it had seen the rise on several days.
         hour = (at / 3600.0) % 24
         day = day * (0.15 + 0.85 * np.clip(np.minimum(hour - 8.0, 17.0 - hour) * 6, 0.0, 1.0))
     at = at[rng.random(len(at)) * (1 + swing) < day]

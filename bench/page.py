@@ -254,7 +254,7 @@ EventSource.prototype.addEventListener = function (topic, listener, ...more) {
 
 
 def browse(url: str, token: str, seconds: float) -> dict[str, Any]:
-    # Use the windowed build of Chromium, as real users do.
+    # Use the full Chromium browser, as real users do, instead of its headless shell.
     with chromium(windows=True) as browser:
         context = browser.new_context(
             viewport={"width": 1360, "height": 900}, extra_http_headers={"Authorization": f"Bearer {token}"}

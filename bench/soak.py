@@ -35,9 +35,9 @@ _NODES = ("vps", *_PIS)
 _HOSTS = (HostSpec("vps", "cloud", frozenset({"broker", "controller"})), *(HostSpec(name, name) for name in _PIS))
 _PAIRS = tuple(itertools.combinations(sorted(_NODES), 2))
 _STREAM_S = 0.02
-# After a path has worked for this many seconds, both ends must have proven it and reported that.
+# Once a path has worked for this many seconds, we expect both ends to have tested it and reported it as usable.
 _PROVEN_AFTER_S = 8.0
-# Seconds for which a daemon's outage still counts after it ends, because a restarted daemon needs time to catch up.
+# A daemon still counts as down for this many seconds after its restart, because it needs time to catch up.
 _AFTERMATH_S = 10.0
 _SETTLE_S = 30.0
 _WARM_UP_S = 600.0
@@ -83,7 +83,7 @@ def main() -> None:
     parser.add_argument("--json", type=Path, metavar="FILE")
     options = parser.parse_args()
     print(f"seed {options.seed}", file=sys.stderr, flush=True)
-    # Fail back quickly, or the second cut of a pair would find the pair still on the backup.
+    # Return to the overlay quickly after a repair. Otherwise the next cut would find the pair still on the backup.
     damping = {"half_life_s": 30.0, "longest_hold_s": 10.0}
     settings = {"failover": {"failback_hold_s": 10.0, "max_moves": 100_000, "damping": damping}}
     with Lab(_HOSTS, controller=settings) as lab, ExitStack() as stack:

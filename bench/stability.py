@@ -73,7 +73,8 @@ def _collect_figures(lab: Lab, started_wall: float, seconds: float, load1: float
     for event in _fetch_all(lab, "events", started_wall):
         if event["kind"] == "link" and event["source"] != "controller" and " is down" in event["text"]:
             downs[event["subject"]] += 1
-    # Both ends send 5 probes per second, and a probe or its echo is lost with probability 1 - 0.95².
+    # Estimate the number of missed probes. Both ends send 5 probes per second. With 5 % loss in each direction, a probe
+    # or its echo is lost with probability 1 - 0.95².
     suspicions = round(len(links) * 2 * 5 * seconds * (1 - 0.95**2))
     return {
         "minutes": round(seconds / 60, 1),

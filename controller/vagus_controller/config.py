@@ -116,13 +116,14 @@ class LivenessConfig(Section, frozen=True, kw_only=True):
     # `silent_intervals`.
     late_intervals: float = 2.5
     silent_intervals: float = 5.0
-    # If this share of the nodes is silent at once, the controller suspects its own connection instead of the nodes.
+    # If at least this share of the nodes goes silent at once, the controller assumes that its own connection has
+    # failed, and does not declare those nodes down.
     blind_share: float = 0.6
 
 
 class LoadConfig(Section, frozen=True, kw_only=True):
-    # A node's load is its number of runnable and blocked tasks per core. It may exceed the node's usual load by
-    # `enter_per_core`; anything beyond that adds up over time until it counts as a load spike.
+    # A node's load is its number of runnable and blocked tasks per core. The load may exceed the node's usual load by
+    # `enter_per_core`. Any load above that limit is summed over time, and a large enough sum counts as a load spike.
     enter_per_core: float = 1.4
     exit_per_core: float = 0.8
     # Seconds after which a load of twice `enter_per_core` counts as a spike; a higher load counts sooner. Raising this
@@ -143,7 +144,8 @@ class ScopedSection(Section, frozen=True, kw_only=True):
     target: str = ""
 
 
-# Unset fields are omitted when encoding, so that a release that lacks a sensor can still read stored thresholds.
+# Unset fields are omitted when thresholds are stored. An older release can then still read them, even though it does
+# not know the fields for newer sensors.
 class Threshold(with_limits(ScopedSection), frozen=True, kw_only=True, omit_defaults=True):  # type: ignore[misc, call-arg]
     """Alert thresholds for nodes and their links. An omitted value is inherited: node from site, site from fleet."""
 
@@ -172,9 +174,11 @@ class DampingConfig(Section, frozen=True, kw_only=True):
 
 class QualityConfig(Section, frozen=True, kw_only=True):
     # Whether to move pairs off a path that works but performs badly. `members` applies to pairs of etcd members, and
-    # `mode` to all other pairs. Those wait for an operator by default: quality measurements are noisy, the backup is
-    # often metered, and waiting only costs speed. etcd members move automatically, because waiting can cost the cluster
-    # its leader, and etcd's timers define clearly when a path is too slow.
+    # `mode` to all other pairs.
+    #
+    # By default, other pairs wait for an operator's approval: quality measurements are noisy, the backup is often
+    # metered, and waiting only costs speed. etcd members move automatically, because waiting can cost the cluster its
+    # leader, and etcd's timers define clearly when a path is too slow.
     mode: Literal["off", "recommend", "auto"] = "recommend"
     members: Literal["off", "recommend", "auto"] = "auto"
     # Seconds for which the current path must be degraded, and another path better, before a pair moves. A pair of etcd
@@ -196,7 +200,8 @@ class QualityConfig(Section, frozen=True, kw_only=True):
     jitter_exit_s: float = 0.03
     # Whether a path counts as degraded when its traffic goes through a relay.
     relayed: bool = True
-    # If more than this share of all pairs would move for poor quality within `moves_window_s`, none of them moves.
+    # Limits moves away from slow or lossy paths. If more than this share of all pairs would make such a move within
+    # `moves_window_s` seconds, none of them moves automatically.
     most_share: float = 0.25
     # etcd's --heartbeat-interval and --election-timeout in seconds. Round trips between members must stay below them.
     etcd_heartbeat_s: float = 0.1
@@ -286,17 +291,18 @@ class HeartbeatConfig(Section, frozen=True, kw_only=True):
 
 
 class JoinConfig(Section, frozen=True, kw_only=True):
-    """Settings for adding nodes with a join line that an operator runs on the new machine."""
+    """Settings for adding nodes with a "join line", the one-line command that an operator runs on a new machine."""
 
     # Host name or address at which new machines reach this controller, and nodes reach its broker.
     address: str
     # Each new node gets the next free address from these networks.
     service_networks: tuple[Network, ...]
     backup_networks: tuple[Network, ...]
-    # Whether nodes keep their Tailscale addresses, which must lie in `service_networks`. Their agents then also get the
-    # `[cluster]` settings turned on, so that pod traffic fails over too.
+    # Whether nodes keep their Tailscale addresses, which must lie in `service_networks`. This also turns on the
+    # `[cluster]` settings of each new agent, so that pod traffic fails over too.
     keep_addresses: bool = False
-    # Address and port of the TLS listener for new machines. It uses the certificate that `provision` creates.
+    # Address and port on which new machines contact the controller over TLS. `vagus-controller provision` creates the
+    # certificate.
     host: str = "0.0.0.0"
     port: int = 8119
     certificate_file: str = "/etc/vagus/controller/join.pem"
@@ -304,8 +310,9 @@ class JoinConfig(Section, frozen=True, kw_only=True):
     release: str = "/opt/vagus/offered"
     # Port on which the broker listens at `address`.
     broker_port: int = 8883
-    # `brokers` lists every controller's `address`, in the order in which all clients try the brokers. `former_brokers`
-    # lists retired addresses. The commands `standby` and `restore --address` set both.
+    # `brokers` lists the `address` of every controller, each of which has its own broker. All clients try them in this
+    # order. `former_brokers` lists addresses that are no longer in use. The `vagus-controller` commands `standby` and
+    # `restore --address` set both.
     brokers: tuple[str, ...] = ()
     former_brokers: tuple[str, ...] = ()
 

@@ -26,7 +26,7 @@ def wireguard_paths(config: Config) -> list[PathConfig]:
 
 
 def offers_relay(path: PathConfig) -> bool:
-    """Return whether this node offers to relay on the path."""
+    """Return whether this node offers to forward other nodes' packets on the path."""
     return path.tunnel is not None and path.tunnel.relay and path.endpoint != "" and not path.metered
 
 
@@ -56,8 +56,8 @@ def owned_keys(
         elif peer.name in in_file or tunnel.key not in installed:
             named.add(tunnel.key)
         elif path.tunnel is not None and _without_aliases(installed[tunnel.key].allowed) == allowed_ips(peer, path):
-            # Adopt a peer that is on our interface and configured exactly as we would do it. Our record of creating it
-            # was lost, for example on a read-only disk.
+            # This peer is already on our interface, with exactly the allowed IPs that we would give it. Treat it as
+            # ours: the record that we created it was lost, for example because the disk was read-only.
             named.add(tunnel.key)
     return named | {key for key in previously_owned if key in installed and manual.isdisjoint(installed[key].allowed)}
 

@@ -30,7 +30,8 @@ from vagus_agent.wireguard.endpoints import Aliases
 _META_PROTOCOL: Final = 1
 # Offsets in the IPv4 header.
 _PROTOCOL, _SOURCE, _DESTINATION = 9, 12, 16
-# The number of rules that do not depend on the members: one in the base chain, and the final drop in each other chain.
+# How many rules the table has besides those for individual nodes: one in the base chain, and a final drop rule in each
+# of the two other chains.
 _FIXED_RULES: Final = 3
 
 
@@ -59,7 +60,7 @@ def remove(interface: str) -> None:
 
 
 def counters(interface: str, members: int) -> list[int] | None:
-    """Return the bytes relayed from each member, in the order passed to `install`.
+    """Return how many bytes each node has sent through this relay, in the order of the `members` passed to `install`.
 
     Return None if rules are missing, for example after `nft flush ruleset`.
     """
@@ -101,15 +102,17 @@ def _set_field(offset: int, value: bytes) -> bytes:
 _NEW_ROUTE, _DELETE_ROUTE = 24, 25
 _MAIN, _STATIC, _LINK_SCOPE, _UNICAST = 254, 4, 253, 1
 _TO, _DEVICE, _PREFERRED_SOURCE, _METRICS, _MTU = 1, 4, 7, 8, 2
-# The fragment size in bytes. Together with WireGuard's 80 bytes over IPv6, it fits the minimum IPv6 MTU of 1280.
+# The maximum size in bytes of a fragment of a relayed packet. With the 80 bytes that WireGuard adds over IPv6, a
+# fragment still fits the minimum IPv6 MTU of 1280.
 FRAGMENT_MTU: Final = 1200
 
 
 def add_route(interface: str, aliases: Network, source: IPv4Address, mtu: int = 0) -> bool:
-    """Add or update the route to the addresses that a relay forwards, and return whether the route was missing.
+    """Add or update the route that sends packets for `aliases` into the tunnel. Return whether it was missing.
 
-    The route goes into the main table, because WireGuard's marked packets skip vagus's table. If `mtu` is 0, the route
-    uses the interface's MTU.
+    An alias is a stand-in address for a node: a relay forwards packets for the alias to that node. The route goes into
+    the main table, because WireGuard's marked packets skip vagus's table. If `mtu` is 0, the route uses the interface's
+    MTU.
     """
     options = [attribute(_PREFERRED_SOURCE, source.packed)]
     if mtu:

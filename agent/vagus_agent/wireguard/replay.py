@@ -10,12 +10,14 @@ from enum import Enum, auto
 from math import inf
 from typing import Final
 
-# No agent process sends this many pings, so a nonce that is further from the peer's counter is from another process.
+# No agent sends this many pings between restarts. A nonce that differs from the peer's last known nonce by more than
+# this therefore comes from a different run of the peer's agent.
 _RUN_LENGTH: Final = 2**40
 # Pings that take different routes can overtake each other by this many seconds.
 _REORDER_S: Final = 5.0
-# The peer's counter expires after this many seconds of silence, so that an intercepted ping cannot be delivered later.
-# Directly connected peers hear each other at least every 23 s (`_IDLE_S` × `_BACKOFF_FACTOR` in mesh.py).
+# After a peer has been silent for this many seconds, its next ping is no longer trusted to be fresh. This keeps an
+# attacker from intercepting a ping and delivering it much later. Directly connected peers hear each other at least
+# every 23 s (`_IDLE_S` × `_BACKOFF_FACTOR` in mesh.py).
 _EXPIRY_S: Final = 60.0
 
 

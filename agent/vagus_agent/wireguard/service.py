@@ -36,8 +36,8 @@ from vagus_runtime.json_file import JsonFile
 log = logging.getLogger("vagus")
 
 _READ_INTERVAL_S: Final = 1.0
-# Seconds between checks of this machine's addresses and routes. The longer interval applies to a node that is not a
-# relay and whose peers all answer.
+# Seconds between checks of this machine's addresses and routes. The idle interval applies while this node is not a
+# relay, has no faults, and gets answers from all its peers.
 _SURVEY_INTERVAL_S, _IDLE_SURVEY_INTERVAL_S = 5.0, 15.0
 # The interval and timeout, in seconds, for resolving the host name of a peer that does not answer directly.
 _RESOLVE_INTERVAL_S, _RESOLVE_TIMEOUT_S = 30.0, 20.0
@@ -45,7 +45,8 @@ _RESOLVE_INTERVAL_S, _RESOLVE_TIMEOUT_S = 30.0, 20.0
 _SAVE_INTERVAL_S: Final = 30.0
 # Timeouts in seconds for loading and saving, so that a hung disk cannot block startup or the addition of a peer.
 _LOAD_TIMEOUT_S, _SAVE_TIMEOUT_S = 10.0, 2.0
-# Maximum seconds between attempts to install the relay. Retries back off because each makes the kernel run modprobe.
+# Maximum seconds between attempts to install the relay's nftables table. Retries back off, because each attempt makes
+# the kernel run modprobe.
 _MAX_BACKOFF_S: Final = 60.0
 # This address is never contacted. Looking up the route to it reveals our preferred IPv6 source address.
 _ANY_IPV6: Final = ip_address("2000::1")
@@ -78,15 +79,15 @@ class WireGuardService:
             reconciler.survey_now()
 
     def set_traffic(self, carriers: Mapping[str, str]) -> None:
-        """Record which peers use each path. `carriers` maps each peer that has traffic to its current path."""
+        """Record which peers use each path. `carriers` maps each peer with traffic to the path that carries it."""
         for path, reconciler in self._paths.items():
             reconciler.busy = {peer for peer, carrier in carriers.items() if carrier == path}
 
     def fit_packets(self, links: Sequence[LinkMonitor], now: float) -> bool:
-        """Schedule a full-size probe for each new endpoint, and react where such probes are lost.
+        """Check that full-size packets reach each peer, and work around the links that lose them.
 
-        The reaction is to fragment relayed packets, or to avoid IPv6. Return whether any link now needs to be probed
-        sooner.
+        A full-size probe is scheduled whenever a peer's endpoint changes. If such probes are lost, relayed packets are
+        fragmented, or IPv6 is avoided. Return whether any link now needs to be probed sooner.
         """
         changed = False
         for link in links:
@@ -153,7 +154,8 @@ class _RelayTable:
     def __init__(self, path: PathConfig) -> None:
         self.carried: tuple[Relayed, ...] = ()
         self._path = path
-        # The interface index, our address and the members for which the table was installed, or None if unknown.
+        # The arguments that the table was last installed with: the interface index, our address, and the nodes to relay
+        # for. None if they are unknown.
         self._installed: tuple[int, IPv4Address | None, Mapping[str, IPv4Address]] | None = None
         self._read_at = -inf
         self._error: OSError | None = None
@@ -226,7 +228,7 @@ class _EndpointResolver:
         except OSError as error:
             if self._resolved.get(endpoint) != ():
                 log.warning("cannot resolve the WireGuard endpoint %s: %s", endpoint, error.strerror)
-            # Retry at the next opportunity, because at boot DNS may become available within seconds.
+            # Mark the name as due for another lookup, because at boot DNS may start working within seconds.
             self._resolved[endpoint], self._resolved_at[endpoint] = (), -inf
             return
         # Keep the resolver's first address of each IP version. IPv4 comes first, because firewalls are more often open
@@ -246,7 +248,7 @@ class _Reconciler:
         on_restored: Callable[[list[str]], None],
     ) -> None:
         self._on_restored = on_restored
-        # The interface's index, and the managed peers that it had at the last read.
+        # The interface's index, and those of the agent's peers that were on the interface when it was last read.
         self._index = 0
         self._present: set[str] = set()
         self.busy: Collection[str] = ()
@@ -299,8 +301,8 @@ class _Reconciler:
         try:
             while True:
                 self._wake.clear()
-                # Read and write in strict turns. Otherwise a read could return an endpoint that `Mesh` has already
-                # replaced, which would look as if the peer had moved back.
+                # Never read the device while a write is pending. The read could return an endpoint that `Mesh` has
+                # already replaced, which would look as if the peer had returned to its old endpoint.
                 with self._recording_fault("device"):
                     await self._write(await self._read(tasks) if monotonic() >= self._next_read else [])
                 await _wait_for_event(self._wake, self._next_read - monotonic())
@@ -326,7 +328,8 @@ class _Reconciler:
             self.relay.carried = ()
             return []
         if (index := socket.if_nametoindex(interface)) != self._index:
-            # The interface is new, so its missing peers and routes must not be reported as removed by another program.
+            # The interface was just created, so it has no peers or routes yet. Forget the old ones, or we would report
+            # that another program had removed them.
             self._index, self._routes, self._present, before = index, set(), set(), None
         idle = self._mesh.all_answering and not self.faults and not peers.offers_relay(self._path)
         due = monotonic() - self._surveyed_at >= (_IDLE_SURVEY_INTERVAL_S if idle else _SURVEY_INTERVAL_S)

@@ -1,4 +1,4 @@
-"""The `vagus_apply` action, which installs or removes one role on a host. The module documents its options."""
+"""The `vagus_apply` action, which installs or removes one role on a host. See modules/vagus_apply.py for options."""
 
 from __future__ import annotations
 

@@ -36,8 +36,8 @@ def main() -> None:
     spec = {
         "python": {"type": "str"},
         "program": {"type": "str", "no_log": True},
-        # These options belong to the action. They are declared here because ansible-lint checks them against the
-        # module.
+        # Only the action plugin of the same name uses these options. They are declared here because ansible-lint checks
+        # a task's options against the module.
         **{name: {"type": "raw"} for name in ("role", "state", "restart", "reloads")},
     }
     module = AnsibleModule(spec, supports_check_mode=True)

@@ -1,5 +1,5 @@
 #!/usr/bin/python
-"""Asks the controller whether a rollout (an upgrade of the nodes in batches) can continue. Runs on its host."""
+"""Asks the controller whether an upgrade of the nodes in batches can continue. Runs on the controller's host."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ from ansible.module_utils import vagus_rollout as rollout
 from ansible.module_utils.basic import AnsibleModule
 from ansible.module_utils.vagus_api import OPTIONS, Api, ApiError
 
-# Seconds between polls of the controller. Nodes also report every 2 s.
+# Seconds between polls of the controller. Faster polling would gain nothing, because nodes report every 2 s.
 _POLL_INTERVAL_S = 2.0
 
 

@@ -1,4 +1,4 @@
-"""Converts a host's plan into the input that `vagus_install` needs to set up one of its roles."""
+"""Converts the settings computed for a host (its plan) into the input that `vagus_install` needs for one role."""
 
 from __future__ import annotations
 
@@ -13,10 +13,11 @@ from vagus_install.machine import BrokerSpec, ControllerSpec, NodeSpec
 def build_task(
     plan: Mapping[str, Any], role: str, state: str, *, restart: bool, reloads: bool, check: bool
 ) -> dict[str, Any]:
-    """Return the task for `vagus_install.playbook` that brings `role` into `state`."""
+    """Return the input for `vagus_install.playbook` that installs or removes `role`, depending on `state`."""
     payload: dict[str, Any] = {"role": role, "state": state, "restart": restart, "check": check}
     if state == "present":
-        # Start with this version's example files, because release 0.1 does not ship all of them.
+        # Release 0.1 lacks some of the example files that the installer needs. Start with the files of the local
+        # vagus_agent package, and let the release's own files override them.
         examples = (*(files("vagus_agent") / "examples").iterdir(), *Path(plan["release_dir"], "systemd").iterdir())
         payload["shipped"] = {file.name: file.read_text() for file in examples}
         payload["description"] = build_spec(plan, role, reloads=reloads)._asdict()

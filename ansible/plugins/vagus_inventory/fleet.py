@@ -348,7 +348,8 @@ def _check_duplicate_addresses(nodes: Iterable[InventoryNode]) -> Iterator[Inven
     for node in nodes:
         owned += [(ip_network(address), node, "vagus_service_addresses") for address in node.addresses]
         owned += [(prefix, node, "vagus_prefixes") for prefix in node.prefixes]
-    # Two networks are either nested or disjoint, so in sorted order the enclosing networks form a stack.
+    # Two networks are either nested or disjoint. So when we walk them in sorted order, a stack is enough to track the
+    # networks that contain the current one.
     enclosing: list[tuple[Network, InventoryNode, str]] = []
     for network, node, variable in sorted(
         owned, key=lambda entry: (entry[0].version, int(entry[0].network_address), entry[0].prefixlen)

@@ -15,8 +15,8 @@ MIN_PYTHON: Final = (3, 11)
 # The platforms and Python versions that scripts/build-release supports.
 PLATFORMS: Final = ("x86_64", "aarch64", "armv7l")
 PYTHONS: Final = ("3.11", "3.12", "3.13", "3.14")
-# Shell command that prints one line per host fact. It must work in any shell, with nothing installed. Each %s is the
-# path of the host's Python.
+# Shell command that prints one line per host fact. It must work in any shell, before anything has been installed on the
+# host. Each %s is the path of the host's Python.
 _FACTS_COMMAND: Final = (
     "echo user=$(id -u); echo machine=$(uname -m); echo bits=$(getconf LONG_BIT);"
     " echo python=$('%s' -c 'import sys; print(*sys.version_info[:2], sep=\".\")' 2>/dev/null);"

@@ -14,10 +14,10 @@ from vagus_inventory.fleet import InventoryFleet
 
 
 def joined_nodes(facts_by_host: Mapping[str, Mapping[str, str]]) -> list[RegistryEntry]:
-    """Return the nodes in the controllers' registries.
+    """Return the nodes that the controllers have registered for the one-line install command.
 
-    `facts_by_host` maps each host to its facts (`hosts.parse_facts`).
-    Nodes whose join line has not been run yet are included, because they already have a broker account.
+    `facts_by_host` maps each host to its facts (`hosts.parse_facts`). Nodes that have not run the command yet are
+    included, because they already have a broker account.
     """
     entries: dict[str, RegistryEntry] = {}
     for host_facts in facts_by_host.values():
@@ -31,7 +31,7 @@ def joined_nodes(facts_by_host: Mapping[str, Mapping[str, str]]) -> list[Registr
 
 
 def find_conflicts(joined: Iterable[RegistryEntry], fleet: InventoryFleet, *, rotating: bool) -> Iterator[str]:
-    """Yield conflicts between the inventory and joined nodes that it does not list.
+    """Yield conflicts between the inventory and the nodes that were added outside Ansible, with the one-line installer.
 
     The inventory must not reuse their addresses, and a key rotation (`rotating`) would lock them out.
     """

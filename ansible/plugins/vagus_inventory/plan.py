@@ -13,7 +13,8 @@ from vagus_install import authority, mosquitto
 from vagus_inventory import secrets, settings
 from vagus_inventory.fleet import InventoryFleet, InventoryHost
 
-# This header tells a controller of release 0.2 that Ansible also manages users of the broker.
+# The first line of the broker's ACL file. A controller of release 0.2 reads this line to learn that Ansible also
+# manages users on the broker.
 _ACL_HEADER: Final = "# Written by Ansible (role vagus_broker).\n"
 
 
@@ -38,7 +39,7 @@ def host_plan(
     """Return everything that the Ansible roles need to know about one host.
 
     `fleet_secrets` holds the complete secrets. `user_ca` is the user's own CA certificate, or "". `joined` lists the
-    nodes that were added with a join line.
+    nodes that were added with the one-line installer.
     """
     plan: dict[str, Any] = {"fleet": fleet.name, "vars": dict(host.values), "parts": _release_parts(fleet, host)}
     plan["ca"] = user_ca or fleet_secrets.get("ca", {}).get("certificate", "")
@@ -80,7 +81,8 @@ def host_plan(
             plan["controller"]["join"] = {
                 "release": files["release"],
                 "certificate_file": files["certificate_file"],
-                # Every run generates a different certificate, but the installer never replaces an existing one.
+                # This certificate differs on every playbook run. That is harmless, because the installer never replaces
+                # an existing one.
                 "certificate": authority.pinned_pem(fleet_secrets["ca"], controller_settings["join"]["address"]),
             }
             enrolled = {entry.name for entry in joined if entry.joined_at is not None}

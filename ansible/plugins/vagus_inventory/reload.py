@@ -19,7 +19,7 @@ def needs_restart(slurped: Mapping[str, Any], new: str, daemon: Literal["agent",
     """Return whether the daemon must restart to apply the settings in `new`.
 
     `slurped` is Ansible's result of reading the host's current settings file. Return True if that file is missing or
-    this version cannot parse it.
+    cannot be parsed by this version of vagus.
     """
     with TemporaryDirectory(prefix="vagus-") as directory:
         before, after = Path(directory, "before.toml"), Path(directory, "after.toml")

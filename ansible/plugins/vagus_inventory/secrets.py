@@ -72,8 +72,8 @@ def generate_missing(
     """Return a copy of `secrets` with everything missing generated, and a description of each new secret.
 
     `hosts` are the names and addresses that the broker's certificate must cover, or None if the user supplies the
-    certificate. The certificate is renewed when they change; no other existing secret is ever changed. `joined` names
-    the nodes that were added with a join line, which keep their current password.
+    certificate. The certificate is renewed when `hosts` changes; no other existing secret is ever changed. `joined`
+    names the nodes that were added with the one-line installer, which keep their current password.
     """
     updated = copy.deepcopy(dict(secrets))
     users = list(users)
@@ -113,7 +113,10 @@ def stage_next(secrets: Mapping[str, Any], users: Iterable[str], random: Random)
 
 
 def promote_next(secrets: Mapping[str, Any], entries: Sequence[str]) -> Secrets:
-    """Return a copy of `secrets` with the staged entries named in `entries` ("passwords", "fleet_key") in effect."""
+    """Return a copy of `secrets` in which staged keys have replaced the current ones.
+
+    `entries` selects what to take from `next`: "passwords", "fleet_key" or both.
+    """
     updated = copy.deepcopy(dict(secrets))
     pending = updated.get("next", {})
     for name in entries:
@@ -125,7 +128,7 @@ def promote_next(secrets: Mapping[str, Any], entries: Sequence[str]) -> Secrets:
 
 
 def joined_password(secrets: Mapping[str, Any], node: str) -> str:
-    """Return the broker password that the controller derived for a node added with a join line."""
+    """Return the broker password that the controller derived for a node added with the one-line installer."""
     return signing.broker_password(bytes.fromhex(secrets["fleet_key"]), node)
 
 
@@ -141,7 +144,7 @@ def public_key(private: str) -> str:
 
 
 def _add_keys(table: Secrets, users: Iterable[str], random: Random) -> list[str]:
-    """Add a missing fleet key and missing passwords to `table`, and return a description of each addition."""
+    """Generate the fleet key and the users' passwords where `table` lacks them, and describe each addition."""
     generated = []
     if "fleet_key" not in table:
         table["fleet_key"] = random(signing.KEY_BYTES).hex()

@@ -44,8 +44,8 @@ def agent_settings(
     )
     settings["mqtt"]["username"] = node.name
     settings["peers"] = [_peer_table(node, peer) for peer in fleet.nodes if peer is not node]
-    # Lists in `vagus_agent_settings` replace the generated ones. The tunnel settings are added afterwards, so that they
-    # are not lost.
+    # A `peers` list in `vagus_agent_settings` replaces the generated list. So add each peer's tunnel settings only
+    # after this merge, which would otherwise discard them.
     settings = deep_merge(settings, {key: value for key, value in host["agent_settings"].items() if key != "paths"})
     path = backup_path(node)
     if path is not None and isinstance(settings["peers"], list):
@@ -115,8 +115,8 @@ def controller_settings(fleet: InventoryFleet, host: InventoryHost) -> dict[str,
     if fleet.join is not None and host in fleet.brokers:
         settings["join"] = {"backup_networks": fleet.shared("backup_networks"), "broker_port": host["broker_port"]}
     elif fleet.join is not None:
-        # Let this controller accept any node. Nodes can join through the other controller between playbook runs, and
-        # this one may have to take over later.
+        # An empty `nodes` list makes this controller accept any node. New nodes can join through the other controller
+        # between playbook runs, and this controller may have to take over later.
         overrides.pop("join", None)
         settings["nodes"] = []
     return deep_merge(settings, overrides)
@@ -136,7 +136,8 @@ def _peer_table(node: InventoryNode, peer: InventoryNode) -> dict[str, Any]:
 def _brokers(fleet: InventoryFleet, host: InventoryHost, *, agent: bool) -> Iterator[Table]:
     """Yield the broker's addresses in the order in which `host` should try them.
 
-    The broker's own host uses loopback. Other hosts try the backup, then the public addresses, then the overlay.
+    The broker's own host uses loopback. Other hosts try the broker's address on the backup network, then its public
+    addresses, then its address on the overlay.
     """
     for broker_host in fleet.brokers:
         port, broker_node = broker_host["broker_port"], fleet.node_on(broker_host.name)
@@ -204,7 +205,8 @@ def warnings(fleet: InventoryFleet) -> list[str]:
     messages = []
     with TemporaryDirectory(prefix="vagus-") as directory:
         file = Path(directory, "controller.toml")
-        # Skip the check if nodes can be added with a join line, because those nodes are not in the inventory.
+        # Skip the check if nodes can be added with the one-line installer, because the inventory does not list such
+        # nodes.
         for name in fleet.controllers if fleet.join is None else ():
             file.write_text(to_toml(controller_settings(fleet, fleet.hosts[name])))
             messages += [

@@ -54,8 +54,8 @@ def required_changes(
     if not prefs.get("RouteAll") and not all(in_tailscale_range(ip_network(text)) for text in (*addresses, *others)):
         arguments.append("--accept-routes=true")
         missing.append("it does not accept the routes that other nodes advertise")
-    # Tailscale's firewall drops 100.64.0.0/10 on other interfaces, unless a node attribute turns that rule off. The
-    # attribute appears among the node's capabilities.
+    # Tailscale's firewall drops packets from 100.64.0.0/10 that arrive on other interfaces, such as the backup's. A
+    # node attribute in the tailnet policy turns that rule off; the status lists it under `CapMap`.
     drop_disabled = admits_backup or _NO_CGNAT_DROP_ATTRIBUTE in ((status.get("Self") or {}).get("CapMap") or {})
     dropping = not drop_disabled and prefs.get("NetfilterMode", _NETFILTER_ON) == _NETFILTER_ON
     if dropping and any(network.version == 4 and in_tailscale_range(network) for network in wanted):
@@ -64,7 +64,8 @@ def required_changes(
             f"attribute {_NO_CGNAT_DROP_ATTRIBUTE} in the tailnet policy (Tailscale 1.98)"
         )
     if waiting := unapproved(own, wanted):
-        # headscale replaces the whole route list, so include the approved routes or it would withdraw them.
+        # `headscale nodes approve-routes` replaces the whole list of approved routes. Include those that are already
+        # approved, or the suggested command would withdraw them.
         all_routes = [network for network in advertised if network in approved or network in waiting]
         manual_steps.append(
             f"approve {_format_networks(waiting)}: in the admin console under Machines, this machine, "

@@ -29,9 +29,10 @@ def path_settings(node: InventoryNode) -> dict[str, Any]:
 
 
 def peer_settings(node: InventoryNode, path: Mapping[str, Any], public_key: str) -> dict[str, Any]:
-    """Return the node's entry in the `tunnels` table of its peers.
+    """Return the tunnel settings that other nodes need in order to reach this node.
 
-    `path` is the node's own backup path, with the user's settings applied.
+    They go into the `tunnels` table of this node's entry in `peers`. `path` is the node's own backup path, with the
+    user's settings applied.
     """
     table = {"key": public_key, "port": path["tunnel"]["port"]}
     if path.get("endpoint"):

@@ -25,8 +25,8 @@ _PYTHON_TYPES: Final[Mapping[str, Any]] = {
     "list": list,
     "dict": Mapping,
 }
-# Maps each Ansible type to the Python type to convert it to. The agent's and the controller's settings have their own
-# classes, so those two entries are keyed by variable name.
+# Maps each Ansible type to the Python type that its values are converted to. The last two keys are variable names
+# instead, because those variables are converted to the daemons' own settings classes.
 _TARGET_TYPES: Final[Mapping[str, Any]] = {
     "str": str,
     "path": str,

@@ -30,7 +30,8 @@ class SourceIndex:
         self._scalars: list[Scalar] | None = None
 
     def spellings(self, key: str, value: object) -> set[str]:
-        """Return every spelling that was written for `key` and parses as `value`.
+        """Return each text in the sources that is assigned to `key` and that YAML parses as `value`, such as "0123" for
+        83.
 
         The sources are parsed on first use, because most runs never call this method.
         """

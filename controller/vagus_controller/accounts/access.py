@@ -120,7 +120,7 @@ class AccessManager:
 
     @property
     def notes(self) -> list[str]:
-        """Return a warning if a newer release wrote the accounts file, so that this release cannot use its users."""
+        """Return a warning if a newer release wrote the accounts file, because this release cannot use its users."""
         if self._file.newer_path is None:
             return []
         return [
@@ -183,7 +183,7 @@ class AccessManager:
     @contextlib.asynccontextmanager
     async def running(self, _app: object = None) -> AsyncIterator[None]:
         """Save sessions to disk in the background while the app runs. Sessions stay valid if saving fails."""
-        # Recreate the lock and the event, so that they belong to the event loop that serves requests.
+        # Recreate the asyncio lock and event, so that they belong to the event loop that serves requests.
         self._change_lock, self._save_requested = asyncio.Lock(), asyncio.Event()
         save_task = asyncio.ensure_future(self._save_periodically())
         try:
@@ -268,8 +268,8 @@ class AccessManager:
     def authenticate_token(self, secret: str, claimed_name: str) -> Identity | None:
         """Return the identity for a bearer token, or None if the token is invalid.
 
-        For the token in `http.token_file`, the ledger records `claimed_name`, the unverified name that the client gives
-        itself.
+        The token in `http.token_file` belongs to no user. Its caller is recorded in the audit log as `claimed_name`,
+        the unverified name that the client gives itself.
         """
         key = digest(secret)
         if secrets.compare_digest(key, self._file_token_digest):
@@ -392,7 +392,7 @@ class AccessManager:
     async def _update_accounts(self, change: Callable[[Accounts], Accounts], actor: str = "") -> None:
         """Apply `change` to the accounts file. Raises `KeyError`, `Refused` or `SaveError`.
 
-        `actor` is the author that the ledger records for changes to users.
+        The audit log records `actor` as the author of any changes to users.
         """
         async with self._change_lock:
             try:

@@ -112,7 +112,8 @@ def _read_stdin_line() -> str:
     """Return the first line of standard input, which may be a file in any encoding that a text editor produces."""
     data = sys.stdin.buffer.readline(text.MAX_BYTES)
     if text.has_encoding_mark(data):
-        # Read the rest too, because in UTF-16 a newline is more than one byte.
+        # The input may be UTF-16, where a newline takes two bytes and `readline` stops between them. Read the rest, so
+        # that the text can be decoded.
         data += sys.stdin.buffer.read(text.MAX_BYTES)
     try:
         return text.first_line(text.decode(data))

@@ -19,8 +19,8 @@ Origin = Literal["password", "oidc", "file"]
 """How somebody came in: by a user's password, by OpenID Connect, by `http.token_file`."""
 
 FIRST_USER: Final = "operator"
-# The owner of API tokens that a client created while authenticated with the token in `http.token_file`. No user can
-# have this name, because usernames start with a letter.
+# The token in `http.token_file` belongs to no user, so API tokens that are created with it get this placeholder as
+# their owner. No user can have this name, because usernames start with a letter.
 FILE_OWNER: Final = "-"
 MIN_PASSWORD_LENGTH: Final = 10
 MAX_PASSWORD_LENGTH: Final = 200
@@ -36,7 +36,8 @@ class User(Struct, frozen=True, kw_only=True):
     role: Role
     # The argon2 hash of the password.
     password: str
-    # A random value that changes with the password, which invalidates all earlier sessions.
+    # A random value that is replaced whenever the password changes. Sessions that were started with an older value are
+    # invalid.
     serial: str
     made_at: float
 

@@ -28,8 +28,8 @@ class BrowserSession(Struct, kw_only=True):
 
     user: str
     origin: Origin
-    # The user's password `serial` at sign-in or, for an OpenID user, the hash of the `[http.oidc]` settings at sign-in.
-    # The session ends when the current value differs.
+    # Identifies the credentials that this session was started with: the user's `serial`, which changes with the
+    # password, or for an OpenID user the hash of the `[http.oidc]` settings. The session ends when they change.
     under: str
     role: Role
     made_at: float

@@ -37,8 +37,8 @@ class MeView(View, frozen=True, kw_only=True):
     via: Literal["session", "token", "file"]
     # Whether the caller can change their password with POST /me/password.
     has_password: bool
-    # Whether the caller may create tokens and, as an operator, users. This is true for a signed-in user and for the
-    # token in http.token_file, but not for an API token.
+    # Whether the caller may create API tokens and, with the operator role, also create users. This is true for a
+    # signed-in user and for the token in http.token_file, but not for an API token.
     manages: bool
 
 

@@ -47,8 +47,8 @@ from vagus_runtime import extras
 from vagus_runtime.settings import ConfigError
 
 _MAX_CONNECTIONS: Final = 300
-# The limit is high because cookies are not separated by port. A browser also sends the cookies of every other web
-# server on this host, and may hold up to 180 cookies of 4 kB each.
+# The size limit for request headers is high, because browsers do not separate cookies by port. A browser also sends us
+# the cookies of every other web server on this host, and may hold up to 180 cookies of 4 kB each.
 _MAX_HEADER_BYTES: Final = 800 * 1024
 # Default response headers, which a route may override.
 _DEFAULT_HEADERS: Final = {

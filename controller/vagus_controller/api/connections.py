@@ -18,7 +18,8 @@ from typing import Any, Final
 
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
-# Seconds that an anonymous client gets for the handshake and request headers, and again for the body and response.
+# Seconds that an unauthenticated client has to finish the TLS handshake and send the request headers. It then gets the
+# same time again to send the body and read the response.
 REQUEST_TIMEOUT_S: Final = 20.0
 # Milliseconds after which any client that stops accepting data is disconnected.
 _STALL_TIMEOUT_MS: Final = 120_000
@@ -26,8 +27,8 @@ _STALL_TIMEOUT_MS: Final = 120_000
 # a few requests above this size may be open at once.
 _LARGE_REQUEST_BYTES: Final = 64 * 1024
 MAX_LARGE_REQUESTS: Final = 32
-# A response pauses while this many bytes are waiting for a slow client. asyncio's default for TLS is eight times
-# higher.
+# Sending a response pauses while this many bytes are buffered for a slow client. asyncio's default for TLS is 512 KiB,
+# which would use much more memory per client.
 _WRITE_BUFFER_BYTES: Final = 64 * 1024
 _ACCEPT_RETRY_S: Final = 0.1
 _STATE_KEY: Final = "vagus_connection"

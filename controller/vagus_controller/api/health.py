@@ -47,15 +47,16 @@ class ControllerHealth:
         config = self.engine.config
         disks = (note for note in (self.store.note, self.archive.note) if note)
         accounts = self.access.notes if self.access is not None else []
-        # Warn about a missing `http.url`, because operators often add channels on the web page before they set it.
+        # Notifications need `http.url` to link to the web page. Warn if it is missing, because operators often add a
+        # channel before they set the URL.
         linkless = config.notify.channel and not config.http.url
         links = ["notifications do not link to their incidents: set http.url in the settings file"] if linkless else []
         return [*disks, *accounts, *self.settings.notes, *links, *self.heartbeat.notes, *self._unmatched_settings()]
 
     def report(self) -> None:
-        """Pass the disk's problems to the engine, and record each new warning as an event.
+        """Tell the engine about any problems with storing data, and add each new warning to the event log.
 
-        Users of the web page would not see a warning that only went to the log.
+        Warnings become events because the web page shows events, but not the daemon's own log.
         """
         self.engine.on_disk_problems(self._disk_problems(), monotonic())
         before, self._reported_notes = self._reported_notes, set(self.notes())
@@ -66,7 +67,10 @@ class ControllerHealth:
         return [problem for problem in (self.store.problem, self.archive.problem, self.joiner.problem) if problem]
 
     def _unmatched_settings(self) -> list[str]:
-        """Return a warning for each setting that matches no node, once the broker has delivered the nodes' sites."""
+        """Return a warning for each setting that refers to nodes or sites that the fleet does not have.
+
+        Return nothing until the broker has delivered the nodes' announcements, which name their sites.
+        """
         nodes = self.engine.fleet.nodes
         if not self.broker.settled or all(state.presence is None for state in nodes.values()):
             return []

@@ -74,7 +74,8 @@ def history_routes(
     async def load_node_history(
         name: str, period: tuple[int, int, int], links: bool, peer: list[str] | None
     ) -> NodeHistory:
-        # Ask the archive first, because a snapshot of a large fleet takes longer to build than the chart.
+        # Check that the node exists. Look in the stored chart data first, because `operator.snapshot()` takes longer in
+        # a large fleet than building the chart does.
         if not charts.has_node(name):
             node_names = operator.snapshot().names
             if name not in node_names:

@@ -1,4 +1,6 @@
-"""The HTTPS site through which new machines join. Its four endpoints all require the secret from a join line.
+"""The HTTPS site through which new machines join the fleet.
+
+A new machine runs a one-line install command, the "join line". All four endpoints require the secret in that command.
 
     GET  /SECRET                  returns the script that the join line pipes to sh
     GET  /SECRET/release/FILE     returns a file of the release
@@ -121,7 +123,8 @@ async def _stream_file(file: IO[bytes], receive: Callable[..., Any], send: Calla
             remaining -= len(block)
             await send({"type": "http.response.body", "body": block, "more_body": True})
     except OSError as error:
-        # The server closes a connection whose response is incomplete, so the client notices.
+        # It is too late to send an error status. The server will close the connection because the response is
+        # incomplete, which tells the client that the download failed.
         log.warning("cannot serve a joining node: %s: %s", file.name, error)
     else:
         await send({"type": "http.response.body", "body": b""})

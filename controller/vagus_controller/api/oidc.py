@@ -101,7 +101,7 @@ def role_from_claims(oidc: OidcConfig, claims: dict[str, Any]) -> Role | None:
 
 
 def name_from_claims(oidc: OidcConfig, claims: dict[str, Any]) -> str:
-    """Return the OpenID user's name for the ledger. It always contains an @, so it cannot match a local username."""
+    """Return an OpenID user's name for the audit log. It always contains an @, so it cannot match a local user."""
     email = claims.get("email") if claims.get("email_verified") is True else None
     for name in (email, claims.get("preferred_username"), claims.get("sub")):
         if isinstance(name, str) and name.strip():

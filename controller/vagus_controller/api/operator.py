@@ -1,4 +1,7 @@
-"""Answers the API's queries and runs its commands on the engine. The engine has no clock, so this passes the time."""
+"""Connects the API to the engine: answers queries and runs the operators' commands.
+
+The engine never reads a clock itself, so this module gives it the current time with each call.
+"""
 
 from __future__ import annotations
 
@@ -56,7 +59,8 @@ class LiveOperator:
         return explain_pair(self._engine, pair, monotonic())
 
     async def survival(self) -> SurvivalView:
-        # The forecast evaluates every failure for every pair, which would block the event loop in a large fleet.
+        # Use a thread: the forecast simulates every possible failure for every pair, which would block the event loop
+        # in a large fleet.
         return await asyncio.to_thread(Forecast(self._engine, monotonic(), self._broker.broker).view)
 
     def kubernetes(self) -> KubernetesView:

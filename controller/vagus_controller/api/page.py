@@ -100,7 +100,8 @@ def static(request: Request[object, object, State], version: FromPath[str], name
     file = assets().files.get(name.strip("/"))
     if file is None:
         raise NotFoundException(detail="file not found; reload the page")
-    # A page that stayed open across an upgrade asks for an old version. Serve it the current file, but without caching.
+    # A page that stayed open during an upgrade asks for the previous release's file. Serve the current file instead,
+    # but do not let the browser cache it under the old URL.
     headers = {
         "Cache-Control": "public, max-age=31536000, immutable" if version == assets().version else "no-cache",
         "Vary": "Accept-Encoding",

@@ -74,12 +74,12 @@ ProblemSource = Callable[[], list[str]]
 
 _WHY_HISTORY_LIMIT: Final = 20
 _MAX_PAIRS: Final = 1000
-# Limits for the suggestions in an "unknown name" error, in characters. A typed name must have `_MIN_SUBSTRING_LENGTH`
-# to be matched as a substring, and the list of known names may take up to `_MAX_HINT_LENGTH`.
+# Limits for the suggestions in an "unknown name" error. We suggest names that contain the typed text only if that text
+# has at least `_MIN_SUBSTRING_LENGTH` characters. A list of known names may be `_MAX_HINT_LENGTH` characters long.
 _MIN_SUBSTRING_LENGTH: Final = 3
 _MAX_HINT_LENGTH: Final = 200
-# Body size limit for a plan, in bytes. It has room for twice `_MAX_PAIRS` names of maximum length, so that a request
-# with too many or invalid pairs gets a specific error instead of being rejected for its size.
+# Size limit in bytes for a request to move several pairs. It has room for twice `_MAX_PAIRS` names of maximum length,
+# so that a request with too many or invalid pairs gets a specific error instead of being rejected for its size.
 _MAX_PLAN_BYTES: Final = 2 * _MAX_PAIRS * 140
 
 Reason = Annotated[str, Meta(max_length=MAX_REASON_LENGTH)]
@@ -435,7 +435,8 @@ async def _explain(operator: Operator, history: HistoryReader, subject: str) -> 
         pairs = tuple(snapshot.pair(pair) for pair in snapshot.pairs if subject in pair)
         history_subject = subject
     elif "--" not in name:
-        # A machine that ran the install command but never reported is not in the fleet. Only the ledger knows it.
+        # A machine that ran the install command but never reported is not in the fleet. Its only trace is the "add
+        # node" entry in the ledger (the audit log).
         entries = await asyncio.to_thread(history.ledger, HistoryQuery(_WHY_HISTORY_LIMIT, subject=subject))
         if not any(entry.action == "add node" for entry in entries):
             raise not_found("node", name, snapshot.names)
@@ -449,7 +450,7 @@ async def _explain(operator: Operator, history: HistoryReader, subject: str) -> 
         checks = operator.explain(pair.name)
         history_subject = f"{pair.name}/{path}" if path else pair.name
     ledger, events = await asyncio.gather(
-        # The ledger records decisions per pair, not per path.
+        # If the subject is a single link, look up its pair instead, because decisions are recorded per pair.
         asyncio.to_thread(
             history.ledger, HistoryQuery(_WHY_HISTORY_LIMIT, subject=pairs[0].name if path else history_subject)
         ),

@@ -11,10 +11,11 @@ from msgspec.structs import replace
 from vagus_controller.models.views import FleetChange, FleetView, NodeView, Pair, PairView
 
 _encode = msgspec.json.Encoder().encode
-# The last bytes of a freshly encoded node or pair. The last JSON field is the age of the data, which starts at zero.
+# How the JSON of a freshly encoded node or pair ends. Its last field is the age of the data, which starts at zero.
+# Replacing this suffix updates the age without encoding everything again.
 _ZERO_AGE_SUFFIX: Final = b"0.0}"
-# Cached data younger than this many seconds is sent with an age of zero. The value is the shortest interval between two
-# changes on the stream.
+# Cached data younger than this many seconds is sent with an age of zero. The stream is not updated more often than this
+# anyway.
 _MIN_AGE_S: Final = 0.25
 
 

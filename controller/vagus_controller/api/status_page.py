@@ -32,8 +32,8 @@ _HOUR_S: Final = 3600
 _DAY_S: Final = 86400
 # The liveness state of a node that sends no reports and that no peer can reach.
 _DOWN_STATE: Final = "node down"
-# Liveness states shown as unknown: the agent was stopped, or there is no evidence. A node that is only cut off from the
-# broker counts as working, because its peers reach it.
+# The node states that the status page shows as unknown: the agent was stopped, or we have no information. A node that
+# has only lost its connection to the broker is shown as working, because its peers still reach it.
 _UNKNOWN_STATES: Final = ("offline", "unknown")
 
 
@@ -220,9 +220,9 @@ class StatusPage:
             self._uptime_task = None
 
     def _compute_uptimes(self, fleet: FleetView, at: float) -> dict[str, float | None]:
-        """Compute each group's uptime from the hours for which the archive has data on its nodes.
+        """Compute each group's uptime from the hours in which its nodes have stored chart data.
 
-        Hours without data on any node are ignored, because the controller itself was down then.
+        Hours without data from any node are ignored, because the controller itself was down then.
         """
         end = int(at) // _HOUR_S * _HOUR_S
         start = end - self._status.uptime_days * _DAY_S

@@ -40,15 +40,15 @@ from vagus_controller.models.views import (
 from vagus_controller.views.delta import Deltas
 
 MIN_POLL_INTERVAL_S: Final = 0.25
-# Maximum share of the event loop's time spent on computing changes. The longer a check for changes takes, as in a large
-# fleet, the less often it runs.
+# Maximum share of the event loop's time to spend on checking the fleet for changes. In a large fleet each check takes
+# longer, so checks run less often.
 _MAX_POLL_SHARE: Final = 0.1
 # Maximum seconds between checks for changes, so that no client considers the stream dead.
 _MAX_POLL_INTERVAL_S: Final = 2.0
 # Seconds for which a full snapshot is reused, for example when many clients reconnect after a restart.
 _SNAPSHOT_TTL_S: Final = 2.0
-# Seconds for which the cache is kept up to date after the last client leaves. When a user navigates, the old page's
-# stream ends before the new page's opens.
+# Seconds for which the cache is kept up to date after the last client leaves. This keeps navigation fast: when a user
+# follows a link, there is briefly no client, because the old page's stream ends before the new page's opens.
 LINGER_S: Final = 30.0
 # Number of uncached nodes and pairs to build per step; about 15 ms of work.
 _BUILD_BATCH: Final = 250
@@ -66,8 +66,8 @@ _COMPRESSION_LEVEL: Final = 3
 # Messages of this many bytes or more take milliseconds to compress, so they are compressed in threads.
 _THREADED_COMPRESSION_BYTES: Final = 500_000
 _PING: Final = b"event: ping\ndata: {}\n\n"
-# The gzip header. The deflate blocks after it are independent of each other, so each is compressed once for all
-# clients.
+# The header that starts each client's gzip stream. The deflate blocks that follow are independent of each other, so a
+# message can be compressed once and sent to all clients.
 _GZIP_HEADER: Final = b"\x1f\x8b\x08\0\0\0\0\0\0\xff"
 
 _encode = msgspec.json.Encoder().encode

@@ -23,8 +23,8 @@ class OrderAsk(RequestModel, frozen=True, kw_only=True):
     """An upgrade order for one node.
 
     The node carries out each `id` once, and then reports it as `done`. An order expires after 30 s unless it is
-    repeated. `upgrade` puts the offered release on trial: unless a `keep` order follows, the node rolls back five
-    minutes later.
+    repeated. `upgrade` installs the controller's release provisionally: unless a `keep` order follows, the node rolls
+    back five minutes later.
     """
 
     node: Name

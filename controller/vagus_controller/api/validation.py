@@ -35,7 +35,8 @@ _LENGTH_ERROR: Final = re.compile(r"Expected `(\w+)` of length ([<>]=) (\d+)")
 _FIELD_ERROR: Final = re.compile(r"Object (contains unknown|missing required) field `([^`]*)`")
 _LIST_ITEM: Final = re.compile(r"(\w+)\[(\d+)\]$")
 _MISSING: Final = object()
-# Error messages repeat long durations in larger units, but only up to this many seconds (about 300 years).
+# Error messages show a long duration both in seconds and in larger units, such as days. Durations above this limit
+# (about 300 years) are shown only in seconds.
 _MAX_FORMATTED_S: Final = 1e10
 
 

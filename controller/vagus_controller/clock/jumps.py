@@ -21,7 +21,8 @@ def handle_clock_jump(
 ) -> None:
     """Detect a jump of the system clock, correct the affected timestamps, and record an event.
 
-    `on_jump(by_s, since)` lets the caller shift its own timestamps from `since` onwards.
+    After a jump, `on_jump(by_s, since)` is called. It should add `by_s` seconds to any other timestamps from `since`
+    onwards.
     """
     result = clock.check()
     if result is None:

@@ -26,9 +26,9 @@ ClockReader = Callable[[], tuple[float, float]]
 
 
 class CorrectionRange(NamedTuple):
-    """The data whose timestamps came from a clock that may have been wrong.
+    """Identifies the data whose timestamps came from a clock that may have been wrong.
 
-    It covers the times from `since` onwards. `rows` holds the first affected ID in each history table.
+    That is all data stamped at `since` or later. `rows` holds the first affected row ID in each history table.
     """
 
     since: float
@@ -48,8 +48,8 @@ class Timekeeper:
         self._boot = _boot_id() if boot is None else boot
         self.clock = Clock(*self._read_clocks())
         self._first_id = 0
-        # Upper bound for `expiry_time`, and the boot-clock time at which it was set. None until the saved clock state
-        # has been read.
+        # A pair (time of day, boot-clock time) that caps `expiry_time`: starting from that time of day, it may advance
+        # at most twice as fast as the boot clock. None until the previous run's clock state has been read.
         self._limit: tuple[float, float] | None = None
         self._mark_trusted()
         self._saved_at = float("-inf")

@@ -6,9 +6,9 @@ boot clock, and the last time that the previous run saved.
 - An impossible time is ignored. Time continues from the last known value, using the boot clock.
 - Any other time is followed, even if it jumps. Timestamps written since the clock was last trusted shift with it, which
   preserves the order of rows and the ages of sessions.
-- The wall clock alone never expires data: `aged` advances at most twice as fast as the boot clock. A clock that is
-  years ahead for an hour costs only an hour of the oldest history, and the controller's downtime is caught up
-  gradually.
+- Old data expires by a separate time, `aged`, which advances at most twice as fast as the boot clock. A wall clock that
+  is years ahead for an hour therefore deletes only one extra hour of history. After the controller was down, `aged`
+  catches up gradually.
 
 The NTP status is not checked, because the service's sandbox hides it and many machines have no NTP.
 """
@@ -86,14 +86,14 @@ class Clock:
             return
         self.aged = saved.aged
         if saved.boot == boot != "" and saved.now <= now:
-            # The machine has not rebooted, so continue as if the controller had kept running. `read` detects any jump
-            # since.
+            # The machine has not rebooted, so continue as if the controller had kept running. If the wall clock jumped
+            # while the controller was stopped, `read` will detect that.
             self.offset, self._wall_offset = saved.at - saved.now, saved.shown - saved.now
             self.doubted = self._reported = saved.doubted
             self._read_at, self._steady_since = saved.now, saved.steady_since
             return
-        # A saved time that is more than `MAX_AHEAD_S` in the future means that the previous run's clock was the wrong
-        # one.
+        # Distrust a wall clock that is well behind the saved time. The exception is a difference above `MAX_AHEAD_S`,
+        # which means that the saved time is the wrong one.
         behind = saved.aged - MAX_AHEAD_S < wall < saved.aged - _MAX_BEHIND_S
         self.doubted = behind or self._is_implausible(wall)
         if self.doubted:

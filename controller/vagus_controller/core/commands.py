@@ -34,7 +34,7 @@ class _AlreadyOnPath(Refused):
 
 
 class _Selection(Struct):
-    """The pairs selected for a plan.
+    """The pairs that were selected for a move of several pairs at once.
 
     `steps` are the moves to make. `unfit` maps pairs to the reason why their target path is unsuitable. `skipped`
     explains each pair that was left out.
@@ -99,9 +99,9 @@ class Commands:
         return self._run_manual_step(step, now, who)
 
     def plan(self, ask: PlanRequest, now: float, *, who: str) -> PlanView:
-        """Move several pairs in stages, starting with a canary that tests the move. Pairs on a dead path move at once.
+        """Move several pairs in stages, starting with one pair as a test. Pairs on a dead path move immediately.
 
-        A dry run only returns the plan.
+        A dry run only returns the planned moves.
         """
         self._require_leader()
         if not ask.dry_run:
@@ -150,8 +150,8 @@ class Commands:
             try:
                 step = self._build_step(pair, ask.path, ask.reason)
             except Refused as refused:
-                # A pair that was named explicitly must be movable. Pairs that were selected by scope are skipped if
-                # they are not.
+                # Refuse the whole request if a pair that the operator named cannot move. If the pair was only selected
+                # as part of a larger scope, such as a site, skip it.
                 if named and not isinstance(refused, _AlreadyOnPath):
                     raise
                 selection.skipped.append(str(refused))
@@ -246,7 +246,7 @@ class Commands:
             self._engine.drills.start_scheduled(now)
 
     def _interrupt_drill(self, who: str, now: float) -> None:
-        """Interrupt any running drill, because an operator's command takes priority."""
+        """Interrupt any running drill (a rehearsed failover), because an operator's command takes priority."""
         self._engine.drills.interrupt(text.overruled(who), now)
 
     # --- Pauses ------------------------------------------------------------------------------------------------------

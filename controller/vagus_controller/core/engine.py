@@ -103,7 +103,7 @@ def next_tick(due: float, started: float, ended: float) -> float:
 
 
 class _EngineState(msgspec.Struct):
-    """The state that must survive a restart. `orders` holds the pauses and any running plan or drill."""
+    """The state that must survive a restart. `orders` holds the pauses, and any running batch of moves or drill."""
 
     epoch: int = 0
     intents: dict[str, Intent] = {}
@@ -181,13 +181,14 @@ class Engine:
         # invalid message, and must be republished.
         self._overwritten: set[str] = set()
         self._settled = False
-        # The agent's session and the link state last recorded in history, by (node, peer, path).
+        # Maps (node, peer, path) to the last link state that was written to the history, together with the session ID
+        # of the agent that reported it.
         self._recorded_link_states: dict[tuple[str, str, str], tuple[str, LinkState]] = {}
         self._wall_offset: float | None = None
         # Number of remaining ticks on which this leader announces itself to newly connected nodes and controllers.
         self._announcements_left = 0
-        # Whether someone else has overwritten this controller's presence message on the broker, and the earliest time
-        # at which the controller may restore it.
+        # Whether another client has overwritten this controller's retained status message (its presence) on the broker,
+        # and the earliest time at which this controller may publish it again.
         self._presence_overwritten = False
         self._next_presence_fix_at = now
         self.observer = self.liveness.controller(self.fleet, now)
@@ -258,12 +259,16 @@ class Engine:
             self._settled = False
 
     def on_settled(self, now: float) -> None:
-        """Note that all retained messages have arrived, so the core may lead and decide until the session is lost."""
+        """Record that the broker has delivered all retained messages.
+
+        From now until the connection is lost, this controller knows enough to become the leader and make decisions.
+        """
         if self._settled:
             return
         self._settled = True
         if not self.leadership.leads:
-            # Announce this controller. If a leader is running, it answers and so proves that it is alive.
+            # Announce this controller. A running leader answers with its own announcement, which shows that it is
+            # alive.
             self.announce()
         was_leader = self.leadership.leads
         self._lead_or_wait(now)
@@ -386,9 +391,10 @@ class Engine:
             self._decide(now, [ordered(node, peer) for peer in observed.reflex])
 
     def _warn_if_state_regressed(self, previous: Observed | None, observed: Observed) -> None:
-        """Warn if a restarted node has forgotten which decision it accepted last (its epoch and generation numbers).
+        """Warn if a restarted node has forgotten the sequence numbers (epoch and generation) of its last decision.
 
-        The node gets its assignments again, but until then it could accept an outdated `Desired` message.
+        Those numbers let the node reject outdated path assignments. It gets the current assignments again, but until
+        then it could accept an outdated `Desired` message.
         """
         if previous is None or previous.session == observed.session:
             return
@@ -398,7 +404,10 @@ class Engine:
             self.outbox.event("controller", "fencing", observed.node, text, Severity.WARNING)
 
     def _resolve_epoch_conflict(self, observed: Observed, now: float) -> None:
-        """Give up the current epoch if a node follows another controller that uses the same epoch number."""
+        """Give up our epoch if a node follows another controller that uses the same one.
+
+        The epoch numbers a leader's term of office, so no two leaders may share it.
+        """
         if self._assignments.is_contested(observed, self.leadership.epoch):
             self._apply_leadership(self.leadership.on_shared_epoch(observed.node), now)
 
@@ -423,15 +432,16 @@ class Engine:
         if isinstance(card, Rejected):
             self.outbox.warn(node, engine_text.unsigned_card(node, card))
         elif card.epoch > self.leadership.epoch:
-            # The node has seen a higher epoch than this controller's, so it would reject this controller's roster (the
-            # signed list of the fleet's nodes).
+            # The node has seen a later leadership term (epoch) than ours, so it would reject the list of nodes that
+            # this controller signs.
             self._apply_leadership(self.leadership.on_refused(self.leadership.epoch, card.epoch), now)
 
     def _on_desired(self, node: str, payload: bytes) -> None:
-        """Handle a `Desired` message on the broker, which may come from any controller.
+        """Handle a node's path assignments (a `Desired` message) seen on the broker, which any controller may have
+        sent.
 
-        Record its epoch. If it replaced this controller's own message for the node, mark that one for `tick` to
-        republish.
+        Record the message's epoch. If it replaced this controller's own message for the node, have `tick` publish ours
+        again.
         """
         sent = self._assignments.sent.get(node)
         if sent is not None and payload == sent.payload:
@@ -461,8 +471,8 @@ class Engine:
             if presence.online and self._settled:
                 self.outbox.warn(presence.controller, engine_text.same_name(presence))
             if not presence.online or self.leadership.leads:
-                # Restore this controller's presence. It was overwritten by the late last will of an earlier session, or
-                # by another controller with the same name.
+                # Publish this controller's status again. The broker overwrote it with a late "offline" message (MQTT
+                # last will) from an earlier connection, or another controller has the same name.
                 self.announce()
         if presence.controller == self.config.name:
             self._presence_overwritten = payload != self.presence(online=True)[1]
@@ -476,9 +486,9 @@ class Engine:
     # --- Leadership --------------------------------------------------------------------------------------------------
 
     def presence(self, *, online: bool) -> tuple[str, bytes]:
-        """Return the topic and payload of this controller's retained presence.
+        """Return the topic and payload of this controller's retained status message.
 
-        With `online=False`, it is the last will.
+        With `online=False`, this is the MQTT last will, which the broker publishes if the connection breaks.
         """
         presence = ControllerPresence(
             v=1,
@@ -543,7 +553,7 @@ class Engine:
             self.handover.step_down(change.reason, now)
 
     def _start_term(self, now: float) -> None:
-        """Start leading: publish the new epoch, and resume unfinished work from this or the previous leader."""
+        """Start leading: publish our new epoch (term number), and resume any earlier leader's unfinished work."""
         inherited = self.handover.inherit(self._predecessor.orders, now)
         self._predecessor.clear()
         self._assignments.start_epoch()
@@ -589,8 +599,9 @@ class Engine:
         self.links.evaluate(self.fleet, now)
         self.quorum_verdict = self.quorum.evaluate(self.fleet, now)
         if self._settled and self._presence_overwritten and now >= self._next_presence_fix_at:
-            # The message that overwrote this controller's presence may only be an old one that was republished. If a
-            # second controller with this name really leads, it will announce itself again.
+            # Another message has overwritten this controller's status, under the same name. It may only be an old
+            # message that was republished, so stop treating its sender as the leader. If a second controller with this
+            # name really leads, it will announce itself again.
             self._presence_overwritten, self._next_presence_fix_at = False, now + _PRESENCE_FIX_INTERVAL_S
             self.leadership.demote_twin()
             self.announce()
@@ -601,8 +612,8 @@ class Engine:
                 self._send_desired(node, self._assignments.sent[node].payload)
             self._overwritten.clear()
             if self._announcements_left:
-                # A retained presence message does not prove to a new client that the leader is alive, so publish a
-                # fresh one.
+                # Announce this leader again for clients that just connected. The retained announcement that they got
+                # from the broker may be old, so it does not show that the leader is alive.
                 self._announcements_left -= 1
                 self.announce()
             self.plans.tick(now)
@@ -636,7 +647,7 @@ class Engine:
         self.outbox.changed()
 
     def renew_permits(self, now: float) -> None:
-        """Grant or withdraw each pair's permit, which allows its agents to leave a dead path without asking first."""
+        """Recompute which pairs have permission to leave a dead path without asking the controller first."""
         leads = self._settled and self.leadership.leads
         if leads and self.failover.renew_permits(self.fleet, self.situation(now), now):
             for node in self.fleet.nodes:
@@ -701,13 +712,13 @@ class Engine:
     # --- Checks for running plans (transaction.Checks) ---------------------------------------------------------------
 
     def preflight(self, plan: MovePlan, step: Decision, now: float) -> str:
-        """Return why a plan's step must not start now, or "" if it may.
+        """Return why one move of a plan (a batch of moves) must not start now, or "" if it may.
 
-        Guards, such as pauses and maintenance windows, block only automatic steps. Every step needs a target path that
+        Pauses, maintenance windows and similar checks block only automatic moves. Every move needs a target path that
         can replace the current one.
         """
         if self.failover.is_trying(step.pair, step.path):
-            # This step was already started in a previous run.
+            # This move was already started before the controller restarted.
             return ""
         if step.automatic:
             guard = self.failover.blocking_guard(self.fleet, self.situation(now), step.pair, now)
@@ -717,9 +728,9 @@ class Engine:
         return policy_text.limitation(target) if target else ""
 
     def dead(self, plan: MovePlan, step: Decision, now: float) -> bool:
-        """Return whether the path that the step leaves is too broken to roll back to.
+        """Return whether the path that a move leaves is too broken to roll back to.
 
-        In an urgent plan, the old path counts as dead until one of the two nodes reports that it works.
+        If the move is urgent, the old path counts as dead until one of the two nodes reports that it works.
         """
         if step.was == step.path:
             return False
@@ -743,7 +754,10 @@ class Engine:
     # --- Publishing to nodes -----------------------------------------------------------------------------------------
 
     def _publish_desired(self, node: str, *, force: bool = False) -> Term | None:
-        """Publish a node's path assignments if they changed, and return the (epoch, generation) that it must apply."""
+        """Publish a node's path assignments if they changed.
+
+        Return their sequence numbers (epoch, generation), which the node reports back once it has applied them.
+        """
         renewed = self._assignments.renew(
             node, self.fleet, self.failover, self.leadership.epoch, self.handover.generation, force=force
         )

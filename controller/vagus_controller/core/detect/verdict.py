@@ -1,4 +1,4 @@
-"""Verdicts, the results of the detectors, and two helpers that keep verdicts from flapping."""
+"""Defines verdicts (a detector's conclusion about a node, a link or etcd), and helpers that keep them stable."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from vagus_protocol.messages import Relay
 # "stuck" marks a pair that must fail over and cannot, or that failed its last drill. It comes from the failover policy,
 # not from a detector.
 VerdictKind = Literal["liveness", "controller", "link", "quorum", "load", "machine", "store", "stuck", "certificate"]
-# Seconds after which an unknown state becomes a warning. By default, no notification channel receives the severity
-# "unknown", so the state would otherwise go unnoticed.
+# Seconds after which the severity "unknown" is raised to "warning". By default, "unknown" sends no notification, so a
+# lasting unknown state would go unnoticed.
 UNKNOWN_S: Final = 60.0
 
 
@@ -21,8 +21,8 @@ class Facts(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     """The structured data behind a verdict. Code uses these fields and never parses the verdict's reason.
 
     `brief` is the reason in a few words, without numbers that change constantly. `remedy` tells the operator what to do
-    if the detector knows the cause; `brief` then names that cause. `problems` holds stable codes for a state that can
-    stand for several problems.
+    if the detector knows the cause; `brief` then names that cause. If one state covers several different problems,
+    `problems` holds a stable code for each one that is present.
     """
 
     brief: str = ""
@@ -46,9 +46,10 @@ class LinkFacts(Facts, frozen=True, gc=False, kw_only=True):
     relay: Relay | None = None
     relays: tuple[str, ...] = ()
     step: tuple[float, float] | None = None
-    # True if the link is unproven and its agents are still waiting for the first reply.
+    # True if the link is new, and its agents are still waiting for the first reply to a probe.
     starting: bool = False
-    # The nodes of the pair that may lose some traffic in a move. Only set for a primary path that is not healthy.
+    # The nodes of the pair whose traffic is not known to survive a move completely. This is set only if the link is on
+    # the primary path and is not healthy.
     unproven_ends: tuple[str, ...] = ()
 
 

@@ -1,10 +1,10 @@
 """Matches the moves that agents make by themselves with the outages that caused them.
 
-An agent announces a move in its `Observed` message, and the outage in a link event and in its reports. These arrive in
-any order: the agent sends `Observed` first, and events queue behind unacknowledged ones.
+An agent announces a move in its `Observed` message, and the outage in a link event and in its reports. These can arrive
+in any order, because the agent sends `Observed` first and events can be delayed in a queue.
 
-The ledger records a move that followed an outage as a failover, and any other move that the controller accepts as an
-adoption. This module makes that choice independent of the order of the messages.
+The audit log records a move that followed an outage as a "failover", and any other move that the controller accepts as
+"adopt". This module makes that choice independent of the order of the messages.
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.pair import ordered
 from vagus_protocol.messages import Observed
 
-# A report that arrives within this many seconds of a move may have been written before the move, and link events may
-# still be queued. With a higher value, the controller takes longer to accept a move for which no outage is ever
-# reported.
+# After an agent announces a move, its reports may not show the outage for this many seconds, because they were written
+# earlier or its link events are still queued. With a higher value, the controller takes longer to accept a move for
+# which no outage is ever reported.
 _IN_FLIGHT_S: Final = 2.0
 # An outage that was reported up to this many seconds before a move counts as its cause.
 _CAUSE_WITHIN_S: Final = 10.0
@@ -26,13 +26,13 @@ _CAUSE_WITHIN_S: Final = 10.0
 class _AgentMove(NamedTuple):
     path: str
     announced_at: float
-    # True if the agent was following this controller when it first announced the move.
+    # True if this controller was the agent's leader when the agent first announced the move.
     was_led: bool
 
 
 class AgentMoves:
     def __init__(self) -> None:
-        # node → peer → the move that the node's newest `Observed` contains
+        # The moves that each node listed in its newest `Observed` message, by node and then by peer.
         self._moves: dict[str, dict[str, _AgentMove]] = {}
         # The time at which either end last reported each link as down.
         self._down_at: dict[tuple[Pair, str], float] = {}
@@ -49,7 +49,7 @@ class AgentMoves:
         self._down_at[pair, path] = now
 
     def awaits_report(self, fleet: Fleet, node: str, peer: str, now: float) -> bool:
-        """Return whether the node's report about the path that it left may still be in transit."""
+        """Return whether to keep waiting for the node to report an outage that would explain its move."""
         move = self._moves.get(node, {}).get(peer)
         if move is None or not move.was_led:
             return False

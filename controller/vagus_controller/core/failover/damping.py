@@ -6,8 +6,9 @@ penalty falls below `reuse`. The penalty is capped so that this takes at most `l
 
 Only moves that can wait are damped: failbacks and, while etcd has quorum, moves off a path that is not dead.
 
-The hold time before a failback has a longer memory. If a failover follows a failback within `longest_hold_s`, the next
-hold time doubles, up to `longest_hold_s`. A failback that lasts longer resets the hold time to the configured value.
+A second mechanism handles slower flapping. The hold time is how long the primary path must be healthy before a
+failback. If a failover follows a failback within `longest_hold_s`, the next hold time doubles, up to `longest_hold_s`.
+A failback that lasts longer resets the hold time to the configured value.
 """
 
 from __future__ import annotations
@@ -20,12 +21,14 @@ from msgspec import Struct
 from vagus_controller import config
 from vagus_controller.core.fleet.fleet import Pair
 
-# The same scale as BGP routers use (RFC 7196): a withdrawal costs 1000 and a lesser change 500.
+# The penalties for a move and for a failure of the primary path. They match the values that BGP routers use for a
+# withdrawn route and for a changed one (RFC 7196).
 MOVE_PENALTY: Final = 1000.0
 FAILURE_PENALTY: Final = 500.0
 # A penalty below this value is treated as zero.
 _MIN_PENALTY: Final = 1.0
-# Doubling starts from at least this hold time, because doubling zero would have no effect.
+# The wait before a failback doubles when a pair flaps. Doubling starts from at least this many seconds, because a
+# configured wait of zero would never grow.
 _MIN_DOUBLED_S: Final = 1.0
 # Cap on exponents of 2: larger than any setting needs, and small enough to avoid overflow.
 _MAX_DOUBLINGS: Final = 60.0
@@ -175,8 +178,9 @@ class FlapDamper:
     def _is_expired(self, state: _PairPenalty, now: float) -> bool:
         if self._decayed(state, now) >= _MIN_PENALTY:
             return False
-        # While the pair is off the primary path, keep the state if it holds a doubled hold time. After a failback, keep
-        # it for as long as another failover would double the hold time.
+        # The penalty has decayed, but the state also records how often the wait before a failback has doubled. Keep
+        # that while the pair is off the primary path, and after a failback for as long as another failover would double
+        # the wait again.
         if state.failback_at is None:
             return not state.doublings
         return now - state.failback_at >= self._settings.longest_hold_s

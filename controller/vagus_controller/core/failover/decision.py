@@ -34,7 +34,7 @@ class Intent(Struct, frozen=True, kw_only=True):
 
 
 class FailedTrial(NamedTuple):
-    """The most recent failed trial of a path.
+    """The most recent move to a path that the two nodes could not verify.
 
     `failures` counts consecutive failures. `retry_s` is the time until the path may be tried again.
     """
@@ -57,7 +57,7 @@ class Candidate(NamedTuple):
 
     @property
     def proven(self) -> bool:
-        """Whether the link is proven, and the path is not waiting for a retry after a failed trial.
+        """Whether the link is known to work, and no failed move to this path is still delaying a retry.
 
         The web page shows this value. Every move requires it, except a move off an unusable path.
         """
@@ -72,8 +72,8 @@ class NoQuorum(NamedTuple):
     lasted_s: float
 
 
-# Why a pair does not fail back to a path: the path is unproven, an end reports it as degraded, or the current path is
-# better.
+# Why a pair does not fail back to a path. "unproven": the path is not known to work. "unhealthy": an end reports it as
+# degraded. "impaired": the current path performs better.
 FailbackBlocker = Literal["unproven", "unhealthy", "impaired"]
 
 
@@ -97,10 +97,11 @@ class Decision(Struct, frozen=True, kw_only=True):
     brief: str = ""
     # The name of the check in `guards.py` that blocks the move.
     guard: str = ""
-    # True if the move starts at once, instead of waiting until one pair (the canary) has moved successfully. That is
-    # the case if the current path is unusable or an agent has already moved.
+    # True if the move starts at once, because the current path is unusable or an agent has already moved. Other moves
+    # wait until one pair has made the move successfully, as a test.
     urgent: bool = False
-    # True if the move is only for quality: the current path works, but another path is better.
+    # True if the current path still works, and the pair moves only because another path is faster or loses fewer
+    # packets.
     degraded: bool = False
     # True if the pair moves because etcd has no quorum and the current path is impaired.
     quorumless: bool = False
@@ -111,7 +112,7 @@ class Decision(Struct, frozen=True, kw_only=True):
 
 
 class PlanSummary(NamedTuple):
-    """A summary of a plan. `pairs` is the number of pairs that it moves, and `pair` is the first of them."""
+    """A summary of a plan (a batch of moves). `pairs` is the number of pairs in it, and `pair` is the first one."""
 
     kinds: frozenset[DecisionKind]
     paths: frozenset[str]
@@ -120,7 +121,7 @@ class PlanSummary(NamedTuple):
 
 
 class CoolDown(NamedTuple):
-    """The waiting period after an automatic plan failed. `stopped` is the plan's recorded outcome."""
+    """The waiting period after a batch of automatic moves failed. `stopped` is that batch's recorded outcome."""
 
     stopped: str
     left_s: float

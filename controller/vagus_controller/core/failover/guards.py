@@ -82,11 +82,11 @@ class Guard(NamedTuple):
 
 
 class GuardContext(Struct, frozen=True, kw_only=True):
-    """The inputs to the guards.
+    """The inputs to the checks that allow or block a move.
 
     `moves` counts the automatic moves in the last `moves_window_s` seconds, including those that are approved but not
-    started. `degraded` counts the pairs for which, in the same period, a move off a working but impaired path was made
-    or proposed. `alone(pair)` returns whether an agent moved the pair to its current path without the controller.
+    started. `degraded` counts the pairs that left a slow or lossy path in the same period, plus those for which such a
+    move was proposed. `alone(pair)` returns whether an agent moved the pair to its current path without the controller.
     """
 
     settings: config.FailoverConfig
@@ -101,7 +101,7 @@ class GuardContext(Struct, frozen=True, kw_only=True):
 
 
 def check_guards(context: GuardContext, pair: Pair, proposal: Decision | None) -> Iterator[Guard]:
-    """Yield each guard's result for `proposal`, or for a non-urgent move if `proposal` is None."""
+    """Yield the result of each check for `proposal`, or for a non-urgent move if `proposal` is None."""
     yield from check_blanket_guards(context, pair)
     yield _check_move_limit(context)
     yield _check_degraded_share(context, proposal)
@@ -109,7 +109,7 @@ def check_guards(context: GuardContext, pair: Pair, proposal: Decision | None) -
 
 
 def check_blanket_guards(context: GuardContext, pair: Pair) -> Iterator[Guard]:
-    """Yield the results of the guards that forbid every automatic move, whatever its reason."""
+    """Yield the results of the checks that can forbid every automatic move, whatever the move's reason."""
     yield _check_controller(context)
     yield _check_opt_out(context, pair)
     yield _check_pause(context, pair)
@@ -180,7 +180,8 @@ def _check_window(context: GuardContext, pair: Pair) -> Guard:
 def move_limit(context: GuardContext) -> int:
     limit = context.settings.max_moves
     if limit == config.FailoverConfig().max_moves:
-        # Scale the default limit with the fleet: a fleet-wide overlay outage moves every pair away and back.
+        # Raise the default limit in a large fleet. One outage of the whole overlay moves every pair away and back, and
+        # that must not use up the limit.
         limit = max(limit, _MOVES_PER_PAIR * len(context.fleet.pairs()))
     return limit
 

@@ -21,7 +21,7 @@ class Permits(NamedTuple):
     granted: bool = False
     held: frozenset[str] = frozenset()
     backing_off: frozenset[Pair] = frozenset()
-    # True if the failover mode is "auto". Unlike `granted`, this does not depend on the limit on automatic moves.
+    # True if the failover mode is "auto". `granted` is stricter: it also needs room under the limit on automatic moves.
     automatic: bool = False
 
     def covers(self, pair: Pair) -> bool:
@@ -33,7 +33,10 @@ class Permits(NamedTuple):
 
 
 def grant(context: GuardContext, backing_off: frozenset[Pair]) -> Permits:
-    """Compute the current permits. `backing_off` holds the pairs with a path that recently failed a trial."""
+    """Compute which pairs may leave a dead path without asking.
+
+    `backing_off` holds the pairs that are waiting to retry a path after a failed move.
+    """
     if context.settings.mode != "auto":
         return Permits()
     # All pairs may fail over at the same moment, so the limit on automatic moves must have room for all of them.

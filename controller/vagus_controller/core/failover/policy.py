@@ -66,8 +66,9 @@ from vagus_protocol.usability import Usability
 
 __all__ = ["Decision", "DecisionKind", "FailoverPolicy", "Intent", "Pair", "PolicyState", "Situation"]
 
-# Limits on the number of pairs that `due` returns per call, since each takes about 20 µs to evaluate. `_MAX_SAMPLED`
-# applies to healthy pairs, which are checked in turn to learn their usual round-trip times.
+# Limits on the number of pairs that `due` returns per call, since each takes about 20 µs to evaluate. `_MAX_RECHECKED`
+# applies to pairs that have moved or have a problem. `_MAX_SAMPLED` applies to the rest, which are checked in turn to
+# learn their usual round-trip times.
 _MAX_RECHECKED: Final = 1000
 _MAX_SAMPLED: Final = 100
 
@@ -91,7 +92,7 @@ class FailoverPolicy:
         self.settings = settings
         self.links = links
         self.intents: dict[Pair, Intent] = {}
-        # pair → each path that is preferred over the current one → the time since which it has been healthy
+        # For each pair, the time since which each path that it could fail back to has been healthy.
         self._good_since: dict[Pair, dict[str, float]] = {}
         self._moves: deque[float] = deque()
         self.trials = Trials()
@@ -105,9 +106,10 @@ class FailoverPolicy:
         # The last decision reported for each pair whose move is blocked or needs approval, so that the ledger records
         # it only once.
         self._waiting: dict[Pair, Decision] = {}
-        # The pairs that `follow` found off their primary path.
+        # The pairs that we found off their primary path while another controller was leading (see `follow`).
         self._adopted: dict[Pair, Decision] = {}
-        # The pairs that `due` has not yet returned in this round. `_sample_queue` is the same for healthy pairs.
+        # Pairs that are waiting for their turn to be returned by `due`: those that have moved or have a problem, and
+        # the routine sample of all pairs.
         self._recheck_queue: list[Pair] = []
         self._sample_queue: list[Pair] = []
         self._topology = 0
@@ -155,8 +157,8 @@ class FailoverPolicy:
     def due(self, fleet: Fleet) -> list[Pair]:
         """Return the pairs to evaluate even though no new report has arrived.
 
-        These are the pairs that have an entry in `intents`, a waiting move or a path with a problem, plus a sample of
-        the others. In a large fleet, successive calls return them in batches.
+        These are the pairs that have an explicitly assigned path, a waiting move or a path with a problem, plus a
+        sample of the others. In a large fleet, successive calls return them in batches.
         """
         queue = self._recheck_queue or list(
             dict.fromkeys((*self.intents, *self._waiting, *sorted(self.quality.impaired_pairs)))
@@ -226,7 +228,7 @@ class FailoverPolicy:
         return self.permits != previous
 
     def record(self, decision: Decision, now: float) -> None:
-        """Assign the decision's path to the pair and start its trial, in which both ends verify the path.
+        """Assign the decision's path to the pair and start the trial, in which both ends verify the path.
 
         If there is no previous path to leave (`was` is ""), the assignment takes effect without a trial.
         """
@@ -244,16 +246,17 @@ class FailoverPolicy:
             self.quality.reset(decision.pair, [decision.was, decision.path])
 
     def confirm(self, pair: Pair, now: float) -> None:
-        """Mark the pair's trial as successful."""
+        """Record that both ends have verified the pair's move, which ends its trial."""
         intent = self.intents.get(pair)
         if intent is not None and intent.trial_from:
             self.intents[pair] = replace(intent, trial_from="", trial_from_origin="default", drill=False)
             self.trials.record_success(pair, intent.path)
 
     def roll_back(self, pair: Pair, reason: str, now: float, *, failed: bool = True) -> None:
-        """Roll back the pair's trial and restore its previous path and origin.
+        """Undo a move that was still being verified, and restore the pair's previous path and origin.
 
-        `failed` is true if this pair's own trial failed, and false if another pair in its stage caused the rollback.
+        `failed` is true if this pair's own move failed, and false if the cause was another pair that moved at the same
+        time.
         """
         intent = self.intents.get(pair)
         if intent is None or not intent.trial_from:
@@ -343,7 +346,7 @@ class FailoverPolicy:
         return intent is not None and intent.trial_from != ""
 
     def _in_use(self, fleet: Fleet, pair: Pair, paths: Paths, now: float) -> Candidate:
-        """Return the assigned path as a candidate, even if an end has stopped offering it."""
+        """Return the `Candidate` for the pair's assigned path, even if one of its nodes no longer has that path."""
         path = self.intent(fleet, pair).path
         return paths.get(path) or Candidate(self.links.status(fleet, pair, path, now), None)
 
@@ -370,8 +373,8 @@ class FailoverPolicy:
             if blocker is None:
                 good_since.setdefault(path, now)
             elif links[path].is_only_suspect or (blocker == "impaired" and not self.quality.troubles(pair, path)):
-                # Such problems are usually brief, so do not restart the wait before a failback. The pair still does not
-                # fail back while they last.
+                # An unconfirmed suspicion or a short dip in quality usually passes, so do not restart the wait before a
+                # failback. The pair still does not fail back while the problem lasts.
                 continue
             elif good_since.pop(path, None) is not None and path == better_paths[0] and links[path].unusable:
                 self.damping.on_primary_failed(pair, now)
@@ -379,7 +382,7 @@ class FailoverPolicy:
             self._good_since[pair] = good_since
 
     def propose(self, fleet: Fleet, situation: Situation, pair: Pair, paths: Paths, now: float) -> Decision | None:
-        """Return the move that the pair should make if no guard blocks it, or None.
+        """Return the move that the pair should make, before the checks in `guards.py` are applied, or None.
 
         If the pair must move but no other path is suitable, return a "hold" decision.
         """
@@ -397,8 +400,8 @@ class FailoverPolicy:
         elif without_quorum := self._quorum_loss(situation, paths, current, now):
             proposal = replace(_propose_escape(paths, current, intent, without_quorum), quorumless=True)
         else:
-            # Check for a due failback first. The same move could also be proposed for better quality, but might then
-            # need an operator's approval.
+            # Try a failback before a move to a better-performing path. Both may lead to the same path, but only the
+            # latter can need an operator's approval.
             proposal = (
                 reflex
                 or self._propose_failback(paths, current, intent, now)
@@ -514,7 +517,7 @@ class FailoverPolicy:
         return None
 
     def context(self, fleet: Fleet, situation: Situation, now: float, granted: int = 0) -> GuardContext:
-        """Build the guards' inputs. `granted` counts the moves that were just approved and are not yet recorded."""
+        """Build the inputs for `guards.py`. `granted` counts moves that were just approved but not yet recorded."""
         return GuardContext(
             settings=self.settings,
             fleet=fleet,
@@ -539,13 +542,13 @@ class FailoverPolicy:
         return False
 
     def blocking_guard(self, fleet: Fleet, situation: Situation, pair: Pair, now: float) -> Guard | None:
-        """Return the guard that currently forbids every automatic move of the pair, or None."""
+        """Return the check, such as a pause, that currently forbids every automatic move of the pair, or None."""
         return next(
             (guard for guard in check_blanket_guards(self.context(fleet, situation, now), pair) if guard.blocks), None
         )
 
     def _apply_guards(self, proposal: Decision, context: GuardContext) -> Decision:
-        """Return `proposal` if every guard allows it, or else a decision that it is blocked or needs approval."""
+        """Return `proposal` if every check allows it, or else a decision that it is blocked or needs approval."""
         if proposal.kind == "hold":
             return proposal
         approval = approval_setting(context, proposal.pair, proposal)
@@ -561,7 +564,7 @@ class FailoverPolicy:
     # --- moves by an operator ----------------------------------------------------------------------------------------
 
     def limitation(self, fleet: Fleet, pair: Pair, path: str, now: float) -> Candidate | None:
-        """Return the candidate for `path` if the pair may not move there, or None if it may."""
+        """Return None if the pair may move to `path`, or else the path's `Candidate`, which shows why it may not."""
         paths = self.candidates(fleet, pair, now)
         target = paths.get(path) or Candidate(self.links.status(fleet, pair, path, now), None)
         return None if target.can_replace(self._in_use(fleet, pair, paths, now).link) else target
@@ -605,8 +608,8 @@ def _make_hold(pair: Pair, intent: Intent, reason: str, brief: str) -> Decision:
 def _must_leave(link: LinkStatus, intent: Intent) -> bool:
     """Return whether the pair must leave the link because it is unusable.
 
-    There are two exceptions. If the traffic is diverted to another interface, no move helps. And an operator may keep a
-    pair on a path that blocks some ports.
+    There are two exceptions. If the kernel routes the traffic to the wrong interface, no move helps. And an operator
+    may keep a pair on a path that blocks some ports.
     """
     tolerated = link.usability is Usability.BLOCKED and intent.origin == "operator"
     return link.unusable and link.usability is not Usability.DIVERTED and not tolerated

@@ -1,4 +1,8 @@
-"""The reasons that the failover policy records: (reason, evidence) for a move, (reason, brief) for a blocked one."""
+"""Text that explains the failover policy's decisions.
+
+A move is explained by a reason and lines of evidence (`Move`). A blocked move is explained by a reason and a short form
+of it (`Hold`).
+"""
 
 from __future__ import annotations
 

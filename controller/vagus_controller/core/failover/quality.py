@@ -1,4 +1,4 @@
-"""Decides when an impaired path is worth leaving.
+"""Decides when a path that still works is slow or lossy enough to leave.
 
 The impairment must have lasted for a while, and another path must have been better for just as long.
 
@@ -21,9 +21,9 @@ from vagus_controller.core.detect.link.status import LinkStatus
 from vagus_controller.core.detect.verdict import Hysteresis
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 
-# Upper limit, in election timeouts, on how long a link between etcd members stays impaired before the pair moves.
+# A pair of etcd members waits at most this many election timeouts before it leaves a slow or lossy path.
 _MAX_DWELL_ELECTIONS: Final = 10.0
-# Samples that are further apart than this give no information about the time between them.
+# If two samples are more than this many seconds apart, we assume nothing about the path's quality between them.
 _MAX_STEP_S: Final = 60.0
 
 
@@ -81,7 +81,7 @@ class QualityTracker:
             del self._paths[key]
 
     def reset(self, pair: Pair, paths: list[str]) -> None:
-        """Reset the paths' history after an operator's move, so that an impairment must last again before it counts."""
+        """Forget how long the pair's paths have been impaired. Call this after an operator has moved the pair."""
         for path in paths:
             if (pair, path) in self._paths:
                 self._paths[pair, path].reset()
@@ -140,8 +140,8 @@ class QualityTracker:
     def _relay_counts(self, fleet: Fleet, pair: Pair, path: str, current: str, members: bool) -> bool:
         if not self._settings.relayed or fleet.rtt_baseline(pair, path).lost_direct:
             return self._settings.relayed
-        # This link has always been relayed. That counts as an impairment only if the pair uses a path that is not
-        # relayed, or may move to one without approval.
+        # This link has always been relayed. That counts as an impairment only if there is a direct alternative: the
+        # path that the pair uses now, or one that it may move to without an operator's approval.
         others = fleet.paths_of(pair) if path == current and self.mode(members) == "auto" else [current]
         return any(
             fleet.rtt_baseline(pair, other).connection.transport != "relayed" for other in others if other != path

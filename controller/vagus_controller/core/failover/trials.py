@@ -49,7 +49,10 @@ class Trials:
         self._failed.pop((pair, path), None)
 
     def backing_off(self, now: float) -> frozenset[Pair]:
-        """Return the pairs that may not yet retry one of their paths, even if their current path is dead."""
+        """Return the pairs that must still wait before they retry a path after a failed move.
+
+        This uses the shorter backoff that applies while a pair's current path is dead.
+        """
         return frozenset(pair for (pair, _), failed in self._failed.items() if now < failed.retry_at(dead=True))
 
     def last_failure(self, pair: Pair, path: str, now: float, *, dead: bool) -> FailedTrial | None:

@@ -25,8 +25,8 @@ from vagus_protocol.messages import Card, Member, Tunnel
 
 Address = IPv4Address | IPv6Address
 
-# Size limit for one card, because the member list holds all cards and has a size limit too. A typical card has 300
-# bytes.
+# Size limit for one node's card (its signed addresses and keys). All cards must fit into one message, the fleet's
+# member list. A typical card has 300 bytes.
 _MAX_BYTES: Final = 8192
 _ENDPOINT: Final = re.compile(r"(?:\[(?P<ipv6>[^\]]*:[^\]]*)\]|(?P<host>[^:]+)):(?P<port>[0-9]{1,5})")
 _HOST_NAME: Final = re.compile(r"[a-z0-9_.-]{1,253}")

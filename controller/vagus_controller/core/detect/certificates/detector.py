@@ -54,8 +54,9 @@ class CertificateDetector:
         """Record all soon-to-expire certificates of a node, or of this controller if `node` is None."""
         previous = self._reported.pop(node, None)
         if previous is not None and _has_server(previous[1]) and not _has_server(certificates):
-            # The broker's certificate was renewed, so clear it for all nodes. Silent nodes cannot report the renewal,
-            # and the others will report the certificate again if it still applies.
+            # This node no longer reports the broker's certificate as expiring, so it was probably renewed. Drop it from
+            # all nodes' reports, because silent nodes cannot report the renewal. If it is still expiring, the other
+            # nodes will report it again.
             self._reported = {
                 name: (at, [certificate for certificate in reported if certificate.role != "server"])
                 for name, (at, reported) in self._reported.items()

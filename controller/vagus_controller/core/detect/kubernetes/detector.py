@@ -120,8 +120,8 @@ class KubernetesDetector:
             routed.update(*(network.other_subnets for network in networks))
             missing = {link.peer for link in links if link.state == "no-route"}
             if nodes and name in ready and any(network.backend in ("vxlan", "wireguard") for network in networks):
-                # An agent cannot miss a route that it never saw, so also expect a route to the pods of every Ready
-                # peer.
+                # An agent reports a route as missing only if it has seen that route before. So also check here that the
+                # node has a route to the pods of every Ready peer.
                 peers = {peer for pair in fleet.pairs_of(name) for peer in pair if peer != name} & ready
                 missing |= {
                     peer for peer in peers if nodes[peer].pod_networks and routed.isdisjoint(nodes[peer].pod_networks)

@@ -9,18 +9,21 @@ from vagus_controller.models.records import Severity
 
 
 class DifferenceKind(StrEnum):
-    """The kinds of disagreement, most serious first. The comments describe `Difference.subjects` for each kind."""
+    """The ways in which Kubernetes and vagus can disagree about a node, most serious first.
 
-    # The subjects are the peers that cannot reach the node. No subjects means that the node is down.
+    The comments below say what `Difference.subjects` lists for each kind.
+    """
+
+    # `subjects` lists the peers that cannot reach the node. It is empty if the node is down.
     UNREACHABLE = "ready-but-unreachable"
-    # The subjects are the nodes whose pods are unreachable from this node's pods.
+    # `subjects` lists the nodes whose pods cannot be reached from this node's pods.
     PODS_UNREACHABLE = "pods-unreachable"
-    # The subjects are the nodes to whose pod networks this node has no route.
+    # `subjects` lists the nodes to whose pod networks this node has no route.
     MISSING_ROUTE = "missing-route"
     NOT_READY = "reachable-but-not-ready"
-    # The subjects are routed pod networks that belong to no Kubernetes Node.
+    # `subjects` lists pod networks that this node has routes to, but that belong to no Kubernetes Node.
     STALE_ROUTE = "stale-route"
-    # The subjects are the node's addresses that stop working when Tailscale fails.
+    # `subjects` lists the node's addresses that stop working when Tailscale fails.
     UNPROTECTED = "unprotected-address"
     NO_AGENT = "no-agent"
 

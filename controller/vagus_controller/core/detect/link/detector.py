@@ -31,7 +31,8 @@ _STARTUP_S: Final = 60.0
 # Maximum number of changed pairs, and of unhealthy pairs, checked per evaluation; each takes about 20 µs. Thousands of
 # nodes may change at once, and that must not block the event loop.
 _MAX_PAIRS_PER_TICK: Final = 1000
-# Maximum number and share of unchanged pairs sampled per evaluation. A small fleet is fully covered every 5 s.
+# Each evaluation also checks the measurements of some pairs that reported no change: this share of them, up to the
+# maximum. In a small fleet, every pair is checked once in 5 s.
 _MAX_SAMPLED: Final = 100
 _SAMPLED_SHARE: Final = 0.1
 
@@ -116,10 +117,10 @@ class LinkDetector:
         return sorted(self._dead)
 
     def hindered(self) -> list[Pair]:
-        """Return the pairs that have a hindered path, sorted.
+        """Return the pairs that have a path which is not dead but may not carry their traffic, sorted.
 
-        A path is hindered if it is unproven, if its packets travel through the backup, or if an agent reports a problem
-        that affects real traffic on it.
+        That is a path that has not been shown to work, whose packets really travel through the backup, or on which an
+        agent reports a problem that affects real traffic.
         """
         return sorted(self._hindered)
 
@@ -187,8 +188,8 @@ class LinkDetector:
             self._hindered.add(pair)
         else:
             self._hindered.discard(pair)
-        # Keep checking a pair with a silent end. A link event from that end may be newer than its last report, so the
-        # link's state can expire later than the report.
+        # Keep checking a pair while one of its nodes is silent. That node may have sent a link event after its last
+        # report. The event expires later than the report does, so the link's state can still change.
         if not healthy or not self._silent.isdisjoint(pair):
             self._unhealthy[pair] = None
         else:
@@ -220,8 +221,8 @@ class LinkDetector:
 
 def _build_verdict(fleet: Fleet, link: LinkStatus, cache: _LinkCache) -> Verdict:
     healthy, obstructed, was_healthy = link.severity is Severity.OK, link.has_obstacle, cache.healthy
-    # Keep checking a link that loses large probes, because it may turn into a black hole that drops all large packets.
-    # That shows only in the measurements, which do not mark the pair as changed.
+    # Keep checking a link that loses large probes, because it may soon drop all large packets. We would otherwise miss
+    # that: it shows only in the measurements, and new measurements do not mark a pair as changed.
     suspicious = obstructed or any(end is not None and end.link.large_lost_s is not None for end in link.ends)
     cache.healthy = healthy and link.states == (LinkState.UP, LinkState.UP) and not suspicious
     cache.hindered = link.condition in _HINDERED or link.defect is not None or (healthy and obstructed)
@@ -229,7 +230,8 @@ def _build_verdict(fleet: Fleet, link: LinkStatus, cache: _LinkCache) -> Verdict
         return cache.verdict
     last_connection = cache.evaluator.baseline.connection
     if not last_connection.transport:
-        # The link has not worked since this controller started, so use the connection that the ends report.
+        # We have not seen this link working since the controller started, so we do not know whether it is usually
+        # direct or relayed. Use what its ends report now.
         last_connection = reported_connection([seen.link for seen in link.ends if seen is not None])
     reason, brief = text.describe(link)
     facts = LinkFacts(

@@ -25,10 +25,11 @@ from vagus_controller.core.fleet.node import LinkSeen
 from vagus_protocol.messages import LinkState
 from vagus_protocol.usability import ALIVE, Usability, ceiling, is_black_hole
 
-# On a rarely probed link, a reply still counts as proof for this many probe intervals.
+# A reply normally shows that a link works for `proven_within_s` seconds. On a rarely probed link, it does so for at
+# least this many probe intervals.
 _PROOF_PROBE_INTERVALS: Final = 2.5
-# Extra age allowed for a reply, in report intervals. A reply is at least as old as its report, and large fleets report
-# rarely.
+# A reply also stays valid for at least one probe interval plus this many report intervals. We learn of a reply only
+# with the next report, and large fleets report rarely.
 _PROOF_REPORT_INTERVALS: Final = 1.5
 # Thresholds at which a node counts as too busy to answer probes promptly: the seconds by which its agent runs late, the
 # runnable tasks per core, and the kernel's CPU pressure (PSI).
@@ -85,7 +86,8 @@ def missing_proof(
 def _proves_both_ends(seen: LinkSeen | None, now: float, within_s: float) -> bool:
     """Return whether this end's report shows that the link works at both ends.
 
-    Probes carry their sender's view of the link, so one end can speak for a peer that cannot reach the broker.
+    Each probe says whether its sender sees the link as up. So one node can report the view of a peer that cannot reach
+    the broker.
     """
     if seen is None or seen.link.proven_s is None:
         return False
@@ -107,8 +109,8 @@ def _explain_absence(fleet: Fleet, pair: Pair, path: str, index: int, now: float
 def worst_defect(fleet: Fleet, pair: Pair, ends: Ends) -> Defect | None:
     """Return the worst fault that stops real traffic on the link, according to either end, or None.
 
-    If a node's traffic is diverted to another interface, its agent reports that only for the path in use. The fault
-    applies to the pair's other paths too.
+    If the kernel routes a pair's traffic to the wrong interface, the agent reports that only for the path in use. This
+    function applies that fault to the pair's other paths too.
     """
     defects = []
     for index, seen in enumerate(ends):

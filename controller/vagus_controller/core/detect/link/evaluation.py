@@ -49,12 +49,12 @@ from vagus_protocol.usability import ALIVE, Usability
 _DIRECT_CLAIM_S: Final = 15.0
 # Seconds after an outage during which relaying is normal: Tailscale uses its relay until it finds a direct route again.
 _RELAY_GRACE_S: Final = 60.0
-# An impairment is blamed on a busy node only during its first `_EXCUSED_S` seconds. If the node becomes busy later, its
-# load cannot be the cause.
+# A slow or lossy link is blamed on an overloaded node only if that node is overloaded within this many seconds of the
+# problem's start. An overload that begins later cannot be the cause.
 _EXCUSED_S: Final = 30.0
 _EXCUSABLE: Final = (Condition.DEGRADED, Condition.SLOW, Condition.ONE_WAY_LOSS)
-# An agent confirms an outage with a quick burst of probes. If the other end loses this share of its own probes, the
-# link is so lossy that the whole burst may have been lost by chance.
+# An agent reports a link as down after it loses several probes in quick succession. If the other end is losing at least
+# this share of its own probes, the link may just be lossy, and those probes were lost by chance.
 _LOSSY_SHARE: Final = 0.1
 # Seconds after which one end's report alone makes a link dead, provided that this end reaches the peer over another
 # path. The wait lets an end that lost a few probes by chance report the link as up again, which takes over a second.
@@ -154,7 +154,8 @@ class LinkEvaluator:
             return Outage(index, Confirmation.AGREES)
         if max(now - self._disagree_since, 0.0) < confirm_within_s:
             return Outage(index, Confirmation.AWAITED)
-        # An idle pair is rarely probed, so replies that the other end got before the outage prove nothing.
+        # If the other end's last reply arrived before the outage began, its "up" means nothing. This is common on idle
+        # pairs, which are rarely probed.
         if (
             remote is None
             or remote.at - (remote.link.proven_s or 0.0) <= local.at - local.link.since_s + confirm_within_s
@@ -218,5 +219,6 @@ class LinkEvaluator:
 def _settled_state(seen: LinkSeen | None, previous: LinkState | None) -> LinkState | None:
     if seen is None:
         return None
-    # Only a link that had replies can become suspect, so assume "up" if the previous state is unknown.
+    # `suspect` means that the agent is still verifying a failure, so keep the previous state. If that is unknown,
+    # assume "up", because only a link that had replies can become suspect.
     return (previous or LinkState.UP) if seen.link.state is LinkState.SUSPECT else seen.link.state

@@ -64,8 +64,8 @@ class Impairment(Enum):
 class Direction(NamedTuple):
     """An impairment in one direction of a link.
 
-    `source` is the index of the sending end. `share` is the fraction of its packets affected, and `back` the fraction
-    in the opposite direction.
+    `source` is the position of the sending node in the pair (0 or 1). `share` is the fraction of its packets affected,
+    and `back` the fraction in the opposite direction.
     """
 
     source: int
@@ -92,7 +92,8 @@ class LinkMetrics(NamedTuple):
     excess: Excess | None = None
     one_way_loss: Direction | None = None
     reordering: Direction | None = None
-    # For a link that is down at both ends, the index of the only end that still receives the other's probes.
+    # For a link that is down at both ends: the position in the pair (0 or 1) of the only node that still receives the
+    # other's probes.
     receiving_end: int | None = None
 
 
@@ -218,8 +219,8 @@ class Classifier:
 
     def _classify(self, reading: Reading, etcd_limit_s: float | None) -> tuple[Impairment, ...]:
         settings, previous = self._settings, self.figures.impairments
-        # Double the loss between etcd members, which halves the loss threshold for them. Ignore loss that has stopped,
-        # even if the 60 s average still shows it.
+        # Between etcd members, count the loss double, so that they reach the threshold at half the loss. If nothing was
+        # lost in the last 10 s, ignore the loss that the 60 s average still shows.
         loss = reading.loss_60s * (1 if etcd_limit_s is None else 2) if reading.loss_10s else 0.0
         limit_s = math.inf if etcd_limit_s is None else etcd_limit_s
         impairments = []

@@ -1,7 +1,7 @@
-"""Defines `LinkStatus`, the single assessment of a link, as enums and facts without any text.
+"""Defines `LinkStatus`, the controller's assessment of a link, as enums and facts without any text.
 
-`LinkDetector.status` creates it. The policy, trials, drills, incidents and views read it, and
-`core/detect/link/text.py` renders it.
+`LinkDetector.status` creates it. The failover logic, incidents and API views all read this one assessment, and
+`core/detect/link/text.py` turns it into text.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ def condition_rank(state: str) -> int:
 
 
 class Confirmation(Enum):
-    """The other end's evidence when one end reports a link as down."""
+    """What the other end of a link sees when one end reports the link as down."""
 
     AGREES = auto()
     AGREES_BY_PROBE = auto()
@@ -78,7 +78,7 @@ CONFIRMS: Final = (Confirmation.AGREES, Confirmation.AGREES_BY_PROBE, Confirmati
 
 
 class Outage(NamedTuple):
-    """A link outage. `end` is the index of the end that reports the link as down."""
+    """A link outage. `end` is the position in the pair (0 or 1) of the node that reports the link as down."""
 
     end: int
     confirmation: Confirmation
@@ -97,7 +97,7 @@ class ProofGap(Enum):
 
 
 class MissingProof(NamedTuple):
-    """Describes why one end does not prove a link.
+    """Describes why one end's report does not show that a link works.
 
     `age_s` is the age of the end's last report or reply, and `limit_s` the maximum age allowed for a reply.
     """
@@ -111,7 +111,7 @@ class MissingProof(NamedTuple):
 class Defect(NamedTuple):
     """A fault that stops real traffic although probes get through.
 
-    `end` is the index of the end that reported the fault, and `seen` is that end's report.
+    `end` is the position in the pair (0 or 1) of the node that reported the fault, and `seen` is that node's report.
     """
 
     usability: Usability
@@ -138,7 +138,7 @@ class LinkStatus(Struct, frozen=True, gc=False, kw_only=True):
     condition: Condition
     severity: Severity
     ends: Ends
-    # Each end's state, with `suspect` replaced by the state before it.
+    # The link's state at each end. An end that is still verifying a failure (`suspect`) keeps its previous state here.
     states: States
     # The reasons why the link is not proven. It is empty when both ends have recent replies.
     missing: tuple[MissingProof, ...]
@@ -175,7 +175,7 @@ class LinkStatus(Struct, frozen=True, gc=False, kw_only=True):
 
     @property
     def is_only_suspect(self) -> bool:
-        """Return whether the link would be proven if no end were in the `suspect` state."""
+        """Return whether the only doubt about the link is that an agent is still verifying a possible failure."""
         unproven_ends = [self.ends[proof.end] for proof in self.missing]
         suspects = all(end is not None and end.link.state is LinkState.SUSPECT for end in unproven_ends)
         return (

@@ -57,7 +57,8 @@ _SIMULTANEOUS_INTERVALS: Final = 2.0
 # Once this many sites cannot reach a silent node, the node is declared down as soon as its report is late.
 _MAX_WITNESSES: Final = 3
 # Number of report intervals to wait before reporting a reboot, counted from the new boot or from the last report with
-# the previous boot ID. If the cause is really two agents with the same name, they report alternately during this time.
+# the previous boot ID. A changed boot ID can also mean that two machines use the same node name. The wait reveals that,
+# because the old ID then appears again.
 _REBOOT_INTERVALS: Final = 3.5
 _REBOOTED_S: Final = 20.0
 # Seconds before an offline node becomes a warning. An upgrade or a reboot brings an agent back within this time.
@@ -137,8 +138,8 @@ def _silence_timeout(fleet: Fleet, state: NodeState, now: float) -> float:
     """
     min_s, max_s = fleet.late_after(state) * fleet.timeout_factor, fleet.silent_after(state) * fleet.timeout_factor
     if state.lost_connection:
-        # The broker has published the node's last will, so use the shortest timeout. The will alone does not prove that
-        # the node is down.
+        # The broker has announced that the node's connection broke (its MQTT last will). That does not prove that the
+        # node is down, but it justifies the shortest timeout.
         return min_s
     sites = set()
     for witness in fleet.fresh_watchers(state.name, now):
@@ -226,8 +227,8 @@ class LivenessDetector:
         name, facts = state.name, Facts()
         detail: LivenessDetail
         if state.duplicates is not None and state.duplicates.is_active(state.interval_s, now):
-            # Check for duplicates first: each of the two agents is heard only rarely, and the latest report may not be
-            # from the machine that the peers see.
+            # Check first whether two agents use this name. Each of them is then heard only rarely, and the latest
+            # report may not be from the machine that the peers see, so the checks below would mislead.
             status, detail = LivenessState.DUPLICATE, Duplicate(name, state.duplicates.two_machines)
         elif fleet.is_fresh(state, now):
             status, detail = _classify_reporting(fleet, state, now)
@@ -238,8 +239,8 @@ class LivenessDetector:
         else:
             status, detail = _classify_overdue(fleet, state, contact, now)
         reason, evidence = text.describe(status, detail, contact)
-        # Include offline nodes: an agent that restarts with an expired certificate cannot reconnect, so its shutdown
-        # message stays its last one.
+        # Mention an expired certificate as the likely cause, even for a node that shut down cleanly. If its agent was
+        # only restarting, the certificate keeps it from reconnecting, so it still looks shut down.
         expired = self.expired.get(name)
         if expired is not None and status in (LivenessState.CUT_OFF, LivenessState.UNKNOWN, LivenessState.OFFLINE):
             reason += f"; {certificates.with_remedy(expired)}"
@@ -339,7 +340,8 @@ class LivenessDetector:
         if not any(_has_timed_out(fleet, fleet.nodes[name], now) for name in names):
             return None
         if len(names) == 2 and all(check_peers(fleet, name, now)[0] is False for name in names):
-            # Two of three nodes can really fail together, so believe the remaining node if it cannot reach either.
+            # Two nodes can really fail together, which is most of a three-node fleet. If their peers cannot reach them
+            # either, do not blame the controller's connection.
             return None
         return names, reporting + len(silent) - best[0]
 
@@ -356,17 +358,20 @@ def _is_online(state: NodeState) -> bool:
     """Return whether the node is expected to send reports."""
     if state.first_seen is None or state.stopped_cleanly:
         return False
-    # A node known only from a last will that predates this controller was never online during this run.
+    # If we have no report from the node, only the broker's stored notice that it disconnected, then it has not been
+    # online since this controller started.
     return not (state.lost_connection and state.report_at is None)
 
 
 def _waited_since(fleet: Fleet, state: NodeState) -> float:
-    """Return when the wait for the node's next report began: at its last message or the last broker connect."""
+    """Return when we began waiting for the node's next report: at its last message, or when we last connected to the
+    broker, whichever is later.
+    """
     return max(_last_seen_at(state), fleet.session_at or 0.0)
 
 
 def _last_seen_at(state: NodeState) -> float:
-    """Return the time of the node's last report or, if there is none yet, of its presence message."""
+    """Return the time of the node's last report or, if there is none yet, of the message that announced it."""
     return (state.report_at if state.report_at is not None else state.presence_at) or 0.0
 
 

@@ -91,7 +91,8 @@ def is_benign(report: Report, system: System, context: SpikeContext, election_s:
         return False
     if any(each.state is LinkState.DEGRADED for each in report.links):
         return False
-    # Ignore `hung`. When the load drops, load1 lags behind, and the difference looks like blocked tasks.
+    # Ignore the tasks that appear only in the one-minute load average (`hung`). That average lags behind when the load
+    # drops, and the difference looks like blocked tasks.
     return all(
         each.kind in ("cpu", "process", "steal") for each in find_causes(report, system, context._replace(hung=0.0))
     )
@@ -153,7 +154,7 @@ def _busy_processes(system: System, context: SpikeContext) -> list[Process]:
 
 
 def impaired_links(report: Report) -> list[Link]:
-    """Return the node's relayed, degraded or down links, which may be a cause or a victim of a load spike."""
+    """Return the node's relayed, degraded or down links, which may be a cause or an effect of a load spike."""
     return [
         link for link in report.links if link.relay in RELAYED or link.state in (LinkState.DEGRADED, LinkState.DOWN)
     ]

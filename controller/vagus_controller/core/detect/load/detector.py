@@ -37,14 +37,14 @@ from vagus_protocol.messages import Report, System
 
 # Upper limit for the load signal, which keeps the arithmetic finite for absurd reports.
 _MAX_LEVEL: Final = 1e6
-# Load per core is computed as if every machine had at least this many cores, because three tasks at once are harmless
-# even on a single core. With the default thresholds, even the smallest machine then tolerates about 4.5 tasks.
+# Load per core is computed as if every machine had at least this many cores, because a few tasks at once are harmless
+# even on a single core. With the default threshold of 1.4 per core, every machine then tolerates about 4.5 extra tasks.
 _MIN_CORES: Final = 3.2
-# Only machines with more cores than this get a higher threshold for parallel builds. On smaller machines, that
-# threshold would hide the smallest real spikes.
+# Machines with more cores than a Raspberry Pi get a higher threshold while their load looks like a parallel build. On
+# smaller machines, the higher threshold would hide the smallest real spikes.
 _PI_CORES: Final = 4
-# Everything starts at once after boot, so `_BOOT_TASKS_PER_CORE` tasks per core are ignored. The allowance falls to
-# zero over `_BOOT_S` seconds.
+# All services start at once after a boot, so `_BOOT_TASKS_PER_CORE` tasks per core are ignored at first. That number
+# falls to zero over `_BOOT_S` seconds.
 _BOOT_TASKS_PER_CORE: Final = 7.0
 _BOOT_S: Final = 180.0
 # If reports pause for more than this many intervals, the evidence for a spike is discarded, because the load during the
@@ -54,7 +54,7 @@ _GAP_INTERVALS: Final = 5.0
 _TEXT_UPDATE_STEP: Final = 0.25
 # Throttling that is first reported within this many seconds of a spike's start may have begun before the spike.
 _SIMULTANEOUS_S: Final = 6.0
-# Maximum number of seconds for which load1 still shows tasks that have ended.
+# Maximum number of seconds for which tasks that have ended still appear in the count derived from the load average.
 _LOAD1_LAG_S: Final = 12.0
 # A process's usual CPU use is the mean of one sample every `_PROCESS_SAMPLE_S` seconds. It counts as known after
 # `_MIN_SAMPLES` samples (five minutes), and later samples change it only slowly.
@@ -65,7 +65,7 @@ _MAX_PROCESSES: Final = 4
 
 
 class _SavedBaseline(msgspec.Struct, array_like=True):
-    """A node's saved load baseline.
+    """What the detector has learned about one node's usual load, saved so that it survives a restart.
 
     It holds `Surge.average`, `Surge.minutes`, whether a spike was in progress, and `Steal.episodes`.
     """
@@ -204,7 +204,8 @@ class LoadDetector:
             return str(error)
         self._restored = state.nodes
         if now < state.at:
-            # The machine has rebooted, which reset the monotonic clock, so the per-minute baselines are misaligned.
+            # The controller's machine has rebooted, which reset the monotonic clock. The load saved for each minute of
+            # the hour no longer lines up with that clock, so discard it.
             for baseline in self._restored.values():
                 baseline.minutes = b""
         return ""
@@ -347,8 +348,8 @@ class LoadDetector:
         level, usual = _per_core(surge, system)
         found = causes.find_causes(report, system, _context(series, system, started_at))
         known_kinds = {cause.kind for cause in self.causes.get(node, found)}
-        # While a spike fades, it looks like plain CPU load or, in load1, like blocked tasks. Accept either as a new
-        # cause only if it persists.
+        # A fading spike can look like plain CPU load, or like blocked tasks because the load average lags. So replace
+        # the known cause with one of those only if it persists.
         doubtful = all(cause.kind in ("cpu", "blocked", "io") and cause.kind not in known_kinds for cause in found)
         ending = surge.level <= surge.usual + self._settings(node).exit_per_core
         if ending or not doubtful:
@@ -410,6 +411,7 @@ def _estimate_baseline(system: System) -> float:
     missing_15, missing_5 = tasks - system.load15, tasks - system.load5
     if missing_15 <= 0.0:
         return tasks
-    # Cap the ratio, because after a quarter of an hour a rise cannot be distinguished from the usual load.
+    # The ratio grows with the age of the rise. Cap it at e², its value after 15 minutes, because an older rise cannot
+    # be distinguished from the usual load.
     ratio = missing_15 / missing_5 if missing_5 > 0.0 else 1.0
     return max(0.0, tasks - missing_15 * min(max(ratio, 1.0), math.exp(2.0)) ** 0.5)

@@ -17,8 +17,8 @@ UPDATE_S: Final = 5.004
 _DECAY: Final = 1884 / 2048
 # If load1 has not changed for this many seconds, a kernel update must have happened and left it the same.
 _UNCHANGED_S: Final = 7.1
-# Changes less than this many seconds apart indicate a continuous average. Kernel updates never appear that close
-# together with a report every 2 s.
+# If load1 changes twice within this many seconds, the system computes it continuously. Linux updates it only every 5 s,
+# which reports sent every 2 s show as changes at least 4 s apart.
 _SMOOTH_S: Final = 2.9
 _SMOOTH_TAU_S: Final = 60.0
 # A report that arrives within this many seconds of the previous one is ignored, because it adds no information.
@@ -70,8 +70,8 @@ class Load1:
             if since < _SMOOTH_S:
                 covered_s, decay = since, math.exp(-since / _SMOOTH_TAU_S)
             else:
-                # Count only the kernel updates since the last sample. Any earlier update left load1 unchanged, so it
-                # had a different task count and must not be attributed to the new one.
+                # Count only the kernel updates since the last sample. Earlier updates left load1 unchanged, so they saw
+                # the old number of tasks, and including them would distort the new number.
                 updates = max(1, round(gap / UPDATE_S))
                 covered_s, decay = updates * UPDATE_S, _DECAY if updates == 1 else _DECAY**updates
             tasks = max(0.0, (load1 - previous * decay) / (1.0 - decay))

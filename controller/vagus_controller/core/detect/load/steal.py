@@ -18,7 +18,7 @@ from vagus_protocol.messages import System
 _MIN_STEAL_SHARE: Final = 0.25
 _DRAIN_S: Final = 60.0
 _MAX_EPISODE_S: Final = 900.0
-# CPU steal counts as routine from the sixth episode within about a day.
+# A node's CPU steal counts as routine once the node has had more than this many episodes within about a day.
 _ROUTINE_EPISODES: Final = 5.0
 _FORGET_TAU_S: Final = 86_400.0
 # Multiple of the mean queue length that is ignored during steal. A higher value tolerates more random peaks, but hides
@@ -40,7 +40,8 @@ class Steal:
         """Process a sample, and return the number of tasks that routine CPU steal explains."""
         self.episodes *= max(0.0, 1.0 - step / _FORGET_TAU_S)
         steal, drained = system.cpu_steal or 0.0, now - self._last_seen_at > _DRAIN_S
-        # Lower the number of ignored tasks as the run queue drains, so that it cannot hide new load.
+        # Never ignore more tasks than are still present. Otherwise, once the queue has drained, the allowance would
+        # hide new load.
         self._queue = 0.0 if drained else min(self._queue, tasks)
         if steal >= _MIN_STEAL_SHARE:
             if drained:

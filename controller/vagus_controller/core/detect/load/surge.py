@@ -29,8 +29,8 @@ _MAX_USUAL: Final = 3.0
 _LEARN_AFTER_S: Final = 900.0
 _MINUTES: Final = 60
 _MINUTE_S: Final = 60.0
-# The load of an hourly job is measured against the load this many minutes earlier, so that lasting work is not mistaken
-# for such a job.
+# To learn the load of an hourly job, subtract the load from this many minutes earlier. Work that was already running
+# then is not mistaken for an hourly job.
 _JOB_LOOKBACK_MINUTES: Final = 3
 # Each hour, the extra load remembered for each minute is multiplied by this factor. The decay is slow because jobs vary
 # in length, and the longest recent run should still count as usual.
@@ -38,10 +38,11 @@ _HOURLY_DECAY: Final = 0.96
 # Load that stays high for this many seconds is a surge even at the time of an hourly job, because such jobs are
 # expected to be shorter.
 _MAX_JOB_S: Final = 100.0
-# Largest fraction of the threshold that one sample can add, so that a surge needs at least two reports.
+# One sample can add at most this fraction of the threshold to the running sum, so a surge takes at least two reports.
 _SAMPLE_SHARE: Final = 0.6
-# Parallel builds deliberately run up to 1.5 jobs per core on top of the usual work. Harmless load is therefore ignored
-# while the total stays below this multiple of `enter_per_core`. Detection of higher load is not delayed.
+# Parallel builds deliberately run up to 1.5 jobs per core on top of the usual work. So if the load looks like a build,
+# it may reach this multiple of `enter_per_core` without counting as a surge. Load above that is detected as quickly as
+# usual.
 _BUILD_FACTOR: Final = 1.35
 
 
@@ -137,7 +138,7 @@ class Surge:
         if self.started_at is None:
             # The surge has continued across a gap in the samples or a restart, so its start time was lost.
             self.started_at = now
-        # `_recovery` is inverted: it becomes active once the load has stayed low for long enough.
+        # `_recovery` tracks the end of the surge: it becomes active once the load has stayed low for long enough.
         if self._recovery.update(above <= settings.exit_per_core, above > settings.exit_per_core, now):
             self.active = False
             self.reset()
@@ -146,8 +147,8 @@ class Surge:
     def _start_minute(self, minute: int) -> None:
         """Start a new minute, and remember the finished minute's extra load for the following hours."""
         minutes, previous = self.minutes, self._minute
-        # Include the neighbouring minutes, because a job's start and length vary. Do this before storing the finished
-        # minute, so that only earlier hours count.
+        # Expect the highest load that was seen at this minute or a neighbouring one, because a job's start and length
+        # vary. Look it up before storing the minute that just ended, so that only earlier hours count.
         self._hourly_load = max(minutes[minute - 1], minutes[minute], minutes[(minute + 1) % _MINUTES])
         if previous >= 0 and self._minute_s > 0.0 and not self.active:
             mean = self._minute_sum / self._minute_s

@@ -36,13 +36,15 @@ from vagus_protocol.metrics import MEMORY_USED, SENSORS, memory_used
 # Seconds without a symptom before a finding ends, because undervoltage and heat come and go within seconds. A higher
 # value merges more episodes into one finding, but ends it later.
 _CLEAR_AFTER_S: Final = 60.0
-# Seconds for which undervoltage must last to be reported. A brief dip is only a disk spinning up.
+# Seconds for which undervoltage must last to be reported. Brief dips, as when a disk spins up, are harmless.
 _MIN_UNDERVOLTAGE_S: Final = 10.0
-# Seconds after which heat becomes a warning. Any long job heats a Pi, but lasting heat means poor cooling. This must be
-# shorter than `_CHURN_S` in `incidents/lifecycle.py`, or a controller restart would close the incident before the heat
-# is reported again.
+# Seconds for which a node must be hot before that is a warning. Any long job heats a Pi, but lasting heat means poor
+# cooling.
+#
+# Keep this below `_CHURN_S` in `incidents/lifecycle.py`, which is how long a restarted controller keeps such an
+# incident open. Otherwise the incident would close before the heat is reported again.
 _HOT_S: Final = 240.0
-# Minimum number of network stalls per minute that rules out chance.
+# Network stalls are reported only if there are at least this many per minute. Fewer can happen by chance.
 _MIN_STALLS: Final = 4
 # A disk that was reported as full stays so until its usage is this fraction below the threshold.
 _CLEAR_MARGIN: Final = 0.02
@@ -95,8 +97,8 @@ class MachineDetector:
         )
         if undervoltage_s is not None and undervoltage_s >= _MIN_UNDERVOLTAGE_S:
             findings.append(("undervoltage", Severity.WARNING, Undervoltage()))
-        # The firmware throttles for both heat and undervoltage, so rule out the latter. The soft temperature limit is
-        # ignored, because a Pi 3B+ runs at it all summer.
+        # The firmware throttles the CPU for both heat and undervoltage, so blame heat only if the voltage is fine. The
+        # `soft_temp_limit` flag is ignored, because a Pi 3B+ reaches that limit routinely in warm weather.
         throttled = flags is not None and (flags.throttled or flags.frequency_capped) and undervoltage_s is None
         hot_s = self._track_symptom(node, "heat", throttled, clear_after_s, now)
         if hot_s is not None:

@@ -47,7 +47,7 @@ class OutOfMemory(NamedTuple):
 
 
 class Stalled(NamedTuple):
-    """A stall of the node's links to `peers`. `wifi` is the node's Wi-Fi interface, or "" if it uses none."""
+    """Repeated brief delays of the node's packets to `peers`. `wifi` is its Wi-Fi interface, or "" if it has none."""
 
     peers: tuple[str, ...]
     longest_s: float

@@ -131,8 +131,8 @@ class QuorumDetector:
         self._membership_log = members.MembershipLog()
         self._certificates = members.MemberCertificates()
         self._quota = QuotaMonitor()
-        # Maps each node to the session (agent run) in which its etcd member last answered. Agents of release 0.1 do not
-        # report whether their member has ever answered.
+        # Maps each node to the run of its agent (the session ID) in which its etcd member last answered. We track this
+        # here because agents of release 0.1 do not report whether their member has ever answered.
         self._answered: dict[str, str] = {}
         self._member_nodes: frozenset[str] = frozenset()
         self._leadership: tuple[str, int] | None = None
@@ -258,15 +258,16 @@ class QuorumDetector:
             newest = max(lists, key=lambda etcd: (etcd.read_s is not None, etcd.applied_index or 0))
             self._membership = newest.members
             if newest.read_s is not None:
-                # Only a member that is part of a quorum has a reliable list. Look up names now, before removed members
-                # are forgotten.
+                # Log membership changes only from a member that can serve reads, because any other may have an outdated
+                # list. Do it now, while we still know which nodes the removed members ran on.
                 self._map_members_to_nodes(nodes)
                 self._membership_log.observe(self._membership, self._name, now)
         # A member that is not answering does not report its ID, so remember which node it runs on for as long as it is
         # in the member list.
         listed = {member.id for member in self._membership}
         self._node_of = {member: node for member, node in self._node_of.items() if member in listed}
-        # Merge the paths from all reports, because members on the same LAN report no path for each other.
+        # Each agent reports the path over which it reaches the other members, but none for members on its own LAN. So
+        # merge the reports of all agents.
         self._path_of |= {member.id: member.path for etcd in lists for member in etcd.members if member.path}
         self._path_of = {member: path for member, path in self._path_of.items() if member in listed}
         self._map_members_to_nodes(nodes)
@@ -334,8 +335,8 @@ class QuorumDetector:
             if voter.etcd is not None and voter.condition == "failing":
                 since = self._reads_failing_since[voter.name] = previous.get(voter.name, now)
                 reported_s = voter.etcd.reads_failing_s
-                # Older agents do not report how long reads have failed. If etcd's timers are short, a single read that
-                # timed out has already lasted longer than an election.
+                # Older agents do not report how long reads have been failing. But if etcd's timers are short, an
+                # election takes less time than one read needs to time out, so an election cannot explain the failure.
                 too_long = reported_s is None and timers.read_outlasts_election
                 waits = not too_long and max(now - since, reported_s or 0.0) < timers.election_limit_s
             adjusted.append(voter._replace(status=VoterStatus.READS_WAIT) if waits else voter)
@@ -462,10 +463,11 @@ class QuorumDetector:
         leaderless_since, self._leaderless_since = self._leaderless_since, None
         if not counts["reads"]:
             if not any(voter.etcd is not None or voter.status is VoterStatus.GONE for voter in voters):
-                # No member is reporting, so the state is unknown. A peer that reports their hosts as dead may be cut
-                # off itself.
+                # No member is reporting, so the state is unknown. That holds even if a peer reports their machines as
+                # dead, because that peer may itself be the one that is cut off.
                 return Tally(QuorumOutcome.NONE_HEARD)
-            # A member that accepts connections but never answers has started without a quorum.
+            # A member that accepts connections but has never answered is waiting for a quorum in order to finish
+            # starting. It cannot be part of a working majority.
             hanging = sum(voter.status is VoterStatus.VACANT and voter.absence == "stuck" for voter in voters)
             if counts["unheard"] - hanging >= majority:
                 return Tally(QuorumOutcome.FEW_HEARD)
@@ -576,7 +578,8 @@ def _unreported_status(fleet: Fleet, state: NodeState, now: float) -> VoterStatu
 
 def _answering_status(etcd: Etcd) -> VoterStatus:
     if etcd.age_s > etcd.patience_s:
-        # The agent would have timed out on a frozen member by now, so it is the agent itself that is stuck.
+        # The agent's last etcd reading is too old. If the member were frozen, the agent would have reported a timeout
+        # by now, so the agent itself must be stuck.
         return VoterStatus.STALE
     fails = etcd.read_s is None and etcd.read_error not in ("", EtcdError.UNTRIED)
     if fails and etcd.read_error.endswith(EtcdError.ELECTED):

@@ -13,17 +13,21 @@ _MAX_RTT_HEARTBEATS: Final = 2.0
 # An etcd member waits one to two election timeouts before it asks for votes, and waits again after a split vote.
 _TIMEOUTS_PER_ROUND: Final = 2.0
 _ELECTION_ROUNDS: Final = 2.0
-# The default interval at which an agent polls its etcd member and reports. It is also the timeout for a read.
+# The default seconds between an agent's polls of its etcd member, and between its reports. The agent's test read from
+# etcd also times out after this long.
 _POLL_S: Final = 2.0
-# At this packet loss, three consecutive etcd messages are lost every few minutes.
+# The packet loss at which a link is too lossy for etcd. Three consecutive lost messages can cause an election, and at
+# this loss that happens every few minutes.
 MAX_LOSS: Final = 0.05
 # The alarms that make etcd refuse writes.
 NOSPACE: Final = "NOSPACE"
 CORRUPT: Final = "CORRUPT"
 
-# The condition of an etcd member. "reads": it is part of a quorum. "electing": it responds, but has no leader or a very
-# new one. "failing": it cannot read, does not respond, or peers see its host as dead. "unheard": there is not enough
-# information.
+# The condition of an etcd member:
+# - "reads": it serves reads, so it is part of a quorum.
+# - "electing": it responds, but has no leader or a very new one.
+# - "failing": it cannot serve reads, does not respond, or peers see its host as dead.
+# - "unheard": there is not enough information.
 VoterCondition = Literal["reads", "electing", "failing", "unheard"]
 Absence = Literal["", "stopped", "stuck"]
 
@@ -68,7 +72,7 @@ class EtcdTimers(NamedTuple):
 
     @property
     def read_outlasts_election(self) -> bool:
-        """Return whether an agent's read waits for a whole round of an election before it times out."""
+        """Return whether one round of an election takes no longer than the timeout of an agent's test read."""
         return _TIMEOUTS_PER_ROUND * self.election_s <= _POLL_S
 
 
@@ -80,7 +84,7 @@ class VoterStatus(Enum):
     NO_LEADER = auto()
     NO_LEADER_NO_READS = auto()
     READS_FAIL = auto()
-    # The member's reads fail, but have not failed for longer than an election takes.
+    # The member's reads are failing, but so briefly that an ordinary election can still explain it.
     READS_WAIT = auto()
     UNTRIED = auto()
     # The member does not respond. GONE means that it responded earlier, VACANT that it never did.

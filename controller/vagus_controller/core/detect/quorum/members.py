@@ -91,11 +91,11 @@ def reported_timers(members: Iterable[Etcd]) -> list[EtcdTimers]:
 
 
 def slowest_timers(settings: QualityConfig, listed: Iterable[EtcdMember], reported: Iterable[EtcdTimers]) -> EtcdTimers:
-    """Return the timers that bound an election: the member with the longest timeout may be the one that starts it."""
+    """Return the timers of the member with the longest election timeout, which limit how long an election can take."""
     return effective_timers(settings, listed, max(reported, key=lambda each: each.election_s, default=None))
 
 
-# --- Causes of quorum trouble ----------------------------------------------------------------------------------------
+# --- Causes of quorum problems ---------------------------------------------------------------------------------------
 
 
 def find_causes(fleet: Fleet, voters: Sequence[Voter], timers: EtcdTimers, now: float) -> QuorumCauses:
@@ -256,8 +256,9 @@ def find_pinned_addresses(fleet: Fleet, listed: Sequence[EtcdMember], paths: Map
 def needs_service_address(fleet: Fleet, listed: Sequence[EtcdMember], finding: Unnamed) -> bool:
     """Return whether a member's certificate must include the node's service address (the address that vagus moves).
 
-    Call this only if all members' addresses can fail over. The check is needed because agents before release 0.4 report
-    the address as missing even if the members communicate only over a LAN.
+    Call this only if all members' addresses can fail over. Agents before release 0.4 complain that the certificate
+    lacks the service address even if the members talk only over a LAN and never use it. This check filters out those
+    complaints.
     """
     used = {address for member in listed for address in peer_hosts(member)}
     if not used or not _is_address(finding.where.rpartition(":")[0].strip("[]")):
@@ -279,7 +280,7 @@ def peer_hosts(member: EtcdMember) -> list[str]:
 
 
 def is_tailscale_address(host: str) -> bool:
-    """Return whether `host` is a Tailscale IP address. A host name gives False, because the core cannot resolve it."""
+    """Return whether `host` is a Tailscale IP address. A host name gives False, because this code does no DNS."""
     try:
         return any(ip_address(host) in network for network in TAILSCALE_RANGES)
     except ValueError:

@@ -129,7 +129,7 @@ def with_remedy(finding: EtcdFinding) -> str:
 
 
 def state_summary(tally: Tally, voters: Sequence[Voter]) -> str:
-    """Describe only the state of the quorum, for use after a more serious finding."""
+    """Describe only the state of the quorum. This text follows the description of a more serious problem."""
     return _headline(tally, voters)
 
 
