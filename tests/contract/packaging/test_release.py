@@ -192,7 +192,9 @@ def test_agent_installed_without_etcd_support_explains_how_to_add_it(
     imports = (
         "import msgspec; from vagus_agent.config import EtcdConfig; from vagus_agent.collectors.etcd import EtcdProbe\n"
     )
-    probed = run_program("python", "-c", imports + "print(msgspec.json.encode(EtcdProbe(Etcd()).look()).decode())")
+    probed = run_program(
+        "python", "-c", imports + "print(msgspec.json.encode(EtcdProbe(EtcdConfig()).probe_once()).decode())"
+    )
     harness = FleetHarness("a", "b", "c")
     for name in harness.names:
         harness.report(name, etcd=msgspec.json.decode(probed.stdout, type=Etcd))
