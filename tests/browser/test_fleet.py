@@ -198,7 +198,7 @@ def test_resuming_automatic_failover_asks_for_confirmation(
     assert operator.calls == [("resume", 4)]
 
 
-def test_summary_says_that_backups_work_only_if_every_pair_has_a_working_one(page: Page, site: SiteHarness) -> None:
+def test_summary_states_that_backups_work_only_if_every_pair_has_a_working_one(page: Page, site: SiteHarness) -> None:
     network = page.locator("#vitals li[data-key=network]")
     expect(network).to_contain_text("All on primary, standbys proven.")
     site.publish("fleet", samples.stuck())

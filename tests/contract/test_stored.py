@@ -294,9 +294,7 @@ def test_backup_is_restored_and_the_controller_shows_its_content(release: Path, 
 
 
 @since_0_3
-def test_installer_does_not_mistake_an_earlier_releases_files_for_hand_edited_ones(
-    release: Path, tmp_path: Path
-) -> None:
+def test_installer_does_not_treat_an_earlier_releases_files_as_edited_by_hand(release: Path, tmp_path: Path) -> None:
     recorded, system = json.loads((release / "joined.json").read_text()), LocalSystem(tmp_path)
     for name, content in (recorded["node"] | recorded["installed_files"]).items():
         system.path(name).parent.mkdir(parents=True, exist_ok=True)

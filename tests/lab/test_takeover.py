@@ -56,7 +56,7 @@ def fleet_of_four() -> Iterator[Lab]:
 
 
 def on_trial(lab: Lab, desireds: dict[str, bytes], path: str) -> set[str]:
-    """Return the pairs that are told to move to `path` provisionally, until the controller confirms the move.
+    """Return the pairs that are ordered to move to `path` provisionally, until the controller confirms the move.
 
     `desireds` maps each node to the signed message in which the controller assigns its paths.
     """

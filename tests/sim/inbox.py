@@ -46,7 +46,7 @@ class NotificationInbox:
         return ""
 
     def violations(self) -> Iterator[str]:
-        """Yield every outdated notification, and every dead link that nobody was told about.
+        """Yield every outdated notification, and every dead link that nobody was notified of.
 
         Call this once the fleet is stable.
         """

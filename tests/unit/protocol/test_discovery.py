@@ -28,7 +28,7 @@ PINGS = st.builds(Ping, NUMBERS, NUMBERS, st.booleans(), st.booleans(), st.none(
 
 
 @given(PINGS, st.integers(0, MAX_PACKET))
-def test_ping_is_accepted_only_if_it_is_unmodified_and_meant_for_the_receiver(ping, position):
+def test_ping_is_accepted_only_if_it_is_unmodified_and_addressed_to_the_receiver(ping, position):
     data = pack(ping, *TO)
     assert len(data) <= MAX_PACKET
     assert unpack(data, *TO) == ping

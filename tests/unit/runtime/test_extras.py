@@ -32,7 +32,7 @@ def test_missing_vagus_module_is_not_reported_as_a_missing_extra() -> None:
         extras.exit_missing("vagusctl", "controller", error)
 
 
-def test_vagusctl_says_how_to_find_a_controller_when_none_is_configured(
+def test_vagusctl_states_how_to_find_a_controller_when_none_is_configured(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     ctl = importlib.import_module("vagus_controller.ctl.main")

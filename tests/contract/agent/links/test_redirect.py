@@ -19,7 +19,7 @@ from vagus_lab.polling import eventually
 from vagus_lab.ports import free_port
 
 
-def test_node_without_peers_can_still_be_told_which_broker_to_use() -> None:
+def test_node_without_peers_still_learns_which_broker_to_use() -> None:
     port = free_port()
     config = Config(
         fleet="home",

@@ -36,7 +36,7 @@ def test_socket_still_receives_on_a_kernel_without_receive_timestamps(
     assert udp._parse_ancillary(own.version, ancillary) == (socket.if_nametoindex("lo"), 0.0)
 
 
-def test_receive_timestamp_tells_how_long_a_datagram_waited_in_the_socket() -> None:
+def test_receive_timestamp_shows_how_long_a_datagram_waited_in_the_socket() -> None:
     with udp._open_socket(ip_address("127.0.0.1"), 0) as sock:
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as other:
             other.sendto(b"probe", sock.getsockname())

@@ -375,7 +375,7 @@ def test_help_does_not_truncate_command_summaries(ctl: CtlRunner) -> None:
     assert "..." not in result.stdout.partition("Commands:")[2]
 
 
-def test_command_says_so_when_it_finds_nothing_about_the_given_name(ctl: CtlRunner) -> None:
+def test_command_reports_when_it_finds_nothing_about_the_given_name(ctl: CtlRunner) -> None:
     assert "no events about nobody; `vagusctl nodes`" in ctl("events", "nobody").stdout
     assert "no incident about nobody" in ctl("incidents", "nobody").stdout
 

@@ -83,7 +83,7 @@ def test_receiving_the_same_decision_twice_changes_nothing() -> None:
         (desired(1, 0, b="overlay"), "older"),
     ],
 )
-def test_agent_says_why_it_refuses_a_decision(message: Desired, expected_reason: str) -> None:
+def test_agent_explains_why_it_refuses_a_decision(message: Desired, expected_reason: str) -> None:
     result = evaluate(message, AcceptedDesired(1, 1, {"b": "backup"}), CONFIG)
     assert isinstance(result, Refusal)
     assert expected_reason in result.reason
@@ -121,7 +121,7 @@ def link(
 DEAD = (link("overlay", DOWN, 5.0), link("backup", UP, 10.0))
 
 
-def test_agent_without_a_controller_leaves_a_dead_path_and_says_why() -> None:
+def test_agent_without_a_controller_leaves_a_dead_path_and_explains_why() -> None:
     step = decide("orphaned", True, "b", DEAD, "overlay", None)
     assert step == ReflexMove("b", "backup", f"overlay is down (because), backup answers, and {wording.ORPHANED}")
 

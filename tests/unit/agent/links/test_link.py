@@ -459,7 +459,7 @@ def test_verification_tolerates_lost_packets(missing: int) -> None:
     assert packets == missing + 1
 
 
-def test_verification_without_replies_fails_and_says_how_many_packets_were_sent() -> None:
+def test_verification_without_replies_fails_and_states_how_many_packets_were_sent() -> None:
     network = healthy_network()
     [proof], packets = run_verification(network, "backup", lost=lambda _: True)
     assert not proof.ok

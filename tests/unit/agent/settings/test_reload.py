@@ -119,7 +119,7 @@ def test_every_setting_is_classified_as_reloadable_or_restart_only() -> None:
     assert classified == settings
 
 
-def test_reload_says_which_changes_were_applied_and_which_need_a_restart() -> None:
+def test_reload_states_which_changes_were_applied_and_which_need_a_restart() -> None:
     reloaded = replace(
         RUNNING, peers=(C,), mqtt=MqttConfig(brokers=(), username="a"), probe=ProbeConfig(port=1, burst=3)
     )

@@ -91,7 +91,7 @@ def probed_link(peer: str, path: str, state: LinkState) -> LinkMonitor:
 
 
 def test_end_of_a_suspected_link_failure_is_reported_only_if_its_start_was() -> None:
-    """Once the controller was told that a link may be failing, it must be told promptly that the link is fine."""
+    """After an event that a link may be failing, the agent must report promptly that the link is fine."""
     up, suspect, down = LinkState.UP, LinkState.SUSPECT, LinkState.DOWN
     backup, overlay = probed_link("b", "backup", up), probed_link("b", "overlay", up)
     event_filter = report.LinkEventFilter()

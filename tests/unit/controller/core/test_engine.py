@@ -552,7 +552,7 @@ def test_summary_calls_pairs_unprotected_when_tailscale_uses_the_backup() -> Non
     assert head.severity is Severity.WARNING
 
 
-def test_fleet_summary_does_not_say_all_is_well_during_an_incident() -> None:
+def test_fleet_summary_does_not_claim_all_is_well_during_an_incident() -> None:
     harness = ControllerHarness()
     ongoing = msgspec.structs.replace(
         brief(past_spike_incident()), title="overlay between a and b is degraded", troubles=1
@@ -656,7 +656,7 @@ def test_demoted_controller_does_not_finish_an_unconfirmed_move() -> None:
         harness.commands.switchover("a--c", "backup", harness.now, who="ann", reason="")
 
 
-def test_path_is_shown_as_metered_if_either_end_says_so() -> None:
+def test_path_is_shown_as_metered_if_either_end_reports_that() -> None:
     harness = ControllerHarness()
     lte = PathOffer(name="backup", metered=True, idle_interval_s=5.0)
     overlay = PathOffer(name="overlay", idle_interval_s=0.25)

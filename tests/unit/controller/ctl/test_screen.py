@@ -207,7 +207,7 @@ def test_screen_without_data_shows_waiting_message_or_error() -> None:
 
 
 @pytest.mark.parametrize(("width", "height"), [(80, 24), (160, 50)])
-def test_screen_says_how_many_rows_of_a_large_fleet_do_not_fit(width: int, height: int) -> None:
+def test_screen_states_how_many_rows_of_a_large_fleet_do_not_fit(width: int, height: int) -> None:
     fleet = samples.large()
     screen = render_screen(watch_state(fleet), width, height)
     lost = sum(pair.assigned == "backup" for pair in fleet.pairs)
@@ -233,7 +233,7 @@ def test_site_matrix_counts_impaired_links_between_sites() -> None:
     assert f"! berlin and osaka: {between} of 289 links impaired or moved" in render_screen(watch_state(fleet), 80, 24)
 
 
-def test_narrow_screen_says_how_many_path_columns_it_omits() -> None:
+def test_narrow_screen_states_how_many_path_columns_it_omits() -> None:
     assert "overlay +1" in render_screen(watch_state(bad_hour()), 50, 24)
 
 

@@ -67,7 +67,7 @@ def test_every_config_section_is_classified_as_reloadable_or_not() -> None:
     assert sections == {field.name for field in msgspec.structs.fields(Config)}
 
 
-def test_reload_says_which_settings_were_applied_and_which_need_a_restart() -> None:
+def test_reload_states_which_settings_were_applied_and_which_need_a_restart() -> None:
     loaded = replace(RUNNING, http=config.HttpConfig(port=1), load=config.LoadConfig(exit_for_s=1.0))
     assert plan(RUNNING, loaded) == (replace(RUNNING, load=loaded.load), ("load.exit_for_s",), ("http.port",))
 

@@ -58,7 +58,7 @@ def test_notification_states_the_automatic_action_taken() -> None:
 
 @pytest.mark.parametrize("unprotected", [(Unprotected(code="masqueraded"),), None], ids=["containers", "not-checked"])
 @pytest.mark.parametrize(("path", "claims_no_loss"), [("overlay", False), ("backup", True)])
-def test_notification_says_no_traffic_is_lost_only_if_all_traffic_can_fail_over(unprotected, path, claims_no_loss):
+def test_notification_claims_no_traffic_is_lost_only_if_all_traffic_can_fail_over(unprotected, path, claims_no_loss):
     harness = NotificationHarness(incident_harness=IncidentHarness(CITIES))
     harness.incident_harness.unprotected["tokyo-1"] = unprotected
     harness.incident_harness.cut(path, "tokyo-1")
@@ -124,7 +124,7 @@ def test_notification_of_an_outage_that_already_ended_suggests_no_action() -> No
     assert notification.text.startswith("Impact: already resolved\nvagus: moved 6 pairs to backup\nWhy: ")
 
 
-def test_recovery_notification_says_how_long_the_latest_outage_lasted() -> None:
+def test_recovery_notification_states_how_long_the_latest_outage_lasted() -> None:
     harness = NotificationHarness()
     for duration_s in (100, 50):
         harness.incident_harness.down = {"tokyo-1"}

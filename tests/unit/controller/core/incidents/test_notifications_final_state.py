@@ -149,7 +149,7 @@ def test_second_problem_on_a_node_is_notified_once() -> None:
     assert harness.run(600) == []
 
 
-def test_last_notification_about_a_flapping_link_says_that_it_is_down() -> None:
+def test_last_notification_about_a_flapping_link_states_that_it_is_down() -> None:
     harness = VerdictFeedHarness()
     harness.set_verdict("link", OVERLAY, "down")
     for _ in range(20):

@@ -314,7 +314,7 @@ def test_link_is_proven_only_while_both_ends_have_recent_replies() -> None:
         (None, "tokyo-1 reports no link to austin-1 over overlay"),
     ],
 )
-def test_explanation_of_an_unproven_link_says_which_node_lacks_which_evidence(
+def test_explanation_of_an_unproven_link_states_which_node_lacks_which_evidence(
     reported: Link | None, reason: str
 ) -> None:
     harness = LinkVerdictHarness()

@@ -175,7 +175,7 @@ def test_link_with_constant_high_latency_is_not_marked_slow(harness: ImpairedLin
     assert fresh.run_for(600, rtt_s=0.21).state == "up"
 
 
-def test_explanation_of_a_relayed_link_says_how_much_slower_it_became(harness: ImpairedLinkHarness) -> None:
+def test_explanation_of_a_relayed_link_states_how_much_slower_it_became(harness: ImpairedLinkHarness) -> None:
     verdict = harness.run_for(30, rtt_s=0.21, relay=Relay.DERP)
     assert verdict.state == "relayed"
     assert "round trip 38 ms → 210 ms" in verdict.reason
@@ -227,7 +227,7 @@ BUSY = {"system": system(runnable=25, load1=25.0)}
     ],
     ids=["one-way", "direct-but-dead", "slow", "riding-backup", "black-hole", "reordering"],
 )
-def test_explanation_says_how_the_link_is_impaired(
+def test_explanation_states_how_the_link_is_impaired(
     harness: ImpairedLinkHarness, conditions: dict[str, Any], austin_link: dict[str, Any], expected: str
 ) -> None:
     harness.link_overrides[A] = austin_link

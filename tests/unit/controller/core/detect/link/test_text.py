@@ -45,7 +45,7 @@ PROOF_GAPS = {
 
 
 @pytest.mark.parametrize("confirmation", Confirmation)
-def test_explanation_of_an_outage_says_whether_the_other_end_agrees(
+def test_explanation_of_an_outage_states_whether_the_other_end_agrees(
     status: LinkStatus, confirmation: Confirmation
 ) -> None:
     reason, _ = text.describe(replace(status, outage=Outage(0, confirmation)))
@@ -54,7 +54,7 @@ def test_explanation_of_an_outage_says_whether_the_other_end_agrees(
 
 
 @pytest.mark.parametrize("gap", ProofGap)
-def test_explanation_of_an_unproven_link_says_which_node_lacks_which_evidence(
+def test_explanation_of_an_unproven_link_states_which_node_lacks_which_evidence(
     status: LinkStatus, gap: ProofGap
 ) -> None:
     assert text.unproven(replace(status, missing=(MissingProof(1, gap, 5.1, 5.0),))) == PROOF_GAPS[gap]
