@@ -1,7 +1,11 @@
-"""A trial: a provisional move to a path, which is verified with real packets and waits for confirmation.
+"""Tracks a trial: a move of traffic to another path that the controller has ordered but has not confirmed yet.
 
-accepted ─► kernel applied ─► packets and service checks ─► verified | failed ─► confirmed (forgotten)
-    └────────────────────── not confirmed within `within_s` ──────────────────► reverted, or kept as a reflex
+The agent first changes the kernel's routes. It then tests the new path with real packets and runs the service checks.
+The result changes the trial's state from "pending" to "verified" or "failed". When the controller confirms the move,
+the agent forgets the trial.
+
+If no confirmation arrives within `within_s` seconds, the agent either moves the traffic back ("reverted") or keeps the
+move as a reflex (a move that the agent makes by itself).
 """
 
 from __future__ import annotations
@@ -45,8 +49,8 @@ class Trial:
     state: TrialState = "pending"
     reason: str = "not applied yet"
     failed_checks: tuple[str, ...] = ()
-    # The progress of verifying the move: whether it has `started`, the result of the packet test (`proof`), and whether
-    # the service checks have run (`checked`).
+    # These three fields track the verification of the move. `started` is True once the tests have begun. `proof`
+    # describes the successful packet test. `checked` is True once the service checks have run.
     started: bool = False
     proof: str = ""
     checked: bool = False
@@ -89,7 +93,10 @@ class Trial:
         self._conclude()
 
     def record_checks(self, failed_checks: tuple[str, ...]) -> None:
-        """Record that the service checks have run. `failed_checks` passed before the move but fail now."""
+        """Record that the service checks have run.
+
+        `failed_checks` lists the checks that passed before the move but fail now.
+        """
         self.checked, self.failed_checks = True, failed_checks
         self._conclude()
 

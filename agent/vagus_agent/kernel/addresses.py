@@ -1,4 +1,4 @@
-"""Waits for the node's service addresses, which at boot may be added after the agent has started."""
+"""Waits until the node's service addresses exist. At boot, the agent may start before the addresses are added."""
 
 from __future__ import annotations
 
@@ -30,8 +30,9 @@ def _is_missing(address: Address) -> bool:
 
 
 async def wait_for_addresses(addresses: Sequence[Address], on_missing: Callable[[Sequence[Address]], None]) -> None:
-    """Wait until all `addresses` exist. `on_missing` receives the missing ones at the start and whenever they change.
+    """Wait until all `addresses` exist.
 
+    `on_missing` is called with the list of missing addresses, first at the start and then whenever that list changes.
     Raises OSError if the kernel does not provide address notifications.
     """
     loop = asyncio.get_running_loop()

@@ -31,8 +31,8 @@ _MAPPED: Final = bytes(10) + b"\xff\xff"
 # These errors mean that the kernel lacks the protocol's sock_diag module, or lacks sock_diag altogether.
 _UNSUPPORTED: Final = (errno.ENOENT, errno.EINVAL, errno.EOPNOTSUPP, errno.EPROTONOSUPPORT, errno.EAFNOSUPPORT)
 
-# Protocols that sock_diag cannot list. They are never queried again, because the kernel starts modprobe for every such
-# query. Raspberry Pi kernels have no udp_diag.
+# The protocols that sock_diag has failed to list, such as UDP on a Raspberry Pi kernel. Their sockets are read from
+# /proc/net from then on, because each failed query makes the kernel start modprobe.
 _unsupported_protocols: set[int] = set()
 
 
@@ -43,14 +43,16 @@ def interface_totals() -> dict[str, int]:
     """
     with open("/proc/net/dev", encoding="ascii", errors="replace") as file:
         lines = [line.partition(":") for line in file][2:]
-    # Each line has eight receive counters followed by the transmit counters. Both groups start with bytes.
+    # Each line has eight receive counters and then the transmit counters. The first counter of each group is the number
+    # of bytes.
     return {name.strip(): int(counts.split()[0]) + int(counts.split()[8]) for name, _, counts in lines}
 
 
 def remote_addresses() -> dict[bytes, bool]:
-    """Map the packed remote address of each connection to whether TCP is retransmitting to that address.
+    """Return the remote addresses of this machine's connections, in packed form.
 
-    Raises OSError if the kernel cannot list sockets.
+    The value for an address is True if a TCP connection to that address is retransmitting. Raises OSError if the kernel
+    cannot list sockets.
     """
     retransmitting: dict[bytes, bool] = {}
     for protocol in (socket.IPPROTO_TCP, socket.IPPROTO_UDP):
@@ -63,7 +65,7 @@ def remote_addresses() -> dict[bytes, bool]:
 
 
 def sockets(protocol: int, states: int) -> Iterator[bytes]:
-    """Yield an inet_diag_msg for each socket whose state's bit is in `states`. Raises OSError."""
+    """Yield an inet_diag_msg for each socket that is in one of `states`, a bit mask. Raises OSError."""
     if protocol not in _unsupported_protocols:
         try:
             yield from _query(protocol, states)

@@ -38,8 +38,9 @@ def check() -> None:
 
 
 def flush(peer_of: Callable[[NatEntry], str]) -> Counter[str]:
-    """Delete the conntrack entries with a translated source for which `peer_of` returns a peer name.
+    """Delete selected conntrack entries of connections that use source NAT.
 
+    `peer_of` is called for each such entry. It returns a peer's name to delete the entry, or "" to keep the entry.
     Return the number of deleted entries for each peer. Raises ConntrackError.
     """
     deleted: Counter[str] = Counter()

@@ -8,11 +8,12 @@ from typing import Final, Literal, NamedTuple
 from vagus_agent.config import Address, Network
 from vagus_protocol.discovery import Endpoint
 
-# The priority of the rule that keeps Tailscale's own packets out of the backup. It comes after vagus's main rule and
-# before Tailscale's rules (5200 to 5299).
+# The priority of the routing rule that stops Tailscale from sending its own packets through the backup network. The
+# kernel evaluates this rule after vagus's main rule and before Tailscale's rules (5200 to 5299).
 KEEP_OUT_PRIORITY: Final = 5190
 RouteKind = Literal["unicast", "unreachable", "other"]
-# The owners of route protocol numbers, from linux/rtnetlink.h and iproute2's rt_protos.
+# Each route and rule carries a protocol number that shows which program added it. The names are from linux/rtnetlink.h
+# and iproute2's rt_protos.
 _PROTOCOL_OWNERS: Final = {
     2: "kernel",
     3: "boot",
@@ -48,7 +49,7 @@ class Route:
 
     @property
     def key(self) -> tuple[str, int]:
-        """Return the key that identifies a route within its table. A replace overwrites the route with the same key."""
+        """Return the key that identifies a route in its table. A new route replaces one that has the same key."""
         return self.destination, self.metric
 
     def __str__(self) -> str:
@@ -60,7 +61,11 @@ class Route:
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """A routing policy rule. `selector` is the text of any condition besides the mark; vagus's own rule has none."""
+    """A routing policy rule, as listed by `ip rule`.
+
+    `selector` holds the rule's conditions as text, except for the firewall mark. vagus's main rule has an empty
+    `selector`.
+    """
 
     family: int
     priority: int
@@ -106,7 +111,11 @@ class StrayRoute:
 
 
 class NatEntry(NamedTuple):
-    """A tracked connection from `source` to `target` (after any DNAT), with its source changed to `translated`."""
+    """A tracked connection that uses source NAT.
+
+    `source` is the original source address, and NAT replaces it with `translated`. `target` is the destination address
+    after any DNAT.
+    """
 
     source: Address
     translated: Address

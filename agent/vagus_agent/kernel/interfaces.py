@@ -1,7 +1,7 @@
 """Manages interfaces, addresses and keep-out rules over raw netlink.
 
-A keep-out rule stops Tailscale from sending its own packets into a network. Every call blocks briefly and may raise
-OSError.
+A keep-out rule is a routing rule that stops Tailscale from sending its own packets into a given network. Every function
+here blocks briefly and may raise OSError.
 """
 
 from __future__ import annotations
@@ -112,7 +112,7 @@ def has_keep_out(network: Network, protocol: int = 0) -> bool:
 
 
 def keep_outs(protocol: int) -> frozenset[Network]:
-    """Return the networks that Tailscale's own packets are kept out of, by rules with this protocol number."""
+    """Return the destination networks of the installed keep-out rules that have this protocol number."""
     networks = set()
     for reply in _request(_GET_RULE, DUMP, bytes(_RULE_HEAD.size)):
         _, length, action = _RULE_HEAD.unpack_from(reply)
@@ -138,8 +138,8 @@ def _encode_keep_out(network: Network, protocol: int) -> tuple[bytes, bytes]:
     body = b"".join(attribute(kind, _U32.pack(value)) for kind, value in numbers.items())
     head = _RULE_HEAD.pack(_FAMILIES[network.version], network.prefixlen, _PROHIBIT)
     if protocol:
-        # This rule is for a pod network. Block only UDP, because tailscaled may need TCP to a pod, for `tailscale
-        # serve` or for a headscale server in the cluster.
+        # Only the rules for pod networks have a protocol number. These rules block only UDP, because tailscaled may
+        # need TCP connections to a pod. Examples are `tailscale serve` and a headscale server in the cluster.
         body += attribute(_PROTOCOL, bytes([protocol])) + attribute(_IP_PROTOCOL, bytes([socket.IPPROTO_UDP]))
     return head, body + attribute(_TO, network.network_address.packed)
 

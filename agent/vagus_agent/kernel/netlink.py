@@ -1,4 +1,8 @@
-"""Encodes and decodes netlink messages. For requests that run every second, pyroute2 would use many times more CPU."""
+"""Encodes and decodes netlink messages.
+
+The agent sends some requests every second. pyroute2 would need many times more CPU for these requests than this module
+does.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +19,8 @@ ACK, REPLACE, EXCLUSIVE, DUMP, CREATE, APPEND = 0x4, 0x100, 0x200, 0x300, 0x400,
 ERROR, DONE = 2, 3
 
 _REQUEST: Final = 0x1
-# For error replies: the flag that says attributes follow, and the attribute that holds the kernel's explanation.
+# `_ACK_TLVS` is the flag of an error reply that has attributes. `_EXPLANATION` is the attribute that holds the kernel's
+# error text.
 _ACK_TLVS, _EXPLANATION = 0x200, 1
 _NESTED: Final = 0x8000
 _HEADER: Final = struct.Struct("=IHHII")

@@ -1,7 +1,7 @@
 """Builds nftables expressions, commits transactions and lists rules over raw netlink.
 
-Calls block and may raise OSError. Attributes are identified by number, following the enums in
-linux/netfilter/nf_tables.h.
+Calls block and may raise OSError. The plain numbers in this module identify netlink attributes. They come from the
+enums in linux/netfilter/nf_tables.h.
 """
 
 from __future__ import annotations
@@ -17,7 +17,8 @@ from vagus_agent.kernel.netlink import ACK, APPEND, CREATE, attribute, attribute
 
 INET, IPV4, NETDEV, IPV6 = 1, 2, 5, 10
 NEW_TABLE, DELETE_TABLE, NEW_CHAIN, DELETE_CHAIN, NEW_RULE, DELETE_RULE = 0, 2, 3, 5, 6, 8
-# A pseudo-command: NEW_RULE, but the new rule is inserted before the rule that the message refers to.
+# This is not a kernel command. `commit` sends it as NEW_RULE without the APPEND flag, so the kernel inserts the new
+# rule before an existing rule.
 INSERT_RULE: Final = -NEW_RULE
 DROP, JUMP, GOTO, RETURN = 0, -3, -4, -5
 REGISTER: Final = 1
@@ -139,7 +140,7 @@ def expression(name: str, *parts: bytes) -> bytes:
 
 
 def parts(rule: RawRule, name: str) -> list[dict[int, bytes]]:
-    """Return the attributes of each expression in `rule` that has this name."""
+    """Find the expressions called `name` in `rule`, and return the attributes of each one."""
     return [data for expression_name, data in expressions(rule) if expression_name == name]
 
 

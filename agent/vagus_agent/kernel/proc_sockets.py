@@ -1,7 +1,7 @@
-"""Reads the socket tables in /proc/net, for kernels that lack a protocol's sock_diag module.
+"""Reads the socket tables in /proc/net. This is the fallback for kernels that lack a protocol's sock_diag module.
 
-The tables do not show a listener's queue limit or IPV6_V6ONLY. A listener therefore never appears overloaded, and one
-on `::` appears to accept IPv4 too.
+The tables omit two facts about a listening socket. Its queue limit is missing, so the socket never appears overloaded.
+Its IPV6_V6ONLY option is missing, so a socket on `::` always appears to accept IPv4 too.
 """
 
 from __future__ import annotations
@@ -12,13 +12,14 @@ from collections.abc import Iterator
 from typing import Final
 
 _PROTOCOLS: Final[dict[int, str]] = {socket.IPPROTO_TCP: "tcp", socket.IPPROTO_UDP: "udp"}
-# struct inet_diag_msg: family, state, timer, retransmits, both ports, both addresses; then, after the interface,
-# cookie, expiry and queues, which stay zero, the user and the inode.
+# The layout of struct inet_diag_msg. It starts with the family, state, timer, retransmit count, both ports and both
+# addresses. The next 24 bytes (interface, cookie, expiry and queues) are left zero. The user ID and the inode come
+# last.
 _MESSAGE: Final = struct.Struct("=BBBB2s2s16s16s24xII")
 
 
 def sockets(protocol: int, states: int) -> Iterator[bytes]:
-    """Yield an inet_diag_msg for each socket whose state's bit is in `states`. Raises OSError."""
+    """Yield an inet_diag_msg for each socket that is in one of `states`, a bit mask. Raises OSError."""
     table = f"/proc/thread-self/net/{_PROTOCOLS[protocol]}"
     yield from _read_table(table, socket.AF_INET, states)
     try:

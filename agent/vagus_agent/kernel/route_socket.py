@@ -1,7 +1,8 @@
 """Implements `ip route get`, `show`, `replace` and `del`, each as one netlink request.
 
-The kernel's reply is ready when `send` returns, so nothing is awaited. With pyroute2, each route would wait for the
-event loop, which is busiest just when the whole overlay has failed. pyroute2 is also slow to read a table.
+The functions are synchronous, because the kernel's reply is already there when `send` returns. With pyroute2, each
+route change would have to wait for the event loop. The event loop is busiest when the whole overlay has failed, which
+is exactly when routes must change quickly. pyroute2 is also slow to read a table.
 """
 
 from __future__ import annotations
@@ -104,10 +105,10 @@ def get(kernel: socket.socket, address: str, source: str = "", mark: int = 0, in
 def show(
     kernel: socket.socket, family: int, name_of: Callable[[int], str], table: int = 0, protocol: int = 0
 ) -> list[RouteEntry]:
-    """List the routes with this table and protocol, where 0 means any. Raises OSError.
+    """List the routes that are in `table` and have `protocol`. A value of 0 matches every table or every protocol.
 
-    The result may include other routes if the kernel does not filter dumps. `name_of` maps an interface index to its
-    name.
+    Some kernels ignore these filters, so the result may include other routes. `name_of` converts an interface index to
+    the interface's name. Raises OSError.
     """
     head = _RTMSG.pack(_FAMILIES[family], 0, 0, 0, 0, protocol, 0, 0, 0)
     _send(kernel, _RTM_GETROUTE, netlink.DUMP, head + _pack({_TABLE: table and _U32.pack(table)}))
@@ -134,7 +135,8 @@ def _parse_entry(body: bytes, family: int, name_of: Callable[[int], str]) -> Rou
         destination=f"{texts.get(_DST, '0.0.0.0' if family == 4 else '::')}/{bits}",
         metric=numbers.get(_PRIORITY, 0),
         kind=_KINDS.get(kind, "other"),
-        # IPv6 attaches reject routes to `lo`. Ignore that device, so the route equals the one we added.
+        # The kernel reports `lo` as the device of an unreachable IPv6 route. We added the route without a device, so
+        # ignore `lo` to make the two compare equal.
         device=name_of(numbers[_OIF]) if kind == UNICAST and numbers.get(_OIF) else None,
         gateway=texts.get(_GATEWAY),
         source=texts.get(_PREFSRC),

@@ -1,6 +1,6 @@
-"""Reads and writes the kernel's routes and rules. `Kernel` is the interface and `Netlink` implements it.
+"""Reads and writes the kernel's routes and rules. `Kernel` defines the methods, and `Netlink` implements them.
 
-pyroute2 is imported only when `Netlink` opens, because the import costs megabytes and most of a second.
+Importing pyroute2 takes megabytes of memory and almost a second, so the import is delayed until `Netlink.open`.
 """
 
 from __future__ import annotations
@@ -36,8 +36,8 @@ EVENTS_LOST: Final = "events were lost"
 class InterfaceState:
     """The state of a network interface.
 
-    `addressed` is whether it has an IPv4 address. When the last one is removed, the kernel deletes every IPv4 route
-    through the interface.
+    `addressed` is True if the interface has an IPv4 address. When an interface loses its last IPv4 address, the kernel
+    deletes every IPv4 route through that interface.
     """
 
     index: int
@@ -47,7 +47,7 @@ class InterfaceState:
 
 @dataclass(frozen=True, slots=True)
 class RouteTable:
-    """The contents of vagus's routing table. `foreign` holds other protocols' routes, which vagus never changes."""
+    """The contents of vagus's routing table. `foreign` holds other programs' routes, which vagus never changes."""
 
     own: frozenset[Route]
     foreign: frozenset[Route]
@@ -105,13 +105,12 @@ class Kernel(Protocol):
         """Remove a routing rule, if it exists."""
 
     async def lookup(self, address: str, source: str = "", mark: int = 0) -> Lookup:
-        """Return the current route from `source` to `address`. If `source` is empty, the kernel chooses it."""
+        """Return the current route from `source` to `address`. If `source` is empty, the kernel chooses the source."""
 
     async def drop_reason(self, peer: str, own: str, device: str) -> str:
-        """Return why the kernel would drop a packet from `peer` to `own` that arrives on `device`, or "" if it would
-        not.
+        """Check whether the kernel would drop a packet from `peer` to `own` that arrives on `device`.
 
-        The usual cause is strict rp_filter.
+        Return the reason, or "" if the kernel would accept the packet. The usual reason is strict rp_filter.
         """
 
     def events(self) -> AsyncIterator[str]:
@@ -474,8 +473,9 @@ def _describe_notifications(data: bytes, settings: SteeringConfig, own_ports: tu
             elif kind == _RTM_DELADDR:
                 descriptions.append("an address was removed")
             elif kind == _RTM_NEWADDR:
-                # struct ifaddrmsg starts with the family and the prefix length. Report only /32 and /128 addresses:
-                # service addresses normally have that length, and routers re-announce other prefixes every few seconds.
+                # The second byte of struct ifaddrmsg is the prefix length. Report only /32 and /128 addresses, because
+                # service addresses normally have these lengths. Other addresses would cause needless events, because
+                # routers announce them again every few seconds.
                 if len(body) >= 2 and body[1] in (32, 128):
                     descriptions.append("an address was added")
             elif kind == _RTM_DELRULE:
@@ -483,8 +483,8 @@ def _describe_notifications(data: bytes, settings: SteeringConfig, own_ports: tu
             elif kind == _RTM_NEWRULE:
                 descriptions.append("a rule was added")
             elif kind in (_RTM_NEWROUTE, _RTM_DELROUTE) and len(body) >= 12:
-                # struct rtmsg holds family, two lengths, tos, table and protocol. Tables above 255 appear as
-                # RT_TABLE_COMPAT.
+                # In struct rtmsg, byte 4 is the table and byte 5 is the protocol. A table number above 255 does not fit
+                # in a byte, and appears as RT_TABLE_COMPAT.
                 table, protocol = body[4], body[5]
                 in_our_table = table == (settings.table if settings.table < 256 else _RT_TABLE_COMPAT)
                 is_own = protocol == settings.protocol

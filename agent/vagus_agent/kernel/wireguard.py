@@ -31,7 +31,8 @@ _FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
 class WireGuardDevice(NamedTuple):
     """The state of a WireGuard interface.
 
-    `key` is its public key, `mark` is the fwmark of its own packets, and `peers` is keyed by public key.
+    `key` is the interface's public key. `mark` is the fwmark of the encrypted packets that the interface sends. `peers`
+    maps each peer's public key to the peer's state.
     """
 
     key: str
@@ -97,7 +98,8 @@ _GET_LINK, _LINK_HEAD_BYTES, _LINK_NAME, _LINK_INFO, _LINK_KIND = 18, 16, 3, 18,
 def _is_kernel_wireguard(interface: str) -> bool:
     """Return whether this is a kernel WireGuard interface.
 
-    Check this first, because a kernel without WireGuard runs modprobe for each lookup of the netlink family.
+    Call this before `_kernel_request`. On a kernel without WireGuard, every such request would make the kernel run
+    modprobe.
     """
     request = netlink.message(_GET_LINK, netlink.ACK, bytes(_LINK_HEAD_BYTES), attribute(_LINK_NAME, interface))
     [reply] = netlink.request(netlink.ROUTE, request)
@@ -252,8 +254,8 @@ def public_key(private: bytes) -> str:
     from ctypes import CDLL, byref, c_size_t, c_void_p, create_string_buffer
 
     x25519 = 1034
-    # Loading `_hashlib` also exposes the OpenSSL that it links to. If `_hashlib` is built into Python, use the system's
-    # libcrypto.
+    # `_hashlib` links to OpenSSL, so loading its file gives access to OpenSSL's functions. If `_hashlib` is built into
+    # Python and has no file, load the system's libcrypto instead.
     openssl = CDLL(getattr(_hashlib, "__file__", "libcrypto.so.3"))
     if not hasattr(openssl, "EVP_PKEY_new_raw_private_key"):
         openssl = CDLL("libcrypto.so.3")

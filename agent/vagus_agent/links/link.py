@@ -1,25 +1,31 @@
-"""The state machine of one link (one peer over one path), driven by probe results.
+"""Decides from probe results whether a link works. A link is one path to one peer.
 
-  unknown ─streak─► up ⇄ degraded            a burst of probes decides: any reply restores the link,
-     │              │ miss, alarm            and no reply makes it `down`
-     └─burst lost   ▼
-         ▼       suspect ─burst lost─► down ─streak─► up
+This module uses four terms:
 
-*Idle* probes are the routine ones. After a missed probe, a *burst* of probes follows in quick succession, and this node
-sends the peer an *alarm* over the other paths, which starts the peer's burst. *Wide* probes have the full packet size.
+  - A *routine* probe (`idle` in the code) is sent at the link's regular interval.
+  - A *burst* is a quick series of probes that checks whether the link has really failed.
+  - An *alarm* is a probe that reports a suspect link to the peer. It travels over the other paths.
+  - A *wide* probe is a full-size packet. It checks that large packets pass.
 
-A burst counts as lost only if another path to the peer answered in the meantime. If all paths go silent together, no
-single path is at fault: a radio or a busy machine is delaying all packets, or the peer is gone. The link then stays
-`suspect`, and goes down after `_SILENCE_S`. As soon as the peer answers on any path, the link becomes suspect again and
-is tested anew.
+A link starts as `unknown`, and is `up` after several replies in a row. It is `degraded` while it loses too many probes.
+When a probe is missed or an alarm arrives, the link becomes `suspect` and this node sends a burst. Any reply restores
+the previous state. Without a reply, the link goes `down` until several probes in a row are answered again.
+`TRANSITIONS` lists all state changes.
 
-A *flawless* link (no probe lost or delayed in the last minute) can be declared down without waiting for a full round
-trip. An alarm that arrives without delay shows that the peer has sent its burst, so the link is down if none of those
-probes arrives (see `expect_burst`).
+Three situations change how long this node waits before it declares a link down:
 
-A link that has never answered may still be starting: its tunnel needs an endpoint and a handshake, and the peer's agent
-must be running and know this node. The link stays `unknown` for `_STARTUP_S`, or less if a failover depends on its
-state.
+All paths to the peer may go silent together. Then no single path is at fault: a radio or a busy machine is delaying all
+packets, or the peer is gone. An unanswered burst therefore counts only if the peer has answered on another path in the
+meantime. Otherwise the link stays `suspect`, and goes down after `_SILENCE_S`. When the peer answers again on any path,
+the link returns to `suspect` and is tested again.
+
+A link is *flawless* if no probe was lost or delayed in the last minute. Such a link can go down in less than a full
+round trip. An alarm that arrives on time shows that the peer has started its own burst. If no probe of the peer's burst
+arrives, the link is down (see `expect_burst`).
+
+A link that has never answered may still be starting. Its tunnel needs an endpoint and a handshake, and the peer's agent
+must be running and know this node. The link therefore stays `unknown` for `_STARTUP_S`. The wait is shorter if a
+failover depends on the link's state.
 """
 
 from __future__ import annotations
@@ -71,8 +77,9 @@ TRANSITIONS: Final[dict[tuple[LinkState, LinkSignal], LinkState]] = {
     (DOWN, LinkSignal.BACK): SUSPECT,
 }
 
-# Constants from RFC 6298 (TCP's retransmission timer): the weights for smoothing the round trip and its variation, the
-# factor for the variation, and the timeout before the first measurement.
+# Constants from RFC 6298 (TCP's retransmission timer). `_ALPHA` smooths the round trip time, and `_BETA` smooths its
+# variation. The timeout is the round trip time plus `_K` times the variation. `_INITIAL_TIMEOUT_S` applies before the
+# first measurement.
 _ALPHA: Final = 1 / 8
 _BETA: Final = 1 / 4
 _K: Final = 4
@@ -80,44 +87,45 @@ _INITIAL_TIMEOUT_S: Final = 1.0
 # Seconds before a link that has never answered may be declared down. If both ends of a WireGuard tunnel start a
 # handshake at once, both may fail, and they retry after 5 s (REKEY_TIMEOUT) plus up to a third of a second.
 _FIRST_WAIT_S: Final = 5.5
-# Seconds to wait for a peer's first reply on any path, and then again for its standby paths. A relayed tunnel needs two
-# WireGuard handshakes, one with the relay and one through it, and this allows two retries of each. The cost is that a
-# standby that never works is reported only after this time.
+# Seconds to wait for a peer's first reply on any path. After that reply, the peer's standby paths get the same time
+# again. A relayed tunnel needs two WireGuard handshakes, one with the relay and one with the peer. This value allows
+# two retries of each handshake. The drawback is that a standby that never works is reported only after this wait.
 _STARTUP_S: Final = 25.0
 # With a new peer, one end delays its first probe by this many seconds, so that the first handshakes do not collide.
 _STAGGER_S: Final = 0.6
 # The number of replies that bring an unknown link up. One stray echo is not enough proof.
 _FIRST_STREAK: Final = 2
-# The maximum seconds until a link's first probe, and until the next probe of a link that answers but is not up yet.
-# These limits apply even if routine probes are rare, so that a metered path's state is known soon after a start and the
-# path does not stay down for minutes after an outage.
+# A link's first probe is sent within `FIRST_PROBE_WITHIN_S` seconds. If a link answers but is not up yet, its next
+# probe is sent within `_REPROBE_WITHIN_S`. Both limits also apply to rarely probed links, such as those on a metered
+# path. Otherwise such a link would stay unknown after a start, or down after an outage, for minutes.
 FIRST_PROBE_WITHIN_S: Final = 1.0
 _REPROBE_WITHIN_S: Final = 0.25
-# High jitter keeps traffic from returning to a path, and the jitter estimate falls only with each new reply. On a
-# rarely probed link, a few delayed replies would block the return for minutes. A link with more than `_JITTER_S` of
-# jitter therefore gets extra probes: up to `_SETTLE_PROBES` of them `_SETTLE_S` apart, and after that one every
-# `_SETTLE_COST_S`.
+# Traffic does not return to a path that has high jitter, and the jitter estimate can fall only when a reply arrives. On
+# a rarely probed link, a few delayed replies would therefore keep traffic away for minutes. To avoid this, a link with
+# more than `_JITTER_S` of jitter gets extra probes. The first `_SETTLE_PROBES` extra probes are `_SETTLE_S` apart, and
+# later ones are `_SETTLE_COST_S` apart.
 _JITTER_S: Final = 0.025
 _SETTLE_S, _SETTLE_PROBES, _SETTLE_COST_S = 2.0, 32, 20.0
-# Seconds for which all paths to a peer may be silent together before they count as down. Wi-Fi can delay packets by up
-# to 2 s.
+# If all paths to a peer go silent together, they count as down after this many seconds. The wait is long because Wi-Fi
+# can delay packets by up to 2 s.
 _SILENCE_S: Final = 3.0
 # A reply that arrives this many seconds later than usual counts as delayed. Anything less is ordinary jitter.
 DELAYED_S: Final = 0.1
 # The minimum number of probes needed to judge packet loss.
 _MIN_LOSS_SAMPLES: Final = 50
 _WINDOW_S: Final = 60
-# To wake the process less often, all links send their probes at shared times, called slots. There are `_SLOTS` slots
-# per probe interval, at most `_SLOT_S` apart. A probe keeps its slot while that is within `_SLOT_TOLERANCE` slots of
-# the ideal send time. The tolerance is a little over half a slot, so that a probe does not oscillate between two slots.
+# All links send their probes at shared times, called slots, so that the process wakes up less often. Each probe
+# interval has `_SLOTS` slots, or more if the slots would be over `_SLOT_S` apart. A probe moves to another slot only if
+# its ideal send time is more than `_SLOT_TOLERANCE` slots away. The tolerance is a little over half a slot, so that a
+# probe does not jump back and forth between two slots.
 _SLOTS: Final = 4
 _SLOT_S: Final = 1.0
 _SLOT_TOLERANCE: Final = 0.6
-# The size test: a full-size ("wide") probe is sent with the first routine probe after a link comes up, and then with
-# every `_WIDE_EVERY`-th one. If it is not answered, it is repeated every `_WIDE_RETRY_S`. After `_WIDE_LOSS_THRESHOLD`
-# losses in a row, the link is taken to drop large packets. (At 20% packet loss, such a run happens by chance once an
-# hour, and is reported as ordinary loss.) The probe is then retried every `_WIDE_SLOW_RETRY_S`, since an operator may
-# be fixing the problem.
+# Full-size ("wide") probes test whether large packets pass. The first one is sent when a link comes up, and then one
+# for every `_WIDE_EVERY` routine probes. An unanswered wide probe is repeated every `_WIDE_RETRY_S`. After
+# `_WIDE_LOSS_THRESHOLD` losses in a row, the agent concludes that the link drops large packets. It then retries every
+# `_WIDE_SLOW_RETRY_S`, because an operator may be fixing the problem. On a link with 20% packet loss, that many losses
+# in a row happen by chance once an hour. They are then reported as ordinary loss.
 _WIDE_EVERY: Final = 50
 _WIDE_RETRY_S: Final = 1.0
 _WIDE_LOSS_THRESHOLD: Final = 5
@@ -211,14 +219,15 @@ class LinkMonitor:
         self.peer = peer
         self.path = path
         self.idle_interval = idle_interval
-        # The probe interval that this node and the peer would like (see links/pace.py). `wants_s` is None if the
-        # current interval is fine, and `peer_wants_s` is None until the peer has reported one.
+        # `wants_s` is the probe interval that this node asks for, or None if the current interval is fine.
+        # `peer_wants_s` is the interval that the peer asks for, or None until the peer has reported one. See
+        # links/pace.py.
         self.wants_s: float | None = None
         self.peer_wants_s: float | None = None
         # Seconds between the peer's own probes.
         self.peer_every_s = inf
-        # `promised_at` is the time by which this node has told the peer to expect the next probe. `beats` counts how
-        # many probes in a row have asked for no echo.
+        # A probe can announce to the peer when the next probe will be sent. `promised_at` is that announced time.
+        # `beats` counts the latest probes in a row that asked for no echo.
         self.promised_at = inf
         self.beats = 0
         self.state = UNKNOWN
@@ -231,27 +240,29 @@ class LinkMonitor:
         self.next_send = start
         self._phase = start
         self.peer_state: LinkState | None = None
-        # How many seconds each end is running late, in its event loop or in the tunnel daemon of a CPU-starved machine.
+        # How many seconds this node and the peer are running late. The delay is in the agent's event loop or, on a
+        # machine that is short of CPU, in the tunnel daemon.
         self.own_lag = self.peer_lag = 0.0
         self.changes = changes
         # True if traffic to the peer is routed over this link.
         self.carries = False
         # True unless the pair is known to have no traffic.
         self.in_use = True
-        # A time from which the peer is known to be running: when this node sent the first probe that the peer answered
-        # on another path.
+        # The time when the peer was first known to be running, or None. This is the send time of the first probe that
+        # the peer answered on another path.
         self._peer_seen: float | None = None
-        # The number of WireGuard handshakes that may fail before a link that carries traffic, but has never answered,
-        # is declared down.
+        # A link that carries traffic but has never answered is declared down after the time for this many WireGuard
+        # handshakes.
         self._handshakes = 1
-        # `_transport` is how the tunnel reaches the peer, and through which relay. When that changes, the round trip
-        # must be measured again. Until it has been, `_relearn_from` holds the time of the change.
+        # `_transport` holds how the tunnel reaches the peer, and the name of the relay if there is one. A new transport
+        # has a different round trip time. `_relearn_from` holds the time of the change until the new round trip has
+        # been measured.
         self._transport = ("", "")
         self._relearn_from = inf
         # True if the peer's last probe arrived out of order.
         self._overtaken = False
-        # True if the next probe has already been counted against the node's rate limit for probes that confirm a
-        # failure.
+        # The node has a rate limit for bursts (the quick probes that confirm a failure). This is True if the link's
+        # next probe has already been counted against that limit.
         self.burst_budget_charged = False
         self._settings = settings
         self._previous_state = UP
@@ -265,11 +276,12 @@ class LinkMonitor:
         # The earliest time at which an unanswered burst makes the link down. It is None until another path answers a
         # probe sent during the burst, which shows that the peer is alive.
         self._counts_from: float | None = None
-        # If the peer suspects this link: the time by which its confirming probes should have arrived here. See
-        # `expect_burst`.
+        # When the peer suspects this link, the peer sends a quick series of probes over it. This is the time by which
+        # one of those probes must arrive here. See `expect_burst`.
         self._overdue_at = inf
-        # When the peer's newest probe arrived, when it was sent (by the peer's clock), and the difference between the
-        # two. `on_time` is True if that difference is about the same as for the previous probe.
+        # These fields describe the peer's newest probe. `heard_at` is its arrival time, and `_peer_sent` is its send
+        # time on the peer's clock. `_transit` is the difference between the two times. `on_time` is True if `_transit`
+        # is about the same as for the previous probe.
         self.heard_at = self._peer_sent = -inf
         self._transit = inf
         self.on_time = False
@@ -289,7 +301,8 @@ class LinkMonitor:
         # When the next full-size probe is due, and how many of them were lost in a row.
         self.wide_due = start
         self.wide_lost = 0
-        # The tunnel's endpoint, the time when it came into use, and how many of the lost full-size probes went to it.
+        # `_endpoint` is the tunnel's current endpoint, which has been in use since `_endpoint_since`.
+        # `wide_lost_at_endpoint` counts the lost full-size probes that were sent to this endpoint.
         self._endpoint: object = None
         self._endpoint_since = -inf
         self.wide_lost_at_endpoint = 0
@@ -297,15 +310,15 @@ class LinkMonitor:
         self.wide_bytes = 0
         self.wide_since = self.wide_sent_at = start
         self.black_hole = False
-        # The peer's TCP ports that this node uses, but to which it cannot open new connections over this path.
+        # The TCP ports on the peer that this node needs but cannot connect to over this path.
         self.blocked_ports: tuple[int, ...] = ()
         # Maps each second to [probes, lost]. Only routine probes count, because bursts would bias the loss rate.
         self._buckets: dict[int, list[int]] = {}
 
     def mark_new(self, now: float, *, second: bool) -> None:
-        """Mark the peer as new to this node, so that silence is not taken for an outage.
+        """Mark the peer as new to this node, so that a slow first handshake does not count as an outage.
 
-        With `second`, this node delays its first probe and lets the peer probe first.
+        If `second` is True, this node delays its first probe and lets the peer probe first.
         """
         self._handshakes = 2
         if second:
@@ -342,7 +355,8 @@ class LinkMonitor:
                 )
                 self._apply(LinkSignal.LOST, now, unanswered + detail)
         if now < (self.next_send if self._burst_left else self.next_send - early):
-            # No probe is due yet. Send one anyway if the previous probe told the peer to expect another by now.
+            # No probe is due yet. However, the previous probe may have announced the next one for now. In that case,
+            # send a probe anyway.
             return now >= self.promised_at - early
         self.last_sent = now
         if self._burst_left:
@@ -350,8 +364,8 @@ class LinkMonitor:
             self.next_send = now + self._settings.burst_interval_s if self._burst_left else self._next_idle(now)
             self._burst_deadline = max(self._first_overdue, now + self._last_wait - self._head_start)
         else:
-            # Count from the scheduled time rather than from now, so that the schedule does not drift, unless this probe
-            # is over half an interval late.
+            # Count the interval from the scheduled time, so that the schedule does not drift. If this probe is more
+            # than half an interval late, send the next one half an interval from now.
             self.next_send = max(self.next_send + self.idle_interval, now + self.idle_interval / 2)
         if self.state is UNKNOWN:
             self.next_send = min(self.next_send, now + FIRST_PROBE_WITHIN_S)
@@ -359,9 +373,7 @@ class LinkMonitor:
 
     @property
     def _verdict_at(self) -> float:
-        """Return the time at which the link goes down if none of the probes that are confirming its failure is
-        answered.
-        """
+        """Return the time at which the link goes down if the current burst of probes gets no reply."""
         assert self._burst_deadline is not None
         deadline = self._burst_deadline
         if self.state is SUSPECT:
@@ -373,9 +385,9 @@ class LinkMonitor:
 
     @property
     def _delays_failover(self) -> bool:
-        """Return whether waiting for this link's first reply holds up a failover.
+        """Return whether a failover has to wait until this link's state is known.
 
-        That is the case if the link carries the peer's traffic and the peer has already answered on another path.
+        This is the case if the link carries the peer's traffic and the peer has already answered on another path.
         """
         return self.carries and self._peer_seen is not None
 
@@ -383,8 +395,9 @@ class LinkMonitor:
     def reported_state(self) -> LinkState:
         """Return the link state to report to the peer.
 
-        If the link is suspect only because the peer said so, report its previous state. Otherwise each end would keep
-        making the other suspect the link again, endlessly if a round trip takes longer than a burst of probes.
+        If the link is suspect only because of the peer's report, return the previous state. Otherwise the two ends
+        would keep reporting the same suspicion back to each other. That loop would never end on a link whose round trip
+        is longer than a burst of probes.
         """
         return self._previous_state if self.state is SUSPECT and self._alarmed else self.state
 
@@ -404,9 +417,7 @@ class LinkMonitor:
 
     @property
     def burst_just_started(self) -> bool:
-        """Return whether the probe that `poll` just requested is the first one sent to confirm that the link has
-        failed.
-        """
+        """Return whether `poll` has just requested the first probe of a burst on a suspect link."""
         return self.state is SUSPECT and self._burst_left == self._settings.burst - 1
 
     @property
@@ -425,8 +436,9 @@ class LinkMonitor:
     def _confirm_wait(self) -> float:
         """Return the seconds to wait for a reply to the first probe of a burst (the probes that confirm a failure).
 
-        The wait is 2.5 round trips, not counting `_lag_allowance`. Together with the timeout of the missed probe that
-        started the burst, this makes nearly four round trips, so that a jump in RTT is not mistaken for an outage.
+        The wait is about 2.5 round trips, not counting `_lag_allowance`. Before the burst, one probe has already timed
+        out, so the total wait is nearly four round trips. A sudden rise in the round trip time therefore does not look
+        like an outage.
         """
         if self.rtt is None:
             return _FIRST_WAIT_S
@@ -442,7 +454,8 @@ class LinkMonitor:
     def _first_overdue(self) -> float:
         """Return the time at which the first probes of the current burst count as unanswered.
 
-        On a link that had lost or delayed no probe recently, this is no later than the timeout of the third probe.
+        If the link had no recent loss or delay before the burst, the wait ends when the third probe times out, at the
+        latest.
         """
         if self.state is not SUSPECT or not self.was_flawless:
             return self._confirm_deadline
@@ -450,10 +463,10 @@ class LinkMonitor:
 
     @property
     def _last_wait(self) -> float:
-        """Return the seconds to wait after a burst's last probe.
+        """Return the seconds to wait after the last probe of a burst.
 
-        The earlier probes have had longer to be answered, so the usual timeout is enough. If the link had lost or
-        delayed no probe recently, wait only until the third probe has timed out.
+        The usual timeout is enough, because the earlier probes of the burst have already had more time. If the link had
+        no recent loss or delay before the burst, wait only until the third probe has timed out.
         """
         settings, flawless = self._settings, self.state is SUSPECT and self.was_flawless
         usual = self.timeout - (max(settings.burst - 3, 0) * settings.burst_interval_s if flawless else 0.0)
@@ -471,8 +484,8 @@ class LinkMonitor:
     def _lag_allowance(self) -> float:
         """Return the extra seconds to wait for a burst's last reply, because this node or the peer is running late.
 
-        The allowance is the current lag of the slower end, so it also covers a stall that began during the burst. It is
-        added only once, so an event loop that is always late cannot postpone the decision forever.
+        The extra time is the current lag of the slower end, so it includes a delay that began during the burst. The
+        extra time is added only once. Otherwise an event loop that is always late could postpone the decision forever.
         """
         return 0.0 if self.rtt is None else max(self.own_lag, self.peer_lag)
 
@@ -483,10 +496,10 @@ class LinkMonitor:
             self.next_send = now
 
     def retune(self, idle_interval: float, settings: ProbeConfig, now: float, *, odd: bool = False) -> None:
-        """Apply a new probe interval and settings, keeping the link's state and any running burst.
+        """Apply a new probe interval and new settings. The link keeps its state and any running burst of probes.
 
-        `odd` is True at exactly one end of the link. When the interval grows, that end sends its next probe after half
-        an interval, so that the two ends take turns from the start.
+        `odd` must be True at exactly one end of the link. When the interval grows, that end sends its next probe after
+        only half an interval. The two ends then take turns right away.
         """
         self._settings = settings
         if idle_interval == self.idle_interval:
@@ -503,8 +516,8 @@ class LinkMonitor:
     def next_midpoint(self, heard_at: float) -> float:
         """Return when to send the next routine probe: about midway between two of the peer's probes.
 
-        Taking turns tests the link twice as often at no extra cost. The time is rounded to one of the send times that
-        all links share, because waking up the process costs more CPU than sending a probe.
+        When the two ends take turns, the link is tested twice as often at no extra cost. The result is rounded to one
+        of the send times that all links share, because waking up the process costs more CPU than sending a probe.
         """
         # The peer sent its probe half a round trip before it arrived here.
         midway = heard_at + (self.idle_interval - (self.rtt or 0.0)) / 2 % self.idle_interval
@@ -529,8 +542,8 @@ class LinkMonitor:
         if self.rtt is not None and rtt - self.rtt >= DELAYED_S:
             self._flawed_at = now
         if self.rtt is None or rtt < self.rtt / 2:
-            # Initialize the estimate as in RFC 6298. Also restart it when the RTT drops sharply, since the old value
-            # may have included a wait for a handshake.
+            # Start a new estimate, as RFC 6298 does for the first sample. Do the same when the round trip time drops
+            # sharply, because the old estimate may have included a wait for a handshake.
             self.rtt, self.rttvar = rtt, rtt / 2
         elif sent >= self._relearn_from:
             self.rtt, self.rttvar = rtt, min(self.rttvar, rtt / 2)
@@ -568,14 +581,16 @@ class LinkMonitor:
         return True
 
     def on_timeout(self, now: float, *, idle: bool = True, alarm: bool = False, promised: bool = False) -> bool:
-        """Record that a probe timed out. With `promised`, record instead that the peer's next probe is overdue.
+        """Record that a probe got no reply in time. If `promised` is True, record that the peer's probe is overdue.
 
-        Return True if this confirms a failure that so far only the peer had seen. The peer should then be notified at
-        once.
+        Return True if this timeout confirms a failure that only the peer had seen so far. The caller should then notify
+        the peer at once.
 
-        A missed routine probe (`idle`) makes the link suspect and starts a burst of probes. So does a missed probe that
-        reported another link's failure to the peer (`alarm`). A missed burst probe does not: on a path with a long
-        round trip it may time out after its burst has ended, so each burst on a lossy link would cause several more.
+        Two kinds of missed probe make the link suspect and start a burst of probes. One is a routine probe (`idle`).
+        The other is a probe that reported another link's failure to the peer (`alarm`).
+
+        A missed burst probe never starts a new burst. With a long round trip, a burst probe may time out after its
+        burst has ended. On a lossy link, each burst would then cause several more bursts.
         """
         self._streak = 0
         if idle and self.state is SUSPECT and self._alarmed and self.was_flawless:
@@ -602,7 +617,8 @@ class LinkMonitor:
         elif self.state is not SUSPECT or self._counts_from is not None or sent < self._burst_started_at:
             return False
         elif sent > self._burst_started_at + self._settings.burst * self._settings.burst_interval_s:
-            # All paths may have been silent for the whole burst, so its loss proves nothing. Start a new one.
+            # The other path answered only a probe that was sent after the burst. All paths may have been silent during
+            # the burst, so the missing replies prove nothing. Start a new burst.
             self._start_burst(now)
         # If the other path's packets were delayed, allow this path's replies to be a little later too.
         if self._is_outlived_by(other, now) and other.rtt is not None:
@@ -613,18 +629,19 @@ class LinkMonitor:
         return True
 
     def on_beat_sent(self, now: float) -> None:
-        """Count a probe that asks for no echo (a beat) as delivered as soon as it is sent.
+        """Record that a beat (a probe that asks for no echo) was sent, and assume that it will arrive.
 
-        This assumption corrects itself. If the probe is lost, the peer reports the link as suspect, and all probes then
-        ask for echoes for a while.
+        If the beat is lost, the peer notices and reports the link as suspect. All probes then ask for echoes for a
+        while, so further losses are counted.
         """
         self._count_probe(now, lost=False)
         self._all_beats += 1
 
     def on_beat_received(self, now: float) -> None:
-        """Treat a probe from the peer that asks for no echo (a beat) like a reply.
+        """Record a beat (a probe that asks for no echo) from the peer, and treat it like a reply.
 
-        It proves both directions, because the peer sends beats only while it receives all of this node's probes.
+        A beat shows that both directions work, because the peer sends beats only while it receives all of this node's
+        probes.
         """
         self._all_beats += 1
         if self.state is UP:
@@ -644,14 +661,15 @@ class LinkMonitor:
     def expect_burst(self, other: LinkMonitor, now: float) -> None:
         """Set the time at which this link goes down unless one of the peer's probes arrives on it.
 
-        Call this when the peer reports over `other` that it suspects this link. The peer sent that report together with
-        the first probe of its burst, so those probes should arrive soon. This node waits as long as the peer itself
-        waits for replies, minus the time that the report and the replies spend in transit.
+        Call this when the peer reports over the link `other` that this link is suspect. The peer starts a burst of
+        probes on this link when it sends the report, so the probes should arrive soon. The wait equals the peer's own
+        wait for replies minus one round trip. That round trip is the travel time of the report plus the travel time of
+        the replies.
         """
         if self.state is not SUSPECT or self.rtt is None or other.rtt is None:
             return
-        # The last condition excludes a link that fails only towards the peer. On such a link, the peer's probes would
-        # have kept arriving here after this node sent the packet that the peer is missing.
+        # The last condition checks that the peer's probes stopped arriving well before the peer sent its report. If the
+        # probes kept arriving, the link may have failed only in the direction towards the peer.
         if self._is_outlived_by(other, now) and other.on_time and self._peer_sent < other._peer_sent - self.rtt / 2:
             burst_duration = (self._settings.burst - 1) * self._settings.burst_interval_s + self._last_wait
             self._overdue_at = min(self._overdue_at, now + burst_duration - min(other.rtt, self.rtt))
@@ -718,16 +736,16 @@ class LinkMonitor:
         if not late:
             self.heard_seq = seq
         elif not self._overtaken and self.state not in (UNKNOWN, DOWN):
-            # Count a run of late probes once, because after a switch to a shorter route one probe overtakes all that
-            # are in flight.
+            # Count several late probes in a row as one event. After a switch to a shorter route, a single probe
+            # overtakes all the probes that are still on the old route.
             self.reordered += 1
         self._overtaken = late
 
     def on_wide_sent(self, now: float, *, previous_lost: bool) -> None:
         """Record that a full-size probe is being sent.
 
-        `previous_lost` means that the previous full-size probe was never answered. That loss counts only if a small
-        probe has been answered since, which shows that the size was the cause.
+        `previous_lost` means that the previous full-size probe was never answered. The loss counts only if a small
+        probe has been answered since then. Otherwise the link itself may have failed, whatever the packet size.
         """
         if previous_lost and self.last_reply is not None and self.last_reply >= self.wide_sent_at:
             if not self.wide_lost:
@@ -765,7 +783,10 @@ class LinkMonitor:
         return True
 
     def lost_by_size(self, now: float) -> int:
-        """Return how many full-size probes to the current endpoint were lost in a row, or 0 if that may be chance."""
+        """Return how many full-size probes to the current endpoint were lost in a row.
+
+        Return 0 if ordinary packet loss could explain the lost probes.
+        """
         if self.wide_lost_at_endpoint and (self.black_hole or not self.loss(now, _WINDOW_S)):
             return self.wide_lost_at_endpoint
         return 0
@@ -789,9 +810,9 @@ class LinkMonitor:
         return other.usability.unusable and self.state in ALIVE and self.usability > other.usability
 
     def large_lost_s(self, now: float) -> float | None:
-        """Return for how many seconds full-size probes have been lost while small ones pass.
+        """Return for how many seconds the link has been losing full-size probes while small probes pass.
 
-        Return None unless enough of them were lost to rule out chance.
+        Return None if the link is down or unknown, or if too few full-size probes were lost to rule out chance.
         """
         if self.wide_lost < _WIDE_LOSS_THRESHOLD or self.state not in (UP, DEGRADED, SUSPECT):
             return None
@@ -807,7 +828,10 @@ class LinkMonitor:
             self._settle_paid_at = max(self._settle_paid_at, now) + _SETTLE_COST_S
 
     def _is_outlived_by(self, other: LinkMonitor, now: float) -> bool:
-        """Return whether only this link has failed: neither link was losing or delaying probes, and `other` is up."""
+        """Return whether the failure affects only this link.
+
+        This is the case if `other` has stayed up, and neither link was losing or delaying probes before the failure.
+        """
         return self.was_flawless and other.is_flawless(now) and other.state is UP and other.since < self.since
 
     def _lag_allowance_text(self) -> str:
@@ -864,7 +888,7 @@ class LinkMonitor:
             self._end_burst()
 
     def _count_probe(self, sent: float, *, lost: bool) -> None:
-        """Add a probe to the loss statistics, under the second in which it was sent rather than the current one."""
+        """Add a probe to the loss statistics. The probe is counted in the second in which it was sent."""
         second = int(sent)
         bucket = self._buckets.get(second)
         if bucket is None:

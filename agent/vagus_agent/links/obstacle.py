@@ -1,4 +1,4 @@
-"""Defines `Obstacle`, with which the host, port, pod and traffic checks report a problem and its remedy."""
+"""Defines `Obstacle`, a problem with a path and its remedy. The host, port, pod and traffic checks report these."""
 
 from __future__ import annotations
 
@@ -22,7 +22,8 @@ class Obstacle:
     subject: str
     text: str
     remedy: str
-    # The interface that the traffic is diverted to; see `messages.Link.diverted_to`.
+    # If the problem is that traffic leaves through the wrong interface, this names the interface. See
+    # `messages.Link.diverted_to`.
     diverted_to: str = ""
 
     def __str__(self) -> str:

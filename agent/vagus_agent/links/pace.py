@@ -1,22 +1,27 @@
-"""Chooses each link's probe interval: short where an outage would affect traffic, and long elsewhere.
+"""Chooses how often each link is probed: often where an outage would affect traffic, and rarely elsewhere.
 
-| pair | current path | other paths |
-| --- | --- | --- |
-| watched: the `MAX_WATCHED` most important pairs in use | `idle_interval_s` | `STANDBY_S` |
-| busy: the other pairs in use | `BUSY_S` | as for a quiet pair |
-| quiet | `quiet_interval_s` | `QUIET_STANDBY_FACTOR` times that |
+A *pair* is this node and one peer. Each node sorts its pairs into three groups:
 
-Each end ranks its own pairs, and its echoes carry the interval that it wants. If one end ranks a pair only as busy,
-both ends treat it as busy, so that many workers do not each probe a server at full rate.
+  - *Watched* pairs are the `MAX_WATCHED` most important pairs that have traffic. Their current path is probed at full
+    rate, every `idle_interval_s`. Their standby paths are probed every `STANDBY_S`.
+  - *Busy* pairs are the other pairs that have traffic. Their current path is probed every `BUSY_S`.
+  - *Quiet* pairs have no traffic. Their current path is probed every `quiet_interval_s`.
 
-If both ends watch a stable link, most probes are *beats*, which get no echo. As in BFD, each end notices when the
-other's beat is overdue. This detects a failure just as fast, with little more than half the packets.
+The standby paths of busy and quiet pairs are probed every `QUIET_STANDBY_FACTOR` × `quiet_interval_s`. A link that is
+down is probed every `STANDBY_S` instead, so that its recovery is noticed. No link is probed more often than its path's
+`idle_interval_s` allows.
 
-A link that is down is probed like a watched pair's standby, so that its recovery is noticed.
+The two ends of a pair may choose different groups, so each echo carries the interval that its sender wants. If one end
+watches the pair and the other end finds it only busy, both ends treat the pair as busy. This keeps many workers from
+all probing one server at full rate.
 
-Standby paths need no fast probes, because a node that suspects the current path probes the others at once. Also, when a
-watched link goes down, `Prober` immediately probes every other link over that path. A node's probe rate therefore grows
-with its traffic, not with the size of the fleet.
+If both ends watch a stable link, most probes are *beats*: probes that ask for no echo. As in BFD, each end notices when
+a beat from the other end is overdue. Beats detect a failure as fast as echoes do, with little more than half the
+packets.
+
+Slow probing does little harm, because a failure triggers extra probes. A node that suspects the current path probes the
+peer's standby paths at once. When a link goes down, `Prober` also probes all other peers on that path at once. A node's
+probe rate therefore grows only with its traffic, and not with the size of the fleet.
 """
 
 from __future__ import annotations
@@ -29,16 +34,16 @@ from vagus_protocol.messages import LinkState
 
 # The maximum number of pairs that one node probes at full rate.
 MAX_WATCHED: Final = 4
-# To replace one of the pairs that are probed at full rate, another pair must have this many times that pair's traffic.
+# A pair that is probed at full rate loses its place only to a pair with this many times as much traffic.
 _DISPLACE_FACTOR: Final = 2.0
 # Seconds between probes of a pair that has traffic but is not among the top `MAX_WATCHED`. The two ends take turns, so
 # a failure is detected within a second, even on a link with a long round trip.
 BUSY_S: Final = 0.5
 STANDBY_S: Final = 4.0
-# For the `MAX_WATCHED` most important pairs, the standby path is probed at full rate in two cases: for its first
-# `_WARMUP_PROBES` probes, and whenever it may be better than the current path. It may be better if the current path
-# loses packets, or is slower both by `_SLOWER_FACTOR` and by `_SLOWER_S` seconds. The factor alone would react to noise
-# on a LAN.
+# The standby path of one of the `MAX_WATCHED` most important pairs is sometimes probed at full rate. This happens
+# during the standby's first `_WARMUP_PROBES` probes, and while the standby may be better than the current path. The
+# standby may be better if the current path loses packets or is much slower. Much slower means by the factor
+# `_SLOWER_FACTOR` and also by `_SLOWER_S` seconds, because on a LAN even noise exceeds the factor.
 _WARMUP_PROBES: Final = 32
 _SLOWER_FACTOR, _SLOWER_S = 1.5, 0.01
 # For a pair without traffic, the standby path's probe interval is this many times that of the current path.
@@ -47,8 +52,9 @@ QUIET_STANDBY_FACTOR: Final = 3
 _MAX_INTERVAL_S: Final = 60.0
 # A pair counts as in use for this many seconds after its last traffic.
 _IN_USE_S: Final = 60.0
-# The number of beats (probes that ask for no echo) after each ordinary probe, once a link has been up for
-# `_BEATS_AFTER_S` without a missed probe. Ordinary probes are still needed to measure round trip and loss.
+# A stable link sends `BEATS` beats (probes that ask for no echo) after each ordinary probe. A link is stable once it
+# has been up for `_BEATS_AFTER_S` without a missed probe. The ordinary probes are still needed to measure the round
+# trip time and the loss.
 BEATS: Final = 7
 _BEATS_AFTER_S: Final = 10.0
 
@@ -109,10 +115,10 @@ class PeerRanking:
     def update(
         self, traffic: Mapping[str, float], members: Collection[str], peers: Collection[str], now: float
     ) -> None:
-        """Update the ranking. `traffic` maps the peers in use to their recent byte counts.
+        """Update the ranking. `traffic` maps each peer that has traffic to its recent byte count.
 
-        `members` are the peers in this node's etcd cluster. They rank first regardless of traffic, because two
-        followers exchange little now but will need each other in an election.
+        `members` are the peers in this node's etcd cluster, and they always rank first. Two etcd followers exchange
+        little traffic, but they need each other as soon as there is an election.
         """
         self._in_use_until.update(dict.fromkeys((*traffic, *members), now + _IN_USE_S))
         self._in_use_until = {

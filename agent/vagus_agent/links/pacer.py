@@ -27,11 +27,11 @@ class ManagedTunnels(Protocol):
 
 
 class ProbePacer:
-    """Probes peers with traffic frequently, and other peers rarely.
+    """Probes a peer often if there is traffic to it, and rarely if there is none.
 
     `transport(link)` returns how the link's tunnel reaches the peer, and through which relay. `is_allowed()` returns
-    whether probe intervals may vary. `on_tailscale_surge` is called when Tailscale carries new traffic, because only
-    tailscaled knows which peer that traffic belongs to.
+    whether probe intervals may vary. `on_tailscale_surge` is called when the traffic on Tailscale's interface rises
+    sharply. The callback should query tailscaled, because only tailscaled knows which peer the traffic belongs to.
     """
 
     def __init__(

@@ -1,14 +1,20 @@
-"""Schedules the probes for all of a node's links and interprets the replies. It uses no sockets.
+"""Schedules the probes for all of a node's links and interprets the replies. The sockets are in `udp.py`.
 
-The two ends of a link take turns to probe it (see `LinkMonitor.next_midpoint`), so one of them probes a failed link
-within about half a probe interval. The worst case is 0.65 intervals, because send times are rounded to slots. When that
-probe times out, its sender starts a burst (a quick series of probes) and notifies the other end over every other path.
-The other end starts its own burst at once, and both bursts end together. The detection time is:
+A failed link is detected in three steps:
 
-    worst = 0.65 × idle_interval_s + timeout + (burst - 1) × burst_interval_s + confirm_floor_s
+  1. One end sends its next probe. The two ends take turns (see `LinkMonitor.next_midpoint`), so this happens within
+     about half a probe interval. Send times are rounded, which makes the worst case 0.65 intervals.
+  2. The probe times out. Its sender starts a burst (a quick series of probes) and notifies the other end over every
+     other path. The other end starts its own burst at once.
+  3. Neither burst gets a reply, and both ends declare the link down at the same time.
 
-With the defaults, that is 295 ms if the round trip is short. If it is long, the timeout replaces `confirm_floor_s`. A
-link that has lost or delayed a probe in the last minute waits 2.5 round trips from the start of the burst.
+The longest detection time is therefore:
+
+      0.65 × idle_interval_s + timeout + (burst - 1) × burst_interval_s + confirm_floor_s
+
+With the default settings and a short round trip, the result is 295 ms. With a long round trip, the last term is the
+probe timeout instead of `confirm_floor_s`. If the link has lost or delayed a probe in the last minute, step 3 takes at
+least 2.5 round trips.
 """
 
 from __future__ import annotations
@@ -49,42 +55,46 @@ _NO_LAG_S: Final = 0.001
 # Routine probes that are due within this many seconds are sent early with the others, because waking up the process
 # costs more CPU than sending a probe.
 _COALESCE_S: Final = 0.002
-# After the event loop has been late, probe timeouts are extended. The extension then halves once in this many seconds.
+# When the event loop has been late, the agent waits longer for replies. The extra wait shrinks over time, with a
+# half-life of this many seconds.
 _LAG_HALF_LIFE_S: Final = 2.0
-# The maximum seconds by which lag may extend a timeout, so that a peer that claims to be slow cannot hide a dead path.
+# Lag extends a timeout by at most this many seconds. Otherwise a peer could hide a dead path by reporting a large lag.
 _LAG_CAP_S: Final = 0.5
 # The lag in seconds to assume on a machine that is starved of CPU. The agent's own lag is too low an estimate, because
 # tunnel daemons wait for the CPU too. In a test on two overloaded cores, a daemon was silent for 0.46 s while the agent
 # was only 0.03 s late (docs/decisions/0003).
 _STARVED_LAG_S: Final = 0.4
 _STARVED_PSI: Final = 0.7
-# This many runnable tasks per core suggest that the CPU is starved. CPU pressure (PSI) averages over 10 s and reacts
-# slowly, so with this many tasks its threshold drops from `_STARVED_PSI` to `_QUEUED_PSI`. On a kernel without PSI, the
-# mean task count since the last report must be this high too, so that a brief peak does not count.
+# The CPU may be starved if there are `_STARVED_PER_CORE` runnable tasks per core. CPU pressure (PSI) must confirm this.
+# PSI is a 10 s average and reacts slowly, so the lower threshold `_QUEUED_PSI` then applies instead of `_STARVED_PSI`.
+# On a kernel without PSI, the mean number of tasks since the last report must also reach `_STARVED_PER_CORE`. This
+# keeps a brief peak from counting.
 _STARVED_PER_CORE: Final = 6
 _QUEUED_PSI: Final = 0.3
-# After a link has lost this many full-size probes, send one on related links too: to the other peers on this path,
-# which may have the same problem, and over this peer's other paths, which may have to take over.
+# After a link has lost this many full-size probes, related links get a full-size probe too. The other peers on the same
+# path are tested, because they may have the same problem. The other paths to the same peer are tested, because one of
+# them may have to take over.
 _WIDE_LOSSES_BEFORE_SPREAD: Final = 3
 # An IPv4 header is this many bytes shorter than an IPv6 header.
 _IPV4_EXTRA_BYTES: Final = 20
 _STALL_WINDOW_S: Final = 60.0
-# The rate limit for probes that confirm a failure: an initial allowance, and a refill rate per second. The allowance
-# covers 18 peers with 5 probes each, as when the overlay fails. Without a limit, such probes on every link would make a
-# fleet-wide CPU overload worse. Peers that are probed at full rate are exempt.
+# The rate limit for bursts (the quick probes that confirm a failure). A node may send `_BURST_PROBES` such probes at
+# once, and then `_BURST_PROBES_PER_S` per second. The first number is enough for 18 peers with 5 probes each, which a
+# failure of the overlay needs. Without a limit, bursts on every link would make a CPU overload of the whole fleet
+# worse. The limit does not apply to peers that are probed at full rate.
 _BURST_PROBES, _BURST_PROBES_PER_S = 90, 20
 # Seconds after which an unanswered probe is forgotten and counted as lost.
 _FORGET_S: Final = 3.0
 _LOSS_CHECK_S: Final = 2.0
-# Verifying a move sends this many probes, spread over the first half of `_VERIFY_S`, so that neither packet loss nor a
-# brief tunnel stall decides the result.
+# A move is verified with this many probes. They are spread over the first half of `_VERIFY_S`, so that one lost packet
+# or a brief stall of the tunnel does not fail the move.
 _VERIFY_PROBES: Final = 5
 _VERIFY_S: Final = 1.0
 # If the event loop is running late, the time allowed for verifying a move grows by this multiple of the lag. A packet
 # can be held up in four places: both agents and both tunnel daemons.
 _VERIFY_LAGS: Final = 4
-# To measure a move's interruption of traffic, send a probe every `_GAP_PROBE_INTERVAL_S` (the resolution) for
-# `_GAP_DURATION_S`. Then wait for the last replies, within the bounds of `_GAP_WAIT_S`.
+# To measure how long a move interrupts traffic, the agent sends a probe every `_GAP_PROBE_INTERVAL_S` for
+# `_GAP_DURATION_S`. It then waits for the last replies. `_GAP_WAIT_S` holds the shortest and the longest such wait.
 _GAP_PROBE_INTERVAL_S: Final = 0.02
 _GAP_DURATION_S: Final = 3.0
 _GAP_WAIT_S: Final = (0.5, 1.0)
@@ -100,7 +110,11 @@ def is_cpu_starved(system: System) -> bool:
 
 
 class _Outstanding(Struct):
-    """An expected packet: the echo to a probe or, with `promised`, a probe that the peer has announced."""
+    """A packet that this node is waiting for.
+
+    Normally this is the echo to one of this node's probes. If `promised` is True, it is the next probe that the peer
+    has announced.
+    """
 
     link: LinkMonitor
     sent: float
@@ -117,7 +131,8 @@ class _Outstanding(Struct):
 class ProbeDatagram(Struct, frozen=True):
     """A datagram to send to `peer` over `path`.
 
-    A `pinned` datagram is forced through the path's interface. Any other is routed like application traffic.
+    If `pinned` is True, the datagram is forced through the path's interface. Otherwise the kernel routes the datagram
+    like application traffic.
     """
 
     peer: str
@@ -171,10 +186,10 @@ class TrafficGap(Struct, frozen=True):
 
 
 class _GapMeasurement(Struct):
-    """A running measurement of the interruption during a move.
+    """A running measurement of how long a move interrupts traffic.
 
-    `sent` maps each sequence number to (sent, sent_us), in sending order. `answered` maps it to the echo's arrival
-    time, minus the time that the peer held the probe.
+    Both dicts are keyed by the probe's sequence number. `sent` holds the send time in seconds and in microseconds, in
+    sending order. `answered` holds the echo's arrival time, minus the time that the peer took to answer.
     """
 
     peer: str
@@ -207,8 +222,8 @@ class _ProbedPeer(Struct):
     name: str
     hash: int
     links: dict[str, LinkMonitor]
-    # The random id of the peer's agent process. It is learned only from echoes, which answer a fresh probe and so
-    # cannot be replays.
+    # The random ID of the peer's agent process. The ID is taken only from echoes. An echo must match a probe that this
+    # node has just sent, so it cannot be a replay.
     boot: int | None = None
     last_seq: int | None = None
     views: Views = ()
@@ -218,10 +233,10 @@ class _ProbedPeer(Struct):
 
 
 class Prober:
-    """The probing engine.
+    """Decides which probes to send, and updates the links from the packets that arrive.
 
-    Call `on_datagram` for every datagram, and `poll` when `due` is reached or `stale` is set. Collect `changes` and
-    `proofs` after either call.
+    Call `on_datagram` for every datagram. Call `poll` when the time `due` is reached or when `stale` is True. After
+    either call, collect the results from `changes` and `proofs`.
     """
 
     def __init__(self, config: Config, key: bytes, boot: int, now: float, phase: float) -> None:
@@ -234,7 +249,7 @@ class Prober:
         self.gaps: list[TrafficGap] = []
         self.links: list[LinkMonitor] = []
         self.routes = RouteChecks()
-        # Set when a peer's view of a link changes. The caller resets it.
+        # Set to True when a peer reports a new state for a link. The caller resets it.
         self.peer_changed = False
         self.rejected = 0
         # The recent stalls (moments when all paths to a peer were delayed together), each as (end time, peer,
@@ -253,8 +268,8 @@ class Prober:
         self._outstanding: dict[int | LinkMonitor, _Outstanding] = {}
         self._verifications: dict[str, _RunningVerification] = {}
         self._measurements: dict[str, _GapMeasurement] = {}
-        # Maps each path to the payload size that fills an IPv6 packet. Probes to `ipv4_peers` need a larger payload to
-        # reach the same packet size, because the IPv4 header is shorter.
+        # `wide_bytes` maps each path to the payload size of a full-size probe over IPv6. The peers in `ipv4_peers` are
+        # probed over IPv4. Their probes need a larger payload, because the IPv4 header is shorter.
         self.wide_bytes: dict[str, int] = {}
         self.ipv4_peers: Collection[str] = ()
         # Maps each (peer, path) to the sequence number and send time of the full-size probe that is in flight.
@@ -282,8 +297,8 @@ class Prober:
         """Add a peer and its links. `previous` is the peer's previous entry, whose state is carried over."""
         entry = _ProbedPeer(peer.name, name_hash(peer.name), {})
         if previous is not None:
-            # Carry over only these fields. The link states that the peer has reported are dropped on purpose, so that
-            # its next packet counts as news and is also applied to newly added links.
+            # Keep only these fields, and forget the link states that the peer has reported. The states in the peer's
+            # next packet then count as changed, so they are also applied to newly added links.
             entry.boot, entry.last_seq, entry.answers_wide = previous.boot, previous.last_seq, previous.answers_wide
         for path in paths:
             link = previous.links.get(path.name) if previous is not None else None
@@ -323,7 +338,8 @@ class Prober:
     def mark_new(self, links: Sequence[LinkMonitor], now: float) -> None:
         """Give `links` more time for their first handshake, because their peers are new to this node.
 
-        Call this before their first probe. Links that are unknown only because the agent restarted do not need it.
+        Call this before the first probe on these links. Do not call it for links whose state is unknown only because
+        the agent has restarted.
         """
         for link in links:
             link.mark_new(now, second=self._own_hash > self._peers[link.peer].hash)
@@ -385,7 +401,7 @@ class Prober:
 
     @property
     def due(self) -> float:
-        """Return the cached result of `deadline`. It is valid if `poll` sent nothing and nothing has happened since."""
+        """Return the cached value of `deadline`. The value is outdated once a probe is sent or an event arrives."""
         return self._due
 
     @property
@@ -414,8 +430,8 @@ class Prober:
 
         Pass all waiting datagrams to `on_datagram` first, because any echo that is still missing counts as late.
         """
-        # Measure the event loop's lag only if this call is late, or if an earlier lag still has to decay. Comparing
-        # with the cached deadline is enough, because no datagram can have moved a deadline into the past.
+        # Measure the event loop's lag only if this call is late, or if an earlier lag has not decayed to zero yet. The
+        # cached deadline `_due` is good enough for this test, because a datagram never moves a deadline into the past.
         if self._lag or now - self._due > _ORDINARY_LAG_S:
             self._track_lag(now)
         sends: list[ProbeDatagram] = []
@@ -450,9 +466,9 @@ class Prober:
         return sends
 
     def _within_burst_budget(self, link: LinkMonitor, now: float) -> bool:
-        """Return whether the rate limit lets the link send a probe to confirm a failure now.
+        """Return whether the link may send its next probe now, under the rate limit for probes that confirm a failure.
 
-        If not, postpone the probe.
+        If the limit is reached, this also postpones the probe.
         """
         if self._watched is None or link.peer in self._watched or not link.wants_burst_probe or now < link.next_send:
             return True
@@ -483,9 +499,9 @@ class Prober:
         )
 
     def _track_lag(self, now: float) -> None:
-        # Measure how late the event loop is, counting from the later of two deadlines: the one that the timer was set
-        # for (`_due`) and the current one. The current one may be earlier just because timeouts have shrunk since, and
-        # that must not count as lateness.
+        # Measure how late the event loop is. The timer was set for `_due`, but `deadline` may have become earlier since
+        # then because timeouts have shrunk. The event loop is not to blame for that change, so count from the later of
+        # the two times.
         late = now - max(self._due, self.deadline)
         self._lag *= 0.5 ** ((now - self._lag_at) / _LAG_HALF_LIFE_S)
         self._lag_at = now
@@ -529,10 +545,11 @@ class Prober:
     # --- verification ------------------------------------------------------------------------------------------
 
     def verify(self, peer: str, path: str, now: float) -> None:
-        """Start verifying that packets to `peer` that follow the kernel's route use `path` and are answered.
+        """Start verifying that ordinary traffic to `peer` uses `path` and gets through.
 
-        The next `poll` returns the probes. The result appears in `proofs`, unless another verification of the same peer
-        starts first. These probes affect neither the link's loss nor its state.
+        The test uses probes that the kernel routes like application traffic, starting with the next `poll`. These
+        probes affect neither the link's loss nor its state. The result appears in `proofs`. A new verification for the
+        same peer cancels this one.
         """
         link = self._peers[peer].links[path]
         duration = max(_VERIFY_S, 3 * link.timeout) + _VERIFY_LAGS * max(link.own_lag, link.peer_lag)
@@ -566,7 +583,8 @@ class Prober:
     ) -> None:
         """Process the echo of a probe that verifies a move.
 
-        The peer replies on the `path` on which the probe arrived.
+        `path` is the path on which the echo arrived. The probe took the same path, because the peer always replies on
+        the path of the probe.
         """
         link = verification.link
         if path != link.path:
@@ -615,8 +633,8 @@ class Prober:
     def on_foreign_datagram(self, data: bytes, source_peer: str | None) -> list[ProbeDatagram]:
         """Process a datagram that arrived on an interface that belongs to no path.
 
-        Only a probe with which the peer checks its route is answered. Its arrival shows that the peer's traffic gets
-        here, even if not over a configured path.
+        The datagram is answered only if it is a peer's route check (see route_check.py). The answer shows the peer that
+        its traffic reaches this node, although not over a configured path.
         """
         packet, peer = unpack(data, self._key), self._peers.get(source_peer or "")
         if (
@@ -657,12 +675,12 @@ class Prober:
             return [self._echo(peer, path, packet, hold)]
         if packet.kind is not Kind.ECHO:
             sends = [self._echo(peer, path, packet, hold)] if packet.kind is Kind.PROBE else []
-            # Sequence numbers restart with the peer's agent, so compare them only if the packet is from the process
-            # that we know.
+            # The peer's sequence numbers start over when its agent restarts. Compare sequence numbers only if the
+            # packet has the process ID (`boot`) that we already know for this peer.
             same_boot = packet.boot == peer.boot
             if packet.interval_ms:
-                # The interval is set only in a link's own probes. Probes that test the kernel's route carry 0, and must
-                # not affect the link.
+                # Only the probes that monitor a link carry an interval. Probes that test the kernel's route carry 0,
+                # and must not change the link's state.
                 link = peer.links[path]
                 late = same_boot and not _is_newer(packet.seq, link.heard_seq)
                 link.on_peer_probe(late=late, seq=packet.seq if same_boot else link.heard_seq)
@@ -685,8 +703,8 @@ class Prober:
                         alarmed.expect_burst(peer.links[path], arrived)
             return sends
         self._on_echo(peer, path, packet, arrived, now)
-        # Avoid recomputing the deadline after an ordinary echo while other echoes are still expected. Their probes were
-        # sent at the same time, so `due` still applies.
+        # Recomputing the next deadline is unnecessary after an ordinary echo if more echoes are expected. The remaining
+        # probes were sent at the same time as this one, so `due` is still correct.
         settled = self._outstanding and peer.links[path].state in ALIVE and not (self.changes or self.proofs)
         self.stale |= not settled
         return []
@@ -742,7 +760,7 @@ class Prober:
             return
         measurement = self._measurements.get(peer.name)
         if measurement is not None and packet.seq in measurement.sent:
-            # Accept the echo on any path, because the old path carries it before the move.
+            # Accept the echo on any path. Until the move takes effect, echoes arrive on the old path.
             if measurement.sent[packet.seq][1] == packet.sent_us:
                 measurement.answered[packet.seq] = arrived - packet.hold_us / 1e6
             return
@@ -771,18 +789,19 @@ class Prober:
     def _record_stall(self, peer: _ProbedPeer, link: LinkMonitor, rtt: float, peer_lag: float, now: float) -> None:
         """Record a stall if this reply was delayed while all paths to the peer were silent.
 
-        Delays caused by lag on either machine do not count.
+        A stall is a delay in the network. Nothing is recorded if this node or the peer was running late.
         """
         delay = rtt - (link.rtt or rtt)
         only_path = not any(other is not link and other.state not in (DOWN, UNKNOWN) for other in peer.links.values())
         if link.all_silent:
             peer.silence = link.since, now
-        # Count every delayed reply that arrives just after the silence ended, not only the first. The first one may
-        # belong to a recent probe and show hardly any delay.
+        # When the silence ends, several delayed replies arrive together. Check all of them. The first reply may belong
+        # to a recent probe and show hardly any delay.
         started, ended = peer.silence
         if delay < DELAYED_S or now - ended > DELAYED_S or only_path or link.own_lag or peer_lag:
             return
-        # The probe may have been sent in the middle of the silence, so use the longer of the two durations.
+        # A probe that was sent in the middle of the silence shows only part of the stall. Use the length of the silence
+        # if that is longer than the probe's delay.
         delay = max(delay, now - started)
         # Record each stall only once, however many replies it delayed.
         if not any(name == peer.name and ended_at > now - delay for ended_at, name, _ in self._stalls):
@@ -800,9 +819,10 @@ class Prober:
         )
 
     def _apply_peer_views(self, peer: _ProbedPeer, packet: Packet, now: float) -> Sequence[LinkMonitor]:
-        """Record the link states that the peer reports, and start a burst of probes on each link that it finds failing.
+        """Record the link states that the peer reports in `packet`.
 
-        Return the links that the peer has just begun to suspect.
+        If the peer newly reports a link as suspect or down, this node starts a burst of probes on that link. Return the
+        links that the peer has just begun to suspect.
         """
         lag = min(packet.lag_ms / 1000, _LAG_CAP_S)
         for link in peer.links.values():
@@ -823,10 +843,10 @@ class Prober:
         return alarmed
 
     def _align(self, peer: _ProbedPeer, interval_ms: int, heard: float, now: float) -> None:
-        """Schedule this node's probes to the peer midway between the peer's own probes, so that the two take turns.
+        """Schedule this node's probes midway between the peer's probes, so that the two ends take turns.
 
-        Only the end whose name has the higher hash adjusts its schedule. If both did, they would keep shifting each
-        other.
+        Only the end whose name has the higher hash adjusts its schedule. If both ends adjusted, each change would
+        trigger another change at the other end.
         """
         same_rate = [link for link in peer.links.values() if interval_ms == round(link.idle_interval * 1000)]
         if same_rate and self._own_hash > peer.hash:
@@ -839,9 +859,9 @@ class Prober:
     def _scheduled_probe(self, link: LinkMonitor, now: float) -> ProbeDatagram:
         if not (pace.can_use_beats(link, now) and supports_beats(self._peers[link.peer].boot)):
             return self._probe(link, now)
-        # A probe may go without an echo (a beat) only if both ends announce when their next probe is due. The peer
-        # needs this node's announcement to notice that the probe was lost. This node needs the peer's announcements to
-        # detect a failure without echoes.
+        # Send a beat (a probe that asks for no echo) only if both ends have announced when their next probe is due.
+        # Without echoes, an overdue probe is the only sign of a failure. Each end therefore needs the other end's
+        # announcement.
         beat = link.promised_at < inf and link in self._outstanding and link.beats < pace.BEATS
         return self._probe(link, now, promise=True, beat=beat)
 
@@ -910,7 +930,7 @@ class Prober:
         return ProbeDatagram(peer, path, pack(packet, self._key, size))
 
     def _probe_same_path(self, link: LinkMonitor, now: float) -> None:
-        """Probe all other links on the same path at once, because the failure of `link` may affect every peer."""
+        """Probe all other links on the path of the failed `link` at once. The path may have failed for every peer."""
         for other in self.links:
             if other.path == link.path and other.state in ALIVE:
                 other.probe_soon(now)

@@ -1,9 +1,15 @@
-"""Checks periodically that packets reach each peer over the kernel's own route.
+"""Checks periodically that ordinary traffic reaches each peer.
 
-A link's probes are *pinned*: forced through its interface. They therefore bypass routing rules that capture ordinary
-traffic, so an unpinned probe is sent now and then. While it goes unanswered, more follow, each together with a pinned
-probe (its *twin*). The route counts as broken after `_TWINS` twins, but no unpinned probe, were answered. Loss, a stall
-or a dead path affect both probes alike, so chance gives a wrong result at most once in 2 ** `_TWINS` checks.
+A link's probes are *pinned*: they are forced through the path's interface. A wrong routing rule can therefore misdirect
+ordinary traffic while the link still looks fine. To detect this, the agent occasionally sends an *unpinned* probe,
+which the kernel routes like ordinary traffic.
+
+If the unpinned probe gets no answer, the agent repeats it. Each repeat is sent together with a pinned probe for
+comparison, called its *twin*. The route counts as broken once `_TWINS` twins have been answered while no unpinned probe
+has.
+
+Packet loss, a stall or a dead path affects both kinds of probe equally. A working route is therefore reported as broken
+at most once in 2 ** `_TWINS` checks.
 """
 
 from __future__ import annotations
@@ -17,10 +23,11 @@ from vagus_agent.links.link import LinkMonitor
 
 _TWINS: Final = 24
 _RETRY_S: Final = 0.25
-# An unanswered check is retried every `_SLOW_RETRY_S` seconds instead of every `_RETRY_S` after `_FAST_ATTEMPTS`
-# attempts without a result, and while the route is known to fail.
+# An unanswered check is normally retried every `_RETRY_S`. The retries slow down to one every `_SLOW_RETRY_S` after
+# `_FAST_ATTEMPTS` attempts, or once the route counts as broken.
 _FAST_ATTEMPTS, _SLOW_RETRY_S = 40, 2.0
-# Check the route once per this many link probes, with the interval clamped to this range of seconds.
+# The route is checked once for every `_PROBES_PER_CHECK` probes of the link. The time between checks stays between
+# `_MIN_INTERVAL_S` and `_MAX_INTERVAL_S`.
 _PROBES_PER_CHECK, _MIN_INTERVAL_S, _MAX_INTERVAL_S = 40, 10.0, 300.0
 
 
@@ -41,9 +48,9 @@ class _RouteCheckState:
     family: int = 0
     sent_at: float = -inf
     path: str = ""
-    # Both counts start over whenever a normally routed probe is answered. `attempts` counts the normally routed probes
-    # sent since then. Each is sent with a control probe that is forced through the path's interface, and `twins` counts
-    # the control probes that were answered.
+    # `attempts` counts the normally routed probes that went unanswered in a row. Each retry is sent together with a
+    # comparison probe that is forced through the path's interface. `twins` counts the comparison probes that were
+    # answered. An answer to a normally routed probe resets both counts.
     attempts: int = 0
     twins: int = 0
     # Maps the (seq, sent_us) of each unanswered probe to whether it was forced through the path's interface.
@@ -66,7 +73,7 @@ class RouteChecks:
 
     @property
     def lost(self) -> dict[str, str]:
-        """Map each peer whose traffic is being lost to the path that should carry it."""
+        """Return the peers whose route counts as broken, each with the path that should carry the peer's traffic."""
         return {peer: route.path for peer, route in self._routes.items() if route.lost}
 
     def request(self, peer: str, family: int) -> None:
@@ -85,8 +92,9 @@ class RouteChecks:
             route = self._routes[peer]
             route.path = link.path
             if now >= route.due(link):
-                # Send the normally routed probe before the one that is forced through the interface. A full queue drops
-                # the later packet, and losing only the routed probe would make the route look broken.
+                # Send the normally routed probe first, and the probe that is forced through the interface second. A
+                # full queue drops the later packet. In the opposite order, a full queue would make the route look
+                # broken.
                 yield RouteProbe(link, False, route.family)
                 if route.attempts and not route.lost:
                     yield RouteProbe(link, True)

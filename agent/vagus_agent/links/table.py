@@ -10,14 +10,18 @@ from vagus_protocol.usability import ALIVE
 
 
 class LinkTable:
-    """A view of `links`, the prober's own list. `current_paths()` maps peers to the path that the kernel uses."""
+    """Looks up links by peer.
+
+    `links` is the prober's own list, not a copy. `current_paths()` maps each peer to the path that the kernel uses for
+    it.
+    """
 
     def __init__(
         self, config: Config, links: Sequence[LinkMonitor], current_paths: Callable[[], Mapping[str, str]]
     ) -> None:
         self.all = links
-        # Each peer's links in order of preference. The dict is updated in place, because other components keep a
-        # reference.
+        # Each peer's links, in order of preference. Update this dict in place, because other components hold a
+        # reference to it.
         self.by_peer: dict[str, list[LinkMonitor]] = {}
         self._current_paths = current_paths
         self.reconfigure(config)
@@ -29,7 +33,7 @@ class LinkTable:
             self.by_peer[peer.name] = [link for link in self.all if link.peer == peer.name]
 
     def carriers(self) -> dict[str, str]:
-        """Map each peer to the path that carries its traffic. Before the first route lookup, that is the primary."""
+        """Map each peer to the path that carries its traffic, or to the primary path if that is not known yet."""
         paths = self._current_paths()
         return {peer: paths.get(peer, links[0].path) for peer, links in self.by_peer.items() if links}
 

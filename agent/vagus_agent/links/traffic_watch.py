@@ -1,7 +1,12 @@
-"""Detects which peers this machine currently exchanges or forwards traffic with.
+"""Detects which peers have traffic with this machine, including traffic that this machine forwards.
 
-A peer has traffic if its tunnel carries more than vagus's probes, if a first connection to it appears, or if TCP
-retransmits to it. An idle connection counts only if the tunnel has no byte counters.
+A peer has traffic in any of these cases:
+
+  - The tunnel's byte counters for the peer show more than vagus's own probes.
+  - This machine had no connection to the peer at the last poll, and has one now.
+  - A TCP connection to the peer is retransmitting.
+
+If the tunnel has no byte counters, any open connection counts as traffic, even an idle one.
 """
 
 from __future__ import annotations
@@ -24,16 +29,17 @@ from vagus_runtime import threads
 
 log = logging.getLogger("vagus")
 
-# The bytes that one probe or echo adds to traffic counters: `_PROBE_BYTES` to a tunnel's per-peer counter, and at least
-# `_INNER_PROBE_BYTES` to the interface's counter.
+# One probe or echo adds `_PROBE_BYTES` to the tunnel's counter for the peer. It adds at least `_INNER_PROBE_BYTES` to
+# the counter of the interface.
 _PROBE_BYTES, _INNER_PROBE_BYTES = 160, 100
 # A peer has traffic if it exchanges this many bytes within about `_WINDOW_S` seconds. That is more than port probes,
 # keepalives and handshakes produce.
 _MIN_BYTES: Final = 4_000
 _WINDOW_S: Final = 8.0
-# Tailscale's per-peer counters are normally polled rarely. A surge of traffic on its interface makes the agent poll
-# them at once, and then every second for `_FAST_POLL_S`, because a rate needs more than one sample. A surge is a rate
-# in bytes per second above (1 + `_SURGE_SHARE`) × the recent peak + `_SURGE_BYTES`.
+# The agent normally reads Tailscale's per-peer counters rarely. When the traffic on Tailscale's interface surges, the
+# agent reads the counters at once. It then reads them every second for `_FAST_POLL_S`, because computing a rate takes
+# several samples. A surge is a rate above (1 + `_SURGE_SHARE`) × the recent peak rate + `_SURGE_BYTES`, in bytes per
+# second.
 _SURGE_BYTES: Final = 1_000
 _SURGE_SHARE: Final = 0.25
 _FAST_POLL_S: Final = 3.0
@@ -41,16 +47,16 @@ _FAST_POLL_S: Final = 3.0
 _MIN_SAMPLE_S: Final = 0.5
 _TIMEOUT_S: Final = 0.5
 _COUNTER_RETRY_S: Final = 10.0
-# The share of a peak rate that remains after one second. The slow decay keeps regular bursts from looking like new
-# traffic.
+# The remembered peak rate is multiplied by this factor every second. The peak fades slowly, so that traffic that comes
+# in regular bursts does not look new each time.
 _PEAK_DECAY: Final = 0.95
 
 
 class _PeerSample(NamedTuple):
     """A sample of a tunnel's byte counters for one peer.
 
-    `carried` is the tunnel's total. `probes` counts both ends' probes and echoes. `other_bytes` is a decaying sum of
-    the recent bytes that were not probes.
+    `carried` is the total number of bytes. `probes` is the part of that total that both ends' probes and echoes account
+    for. `other_bytes` is the sum of the remaining bytes, in which older bytes count less and less.
     """
 
     at: float
@@ -107,8 +113,8 @@ class TrafficWatch:
     async def poll(self, carriers: Mapping[str, str], now: float) -> dict[str, float]:
         """Return the peers that have traffic, with their recent byte counts.
 
-        `carriers` maps each peer to its current path. Only that path counts, because other paths carry unrelated
-        traffic such as the agent's reports.
+        `carriers` maps each peer to its current path. Traffic on the peer's other paths is ignored, because it is
+        unrelated traffic such as the agent's reports.
         """
         peers = self._config.peers
         used = {path.interface for path in self._config.paths if path.name in carriers.values()}
@@ -151,7 +157,9 @@ class TrafficWatch:
             )
 
     def members_reached(self, carriers: Mapping[str, str]) -> int:
-        """Count the etcd members that this node reaches: their path is up, and a connection to them is not
+        """Count the etcd members that this node can reach.
+
+        A member counts if its current path is up, this node has a connection to it, and no such connection is
         retransmitting.
         """
         return sum(
@@ -190,7 +198,7 @@ def _host_names(url: str) -> tuple[str, ...]:
 
 
 def _bytes_by_peer(peers: Sequence[Peer], counters: Sequence[PeerState]) -> dict[str, int]:
-    """Return each peer's total tunnel bytes. Peers without their own counter, as behind a hub, are left out."""
+    """Return each peer's total tunnel bytes. A peer behind a hub has no counter of its own, and is left out."""
     totals = {}
     for peer in peers:
         hosts = _hosts(peer.addresses)

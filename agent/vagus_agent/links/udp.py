@@ -1,11 +1,14 @@
 """The UDP sockets that send and receive probes.
 
-Probes are *pinned*: forced through their path's interface. Replies leave through the interface that the probe arrived
-on. Only the probes of verifications and route checks are unpinned, and so routed like normal traffic.
+Most probes are *pinned*: they are forced through their path's interface. A reply leaves through the interface on which
+the probe arrived. The probes that verify a move or check a route are not pinned. The kernel routes them like normal
+traffic.
 
-There is one socket per address family, bound to the node's service address, so probes meet the same addresses, routes,
-filters and AllowedIPs as real traffic. Kernel receive timestamps (SO_TIMESTAMPNS) keep a slow event loop from looking
-like a slow link. Probing also works without them, for example under an emulator.
+There is one socket per address family, bound to the node's service address. Probes therefore have the same addresses as
+real traffic, and the same routes, firewall rules and AllowedIPs apply to them.
+
+The kernel records when each packet arrives (SO_TIMESTAMPNS), so that a slow event loop does not look like a slow link.
+Probing also works where these timestamps are missing, for example under an emulator.
 """
 
 from __future__ import annotations
@@ -92,7 +95,8 @@ class ProbeSockets:
         # A send-only IPv6 socket for each path, bound to the path's interface.
         self._bound_sockets: dict[str, socket.socket] = {}
         self._targets: dict[str, tuple[socket.socket, tuple[str, int], bytes]] = {}
-        # For each (peer, path): the socket, the destination, and the control message that selects the path's interface.
+        # Maps each (peer, path) to what `sendmsg` needs: the socket, the destination, and the control message that
+        # selects the path's interface.
         self._send_params: dict[tuple[str, str], tuple[socket.socket, tuple[str, int], tuple[int, int, bytes]]] = {}
         self._peer_of: dict[str, str] = {}
         self._interface_of = {path.name: path.interface for path in config.paths}
@@ -103,8 +107,8 @@ class ProbeSockets:
 
     def open(self) -> None:
         """Bind the sockets and start probing. Raises OSError if a service address is not on this machine."""
-        # A node that gets its peers from the controller listens even while it has none, because the controller may have
-        # to send the broker's address to this port.
+        # A node that gets its peers from the controller must listen even if it has no peers yet. The controller may
+        # need to send the broker's address to the probe port.
         if not self._config.peers and self._config.roster is None:
             return
         for address in self._config.addresses:
@@ -173,7 +177,7 @@ class ProbeSockets:
         self.read_mtus()
 
     def read_mtus(self) -> None:
-        """Size each path's full-size probes like the largest packet that its interface and its routes allow."""
+        """Set the size of each path's full-size probes to the largest that its interface and its routes allow."""
         limits = route_mtus(self._config)
         self._prober.wide_bytes = {
             path: self._wide_bytes(self._interface_of[path], limits.get(path, 0)) for path in self._index_of
@@ -315,8 +319,8 @@ class ProbeSockets:
     def _transmit(self, datagram: ProbeDatagram) -> tuple[str, bool] | None:
         """Send one datagram through its path's interface.
 
-        If the kernel refuses, return the reason and whether WireGuard merely lacks the peer's key or endpoint.
-        Otherwise return None.
+        If the kernel refuses to send, return `(reason, unconfigured)`. `unconfigured` is True if WireGuard only lacks
+        the peer's key or endpoint. Otherwise return None.
         """
         params = self._send_params.get((datagram.peer, datagram.path)) or self._build_send_params(
             datagram.peer, datagram.path
@@ -430,9 +434,11 @@ def _enable_timestamps(sock: socket.socket) -> None:
 def _open_bound_socket(source: bytes, interface: str) -> socket.socket:
     """Open an IPv6 socket that sends only through `interface`. Raises OSError.
 
-    Once the source address is set, IPv6 treats the interface in IPV6_PKTINFO as a hint: a route with a lower metric
-    through another interface wins (ip6_route_output). Only binding the socket to the interface is strict. Replies go to
-    the probe port, so this socket's port does not matter.
+    IPV6_PKTINFO is not enough to force the interface. If a source address is set, the kernel still prefers a route with
+    a lower metric through another interface (see ip6_route_output). The socket must therefore be bound to the
+    interface.
+
+    The socket can use any local port, because the peer always replies to the probe port.
     """
     sock = socket.socket(socket.AF_INET6, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
     try:

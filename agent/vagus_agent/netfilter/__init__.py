@@ -1,6 +1,10 @@
 """Predicts what the host's firewall would do with a packet, without sending one.
 
-`ruleset` reads the kernel's nftables rules, which include those of iptables-nft. `trace` evaluates them for a packet.
-`masquerade` uses traces to find masqueraded traffic, and `forwarding` to find forwarded traffic that the backup would
-drop. `host` reads the interfaces. Only `ruleset` and `host` do I/O.
+  - `ruleset` reads the kernel's nftables rules, including the rules that iptables-nft has added.
+  - `host` reads the host's interfaces.
+  - `trace` evaluates the rules for a packet.
+  - `masquerade` finds the traffic that the rules masquerade.
+  - `forwarding` finds forwarded traffic that the rules would drop after a move to the backup.
+
+Only `ruleset` and `host` do I/O.
 """

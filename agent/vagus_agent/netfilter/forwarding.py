@@ -21,7 +21,10 @@ from vagus_agent.netfilter.trace import (
 
 
 class ForwardedFlow(NamedTuple):
-    """Traffic between a `local` network behind `interface` and a `remote` one on or behind a peer."""
+    """Traffic that this host forwards between two networks.
+
+    `local` is reached through this host's `interface`. `remote` is on a peer or behind a peer.
+    """
 
     local: Network
     interface: FirewallInterface
@@ -36,7 +39,7 @@ def blocking_rule(
     *,
     inbound: bool,
 ) -> FirewallVerdict | None:
-    """Return the rule that drops connections on the backup although the primary path carries them."""
+    """Return the rule that would drop `flow` on the backup path although the flow works on the primary path."""
     for on_primary, on_backup in zip(
         _traces(hooks, flow, primary, inbound), _traces(hooks, flow, backup, inbound), strict=True
     ):
@@ -49,7 +52,10 @@ def blocking_rule(
 
 
 def closing_rule(hooks: tuple[Hook, ...], flow: ForwardedFlow, path: FirewallInterface) -> FirewallVerdict | None:
-    """Return the rule that drops new inbound connections, if nothing is forwarded over `path` in either direction."""
+    """Check whether the firewall drops all new connections of `flow` over `path`, in both directions.
+
+    If so, return the rule that drops the inbound connections. Otherwise return None.
+    """
     inbound, outbound = (next(_traces(hooks, flow, path, direction)) for direction in (True, False))
     return inbound.verdict if _drops_everything(inbound) and _drops_everything(outbound) else None
 
@@ -67,9 +73,9 @@ def _traces(hooks: tuple[Hook, ...], flow: ForwardedFlow, path: FirewallInterfac
 
 def _difference(primary: Trace, backup: Trace) -> FirewallVerdict | None:
     if backup.verdict.action is Action.DROP:
-        # Report the backup's drop if the primary path accepts the packet, or if only the primary path lets some ports
-        # through. If both let some ports through, assume that they are the same ports, because port matches are not
-        # evaluated.
+        # The backup path drops the packet. Report this if the primary path does not drop the packet. Also report it if
+        # the primary path makes exceptions for some ports and the backup path makes none. If both paths make
+        # exceptions, assume that the ports are the same, because the trace does not evaluate port numbers.
         if primary.verdict.action is not Action.DROP or (_drops_everything(backup) and not _drops_everything(primary)):
             return backup.verdict
     elif not any(exception.action is Action.DROP and exception.names_interface for exception in primary.exceptions):
@@ -85,8 +91,8 @@ def _difference(primary: Trace, backup: Trace) -> FirewallVerdict | None:
 
 
 def _drops_everything(result: Trace) -> bool:
-    # A rule that accepts some of the packets saves them from the drop only if it is in the same table. In nftables, a
-    # packet that one table accepts can still be dropped by another.
+    # An ACCEPT rule protects packets from the DROP rule only if both rules are in the same table. In nftables, a packet
+    # that one table accepts can still be dropped by another table.
     accepted = any(
         exception.action is Action.ACCEPT and exception.table == result.verdict.table for exception in result.exceptions
     )

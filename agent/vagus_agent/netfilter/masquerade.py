@@ -1,4 +1,4 @@
-"""Finds the source networks whose traffic to a peer the host masquerades."""
+"""Finds the traffic to peers that this host's firewall masquerades (sends with the host's own source address)."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ from vagus_agent.netfilter.trace import (
     trace,
 )
 
-# The maximum number of packets to evaluate against the rules. It bounds the search on a host whose NAT rules name very
-# many addresses. One container network takes about 40.
+# The maximum number of packets to evaluate against the rules. This limits the search time on a host whose NAT rules
+# contain very many addresses. Finding one container network takes about 40 packets.
 MAX_TRACES: Final = 4000
 
 
@@ -39,9 +39,10 @@ def find(
 ) -> list[Masquerade]:
     """Return the traffic that the rules masquerade on the primary path. All networks must have the same IP version.
 
-    The search starts with all addresses, and halves the sources or the destinations wherever a rule matches only some
-    of them. Local networks are searched again with their interface, for rules that match on the interface. Traffic from
-    and to `ignored` networks is left out.
+    The search starts with all source addresses and all destinations. If a rule matches only some of the sources or
+    destinations, the search splits that set in half and examines each half. Some rules depend on the incoming
+    interface, so each local network is also examined together with its interface. Traffic from and to the `ignored`
+    networks is left out.
     """
     targets = tuple(sorted(network for network in destinations if not any(map(network.overlaps, ignored))))
     if not targets or not hooks:
@@ -73,12 +74,14 @@ def find(
 
 
 def _always_masquerades(hooks: tuple[Hook, ...], result: Trace) -> bool:
-    """Return whether every connection of the traced kind is masqueraded.
+    """Return whether the rules masquerade every connection that matches the traced packet.
 
-    If an earlier rule may exempt some of them, vagus must not add its SNAT rule, which would translate those too.
+    An earlier rule may exempt some of these connections. vagus must not add its own SNAT rule in that case, because the
+    SNAT rule would translate the exempt connections too.
     """
     verdict = result.verdict
-    # A RETURN rule can make a packet skip the masquerading rule only if it is in the same chain or in a base chain.
+    # A RETURN rule can make a packet skip the masquerading rule in two places: in the masquerading rule's own chain, or
+    # in a base chain.
     bypassing = {(verdict.table, verdict.chain), *((hook.table, hook.chain) for hook in hooks)}
     return verdict.action is Action.MASQUERADE and all(
         exception.action is Action.MASQUERADE

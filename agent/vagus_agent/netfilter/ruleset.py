@@ -1,6 +1,7 @@
 """Reads the kernel's nftables rules over netlink and decodes them for `trace`.
 
-Calls block and raise OSError. Attribute numbers are those of linux/netfilter/nf_tables.h.
+Calls block and may raise OSError. The plain numbers in this module identify netlink attributes. They come from
+linux/netfilter/nf_tables.h.
 """
 
 from __future__ import annotations
@@ -26,8 +27,8 @@ _GET_CHAIN, _GET_SET_ELEMENTS = 4, 13
 _FORWARD, _POSTROUTING = 2, 4
 _FAMILY_NAMES: Final = {nft.INET: "inet", nft.IPV4: "ip", nft.IPV6: "ip6"}
 _OWN_TABLE_PREFIX: Final = "vagus-"
-# Sets larger than this are usually block lists. Reading one would exceed the agent's memory limit, so its contents are
-# treated as unknown.
+# The maximum size of an nftables set that the agent reads. Larger sets are usually block lists, and reading one would
+# exceed the agent's memory limit. The contents of a larger set count as unknown.
 _MAX_SET_BYTES: Final = 64 * 1024
 _INTERVAL_END: Final = 1
 
@@ -52,7 +53,8 @@ _IPTABLES_TARGETS: Final = {"MASQUERADE": Action.MASQUERADE, "SNAT": Action.SNAT
 # Expressions that match only some packets and that we cannot evaluate.
 _OTHER_MATCHES: Final = ("limit", "quota", "connlimit")
 _UNKNOWN: Final = Condition(Field.UNKNOWN)
-# struct xt_conntrack_mtinfo2 and 3: match flags, inverted flags and state mask.
+# The three fields that we need from struct xt_conntrack_mtinfo2 or xt_conntrack_mtinfo3: the match flags, the inverted
+# flags and the state mask.
 _CONNTRACK_MATCH: Final = struct.Struct("=146xHHH")
 _MATCH_STATE, _STATE_ALIAS, _PLAIN_STATES = 1, 1 << 13, 0x0F
 
@@ -123,7 +125,7 @@ class _TableDecoder:
         return chains
 
     def _decode(self, number: int, raw: nft.RawRule) -> Iterator[ChainRule]:
-        """Yield the rule, or one rule for each entry of its verdict map."""
+        """Decode one kernel rule. A rule with a verdict map yields a separate `ChainRule` for each entry of the map."""
         rule = ChainRule(number, ())
         registers: dict[int, _Register] = {}
         constants: dict[int, bytes] = {}
@@ -157,8 +159,8 @@ class _TableDecoder:
                 registers[_number(data, 2)] = _masked(registers.get(_number(data, 1), _Register()), data)
                 constants.pop(_number(data, 2), None)
             elif name not in ("counter", "log") and (target := _number(data, 2 if name == "byteorder" else 1)) > 0:
-                # Any other expression loads a value into a register. Its first attribute (for `byteorder`, the second)
-                # names that register.
+                # Every remaining expression loads a value into a register. The expression's first attribute holds the
+                # register's number, except for `byteorder`, which uses the second attribute.
                 registers[target] = self._load(name, data)
                 constants.pop(target, None)
                 if name == "immediate":
@@ -243,7 +245,7 @@ def _with_verdict(rule: ChainRule, data: bytes) -> ChainRule:
 def _with_meta(
     rule: ChainRule, data: _Attributes, registers: dict[int, _Register], constants: dict[int, bytes]
 ) -> ChainRule:
-    """Decode `meta mark set`. Other keys do not affect the verdict."""
+    """Apply a `meta mark set` statement to `rule`. Other `meta ... set` statements do not affect the verdict."""
     source = _number(data, 3)
     if _META.get(_number(data, 2)) != (Field.MARK, 4):
         return rule
@@ -254,7 +256,10 @@ def _with_meta(
 
 
 def _iptables_match(name: str, revision: int, info: bytes) -> Condition | None:
-    """Decode a match that iptables-nft does not translate. Return None for one that always matches."""
+    """Decode an iptables match that iptables-nft has not translated to native nftables expressions.
+
+    Return None if the match accepts every packet, as a comment does.
+    """
     if name == "comment":
         return None
     if name == "mark" and revision == 1:

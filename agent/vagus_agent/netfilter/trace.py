@@ -1,7 +1,10 @@
-"""Evaluates firewall rules for a packet whose addresses may be whole ranges.
+"""Works out what the firewall rules would do with a packet.
 
-Only the matches in `Field` are understood. A rule with any other match, such as a port, is treated as not matching.
-The verdict is therefore the one for an ordinary connection, and the skipped rules are listed as `exceptions`.
+The packet's source and destination can be address ranges, so one evaluation can cover a whole network.
+
+This module can evaluate only the packet fields listed in `Field`. A rule that also depends on something else, such as a
+port, is skipped. The verdict therefore describes an ordinary connection, for which the firewall has no special rule.
+The skipped rules are listed in `Trace.exceptions`.
 """
 
 from __future__ import annotations
@@ -14,7 +17,8 @@ from typing import Final, NamedTuple
 
 from vagus_agent.config import Network
 
-# An inclusive range of values. A value is the field's bytes as the kernel has them, read as a big-endian number.
+# An inclusive range of values of a packet field. To get a value, take the field's bytes as the kernel stores them and
+# read them as a big-endian number.
 Range = tuple[int, int]
 
 INTERFACE_NAME_BYTES: Final = 16
@@ -73,7 +77,10 @@ class ChainRule(NamedTuple):
 
 
 class Hook(NamedTuple):
-    """A base chain, with all chains of its table that it can reach. `table` includes the family: "ip filter"."""
+    """A base chain, together with all the chains that it can jump to.
+
+    `table` is the table's family and name, such as "ip filter".
+    """
 
     table: str
     chain: str
@@ -99,7 +106,7 @@ class TracedPacket(NamedTuple):
 
 
 class FirewallVerdict(NamedTuple):
-    """A firewall action and the rule that triggers it. Rule 0 is the chain's policy."""
+    """A firewall action and the rule that triggers it. If `rule` is 0, the action is the chain's default policy."""
 
     action: Action
     table: str = ""
@@ -112,10 +119,11 @@ class FirewallVerdict(NamedTuple):
 @dataclass(slots=True)
 class Trace:
     verdict: FirewallVerdict = field(default_factory=lambda: FirewallVerdict(Action.ACCEPT))
-    # The verdicts of rules that may match only some such packets, for example those to one port.
+    # The verdicts of rules that were skipped because they may match only part of the traced traffic, such as the
+    # packets to one port.
     exceptions: list[FirewallVerdict] = field(default_factory=list)
-    # The address fields for which a rule matched only part of the packet's range. The caller can split the range and
-    # trace again.
+    # Holds SOURCE or DESTINATION if a rule matched only part of that address range. The caller can then split the range
+    # and trace each part.
     splits: set[Field] = field(default_factory=set)
 
 
@@ -162,7 +170,10 @@ class _Tracer:
         self._values |= {Field.SOURCE: packet.source, Field.DESTINATION: packet.destination}
 
     def walk(self, hook: Hook, chain: str, *, certain: bool) -> FirewallVerdict | None:
-        """Return the chain's verdict, or None if the packet returns from it. The kernel refuses rules that loop."""
+        """Return the chain's verdict, or None if the packet leaves the chain without one.
+
+        The recursion always ends, because the kernel refuses rules that form a loop.
+        """
         for rule in hook.chains.get(chain, ()):
             matches = self._matches(rule)
             if matches is None:
@@ -193,7 +204,7 @@ class _Tracer:
             self.result.exceptions.append(verdict)
 
     def _matches(self, rule: ChainRule) -> bool | None:
-        """Return whether the rule matches the packet, or None if it may match only some such packets."""
+        """Return whether the rule matches the packet, or None if it may match only part of the traced traffic."""
         undecided = set()
         for condition in rule.conditions:
             holds = _holds(condition, self._values.get(condition.field))
@@ -216,7 +227,7 @@ def _verdict(hook: Hook, chain: str, rule: ChainRule) -> FirewallVerdict | None:
 def _holds(condition: Condition, value: Range | None) -> bool | None:
     if value is None:
         return None
-    # Address masks are prefixes, so masking both ends of a range keeps its order.
+    # An address mask keeps only the leading bits, so `low` is still at most `high` after masking.
     low, high = value[0] & condition.mask, value[1] & condition.mask
     if any(first <= low and high <= last for first, last in condition.ranges):
         return not condition.negated

@@ -1,4 +1,4 @@
-"""Checks whether Tailscale carries this node's service addresses. The Ansible roles use the same rules."""
+"""Checks whether Tailscale carries this node's service addresses. The Ansible roles make the same checks."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ from vagus_protocol.tailscale import TAILSCALE_RANGES
 class TailscaleSelf:
     """Tailscale's status for this node.
 
-    `key_left_s` is the time until the node's key expires, or None if it never does. `advertised` are the routes that
-    the node offers, and `allowed` are those that the tailnet has approved. `accepts_routes` is whether the node uses
-    other nodes' routes.
+    `key_left_s` is the time until the node's key expires, or None if the key never expires. `advertised` lists the
+    routes that the node offers. `allowed` lists the routes that the tailnet has approved for the node. `accepts_routes`
+    is True if the node uses the routes that other nodes offer.
     """
 
     state: str
@@ -29,7 +29,7 @@ class TailscaleSelf:
 
 @dataclass(frozen=True, slots=True)
 class TailscaleServices:
-    """The traffic that tailscaled handles itself, instead of passing it to the kernel unchanged."""
+    """Describes the traffic that tailscaled answers or rewrites itself instead of passing it on to the kernel."""
 
     ssh: bool = False
     # The TCP ports of `tailscale serve` and of Tailscale's web client.

@@ -1,4 +1,7 @@
-"""Finds the rules that drop Tailscale's range (CGNAT, 100.64.0.0/10) in the output of iptables-save and nft."""
+"""Finds the firewall rules that drop packets with addresses in Tailscale's range (CGNAT, 100.64.0.0/10).
+
+The input is the text that iptables-save or nft prints.
+"""
 
 from __future__ import annotations
 
@@ -11,8 +14,8 @@ from vagus_agent.overlay.ranges import CGNAT
 # Matches a rule's input interface, as in iptables ("! -i tailscale0", "-i eth0", "-i wg+") or nft (iifname !=
 # "tailscale0*", iifname "eth0").
 _INCOMING: Final = re.compile(r'(?P<not>! )?-i (?P<legacy>\S+)|iifname (?P<unlike>!= )?"?(?P<name>[^\s"]+)"?')
-# Matches a rule's output interface. Such a rule affects only forwarded or outgoing packets, not those for this node.
-# Tailscale's chain ts-forward always has one.
+# Matches a rule's output interface. A rule with an output interface affects only forwarded or outgoing packets, and
+# never packets addressed to this node. The drop rule in Tailscale's chain ts-forward is such a rule.
 _OUTGOING: Final = re.compile(r"(^|\s)(-o|oifname)\s")
 _CHAIN: Final = "ts-input"
 PASSING_VERDICT: Final = re.compile(r"\b(return|accept)\b", re.IGNORECASE)
@@ -26,8 +29,9 @@ def is_cgnat_relevant(line: str) -> bool:
 def active_drop_rules(lines: Iterable[str]) -> tuple[str, ...]:
     """Return the rules in the output of iptables-save or nft that drop the CGNAT range.
 
-    The result includes the rules in Tailscale's chain that let some of that range pass before the drop. That chain
-    counts only if some rule jumps to it, which is not the case with --netfilter-mode=nodivert.
+    Tailscale's chain ts-input may let part of the range pass before its drop rule. The result includes those earlier
+    rules too. The rules in ts-input are returned only if some rule jumps to that chain. With --netfilter-mode=nodivert,
+    no rule does.
     """
     in_chain: list[str] = []
     others: list[str] = []

@@ -1,7 +1,8 @@
 """Reads Tailscale's status for this node and its peers from the LocalAPI (HTTP on a Unix socket).
 
-The values are only hints: `Online` describes the control connection, and an empty `CurAddr` means relayed *or idle*.
-Only the link probes show whether packets get through.
+Tailscale's status does not show whether packets get through. `Online` only means that a peer is connected to
+Tailscale's control server. An empty `CurAddr` can mean that the peer is relayed, or just that it is idle. vagus
+therefore uses the status only as a hint, and relies on its own probes.
 """
 
 from __future__ import annotations
@@ -94,9 +95,10 @@ class TailscaleProbe:
     async def read(
         self, peers: Mapping[str, Sequence[Address]], blocked: Sequence[Network] = ()
     ) -> tuple[Tailscale, dict[str, TailscaleConnection], dict[str, int]]:
-        """Return Tailscale's state, how it reaches each known peer, and the bytes exchanged with each.
+        """Return Tailscale's state, how Tailscale reaches each peer, and the bytes exchanged with each peer.
 
-        `peers` maps names to service addresses. This never raises: on failure, the result holds only `error`.
+        `peers` maps each peer's name to its service addresses. This method never raises. On failure, the returned state
+        has `error` set and both dicts are empty.
         """
         path = self._config.socket
         try:
@@ -165,11 +167,14 @@ def parse_status(
     wall: float,
     blocked: Sequence[Network] = (),
 ) -> tuple[Tailscale, dict[str, TailscaleConnection], dict[str, int]]:
-    """Parse Tailscale's status into its state, how it reaches each known peer, and the bytes exchanged with each.
+    """Return Tailscale's state, how Tailscale reaches each peer, and the bytes exchanged with each peer.
 
-    `wall` is the current Unix time, which is needed to convert tailscaled's dates into durations. `blocked` lists the
-    networks into which vagus does not let Tailscale send: an endpoint there is stale and does not count as a direct
-    path. A malformed status sets `error` instead of raising.
+    `wall` is the current Unix time, which is needed to convert tailscaled's dates into durations.
+
+    `blocked` lists the networks into which vagus does not let Tailscale send. Tailscale may still list a peer's
+    endpoint in one of these networks. Such an endpoint cannot work, so the peer does not count as directly connected.
+
+    If `status_json` is malformed, the returned state has `error` set. No exception is raised.
     """
     try:
         status = _decoder.decode(status_json)
@@ -217,7 +222,7 @@ def _networks(texts: Iterable[str] | None) -> tuple[Network, ...]:
 def _lans(own_status: _PeerStatus) -> list[Network]:
     """Return the networks that count as LAN: the private ranges and this node's own IPv6 subnets.
 
-    The subnets are included because neighbours may use their global IPv6 addresses.
+    The IPv6 subnets are included because a peer on the same LAN may use its global IPv6 address.
     """
     addresses = filter(None, map(_endpoint_address, own_status.addrs or ()))
     return [
@@ -251,7 +256,8 @@ def _connection(
 class _PeerRoutes:
     """Finds the Tailscale peer that handles an address.
 
-    Host routes are compared as text, because parsing thousands of them takes too long.
+    Routes to a single address are compared as text. A tailnet can have thousands of them, and parsing them all would
+    take too long.
     """
 
     def __init__(self, peers: Iterable[_PeerStatus]) -> None:

@@ -11,10 +11,11 @@ TAILSCALE_MTU: Final = 1280
 
 
 def route_mtus(config: Config) -> dict[str, int]:
-    """Return the MTU to set on each path's routes, for the paths that need a limit.
+    """Return the MTU to set on each path's routes. Paths that need no limit are left out.
 
-    A backup for Tailscale never needs to carry larger packets than Tailscale does. Limiting it to that size leaves room
-    for the tunnel's headers on PPPoE, DS-Lite and LTE lines, without relying on path MTU discovery.
+    A backup for Tailscale never needs to carry larger packets than Tailscale does, so it gets Tailscale's MTU. Packets
+    of that size still fit on PPPoE, DS-Lite and LTE lines after the tunnel adds its headers. The backup then does not
+    depend on path MTU discovery.
     """
     tailscale = config.tailscale.path if config.tailscale is not None else ""
     for index, path in enumerate(config.paths if config.steering.enabled else ()):

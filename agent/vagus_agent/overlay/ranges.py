@@ -1,4 +1,4 @@
-"""Tests networks against the ranges from which Tailscale assigns its addresses."""
+"""Checks whether a network lies within Tailscale's own address ranges, or within a list of routes."""
 
 from __future__ import annotations
 
@@ -9,12 +9,16 @@ from typing import Final
 from vagus_agent.config import Network
 from vagus_protocol.tailscale import TAILSCALE_NETWORKS, TAILSCALE_RANGES
 
-# Tailscale's ts-input chain drops packets from this range on every interface but its own, including replies.
+# Tailscale's IPv4 range. Tailscale's chain ts-input drops packets from this range unless they arrive on Tailscale's
+# interface. Even replies are dropped.
 CGNAT: Final = IPv4Network(TAILSCALE_NETWORKS[0])
 
 
 def in_tailscale_range(network: Network) -> bool:
-    """Return whether `network` lies in the ranges that Tailscale assigns, which need no advertised route."""
+    """Return whether `network` lies within Tailscale's own address ranges.
+
+    Tailscale routes these addresses by itself, so a node does not need to advertise them.
+    """
     return is_covered(network, TAILSCALE_RANGES)
 
 

@@ -1,4 +1,4 @@
-"""Polls tailscaled for the running agent, and keeps its latest status."""
+"""Polls tailscaled while the agent runs, and keeps the latest status that tailscaled has reported."""
 
 from __future__ import annotations
 
@@ -74,5 +74,6 @@ class TailscaleWatch:
             self._warn(f"tailscale: {text}")
             self._on_change()
         if before.exit_node != after.exit_node:
-            # An exit node captures all traffic without a specific route, which may include the other paths' tunnels.
+            # With an exit node, all traffic that has no specific route goes through Tailscale. This may include the
+            # tunnel packets of the other paths.
             self._on_change()

@@ -60,8 +60,8 @@ def open_command(block: PortBlock) -> str:
 def _open_command_for(firewall: Firewall, address: str, outgoing: bool) -> str:
     """Return the command that opens the firewall.
 
-    On a tunnel interface, the command allows all traffic, including UDP and ports that are used later. On any other
-    interface, it allows only the peer's traffic.
+    On a tunnel interface, the command allows all traffic. This also covers UDP, and ports that come into use later. If
+    the interface is not a tunnel, the command allows only the peer's traffic.
     """
     interface, suffix = firewall.interface, "6" if ":" in address else ""
     direction, side = ("out", "d") if outgoing else ("in", "s")
@@ -76,8 +76,8 @@ def _open_command_for(firewall: Firewall, address: str, outgoing: bool) -> str:
             restriction = "" if firewall.tunnel else f" -{side} {address}"
             return f"ip{suffix}tables -I {direction.upper()}PUT -{direction[0]} {interface}{restriction} -j ACCEPT"
         case _:
-            # ufw refuses to prepend a rule that already exists. A rule for the whole interface may exist already, so a
-            # prepended rule always names the peer's address.
+            # ufw refuses to prepend a rule that already exists, and a rule that allows the whole interface may already
+            # exist. A prepended rule therefore always includes the peer's address, which makes it a different rule.
             restriction = (
                 "" if firewall.tunnel and not firewall.explicit else f" {'to' if outgoing else 'from'} {address}"
             )

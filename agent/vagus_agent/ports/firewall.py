@@ -1,7 +1,8 @@
 """Identifies the firewall that blocks an interface, from the output of `nft list ruleset` and `iptables-save`.
 
-Probes have already shown that traffic is blocked. This module only picks the most likely cause: a rule that names the
-interface or the port, or else a firewall that denies by default and does not allow the interface.
+This module runs only after probes have shown that traffic is blocked, so it just picks the most likely cause. The first
+choice is a blocking rule that mentions the interface or the port. The second choice is a firewall that blocks by
+default and has no rule to allow the interface.
 """
 
 from __future__ import annotations
@@ -14,8 +15,8 @@ from typing import Final
 from vagus_protocol.ports import Firewall
 
 _RELEVANT: Final = re.compile(r"^\s*(table |chain |type filter |:)|\b(accept|drop|reject|jump|goto)\b| -[jg] ", re.I)
-# Matches the rules of Kubernetes, Calico and Tailscale, which are skipped. A cluster has thousands of them, and another
-# check reports Tailscale's drop rule.
+# Matches the rules of Kubernetes, Calico and Tailscale, which this module skips. A cluster has thousands of these
+# rules. Tailscale's drop rule is reported by a separate check.
 _FOREIGN: Final = re.compile(r"KUBE-|cali-|\bts-")
 _NOISE: Final = re.compile(
     r'(-m comment --)?comment ("[^"]*"|\S+)|\bcounter\b|(--reject-)?\bwith\b.*|\blog( prefix "[^"]*")?'
@@ -69,7 +70,11 @@ def identify(
 def _verdicts(
     table: _ChainsByName, chain: str, interface: str, ports: Collection[int], depth: int = 0
 ) -> Iterator[tuple[bool, bool]]:
-    """Yield two flags for each matching rule: whether it blocks, and whether it names the interface or a port."""
+    """Yield `(blocks, explicit)` for each rule that matches the traffic.
+
+    `blocks` is True if the rule drops or rejects the traffic. `explicit` is True if a blocking rule mentions the
+    interface or a port.
+    """
     for line in table.get(chain, _Chain()).rules:
         rule = _NOISE.sub("", line)
         interface_match, port_match, verdict = _INTERFACE.search(rule), _PORTS.search(rule), _VERDICT.search(rule)

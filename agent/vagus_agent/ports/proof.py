@@ -1,18 +1,24 @@
-"""Decides which of a peer's ports to probe next, and when a port counts as blocked on a path.
+"""Decides which of a peer's TCP ports to test next, and when a port counts as blocked on a path.
 
-A SYN leaves over the path under test, but the reply returns over the peer's current route. A failure is therefore
-meaningful only if both paths are alive. A failure starts an inquiry with these steps:
+A port is tested with a single SYN. The SYN leaves over the tested path, but the reply returns over the path that
+currently carries the traffic. A failed SYN is therefore meaningful only if both of these paths are alive.
 
-    check both links ─► try the other paths ─► repeat the SYN ─► check links and other paths again ─► last SYN
+A failed SYN starts an *inquiry*, which looks for the cause in five steps:
 
-| state of the port on the other paths | result |
-| --- | --- |
-| open | blocked |
-| closed, because the service is stopped | unchanged |
-| also failing | unreachable everywhere; no path is blamed |
-| unknown, because the paths are dead | blocked, if the service is known to exist and was not unreachable everywhere |
+  1. Check that the tested path and the current path still answer UDP probes.
+  2. Send a SYN to the same port over each of the other paths.
+  3. Repeat the SYN on the tested path several times, to rule out packet loss.
+  4. Repeat steps 1 and 2.
+  5. Send a last SYN on the tested path.
 
-One accepted SYN ends the inquiry and clears the finding.
+If the port accepts any SYN on the tested path, the inquiry ends and the port is not blocked. Otherwise the result
+depends on what happened on the other paths:
+
+  - If the port is open on another path, it is blocked on the tested path.
+  - If the port is closed because its service has stopped, the earlier result stays.
+  - If the port fails on all paths, it is *unreachable*. No path is blamed.
+  - If all other paths are dead, there is nothing to compare with. The port then counts as blocked only if its service
+    is known to exist and the port was not already unreachable.
 """
 
 from __future__ import annotations
@@ -27,8 +33,8 @@ from typing import Final, NamedTuple
 from vagus_protocol.ports import Answer
 
 INTERVAL_S: Final = 60.0
-# Seconds between probes in two cases that need a slower rate: on a metered path, and for the SSH port, which often has
-# a strict rate limit.
+# Seconds between SYNs to a port on a metered path, and to the SSH port on any path. Firewalls often have a strict rate
+# limit for SSH.
 SLOW_INTERVAL_S: Final = 300.0
 _SSH_PORT: Final = 22
 # A blocked port is probed this many times as often as an open one, so that a firewall fix is noticed quickly.
@@ -40,9 +46,9 @@ REMEMBER_S: Final = 25 * 3600.0
 # Seconds to keep probing a port after its service stopped listening.
 _REMEMBER_CLOSED_S: Final = 600.0
 MAX_PORTS: Final = 32
-# How many SYNs in a row must fail before a port counts as blocked: 8 unanswered, 24 unanswered if the link is lossy, or
-# 3 refused. Packet loss alone explains 8 unanswered SYNs at 15 % loss once in 4 million tests, and 24 at 50 % loss once
-# in 17 million.
+# A port counts as blocked after several SYNs in a row have failed. It takes 8 unanswered SYNs, or 24 if the link is
+# lossy, or 3 refused SYNs. These numbers make a false result rare. At 15 % packet loss, 8 SYNs in a row are lost once
+# in 4 million tests. At 50 % loss, 24 in a row are lost once in 17 million tests.
 _UNANSWERED, _UNANSWERED_WITH_LOSS, _REFUSED = 8, 24, 3
 
 
@@ -107,7 +113,7 @@ class _PortState:
     blocked: dict[str, SynOutcome] = field(default_factory=dict)
     probed: dict[str, float] = field(default_factory=dict)
     closed_since: float = inf
-    # True once it is confirmed that no path reaches the port although the service is listening.
+    # True once the tests have confirmed that the service is listening, but that no path can reach its port.
     filtered: bool = False
     active: bool = False
 
@@ -117,8 +123,8 @@ class _Inquiry:
     syn: Syn
     failures: Counter[SynOutcome] = field(default_factory=Counter)
     others: dict[str, SynOutcome] = field(default_factory=dict)
-    # The test pauses until both the tested path and the current path have answered a UDP probe after this time. That
-    # rules out a dead path as the reason for an unanswered SYN.
+    # The inquiry waits until the tested path and the current path have each answered a UDP probe after this time. The
+    # answers show that a SYN did not fail just because a path is dead.
     checkpoint: float = -inf
     listening: bool = False
 
@@ -148,7 +154,7 @@ class PortVerifier:
         return {target: port.blocked[path] for target, port in self._ports.items() if path in port.blocked}
 
     def filtered(self) -> list[PortTarget]:
-        """Return the ports that are in use but accept new connections over no path."""
+        """Return the ports that are in use, but that new connections cannot reach over any path."""
         return [target for target, port in self._ports.items() if port.filtered and port.active]
 
     def set_targets(self, targets: Iterable[PortTarget], current: str, now: float) -> None:
@@ -163,7 +169,8 @@ class PortVerifier:
             for target, port in self._ports.items()
             if target not in in_use
             and now - port.closed_since < _REMEMBER_CLOSED_S
-            # Keep a port that is blocked on the current path: the block itself may be why it has no connections.
+            # Keep a port that is blocked on the current path even if it looks unused. The block itself may be the
+            # reason why the port has no connections.
             and (now - port.used < REMEMBER_S or current in port.blocked)
         ]
         earlier.sort(key=lambda item: (not item[1].blocked, -item[1].used))
@@ -235,8 +242,8 @@ class PortVerifier:
         elif outcome not in (SynOutcome.OPEN, port.blocked.get(syn.path)):
             self._count_failure(inquiry, port, outcome, paths, now)
         if self._inquiry is not None and SynOutcome.RESET not in inquiry.failures and not port.unreachable:
-            # Send the next SYN without the usual pause, because dropped SYNs do not count towards the peer's rate
-            # limit. Keep the pause for a port that fails on all paths, since the rate limit may be the cause.
+            # Send the next SYN without the usual pause, because dropped SYNs do not count towards the rate limit of the
+            # peer's firewall. If the port fails on all paths, keep the pause, because that rate limit may be the cause.
             self._not_before = now
 
     def _compare_paths(self, inquiry: _Inquiry, port: _PortState, paths: PeerPathHealth, now: float) -> None:
@@ -247,8 +254,8 @@ class PortVerifier:
             port.closed_since = min(port.closed_since, now)
             port.blocked = {path: outcome for path, outcome in port.blocked.items() if outcome is not SynOutcome.RESET}
         elif port.blocked:
-            # The port is known as blocked on one path, but now fails on the other paths too. Keep testing, so that a
-            # few lost SYNs cannot clear that finding.
+            # The port was already found blocked on one path, and now fails on the other paths too. Continue the
+            # inquiry, so that a few lost SYNs cannot erase the earlier result.
             self._inquiry = inquiry
         else:
             port.unreachable = True

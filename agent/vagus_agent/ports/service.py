@@ -41,7 +41,8 @@ _TIMEOUT_S: Final = 0.8
 # Seconds to wait for the reply to a report of blocked ports. The peer may have to run nft first.
 _REPORT_TIMEOUT_S: Final = 2.0
 _REPORT_TRIES: Final = 3
-# Seconds between reports of blocked ports to the affected peer. The peer forgets them after three missed reports.
+# While ports are blocked, this node repeats its report to the peer at this interval, in seconds. The peer forgets the
+# blocked ports after three intervals without a report.
 _REPORT_S: Final = 60.0
 _RULES_CACHE_S: Final = 50.0
 
@@ -171,16 +172,19 @@ class PortService:
             except OSError as error:
                 log.debug("cannot list TCP connections: %s", error)
             for name, current in self._carriers().items():
-                # Ports whose connection attempts go unanswered are tested only while traffic is off the primary path.
-                # On the primary path, access rules may deny those connections on purpose, and a failover must not
-                # bypass the rules.
+                # A port that never answers our connection attempts is tested only while traffic is on a backup path. On
+                # the primary path, access rules may block the port on purpose. Testing the port there could cause a
+                # failover that bypasses those rules.
                 attempts = sorted(tried) if current != self._links[name][0].path else []
                 peer = self._peers[name]
                 peer.verifier.set_targets(self._steered_targets(peer, wanted + attempts), current, monotonic())
             await asyncio.sleep(_SCAN_S)
 
     def _steered_targets(self, peer: _PeerPorts, targets: Iterable[PortTarget]) -> list[PortTarget]:
-        """Return only the `targets` from our service addresses to the peer's, because no other traffic fails over."""
+        """Return the `targets` that connect this node's service addresses to the peer's service addresses.
+
+        vagus moves only traffic between service addresses, so the other targets need no test.
+        """
         own_addresses, peer_addresses = set(map(str, self._config.addresses)), set(map(str, peer.settings.addresses))
         return [
             target
@@ -232,8 +236,8 @@ class PortService:
     ) -> None:
         """Report blocked ports to the peer, then record and log them.
 
-        The peer is told first because its answer names its firewall. The first notification to the operator can then
-        include that name.
+        The report to the peer comes first, because the peer's answer identifies the peer's firewall. The first
+        notification to the operator can then include the firewall's name.
         """
         name, interface, before = peer.settings.name, self._interface(path), peer.blocks.get(path, [])
         blocked_locally = [target for target, outcome in blocked.items() if outcome is SynOutcome.DENIED]
@@ -313,8 +317,8 @@ class PortService:
         elif query.blocked is not None:
             peer.inbound.pop(path, None)
         with suppress(OSError):
-            # List the sockets for one query at a time. Each listing needs a thread, all peers may ask at once, and the
-            # systemd unit limits the number of threads.
+            # Answer one query at a time. Listing the sockets needs a thread, and the systemd unit limits the number of
+            # threads. Without the lock, queries from all peers at once could exceed that limit.
             async with self._scan_lock:
                 listeners = await threads.run("ports", partial(usage.listeners, query.address, query.port))
             answer = Answer(
@@ -328,7 +332,10 @@ class PortService:
 
 
 class _FirewallCache:
-    """Caches this node's firewall analysis. Rules are read only while a port is blocked, once for all peers."""
+    """Caches which of this node's firewalls blocks a port.
+
+    The firewall rules are read only while a port is blocked. All peers share the cached result.
+    """
 
     def __init__(self) -> None:
         self._lock = asyncio.Lock()

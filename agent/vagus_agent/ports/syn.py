@@ -1,7 +1,8 @@
 """Sends a single TCP SYN over one path. The handshake is never completed, so the service sees no connection.
 
-This needs raw sockets, because a TCP socket that is bound to the standby interface ignores the reply, which arrives
-over the current path. The kernel answers that reply with a reset, which frees the peer's state.
+The SYN may leave over a standby path, while the reply arrives over the current path. An ordinary TCP socket that is
+bound to the standby interface would ignore that reply, so this module uses raw sockets. The kernel knows nothing of the
+connection and answers the reply with a reset. The reset makes the peer drop the half-open connection.
 """
 
 from __future__ import annotations
@@ -62,7 +63,10 @@ def _raw_socket(family: int) -> socket.socket:
 
 
 def _attach_port_filter(receiver: socket.socket, from_port: int, to_port: int) -> None:
-    """Attach a BPF filter for these ports. Without one, a raw socket receives all of the node's TCP traffic."""
+    """Attach a BPF filter that passes only packets from `from_port` to `to_port`.
+
+    Without a filter, a raw socket receives all of the node's TCP traffic.
+    """
     instructions = (
         (0xB1 if receiver.family == socket.AF_INET else 0x01, 0, 0, 0),  # X = IP header length, or 0 for IPv6
         (0x40, 0, 0, 0),  # A = source and destination port
@@ -82,7 +86,8 @@ def _segment(family: int, target: PortTarget, own_port: int, sequence: int) -> b
         return _TCP.pack(own_port, target.port, sequence, 0, length // 4 << 4, _SYN, 64240, checksum, 0) + _MSS
 
     addresses = socket.inet_pton(family, target.source) + socket.inet_pton(family, target.address)
-    # The TCP checksum is a ones' complement sum of 16-bit words, which equals the remainder modulo 0xFFFF.
+    # The TCP checksum is based on the ones' complement sum of all 16-bit words. Reading the data as one large integer
+    # and taking it modulo 0xFFFF gives the same sum.
     return packed(-(int.from_bytes(addresses + packed(0)) + socket.IPPROTO_TCP + length) % 0xFFFF)
 
 

@@ -46,7 +46,7 @@ class OutgoingConnections(NamedTuple):
 
 
 async def configured_targets(config: Config, etcd: Etcd | None) -> list[PortTarget]:
-    """Return the targets named by etcd's peer URLs and by the configured service checks."""
+    """Return the addresses and ports that appear in etcd's peer URLs and in the configured service checks."""
     urls = [url for member in (etcd.members if etcd else ()) for url in member.peer_urls]
     urls += [check.http or f"tcp://{check.tcp}" for check in config.checks]
     return [target for target in await asyncio.gather(*(_target(config, url) for url in urls)) if target]
@@ -59,7 +59,7 @@ async def _target(config: Config, url: str) -> PortTarget | None:
             if (source := own_address(config, address.version)) is not None:
                 return PortTarget(str(source), str(address), parts.port or (443 if parts.scheme == "https" else 80))
     except (OSError, ValueError):
-        pass  # The service check or etcd reports the failed lookup.
+        pass  # Ignore the error. The service check or etcd already reports it.
     return None
 
 
@@ -69,8 +69,9 @@ def connections() -> OutgoingConnections:
     listening = {sock.port for sock in _sockets(_LISTEN)}
     found = OutgoingConnections(set(), set(), set())
     for sock in _sockets(_ESTABLISHED, _SYN_SENT, _TIME_WAIT, _CLOSE_WAIT):
-        # A connection is incoming if this node listens on its local port. The listener may have closed since, so it
-        # also counts as incoming if the remote port is in the ephemeral range and the local port is not.
+        # A connection is incoming if this node listens on the connection's local port. However, the listening socket
+        # may have been closed. A connection therefore also counts as incoming if only its remote port is in the
+        # ephemeral range.
         accepted = sock.port in listening or (low <= sock.remote_port <= high and not low <= sock.port <= high)
         if not accepted:
             target = PortTarget(sock.address, sock.remote, sock.remote_port)
